@@ -20,8 +20,9 @@ type socket struct {
 	raw syscall.RawConn
 
 	receive, send func(fd uintptr) (done bool) // called by raw.Read and raw.Write until they return true
-	in, out       []byte                       // buffers of the current Read and Write
-	nIn, nOut     int                          // number of bytes that were received into in, and sent from out
+	receiveOnce   func(fd uintptr)
+	in, out       []byte // buffers of the current Read and Write
+	nIn, nOut     int    // number of bytes that were received into in, and sent from out
 	errIn, errOut error
 }
 
@@ -40,6 +41,7 @@ func newSocket(c net.Conn) *socket {
 		s.nIn, s.errIn = Receive(fd, s.in)
 		return s.errIn != unix.EAGAIN
 	}
+	s.receiveOnce = func(fd uintptr) { s.receive(fd) }
 	s.send = func(fd uintptr) bool {
 		for s.nOut < len(s.out) && s.errOut == nil {
 			var n int
@@ -62,6 +64,17 @@ func (s *socket) Read(p []byte) (int, error) {
 	}
 	s.in = p
 	err := s.raw.Read(s.receive)
+	s.in = nil
+	if err != nil {
+		return 0, err
+	}
+	return s.nIn, s.errIn
+}
+
+// readNow is Read, but returns EAGAIN instead of waiting, and ignores the deadline.
+func (s *socket) readNow(p []byte) (int, error) {
+	s.in = p
+	err := s.raw.Control(s.receiveOnce)
 	s.in = nil
 	if err != nil {
 		return 0, err

@@ -1,0 +1,130 @@
+package lb_test
+
+import (
+	"bufio"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/lb"
+)
+
+// withAndWithoutTLS runs a test twice. The test calls its argument to start a balancer in front of
+// a scripted backend, whose connections are plain in one run and have TLS in the other.
+func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve func(net.Conn, *bufio.Reader)) *proxy)) {
+	for _, hasTLS := range []bool{false, true} {
+		t.Run(fmt.Sprint("TLS=", hasTLS), func(t *testing.T) {
+			t.Parallel()
+			dir, configOf := certify(t)
+			test(t, func(serve func(net.Conn, *bufio.Reader)) *proxy {
+				addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+					if hasTLS {
+						c = tls.Server(c, configOf("n1"))
+						r = bufio.NewReader(c)
+					}
+					serve(c, r)
+				})
+				cfg := foreign(t, addr)
+				if hasTLS {
+					cfg.Backends = []lb.Backend{{HTTP: "https://" + addr, Health: cfg.Backends[0].Health}}
+					cfg.Certs = filepath.Join(dir, "lb")
+					cfg.TLS = "both"
+				}
+				p := start(t, cfg)
+				eventually(t, "the backend to be ready", func() bool { return p.Status().Backends[0].Ready })
+				return p
+			})
+		})
+	}
+}
+
+const homePage = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nhome"
+
+// A connection is not reused after the backend has sent anything that no request asked for.
+// Otherwise, the next client would get those bytes as its response, or 502.
+func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
+	t.Parallel()
+	const forged = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nforged"
+	const head = "HTTP/1.1 200 OK\r\nContent-Length: 44\r\n\r\n"
+	for name, misbehave := range map[string]func(c net.Conn, isAnswered <-chan struct{}){
+		"a body behind the head": func(c net.Conn, _ <-chan struct{}) {
+			_, _ = io.WriteString(c, head+forged)
+		},
+		"a body in a write of its own": func(c net.Conn, _ <-chan struct{}) {
+			_, _ = io.WriteString(c, head)
+			_, _ = io.WriteString(c, forged)
+		},
+		"a body while the connection is idle": func(c net.Conn, isAnswered <-chan struct{}) {
+			_, _ = io.WriteString(c, head)
+			<-isAnswered
+			_, _ = io.WriteString(c, forged)
+		},
+		"the end of the stream, with TLS only as close_notify": func(c net.Conn, isAnswered <-chan struct{}) {
+			_, _ = io.WriteString(c, head)
+			<-isAnswered
+			_ = c.(interface{ CloseWrite() error }).CloseWrite()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
+				isAnswered := make(chan struct{})
+				hasMisbehaved := make(chan struct{})
+				p := front(func(c net.Conn, r *bufio.Reader) {
+					for {
+						req, _, err := readRequest(r)
+						if err != nil {
+							return
+						}
+						if req.URL.Path != "/file" {
+							_, _ = io.WriteString(c, homePage)
+							continue
+						}
+						misbehave(c, isAnswered)
+						close(hasMisbehaved)
+					}
+				})
+				do(t, client(t), "HEAD", p.url("/file"), "")
+				close(isAnswered)
+				<-hasMisbehaved
+				if r := do(t, client(t), "POST", p.url("/"), ""); r.body != "home" {
+					t.Errorf("the next client gets %d %q, want the home page", r.status, r.body)
+				}
+			})
+		})
+	}
+}
+
+// A backend refuses an upload, and neither reads it nor closes the connection. The client gets the
+// refusal at once, and not after the backend timeout.
+func TestRefusalOfAnUnreadUpload(t *testing.T) {
+	t.Parallel()
+	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
+		p := front(func(c net.Conn, r *bufio.Reader) {
+			if _, err := http.ReadRequest(r); err == nil {
+				_, _ = io.WriteString(c, "HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno")
+				<-t.Context().Done()
+			}
+		})
+		const size = 64 << 20 // more than the buffers of two connections hold
+		c := dial(t, p.Addr())
+		write(t, c, fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", size))
+		go func() {
+			part := strings.Repeat("x", 1<<20)
+			for range size / len(part) {
+				if _, err := io.WriteString(c, part); err != nil {
+					return
+				}
+			}
+		}()
+		resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+		if err != nil || resp.StatusCode != 403 {
+			t.Errorf("response = %+v, %v; want status 403", resp, err)
+		}
+	})
+}
