@@ -25,7 +25,7 @@ down: build ## stop what "make up" started in another terminal
 
 # Packages with the slowest tests. They are tested first, so that no processor is idle at the end. Most of these tests wait more
 # than they compute, so four run at the same time.
-SLOWEST := ./lb ./node ./node/httpapi ./node/internal/storage
+SLOWEST := ./lb ./node ./node/httpapi ./node/internal/disk/storage
 
 # Tests in these packages that run without the race detector. Some count memory allocations, and the detector also allocates. Others
 # process many megabytes, and the detector watches each byte, which takes ten times as long.
@@ -33,12 +33,12 @@ UNRACED := Allocates?Nothing$$|^Test(DamagedLogIsRefusedOrWhole|GetManyRefuses|L
 
 # Packages whose tests start the real programs. The race detector would watch only the test process and make it ten times
 # slower, so it is off here. Instead, some of these tests start programs that are built with the race detector.
-PROGRAMS := ./internal/e2e ./internal/chaos ./internal/chaos/nemesis ./cmd/dengine-lb ./cmd/dengine-up ./launcher ./internal/harness
+PROGRAMS := ./test/e2e ./test/chaos ./test/chaos/nemesis ./cmd/dengine-lb ./cmd/dengine-up ./launcher ./test/harness
 
 # Packages that start no goroutines, so that the race detector cannot find a fault there, and the tools that measure.
-PURE := ./node/internal/kv ./node/internal/membership ./internal/rules ./bench/chaos ./bench/failover ./bench/revisions ./bench/steady \
-	./internal/buildinfo ./internal/chaos/checker ./internal/chaos/history ./internal/settings ./launcher/internal/plan \
-	./lb/internal/message ./lb/internal/policy ./node/internal/check ./node/internal/strictjson
+PURE := ./node/internal/kv ./node/internal/consensus/membership ./test/rules ./bench/chaos ./bench/failover ./bench/revisions ./bench/steady \
+	./internal/buildinfo ./test/chaos/checker ./test/chaos/history ./internal/settings ./launcher/internal/plan \
+	./lb/internal/message ./lb/internal/policy ./node/internal/input
 
 OTHERS = $(filter-out $(SLOWEST) $(PROGRAMS) $(PURE),$(subst github.com/dengine/dengine,.,$(shell $(GO) list ./...)))
 
@@ -62,24 +62,24 @@ race: ## run every test, and every program, with the race detector (15 minutes)
 	$(GO) test -count=1 -race -timeout=30m ./...
 
 e2e: ## run only the tests that start whole clusters (3 minutes)
-	$(GOTEST) -v ./internal/e2e
+	$(GOTEST) -v ./test/e2e
 
 # PAGE_SHOTS=DIR saves screenshots in DIR.
 page-test: ## test the balancer's live page in Chromium (1 minute)
-	$(GO) -C internal/browser test -count=1 -v -timeout=5m ./...
+	$(GO) -C test/browser test -count=1 -v -timeout=5m ./...
 
 # FUZZTIME=10m is the time for each fuzz target. FUZZ=Cursor runs only the targets whose name matches.
 FUZZTIME ?= 10s
 fuzz: ## run every fuzz target for FUZZTIME (10s)
 	@GO=$(GO) .ci/fuzz $(FUZZTIME) $(if $(FUZZ),'$(FUZZ)')
 
-lint: ## check formatting, code, texts and the build for macOS, and count the lines of product code
+lint: ## check formatting, code, texts and the build for macOS
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "run gofmt -w on: $$unformatted"; exit 1; }
 	$(GO) vet ./...
 	$(GO) -C bench/compare vet ./...
-	$(GO) -C internal/browser vet ./...
+	$(GO) -C test/browser vet ./...
 	$(GO) tool -modfile=tools/go.mod staticcheck ./...
-	$(GO) test -count=1 -v -run='TestWriting|TestProductCode|TestMacOS' ./internal/rules
+	$(GO) test -count=1 -v -run='TestWriting|TestMacOS' ./test/rules
 
 
 ## Measurements
@@ -112,10 +112,10 @@ chaos: ## check the histories of clusters under faults with porcupine (25 minute
 		$(call option,SUMMARY,--summary) $(if $(RESUME),--resume)
 
 chaos-broken: ## check that "make chaos" finds nodes that are broken on purpose (4 minutes)
-	DENGINE_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./internal/chaos
+	DENGINE_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./test/chaos
 
 alerts: ## record deploy/alerts_test.yml from clusters with real faults (7 minutes)
-	DENGINE_RECORD_ALERTS=1 $(GO) test -count=1 -v -timeout=30m -parallel=8 -run='TestRecordAlerts|TestAlerts' ./internal/e2e
+	DENGINE_RECORD_ALERTS=1 $(GO) test -count=1 -v -timeout=30m -parallel=8 -run='TestRecordAlerts|TestAlerts' ./test/e2e
 
 # BASE=HEAD~1 is the revision to compare with. SECONDS=150 limits the total time, for a first answer.
 compare: ## check that dengine is as fast as in the revision BASE (12 minutes)

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"
 	"go.uber.org/zap/zaptest"
 )

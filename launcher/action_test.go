@@ -9,10 +9,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/launcher"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestKillAndStart(t *testing.T) {

@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/launcher"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // The nodes can be web applications. Signals also reach the processes that an application has started, such as node under npm.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/launcher"
 	"github.com/dengine/dengine/launcher/internal/report"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestSecondRun(t *testing.T) {

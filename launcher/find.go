@@ -13,9 +13,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/launcher/internal/control"
-	"github.com/dengine/dengine/launcher/internal/lockfile"
 	"github.com/dengine/dengine/launcher/internal/plan"
-	"github.com/dengine/dengine/launcher/internal/ports"
+	"github.com/dengine/dengine/launcher/internal/process"
 )
 
 // listTimeout limits the time for a list of running clusters. A cluster that has just been started may not answer yet.
@@ -58,9 +57,9 @@ func (c Config) explain(ctx context.Context, err error) error {
 		flags := c.flags()
 		with := cmp.Or(plan.Shell(flags...), "user id "+strconv.Itoa(os.Getuid()))
 		err = fmt.Errorf("%w with %s; start one with: %s", err, with, plan.Shell(append([]string{c.Program}, flags...)...))
-	case errors.Is(err, lockfile.ErrHeld):
+	case errors.Is(err, process.ErrLocked):
 		o := plan.Options{Kind: c.Balancer, LogLevel: c.LogLevel, Faults: c.Faults}
-		other := cmp.Or(ports.FreeOffset(o, c.Nodes), "another --port-offset")
+		other := cmp.Or(process.FreeOffset(o, c.Nodes), "another --port-offset")
 		err = fmt.Errorf("%w: end the running cluster with the command down, or start another one with %s, and a --data-dir and a --socket of its own", err, other)
 	default:
 		return err

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/launcher"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestHAProxyInFront(t *testing.T) {

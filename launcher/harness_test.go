@@ -15,12 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/launcher"
 	"github.com/dengine/dengine/launcher/internal/control"
-	"github.com/dengine/dengine/launcher/internal/ports"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
 
@@ -148,7 +147,7 @@ func up(t *testing.T, change func(*launcher.Config)) *running {
 			_, ready := c.events.first(0, report.EventReady)
 			return ready || c.hasEnded()
 		})
-		var conflict *ports.ConflictError
+		var conflict *process.PortConflictError
 		if c.hasEnded() && errors.As(c.err, &conflict) {
 			continue
 		}

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/launcher"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestLogs(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/launcher/internal/datadir"
 	"github.com/dengine/dengine/launcher/internal/plan"
-	"github.com/dengine/dengine/launcher/internal/ports"
+	"github.com/dengine/dengine/launcher/internal/process"
 	"go.uber.org/zap"
 )
 
@@ -24,11 +24,11 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 	if p, err = plan.New(o, names); err != nil {
 		return p, nil, err
 	}
-	if conflict := ports.Check(p.Addresses("", true)); conflict != nil {
+	if conflict := process.CheckPorts(p.Addresses("", true)); conflict != nil {
 		conflict.Hint = "End the processes that use them"
 		if dir.HasCluster() {
 			conflict.Hint += ": the cluster in " + dir.Path + " cannot use other ports"
-		} else if free := ports.FreeOffset(o, cfg.Nodes); free != "" {
+		} else if free := process.FreeOffset(o, cfg.Nodes); free != "" {
 			conflict.Hint += ", or use other ports: " + free + " is free now"
 		}
 		conflict.Hint += "."

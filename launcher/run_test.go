@@ -15,11 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/launcher"
 	"github.com/dengine/dengine/launcher/internal/control"
-	"github.com/dengine/dengine/launcher/internal/ports"
+	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
 
@@ -154,7 +154,7 @@ func TestClosedOutputEndsTheCluster(t *testing.T) {
 		if ctx.Err() != nil {
 			t.Fatal("it does not end")
 		}
-		var conflict *ports.ConflictError
+		var conflict *process.PortConflictError
 		if !errors.As(err, &conflict) {
 			break
 		}
@@ -269,7 +269,7 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 		held = append(held, l.Addr().String())
 	}
 	err := run(t, cfg).waitEnd()
-	var conflict *ports.ConflictError
+	var conflict *process.PortConflictError
 	if !errors.As(err, &conflict) || len(conflict.Ports) != len(held) {
 		t.Fatalf("Run gives %v", err)
 	}
@@ -365,7 +365,7 @@ func TestStuckTerminalDoesNotDelayTheEnd(t *testing.T) {
 		case err = <-done:
 		}
 		close(out.release)
-		var conflict *ports.ConflictError
+		var conflict *process.PortConflictError
 		if errors.As(err, &conflict) {
 			continue
 		}

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/mux"
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // BenchmarkProxyGet measures successive GETs through the balancer. Client and backend allocate no memory, so all allocations are

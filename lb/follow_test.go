@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"
 	"go.uber.org/zap"
 )

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/fuzzkit"
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/fuzzing"
 )
 
 // fuzzed starts a balancer with short waits and one backend, which always leads.
@@ -35,7 +35,7 @@ func fuzzed(f *testing.F, serve func(net.Conn, *bufio.Reader)) *proxy {
 // arrivals has the requests that a backend has received.
 type arrivals struct {
 	mu       sync.Mutex
-	requests []fuzzkit.Request
+	requests []fuzzing.Request
 	problems []string
 }
 
@@ -43,10 +43,10 @@ type arrivals struct {
 // it up.
 func (a *arrivals) serve(c net.Conn, r *bufio.Reader) {
 	for {
-		q, err := fuzzkit.ReadRequest(r)
+		q, err := fuzzing.ReadRequest(r)
 		a.mu.Lock()
 		switch {
-		case errors.Is(err, fuzzkit.ErrMalformed):
+		case errors.Is(err, fuzzing.ErrMalformed):
 			a.problems = append(a.problems, fmt.Sprintf("%v: %+v", err, q))
 		case err == nil && r.Buffered() > 0:
 			a.problems = append(a.problems, fmt.Sprintf("%d bytes behind %+v", r.Buffered(), q))
@@ -68,7 +68,7 @@ func (a *arrivals) serve(c net.Conn, r *bufio.Reader) {
 }
 
 // take returns the requests and problems since the last call.
-func (a *arrivals) take() ([]fuzzkit.Request, []string) {
+func (a *arrivals) take() ([]fuzzing.Request, []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	requests, problems := a.requests, a.problems
@@ -107,7 +107,7 @@ func FuzzForward(f *testing.F) {
 			t.Errorf("%q: the backend got %s", in, why)
 		}
 		checkForwarded(t, in, requests)
-		for _, a := range fuzzkit.Answers(t, in, out) {
+		for _, a := range fuzzing.Answers(t, in, out) {
 			reads := slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions}, a.To.Method)
 			if a.Status >= 400 && !reads && a.Header.Get("Dengine-Outcome") == "" {
 				t.Errorf("%q: the write has no outcome: %+v", in, a)
@@ -146,7 +146,7 @@ func exchange(t testing.TB, p *proxy, in []byte) []byte {
 }
 
 // checkForwarded checks that the client has sent each request that arrived.
-func checkForwarded(t *testing.T, in []byte, arrived []fuzzkit.Request) {
+func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(in))
 	for _, q := range arrived {
@@ -154,8 +154,8 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzkit.Request) {
 			t.Errorf("%q: the backend got %s: %+v", in, why, q)
 		}
 		for {
-			sent, err := fuzzkit.ReadRequest(r)
-			if errors.Is(err, fuzzkit.ErrMalformed) {
+			sent, err := fuzzing.ReadRequest(r)
+			if errors.Is(err, fuzzing.ErrMalformed) {
 				return // another parser may read the rest differently
 			}
 			if err != nil {
@@ -205,7 +205,7 @@ func FuzzAnswer(f *testing.F) {
 	}
 	var answer atomic.Pointer[[]byte]
 	p := fuzzed(f, func(c net.Conn, r *bufio.Reader) {
-		if _, err := fuzzkit.ReadRequest(r); err == nil {
+		if _, err := fuzzing.ReadRequest(r); err == nil {
 			_, _ = c.Write(*answer.Load())
 		}
 	})
@@ -225,7 +225,7 @@ func FuzzAnswer(f *testing.F) {
 func checkAnswer(t *testing.T, method string, said, out []byte) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(out))
-	got, err := fuzzkit.ReadAnswer(r, method)
+	got, err := fuzzing.ReadAnswer(r, method)
 	if got.Status == 0 {
 		t.Fatalf("%s is answered %q, of which the client gets %q: %v", method, said, out, err)
 	}
@@ -243,7 +243,7 @@ func checkAnswer(t *testing.T, method string, said, out []byte) {
 	if got.Status >= http.StatusBadGateway && got.Status <= http.StatusGatewayTimeout {
 		return // may be an error of the balancer
 	}
-	want, err := fuzzkit.ReadAnswer(bufio.NewReader(bytes.NewReader(said)), method)
+	want, err := fuzzing.ReadAnswer(bufio.NewReader(bytes.NewReader(said)), method)
 	if got.Status != want.Status || !bytes.Equal(got.Body, want.Body) || errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("%s is answered %q: %+v (%v); the client gets %+v", method, said, want, err, got)
 	}

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 	"github.com/valyala/fasthttp"

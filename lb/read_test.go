@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"
 )
 

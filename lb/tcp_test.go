@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"
 )
 

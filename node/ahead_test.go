@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // tooEarly is how long these tests wait for an event that must not happen. It would take about a millisecond.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/dengine/dengine/node/internal/backup"
+	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/kv"
 )
 

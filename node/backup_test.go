@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/recovery"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // backup returns a backup that node i has taken.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/dengine/dengine/node/internal/batch"
+	"github.com/dengine/dengine/node/internal/consensus/batch"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/kv"
-	"github.com/dengine/dengine/node/internal/outcome"
 )
 
 // ErrBatchFull means that a batch has no room for another write. Execute the batch, and add the write to the next one.
@@ -38,18 +38,18 @@ func (n *Node) NewBatch() *Batch { return &Batch{node: n} }
 // error, the batch is unchanged.
 func (b *Batch) Add(w Write) error {
 	if b.node == nil {
-		return outcome.NotApplied(fmt.Errorf("batch: %w: the batch belongs to no node: make it with Node.NewBatch", ErrBadInput))
+		return replica.NotApplied(fmt.Errorf("batch: %w: the batch belongs to no node: make it with Node.NewBatch", ErrBadInput))
 	}
 	cmd := kv.Command{Op: kv.OpPut, Key: w.Key, Value: w.Value, Cond: w.Cond.c}
 	if w.Delete {
 		cmd.Op, cmd.Value = kv.OpDelete, nil
 	}
 	if err := cmp.Or(checkWrite(&cmd, b.node.cfg.MaxValueBytes), w.Identity.validate()); err != nil {
-		return outcome.NotApplied(err)
+		return replica.NotApplied(err)
 	}
 	w.Identity.addTo(&cmd)
 	if c := b.node.core.Load(); c != nil && c.Raft.State() == raft.Leader && c.FSM.ExceedsShare(&cmd.ID) {
-		return outcome.NotApplied(ErrKeyShare)
+		return replica.NotApplied(ErrKeyShare)
 	}
 	spoilIdentity(&cmd)
 	if !b.commands.Add(&cmd, b.node.cfg.MaxEntryBytes) {

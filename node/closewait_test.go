@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // Close ends reads that wait for an index.

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/httpapi"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
 )

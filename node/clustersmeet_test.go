@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // If a node's data directory belongs to another cluster than its peers, the node reports both clusters as the cause.

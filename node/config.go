@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/check"
-	"github.com/dengine/dengine/node/internal/election"
+	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
-	"github.com/dengine/dengine/node/internal/membership"
-	"github.com/dengine/dengine/node/internal/peer"
-	"github.com/dengine/dengine/node/internal/raftlog"
 )
 
 // Config has the settings of a node. Start from DefaultConfig, and set ID, DataDir and InitialCluster.
@@ -111,7 +111,7 @@ func LogStores() []string { return raftlog.Names() }
 
 const (
 	// MaxKeyBytes is the maximum length of a key.
-	MaxKeyBytes = check.MaxKeyBytes
+	MaxKeyBytes = input.MaxKeyBytes
 	// MaxIdempotencyKeyBytes is the maximum length of Identity.Key.
 	MaxIdempotencyKeyBytes = kv.MaxIDKeyBytes
 	// MaxConditionTags is the maximum number of tags for IfMatch and IfNoneMatch.

@@ -8,20 +8,19 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/batch"
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/datadir"
-	"github.com/dengine/dengine/node/internal/election"
-	"github.com/dengine/dengine/node/internal/fsm"
-	"github.com/dengine/dengine/node/internal/membership"
-	"github.com/dengine/dengine/node/internal/peer"
-	"github.com/dengine/dengine/node/internal/raftlogger"
-	"github.com/dengine/dengine/node/internal/readindex"
-	"github.com/dengine/dengine/node/internal/replica"
-	"github.com/dengine/dengine/node/internal/role"
-	"github.com/dengine/dengine/node/internal/roster"
-	"github.com/dengine/dengine/node/internal/storage"
-	"github.com/dengine/dengine/node/internal/transport"
+	"github.com/dengine/dengine/node/internal/consensus/batch"
+	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/consensus/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus/readindex"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/consensus/role"
+	"github.com/dengine/dengine/node/internal/consensus/roster"
+	"github.com/dengine/dengine/node/internal/consensus/transport"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/hashicorp/raft"
 )
 
@@ -244,7 +243,7 @@ func (c *core) raftConfig() (*raft.Config, error) {
 	// be a waste. A few entries are enough, because each can have many writes.
 	cfg.MaxAppendEntries = min(64, max(1, 2*maxAppendBytes/max(c.cfg.MaxEntryBytes, c.cfg.MaxValueBytes)))
 	cfg.NoSnapshotRestoreOnStart = true // storage.Store.Load restores the snapshot
-	cfg.Logger = raftlogger.New(c.log)
+	cfg.Logger = replica.NewRaftLogger(c.log)
 	// raft insists on fast enough applying; a restart replays the log anyway.
 	if err := raft.ValidateConfig(cfg); err != nil {
 		return nil, fmt.Errorf("settings: %w", err)

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // stoppedNode returns a cluster whose only node was stopped after many writes, with snapshots and later log entries on its

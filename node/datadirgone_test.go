@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // If files of a running node are deleted or replaced, its writes succeed but are lost. The node must stop, and name the

@@ -1,9 +1,9 @@
 package node
 
 import (
-	"github.com/dengine/dengine/node/internal/datadir"
-	"github.com/dengine/dengine/node/internal/peer"
-	"github.com/dengine/dengine/node/internal/storage"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/storage"
 )
 
 // Reasons why a node cannot use its disk.

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // startTogether starts nodes at the same time. Open of a node with data returns only after Raft has started.

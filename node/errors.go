@@ -4,34 +4,34 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/dengine/dengine/node/internal/check"
-	"github.com/dengine/dengine/node/internal/outcome"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/input"
 )
 
 // Outcomes of a write that failed. Each error of Put and Delete wraps exactly one of them.
 var (
 	// ErrNotApplied means that the write was not executed, and will not be. It can be sent again, to any node.
-	ErrNotApplied = outcome.ErrNotApplied
+	ErrNotApplied = replica.ErrNotApplied
 	// ErrUnknown means that the write may have been executed, or may still be.
-	ErrUnknown = outcome.ErrUnknown
+	ErrUnknown = replica.ErrUnknown
 )
 
 // Reasons why a node rejects a request.
 var (
-	ErrNotLeader  = outcome.ErrNotLeader  // only the leader accepts writes: Node.Report names it
-	ErrNoLeader   = outcome.ErrNoLeader   // there is no leader, or it reaches no majority: try again shortly
-	ErrOverloaded = outcome.ErrOverloaded // too many writes are waiting: try again later
-	ErrClosed     = outcome.ErrClosed     // Close or Drain was called: use another node
-	ErrStarting   = outcome.ErrStarting   // the node does not serve requests yet: see Node.WaitReady
-	ErrBehind     = outcome.ErrBehind     // this node has not applied ReadOptions.MinIndex in time: try again, or use another node
+	ErrNotLeader  = replica.ErrNotLeader  // only the leader accepts writes: Node.Report names it
+	ErrNoLeader   = replica.ErrNoLeader   // there is no leader, or it reaches no majority: try again shortly
+	ErrOverloaded = replica.ErrOverloaded // too many writes are waiting: try again later
+	ErrClosed     = replica.ErrClosed     // Close or Drain was called: use another node
+	ErrStarting   = replica.ErrStarting   // the node does not serve requests yet: see Node.WaitReady
+	ErrBehind     = replica.ErrBehind     // this node has not applied ReadOptions.MinIndex in time: try again, or use another node
 	// ErrLeaderUnreachable means that this node cannot connect to the leader, and so cannot serve linearizable reads. Use
 	// another node.
-	ErrLeaderUnreachable = outcome.ErrLeaderUnreachable
+	ErrLeaderUnreachable = replica.ErrLeaderUnreachable
 	// ErrOutOfService means that this node must not serve requests, because it was removed from its cluster, or because
 	// another cluster has succeeded its own. Use another node. Report.Reason tells operators what to do.
-	ErrOutOfService = outcome.ErrOutOfService
-	ErrBadInput     = check.ErrBadInput // an argument is invalid; the message names it
-	ErrTooLarge     = check.ErrTooLarge // a key, a value or a list exceeds its limit; the message has both
+	ErrOutOfService = replica.ErrOutOfService
+	ErrBadInput     = input.ErrBadInput // an argument is invalid; the message names it
+	ErrTooLarge     = input.ErrTooLarge // a key, a value or a list exceeds its limit; the message has both
 )
 
 // Reasons why the cluster rejects a write because of its identity.

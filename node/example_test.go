@@ -11,8 +11,8 @@ import (
 	"slices"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/prometheus/client_golang/prometheus"
 )
 

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // segmentBytes is the length of raft-wal's files. They end with zeros, which the archives omit.

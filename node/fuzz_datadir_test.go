@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/node/internal/datadir"
-	"github.com/dengine/dengine/node/internal/peer"
-	"github.com/dengine/dengine/node/internal/raftlog"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
 )
 
 // A directory with any content in node.json and starts.json is either rejected with an error that names the directory, or

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // raft continues to answer heartbeats while a follower's disk hangs. /replica must not report that the follower is healthy.

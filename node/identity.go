@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/batch"
+	"github.com/dengine/dengine/node/internal/consensus/batch"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/kv"
-	"github.com/dengine/dengine/node/internal/outcome"
 )
 
 // SessionID identifies a session. Keep it secret: any client that knows it can use the session.
@@ -81,7 +81,7 @@ func (n *Node) session(ctx context.Context, op kv.Op, id SessionID, acked uint64
 	case err != nil:
 		return err
 	case results[0].Status == kv.StatusSessionUnknown: // for a write, the outcome would be unknown: an earlier copy may have been executed
-		return outcome.NotApplied(ErrSessionUnknown)
+		return replica.NotApplied(ErrSessionUnknown)
 	}
 	_, err = resultOf(&results[0])
 	return err

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A leader has a lease only if a majority of voters, including itself, grants it. Voters with crash detection grant none.

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // put writes at the only node of a cluster, and retries until the node has room for the write.

@@ -5,10 +5,10 @@ import (
 	"errors"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/check"
-	"github.com/dengine/dengine/node/internal/election"
-	"github.com/dengine/dengine/node/internal/membership"
-	"github.com/dengine/dengine/node/internal/roster"
+	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/roster"
+	"github.com/dengine/dengine/node/internal/input"
 	"github.com/hashicorp/raft"
 )
 
@@ -56,7 +56,7 @@ func (n *Node) Members() healthcheck.Membership {
 // An error wraps ErrIsMember, ErrOldVersions, ErrTooManyNames, ErrBadInput, ErrChangeUnderWay, ErrStarting, ErrClosed or
 // ErrOutOfService; ErrNotLeader if no leader was found until ctx ended; or ErrUnknown if the change may still happen.
 func (n *Node) AddMember(ctx context.Context, name string) error {
-	if err := check.Name(name); err != nil {
+	if err := input.CheckName(name); err != nil {
 		return err
 	}
 	return n.changeMembers(ctx, roster.Change{Add: name})
@@ -67,7 +67,7 @@ func (n *Node) AddMember(ctx context.Context, name string) error {
 //
 // An error wraps ErrNotMember, ErrLastVoter, ErrNoMajority, or one of the errors of AddMember.
 func (n *Node) RemoveMember(ctx context.Context, name string) error {
-	if err := check.Name(name); err != nil {
+	if err := input.CheckName(name); err != nil {
 		return err
 	}
 	return n.changeMembers(ctx, roster.Change{Remove: name})
@@ -83,7 +83,7 @@ func (n *Node) TransferLeadership(ctx context.Context, to string) error {
 }
 
 func (n *Node) changeMembers(ctx context.Context, q roster.Change) error {
-	if err := check.Context(ctx); err != nil {
+	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
 	c := n.core.Load()

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/mux"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // dialMux opens a connection that many writes share.

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 )
 

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
-	"github.com/dengine/dengine/node/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A data directory is replaced by a copy from before its last run, and so lacks entries that the node has acknowledged. The

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A leader relies on voters that accept its heartbeat not to vote for another node for a while. raft answers heartbeats

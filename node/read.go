@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/check"
-	"github.com/dengine/dengine/node/internal/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/fsm"
+	"github.com/dengine/dengine/node/internal/input"
 	"github.com/hashicorp/raft"
 )
 
@@ -31,7 +31,7 @@ type Value struct {
 // Get returns ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrTooStale or ErrOutOfService. If the key does not exist,
 // Value.Found is false, and the error is nil.
 func (n *Node) Get(ctx context.Context, key []byte, o ReadOptions) (Value, error) {
-	if err := check.Key(key); err != nil {
+	if err := input.CheckKey(key); err != nil {
 		return Value{}, err
 	}
 	f, err := n.upToDate(ctx, o)
@@ -68,7 +68,7 @@ func valueOf(f *fsm.FSM, key []byte) Value {
 // upToDate waits until the state of this node is new enough for o, and returns the state machine. The caller can read it at
 // any time, because it only gets newer. For the most frequent read, which does not wait, upToDate allocates nothing.
 func (n *Node) upToDate(ctx context.Context, o ReadOptions) (*fsm.FSM, error) {
-	if err := check.Context(ctx); err != nil {
+	if err := input.CheckContext(ctx); err != nil {
 		return nil, err
 	}
 	var oldest time.Time // the state must have all writes that were acknowledged before

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // An eventual read of an existing key allocates nothing. This test does not run in parallel with others.

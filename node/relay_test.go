@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // relay forwards the connections from one node to the Raft port of another one, and simulates faults of networks and

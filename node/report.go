@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/check"
+	"github.com/dengine/dengine/node/internal/input"
 )
 
 // Report returns the current role of the node. It implements healthcheck.Source.
@@ -36,7 +36,7 @@ func (n *Node) startingError() error {
 // WaitReady waits until the node serves requests, as the leader or as a follower that has caught up. If ctx or the node ends
 // before, the error has the reason why the node is not ready.
 func (n *Node) WaitReady(ctx context.Context) error {
-	if err := check.Context(ctx); err != nil {
+	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
 	for {

@@ -6,8 +6,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/dengine/dengine/node/internal/check"
-	"github.com/dengine/dengine/node/internal/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/fsm"
+	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
@@ -119,7 +119,7 @@ func checkKeys(keys [][]byte) error {
 		return fmt.Errorf("keys: %w: %d keys, at most %d", ErrTooLarge, len(keys), MaxReadKeys)
 	}
 	for i, key := range keys {
-		if err := check.Key(key); err != nil {
+		if err := input.CheckKey(key); err != nil {
 			return fmt.Errorf("number %d of the keys: %w", i+1, err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/dengine/dengine/node/internal/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/fsm"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
 )

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // putAnywhere tries all running nodes until one has acknowledged the write, and returns the number of this node.

@@ -7,8 +7,8 @@ import (
 
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/node/internal/check"
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/input"
 	"github.com/valyala/fasthttp"
 )
 
@@ -32,7 +32,7 @@ const openToStrangers = "connections are not encrypted, and every host that reac
 // nothing and shows no keys, and accepts plain connections also with certificates.
 func isOpenToStrangers(n *Node) bool {
 	return n.security.Certs == nil && !n.cfg.Insecure && slices.ContainsFunc([]string{n.cfg.RaftListen, n.cfg.AdminListen, n.security.API.Listen}, func(addr string) bool {
-		return addr != "" && !check.IsLoopback(addr)
+		return addr != "" && !input.IsLoopback(addr)
 	})
 }
 

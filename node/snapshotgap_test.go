@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A follower is killed after it has stored a snapshot of the leader, and before it has restored it. The follower's log still

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A node that was restarted without a majority does not know which entries of its log are committed. No kind of read may

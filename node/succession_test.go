@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
-	"github.com/dengine/dengine/node/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/dengine/dengine/node/recovery"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A backup is restored for a test, on a node whose settings list the members of the running cluster. This does not affect

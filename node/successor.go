@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"github.com/dengine/dengine/node/internal/role"
+	"github.com/dengine/dengine/node/internal/consensus/role"
 )
 
 // errSucceeded says that this node's cluster has a successor.

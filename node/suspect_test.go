@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // watched starts n nodes with relays between them, and waits until all followers are connected to the leader for crash

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // raft accepts every TimeoutNow without checks. So a node sends itself one only if its leader and term are still those for

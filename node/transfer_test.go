@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A node accepts leadership, but cannot use it because its disk hangs. The leader then transfers leadership to the next

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
 )
 
 // connections is what the last call of Node.Unreachable that tried to connect has found.

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/check"
-	"github.com/dengine/dengine/node/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/input"
 )
 
 // Validate returns an error that names the first setting that cannot be used, its value and the limit.
@@ -41,14 +41,14 @@ func (c Config) Validate() error {
 	if err := c.validateMembers(); err != nil {
 		return err
 	}
-	return cmp.Or(check.Listen("raft", c.RaftListen), check.Listen("admin", c.AdminListen))
+	return cmp.Or(input.CheckListen("raft", c.RaftListen), input.CheckListen("admin", c.AdminListen))
 }
 
 func (c Config) validateNames() error {
 	if c.ID == "" {
 		return errors.New("id is missing")
 	}
-	if err := check.Name(c.ID); err != nil {
+	if err := input.CheckName(c.ID); err != nil {
 		return fmt.Errorf("id: %w", err)
 	}
 	if c.DataDir == "" {
@@ -76,7 +76,7 @@ func (c Config) validateMembers() error {
 	}
 	seen := make(map[string]string) // addresses and ids, each with the member that has it
 	for _, m := range c.InitialCluster {
-		if err := check.Name(m.ID); err != nil {
+		if err := input.CheckName(m.ID); err != nil {
 			return fmt.Errorf("initial cluster: %w", err)
 		}
 		if _, twice := seen["id "+m.ID]; twice {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // electionOrder returns two nodes with equal logs in the order in which they call an election: the one with the smaller

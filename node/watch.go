@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/outcome"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -61,7 +61,7 @@ func (c *core) watchDisk(silent bool) bool {
 			zap.String("log", c.store.Path()), zap.Uint64("term", c.Raft.CurrentTerm()), zap.Error(why))
 	}
 	if why != nil {
-		c.proposer.RejectWaiting(cmp.Or(c.role.OutOfService(), outcome.NoLeader(why)))
+		c.proposer.RejectWaiting(cmp.Or(c.role.OutOfService(), replica.NoLeader(why)))
 	}
 	return why != nil
 }

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"strconv"
 
-	"github.com/dengine/dengine/node/internal/batch"
-	"github.com/dengine/dengine/node/internal/check"
+	"github.com/dengine/dengine/node/internal/consensus/batch"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
-	"github.com/dengine/dengine/node/internal/outcome"
 	"github.com/hashicorp/raft"
 )
 
@@ -98,7 +98,7 @@ func (n *Node) Do(ctx context.Context, w Write) (Result, error) {
 }
 
 func checkWrite(c *kv.Command, maxValueBytes int) error {
-	if err := check.Key(c.Key); err != nil {
+	if err := input.CheckKey(c.Key); err != nil {
 		return err
 	}
 	if len(c.Value) > maxValueBytes {
@@ -112,12 +112,12 @@ func checkWrite(c *kv.Command, maxValueBytes int) error {
 
 // statusErrors has the errors of commands that the state machine did not execute.
 var statusErrors = map[kv.Status]error{
-	kv.StatusFull:             outcome.NotApplied(ErrIdentitiesFull),
-	kv.StatusKeyReused:        outcome.NotApplied(ErrKeyReused),
-	kv.StatusSessionUnknown:   outcome.Unknown(ErrSessionUnknown), // an earlier copy of the write may have been executed
-	kv.StatusSequenceAnswered: outcome.Unknown(ErrSequenceAnswered),
-	kv.StatusBeyondWindow:     outcome.NotApplied(ErrSequenceBeyondWindow),
-	kv.StatusSequenceReused:   outcome.NotApplied(ErrSequenceReused),
+	kv.StatusFull:             replica.NotApplied(ErrIdentitiesFull),
+	kv.StatusKeyReused:        replica.NotApplied(ErrKeyReused),
+	kv.StatusSessionUnknown:   replica.Unknown(ErrSessionUnknown), // an earlier copy of the write may have been executed
+	kv.StatusSequenceAnswered: replica.Unknown(ErrSequenceAnswered),
+	kv.StatusBeyondWindow:     replica.NotApplied(ErrSequenceBeyondWindow),
+	kv.StatusSequenceReused:   replica.NotApplied(ErrSequenceReused),
 }
 
 // resultOf converts a result of the state machine.
@@ -134,7 +134,7 @@ func resultOf(res *kv.Result) (Result, error) {
 // propose puts commands into the log, and returns a result for each once this node has applied them. An error wraps
 // ErrNotApplied or ErrUnknown.
 func (n *Node) propose(ctx context.Context, commands *batch.Commands) ([]kv.Result, error) {
-	c, err := n.core.Load(), cmp.Or(check.Context(ctx), n.role.OutOfService())
+	c, err := n.core.Load(), cmp.Or(input.CheckContext(ctx), n.role.OutOfService())
 	switch {
 	case err != nil:
 	case n.closing.Load():
@@ -148,11 +148,11 @@ func (n *Node) propose(ctx context.Context, commands *batch.Commands) ([]kv.Resu
 		}
 	default:
 		if stuck := c.store.Disk.Check(); stuck != nil {
-			err = outcome.NoLeader(stuck)
+			err = replica.NoLeader(stuck)
 		}
 	}
 	if err != nil {
-		return nil, outcome.NotApplied(err)
+		return nil, replica.NotApplied(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.WriteTimeout)
 	defer cancel()

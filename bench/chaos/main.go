@@ -10,10 +10,10 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/chaos"
-	"github.com/dengine/dengine/internal/chaos/nemesis"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/chaos"
+	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }

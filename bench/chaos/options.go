@@ -7,8 +7,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/chaos/nemesis"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/chaos/nemesis"
 )
 
 // options are the options of the command line.

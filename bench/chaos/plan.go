@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/chaos"
-	"github.com/dengine/dengine/internal/chaos/nemesis"
-	"github.com/dengine/dengine/internal/chaos/workload"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/chaos"
+	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/dengine/dengine/test/chaos/workload"
 )
 
 // levels returns the consistencies of reads: the one in the options, or all.

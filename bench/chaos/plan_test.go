@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/chaos"
-	"github.com/dengine/dengine/internal/chaos/nemesis"
+	"github.com/dengine/dengine/test/chaos"
+	"github.com/dengine/dengine/test/chaos/nemesis"
 )
 
 func TestPlan(t *testing.T) {

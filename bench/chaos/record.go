@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/dengine/dengine/internal/chaos"
+	"github.com/dengine/dengine/test/chaos"
 )
 
 // record appends each finished round to a file as a line of JSON, so that an interrupted run loses no results.

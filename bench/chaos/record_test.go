@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/chaos"
+	"github.com/dengine/dengine/test/chaos"
 )
 
 // never means that a round is not interrupted.

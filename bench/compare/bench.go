@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // bench has the results of a part.

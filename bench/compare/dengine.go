@@ -3,8 +3,8 @@ package main
 import (
 	"fmt"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // dengine is a cluster of nodes.

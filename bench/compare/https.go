@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/dengine/dengine/internal/benchmark"
+	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // issueCertificate creates a certificate with a P-256 key for all proxies, and returns its directory. HAProxy reads the

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func main() {

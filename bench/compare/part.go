@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // part is a subject with a results file and a section in bench/README.md.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/benchmark"
+	"github.com/dengine/dengine/bench/benchmark"
 )
 
 // --only chooses parts by their own name, or by the names of their groups.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/benchmark"
+	"github.com/dengine/dengine/bench/benchmark"
 )
 
 // No ratio occurs twice, and no target is lost.

@@ -6,8 +6,8 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // The servers behind the proxies.

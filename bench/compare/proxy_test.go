@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/benchmark"
+	"github.com/dengine/dengine/bench/benchmark"
 )
 
 // Each target belongs to exactly one ratio. A target for a workload that does not exist would never be checked.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"text/template"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // site has the addresses for the configuration of a proxy.

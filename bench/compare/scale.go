@@ -9,10 +9,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // scaleSizes are the default numbers of keys. 10 million keys need 2 GiB of memory, and some minutes to be written.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/benchmark"
+	"github.com/dengine/dengine/bench/benchmark"
 )
 
 func TestWriteTables(t *testing.T) {

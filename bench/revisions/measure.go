@@ -5,8 +5,8 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
 )
 
 const (

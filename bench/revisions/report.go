@@ -5,7 +5,7 @@ import (
 	"math"
 	"strconv"
 
-	"github.com/dengine/dengine/internal/benchmark"
+	"github.com/dengine/dengine/bench/benchmark"
 )
 
 // A figure may be worse than before by this share, or by as much as the two old builds differ if that is more. Memory

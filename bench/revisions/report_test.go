@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/benchmark"
+	"github.com/dengine/dengine/bench/benchmark"
 )
 
 // A build is as fast as before if it is slower by no more than 7 %, or by no more than the two old builds differ.

@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/dengine/dengine/internal/failover"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/failover"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // upgrade replaces the nodes of the old build by those of the new one, one after the other. One node returns to the old build in

@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/failover"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/failover"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // Limits for each cluster.

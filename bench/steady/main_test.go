@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/failover"
+	"github.com/dengine/dengine/test/failover"
 )
 
 func TestReport(t *testing.T) {

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/dengine/dengine/internal/fuzzkit"
 	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/test/fuzzing"
 )
 
 // A settings file is rejected with the name of the wrong setting, or it has the same meaning after --check has printed it.
@@ -16,7 +16,7 @@ func FuzzConfig(f *testing.F) {
 	f.Add("health-path = \"/\"\nprimary_path = \"\"\nreplica_path = \"x\"\nmax_body = 0\nlog_level = \"warn\"\ncheck = true\n")
 	file := filepath.Join(f.TempDir(), "lb.toml")
 	f.Fuzz(func(t *testing.T, text string) {
-		p := fuzzkit.Program{Prefix: "DENGINE_LB", File: file, Fresh: func() ([]settings.Setting, func() string) {
+		p := fuzzing.Program{Prefix: "DENGINE_LB", File: file, Fresh: func() ([]settings.Setting, func() string) {
 			o := newOptions()
 			return o.list(), func() string { return fmt.Sprintf("%+v %v", *o, o.cfg.Validate()) }
 		}}

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // asProgram is an environment variable that makes the test binary run main.
@@ -31,8 +31,8 @@ func TestMain(m *testing.M) {
 
 const deadline = time.Minute
 
-// program is a running dengine-lb.
-type program struct {
+// process is a running dengine-lb.
+type process struct {
 	cmd  *exec.Cmd
 	out  harness.Buffer // stdout and stderr
 	done chan struct{}
@@ -40,7 +40,7 @@ type program struct {
 }
 
 // start runs the program with args.
-func start(t *testing.T, args ...string) *program {
+func start(t *testing.T, args ...string) *process {
 	t.Helper()
 	exe, err := os.Executable()
 	if err != nil {
@@ -50,9 +50,9 @@ func start(t *testing.T, args ...string) *program {
 }
 
 // launch runs a command that starts the test binary as the program.
-func launch(t *testing.T, cmd *exec.Cmd) *program {
+func launch(t *testing.T, cmd *exec.Cmd) *process {
 	t.Helper()
-	p := &program{cmd: cmd, done: make(chan struct{})}
+	p := &process{cmd: cmd, done: make(chan struct{})}
 	p.cmd.Env = append(cmd.Environ(), asProgram+"=1")
 	p.cmd.Stdout, p.cmd.Stderr = &p.out, &p.out
 	if err := p.cmd.Start(); err != nil {
@@ -69,7 +69,7 @@ func launch(t *testing.T, cmd *exec.Cmd) *program {
 	return p
 }
 
-func (p *program) signal(t *testing.T, s os.Signal) {
+func (p *process) signal(t *testing.T, s os.Signal) {
 	t.Helper()
 	if err := p.cmd.Process.Signal(s); err != nil {
 		t.Fatal(err)
@@ -77,7 +77,7 @@ func (p *program) signal(t *testing.T, s os.Signal) {
 }
 
 // wait waits for the end of the program, and returns its exit code and its output.
-func (p *program) wait(t *testing.T) (int, string) {
+func (p *process) wait(t *testing.T) (int, string) {
 	t.Helper()
 	select {
 	case <-p.done:

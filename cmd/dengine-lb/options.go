@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/dengine/dengine/internal/buildinfo"
-	"github.com/dengine/dengine/internal/logging"
+	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/internal/settings"
 	"github.com/dengine/dengine/lb"
 )
@@ -17,13 +17,13 @@ import (
 type options struct {
 	cfg   lb.Config
 	check bool // only check and print the settings
-	logs  logging.Config
+	logs  program.LogConfig
 }
 
 // newOptions returns the defaults. The launcher passes its control socket and token in the environment, because other users can
 // read a command line.
 func newOptions() *options {
-	o := &options{cfg: lb.DefaultConfig(), logs: logging.Config{Level: "info", Format: "console"}}
+	o := &options{cfg: lb.DefaultConfig(), logs: program.LogConfig{Level: "info", Format: "console"}}
 	o.cfg.Version = buildinfo.Version()
 	o.cfg.Control = lb.Control{
 		Socket: os.Getenv("DENGINE_LB_CONTROL_SOCKET"),

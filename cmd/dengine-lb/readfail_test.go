@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // While any one node fails, no read through the balancer fails, at the default consistency.

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // With --read-your-writes, each read sees all writes that the balancer has answered, even at the weakest consistency and if the

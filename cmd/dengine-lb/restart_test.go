@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A client that connects while systemd restarts the balancer gets a response from the new process. The test plays the part of

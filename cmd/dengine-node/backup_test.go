@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // A JSON file is restored into a new cluster, the cluster is backed up, and then recovered from the data of its only member.

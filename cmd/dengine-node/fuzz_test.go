@@ -6,11 +6,11 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/dengine/dengine/internal/fuzzkit"
-	"github.com/dengine/dengine/internal/logging"
+	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/internal/settings"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/httpapi"
+	"github.com/dengine/dengine/test/fuzzing"
 )
 
 // Every settings file is either rejected with an error that names the setting, or printed as a file with the same meaning.
@@ -25,8 +25,8 @@ func FuzzConfig(f *testing.F) {
 	f.Add("initial-cluster = [\"id=n1,raft=[::1]:1\"]\nmax_connections = -1\nlog_level = \"debug\"\n")
 	file := filepath.Join(f.TempDir(), "n.toml")
 	f.Fuzz(func(t *testing.T, text string) {
-		p := fuzzkit.Program{Prefix: "DENGINE", File: file, Fresh: func() ([]settings.Setting, func() string) {
-			cfg, ports, logs := node.DefaultConfig(), httpapi.DefaultConfig(), logging.Default()
+		p := fuzzing.Program{Prefix: "DENGINE", File: file, Fresh: func() ([]settings.Setting, func() string) {
+			cfg, ports, logs := node.DefaultConfig(), httpapi.DefaultConfig(), program.DefaultLogConfig()
 			return nodeSettings(&cfg, &ports, &logs), func() string {
 				return fmt.Sprintf("%+v %+v %+v %v %v %v", cfg, ports, logs, cfg.Validate(), ports.Validate(), logs.Validate())
 			}

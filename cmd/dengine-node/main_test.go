@@ -17,11 +17,11 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/doctor"
-	"github.com/dengine/dengine/internal/harness"
-	"github.com/dengine/dengine/internal/logging"
+	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/internal/settings"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/httpapi"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // asProgram is an environment variable that makes the test binary run as dengine-node.
@@ -226,7 +226,7 @@ func TestRunAndStop(t *testing.T) {
 		t.Fatalf("doctor got %+v", answers)
 	}
 	for name := range answers.Members[0].Status.Settings { // doctor tells operators to change these settings
-		if !slices.ContainsFunc(nodeSettings(new(node.Config), new(httpapi.Config), new(logging.Config)), func(s settings.Setting) bool { return s.Name == name }) {
+		if !slices.ContainsFunc(nodeSettings(new(node.Config), new(httpapi.Config), new(program.LogConfig)), func(s settings.Setting) bool { return s.Name == name }) {
 			t.Errorf("/status has a setting that does not exist: %s", name)
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dengine/dengine/internal/logging"
+	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/internal/settings"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/httpapi"
@@ -13,7 +13,7 @@ import (
 
 // nodeSettings returns the settings of a node: those for operators, then those of the log, then those for tests, which
 // only builds with the tag faults have.
-func nodeSettings(c *node.Config, h *httpapi.Config, l *logging.Config) []settings.Setting {
+func nodeSettings(c *node.Config, h *httpapi.Config, l *program.LogConfig) []settings.Setting {
 	return slices.Concat([]settings.Setting{
 		{Name: "id", Usage: "name of this node, as in initial-cluster; it never changes", Value: settings.String(&c.ID)},
 		{Name: "data-dir", Usage: "directory for the log, the snapshots and the node's identity", Value: settings.String(&c.DataDir)},

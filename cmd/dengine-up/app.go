@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/buildinfo"
-	"github.com/dengine/dengine/internal/signals"
+	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/launcher"
 	"github.com/urfave/cli/v2"
 )
@@ -164,7 +164,7 @@ func (a *app) commands() []*cli.Command {
 // interruptible runs a command with a context that ends at Ctrl-C. A second Ctrl-C ends the program.
 func interruptible(command func(context.Context, *cli.Context) error) cli.ActionFunc {
 	return func(c *cli.Context) error {
-		ctx, cancel := signals.Context()
+		ctx, cancel := program.SignalContext()
 		defer cancel()
 		return command(ctx, c)
 	}

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 const deadline = time.Minute

@@ -9,9 +9,8 @@ import (
 	"io"
 	"os"
 
-	"github.com/dengine/dengine/internal/logging"
+	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/internal/settings"
-	"github.com/dengine/dengine/internal/signals"
 	"github.com/dengine/dengine/launcher"
 	"github.com/urfave/cli/v2"
 	"go.uber.org/zap"
@@ -52,8 +51,8 @@ func (a *app) up(c *cli.Context) error {
 			return a.startDetached(c.Context)
 		}
 	}
-	signals.IgnoreBrokenPipe() // launcher.Run ends the cluster when the reader of its output has gone
-	ctx, now, stop := signals.TwoStageContext(c.Context)
+	program.IgnoreBrokenPipe() // launcher.Run ends the cluster when the reader of its output has gone
+	ctx, now, stop := program.TwoStageContext(c.Context)
 	defer stop()
 	a.config.Now = now
 	return launcher.Run(ctx, a.config, a.stdout, log)
@@ -61,12 +60,12 @@ func (a *app) up(c *cli.Context) error {
 
 // logger returns the log of the launcher itself. What happens to the cluster is not logged but printed.
 func (a *app) logger() (*zap.Logger, error) {
-	logs := logging.Config{Level: "warn", Format: "console"}
+	logs := program.LogConfig{Level: "warn", Format: "console"}
 	if a.config.JSON {
 		logs.Format = "json"
 	}
 	if a.config.LogLevel == "debug" {
 		logs.Level = "debug"
 	}
-	return logging.New(logs, a.stderr)
+	return program.NewLogger(logs, a.stderr)
 }

@@ -21,7 +21,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestKillNineLeavesNoProcess(t *testing.T) {

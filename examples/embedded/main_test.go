@@ -13,9 +13,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // TestMain runs the tests. If dengine-up has started the test program, it is the program of this package instead, with the addresses

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/fuzzkit"
 	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/test/fuzzing"
 )
 
 const limit = 1 << 10
@@ -169,8 +169,8 @@ func FuzzRead(f *testing.F) {
 		if h.Length > 0 { // the other reader wants the body as well
 			in = append(bytes.Clone(in[:h.Size]), make([]byte, min(h.Length, limit))...)
 		}
-		want, err := fuzzkit.ReadRequest(bufio.NewReader(bytes.NewReader(bytes.TrimLeft(in, "\r\n"))))
-		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, fuzzkit.ErrMalformed) && h.Length == http1.Chunked {
+		want, err := fuzzing.ReadRequest(bufio.NewReader(bytes.NewReader(bytes.TrimLeft(in, "\r\n"))))
+		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, fuzzing.ErrMalformed) && h.Length == http1.Chunked {
 			err = nil // the body
 		}
 		if err != nil || string(h.Method) != want.Method || string(h.Target) != want.Target || want.Host != "" && !strings.EqualFold(string(h.Host), want.Host) {

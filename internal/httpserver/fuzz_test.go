@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/dengine/dengine/internal/fuzzkit"
 	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/test/fuzzing"
 )
 
 // Whatever bytes arrive, the server responds or closes the connection. A request that it accepts is the one that the parser of
@@ -31,7 +31,7 @@ func FuzzServer(f *testing.F) {
 		f.Add([]byte(in))
 	}
 	var mu sync.Mutex
-	var got []fuzzkit.Request
+	var got []fuzzing.Request
 	s := start(f, small(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			if _, err := x.Buffer(1 << 20); err != nil {
@@ -40,7 +40,7 @@ func FuzzServer(f *testing.F) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			got = append(got, fuzzkit.Request{Method: string(x.Head.Method), Target: string(x.Head.Target), Host: string(x.Head.Host), Body: bytes.Clone(x.Body)})
+			got = append(got, fuzzing.Request{Method: string(x.Head.Method), Target: string(x.Head.Target), Host: string(x.Head.Host), Body: bytes.Clone(x.Body)})
 			respond(x, "fine")
 		}
 	})
@@ -58,8 +58,8 @@ func FuzzServer(f *testing.F) {
 		_ = c.Close()
 		mu.Lock()
 		defer mu.Unlock()
-		fuzzkit.Understood(t, in, got)
-		for i, a := range fuzzkit.Answers(t, in, out) {
+		fuzzing.Understood(t, in, got)
+		for i, a := range fuzzing.Answers(t, in, out) {
 			switch {
 			case i < len(got) && (a.Status != http.StatusOK || a.To.Method != http.MethodHead && string(a.Body) != "fine"):
 				t.Errorf("%q: request %d was accepted and answered with %+v", in, i, a)

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/fuzzkit"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"
 	"golang.org/x/sys/unix"
 )
@@ -121,7 +121,7 @@ func TestTimeouts(t *testing.T) {
 		<-tick.C
 	}
 	unused.wantEnd()
-	if a, err := fuzzkit.ReadAnswer(slow.in, "GET"); err != nil || a.Status != fasthttp.StatusRequestTimeout {
+	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != fasthttp.StatusRequestTimeout {
 		t.Errorf("a part of a request got %+v, %v", a, err)
 	}
 	used.send(quickGet)
@@ -200,7 +200,7 @@ func TestMemoryIsLimited(t *testing.T) {
 	})
 	c := s.dial(t)
 	c.send(put)
-	if a, err := fuzzkit.ReadAnswer(c.in, "PUT"); err != nil || a.Status != fasthttp.StatusServiceUnavailable || !strings.Contains(string(a.Body), `"overloaded"`) {
+	if a, err := fuzzing.ReadAnswer(c.in, "PUT"); err != nil || a.Status != fasthttp.StatusServiceUnavailable || !strings.Contains(string(a.Body), `"overloaded"`) {
 		t.Errorf("another long body got %+v, %v", a, err)
 	}
 	c = s.dial(t)
@@ -242,7 +242,7 @@ func TestWaitingConnectionsAreLimited(t *testing.T) {
 		c := s.dial(t)
 		c.send(putHead + "60000\r\n\r\n" + repeat("x", 59999))
 		go func() {
-			if a, err := fuzzkit.ReadAnswer(c.in, "PUT"); err == nil {
+			if a, err := fuzzing.ReadAnswer(c.in, "PUT"); err == nil {
 				refused <- a.Status
 			}
 		}()

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/fuzzkit"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
 )
 
 const (
@@ -72,7 +72,7 @@ func TestProxyHeader(t *testing.T) {
 						if _, err := io.WriteString(conn, slowGet); err != nil {
 							t.Fatal(err)
 						}
-						if a, err := fuzzkit.ReadAnswer(in, "GET"); err != nil || string(a.Body) != want {
+						if a, err := fuzzing.ReadAnswer(in, "GET"); err != nil || string(a.Body) != want {
 							t.Fatalf("got status %d and client %q, %v, want %q", a.Status, a.Body, err, want)
 						}
 					}
@@ -160,7 +160,7 @@ func TestShareBehindProxy(t *testing.T) {
 		<-s.waits
 	}
 	for host, want := range map[int]int{1: 503, 2: 200} {
-		if a, err := fuzzkit.ReadAnswer(from(host, slowGet).in, "GET"); err != nil || a.Status != want {
+		if a, err := fuzzing.ReadAnswer(from(host, slowGet).in, "GET"); err != nil || a.Status != want {
 			t.Errorf("another connection from host %d: status %d, %v, want %d", host, a.Status, err, want)
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // store is a key-value service that mishandles its hundredth write.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestOutcomeOf(t *testing.T) {

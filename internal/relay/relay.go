@@ -219,7 +219,7 @@ func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ..
 // bufferSize is also the maximum size of the first message of a connection to a Raft port. Real ones have a few hundred bytes.
 const bufferSize = 32 << 10
 
-// readCaller returns the name of the calling node from the first message of a connection to a Raft port (node/internal/peer), which
+// readCaller returns the name of the calling node from the first message of a connection to a Raft port (node/internal/consensus/peer), which
 // stays in the buffer. The message is one byte for the purpose of the connection, four bytes for the length, and JSON.
 func readCaller(in *bufio.Reader) (name string, err error) {
 	const head = 1 + 4

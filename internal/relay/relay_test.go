@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // living is for New: no node is being killed.

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"unicode/utf8"
 
-	"github.com/dengine/dengine/internal/fuzzkit"
 	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/test/fuzzing"
 )
 
 // Load accepts any settings file and any environment, or returns an error that names the place of the mistake.
@@ -23,7 +23,7 @@ func FuzzSettings(f *testing.F) {
 		if !utf8.ValidString(name) || !utf8.ValidString(peers) {
 			return // not possible in TOML
 		}
-		p := fuzzkit.Program{Prefix: "T", File: file, Fresh: func() ([]settings.Setting, func() string) {
+		p := fuzzing.Program{Prefix: "T", File: file, Fresh: func() ([]settings.Setting, func() string) {
 			c := new(config)
 			return c.settings(), func() string { return fmt.Sprintf("%+v", *c) }
 		}}

@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/fuzzkit"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -116,7 +116,7 @@ func FuzzAPI(f *testing.F) {
 	store(f, s)
 	f.Fuzz(func(t *testing.T, in []byte) {
 		for name, out := range map[string][]byte{"port": send(t, s, in), "frame": sendFrame(s, in)} {
-			answers := fuzzkit.Answers(t, in, out)
+			answers := fuzzing.Answers(t, in, out)
 			for _, a := range answers {
 				if why := wrong(&a); why != "" {
 					t.Errorf("%s: %q: %s: %+v", name, in, why, a)
@@ -130,7 +130,7 @@ func FuzzAPI(f *testing.F) {
 }
 
 // wrong returns what is wrong with a response, by the rules for all responses of the API, or "".
-func wrong(a *fuzzkit.Answer) string {
+func wrong(a *fuzzing.Answer) string {
 	outcome := a.Header.Get(HeaderOutcome)
 	write := a.To.Method != http.MethodGet && a.To.Method != http.MethodHead
 	switch {
@@ -155,7 +155,7 @@ func wrong(a *fuzzkit.Answer) string {
 }
 
 // checkKey compares the value of a key with the response to a GET, and with the body of a PUT of raw bytes.
-func checkKey(t *testing.T, s *Server, a *fuzzkit.Answer) {
+func checkKey(t *testing.T, s *Server, a *fuzzing.Answer) {
 	t.Helper()
 	path, _, _ := strings.Cut(a.To.Target, "?")
 	name, isKey := strings.CutPrefix(path, pathKVKey)

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // The handler for other servers sends the same responses as the port of the API.

@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/metrics"
+	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/node"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -35,7 +35,7 @@ func health(n *node.Node, log *zap.Logger, more ...prometheus.Collector) *health
 		Extra: map[string]http.Handler{
 			healthcheck.PathStatus:  page(func(query url.Values) any { return status(n, query) }),
 			healthcheck.PathMembers: page(func(url.Values) any { return n.Members() }),
-			healthcheck.PathMetrics: metrics.Handler(log, append(more, n, security)...),
+			healthcheck.PathMetrics: httpserver.Metrics(log, append(more, n, security)...),
 		},
 	}
 }

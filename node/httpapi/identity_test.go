@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )

@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/node"
-	"github.com/dengine/dengine/node/internal/strictjson"
+	"github.com/dengine/dengine/node/internal/input"
 )
 
 // maxAnswerBytes is the maximum length of the response to POST /kv/get: a short request must not cost a gigabyte.
@@ -60,7 +60,7 @@ func (a *api) page(x *httpserver.Exchange, p *node.Page, prefix []byte, named bo
 // request for the same long value many times would get a very long response.
 func decodeKeys(data []byte) ([][]byte, error) {
 	lists := make(map[string][][]byte)
-	err := strictjson.EachField(data, []string{"keys", "keys_base64"}, func(o *strictjson.Object, name string) error {
+	err := input.EachField(data, []string{"keys", "keys_base64"}, func(o *input.Object, name string) error {
 		return o.Values(name, func(key []byte) error {
 			if len(lists["keys"])+len(lists["keys_base64"]) == node.MaxReadKeys {
 				return fmt.Errorf("%s: %w: more than %d keys in all", name, node.ErrTooLarge, node.MaxReadKeys)
@@ -142,7 +142,7 @@ func pageLen(p *node.Page) int {
 	var key []byte
 	for i := range p.Items {
 		key = append(key[:0], p.Items[i].Key...)
-		size += strictjson.FieldLen("key", key) + strictjson.FieldLen("value", p.Items[i].Value) + others
+		size += input.FieldLen("key", key) + input.FieldLen("value", p.Items[i].Value) + others
 	}
 	return size
 }
@@ -158,14 +158,14 @@ func appendPage(b []byte, p *node.Page, prefix []byte, named bool) []byte {
 			b = append(b, ',')
 		}
 		text = append(text[:0], it.Key...)
-		b = strictjson.AppendField(append(b, '{'), "key", text)
+		b = input.AppendField(append(b, '{'), "key", text)
 		if named {
 			b = strconv.AppendBool(append(b, `,"found":`...), it.Found)
 		}
 		if it.Found {
-			b = strictjson.AppendField(append(b, ','), "value", it.Value)
+			b = input.AppendField(append(b, ','), "value", it.Value)
 			text = it.ETag.AppendTo(text[:0])
-			b = strictjson.AppendString(append(b, `,"etag":`...), text)
+			b = input.AppendString(append(b, `,"etag":`...), text)
 			b = strconv.AppendUint(append(b, `,"writes":`...), it.Writes, 10)
 		}
 		b = append(b, '}')

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestGetMany(t *testing.T) {

@@ -17,8 +17,8 @@ import (
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/harness"
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )

@@ -12,8 +12,7 @@ import (
 	"github.com/dengine/dengine/internal/http1"
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/node"
-	"github.com/dengine/dengine/node/internal/check"
-	"github.com/dengine/dengine/node/internal/strictjson"
+	"github.com/dengine/dengine/node/internal/input"
 )
 
 // write returns the write that a request asks for, with its condition and its identity.
@@ -83,7 +82,7 @@ func decodeWrite(w *node.Write, data []byte) error {
 		known = known[1:]
 	}
 	w.Value = nil
-	err := strictjson.EachField(data, known, func(o *strictjson.Object, name string) error {
+	err := input.EachField(data, known, func(o *input.Object, name string) error {
 		value, err := o.Value(name)
 		switch {
 		case err != nil:
@@ -104,7 +103,7 @@ func decodeWrite(w *node.Write, data []byte) error {
 	case w.Value == nil:
 		return fmt.Errorf("value: %w: it is missing", node.ErrBadInput)
 	}
-	return check.Key(w.Key)
+	return input.CheckKey(w.Key)
 }
 
 // parseConditions reads If-Match and If-None-Match, which are nil if the request does not have them.

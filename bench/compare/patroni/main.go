@@ -13,8 +13,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/dengine/dengine/internal/benchmark"
-	"github.com/dengine/dengine/internal/harness"
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }

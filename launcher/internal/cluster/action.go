@@ -12,7 +12,6 @@ import (
 	"github.com/dengine/dengine/launcher/internal/datadir"
 	"github.com/dengine/dengine/launcher/internal/monitor"
 	"github.com/dengine/dengine/launcher/internal/plan"
-	"github.com/dengine/dengine/launcher/internal/ports"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
 )
@@ -172,7 +171,7 @@ func (c *Cluster) pause(ch *child, run *process.Run, pause bool) (string, error)
 // node responds. done says in the result what was done: "restarted".
 func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, error) {
 	p, _ := c.current()
-	if conflict := ports.Check(p.Addresses(ch.Name, false)); conflict != nil {
+	if conflict := process.CheckPorts(p.Addresses(ch.Name, false)); conflict != nil {
 		conflict.Hint = "End the processes that use them, then start " + ch.Name + " again."
 		return "", conflict
 	}

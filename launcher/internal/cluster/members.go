@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/launcher/internal/datadir"
 	"github.com/dengine/dengine/launcher/internal/monitor"
 	"github.com/dengine/dengine/launcher/internal/plan"
-	"github.com/dengine/dengine/launcher/internal/ports"
+	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
@@ -58,7 +58,7 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 	if err != nil {
 		return "", reject("bad_name", "%v", err)
 	}
-	if conflict := ports.Check(p.Addresses(name, true)); conflict != nil {
+	if conflict := process.CheckPorts(p.Addresses(name, true)); conflict != nil {
 		conflict.Hint = "End the processes that use them, or add a node with another name."
 		return "", conflict
 	}

@@ -22,7 +22,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/dengine/dengine/launcher/internal/lockfile"
+	"github.com/dengine/dengine/launcher/internal/process"
 )
 
 func userDir(uid int) string { return fmt.Sprintf("/tmp/dengine-%d", uid) }
@@ -58,7 +58,7 @@ func Find(dataDir string, portOffset int) []string {
 		return nil
 	}
 	found := running(me, directoryName(info)+".*")
-	if owner := lockfile.Owner(info); owner != me {
+	if owner := process.FileOwner(info); owner != me {
 		found = append(found, running(owner, directoryName(info)+".*")...)
 	}
 	return found
@@ -92,7 +92,7 @@ func accepts(socket string) bool {
 // checkPrivate returns an error unless the directory belongs to the user and no other user can replace files in it.
 func checkPrivate(dir string, uid int) error {
 	info, err := os.Lstat(dir)
-	if err == nil && (!info.IsDir() || lockfile.Owner(info) != uid || info.Mode().Perm()&0o022 != 0) {
+	if err == nil && (!info.IsDir() || process.FileOwner(info) != uid || info.Mode().Perm()&0o022 != 0) {
 		err = fmt.Errorf("socket directory %s: must belong to you, and no other user may write to it", dir)
 	}
 	return err
@@ -106,7 +106,7 @@ type Socket struct {
 }
 
 // Listen opens the socket of the cluster with this data directory and port offset. Unless link is empty, it becomes a symbolic
-// link to the socket. If another cluster of this user has the port offset or the link, the error is lockfile.ErrHeld.
+// link to the socket. If another cluster of this user has the port offset or the link, the error is process.ErrLocked.
 func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	info, err := os.Stat(dataDir)
 	if err != nil {
@@ -119,7 +119,7 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	}
 	defer unlock() // until then, no other cluster of this user can start
 	if others := running(me, "*."+ports+".*"); len(others) > 0 {
-		return nil, fmt.Errorf("the ports are %w", lockfile.ErrHeld)
+		return nil, fmt.Errorf("the ports are %w", process.ErrLocked)
 	}
 	s := &Socket{Path: fmt.Sprintf("%s/%s.%s.%d", userDir(me), directoryName(info), ports, os.Getpid()), link: link}
 	_ = os.Remove(s.Path) // in a container, a killed process may have had the same process id
@@ -154,7 +154,7 @@ func (s *Socket) makeLink() error {
 		return nil
 	}
 	if accepts(resolve(s.link)) {
-		return fmt.Errorf("--socket %s is %w", s.link, lockfile.ErrHeld)
+		return fmt.Errorf("--socket %s is %w", s.link, process.ErrLocked)
 	}
 	dir := filepath.Dir(s.link)
 	if err := errors.Join(os.MkdirAll(dir, 0o700), checkPrivate(dir, os.Getuid())); err != nil {

@@ -12,8 +12,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/launcher/internal/lockfile"
 	"github.com/dengine/dengine/launcher/internal/plan"
+	"github.com/dengine/dengine/launcher/internal/process"
 	"go.uber.org/zap"
 )
 
@@ -60,7 +60,7 @@ func Open(path, tempDir string, log *zap.Logger) (*Dir, error) {
 	if isNode(path) {
 		return nil, fmt.Errorf("%s is the data directory of a single node: use the directory above it", path)
 	}
-	lock, err := lockfile.Acquire(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
+	lock, err := process.LockFile(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
@@ -87,7 +87,7 @@ func openTemporary(parent string, log *zap.Logger) (*Dir, error) {
 	if err != nil {
 		return nil, fmt.Errorf("make temporary directory: %w", err)
 	}
-	lock, err := lockfile.Acquire(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
+	lock, err := process.LockFile(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
 	if err == nil {
 		err = os.WriteFile(filepath.Join(path, temporaryName), nil, 0o600) // from now on, only the lock protects the directory from sweep
 	}
@@ -103,10 +103,10 @@ func sweep(parent string, log *zap.Logger) {
 	for _, mark := range marks {
 		path := filepath.Dir(mark)
 		info, err := os.Lstat(path)
-		if err != nil || !info.IsDir() || lockfile.Owner(info) != os.Getuid() {
+		if err != nil || !info.IsDir() || process.FileOwner(info) != os.Getuid() {
 			continue
 		}
-		lock, err := lockfile.Acquire(filepath.Join(path, lockName), os.O_RDWR)
+		lock, err := process.LockFile(filepath.Join(path, lockName), os.O_RDWR)
 		if err != nil {
 			continue // in use
 		}

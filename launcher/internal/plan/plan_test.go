@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/golden"
+	"github.com/dengine/dengine/test/golden"
 )
 
 // options returns the options of a cluster without flags.

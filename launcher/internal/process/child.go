@@ -1,5 +1,6 @@
 // Package process runs programs as child processes, which end with this process at the latest. It knows whether a process ended by
-// itself or because of a command. Their output goes to log files.
+// itself or because of a command. Their output goes to log files. The package also finds the ports and lock files
+// that other processes hold.
 package process
 
 import (

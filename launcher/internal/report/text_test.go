@@ -8,9 +8,9 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/dengine/dengine/internal/golden"
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/launcher/internal/process"
+	"github.com/dengine/dengine/test/golden"
 )
 
 var noon = time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)

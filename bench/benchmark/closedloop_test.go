@@ -1,0 +1,181 @@
+package benchmark
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+const (
+	testRequest  = "GET / HTTP/1.1\r\nHost: x\r\n\r\n"
+	testResponse = "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nabc"
+)
+
+// serve starts a server that handles each connection with handle.
+func serve(t *testing.T, handle func(net.Conn)) (addr string) {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+	go func() {
+		for {
+			conn, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			t.Cleanup(func() { conn.Close() })
+			go handle(conn)
+		}
+	}()
+	return ln.Addr().String()
+}
+
+// always sends the same response to every request.
+func always(response string) func(net.Conn) {
+	return func(conn net.Conn) {
+		request := make([]byte, len(testRequest))
+		for {
+			if _, err := io.ReadFull(conn, request); err != nil {
+				return
+			}
+			if _, err := io.WriteString(conn, response); err != nil {
+				return
+			}
+		}
+	}
+}
+
+// openTestStream returns a load with four connections to a server.
+func openTestStream(t *testing.T, addr string, request []byte) *OpenStream {
+	t.Helper()
+	o, err := Stream{
+		Servers: []string{addr}, Connections: 4, InFlight: 4, MinBody: 3,
+		Next: func(_ string, out []byte) []byte { return append(out, request...) },
+	}.Open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(o.Close)
+	return o
+}
+
+// Only responses within the window count, and no request is in flight at the end.
+func TestStreamCountsResponses(t *testing.T) {
+	t.Parallel()
+	var asked, answered atomic.Int64
+	addr := serve(t, func(conn net.Conn) {
+		request := make([]byte, len(testRequest))
+		for {
+			if _, err := io.ReadFull(conn, request); err != nil {
+				return
+			}
+			asked.Add(1)
+			if _, err := io.WriteString(conn, testResponse); err != nil {
+				return
+			}
+			answered.Add(1)
+		}
+	})
+	w := Window{WarmUp: 50 * time.Millisecond, Length: 200 * time.Millisecond}
+	sample, _, err := w.Measure(NewMeter(), openTestStream(t, addr, []byte(testRequest)).Run)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if n := int64(sample.Requests); n == 0 || n >= asked.Load() || sample.P50 <= 0 {
+		t.Errorf("%d of %d requests count, want some of them, and none of the warm-up; p50 %v ms", n, asked.Load(), sample.P50)
+	}
+	harness.Eventually(t, "a response to every request", func() error {
+		if asked.Load() != answered.Load() {
+			return fmt.Errorf("%d of %d", answered.Load(), asked.Load())
+		}
+		return nil
+	})
+}
+
+// A request that is longer than the kernel's buffer arrives complete.
+func TestStreamSendsLongRequests(t *testing.T) {
+	t.Parallel()
+	long := bytes.Repeat([]byte("0123"), 1<<20)
+	var complete atomic.Int64
+	addr := serve(t, func(conn net.Conn) {
+		request := make([]byte, len(long))
+		for {
+			if _, err := io.ReadFull(conn, request); err != nil {
+				return
+			}
+			if bytes.Equal(request, long) {
+				complete.Add(1)
+			}
+			if _, err := io.WriteString(conn, testResponse); err != nil {
+				return
+			}
+		}
+	})
+	w := Window{Length: time.Millisecond}
+	if _, _, err := w.Measure(NewMeter(), openTestStream(t, addr, long).Run); err != nil || complete.Load() < 4 {
+		t.Errorf("%d requests arrived complete, want at least one on each connection; %v", complete.Load(), err)
+	}
+}
+
+func TestStreamFailsWithARequest(t *testing.T) {
+	t.Parallel()
+	for response, want := range map[string]string{
+		"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\n\r\n": "failed: HTTP/1.1 503",
+		"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nab":                "has 2 B, want at least 3",
+		"HTTP/1.1 200 OK\r\n\r\nabc":                                    "no Content-Length",
+		strings.Repeat("x", 17<<10):                                     "longer than",
+		testResponse + testResponse:                                     "belong to no request",
+	} {
+		w := Window{Length: time.Hour}
+		_, _, err := w.Measure(NewMeter(), openTestStream(t, serve(t, always(response)), []byte(testRequest)).Run)
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%.40q: %v, want %q", response, err, want)
+		}
+	}
+}
+
+func TestStreamFailsWithAConnection(t *testing.T) {
+	t.Parallel()
+	w := Window{Length: time.Hour}
+	addr := serve(t, func(conn net.Conn) { conn.Close() })
+	if _, _, err := w.Measure(NewMeter(), openTestStream(t, addr, []byte(testRequest)).Run); err == nil {
+		t.Error("want an error if the server closes its connections")
+	}
+	if err := (Stream{Servers: []string{"127.0.0.1:1"}, Connections: 1}).Once(); err == nil || !strings.Contains(err.Error(), "connect") {
+		t.Errorf("without a server: %v", err)
+	}
+}
+
+// A response can arrive in pieces of any size.
+func TestConnTakesPieces(t *testing.T) {
+	t.Parallel()
+	text := "HTTP/1.1 200 OK\r\nServer: x\r\nContent-Length: 5\r\n\r\nhello"
+	for size := 1; size <= len(text); size++ {
+		c := &conn{rest: -1}
+		for range 2 { // responses
+			completed := 0
+			for piece := range slices.Chunk([]byte(text), size) {
+				complete, following, err := c.take(piece, 5)
+				if err != nil || len(following) > 0 {
+					t.Fatalf("pieces of %d B: %v, and %q follows", size, err, following)
+				}
+				if complete {
+					completed++
+				}
+			}
+			if completed != 1 || c.rest != -1 {
+				t.Errorf("pieces of %d B: complete %d times, %d B are missing", size, completed, c.rest)
+			}
+		}
+	}
+}

@@ -1,0 +1,49 @@
+package benchmark_test
+
+import (
+	"errors"
+	"flag"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// Run returns the exit code of a program, and the program prints the reason.
+func TestRun(t *testing.T) {
+	t.Parallel()
+	for args, want := range map[string]struct {
+		code   int
+		prints string
+	}{
+		"--n 1":   {0, ""},
+		"--n 2":   {1, "two is too many"},
+		"--n 3":   {2, "counter: three is not allowed"},
+		"--n x":   {2, "counter: invalid value"},
+		"--n 1 4": {2, `counter: unexpected argument "4"`},
+		"--m":     {2, "counter: flag provided but not defined"},
+		"--help":  {0, "how many"},
+	} {
+		var stderr strings.Builder
+		code := benchmark.Run("counter", &stderr, func() (func(*harness.Program) error, error) {
+			f := flag.NewFlagSet("counter", flag.ContinueOnError)
+			n := f.Int("n", 0, "how many")
+			if err := benchmark.ParseFlags(f, strings.Fields(args), &stderr); err != nil {
+				return nil, err
+			}
+			if *n == 3 {
+				return nil, errors.New("three is not allowed")
+			}
+			return func(*harness.Program) error {
+				if *n == 2 {
+					return errors.New("two is too many")
+				}
+				return nil
+			}, nil
+		})
+		if code != want.code || !strings.Contains(stderr.String(), want.prints) || want.prints == "" && stderr.Len() > 0 {
+			t.Errorf("%s: exit %d, %q; want %+v", args, code, stderr.String(), want)
+		}
+	}
+}

@@ -1,0 +1,56 @@
+package program
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/dengine/dengine/internal/settings"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+)
+
+// LogConfig has the settings of a logger.
+type LogConfig struct {
+	Level  string // lowest level that is logged: debug, info, warn or error
+	Format string // json, for programs; or console, for people
+}
+
+// DefaultLogConfig returns the settings for JSON lines of level info and above.
+func DefaultLogConfig() LogConfig { return LogConfig{Level: "info", Format: "json"} }
+
+// Settings returns the program's settings that set the fields of c.
+func (c *LogConfig) Settings() []settings.Setting {
+	return []settings.Setting{
+		{Name: "log-level", Usage: "lowest level that is logged: debug, info, warn or error", Value: settings.String(&c.Level)},
+		{Name: "log-format", Usage: "json or console", Value: settings.String(&c.Format)},
+	}
+}
+
+// Validate returns an error if a field has an unknown value.
+func (c LogConfig) Validate() error {
+	if _, err := zapcore.ParseLevel(c.Level); err != nil {
+		return fmt.Errorf("log level %q: want debug, info, warn or error", c.Level)
+	}
+	if c.Format != "json" && c.Format != "console" {
+		return fmt.Errorf("log format %q: want json or console", c.Format)
+	}
+	return nil
+}
+
+// NewLogger returns a logger that writes to w.
+func NewLogger(c LogConfig, w io.Writer) (*zap.Logger, error) {
+	if err := c.Validate(); err != nil {
+		return nil, err
+	}
+	level, _ := zapcore.ParseLevel(c.Level) // Validate has checked it
+	ec := zap.NewProductionEncoderConfig()
+	ec.EncodeTime = zapcore.RFC3339NanoTimeEncoder
+	ec.EncodeDuration = zapcore.StringDurationEncoder
+	encoder := zapcore.NewJSONEncoder(ec)
+	if c.Format == "console" { // people read these lines as they appear, so the time has no date
+		ec.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
+		ec.ConsoleSeparator, ec.NameKey = " ", zapcore.OmitKey
+		encoder = zapcore.NewConsoleEncoder(ec)
+	}
+	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(w)), level)), nil
+}

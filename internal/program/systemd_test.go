@@ -1,0 +1,41 @@
+package program_test
+
+import (
+	"net"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/program"
+)
+
+// A program reports why it is not ready, and later that it is ready.
+func TestReportStatus(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "notify")
+	t.Setenv("NOTIFY_SOCKET", socket)
+	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer manager.Close()
+	var ready atomic.Bool
+	stop := program.ReportStatus(func() string {
+		if ready.Load() {
+			return ""
+		}
+		return "waiting for\nn2"
+	})
+	defer stop()
+	for _, want := range []string{"STATUS=waiting for n2", "READY=1\nSTATUS=ready"} {
+		if err := manager.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
+			t.Fatal(err)
+		}
+		got := make([]byte, 100)
+		n, err := manager.Read(got)
+		if string(got[:n]) != want {
+			t.Fatalf("%q, %v; want %q", got[:n], err, want)
+		}
+		ready.Store(true)
+	}
+}

@@ -1,6 +1,0 @@
-//go:build !linux
-
-package ports
-
-// holders returns nothing: on this system, only other programs could tell.
-func holders() map[string]string { return nil }

@@ -1,0 +1,41 @@
+package process
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+)
+
+// listening is the state of a listening socket in /proc/net/tcp.
+const listening = "0A"
+
+// holders returns which process listens on a TCP port, such as "used by nginx (pid 812)". Only root sees the processes of other users.
+func holders() map[string]string {
+	ports := make(map[string]string) // by the name of the socket in /proc/PID/fd
+	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
+		text, _ := os.ReadFile(table) // the system may have no IPv6
+		for line := range strings.Lines(string(text)) {
+			fields := strings.Fields(line)
+			if len(fields) < 10 || fields[3] != listening {
+				continue
+			}
+			_, hex, _ := strings.Cut(fields[1], ":")
+			if port, err := strconv.ParseUint(hex, 16, 16); err == nil {
+				ports["socket:["+fields[9]+"]"] = strconv.FormatUint(port, 10)
+			}
+		}
+	}
+	out := make(map[string]string)
+	fds, _ := filepath.Glob("/proc/[0-9]*/fd/*") // fails only for a malformed pattern
+	for _, fd := range fds {
+		socket, _ := os.Readlink(fd) // fails for the processes of other users
+		if port := ports[socket]; port != "" {
+			pid := strings.Split(fd, "/")[2]
+			name, _ := os.ReadFile("/proc/" + pid + "/comm") // fails if the process has just ended
+			out[port] = fmt.Sprintf("used by %s (pid %s)", strings.TrimSpace(string(name)), pid)
+		}
+	}
+	return out
+}

@@ -1,0 +1,250 @@
+// Package fsm lets raft run the state machine of package kv, and lets callers wait until a log index is applied.
+package fsm
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// FSM is raft's view of the state machine. raft passes lists of members to it too (raft.BatchingFSM), so
+// its index covers all committed entries except no-ops and barriers. raft's own AppliedIndex may be ahead.
+type FSM struct {
+	fatal func(error)
+
+	mu      sync.RWMutex // held for writing only while one entry is applied
+	Machine *kv.Machine
+	broken  error // an entry could not be read, so no later entry may be applied
+
+	// Index, Term and Format are those of Machine, for callers that must not wait for the lock.
+	Index, Term, Format atomic.Uint64
+	// Awaited is closed when the next entries have been applied. It is nil if no call of Await has begun to wait since the
+	// last ones.
+	Awaited atomic.Pointer[chan struct{}]
+
+	BeforeApply atomic.Pointer[func()] // tests use it to delay the next entries
+
+	applied time.Time // when the last entry with commands was applied
+
+	entry kv.Entry // reused for each entry; raft calls ApplyBatch from one goroutine
+
+	ApplyDuration prometheus.Histogram // of each entry with commands
+}
+
+var _ raft.BatchingFSM = (*FSM)(nil)
+
+// New returns an FSM with an empty state. It calls fatal if a log entry cannot be read: the node must then end.
+func New(fatal func(error)) *FSM {
+	f := &FSM{fatal: fatal, Machine: new(kv.Machine), ApplyDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name: "dengine_node_apply_duration_seconds", Help: "Time that log entries took to be applied; an entry has up to 1,024 writes.",
+		Buckets: prometheus.ExponentialBuckets(0.000005, 4, 11), // to 5 s
+	})}
+	f.publish()
+	return f
+}
+
+// Applied is what raft's future returns for a log entry.
+type Applied struct {
+	Results []kv.Result // one for each command
+	Err     error       // the entry could not be read
+	Began   time.Time   // when the entry, which was committed then, began to be applied
+}
+
+// ApplyBatch implements raft.BatchingFSM. If an entry cannot be read, the node ends, and no later entry is
+// applied: the state would differ from that of the other nodes.
+func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
+	if before := f.BeforeApply.Load(); before != nil {
+		(*before)()
+	}
+	out := make([]any, len(logs))
+	for i, l := range logs {
+		out[i] = f.applyLog(l)
+	}
+	f.publish()
+	return out
+}
+
+// applyLog applies one entry. It holds the lock for that entry alone, so reads do not wait for the whole batch.
+func (f *FSM) applyLog(l *raft.Log) any {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch {
+	case f.broken != nil:
+		return Applied{Err: f.broken}
+	case l.Type != raft.LogCommand:
+		f.Machine.Advance(l.Index, l.Term)
+		return nil
+	}
+	return f.applyEntry(l)
+}
+
+// Check returns an error if this version cannot read a log entry. It may be called only before raft runs.
+func (f *FSM) Check(l *raft.Log) error {
+	if l.Type != raft.LogCommand {
+		return nil
+	}
+	err := f.decode(l)
+	clear(f.entry.Commands) // they refer to the log's data
+	return err
+}
+
+func (f *FSM) decode(l *raft.Log) error {
+	if err := kv.DecodeEntry(l.Data, &f.entry); err != nil {
+		return fmt.Errorf("log entry %d cannot be read: %w", l.Index, err)
+	}
+	return nil
+}
+
+func (f *FSM) applyEntry(l *raft.Log) Applied {
+	began := time.Now()
+	f.applied = began
+	if err := f.decode(l); err != nil {
+		f.broken = err
+		f.fatal(err)
+		return Applied{Err: err}
+	}
+	results := f.Machine.Apply(l.Index, l.Term, &f.entry, make([]kv.Result, 0, len(f.entry.Commands)))
+	clear(f.entry.Commands) // they refer to the log's data
+	f.ApplyDuration.Observe(time.Since(began).Seconds())
+	return Applied{Results: results, Began: began}
+}
+
+// Apply implements raft.FSM.
+func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
+
+// publish stores how far Machine is, and wakes the callers of Await.
+func (f *FSM) publish() {
+	f.Format.Store(f.Machine.Format())
+	f.Term.Store(f.Machine.Term())
+	f.Index.Store(f.Machine.Index())
+	if awaited := f.Awaited.Swap(nil); awaited != nil {
+		close(*awaited)
+	}
+}
+
+// Snapshot implements raft.FSM. It takes constant time. raft writes the view to disk while entries are applied.
+func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
+	f.mu.Lock() // View changes the machine
+	defer f.mu.Unlock()
+	if f.broken != nil {
+		return nil, f.broken
+	}
+	return snapshot{f.Machine.View()}, nil
+}
+
+// Restore implements raft.FSM. The index and the term are in the snapshot.
+func (f *FSM) Restore(r io.ReadCloser) error {
+	defer r.Close()
+	m, err := kv.ReadSnapshot(r)
+	if err != nil {
+		return fmt.Errorf("read snapshot: %w", err)
+	}
+	f.ReplaceState(m)
+	return nil
+}
+
+// ReplaceState replaces the state.
+func (f *FSM) ReplaceState(m *kv.Machine) {
+	f.mu.Lock()
+	f.Machine = m
+	f.mu.Unlock()
+	f.publish()
+}
+
+// Get returns the item of a key, and the log index of the state.
+func (f *FSM) Get(key []byte) (kv.Item, bool, uint64) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	it, ok := f.Machine.Get(key)
+	return it, ok, f.Machine.Index()
+}
+
+// Items returns all keys and their items. Reading them, however long it takes, does not delay writes.
+func (f *FSM) Items() kv.Items {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.Items()
+}
+
+// Len returns the number of keys.
+func (f *FSM) Len() int {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.Len()
+}
+
+// NameAllowed calls kv.Machine.NameAllowed.
+func (f *FSM) NameAllowed(name string) (allowed, decided bool) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.NameAllowed(name)
+}
+
+// AddedNames calls kv.Machine.AddedNames.
+func (f *FSM) AddedNames() []string {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.AddedNames()
+}
+
+// Limits returns the current limits for sessions and idempotency keys.
+func (f *FSM) Limits() kv.Limits {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.Limits()
+}
+
+// ExceedsShare calls kv.Machine.ExceedsShare. It accepts a write if none was applied for a second, because keys expire only
+// when an entry is applied.
+func (f *FSM) ExceedsShare(id *kv.Identity) bool {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return time.Since(f.applied) < time.Second && f.Machine.ExceedsShare(id)
+}
+
+// Usage returns how much the state stores of sessions and idempotency keys.
+func (f *FSM) Usage() kv.Usage {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.Usage()
+}
+
+// View returns the whole current state, in constant time.
+func (f *FSM) View() *kv.View {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.Machine.View()
+}
+
+// Await blocks until an index is applied. If ctx ends first, Await returns its cause.
+func (f *FSM) Await(ctx context.Context, index uint64) error {
+	for f.Index.Load() < index {
+		next := make(chan struct{})
+		f.Awaited.CompareAndSwap(nil, &next)
+		awaited := f.Awaited.Load()
+		if awaited == nil || f.Index.Load() >= index { // publish was called in the meantime
+			continue
+		}
+		select {
+		case <-*awaited:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// snapshot writes a view to raft's snapshot store.
+type snapshot struct{ view *kv.View }
+
+func (s snapshot) Persist(sink raft.SnapshotSink) error { return storage.WriteSnapshot(sink, s.view) }
+
+func (s snapshot) Release() {}

@@ -1,0 +1,124 @@
+package peer
+
+import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+)
+
+// Every connection between two members begins with a handshake, in which both prove that they know the key of their
+// cluster. The caller sends a Hello, the acceptor a challenge, the caller its credentials, and the acceptor a HelloReply.
+// A proof is an HMAC (RFC 2104) over the hello and both nonces, so it is worthless on another connection. An Introduction,
+// which every node gives to any program, proves nothing either.
+//
+// A node with an empty data directory has no key. The members connect to it at the address with which it was admitted, and
+// the first one sends the key. The node accepts the key only if a node in its own settings has the same key. A member that has
+// authenticated itself before has the key, so a process that asks for it in the member's place gets none.
+//
+// Without TLS, an attacker who reads the traffic of such a first connection learns the key.
+
+// challenge is the acceptor's response to a Hello.
+type challenge struct {
+	Nonce string `json:"nonce,omitempty"`
+	// Proof shows that the acceptor knows the key of the cluster that the hello names.
+	Proof string `json:"proof,omitempty"`
+	// NeedsKey asks for the key, because the acceptor's data directory belongs to no cluster yet.
+	NeedsKey bool `json:"needs_key,omitempty"`
+	// Successor is the acceptor's cluster if it succeeds the cluster that the hello names.
+	Successor string `json:"successor,omitempty"`
+	Error     string `json:"error,omitempty"` // why the acceptor ends the handshake
+}
+
+// credentials are the caller's response to a challenge.
+type credentials struct {
+	Proof string `json:"proof"`
+	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The caller sends it only if the
+	// challenge asks for the key.
+	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
+}
+
+// The kinds of proofs, by the node that makes them. A proof of one kind is not valid as another kind.
+const (
+	byAcceptor     = "acceptor"
+	byCaller       = "caller"
+	bySuccessor    = "successor"    // followed by the successor's id
+	byIntroduction = "introduction" // see Introduction.Knows
+)
+
+// ErrNoKey means that a node has not proven that it belongs to the cluster whose member it claims to be.
+var ErrNoKey = errors.New("no proof that the node knows the cluster's key")
+
+// prove returns a proof of this kind for parts of the handshake.
+func prove(key, kind string, parts ...string) string {
+	mac := hmac.New(sha256.New, []byte(key))
+	for _, part := range append([]string{kind}, parts...) {
+		mac.Write(binary.BigEndian.AppendUint32(nil, uint32(len(part))))
+		mac.Write([]byte(part))
+	}
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
+// proves reports whether proof was made with this key, for this kind and these parts. An empty key proves nothing.
+func proves(proof, key, kind string, parts ...string) bool {
+	return key != "" && hmac.Equal([]byte(proof), []byte(prove(key, kind, parts...)))
+}
+
+func newNonce() string { return rand.Text() }
+
+// challenge returns the response to a hello, and an error if the connection ends with it. raw is the hello as it was sent.
+func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
+	c := challenge{Nonce: newNonce()}
+	key, own := p.Node.Identity().KeyOf(h.Cluster), p.Node.Identity().Cluster
+	_, refused := membership.Receive(p.Node.Self(), h.membership())
+	switch {
+	case refused == nil && key == "":
+		c.NeedsKey = true
+	case refused == nil:
+		c.Proof = prove(key, byAcceptor, string(kind), string(raw), c.Nonce)
+	default:
+		if c.Error = refused.Error(); key != "" && h.Cluster != own {
+			c.Successor, c.Proof = own, prove(key, bySuccessor+own, string(kind), string(raw), c.Nonce)
+		}
+	}
+	return c, refused
+}
+
+// answer returns the caller's credentials for a challenge, or an error if the handshake cannot succeed.
+func (p *Port) answer(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
+	key := p.Node.Identity().KeyOf(h.Cluster)
+	transcript := []string{string(kind), string(raw), c.Nonce}
+	out := credentials{Proof: prove(key, byCaller, transcript...)}
+	switch {
+	case c.Successor != "" && proves(c.Proof, key, bySuccessor+c.Successor, transcript...):
+		p.Succeeded(c.Successor, addr)
+		return out, fmt.Errorf("%w, which succeeds this node's cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor)
+	case c.Error != "":
+		return out, errors.New(c.Error)
+	case c.NeedsKey && p.Starts.knows(h.To):
+		return out, fmt.Errorf("%w: member %s had the key before, and another process answers at its address", ErrNoKey, h.To)
+	case c.NeedsKey:
+		out.Lineage = p.Node.Identity().Lineage()
+	case !proves(c.Proof, key, byAcceptor, transcript...):
+		return out, ErrNoKey
+	}
+	return out, nil
+}
+
+// authenticate returns an error unless the credentials show that the caller belongs to the cluster which its hello names.
+func (p *Port) authenticate(c challenge, r credentials, kind byte, h Hello, raw []byte) error {
+	key := p.Node.Identity().KeyOf(h.Cluster)
+	if c.NeedsKey && len(r.Lineage) > 0 && r.Lineage[0].Cluster == h.Cluster {
+		key = r.Lineage[0].Key
+	}
+	if !proves(r.Proof, key, byCaller, string(kind), string(raw), c.Nonce) {
+		return fmt.Errorf("%s claims to be member %s of cluster %s: %w", h.From, h.Member, h.Cluster, ErrNoKey)
+	}
+	return nil
+}

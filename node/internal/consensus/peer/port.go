@@ -1,0 +1,448 @@
+// Package peer has a node's port for the other members. On each connection, both sides first prove that they are members
+// (authenticate.go). The connections carry raft's RPCs, the requests of other packages (Question), and probes, for which
+// JSON would be too slow. Package membership decides which members a node accepts.
+package peer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+)
+
+// The kinds of connections. The kind is the first byte that the caller sends.
+const (
+	StreamRaft    = 'R' // raft's RPCs
+	streamCluster = 'C' // one Question and its response, in JSON frames
+	StreamWatch   = 'W' // no data: the end of the connection shows that the process has ended
+	StreamTerm    = 'T' // probes for the node's term
+	StreamIndex   = 'I' // probes for the log index that a read must wait for
+	StreamInquiry = 'Q' // one Inquiry, without a handshake
+)
+
+// probeIdle is how long a connection for probes stays open without one.
+const probeIdle = time.Minute
+
+// Hello is the first frame of a connection. It names the calling member and the member that it wants to reach, because
+// an address identifies neither.
+type Hello struct {
+	Cluster string `json:"cluster"`
+	From    string `json:"from"`   // name of the caller, for logs
+	Member  string `json:"member"` // member id of the caller
+	To      string `json:"to"`     // id of the member that the caller wants to reach
+	Run     string `json:"run"`    // random name of this run of the caller's process
+	Nonce   string `json:"nonce"`
+	startHistory
+}
+
+// HelloReply is the last frame of the handshake.
+type HelloReply struct {
+	Error string `json:"error,omitempty"`
+	Run   string `json:"run"` // as in Hello, but of the acceptor
+	// Patience is for how long the acceptor promises not to elect another leader after it has accepted an append. 0 means no
+	// promise: see transport.Contact.LeaseUntil.
+	Patience time.Duration `json:"patience,omitempty"`
+	// Format is the newest format of the state that the acceptor can read; 0 means the first format.
+	Format uint64 `json:"format,omitempty"`
+	startHistory
+	Older bool `json:"older,omitempty"` // the caller's data directory is an older copy
+}
+
+// Port is a node's port for the other members. It implements raft.StreamLayer, and answers the cluster's other requests on
+// the same port, as Consul and rqlite do. It is open before raft runs, since new nodes ask each other which member they are.
+// Until then, it refuses raft's connections.
+type Port struct {
+	Config
+	ln     *connlimit.Listener // limits the connections that are not authenticated yet
+	self   Hello               // without Cluster, To and Nonce
+	rarely *zap.Logger         // logs each message at most once a minute
+
+	Handlers atomic.Pointer[Handlers] // nil until raft runs
+	RaftOpen atomic.Bool              // accept and open connections for raft
+	streams  chan net.Conn
+	ctx      context.Context // ends when the port closes
+	end      context.CancelFunc
+	wg       sync.WaitGroup
+
+	locations sync.Map // Location by member id
+
+	mu   sync.Mutex
+	open map[*inbound]streamsOf // connections that peers have opened; the value is zero during the handshake
+}
+
+// Config has the settings of a Port. The port calls its functions from any goroutine.
+type Config struct {
+	Listen   string // host:port
+	Run      string // random name of this run of the node's process
+	Node     Node
+	Starts   *Starts
+	Answered func(peer string, v HelloReply) // a member has accepted a connection for raft, which has not been used yet
+	Outdated func(error)                     // a member reports that this node's data directory is an older copy
+	// Succeeded is called when the node at a member's address has proven that its cluster succeeds this node's.
+	Succeeded func(cluster, addr string)
+	Failed    func(error)   // the port cannot accept connections any more
+	Patience  time.Duration // for HelloReply.Patience
+	Timeout   time.Duration // for connecting, and for a request and its response
+	Certs     *certs.Store  // nil if TLS is off
+	TLS       certs.Mode
+	Log       *zap.Logger
+}
+
+// Timeout returns the time limit for connecting to another node, and for a request and its response. Nodes that are far
+// from each other have a longer heartbeat timeout, and need more time for requests too.
+func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 2*heartbeat) }
+
+// Handlers answer the requests that need raft.
+type Handlers struct {
+	Questions map[string]Handler
+	Probes    map[byte]func(member string, number uint64) Answer // by kind of stream; the arguments are the asker and the probe
+	Ended     func()                                             // called when a connection that a peer has opened for raft ends
+}
+
+// Location is the address at which a member was reached last, and the run of its process that answered there.
+type Location struct{ Addr, Run string }
+
+// Node is what the port needs to know about its node.
+type Node interface {
+	Self() membership.Self
+	Identity() datadir.Identity // of the data directory
+	// Admit returns an error unless the node accepts the caller as a member. lineage has the keys that the caller sent,
+	// and is nil if the node has the cluster's key already.
+	Admit(h membership.Hello, lineage []datadir.Predecessor) error
+	AddressesOf(member string) []string
+	NameOf(member string) string // "" if the node does not know the member
+	Receive(q Inquiry) Introduction
+}
+
+var _ raft.StreamLayer = (*Port)(nil)
+
+// Listen opens the port. Serve must be called to accept connections.
+func Listen(cfg Config) (*Port, error) {
+	ln, err := net.Listen("tcp", cfg.Listen)
+	if err != nil {
+		return nil, fmt.Errorf("open the raft port: %w", err)
+	}
+	cfg.Log = cfg.Log.Named("port")
+	self := cfg.Node.Self()
+	ctx, end := context.WithCancel(context.Background())
+	return &Port{
+		Config:  cfg,
+		ln:      connlimit.New(ln, connlimit.ForOthers(connlimit.Files()), cfg.Log),
+		self:    Hello{From: self.Name, Member: self.ID, Run: cfg.Run, startHistory: cfg.Starts.history()},
+		streams: make(chan net.Conn),
+		rarely:  cfg.Log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0) })),
+		ctx:     ctx,
+		end:     end,
+		open:    make(map[*inbound]streamsOf),
+	}, nil
+}
+
+// Serve starts to accept connections, until Close.
+func (p *Port) Serve() {
+	p.wg.Go(func() {
+		for {
+			c, err := p.ln.Accept()
+			if err != nil {
+				if !errors.Is(err, net.ErrClosed) {
+					p.Failed(fmt.Errorf("the raft port failed: %w", err))
+				}
+				return
+			}
+			in := &inbound{Conn: c, raw: c, port: p}
+			if !p.ln.Admit(&in.Client, in, connlimit.AddressOf(c)) {
+				c.Close()
+				continue
+			}
+			p.wg.Go(func() { p.handle(in) })
+		}
+	})
+}
+
+// inbound is a connection that a peer has opened.
+type inbound struct {
+	connlimit.Client // limits the connections during the handshake
+	net.Conn         // encrypted after the handshake, if TLS is on
+	raw              net.Conn
+	port             *Port
+}
+
+// CloseSoon implements connlimit.Holder. The port may close a connection during the handshake to make room for another one.
+func (c *inbound) CloseSoon() { c.raw.Close() }
+
+// Close implements net.Conn. When raft closes one of its connections, it has processed everything that the peer sent.
+func (c *inbound) Close() error {
+	err := c.Conn.Close()
+	c.port.mu.Lock()
+	of := c.port.open[c]
+	delete(c.port.open, c)
+	c.port.mu.Unlock()
+	if h := c.port.Handlers.Load(); h != nil && of.kind == StreamRaft {
+		h.Ended()
+	}
+	return err
+}
+
+// handle makes the handshake, and then serves the connection.
+func (p *Port) handle(c *inbound) {
+	var kind byte
+	var peer Hello
+	err := p.count(c, streamsOf{})
+	if err == nil {
+		kind, peer, err = p.handshake(c)
+	}
+	p.ln.Release(&c.Client)
+	if err == nil && kind != StreamInquiry {
+		err = p.count(c, streamsOf{Run{peer.Member, peer.Run}, kind})
+	}
+	switch {
+	case err != nil:
+		p.Log.Debug("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(err))
+	case kind != StreamInquiry && p.serve(c, kind, peer):
+		return // raft closes the connection
+	}
+	c.Close()
+}
+
+// serve answers a member's requests until the connection ends. It returns true at once if raft has taken over the
+// connection.
+func (p *Port) serve(c net.Conn, kind byte, peer Hello) bool {
+	switch kind {
+	case StreamRaft:
+		if p.Node.Admit(peer.membership(), nil) != nil { // the directory may have changed its cluster since the handshake
+			return false
+		}
+		select {
+		case p.streams <- c:
+			return true
+		case <-p.ctx.Done():
+		}
+	case StreamWatch:
+		_, _ = io.Copy(io.Discard, c) // until either side ends
+	case StreamTerm, StreamIndex:
+		p.answerProbes(c, peer.Member, p.Handlers.Load().Probes[kind])
+	default:
+		p.serveQuestion(c, membership.Self{Cluster: peer.Cluster, ID: peer.Member, Name: peer.From})
+	}
+	return false
+}
+
+// handshake authenticates the caller of a connection, and returns the connection's kind. It also answers an Inquiry.
+func (p *Port) handshake(c *inbound) (kind byte, h Hello, err error) {
+	if err := c.SetDeadline(time.Now().Add(p.Timeout)); err != nil {
+		return 0, h, err
+	}
+	certified, err := p.encrypt(c)
+	if err != nil {
+		return 0, h, err
+	}
+	var first [1]byte
+	if _, err := io.ReadFull(c, first[:]); err != nil {
+		return 0, h, err
+	}
+	if first[0] == StreamInquiry {
+		var q Inquiry
+		if err := ReadFrame(c, &q); err != nil {
+			return 0, h, err
+		}
+		return StreamInquiry, h, WriteFrame(c, p.Node.Receive(q))
+	}
+	raw, err := readFrame(c)
+	if err == nil {
+		err = json.Unmarshal(raw, &h)
+	}
+	if err != nil {
+		return 0, h, err
+	}
+	asked, refused := p.challenge(first[0], h, raw)
+	if certified != "" && certified != h.From {
+		refused = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certified, h.From)
+		p.rarely.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(refused))
+		asked = challenge{Error: refused.Error()}
+	}
+	if err := WriteFrame(c, asked); err != nil || refused != nil {
+		return 0, h, errors.Join(refused, err)
+	}
+	var answer credentials
+	if err := ReadFrame(c, &answer); err != nil {
+		return 0, h, err
+	}
+	if refused = p.authenticate(asked, answer, first[0], h, raw); refused == nil {
+		refused = p.authorize(first[0], h, answer.Lineage)
+	}
+	v := HelloReply{Run: p.self.Run, Patience: p.Patience, Format: kv.ReadableFormat, startHistory: p.self.startHistory, Older: errors.Is(refused, ErrOlderCopy)}
+	if refused != nil {
+		v.Error = refused.Error()
+	}
+	return first[0], h, errors.Join(refused, WriteFrame(c, v), c.SetDeadline(time.Time{}))
+}
+
+// membership returns the parts of a hello that package membership checks.
+func (h Hello) membership() membership.Hello {
+	return membership.Hello{From: membership.Self{Cluster: h.Cluster, ID: h.Member, Name: h.From}, To: h.To}
+}
+
+// authorize returns an error unless this node accepts the connection of an authenticated member.
+func (p *Port) authorize(kind byte, h Hello, lineage []datadir.Predecessor) error {
+	if err := p.Node.Admit(h.membership(), lineage); err != nil {
+		return err
+	}
+	switch {
+	case h.Member == p.self.Member:
+		return fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)
+	case !slices.Contains([]byte{StreamRaft, streamCluster, StreamWatch, StreamTerm, StreamIndex}, kind):
+		return fmt.Errorf("unknown kind of stream %q", kind)
+	}
+	proven, err := p.verifyCaller(h)
+	if err == nil {
+		err = p.Starts.noteStart(h.Member, h.startHistory, proven)
+	}
+	switch {
+	case err != nil:
+		return err
+	case kind == StreamRaft && !p.awaitRaft(), kind != StreamRaft && kind != StreamWatch && p.Handlers.Load() == nil:
+		return fmt.Errorf("node %s does not run raft yet", p.self.From)
+	}
+	return nil
+}
+
+// awaitRaft waits a short time until raft runs, and reports whether it does. On a new node, raft starts only when a member
+// connects. If that member is the leader and were refused, it would not retry before its next heartbeat.
+func (p *Port) awaitRaft() bool {
+	ctx, cancel := context.WithTimeout(p.ctx, p.Timeout/4)
+	defer cancel()
+	for !p.RaftOpen.Load() && clock.Sleep(ctx, 2*time.Millisecond) {
+	}
+	return p.RaftOpen.Load()
+}
+
+// verifyCaller checks that the caller's process is the one that answers at the member's address. Otherwise, a copy of a data
+// directory that runs elsewhere could act as the member. If this node knows no address of the member, proven is false.
+func (p *Port) verifyCaller(h Hello) (proven bool, err error) {
+	if p.LastLocation(h.Member).Run == h.Run {
+		return true, nil
+	}
+	addrs := p.Node.AddressesOf(h.Member)
+	if len(addrs) == 0 {
+		return false, nil
+	}
+	ctx, cancel := context.WithTimeout(p.ctx, p.Timeout/2)
+	defer cancel()
+	addr, err := firstOf(ctx, addrs, func(ctx context.Context, addr string) (string, error) {
+		i, err := p.Inquire(ctx, addr, Inquiry{})
+		switch {
+		case err != nil:
+			err = fmt.Errorf("%s has the address %s, but does not answer there: %w", h.From, addr, err)
+		case !i.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
+			err = fmt.Errorf("%s has the address %s, but another node answers there: %w", h.From, addr, ErrNoKey)
+		case i.Member != h.Member:
+			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, i.Member, h.Member)
+		case i.Run != h.Run:
+			err = fmt.Errorf("%s runs at %s, so the caller is another process with a copy of its data directory", h.From, addr)
+		}
+		return addr, err
+	}, func(string) {})
+	if err != nil {
+		return false, err
+	}
+	p.locations.Store(h.Member, Location{addr, h.Run})
+	return true, nil
+}
+
+// LastLocation returns where a member was reached last, or the zero Location if it never was.
+func (p *Port) LastLocation(member string) Location {
+	at, _ := p.locations.Load(member)
+	l, _ := at.(Location)
+	return l
+}
+
+// Accept returns the next connection for raft. It implements net.Listener.
+func (p *Port) Accept() (net.Conn, error) {
+	select {
+	case c := <-p.streams:
+		return c, nil
+	case <-p.ctx.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+// Addr is the address that the port listens on. It implements net.Listener.
+func (p *Port) Addr() net.Addr { return p.ln.Addr() }
+
+// Close closes the port, and waits for its goroutines. raft's transport calls it after raft has shut down, and closes the
+// connections that raft has taken over itself.
+func (p *Port) Close() error {
+	p.mu.Lock()
+	p.end()
+	for c, of := range p.open {
+		if of.kind != StreamRaft {
+			c.raw.Close()
+		}
+	}
+	p.mu.Unlock()
+	p.ln.Close()
+	p.wg.Wait()
+	return nil
+}
+
+// Run identifies one run of a peer's process, by the member id and the name of the run.
+type Run struct{ Member, Name string }
+
+// streamsOf identifies the connections of one kind that one run of a peer has opened.
+type streamsOf struct {
+	Run
+	kind byte
+}
+
+// maxStreams limits the connections of one kind from one run of a peer. So a faulty member cannot use up this node's file
+// descriptors. raft's connection pool has 3.
+const maxStreams = 16
+
+// count records what a connection is used for, until it is closed. It returns an error if the peer has too many such
+// connections, or if the port is closed.
+func (p *Port) count(c *inbound, of streamsOf) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	same := 0
+	for _, other := range p.open {
+		if other == of {
+			same++
+		}
+	}
+	switch {
+	case p.ctx.Err() != nil:
+		return net.ErrClosed
+	case of.kind != 0 && same >= maxStreams:
+		return fmt.Errorf("member %s has %d connections of kind %q open, the limit", of.Member, maxStreams, of.kind)
+	}
+	p.open[c] = of
+	return nil
+}
+
+// HasRaftStreamsOf reports whether a peer has a connection for raft open to this node. If peer.Name is empty, any run of the
+// member counts, and if peer.Member is empty, any peer. Whatever raft received over earlier connections is in the log.
+func (p *Port) HasRaftStreamsOf(peer Run) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.open {
+		if s.kind == StreamRaft && (peer.Member == "" || peer.Member == s.Member) && (peer.Name == "" || peer.Name == s.Name) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,166 @@
+package peer
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+)
+
+// Question is a kind of request between members, besides raft's RPCs. Q is the request's data, and A the response's. Asks and
+// Answers are the JSON fields that hold them, and Asks also names the kind.
+type Question[Q, A any] struct{ Asks, Answers string }
+
+// frame has the only field of a request or of a response.
+type frame map[string]json.RawMessage
+
+// fieldError is the field of a response that has the text of an error.
+const fieldError = "error"
+
+// ErrUnknownQuestion means that a member does not know a kind of question, because it runs an older version.
+var ErrUnknownQuestion = errors.New("unknown question: the nodes run different versions")
+
+// Handler answers questions of one kind. from is the member that asks.
+type Handler func(from membership.Self, q json.RawMessage) (response any, err error)
+
+// HandledBy returns a Handler that calls answer for each question of this kind.
+func (k Question[Q, A]) HandledBy(answer func(from membership.Self, q Q) (A, error)) Handler {
+	return func(from membership.Self, data json.RawMessage) (any, error) {
+		var q Q
+		if err := json.Unmarshal(data, &q); err != nil {
+			return nil, err
+		}
+		a, err := answer(from, q)
+		return map[string]A{k.Answers: a}, err
+	}
+}
+
+// Ask sends a question to a member and returns the response. If the member's handler failed, the error has the text of the
+// handler's error.
+func (k Question[Q, A]) Ask(ctx context.Context, p *Port, to string, q Q) (a A, err error) {
+	c, _, err := p.Connect(ctx, streamCluster, to)
+	if err != nil {
+		return a, err
+	}
+	defer c.Close()
+	var response frame
+	if err := exchange(ctx, c, map[string]Q{k.Asks: q}, &response); err != nil {
+		return a, err
+	}
+	if failed := response[fieldError]; failed != nil {
+		var text string
+		if err := json.Unmarshal(failed, &text); err != nil || text == ErrUnknownQuestion.Error() {
+			return a, ErrUnknownQuestion
+		}
+		return a, errors.New(text)
+	}
+	err = json.Unmarshal(response[k.Answers], &a)
+	return a, err
+}
+
+// AskAll sends a question to several members at once, and calls heard with each response or error. It returns when all
+// members have answered, or their requests have failed, at the latest when ctx ends. Calls of heard never overlap.
+func (k Question[Q, A]) AskAll(ctx context.Context, p *Port, to []string, q Q, heard func(member string, a A, err error)) {
+	forAll(to, func(m string) (A, error) { return k.Ask(ctx, p, m, q) }, heard)
+}
+
+// forAll calls ask for all elements of to at once, and heard with each result. Calls of heard never overlap.
+func forAll[A any](to []string, ask func(string) (A, error), heard func(string, A, error)) {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, one := range to {
+		wg.Go(func() {
+			a, err := ask(one)
+			mu.Lock()
+			defer mu.Unlock()
+			heard(one, a, err)
+		})
+	}
+	wg.Wait()
+}
+
+// serveQuestion answers the question of a connection.
+func (p *Port) serveQuestion(c net.Conn, from membership.Self) {
+	var q frame
+	if err := c.SetReadDeadline(time.Now().Add(p.Timeout)); err != nil {
+		return
+	}
+	if err := ReadFrame(c, &q); err != nil {
+		return
+	}
+	answer := p.Handlers.Load().answer(from, q) // may take longer than p.Timeout
+	if err := c.SetWriteDeadline(time.Now().Add(p.Timeout)); err != nil {
+		return
+	}
+	_ = WriteFrame(c, answer) // the caller notices if it gets no response
+}
+
+func (a *Handlers) answer(from membership.Self, q frame) any {
+	err := ErrUnknownQuestion
+	for kind, data := range q {
+		if handle := a.Questions[kind]; handle != nil {
+			response, failed := handle(from, data)
+			if failed == nil {
+				return response
+			}
+			err = failed
+		}
+	}
+	return map[string]string{fieldError: err.Error()}
+}
+
+// maxFrameBytes is the size limit of a frame, so that unauthenticated callers cannot use much memory.
+const maxFrameBytes = 64 << 10
+
+// exchange writes a frame that holds out, and reads a frame into in. It ends with ctx.
+func exchange(ctx context.Context, c net.Conn, out, in any) error {
+	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
+	err := WriteFrame(c, out)
+	if err == nil {
+		err = ReadFrame(c, in)
+	}
+	if !stop() { // ctx has ended
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// WriteFrame writes a frame: the length of the body in four bytes, big-endian, and the body, which holds v as JSON.
+func WriteFrame(w io.Writer, v any) error {
+	body, err := json.Marshal(v)
+	if err == nil {
+		_, err = w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...))
+	}
+	return err
+}
+
+// ReadFrame reads a frame, and decodes its JSON into v.
+func ReadFrame(r io.Reader, v any) error {
+	body, err := readFrame(r)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(body, v)
+}
+
+// readFrame returns the body of a frame. It returns an error if the body is longer than maxFrameBytes.
+func readFrame(r io.Reader) ([]byte, error) {
+	var head [4]byte
+	if _, err := io.ReadFull(r, head[:]); err != nil {
+		return nil, err
+	}
+	n := binary.BigEndian.Uint32(head[:])
+	if n > maxFrameBytes {
+		return nil, fmt.Errorf("frame has %d bytes, limit is %d", n, maxFrameBytes)
+	}
+	body := make([]byte, n)
+	_, err := io.ReadFull(r, body)
+	return body, err
+}

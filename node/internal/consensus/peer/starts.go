@@ -1,0 +1,152 @@
+package peer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"go.uber.org/zap"
+)
+
+// A node that starts from an older copy of its data directory lacks the entries and votes that it has acknowledged since
+// then. Raft cannot cope with that: if another node is down, acknowledged writes may be lost, or one term may get two
+// leaders.
+//
+// Therefore, each directory counts its starts, and has the names of the last ones. On each connection, both sides state
+// their starts, and each node stores the latest start of every member. If a member then comes with an earlier start, or with
+// a different history, its directory is an older copy. All peers refuse that process, so it cannot vote or acknowledge.
+//
+// Two cases are not detected. A copy may have been made while the node ran, and restored before the next start. Or all
+// members that know of a later start may be down.
+
+// StartsFile is the name of the file with the starts in a data directory.
+const StartsFile = "starts.json"
+
+// ErrOlderCopy means that a data directory was started again after this copy of it was made.
+var ErrOlderCopy = errors.New("the data directory is an older copy")
+
+// keptRuns is how many of its last starts a directory has by name. A peer that missed more of them accepts any history.
+const keptRuns = 16
+
+// start is one start of a data directory.
+type start struct {
+	Number uint64 `json:"number"` // counts the directory's starts from 1
+	Run    string `json:"run"`    // random name of the start
+}
+
+// startHistory is what a node states about the starts of its directory.
+type startHistory struct {
+	Start uint64   `json:"start,omitempty"` // number of the current start; 0 if the peer does not state it
+	Runs  []string `json:"runs,omitempty"`  // names of the last starts, the current one at the end
+}
+
+// follows reports whether the history continues after s. It assumes so if s is older than the names in the history.
+func (h startHistory) follows(s start) bool {
+	ago := h.Start - s.Number
+	return s.Number <= h.Start && (ago >= uint64(len(h.Runs)) || h.Runs[uint64(len(h.Runs))-1-ago] == s.Run)
+}
+
+// Starts has the starts of this node's directory and the latest known start of each member, and stores them in a file.
+type Starts struct {
+	path string
+
+	mu   sync.Mutex
+	Kept struct {
+		Own     uint64           `json:"own"`
+		Runs    []string         `json:"runs"`
+		Members map[string]start `json:"members"` // by member id
+	}
+}
+
+// OpenStarts reads the file at path, or creates it, and adds this start of the directory with the name run.
+func OpenStarts(path, run string) (*Starts, error) {
+	s := &Starts{path: path}
+	if err := datadir.ReadJSON(filepath.Dir(path), path, &s.Kept); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	if s.Kept.Members == nil {
+		s.Kept.Members = map[string]start{}
+	}
+	s.Kept.Own++
+	s.Kept.Runs = append(s.Kept.Runs, run)
+	s.Kept.Runs = s.Kept.Runs[max(0, len(s.Kept.Runs)-keptRuns):]
+	return s, datadir.WriteJSON(path, s.Kept)
+}
+
+// history returns what this node states about its own starts.
+func (s *Starts) history() startHistory { return startHistory{s.Kept.Own, s.Kept.Runs} }
+
+// knows reports whether a member has stated a start to this node before.
+func (s *Starts) knows(member string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.Kept.Members[member].Number > 0
+}
+
+// noteStart stores the start that a member states. It returns an error that wraps ErrOlderCopy if this node knows of a later
+// start of the same directory.
+//
+// If proven is false, the caller may be a copy of the member's directory elsewhere. The start is then checked but not
+// stored, because otherwise the copy could discredit the original.
+func (s *Starts) noteStart(member string, l startHistory, proven bool) error {
+	if l.Start == 0 || len(l.Runs) == 0 {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	known := s.Kept.Members[member]
+	now := start{l.Start, l.Runs[len(l.Runs)-1]}
+	switch {
+	case now == known:
+		return nil
+	case known.Number > 0 && !l.follows(known):
+		return fmt.Errorf("%w: member %s was started again after the copy was made, and this is start %d. The copy lacks acknowledged writes and votes: "+
+			"restore the newest copy, or empty the directory, and the other members send it the data", ErrOlderCopy, member, l.Start)
+	case !proven:
+		return nil
+	}
+	s.Kept.Members[member] = now
+	err := datadir.WriteJSON(s.path, s.Kept)
+	if err != nil {
+		s.Kept.Members[member] = known
+	}
+	return err
+}
+
+// Announce connects to every member, so that all of them know of this start. It blocks until it has reached all of them in one
+// round of attempts, or ctx ends. Each round lasts at most limit.
+func (p *Port) Announce(ctx context.Context, members func() []string, limit time.Duration) {
+	for wait := 100 * time.Millisecond; !p.AnnounceOnce(ctx, members(), limit); wait = min(2*wait, 10*time.Second) {
+		if !clock.Sleep(ctx, wait) {
+			return
+		}
+	}
+	p.Log.Info("all members know of this start", zap.Uint64("start", p.self.Start))
+}
+
+// AnnounceOnce makes one attempt to connect to each member, and reports whether it reached all of them. The handshake tells a
+// member of this start.
+func (p *Port) AnnounceOnce(ctx context.Context, members []string, limit time.Duration) (all bool) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	all = true
+	connect := func(member string) (net.Conn, error) {
+		c, _, err := p.Connect(ctx, streamCluster, member)
+		return c, err
+	}
+	forAll(members, connect, func(_ string, c net.Conn, err error) {
+		if err != nil { // the member is down, or has refused this node, which Connect has handled
+			all = false
+			return
+		}
+		c.Close()
+	})
+	return all
+}

@@ -1,0 +1,68 @@
+package replica
+
+import (
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+)
+
+// sink implements hclog.SinkAdapter.
+type sink struct {
+	log      *zap.Logger
+	failures *zap.Logger // for requests to other members that failed
+}
+
+// NewRaftLogger returns a logger for raft that writes to log. Repeated messages are sampled: in every ten seconds, the first ten with the
+// same text are logged, and then every hundredth. Of the requests to other members that failed, one a minute is logged.
+func NewRaftLogger(log *zap.Logger) hclog.Logger {
+	log = log.Named("raft")
+	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off}) // the level does not apply to sinks
+	l.RegisterSink(&sink{log: sampled(log, 10*time.Second, 10, 100), failures: sampled(log, time.Minute, 1, 0)})
+	return l
+}
+
+func sampled(log *zap.Logger, tick time.Duration, first, thereafter int) *zap.Logger {
+	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
+		return zapcore.NewSamplerWithOptions(c, tick, first, thereafter)
+	}))
+}
+
+// Accept writes a message of raft. Messages that raft repeats while members cannot be reached get level debug, because the node
+// itself logs that state. Failed requests share one text, so that they are sampled together.
+func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
+	zapLevel := max(zapcore.Level(level-hclog.Info), zap.DebugLevel) // zap has no level trace
+	switch msg {
+	case "failed to heartbeat to", "failed to contact",
+		"heartbeat timeout reached, starting election", "entering candidate state",
+		"pre-vote campaign failed, waiting for election timeout", "Election timeout reached, restarting election":
+		zapLevel = zap.DebugLevel
+	case "failed to make requestVote RPC", "failed to appendEntries to", "failed to pipeline appendEntries", "failed to start pipeline replication to":
+		s.failures.Warn("a request to another member failed", append(fields(args), zap.String("request", msg))...)
+		return
+	}
+	s.log.Named(name).Log(zapLevel, msg, fields(args)...)
+}
+
+// fields converts hclog's alternating keys and values to zap fields.
+func fields(args []any) []zap.Field {
+	out := make([]zap.Field, 0, len(args)/2)
+	for i := 0; i+1 < len(args); i += 2 {
+		key, value := fmt.Sprint(args[i]), args[i+1]
+		if key == "node" { // dengine uses this key for the node that writes the message
+			key = "raft_node"
+		}
+		if f, ok := value.(hclog.Format); ok {
+			value = fmt.Sprintf(fmt.Sprint(f[0]), f[1:]...)
+		}
+		if err, ok := value.(error); ok {
+			out = append(out, zap.NamedError(key, err))
+			continue
+		}
+		out = append(out, zap.String(key, fmt.Sprint(value)))
+	}
+	return out
+}

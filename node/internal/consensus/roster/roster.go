@@ -1,0 +1,354 @@
+// Package roster manages the members of a cluster. Joiner brings a node with an empty data directory into a cluster. On the
+// leader, Roster admits such nodes, promotes learners, replaces members that have lost their data, updates addresses, and
+// adds and removes members for operators. Package membership makes the decisions. This package collects the facts for them,
+// and carries them out.
+package roster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/batch"
+	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/consensus/role"
+	"github.com/dengine/dengine/node/internal/consensus/transport"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+const (
+	memberCheckPause = 250 * time.Millisecond // between two checks of the members
+	LeaderPause      = 50 * time.Millisecond  // between two attempts to find the leader
+	progressPause    = 10 * time.Millisecond  // between two requests for a learner's progress
+)
+
+// Roster changes the members while this node leads. On other nodes, it notices that this node was removed.
+type Roster struct {
+	Config
+	changing   chan struct{} // has an element while this leader changes the members or the format
+	check      chan struct{} // has an element if Run must check the members now
+	applicants sync.Map      // the last applicant with each name
+	statuses   sync.Map      // the last status of each member, by id
+	// checking has the applicants that noteApplicant checks, by name, or by id if they are members. Each is checked once at a
+	// time, because any program can ask, and its connection takes the place of another one meanwhile.
+	checking sync.Map
+}
+
+// Config has the dependencies and settings of a Roster.
+type Config struct {
+	*replica.Replica
+	election.Timeouts
+	Joiner       *Joiner
+	Port         *peer.Port
+	Contact      *transport.Contact
+	Elections    *election.Elections
+	Proposer     *batch.Proposer
+	Learner      bool // this node stays a learner
+	WriteTimeout time.Duration
+	Role         *role.Reporter
+	Log          *zap.Logger
+}
+
+// New returns a Roster for a running raft. It changes members only while Run runs.
+func New(cfg Config) *Roster {
+	return &Roster{Config: cfg, changing: make(chan struct{}, 1), check: make(chan struct{}, 1)}
+}
+
+// Handlers returns the handlers for the questions of other members.
+func (r *Roster) Handlers() map[string]peer.Handler {
+	return map[string]peer.Handler{
+		askStatus.Asks: askStatus.HandledBy(r.answerStatus),
+		askChange.Asks: askChange.HandledBy(r.answerChange),
+	}
+}
+
+// Run checks the members regularly, and makes the changes that they need, until ctx ends.
+func (r *Roster) Run(ctx context.Context) {
+	tick := time.NewTicker(memberCheckPause)
+	defer tick.Stop()
+	asked := time.Now() // when this node last asked whether it was removed
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		case <-r.check:
+		}
+		// A leader stops sending appends to a member when it removes it. raft notices that only after its own timeouts.
+		heard := r.Contact.LastAppend().At
+		switch patience := max(time.Second, r.Heartbeat); {
+		case r.Raft.State() == raft.Leader || time.Since(heard) < patience:
+			r.Role.SetOutOfService(role.Removed, "")
+		case time.Since(asked) >= patience:
+			r.askWhetherRemoved(ctx)
+			asked = time.Now()
+		}
+		r.raiseFormat(ctx)
+		for r.makeNextChange(ctx) {
+		}
+		r.announceAddresses()
+	}
+}
+
+// announceAddresses sends the leader this member's addresses if the configuration has others. A node with an empty log asks
+// to join again, because the leader that admitted it may have died with the only log entry about that.
+func (r *Roster) announceAddresses() {
+	own := r.Joiner.Own
+	now, member := r.Members().Find(own.ID)
+	if member && now.Attributes == own.Attributes || !member && r.Raft.LastIndex() > 0 {
+		return
+	}
+	if _, leads := r.Leading(); leads {
+		r.applicants.Store(own.Name, applicant{own, kv.ReadableFormat, clock.Now()})
+		return
+	}
+	if leader, refused := r.Joiner.askToJoin(); refused {
+		r.Log.Info("the leader does not admit this node", zap.String("leader", leader.Name), zap.String("reason", leader.Refused))
+	}
+}
+
+// noteApplicant records, if this node leads, that a node with an empty directory wants to join, or that a member has new
+// addresses. Any program could claim that, so the node must respond at the address that it gives. refused is the reason if
+// an applicant may not join.
+func (r *Roster) noteApplicant(address string) (leads bool, refused string) {
+	if _, leads = r.Leading(); !leads {
+		return false, ""
+	}
+	s, err := membership.ParseServer(address)
+	if err != nil {
+		return true, err.Error()
+	}
+	members, about := r.Members(), s.ID
+	if _, member := members.Find(s.ID); !member {
+		about = s.Name
+		if !r.expected(s) { // it is refused whatever answers there
+			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, Expected: r.expected}
+			return true, rules.Admit(s).Error()
+		}
+	}
+	if _, checked := r.checking.LoadOrStore(about, true); checked {
+		return true, "" // the applicant asks again
+	}
+	defer r.checking.Delete(about)
+	// The applicant waits for Timeout, and a host that is down never responds.
+	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.Joiner.Timeout/2)
+	defer cancel()
+	found := r.nodeAt(ctx, s.ID, s.Raft)
+	if found.Member != s.ID {
+		return true, fmt.Sprintf("%s does not respond at its own raft address %s", s.Name, s.Raft)
+	}
+	if format := r.FSM.Format.Load(); found.Format < format {
+		return true, fmt.Sprintf("%s runs an older version: it reads formats up to %d, and the data of this cluster has format %d: install the version of the members", s.Name, found.Format, format)
+	}
+	r.applicants.Store(s.Name, applicant{s, found.Format, clock.Now()})
+	if _, member := r.Members().Find(s.ID); !member {
+		if err := r.state(ctx).Admit(s); err != nil {
+			refused = err.Error()
+		}
+	}
+	r.CheckNow()
+	return true, refused
+}
+
+// CheckNow makes Run check the members now, instead of at its next tick.
+func (r *Roster) CheckNow() {
+	select {
+	case r.check <- struct{}{}:
+	default:
+	}
+}
+
+// makeNextChange makes the next change that the members need (membership.Next), and reports whether it made one.
+func (r *Roster) makeNextChange(ctx context.Context) bool {
+	term, leads := r.Leading()
+	if !leads || r.nothingToDo(term) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.WriteTimeout)
+	defer cancel()
+	change, err := r.change(ctx, func(s membership.State) (membership.Change, error) { return membership.Next(s), nil })
+	log := r.Log.With(zap.Stringer("change", change), zap.Uint64("term", term))
+	switch {
+	case change.Action == membership.None:
+		return false
+	case err != nil:
+		log.Info("member change failed", zap.Error(err))
+		return false
+	}
+	log.Info("members changed")
+	return true
+}
+
+// nothingToDo reports whether certainly no change is needed: there are no applicants, all members respond, and all are
+// voters or permanent learners. It sends no requests.
+func (r *Roster) nothingToDo(term uint64) bool {
+	if len(r.applying()) > 0 {
+		return false
+	}
+	for _, m := range r.Members() {
+		last := r.LastStatus(m.ID)
+		if !m.Voter && (!last.Learner || last.Term != term) || m.ID != string(r.Self) && time.Since(r.Contact.LastAck(raft.ServerID(m.ID), term)) > r.Heartbeat {
+			return false
+		}
+	}
+	return true
+}
+
+// change makes the change that decide returns, if any, and returns it once it is committed. Only one change at a time is in
+// progress, so decide always gets the present members.
+func (r *Roster) change(ctx context.Context, decide func(membership.State) (membership.Change, error)) (membership.Change, error) {
+	term, ok := r.Leading()
+	if !ok {
+		return membership.Change{}, replica.ErrNotLeader
+	}
+	select {
+	case r.changing <- struct{}{}:
+		defer func() { <-r.changing }()
+	case <-ctx.Done():
+		return membership.Change{}, membership.ErrNotSettled
+	}
+	change, err := decide(r.state(ctx))
+	if err != nil || change.Action == membership.None {
+		return change, err
+	}
+	if err := r.commit(ctx, change); err != nil {
+		return change, err
+	}
+	if change.Action == membership.Remove {
+		r.Contact.Forget(raft.ServerID(change.Server.ID))
+	}
+	if now, ok := r.Leading(); !ok || now != term {
+		return change, replica.Unknown(errors.New("this node lost its leadership in the meantime"))
+	}
+	return change, nil
+}
+
+// commit passes a change to raft and waits until it is committed. raft accepts a change only after the previous one is committed.
+func (r *Roster) commit(ctx context.Context, change membership.Change) error {
+	id, address, limit := raft.ServerID(change.Server.ID), raft.ServerAddress(change.Server.Address()), r.Port.Timeout/2
+	done := make(chan error, 1)
+	go func() { // ends when this node loses its leadership, at the latest
+		switch {
+		case change.Action == membership.Remove:
+			done <- r.Raft.RemoveServer(id, 0, limit).Error()
+		case change.Server.Voter:
+			done <- r.Raft.AddVoter(id, address, 0, limit).Error()
+		default:
+			done <- r.Raft.AddNonvoter(id, address, 0, limit).Error()
+		}
+	}()
+	select {
+	case err := <-done:
+		switch {
+		case err == nil:
+			return nil
+		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
+			return replica.ErrNotLeader
+		case errors.Is(err, raft.ErrEnqueueTimeout):
+			return membership.ErrNotSettled
+		}
+		return replica.Unknown(err)
+	case <-ctx.Done():
+		return replica.Unknown(fmt.Errorf("the change was not committed in time: %w", context.Cause(ctx)))
+	case <-r.Joiner.Ctx.Done():
+		return replica.Unknown(replica.ErrClosed)
+	}
+}
+
+// nameAllowed reports whether a node may join under a name that no member has: one that was added, or one that this node's
+// settings name and that was not removed.
+func (r *Roster) nameAllowed(name string) bool {
+	if open, decided := r.FSM.NameAllowed(name); decided {
+		return open
+	}
+	return slices.ContainsFunc(r.Joiner.Settings, func(c membership.Attributes) bool { return c.Name == name })
+}
+
+// NamesThatMayJoin returns the names that nameAllowed allows and that no member has, sorted.
+func (r *Roster) NamesThatMayJoin() []string {
+	names, members := r.FSM.AddedNames(), r.Members()
+	for _, s := range r.Joiner.Settings {
+		names = append(names, s.Name)
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return len(members.Named(name)) > 0 || !r.nameAllowed(name) })
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// expected reports whether this node's settings or the configuration have the applicant's name with its address. A node
+// whose name was added, and that no member has, may join from any address.
+func (r *Roster) expected(a membership.Server) bool {
+	named := r.Members().Named(a.Name)
+	if open, _ := r.FSM.NameAllowed(a.Name); open && len(named) == 0 {
+		return true
+	}
+	return slices.ContainsFunc(r.Joiner.Settings, func(c membership.Attributes) bool { return c.Name == a.Name && c.Raft == a.Raft }) ||
+		slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == a.Raft })
+}
+
+// addresses returns all addresses at which a member may respond: its last known one, that of its name in this node's
+// settings, and that in the configuration. Wrong addresses are harmless, because the handshake names the intended member.
+func (r *Roster) addresses(m membership.Server) []string {
+	candidates := []string{r.Port.LastLocation(m.ID).Addr}
+	for _, c := range r.Joiner.Settings {
+		if c.Name == m.Name {
+			candidates = append(candidates, c.Raft)
+		}
+	}
+	var out []string
+	for _, addr := range append(candidates, m.Raft) {
+		if addr != "" && !slices.Contains(out, addr) {
+			out = append(out, addr)
+		}
+	}
+	return out
+}
+
+// allowName records in the log whether nodes may join with a name. The error wraps ErrOldVersions if some member cannot read
+// such an entry. allowName waits for up to a heartbeat timeout for members that have not responded to this leader yet, and
+// for a newer format.
+func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error {
+	for began := clock.Now(); ; {
+		res, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpMemberName, Key: []byte(name), Allowed: allowed})
+		switch {
+		case err == nil && res.Status == kv.StatusFull:
+			return fmt.Errorf("%s: %w", name, ErrTooManyNames)
+		case !errors.Is(err, ErrOldVersions):
+			return err
+		}
+		r.CheckNow() // the format can perhaps be raised now
+		behind, allAnswer := r.membersWithout(kv.OpMemberName.Introduced())
+		if len(behind) > 0 && allAnswer || time.Since(began) > r.Heartbeat || !clock.Sleep(ctx, LeaderPause) {
+			return err
+		}
+	}
+}
+
+// applicant is a node that has asked this leader to admit it, or to update its addresses.
+type applicant struct {
+	membership.Server
+	format uint64    // the newest format that its version can read
+	asked  time.Time // of its last request
+}
+
+// applicationExpiry is how long a request to join remains valid. Applicants repeat their requests.
+const applicationExpiry = 3 * time.Second
+
+// applying returns the applicants that can read the format of the state, and whose requests have not expired.
+func (r *Roster) applying() (out []membership.Server) {
+	for _, v := range r.applicants.Range {
+		if a, _ := v.(applicant); time.Since(a.asked) <= applicationExpiry && a.format >= r.FSM.Format.Load() {
+			out = append(out, a.Server)
+		}
+	}
+	return out
+}

@@ -1,0 +1,259 @@
+package transport
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
+)
+
+// Contact records what each peer has acknowledged to this node as leader, and the last append that this node received from a
+// leader. All times are monotonic.
+type Contact struct {
+	mu      sync.Mutex
+	acked   map[raft.ServerID]ack
+	grants  map[raft.ServerID]grant
+	append  LastAppend
+	noLease uint64 // the last term that was passed to EndLeases
+}
+
+// ack is what a peer has acknowledged in a term. The times are those at which the messages were sent.
+type ack struct {
+	term     uint64
+	sent     time.Time // the last message that the peer answered
+	accepted time.Time // the last append or heartbeat that the peer accepted: only these renew its promise to elect no other node
+	appended time.Time // the last append that the peer accepted, without heartbeats, because a peer also answers these while its disk hangs
+	index    uint64    // the last entry up to which the peer's log is equal to this leader's
+}
+
+// LastAppend is the last append that raft has accepted from the transport. It does not count heartbeats, which bypass raft's main
+// loop and are also answered while the disk hangs.
+type LastAppend struct {
+	Term   uint64
+	At     time.Time
+	Commit uint64
+	// Unreadable is the error if this version could not read an entry or a snapshot that came later.
+	Unreadable error
+}
+
+// NewContact returns an empty Contact.
+func NewContact() *Contact {
+	return &Contact{acked: make(map[raft.ServerID]ack), grants: make(map[raft.ServerID]grant)}
+}
+
+// note records what a peer has acknowledged. Answers may arrive out of order.
+func (c *Contact) note(peer raft.ServerID, now ack) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.acked[peer] = c.acked[peer].later(now)
+}
+
+// noteInstalled records the answer to an InstallSnapshot request.
+func (c *Contact) noteInstalled(peer raft.ServerID, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, sent time.Time) {
+	now := ack{term: req.Term, sent: sent}
+	if resp.Success {
+		now.index = req.LastLogIndex
+	}
+	c.note(peer, now)
+}
+
+// Slowest returns the last log index of the peer that is furthest behind, of the peers that have acknowledged a message of
+// this term that was sent at since or later. It returns the largest number if there is no such peer.
+func (c *Contact) Slowest(term uint64, since time.Time) uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	index := ^uint64(0)
+	for _, a := range c.acked {
+		if a.term == term && !a.sent.Before(since) {
+			index = min(index, a.index)
+		}
+	}
+	return index
+}
+
+// noteAppended records the answer to an AppendEntries request.
+func (c *Contact) noteAppended(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time) {
+	if resp.Term != req.Term {
+		return
+	}
+	now := ack{term: req.Term, sent: sent}
+	if resp.Success {
+		now.accepted = sent
+	}
+	if resp.Success && req.PrevLogEntry > 0 { // a heartbeat names no entry
+		now.appended, now.index = sent, req.PrevLogEntry+uint64(len(req.Entries))
+	}
+	c.note(peer, now)
+}
+
+// later returns the ack of the later term, or the latest of each field if the terms are equal.
+func (a ack) later(b ack) ack {
+	switch {
+	case a.term > b.term:
+		return a
+	case a.term < b.term:
+		return b
+	}
+	return ack{a.term, latest(a.sent, b.sent), latest(a.accepted, b.accepted), latest(a.appended, b.appended), max(a.index, b.index)}
+}
+
+func latest(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+// TransferTargets returns the voters, except self, that have acknowledged an append of this term that was sent at since or
+// later. So they run, and their disks respond. The voter with the longest log comes first.
+func (c *Contact) TransferTargets(voters []raft.ServerID, self raft.ServerID, term uint64, since time.Time) []raft.ServerID {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var out []raft.ServerID
+	for _, v := range voters {
+		if a := c.acked[v]; v != self && a.term == term && a.index > 0 && !a.appended.Before(since) {
+			out = append(out, v)
+		}
+	}
+	slices.SortStableFunc(out, func(a, b raft.ServerID) int {
+		x, y := c.acked[a], c.acked[b]
+		return cmp.Or(cmp.Compare(y.index, x.index), y.appended.Compare(x.appended))
+	})
+	return out
+}
+
+func (c *Contact) noteAppend(term, commit uint64, at time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if term >= c.append.Term { // an append of an older leader may arrive late
+		c.append = LastAppend{Term: term, At: at, Commit: max(commit, c.append.Commit)}
+	}
+}
+
+// noteRejected records why entries or a snapshot were rejected, if a newer version has written them.
+func (c *Contact) noteRejected(why error) {
+	if !errors.Is(why, kv.ErrNewerVersion) {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.append.Unreadable = why
+}
+
+// LastAppend returns the last append that raft took, from the leader of the highest term so far.
+func (c *Contact) LastAppend() LastAppend {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.append
+}
+
+// ackOf returns what a peer has acknowledged in a term.
+func (c *Contact) ackOf(peer raft.ServerID, term uint64) ack {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if a := c.acked[peer]; a.term == term {
+		return a
+	}
+	return ack{}
+}
+
+// LastAck returns when the last message was sent that the peer answered in this term, or the zero time if there was none.
+func (c *Contact) LastAck(peer raft.ServerID, term uint64) time.Time {
+	return c.ackOf(peer, term).sent
+}
+
+// Matched returns the last entry up to which a member's log is equal to this leader's, and when the last append was sent that the
+// member accepted.
+func (c *Contact) Matched(peer raft.ServerID, term uint64) (index uint64, sent time.Time) {
+	a := c.ackOf(peer, term)
+	return a.index, a.appended
+}
+
+// QuorumSent returns the latest time for which the following is true: a majority of the voters has answered a message of this term
+// that was sent at that time or later. If self is a voter, it counts as if it had answered now.
+func (c *Contact) QuorumSent(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
+	return quorum(voters, self, now, func(v raft.ServerID) time.Time { return c.LastAck(v, term) })
+}
+
+// quorum returns the latest time that is not after the times of a majority of the voters. own is the time of self.
+func quorum(voters []raft.ServerID, self raft.ServerID, own time.Time, of func(raft.ServerID) time.Time) time.Time {
+	times := make([]time.Time, 0, membership.MaxMembers)
+	for _, v := range voters {
+		if v == self {
+			times = append(times, own)
+		} else {
+			times = append(times, of(v))
+		}
+	}
+	if len(times) == 0 {
+		return time.Time{}
+	}
+	slices.SortFunc(times, func(a, b time.Time) int { return b.Compare(a) })
+	return times[len(times)/2]
+}
+
+// leaseMargin is the fraction of a promise that a lease does not use (1/10), because clocks run at different speeds.
+const leaseMargin = 10
+
+// grant has the promises from the peer.HelloReply of one run of a peer's process.
+type grant struct {
+	run      string
+	since    time.Time     // when this node first connected to the run
+	patience time.Duration // after each append that it accepts, the peer elects no other node for this long
+	format   uint64        // the newest format of the state that the peer can read
+}
+
+// NotePromise records the promises of a peer. The caller calls it for each new connection, before it sends anything over it.
+func (c *Contact) NotePromise(peer raft.ServerID, run string, patience time.Duration, format uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.grants[peer].run != run {
+		c.grants[peer] = grant{run, clock.Now(), patience, format}
+	}
+}
+
+// EndLeases ends all leases of a term and of earlier terms. There will be no others in these terms.
+func (c *Contact) EndLeases(term uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.noLease = max(c.noLease, term)
+}
+
+// LeaseUntil returns when this leader's lease ends, or the zero time if it has none. Until then, a majority of the voters, self
+// included, elects no other node.
+func (c *Contact) LeaseUntil(voters []raft.ServerID, self raft.ServerID, term uint64) time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if term <= c.noLease {
+		return time.Time{}
+	}
+	unlimited := clock.Now().Add(time.Hour) // the lease of an only voter
+	return quorum(voters, self, unlimited, func(v raft.ServerID) time.Time {
+		a, g := c.acked[v], c.grants[v]
+		if a.term != term || g.patience == 0 || a.accepted.Before(g.since) {
+			return time.Time{}
+		}
+		return a.accepted.Add(g.patience - g.patience/leaseMargin)
+	})
+}
+
+// Forget deletes the records about a peer.
+func (c *Contact) Forget(peer raft.ServerID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.acked, peer)
+	delete(c.grants, peer)
+}
+
+// ReadableFormat returns the newest format of the state that a peer can read, or 0 if that is unknown.
+func (c *Contact) ReadableFormat(peer raft.ServerID) uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.grants[peer].format
+}

@@ -1,0 +1,178 @@
+package transport
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
+	"github.com/hashicorp/raft-wal/segment"
+)
+
+// raft v1.7.3 does not validate messages:
+//
+//   - It appends entries after a gap, which empties the log.
+//   - A configuration that it cannot decode causes a panic, also at each later start.
+//   - It deletes committed entries if a leader sends others.
+//   - It adopts any term, even the largest number, after which no node can be elected.
+//
+// So this file first checks each message by the rules that every correct leader and candidate follows. It does not check
+// whether the sender is a member, because this node's list of members may be outdated.
+
+const (
+	// maxTermLeap is the largest difference between the term of a message and this node's term. It is enough for ten elections a
+	// second during 13 years, and so small that a few wrong messages cannot use up the terms.
+	maxTermLeap = 1 << 32
+	// maxLogIndex is larger than any real index, and so small that later additions cannot overflow.
+	maxLogIndex = 1 << 62
+	// maxPeerAddr is the size limit of the address that raft stores with a vote: a host name of 253 bytes, and a port.
+	maxPeerAddr = 253 + len(":65535")
+	// maxStoredEntry is the size limit of an entry. raft-wal also writes longer entries, but cannot read them. The difference of
+	// 1 KiB is for the metadata that raft-wal stores with an entry.
+	maxStoredEntry = segment.MaxEntrySize - 1<<10
+)
+
+// position is the state of this node when a message arrives.
+type position struct {
+	self   raft.ServerID
+	term   uint64
+	leader raft.ServerID // of the term; "" if it is unknown
+	commit uint64
+	log    interface{ GetLog(uint64, *raft.Log) error }
+	entry  *kv.Entry // buffer for decoding
+}
+
+// check returns an error if no correct peer would send the message in this position.
+func (p position) check(message any) error {
+	m, ok := message.(raft.WithRPCHeader)
+	if !ok {
+		return fmt.Errorf("unknown type %T", message)
+	}
+	if err := p.checkSender(m.GetRPCHeader()); err != nil {
+		return err
+	}
+	switch q := message.(type) {
+	case *raft.AppendEntriesRequest:
+		return errors.Join(p.checkLeader(q.ID, q.Term), p.checkAppend(q))
+	case *raft.InstallSnapshotRequest:
+		return errors.Join(p.checkLeader(q.ID, q.Term), p.checkSnapshot(q))
+	case *raft.RequestVoteRequest:
+		return p.checkCandidate(q.Term, q.LastLogTerm, q.LastLogIndex)
+	case *raft.RequestPreVoteRequest:
+		return p.checkCandidate(q.Term, q.LastLogTerm, q.LastLogIndex)
+	case *raft.TimeoutNowRequest:
+		// A leader that was paused during a transfer may send this message much later, in a term with leases.
+		if raft.ServerID(q.ID) != p.leader || !bytes.Equal(q.Addr, termOfTransfer(p.term)) {
+			return errors.New("a transfer of leadership from a node that does not lead in the current term")
+		}
+	}
+	return nil
+}
+
+func (p position) checkSender(h raft.RPCHeader) error {
+	switch {
+	case h.ProtocolVersion != raft.ProtocolVersionMax:
+		return fmt.Errorf("the message has version %d of raft's protocol, this node supports version %d", h.ProtocolVersion, raft.ProtocolVersionMax)
+	case len(h.ID) == 0 || len(h.Addr) == 0 || len(h.Addr) > maxPeerAddr:
+		return errors.New("the message has no valid sender")
+	case raft.ServerID(h.ID) == p.self:
+		return errors.New("the message names this node itself as the sender")
+	}
+	return nil
+}
+
+// checkTerm returns an error if a term is too far ahead of this node's term.
+func checkTerm(now, term uint64) error {
+	if term > now && term-now > maxTermLeap {
+		return fmt.Errorf("the message has term %d, this node has term %d: no cluster has had so many elections", term, now)
+	}
+	return nil
+}
+
+// checkLeader checks the sender of a leader's message. A term has at most one leader (Raft, figure 3: Election Safety).
+func (p position) checkLeader(id []byte, term uint64) error {
+	if term == p.term && p.leader != "" && p.leader != raft.ServerID(id) {
+		return fmt.Errorf("%s leads in term %d, not %s", p.leader, term, id)
+	}
+	return checkTerm(p.term, term)
+}
+
+func (p position) checkCandidate(term, lastTerm, lastIndex uint64) error {
+	if lastTerm >= term || lastIndex > maxLogIndex {
+		return fmt.Errorf("no candidate of term %d can have entry %d of term %d", term, lastIndex, lastTerm)
+	}
+	return checkTerm(p.term, term)
+}
+
+func (p position) checkAppend(q *raft.AppendEntriesRequest) error {
+	if q.PrevLogEntry > maxLogIndex || q.PrevLogTerm > q.Term {
+		return fmt.Errorf("no leader of term %d can have entry %d of term %d", q.Term, q.PrevLogEntry, q.PrevLogTerm)
+	}
+	last, term := q.PrevLogEntry, q.PrevLogTerm
+	for _, e := range q.Entries {
+		switch {
+		case e == nil:
+			return errors.New("an entry is missing")
+		case e.Index != last+1:
+			return fmt.Errorf("entry %d follows entry %d", e.Index, last)
+		case e.Term < term || e.Term > q.Term || e.Term == 0:
+			return fmt.Errorf("entry %d has term %d, which is not from %d to %d", e.Index, e.Term, term, q.Term)
+		}
+		if err := p.checkEntry(e); err != nil {
+			return fmt.Errorf("entry %d: %w", e.Index, err)
+		}
+		if err := p.checkCommitted(e); err != nil {
+			return err
+		}
+		last, term = e.Index, e.Term
+	}
+	return nil
+}
+
+// checkCommitted returns an error if the entry would replace a committed one. Each later leader has all committed entries
+// (Raft, figure 3: Leader Completeness).
+func (p position) checkCommitted(e *raft.Log) error {
+	if e.Index > p.commit {
+		return nil
+	}
+	var here raft.Log
+	if p.log.GetLog(e.Index, &here) != nil || here.Term == e.Term {
+		return nil
+	}
+	return fmt.Errorf("entry %d is committed here with term %d, but the sender has it with term %d: "+
+		"the sender leads another cluster, or the nodes that elected it have lost their data", e.Index, here.Term, e.Term)
+}
+
+// checkEntry returns an error if this node could not store the entry, read it again or apply it.
+func (p position) checkEntry(e *raft.Log) error {
+	if size := len(e.Data) + len(e.Extensions); size > maxStoredEntry {
+		return fmt.Errorf("the entry has %d bytes, limit is %d", size, maxStoredEntry)
+	}
+	switch e.Type {
+	case raft.LogNoop, raft.LogBarrier:
+		return nil
+	case raft.LogCommand:
+		err := kv.DecodeEntry(e.Data, p.entry)
+		clear(p.entry.Commands) // they refer to the memory of the message
+		return err
+	case raft.LogConfiguration:
+		return storage.CheckMembers(e.Data)
+	}
+	return fmt.Errorf("unknown entry type %d", e.Type)
+}
+
+func (p position) checkSnapshot(q *raft.InstallSnapshotRequest) error {
+	switch {
+	case q.SnapshotVersion != raft.SnapshotVersionMax:
+		return fmt.Errorf("the snapshot has version %d, this node supports version %d", q.SnapshotVersion, raft.SnapshotVersionMax)
+	case q.LastLogIndex == 0 || q.LastLogIndex > maxLogIndex || q.LastLogTerm == 0 || q.LastLogTerm > q.Term || q.ConfigurationIndex > q.LastLogIndex:
+		return fmt.Errorf("no leader of term %d can have a snapshot up to entry %d of term %d with the members of entry %d",
+			q.Term, q.LastLogIndex, q.LastLogTerm, q.ConfigurationIndex)
+	case q.LastLogIndex <= p.commit && (q.Term != p.term || p.leader != raft.ServerID(q.ID)):
+		// raft would restore this old state. Once this node follows the sender, answerKnown answers such a snapshot.
+		return fmt.Errorf("the snapshot ends with entry %d, but entries up to %d are committed here", q.LastLogIndex, p.commit)
+	}
+	return storage.CheckMembers(q.Configuration)
+}

@@ -1,0 +1,115 @@
+package raftlog
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/hashicorp/go-hclog"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+)
+
+// boltLog implements backend with raft-boltdb.
+type boltLog struct{ *raftboltdb.BoltStore }
+
+func (boltLog) IsMonotonic() bool     { return false }
+func (boltLog) IsFreeingSpace() bool  { return false }
+func (boltLog) ReserveBytes() uint64  { return 0 }
+func (boltLog) Files() []datadir.File { return []datadir.File{{InPlace: true}} }
+
+func openBolt(path string, joined bool, _ hclog.Logger) (backend, error) {
+	if _, err := os.Stat(path); err == nil {
+		pages, err := checkBolt(path, !joined, "conf", "logs")
+		if err == nil {
+			err = pages.compactIfLarge(path)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	b, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: boltOptions(), MsgpackUseNewTimeFormat: true})
+	if err != nil {
+		return nil, err
+	}
+	return boltLog{b}, nil
+}
+
+// compactedSuffix is appended to the name of a bbolt file while its compacted copy is being written.
+const compactedSuffix = ".shorter"
+
+// boltOptions returns the options with which every bbolt file is opened.
+func boltOptions() *bbolt.Options {
+	return &bbolt.Options{
+		Timeout:        time.Second,
+		NoFreelistSync: true, // bbolt rebuilds the free list when it opens the file
+		FreelistType:   bbolt.FreelistMapType,
+	}
+}
+
+// compactIfLarge replaces the bbolt file at path by a copy without unused pages, if these take more
+// space than the disk has free. bbolt reuses such pages but never shrinks its file, and snapshots need
+// space too.
+func (p *boltPages) compactIfLarge(path string) error {
+	next := path + compactedSuffix
+	if err := os.RemoveAll(next); err != nil { // left behind by an interrupted start
+		return err
+	}
+	if unused := uint64(len(p.used))*p.bytes - p.inUse; unused <= disk.Free(path) {
+		return nil
+	}
+	if err := p.punchHoles(path); err != nil {
+		return err
+	}
+	if p.inUse+p.inUse/4 >= disk.Free(path) { // the copy would not fit
+		return nil
+	}
+	if err := copyBolt(next, path); err != nil {
+		return errors.Join(fmt.Errorf("compact the file: %w", err), os.Remove(next))
+	}
+	if err := os.Rename(next, path); err != nil {
+		return err
+	}
+	return disk.SyncDir(filepath.Dir(path))
+}
+
+// punchHoles returns the disk space of unused pages to the file system, which makes room for the copy.
+// It has no effect if the file system does not support holes.
+func (p *boltPages) punchHoles(path string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	for from := 2; from < len(p.used); from++ { // pages 0 and 1 are the meta pages
+		to := from
+		for to < len(p.used) && !p.used[to] {
+			to++
+		}
+		if to > from && disk.PunchHole(f, int64(from)*int64(p.bytes), int64(to-from)*int64(p.bytes)) != nil {
+			break
+		}
+		from = to
+	}
+	return f.Close()
+}
+
+// copyBolt writes the contents of the bbolt file from into the new file to.
+func copyBolt(to, from string) (err error) {
+	options := boltOptions()
+	options.ReadOnly = true
+	src, err := bbolt.Open(from, 0, options)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, src.Close()) }()
+	dst, err := bbolt.Open(to, 0o600, boltOptions())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, dst.Close()) }()
+	return bbolt.Compact(dst, src, 16<<20)
+}

@@ -1,0 +1,51 @@
+package raftlog
+
+import (
+	"bytes"
+	"path/filepath"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// If a bbolt file with many unused pages has filled the disk, the next start compacts the file. That works
+// even if the pages in use take more space than the disk has free.
+func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
+	const entry = 1 << 20
+	disks := harness.NewSmallDisks(t)
+	dir := t.TempDir()
+	disks.Mount(dir, 64<<10)
+	path := filepath.Join(dir, "raft.db")
+	b, err := openBolt(path, false, hclog.NewNullLogger())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range uint64(16) {
+		if err := b.StoreLogs([]*raft.Log{{Index: i + 1, Data: bytes.Repeat([]byte{byte(i + 1)}, entry)}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := b.DeleteRange(1, 12); err != nil {
+		t.Fatal(err)
+	}
+	if err := b.Close(); err != nil {
+		t.Fatal(err)
+	}
+	disks.Leave(dir, 3<<10) // less than the four remaining entries take
+	if b, err = openBolt(path, true, hclog.NewNullLogger()); err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	if free := disk.Free(dir); free < 10*entry {
+		t.Errorf("after the start, %s are free, want at least %s", disk.MiB(free), disk.MiB(10*entry))
+	}
+	for i := uint64(13); i <= 16; i++ {
+		var l raft.Log
+		if err := b.GetLog(i, &l); err != nil || !bytes.Equal(l.Data, bytes.Repeat([]byte{byte(i)}, entry)) {
+			t.Errorf("entry %d: got %d bytes and error %v, want the bytes that were written", i, len(l.Data), err)
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package raftlog
+
+import (
+	"fmt"
+	"hash/crc32"
+	"math"
+	"os"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/hashicorp/go-hclog"
+)
+
+// watchedBackend calls beforeDelete before it removes entries.
+type watchedBackend struct {
+	backend
+	beforeDelete func(lo, hi uint64)
+}
+
+func (w watchedBackend) DeleteRange(lo, hi uint64) error {
+	w.beforeDelete(lo, hi)
+	return w.backend.DeleteRange(lo, hi)
+}
+
+// The endFile names the last entry of the log after every append. It never names an entry that the log does not
+// have, even if the node is killed while it removes entries.
+func TestEndFileNamesTheLastEntry(t *testing.T) {
+	t.Parallel()
+	for kind := range backends {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			dir, err := datadir.Open(t.TempDir(), "n1", kind)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer dir.Close()
+			d, err := Open(dir, hclog.NewNullLogger())
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer d.Close()
+			readEnd := func() entryID {
+				b, err := os.ReadFile(dir.File(endFileName))
+				if err != nil {
+					t.Fatal(err)
+				}
+				e, err := parseLine(b)
+				if err != nil {
+					t.Fatal(err)
+				}
+				return e
+			}
+			removals := 0
+			d.backend = watchedBackend{d.backend, func(lo, hi uint64) {
+				removals++
+				last, err := d.LastIndex()
+				if end := readEnd(); err != nil || (hi >= last && end.index >= lo) {
+					t.Errorf("the entries %d to %d, the last of the log, are removed while the file names %+v (%v)", lo, hi, end, err)
+				}
+			}}
+			for i, step := range []struct {
+				do   func() error
+				want entryID
+			}{
+				{func() error { return d.StoreLogs(entries(1, 700)) }, entryID{700, 1}},
+				{func() error { return d.DeleteRange(1, 100) }, entryID{700, 1}},
+				{func() error { return d.DeleteRange(445, 700) }, entryID{444, 0}}, // package storage removes an end in chunks, the last one first
+				{func() error { return d.DeleteRange(301, 444) }, entryID{300, 0}},
+				{func() error { return d.StoreLogs(entries(301, 302)) }, entryID{302, 1}},
+				{func() error { return d.DeleteRange(101, 302) }, entryID{100, 0}},
+				{func() error { return d.StoreLogs(entries(900, 901)) }, entryID{901, 1}},
+			} {
+				if err := step.do(); err != nil || readEnd() != step.want {
+					t.Errorf("step %d: the file names %+v, want %+v (%v)", i, readEnd(), step.want, err)
+				}
+			}
+			if removals != 4 {
+				t.Errorf("the backend removed entries %d times, want 4", removals)
+			}
+		})
+	}
+}
+
+// The format of the endFile stays the same, so that this version can read the files of earlier ones.
+func TestEndFileFormat(t *testing.T) {
+	t.Parallel()
+	for e, want := range map[entryID]string{
+		{}:                               "00000000000000000000 00000000000000000000 ",
+		{index: 42, term: 7}:             "00000000000000000042 00000000000000000007 ",
+		{math.MaxUint64, math.MaxUint64}: "18446744073709551615 18446744073709551615 ",
+	} {
+		want += fmt.Sprintf("%08x\n", crc32.Checksum([]byte(want), castagnoli))
+		if got := string(e.line()); got != want {
+			t.Errorf("%+v is written as %q, want %q", e, got, want)
+		}
+		if got, err := parseLine(e.line()); got != e || err != nil {
+			t.Errorf("%+v is read as %+v (%v)", e, got, err)
+		}
+	}
+}

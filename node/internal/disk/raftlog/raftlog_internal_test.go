@@ -1,0 +1,100 @@
+package raftlog
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// After raft has replaced conflicting entries at the end of the log, a restart finds all entries. raft-wal
+// v0.4.0 could read none of the entries before the conflict (its issue 31), and the node could not start.
+func TestLogAfterItsEndWasDropped(t *testing.T) {
+	t.Parallel()
+	for kind, b := range backends {
+		path := filepath.Join(t.TempDir(), b.file)
+		open := func() backend {
+			d, err := b.open(path, false, hclog.NewNullLogger())
+			if err != nil {
+				t.Fatal(err)
+			}
+			return d
+		}
+		entries := func(first, last uint64, data string) []*raft.Log {
+			var out []*raft.Log
+			for i := first; i <= last; i++ {
+				out = append(out, &raft.Log{Index: i, Term: 1, Data: fmt.Appendf(nil, "%s %d", data, i)})
+			}
+			return out
+		}
+		d := open()
+		for _, err := range []error{
+			d.StoreLogs(entries(1, 10, "old")), d.DeleteRange(8, 10), d.StoreLogs(entries(8, 9, "new")), d.Close(),
+		} {
+			if err != nil {
+				t.Fatalf("%s: %v", kind, err)
+			}
+		}
+		d = open()
+		for _, want := range append(entries(1, 7, "old"), entries(8, 9, "new")...) {
+			var got raft.Log
+			if err := d.GetLog(want.Index, &got); err != nil || string(got.Data) != string(want.Data) {
+				t.Errorf("%s: entry %d is %q (%v), want %q", kind, want.Index, got.Data, err, want.Data)
+			}
+		}
+		if last, err := d.LastIndex(); err != nil || last != 9 {
+			t.Errorf("%s: the last entry is %d (%v), want 9", kind, last, err)
+		}
+		if err := d.Close(); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// If only one file of a log is left in a data directory, the node does not take the directory for a new one.
+func TestLogWithoutIdentity(t *testing.T) {
+	t.Parallel()
+	for kind := range backends {
+		path := t.TempDir()
+		dir, err := datadir.Open(path, "n1", kind)
+		if err != nil {
+			t.Fatal(err)
+		}
+		d, err := Open(dir, hclog.NewNullLogger())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(d.Close(), dir.Close()); err != nil {
+			t.Fatal(err)
+		}
+		files, err := os.ReadDir(path)
+		if err != nil || len(files) != 5 { // with LOCK and node.json
+			t.Fatal(files, err)
+		}
+		for _, f := range files {
+			if f.Name() == "LOCK" || f.Name() == "node.json" {
+				continue
+			}
+			rest := t.TempDir()
+			if err := os.Rename(filepath.Join(path, f.Name()), filepath.Join(rest, f.Name())); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := datadir.Open(rest, "n1", kind); !errors.Is(err, datadir.ErrDamaged) {
+				t.Errorf("a directory with nothing but %s: got error %v, want %v", f.Name(), err, datadir.ErrDamaged)
+			}
+		}
+	}
+}
+
+func entries(from, to uint64) []*raft.Log {
+	var out []*raft.Log
+	for i := from; i <= to; i++ {
+		out = append(out, &raft.Log{Index: i, Term: 1, Data: fmt.Appendf(nil, "entry %d", i)})
+	}
+	return out
+}

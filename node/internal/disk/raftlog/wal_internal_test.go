@@ -1,0 +1,120 @@
+package raftlog
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// openTestWAL opens the log in dir until the test ends.
+func openTestWAL(t *testing.T, dir string) walLog {
+	t.Helper()
+	d, err := openWAL(dir, false, hclog.NewNullLogger())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = d.Close() })
+	return d.(walLog) // openWAL returns no other type
+}
+
+// dropSegments writes several segments and then removes all entries but the last, whose index it returns.
+func dropSegments(t *testing.T, d walLog) (last uint64) {
+	t.Helper()
+	entry := []byte(strings.Repeat("x", 1<<20))
+	for last < 150 {
+		var batch []*raft.Log
+		for range 10 {
+			last++
+			batch = append(batch, &raft.Log{Index: last, Term: 1, Data: entry})
+		}
+		if err := d.StoreLogs(batch); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := d.DeleteRange(1, last-1); err != nil {
+		t.Fatal(err)
+	}
+	return last
+}
+
+func files(t *testing.T, dir, pattern string) []string {
+	t.Helper()
+	found, err := filepath.Glob(filepath.Join(dir, pattern))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return found
+}
+
+// DeleteRange and later appends do not wait until the files of the removed entries are gone. The next start
+// removes files that are left.
+func TestSegmentsAreRemovedInTheBackground(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "wal")
+	d := openTestWAL(t, dir)
+	d.filer.remover.close()
+	last := dropSegments(t, d)
+	if n := len(files(t, dir, "*"+removedSuffix)); n < 2 {
+		t.Fatalf("%d segments wait to be removed, want at least 2", n)
+	}
+	if n := len(files(t, dir, "*.wal")); n > 2 {
+		t.Errorf("the log still has %d segments, want at most 2", n)
+	}
+	if err := d.StoreLog(&raft.Log{Index: last + 1, Term: 1, Data: []byte("next")}); err != nil {
+		t.Error(err)
+	}
+	if err := d.Close(); err != nil {
+		t.Fatal(err)
+	}
+
+	d = openTestWAL(t, dir)
+	if left := files(t, dir, "*"+removedSuffix); len(left) > 0 {
+		t.Errorf("after a start, %v are left", left)
+	}
+	var l raft.Log
+	if err := d.GetLog(last+1, &l); err != nil || string(l.Data) != "next" {
+		t.Errorf("entry %d is %q (%v), want \"next\"", last+1, l.Data, err)
+	}
+	if first, err := d.FirstIndex(); first != last || err != nil {
+		t.Errorf("the log begins with entry %d (%v), want %d", first, err, last)
+	}
+}
+
+func TestSegmentsAreRemoved(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "wal")
+	dropSegments(t, openTestWAL(t, dir))
+	harness.Eventually(t, "the removal of the segments", func() error {
+		if left := files(t, dir, "*"+removedSuffix); len(left) > 0 {
+			return fmt.Errorf("%v are left", left)
+		}
+		return nil
+	})
+}
+
+// A walRemover removes a file in pieces, and stops after the current piece when it is closed.
+func TestRemoverStops(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	r, err := newWALRemover(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(dir, "a"+removedSuffix)
+	const size = 4*truncateBytes + 1
+	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
+		t.Fatal(err)
+	}
+	r.close()
+	r.remove(path)
+	if info, err := os.Stat(path); err != nil || info.Size() != size-truncateBytes {
+		t.Errorf("the file is now %+v (%v), want it truncated once, to %d bytes", info, err, size-truncateBytes)
+	}
+}

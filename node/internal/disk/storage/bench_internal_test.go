@@ -1,0 +1,59 @@
+package storage
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/hashicorp/raft"
+)
+
+// BenchmarkVote measures how long writing a term or a vote takes.
+func BenchmarkVote(b *testing.B) {
+	s := openIn(b, b.TempDir(), raftlog.Bolt)
+	for i := range uint64(b.N) {
+		if err := s.SetTerm(i); err != nil {
+			b.Fatal(err)
+		}
+	}
+}
+
+// BenchmarkCheckLog measures how long a start takes to verify the log of a node that is about to take a
+// snapshot: 18,432 entries of 1 KiB.
+func BenchmarkCheckLog(b *testing.B) {
+	for _, kind := range kinds {
+		b.Run(kind, func(b *testing.B) {
+			dir, err := datadir.Open(b.TempDir(), "n1", kind)
+			if err != nil {
+				b.Fatal(err)
+			}
+			defer dir.Close()
+			s, err := openDir(dir)
+			if err != nil {
+				b.Fatal(err)
+			}
+			for from := uint64(1); from < 18_432; from += 64 {
+				logs := entries(from, from+63)
+				for _, l := range logs {
+					l.Data = make([]byte, 1<<10)
+				}
+				if err := s.StoreLogs(logs); err != nil {
+					b.Fatal(err)
+				}
+			}
+			if err := errors.Join(s.Close(), dir.Change(func(i *datadir.Identity) { i.Joined = true })); err != nil {
+				b.Fatal(err)
+			}
+			for b.Loop() {
+				s, err := openDir(dir)
+				if err == nil {
+					err = errors.Join(s.check(0, func(*raft.Log) {}), s.Close())
+				}
+				if err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}

@@ -1,0 +1,183 @@
+package storage
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/raft"
+)
+
+// damage is a way to damage a file.
+type damage struct {
+	name  string
+	apply func(path string) error
+}
+
+func truncateTo(size int64) damage {
+	return damage{fmt.Sprintf("truncated to %d bytes", size), func(path string) error { return os.Truncate(path, size) }}
+}
+
+func flipBit(offset int64, bit int) damage {
+	return damage{fmt.Sprintf("bit %d of byte %d flipped", bit, offset), func(path string) error { return harness.FlipBit(path, offset, bit) }}
+}
+
+// damages returns the ways in which the test damages file f: removing it, truncating it, and flipping single
+// bits. In a small file, it flips one bit of each byte.
+func damages(f harness.DirFile, rnd *rand.Rand, flips int) []damage {
+	out := []damage{{"removed", os.Remove}}
+	for _, size := range []int64{0, 1, f.Size / 2, int64(len(f.Data)) / 2, int64(len(f.Data)) - 1, f.Size - 4096, f.Size - 1} {
+		if size >= 0 && size < f.Size {
+			out = append(out, truncateTo(size))
+		}
+	}
+	if len(f.Data) <= 512 { // the votes
+		for offset := range f.Data {
+			out = append(out, flipBit(int64(offset), rnd.IntN(8)))
+		}
+		return out
+	}
+	for range flips {
+		out = append(out, flipBit(rnd.Int64N(int64(len(f.Data))), rnd.IntN(8)))
+	}
+	for offset := int64(0); offset < 96 && offset+4096 < int64(len(f.Data)); offset += 2 { // bbolt's meta pages
+		out = append(out, flipBit(offset, rnd.IntN(8)), flipBit(offset+4096, rnd.IntN(8)))
+	}
+	return out
+}
+
+// persisted is everything that raft reads from a Store.
+type persisted struct {
+	logs  []raft.Log
+	term  uint64
+	voted string
+}
+
+// writeStore writes a log that includes a compaction, a conflict and a vote.
+func writeStore(t *testing.T, kind, path string) {
+	t.Helper()
+	s := openIn(t, path, kind)
+	rnd := rand.New(rand.NewPCG(1, 2))
+	add := func(from, to, term uint64) {
+		for from <= to {
+			var batch []*raft.Log
+			for range 1 + rnd.IntN(5) {
+				if from <= to {
+					data := bytes.Repeat([]byte{byte(from)}, rnd.IntN(2000))
+					batch = append(batch, &raft.Log{Index: from, Term: term, Data: data, AppendedAt: time.Unix(1, 0)})
+					from++
+				}
+			}
+			if err := s.StoreLogs(batch); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	add(1, 150, 1)
+	err := errors.Join(s.DeleteRange(1, 40), s.DeleteRange(141, 150))
+	add(141, 160, 7)
+	votes := s.Votes()
+	if err := errors.Join(err, s.SetTerm(7), votes.SetUint64([]byte("LastVoteTerm"), 7), votes.Set([]byte("LastVoteCand"), []byte("n2")),
+		s.Close(), s.cfg.Dir.Change(func(i *datadir.Identity) { i.Joined = true }), s.cfg.Dir.Close()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// readStore opens the store like a node whose newest snapshot ends with entry 50, and returns what raft would
+// read.
+func readStore(kind, path string) (out persisted, err error) {
+	dir, err := datadir.Open(path, "n1", kind)
+	if err != nil {
+		return out, err
+	}
+	defer dir.Close()
+	s, err := openDir(dir)
+	if err != nil {
+		return out, err
+	}
+	defer s.Close()
+	if err := s.check(50, func(*raft.Log) {}); err != nil {
+		return out, err
+	}
+	votes := s.Votes()
+	term, err1 := votes.GetUint64([]byte("CurrentTerm"))
+	voteTerm, err2 := votes.GetUint64([]byte("LastVoteTerm"))
+	vote, err3 := votes.Get([]byte("LastVoteCand"))
+	out.term, out.voted = term, fmt.Sprint(string(vote), " in ", voteTerm)
+	first, err4 := s.FirstIndex()
+	last, err5 := s.LastIndex()
+	for i := max(first, 51); i <= last; i++ { // the snapshot covers earlier entries
+		var l raft.Log
+		err = errors.Join(err, s.GetLog(i, &l))
+		l.AppendedAt = time.Time{} // not covered by the checksum
+		out.logs = append(out.logs, l)
+	}
+	return out, errors.Join(err, err1, err2, err3, err4, err5)
+}
+
+func (s persisted) equal(o persisted) bool {
+	return s.term == o.term && s.voted == o.voted && slices.EqualFunc(s.logs, o.logs, func(a, b raft.Log) bool {
+		return a.Index == b.Index && a.Term == b.Term && a.Type == b.Type && bytes.Equal(a.Data, b.Data) && len(a.Extensions) == len(b.Extensions)
+	})
+}
+
+// If a file of the log, the term or the vote is damaged, the start either fails with an error that names the
+// file, or the damage is harmless: raft reads exactly what was written.
+func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
+	t.Parallel()
+	if harness.Race {
+		t.Skip("the files are read by one goroutine, and the race detector would watch each byte")
+	}
+	for _, kind := range kinds {
+		dir := t.TempDir()
+		writeStore(t, kind, dir)
+		files := harness.ReadDir(t, dir)
+		want, err := readStore(kind, dir)
+		if err != nil || len(want.logs) != 110 || want.term != 7 || want.voted != "n2 in 7" {
+			t.Fatalf("before any damage, got %d entries, term %d and vote %s (%v), want 110, 7 and n2 in 7", len(want.logs), want.term, want.voted, err)
+		}
+		for name, file := range files {
+			if name == "LOCK" || name == "node.json" { // node/damage_test.go covers them
+				continue
+			}
+			t.Run(fmt.Sprint(kind, " ", name), func(t *testing.T) {
+				t.Parallel()
+				rnd := rand.New(rand.NewPCG(rand.Uint64(), 0))
+				refused := 0
+				damages := damages(file, rnd, 100)
+				for _, d := range damages {
+					dir := t.TempDir()
+					files.Write(t, dir)
+					path := filepath.Join(dir, name)
+					if err := d.apply(path); err != nil {
+						t.Fatal(err)
+					}
+					switch got, err := readStore(kind, dir); {
+					case err != nil:
+						refused++
+						named := strings.Contains(err.Error(), path) ||
+							(strings.HasSuffix(path, ".wal") && strings.Contains(err.Error(), filepath.Dir(path)+": "))
+						if !errors.Is(err, datadir.ErrDamaged) || !named {
+							t.Errorf("%s: the error does not name the file, or does not wrap ErrDamaged: %v", d.name, err)
+						}
+					case !got.equal(want):
+						t.Errorf("%s: the damage was not detected: got %d entries, term %d and vote %s", d.name, len(got.logs), got.term, got.voted)
+					}
+					if err := os.RemoveAll(dir); err != nil {
+						t.Fatal(err)
+					}
+				}
+				t.Logf("%d of %d damaged files were refused", refused, len(damages))
+			})
+		}
+	}
+}

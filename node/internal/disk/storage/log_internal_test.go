@@ -1,0 +1,184 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+)
+
+var kinds = raftlog.Names()
+
+// openDir opens a Store in dir. change can modify its Config.
+func openDir(dir *datadir.Dir, change ...func(*Config)) (*Store, error) {
+	cfg := Config{
+		Dir: dir, Logger: hclog.NewNullLogger(), Failed: func(error) {}, CacheBytes: 1 << 20,
+		Timeout: time.Minute, Unstuck: func(time.Duration, string) {},
+	}
+	for _, c := range change {
+		c(&cfg)
+	}
+	return Open(cfg)
+}
+
+// openIn opens a Store in the directory path until the test ends. The test fails if the Store reports a
+// failure, unless change replaces Config.Failed.
+func openIn(t testing.TB, path, kind string, change ...func(*Config)) *Store {
+	t.Helper()
+	dir, err := datadir.Open(path, "n1", kind)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := openDir(dir, append([]func(*Config){func(c *Config) { c.Failed = func(err error) { t.Error(err) } }}, change...)...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = errors.Join(s.Close(), dir.Close()) })
+	return s
+}
+
+func entries(from, to uint64) []*raft.Log {
+	var out []*raft.Log
+	for i := from; i <= to; i++ {
+		out = append(out, &raft.Log{Index: i, Term: 1, Data: fmt.Appendf(nil, "entry %d", i)})
+	}
+	return out
+}
+
+// GetLog returns the same entries from the cache as from the disk, after appends, compactions and the removal
+// of conflicting entries.
+func TestLogCacheAgreesWithDisk(t *testing.T) {
+	t.Parallel()
+	for _, kind := range kinds {
+		for _, cache := range []int{0, 2000, 1 << 20} {
+			t.Run(fmt.Sprint(kind, cache), func(t *testing.T) {
+				t.Parallel()
+				s := openIn(t, t.TempDir(), kind, func(c *Config) { c.CacheBytes = cache })
+				checkAgainstDisk(t, s)
+			})
+		}
+	}
+}
+
+func checkAgainstDisk(t *testing.T, s *Store) {
+	steps := []struct {
+		do          func() error
+		first, last uint64
+	}{
+		{func() error { return s.StoreLogs(entries(1, 700)) }, 1, 700},
+		{func() error { return s.DeleteRange(1, 600) }, 601, 700},
+		{func() error { return s.DeleteRange(680, 700) }, 601, 679},
+		{func() error { return s.StoreLogs(entries(680, 690)) }, 601, 690},
+		{func() error { return s.DeleteRange(601, 690) }, 0, 0},
+		{func() error { return s.StoreLogs(entries(1000, 1800)) }, 1000, 1800},
+		{func() error { return s.DeleteRange(1001, 1800) }, 1000, 1000}, // newest first, in chunks
+	}
+	for i, step := range steps {
+		if err := step.do(); err != nil {
+			t.Fatal(err)
+		}
+		first, _ := s.FirstIndex()
+		last, _ := s.LastIndex()
+		if first != step.first || last != step.last {
+			t.Errorf("step %d: the log has the entries %d to %d, want %d to %d", i, first, last, step.first, step.last)
+		}
+		for index := uint64(1); index <= 1801; index += 3 {
+			var got, disk raft.Log
+			err, diskErr := s.GetLog(index, &got), s.logDisk.GetLog(index, &disk)
+			if (err == nil) != (diskErr == nil) || string(got.Data) != string(disk.Data) {
+				t.Fatalf("step %d: GetLog returns %q (%v) for entry %d, and the disk has %q (%v)", i, got.Data, err, index, disk.Data, diskErr)
+			}
+		}
+		if s.cache.bytes > s.cache.max {
+			t.Errorf("step %d: the cache holds %d bytes, limit is %d", i, s.cache.bytes, s.cache.max)
+		}
+	}
+}
+
+// A failed write to the log, or of the term, stops the node.
+func TestFailedWriteEndsTheNode(t *testing.T) {
+	t.Parallel()
+	var cause error
+	s := openIn(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.Failed = func(err error) { cause = err } })
+	if err := s.logDisk.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.StoreLogs(entries(1, 1)); err == nil || cause == nil || !strings.Contains(cause.Error(), "append to the log") {
+		t.Errorf("StoreLogs returned %v, and the node stops with %v", err, cause)
+	}
+	cause = nil
+	if err := s.SetUint64([]byte("CurrentTerm"), 1); err == nil || cause == nil {
+		t.Errorf("SetUint64 returned %v, and the node stops with %v", err, cause)
+	}
+}
+
+// If a running node reads a damaged entry, it stops with an error that names the entry. raft does not panic.
+func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
+	t.Parallel()
+	var cause error
+	path := t.TempDir()
+	if s := openIn(t, path, raftlog.Bolt); errors.Join(s.StoreLogs(entries(1, 3)), s.Close(), s.cfg.Dir.Close()) != nil {
+		t.Fatal("the log cannot be written")
+	}
+	raw, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(path, "raft.db"), MsgpackUseNewTimeFormat: true, BoltOptions: &bbolt.Options{NoFreelistSync: true}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(raw.StoreLog(&raft.Log{Index: 2, Term: 1, Data: []byte("other")}), raw.Close()); err != nil { // without a checksum
+		t.Fatal(err)
+	}
+	s := openIn(t, path, raftlog.Bolt, func(c *Config) { c.Failed = func(err error) { cause = err } })
+	returned := false
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		var l raft.Log
+		_ = s.GetLog(2, &l)
+		returned = true
+	}()
+	<-done
+	if returned || !errors.Is(cause, datadir.ErrDamaged) || !strings.Contains(fmt.Sprint(cause), filepath.Join(path, "raft.db")+": log entry 2") {
+		t.Errorf("GetLog returned: %v, want false; the node stops with %v, want an error that names entry 2", returned, cause)
+	}
+}
+
+// CheckMembers never panics, and raft can start with every configuration that it accepts.
+func FuzzMembers(f *testing.F) {
+	f.Add(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a:1"}, {ID: "b", Address: "b:1", Suffrage: raft.Nonvoter}}}))
+	f.Add(raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a:1", Suffrage: 7}}}))
+	f.Add([]byte("\x81\xa7Servers\xdd\xff\xff\xff\xff"))
+	f.Add([]byte{0xc0})
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if CheckMembers(data) != nil {
+			return
+		}
+		cfg, store := raft.DefaultConfig(), raft.NewInmemStore()
+		cfg.LocalID = "a"
+		_, trans := raft.NewInmemTransport("")
+		if err := raft.BootstrapCluster(cfg, store, store, raft.NewInmemSnapshotStore(), trans, raft.DecodeConfiguration(data)); err != nil {
+			t.Errorf("CheckMembers accepts %q, but raft does not: %v", data, err)
+		}
+	})
+}
+
+// An earlier version may have stored a configuration that raft cannot decode. A start then returns an error,
+// and raft does not panic.
+func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
+	t.Parallel()
+	s := openIn(t, t.TempDir(), raftlog.WAL)
+	if err := s.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: []byte("garbage")}); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.check(0, func(*raft.Log) {}); !errors.Is(err, datadir.ErrDamaged) || !strings.Contains(err.Error(), "the list of members") {
+		t.Errorf("got error %v, want ErrDamaged because of the list of members", err)
+	}
+}

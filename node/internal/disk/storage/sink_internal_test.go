@@ -1,0 +1,141 @@
+package storage
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/hashicorp/raft"
+)
+
+// Open returns the state that WriteSnapshot has written.
+func TestSnapshotIsWritten(t *testing.T) {
+	t.Parallel()
+	store, sink := openSink(t)
+	state := bytes.Repeat([]byte("0123456789abcdef"), 1<<16)
+	if err := WriteSnapshot(sink, bytes.NewReader(state)); err != nil {
+		t.Fatal(err)
+	}
+	_, back, err := store.Open(sink.ID())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer back.Close()
+	if got, err := io.ReadAll(back); err != nil || !bytes.Equal(got, state) {
+		t.Errorf("the state that was read differs from the one that was written (%v)", err)
+	}
+}
+
+// WriteSnapshot flushes long states piece by piece. Here, flush fails because the file is gone.
+func TestSnapshotIsPaced(t *testing.T) {
+	t.Parallel()
+	for size, flushes := range map[int]bool{1 << 10: false, 1 << 20: true} {
+		store, sink := openSink(t)
+		if err := os.Remove(filepath.Join(store.path, sink.ID()+partialSuffix, snapshotState)); err != nil {
+			t.Fatal(err)
+		}
+		if err := WriteSnapshot(sink, bytes.NewReader(make([]byte, size))); errors.Is(err, os.ErrNotExist) != flushes {
+			t.Errorf("a snapshot of %d bytes: got error %v, want it flushed: %v", size, err, flushes)
+		}
+	}
+}
+
+// Abandon ends a snapshot that is being written, without waiting for its pauses. Cancel then removes its files.
+func TestSnapshotIsAbandoned(t *testing.T) {
+	t.Parallel()
+	store, sink := openSink(t)
+	s := sink.(*snapshotSink)
+	w := disk.Paced(s, s.flush, s.pause)
+	if _, err := w.Write(make([]byte, 300<<10)); err != nil {
+		t.Fatal(err)
+	}
+	store.Abandon()
+	store.Abandon()
+	s.pause(time.Hour)
+	if _, err := w.Write([]byte("more")); !errors.Is(err, errSnapshotStopped) {
+		t.Errorf("Write after Abandon returned %v, want %v", err, errSnapshotStopped)
+	}
+	if err := sink.Cancel(); err != nil {
+		t.Error(err)
+	}
+	if left, err := filepath.Glob(filepath.Join(store.path, "*")); len(left) != 0 || err != nil {
+		t.Errorf("the files %q are left (%v)", left, err)
+	}
+}
+
+// If the leader sends a newer snapshot while this node writes its own, Close refuses the older one. This also
+// holds if the older one was already closed once, because raft records a snapshot as its last one only after
+// the second Close.
+func TestSnapshotIsOvertaken(t *testing.T) {
+	t.Parallel()
+	for _, closedBefore := range []bool{false, true} {
+		store, sink := openSink(t)
+		if closedBefore {
+			if err := sink.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		newer, err := store.Create(raft.SnapshotVersionMax, 8, 1, raft.Configuration{}, 1, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := newer.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if err := sink.Close(); !errors.Is(err, errSnapshotOvertaken) {
+			t.Errorf("closed before: %v: Close of the older snapshot returned %v, want %v", closedBefore, err, errSnapshotOvertaken)
+		}
+		if err := newer.Close(); err != nil {
+			t.Errorf("closed before: %v: second Close of the newer snapshot: %v", closedBefore, err)
+		}
+		if index := store.last().index; index != 8 {
+			t.Errorf("closed before: %v: the newest snapshot ends with entry %d, want 8", closedBefore, index)
+		}
+		if left, err := filepath.Glob(filepath.Join(store.path, "*"+partialSuffix)); len(left) != 0 || err != nil {
+			t.Errorf("closed before: %v: the incomplete snapshots %q are left (%v)", closedBefore, left, err)
+		}
+	}
+}
+
+// If this node completes its own snapshot while the leader's newer one arrives, the newer one is the newest afterwards. The node
+// would stop if it looked for the files of the other.
+func TestSnapshotsAreClosedTogether(t *testing.T) {
+	t.Parallel()
+	for range 20 {
+		store, sink := openSink(t)
+		newer, err := store.Create(raft.SnapshotVersionMax, 8, 1, raft.Configuration{}, 1, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var closed sync.WaitGroup
+		closed.Go(func() { _ = sink.Close() }) // may be overtaken
+		if err := newer.Close(); err != nil {
+			t.Error(err)
+		}
+		closed.Wait()
+		if newest := store.last(); newest.id != newer.ID() {
+			t.Fatalf("the newest snapshot is %+v, want %s", newest, newer.ID())
+		}
+	}
+}
+
+// openSink begins a snapshot that ends with entry 7.
+func openSink(t *testing.T) (*Snapshots, raft.SnapshotSink) {
+	t.Helper()
+	store := openIn(t, t.TempDir(), raftlog.Bolt).Snapshots
+	sink, err := store.Create(raft.SnapshotVersionMax, 7, 1, raft.Configuration{}, 1, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Stat(filepath.Join(store.path, sink.ID()+partialSuffix, snapshotState)); err != nil {
+		t.Fatalf("raft writes the state to another file than the one that flush opens: %v", err)
+	}
+	return store, sink
+}

@@ -1,0 +1,228 @@
+package storage
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/hashicorp/raft"
+)
+
+// Names that raft.FileSnapshotStore uses.
+const (
+	snapshotsDir  = "snapshots"
+	snapshotMeta  = "meta.json"
+	snapshotState = "state.bin"
+	partialSuffix = ".tmp" // of the directory of a snapshot that is still being written
+)
+
+// Snapshots is raft's SnapshotStore. It uses raft.FileSnapshotStore, and is stricter in three ways:
+//   - Damaged metadata is detected. The state file, which has a checksum, begins with a copy of it.
+//   - Only the newest snapshot is offered to raft. If that were damaged, raft would silently restore an older
+//     one, and the log entries after the older one may be gone.
+//   - The files of a failed snapshot are removed, so that they do not fill the disk.
+type Snapshots struct {
+	// Abandon cancels the snapshots that are being written, and prevents new ones.
+	Abandon context.CancelFunc
+	ctx     context.Context // ends with Abandon
+
+	store   *Store
+	files   *raft.FileSnapshotStore
+	path    string
+	closing sync.Mutex                   // held while a sink is closed, which changes newest
+	newest  atomic.Pointer[snapshotInfo] // zero if there is none
+	took    atomic.Int64                 // duration of the last complete snapshot in ns; 0 if none since the start
+	lacks   atomic.Uint64                // bytes that the last snapshot needed, if they were not free; else 0
+
+	// unwritten is how many bytes of a snapshot are still to be written, while the disk may lack space. The log must leave them free.
+	unwritten atomic.Int64
+}
+
+// snapshotInfo is what a Store needs to know of a snapshot.
+type snapshotInfo struct {
+	id    string // name of the directory; empty while a newer snapshot replaces this one
+	index uint64 // last log index that the snapshot covers
+	size  uint64 // in bytes
+}
+
+// last returns the newest snapshot, or the zero value if there is none.
+func (s *Snapshots) last() snapshotInfo { return *s.newest.Load() }
+
+var _ raft.SnapshotStore = (*Snapshots)(nil)
+
+// openSnapshots removes incomplete snapshots, and reads the metadata of the newest complete one.
+func openSnapshots(store *Store) (*Snapshots, error) {
+	dir := store.cfg.Dir.Path
+	s := &Snapshots{store: store, path: filepath.Join(dir, snapshotsDir)}
+	s.newest.Store(new(snapshotInfo))
+	s.ctx, s.Abandon = context.WithCancel(context.Background())
+	if err := s.removePartial("*"); err != nil {
+		return nil, err
+	}
+	var err error
+	if s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, 1, store.cfg.Logger); err != nil {
+		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.Remedy(s.path, err))
+	}
+	ids, err := s.ids()
+	if err != nil || len(ids) == 0 {
+		return s, err
+	}
+	meta, err := s.readMeta(ids[0])
+	if err != nil {
+		return nil, err
+	}
+	s.newest.Store(&snapshotInfo{ids[0], meta.Index, uint64(meta.Size)})
+	return s, nil
+}
+
+// idNumbers returns the term, the index and the time of creation, of which the id of a snapshot consists. It returns
+// nil if id is not that of a snapshot.
+func idNumbers(id string) []uint64 {
+	n := make([]uint64, 3)
+	if _, err := fmt.Sscanf(id, "%d-%d-%d", &n[0], &n[1], &n[2]); err != nil || fmt.Sprintf("%d-%d-%d", n[0], n[1], n[2]) != id {
+		return nil
+	}
+	return n
+}
+
+// ids returns the ids of all complete snapshots, the newest first. It ignores other files.
+func (s *Snapshots) ids() (ids []string, err error) {
+	entries, err := os.ReadDir(s.path)
+	if err != nil {
+		return nil, fmt.Errorf("list the snapshots: %w", err)
+	}
+	for _, e := range entries {
+		if idNumbers(e.Name()) != nil {
+			ids = append(ids, e.Name())
+		}
+	}
+	slices.SortFunc(ids, func(a, b string) int { return slices.Compare(idNumbers(b), idNumbers(a)) })
+	return ids, nil
+}
+
+// removeOld removes all complete snapshots but the newest. There are others if the node was killed while raft removed them.
+func (s *Snapshots) removeOld() error {
+	ids, err := s.ids()
+	for i := 1; i < len(ids) && err == nil; i++ {
+		err = os.RemoveAll(filepath.Join(s.path, ids[i]))
+	}
+	return err
+}
+
+// readMeta reads the metadata of a snapshot, and compares it with the snapshot's id.
+func (s *Snapshots) readMeta(id string) (*raft.SnapshotMeta, error) {
+	path := filepath.Join(s.path, id, snapshotMeta)
+	var meta raft.SnapshotMeta
+	b, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(b, &meta)
+	}
+	if err == nil && (meta.ID != id || !slices.Equal(idNumbers(id)[:2], []uint64{meta.Term, meta.Index}) || meta.Version != raft.SnapshotVersionMax) {
+		err = fmt.Errorf("the metadata belongs to another snapshot: %s at entry %d of term %d, version %d", meta.ID, meta.Index, meta.Term, meta.Version)
+	}
+	if err != nil {
+		return nil, datadir.Unreadable(s.store.cfg.Dir.Path, path, err)
+	}
+	return &meta, nil
+}
+
+// List implements raft.SnapshotStore. It returns only the newest snapshot.
+func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
+	ids, err := s.ids()
+	if err != nil || len(ids) == 0 {
+		return nil, err
+	}
+	meta, err := s.readMeta(ids[0])
+	if err != nil {
+		return nil, err
+	}
+	return []*raft.SnapshotMeta{meta}, nil
+}
+
+// Open implements raft.SnapshotStore. It reads the whole state once to verify the checksum before it returns.
+func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	meta, state, err := s.files.Open(id)
+	if err == nil {
+		if err = s.readHeader(meta, state); err != nil {
+			err = errors.Join(err, state.Close())
+		}
+	}
+	if err != nil {
+		err = datadir.Unreadable(s.store.cfg.Dir.Path, filepath.Join(s.path, id, snapshotState), fmt.Errorf("this file or the snapshot's %s: %w", snapshotMeta, err))
+		return nil, nil, err
+	}
+	return meta, state, nil
+}
+
+// readHeader reads the header at the start of state and compares it with meta. It then sets meta.Size to the
+// size of what follows the header.
+func (s *Snapshots) readHeader(meta *raft.SnapshotMeta, state io.Reader) error {
+	want := snapshotHeader(*meta)
+	got := make([]byte, len(want))
+	if _, err := io.ReadFull(state, got); err != nil || string(got) != string(want) {
+		return errors.New("the metadata in the two files differs, or an earlier version wrote the snapshot")
+	}
+	info, err := os.Stat(filepath.Join(s.path, meta.ID, snapshotState))
+	if err != nil {
+		return err
+	}
+	if info.Size() != meta.Size {
+		return fmt.Errorf("the state has %d bytes, but the metadata says %d", info.Size(), meta.Size)
+	}
+	meta.Size -= int64(len(want))
+	return nil
+}
+
+// snapshotHeader returns the line with which a state file begins. It holds the metadata, except for the size,
+// which is unknown at that time, and Peers, which raft no longer uses.
+func snapshotHeader(meta raft.SnapshotMeta) []byte {
+	meta.Size, meta.Peers = 0, nil
+	b, err := json.Marshal(meta)
+	if err != nil { // impossible: all fields are plain values
+		panic(err)
+	}
+	return fmt.Appendf(nil, "dengine snapshot 1 %s\n", b)
+}
+
+// load calls restore with the state of the newest snapshot, if there is one.
+func (s *Snapshots) load(restore func(io.ReadCloser) error) error {
+	id := s.last().id
+	if id == "" {
+		return nil
+	}
+	_, state, err := s.Open(id)
+	if err != nil {
+		return err
+	}
+	if err := restore(state); err != nil { // the state is what was written: another version wrote it
+		return fmt.Errorf("restore snapshot %s in %s: %w", id, s.store.cfg.Dir.Path, err)
+	}
+	return nil
+}
+
+// Took returns how long the last complete snapshot took, or 0 if none was taken since the start.
+func (s *Snapshots) Took() time.Duration { return time.Duration(s.took.Load()) }
+
+func (s *Snapshots) stopped() bool { return s.ctx.Err() != nil }
+
+// lackRoom reports whether the last snapshot failed for lack of space, and the disk still has too little.
+func (s *Snapshots) lackRoom() bool { return disk.Free(s.path) < s.lacks.Load() }
+
+// roomHint returns an addition to the error of a failed write to the log. It says how much space a snapshot
+// needs, if the log could not be shortened because that space is missing.
+func (s *Snapshots) roomHint() string {
+	if !s.lackRoom() {
+		return ""
+	}
+	return fmt.Sprintf(" (a snapshot, after which the log can be shortened, needs %s)", disk.MiB(s.lacks.Load()))
+}

@@ -1,0 +1,137 @@
+// Package storage is raft's persistent state: the log, the term, the vote and the snapshots. It decides when
+// to write, when to take a snapshot, and which log entries to keep after one. It also detects a disk that
+// hangs or is full.
+//
+// Package raftlog, below it, implements the file formats of the log. DESIGN.md explains the decisions.
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+)
+
+// Config configures a Store.
+type Config struct {
+	Dir        *datadir.Dir // its Identity names the log store
+	Logger     hclog.Logger
+	Failed     func(error)                            // called if the log cannot be written or read: the node must stop
+	CacheBytes int                                    // size of the newest entries that stay in memory
+	EntryBytes uint64                                 // size of the largest entry on disk
+	Timeout    time.Duration                          // a write that takes longer counts as stuck
+	Unstuck    func(took time.Duration, write string) // called when a stuck write has completed or failed
+
+	SnapshotInterval  time.Duration // how often to check whether a snapshot is due; randomised up to twice this
+	SnapshotThreshold uint64        // entries since the last snapshot that make another one due
+	SnapshotBytes     uint64        // log size since the last snapshot that makes another one due; 0: see Store.Bound
+	TrailingLogs      uint64        // maximum number of entries to keep after a snapshot
+
+	// Slowest returns the last log index of the follower that lags most, among those that have acknowledged an
+	// append in the given term since the given time. It returns math.MaxUint64 if there is no such follower.
+	Slowest func(term uint64, since time.Time) uint64
+	Silence time.Duration // a follower without acknowledgements for longer than this counts as unreachable
+}
+
+// Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method Votes returns raft's
+// StableStore. The first write that fails stops the node: a node that cannot write must not win any more elections.
+type Store struct {
+	logDisk
+	Snapshots *Snapshots
+	Disk      *DiskWatch
+
+	cfg     Config
+	files   *raftlog.Log
+	reserve uint64                    // free space in bytes that the next append may need
+	raft    atomic.Pointer[raft.Raft] // nil until SetRaft
+	behind  writeBehind
+
+	snapshotting atomic.Int32  // number of snapshots being taken, including the compaction of the log that follows
+	overdue      atomic.Bool   // a snapshot has been due since the start of the node, and has not been tried yet
+	grew         chan struct{} // receives a value when the log has grown by another logSizeStep; holds one
+
+	mu    sync.RWMutex // guards what follows
+	cache logCache     // the newest entries
+	size  logSize
+}
+
+// Open opens the files of a Store. Call Load before passing the Store to raft.
+func Open(cfg Config) (*Store, error) {
+	files, err := raftlog.Open(cfg.Dir, cfg.Logger)
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{
+		logDisk: files, Disk: NewDiskWatch(cfg.Timeout, cfg.Unstuck),
+		cfg: cfg, files: files, reserve: 2*cfg.EntryBytes + files.ReserveBytes(),
+		grew: make(chan struct{}, 1), cache: logCache{max: cfg.CacheBytes},
+	}
+	if s.Snapshots, err = openSnapshots(s); err != nil {
+		return nil, errors.Join(err, files.Close())
+	}
+	return s, nil
+}
+
+// Load verifies the log and the newest snapshot, and calls restore with the state in that snapshot, if there
+// is one, and visit with each log entry. If Load returns an error, the caller must discard the restored state.
+//
+// Load reads the log and the snapshot in parallel. raft would read them one after another, and is configured not to
+// restore snapshots itself (NoSnapshotRestoreOnStart).
+func (s *Store) Load(restore func(io.ReadCloser) error, visit func(*raft.Log)) error {
+	restored := make(chan error, 1)
+	go func() { restored <- s.Snapshots.load(restore) }()
+	err := s.check(s.Snapshots.last().index, visit)
+	if damage := <-restored; err == nil {
+		err = damage
+	}
+	return err
+}
+
+// MakeRoom removes log entries and snapshots that need not be kept, and returns an error if the disk still
+// lacks the space to start. Call it after Load and before raft starts.
+func (s *Store) MakeRoom(ctx context.Context) error {
+	if err := s.Snapshots.removeOld(); err != nil {
+		return fmt.Errorf("remove old snapshots: %w", err)
+	}
+	if err := s.compact(); err != nil {
+		return err
+	}
+	for s.files.IsFreeingSpace() && s.cfg.Dir.RoomToStart(s.cfg.EntryBytes) != nil && clock.Sleep(ctx, removalPoll) {
+	}
+	return s.cfg.Dir.RoomToStart(s.cfg.EntryBytes)
+}
+
+// SetRaft sets the raft instance that uses the Store. Until then, StoreLogs syncs all entries before it returns.
+func (s *Store) SetRaft(r *raft.Raft) { s.raft.Store(r) }
+
+// Clear removes all log entries and resets the term. It is for a node that was stopped while it founded a
+// cluster, before raft ran for the first time.
+func (s *Store) Clear() error {
+	last, err := s.LastIndex()
+	if err == nil && last > 0 {
+		err = s.DeleteRange(1, last)
+	}
+	if err == nil {
+		err = s.SetTerm(0)
+	}
+	return err
+}
+
+// Files returns the files that must be in the data directory now.
+func (s *Store) Files() []datadir.File {
+	out := s.files.Files()
+	if id := s.Snapshots.last().id; id != "" {
+		out = append(out, datadir.File{Name: filepath.Join(snapshotsDir, id, snapshotState)}, datadir.File{Name: filepath.Join(snapshotsDir, id, snapshotMeta)})
+	}
+	return out
+}

@@ -1,0 +1,147 @@
+package input
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode/utf8"
+)
+
+// Object reads the fields of a JSON object one by one. It is stricter than encoding/json: the names must
+// match exactly, and none may occur twice. Otherwise two programs could read the same request differently.
+// It is also faster, since it uses encoding/json only for strings with escape sequences, and for errors.
+type Object struct {
+	data  []byte
+	rest  []byte // the end of data, which has not been read yet
+	known []string
+}
+
+// EachField parses data, a JSON object, and calls read with the name of each field. read must consume the
+// value with Value or Values. A field whose name is not in known is an error.
+func EachField(data []byte, known []string, read func(o *Object, name string) error) error {
+	if !utf8.Valid(data) {
+		return fmt.Errorf("body: %w: not UTF-8; bytes go in a field whose name ends in _base64", ErrBadInput)
+	}
+	o := &Object{data: data, rest: data, known: known}
+	seen := 0 // a bit for each known field
+	err := o.each('{', '}', "body", wantObject, func() error {
+		name, err := o.text("body")
+		if err != nil {
+			return err
+		}
+		i := slices.Index(known, string(name))
+		switch {
+		case !o.take(':'):
+			return o.unexpected("body", wantObject)
+		case i < 0:
+			return fmt.Errorf("body: %w: unknown field %q: want %s", ErrBadInput, name, strings.Join(known, ", "))
+		case seen&(1<<i) != 0:
+			return fmt.Errorf("%s: %w: given twice", name, ErrBadInput)
+		}
+		seen |= 1 << i
+		return read(o, known[i])
+	})
+	if err == nil && len(o.space()) > 0 {
+		return o.unexpected("body", wantObject)
+	}
+	return err
+}
+
+// Value consumes and returns the value of a field, which must be a string. It decodes the string if the name
+// ends in _base64. The result may refer to the data of the object.
+func (o *Object) Value(name string) ([]byte, error) {
+	text, err := o.text(name)
+	if err != nil || !strings.HasSuffix(name, "_base64") {
+		return text, err
+	}
+	value, err := base64.StdEncoding.Strict().DecodeString(string(text))
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w: not base64: %w", name, ErrBadInput, err)
+	}
+	return value, nil
+}
+
+func (o *Object) text(name string) ([]byte, error) {
+	if rest := o.space(); len(rest) == 0 || rest[0] != '"' {
+		return nil, o.unexpected(name, "a string")
+	}
+	if n := 1 + unescapedLen(o.rest[1:], 0); n < len(o.rest) && o.rest[n] == '"' {
+		text := o.rest[1:n:n]
+		o.rest = o.rest[n+1:]
+		return text, nil
+	}
+	var text string
+	dec := json.NewDecoder(bytes.NewReader(o.rest))
+	if dec.Decode(&text) != nil {
+		return nil, o.unexpected(name, "a string")
+	}
+	encoded := o.rest[:dec.InputOffset()]
+	o.rest = o.rest[len(encoded):]
+	// The decoder returns U+FFFD for half of a surrogate pair, but the string may also contain that character.
+	if strings.ContainsRune(text, utf8.RuneError) && !bytes.ContainsRune(encoded, utf8.RuneError) && !bytes.Contains(bytes.ToLower(encoded), []byte(`\ufffd`)) {
+		return nil, fmt.Errorf("%s: %w: half of a surrogate pair (RFC 8259, 8.2)", name, ErrBadInput)
+	}
+	return []byte(text), nil
+}
+
+// Values consumes the value of a field, which must be an array of strings, and calls add with each, as Value returns it.
+func (o *Object) Values(name string, add func([]byte) error) error {
+	return o.each('[', ']', name, "a list of strings", func() error {
+		v, err := o.Value(name)
+		if err != nil {
+			return err
+		}
+		return add(v)
+	})
+}
+
+// each calls read for each element between the characters first and last. want describes the whole value.
+func (o *Object) each(first, last byte, name, want string, read func() error) error {
+	if !o.take(first) {
+		return o.unexpected(name, want)
+	}
+	if o.take(last) {
+		return nil
+	}
+	for more := true; more; more = o.take(',') {
+		if err := read(); err != nil {
+			return err
+		}
+	}
+	if !o.take(last) {
+		return o.unexpected(name, want)
+	}
+	return nil
+}
+
+// space skips white space, and returns the rest of the data.
+func (o *Object) space() []byte {
+	o.rest = bytes.TrimLeft(o.rest, " \t\r\n")
+	return o.rest
+}
+
+// take skips white space and the character c. It reports whether c was the next character.
+func (o *Object) take(c byte) bool {
+	if rest := o.space(); len(rest) == 0 || rest[0] != c {
+		return false
+	}
+	o.rest = o.rest[1:]
+	return true
+}
+
+// wantObject describes the whole body. unexpected adds the names of the fields.
+const wantObject = "a JSON object with "
+
+// unexpected returns the error for data that is not JSON, or for a value that is not what it must be.
+func (o *Object) unexpected(name, want string) error {
+	if want == wantObject {
+		want += strings.Join(o.known, ", ")
+	}
+	if err := json.Unmarshal(o.data, new(json.RawMessage)); err != nil {
+		return fmt.Errorf("%s: %w: must be %s: the body is not JSON: %w", name, ErrBadInput, want, err)
+	}
+	return fmt.Errorf("%s: %w: must be %s", name, ErrBadInput, want)
+}

@@ -1,0 +1,94 @@
+package input
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"fmt"
+	"unicode/utf8"
+)
+
+// escapes has the escape sequences of the characters that JSON strings cannot contain.
+var escapes = func() (all [256]string) {
+	for c := range ' ' {
+		all[c] = fmt.Sprintf(`\u%04x`, c)
+	}
+	all['"'], all['\\'], all['\n'], all['\r'], all['\t'] = `\"`, `\\`, `\n`, `\r`, `\t`
+	return all
+}()
+
+// AppendField appends "name":"value", or "name_base64":"…" if the value is not UTF-8.
+func AppendField(b []byte, name string, value []byte) []byte {
+	b = append(append(b, '"'), name...)
+	n := unescapedLen(value, notASCII)
+	if n < len(value) && !utf8.Valid(value[n:]) {
+		b = append(b, `_base64":"`...)
+		b = base64.StdEncoding.AppendEncode(b, value)
+		return append(b, '"')
+	}
+	b = append(append(b, `":"`...), value[:n]...)
+	if n == len(value) { // as in most values
+		return append(b, '"')
+	}
+	return appendEnd(b, value[n:])
+}
+
+// FieldLen returns how many bytes AppendField appends.
+func FieldLen(name string, value []byte) int {
+	n := len(`"":""`) + len(name)
+	if !utf8.Valid(value) {
+		return n + len("_base64") + base64.StdEncoding.EncodedLen(len(value))
+	}
+	n += len(value)
+	for i := unescapedLen(value, 0); i < len(value); i = unescapedLen(value, 0) {
+		n += len(escapes[value[i]]) - 1
+		value = value[i+1:]
+	}
+	return n
+}
+
+// AppendString appends s, which must be UTF-8, as a JSON string.
+func AppendString(b, s []byte) []byte { return appendEnd(append(b, '"'), s) }
+
+// appendEnd appends the end of a JSON string, with the quote.
+func appendEnd(b, s []byte) []byte {
+	for {
+		n := unescapedLen(s, 0)
+		b = append(b, s[:n]...)
+		if n == len(s) {
+			return append(b, '"')
+		}
+		b = append(b, escapes[s[n]]...)
+		s = s[n+1:]
+	}
+}
+
+const (
+	eachByte = 0x0101010101010101
+	notASCII = eachByte << 7
+)
+
+// unescapedLen returns how many bytes at the beginning of s need no escape sequence in a JSON string. With notASCII, it stops at other
+// characters than those of ASCII too; otherwise, stop is 0. It checks 32 bytes at a time, and then eight.
+func unescapedLen(s []byte, stop uint64) int {
+	rest := s
+	for ; len(rest) >= 32; rest = rest[32:] {
+		if (special(rest, stop)|special(rest[8:], stop)|special(rest[16:], stop)|special(rest[24:], stop))&notASCII != 0 {
+			break
+		}
+	}
+	for ; len(rest) >= 8 && special(rest, stop)&notASCII == 0; rest = rest[8:] {
+	}
+	n := len(s) - len(rest)
+	for n < len(s) && escapes[s[n]] == "" && uint64(s[n])&stop == 0 {
+		n++
+	}
+	return n
+}
+
+// special looks for characters that need an escape sequence in the first eight bytes of s. If there is one, the result has a bit of
+// notASCII. Quotes and control characters become less than 0x21 in low, and no others do.
+func special(s []byte, stop uint64) uint64 {
+	w := binary.LittleEndian.Uint64(s)
+	low, slash := w^eachByte*2, w^eachByte*'\\'
+	return (low-eachByte*0x21)&^low | (slash-eachByte)&^slash | w&stop
+}

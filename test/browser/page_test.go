@@ -1,0 +1,384 @@
+// Package browser tests the balancer's live page in a real browser. It is a module of its own, so that dengine does not
+// depend on the library that controls the browser. "make page-test" runs it.
+package browser
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/chromedp/cdproto/cdp"
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/cdproto/log"
+	"github.com/chromedp/cdproto/network"
+	"github.com/chromedp/cdproto/runtime"
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// mostBytes is the limit for the data that the browser fetches during a test.
+const mostBytes = 200 << 10
+
+// The test makes each leader fail with a button of the page, while clients write. The page shows the next leader, no
+// write fails, and the browser reports no error.
+func TestFailoverOnThePage(t *testing.T) {
+	t.Parallel()
+	chromium, err := harness.Find("chromium")
+	if err != nil {
+		t.Skipf("NOT TESTED: %v", err)
+	}
+	url, api := startUp(t)
+	wrote := writeOn(t, api)
+	b := open(t, chromium, url)
+	leader := b.leaderAfter("none")
+	b.waitFor(`document.querySelectorAll("svg path.write")[0].getAttribute("d").length > 60`) // wait for some seconds of data
+	b.shoot("before")
+	for _, button := range []string{"Cut off", "Pause", "Kill"} {
+		b.waitFor(`(window.clicked = window.shown = 0) === 0`)
+		b.do(chromedp.Click(fmt.Sprintf(`[aria-label="%s %s"]`, button, leader)))
+		next := b.leaderAfter(leader)
+		b.waitFor(`/` + next + ` took over from ` + leader + `, .*\. No request failed/.test(document.querySelector("#failover-text").textContent)`)
+		seen, err := chromedp.Run(b.ctx, chromedp.Evaluate[int](`window.shown - window.clicked`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Logf("%s: the page shows another leader, or none, %d ms after the click; the slowest write took %s", button, seen, b.text("#failover-figure"))
+		if button == "Kill" {
+			b.shoot("after")
+		}
+		// The buttons also work with the keyboard.
+		b.do(chromedp.Focus(`[aria-label="Bring back `+leader+`"]`), chromedp.KeyEvent(kb.Enter))
+		b.waitFor(`document.querySelector("#subline").textContent.startsWith("All 3 nodes serve")`)
+		leader = next
+	}
+	b.do(chromedp.Focus("#charts"), chromedp.KeyEvent(kb.ArrowLeft), chromedp.KeyEvent(kb.ArrowLeft))
+	b.waitFor(`!document.querySelector("#charts").getAttribute("aria-valuetext").startsWith("now")`)
+	b.do(chromedp.KeyEvent(kb.End))
+
+	b.do(dark(true))
+	b.shoot("dark")
+	b.do(dark(false), chromedp.EmulateViewport(390, 844, chromedp.EmulateMobile))
+	b.waitFor(`document.documentElement.scrollWidth <= 390`)
+	b.waitFor(`document.querySelector("svg text.name").textContent.endsWith("→ ` + leader + `")`) // the newest event has a label, even if other events are close
+	b.waitFor(`[...document.querySelector("svg").querySelectorAll("text")].map(t => t.getBoundingClientRect()).every((a, i, all) =>
+		all.every((b, j) => i === j || !a.width || !b.width || a.right <= b.left || b.right <= a.left || a.bottom <= b.top || b.bottom <= a.top))`)
+	b.shoot("phone")
+	if n := wrote.Load(); n == 0 {
+		t.Error("no write was acknowledged")
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, c := range b.errors {
+		t.Errorf("the browser reports: %s", c)
+	}
+	if b.fetched == 0 || b.fetched > mostBytes {
+		t.Errorf("the browser has fetched %d bytes", b.fetched)
+	}
+}
+
+// The page of a balancer in front of a web application mentions no leader, and long values in requests do not break the layout on
+// a phone.
+func TestPageOfAnyService(t *testing.T) {
+	t.Parallel()
+	chromium, err := harness.Find("chromium")
+	if err != nil {
+		t.Skipf("NOT TESTED: %v", err)
+	}
+	service := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/" {
+			time.Sleep(50 * time.Millisecond) // slow enough to be listed
+		}
+	}))
+	defer service.Close()
+	page, api := startBalancer(t, service.Listener.Addr().String())
+	harness.Eventually(t, "a long request", func() error {
+		req, err := http.NewRequest(http.MethodGet, "http://"+api+"/"+strings.Repeat("long", 1500), nil)
+		if err != nil {
+			return err
+		}
+		req.Header.Set("Traceparent", strings.Repeat("long", 1500))
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return err
+		}
+		return resp.Body.Close()
+	})
+	b := open(t, chromium, page)
+	b.do(chromedp.EmulateViewport(390, 844, chromedp.EmulateMobile))
+	b.waitFor(`document.querySelector("#slow").textContent.includes("longlong")`)
+	b.waitFor(`document.querySelector("#slow").scrollWidth <= document.querySelector("#slow").clientWidth && document.querySelector("#slow").textContent.length < 1000`)
+	text := b.text("body")
+	for _, word := range []string{"undefined", "lead", "term", "failover", "node"} {
+		if strings.Contains(strings.ToLower(text), word) {
+			t.Errorf("the page shows %q:\n%s", word, text)
+		}
+	}
+	b.shoot("application")
+	b.waitFor(`document.querySelector("h1").textContent === "The backend serves" && !document.body.classList.contains("trouble")`)
+	service.Close()
+	b.waitFor(`document.querySelector("h1").textContent === "No backend serves" && document.body.classList.contains("trouble")`)
+}
+
+// The page of a balancer in front of databases shows connections instead of requests, and how many of them waited for the next
+// primary.
+func TestPageOfDatabases(t *testing.T) {
+	t.Parallel()
+	chromium, err := harness.Find("chromium")
+	if err != nil {
+		t.Skipf("NOT TESTED: %v", err)
+	}
+	var primary atomic.Int32 // the database that accepts writes; 0: there is none
+	primary.Store(1)
+	args := []string{"--tcp"}
+	for i := range int32(2) {
+		health := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if (r.URL.Path == "/primary") != (primary.Load() == i+1) {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
+		}))
+		defer health.Close()
+		server, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts the connections
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer server.Close()
+		args = append(args, fmt.Sprintf("id=pg%d,http=%s,health=%s", i+1, server.Addr(), health.Listener.Addr()))
+	}
+	page, api := startBalancer(t, args...)
+	connect := func() {
+		c, err := net.Dial("tcp", api)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = c.Close() })
+		if _, err := c.Write([]byte("?")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	b := open(t, chromium, page)
+	b.waitFor(`document.querySelector("h1").textContent === "pg1 is the primary"`)
+	connect()
+	b.waitFor(`document.querySelector("#nodes").textContent.includes("1 open connection")`)
+	primary.Store(0)
+	b.waitFor(`document.querySelector("h1").textContent === "No primary"`)
+	connect()
+	b.waitFor(`document.querySelector("#subline").textContent.endsWith("1 connection waits for the next one.")`)
+	primary.Store(2)
+	b.waitFor(`/^Without a primary while pg2 took over from pg1, .* No new connection failed, 1 waited\.$/.test(document.querySelector("#failover-text").textContent)`)
+	b.shoot("databases")
+	text := b.text("body")
+	for _, word := range []string{"undefined", "lead", "request", "node", "term "} {
+		if strings.Contains(strings.ToLower(text), word) {
+			t.Errorf("the page shows %q:\n%s", word, text)
+		}
+	}
+}
+
+// startBalancer runs dengine-lb until the test ends, and returns the addresses of its page and for clients.
+func startBalancer(t *testing.T, args ...string) (page, api string) {
+	t.Helper()
+	ports := harness.FreePorts(t, 2)
+	balancer := exec.Command(filepath.Join(build(t), "dengine-lb"), append(args, "--listen", ports[0], "--admin", ports[1])...)
+	if err := balancer.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _, _ = balancer.Process.Kill(), balancer.Wait() })
+	return "http://" + ports[1], ports[0]
+}
+
+// build builds the programs, and returns their directory.
+func build(t *testing.T) string {
+	t.Helper()
+	bin := t.TempDir()
+	build := exec.Command("go", "build", "-o", bin, "./cmd/...")
+	build.Dir = filepath.Join("..", "..")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build: %v\n%s", err, out)
+	}
+	return bin
+}
+
+// startUp runs dengine-up until the test ends. It returns the printed address of the page, and the address for clients.
+func startUp(t *testing.T) (page, api string) {
+	t.Helper()
+	offset := harness.FreeOffset(t, 9, 8080, 9081, 10001)
+	up := exec.Command(filepath.Join(build(t), "dengine-up"), "--faults", "--port-offset", fmt.Sprint(offset))
+	var out harness.Buffer
+	up.Env, up.Stdout, up.Stderr = append(os.Environ(), "TMPDIR="+t.TempDir(), "XDG_RUNTIME_DIR="), &out, &out
+	if err := up.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = up.Process.Signal(os.Interrupt)
+		_ = up.Wait()
+		if t.Failed() {
+			t.Logf("dengine-up printed:\n%s", out.String())
+		}
+	})
+	printed := regexp.MustCompile(`watch it +(\S+)`)
+	harness.Eventually(t, "the page's address", func() error {
+		if m := printed.FindStringSubmatch(out.String()); m != nil {
+			page = m[1]
+			return nil
+		}
+		return fmt.Errorf("dengine-up printed %q", out.String())
+	})
+	return page, fmt.Sprintf("http://localhost:%d", 8080+offset)
+}
+
+// writeOn starts clients that write until the test ends, and returns the number of acknowledged writes. A failed write
+// fails the test.
+func writeOn(t *testing.T, api string) *atomic.Int64 {
+	t.Helper()
+	var wrote atomic.Int64
+	var clients sync.WaitGroup
+	ctx, stop := context.WithCancel(context.Background())
+	for i := range 4 {
+		clients.Go(func() {
+			client := &http.Client{Transport: new(http.Transport)}
+			defer client.CloseIdleConnections()
+			for ctx.Err() == nil {
+				req, err := http.NewRequestWithContext(ctx, http.MethodPut, fmt.Sprintf("%s/kv/%d", api, i), strings.NewReader("x"))
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				resp, err := client.Do(req)
+				if ctx.Err() != nil {
+					return
+				}
+				if err != nil || resp.StatusCode != http.StatusOK {
+					t.Errorf("a write: %v, %+v", err, resp)
+					return
+				}
+				_ = resp.Body.Close()
+				wrote.Add(1)
+			}
+		})
+	}
+	t.Cleanup(func() { stop(); clients.Wait() })
+	return &wrote
+}
+
+// browser is a browser tab that shows one page.
+type browser struct {
+	t   *testing.T
+	ctx context.Context
+
+	mu      sync.Mutex
+	errors  []string
+	fetched int // bytes
+}
+
+func open(t *testing.T, chromium, url string) *browser {
+	t.Helper()
+	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium), chromedp.WindowSize(1280, 900),
+		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
+	if os.Geteuid() == 0 {
+		options = append(options, chromedp.NoSandbox) // Chromium does not start as root without this option
+	}
+	ctx, end := chromedp.NewExecAllocator(context.Background(), options...)
+	t.Cleanup(end)
+	ctx, end = chromedp.NewContext(ctx)
+	t.Cleanup(end)
+	b := &browser{t: t}
+	err := chromedp.Listen(ctx, func(e any) { // Listen starts the browser
+
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		switch e := e.(type) {
+		case *runtime.EventExceptionThrown:
+			b.errors = append(b.errors, e.ExceptionDetails.Text)
+		case *runtime.EventConsoleAPICalled:
+			b.errors = append(b.errors, fmt.Sprintf("console.%s", e.Type))
+		case *log.EventEntryAdded:
+			b.errors = append(b.errors, e.Entry.Text+" "+e.Entry.URL)
+		case *network.EventDataReceived:
+			b.fetched += int(e.DataLength)
+		}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.ctx, end = context.WithTimeout(ctx, 2*harness.Patience)
+	t.Cleanup(end)
+	b.do(chromedp.Navigate(url))
+	b.waitFor(`addEventListener("click", () => window.clicked = Date.now(), true) === undefined`)
+	b.waitFor(`new MutationObserver(() => window.shown ||= Date.now()).observe(document.querySelector("h1"), {childList: true}) === undefined`)
+	return b
+}
+
+func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
+	b.t.Helper()
+	if err := chromedp.Do(b.ctx, actions...); err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+// waitFor waits until an expression is true in the page.
+func (b *browser) waitFor(expression string) {
+	b.t.Helper()
+	harness.Eventually(b.t, expression, func() error {
+		is, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool](expression))
+		if err != nil || is {
+			return err
+		}
+		return fmt.Errorf("the page shows:\n%s", b.text("body"))
+	})
+}
+
+// leaderAfter waits until the page shows a leader other than the last one, and returns it.
+func (b *browser) leaderAfter(last string) string {
+	b.t.Helper()
+	b.waitFor(`/^n\d leads$/.test(document.querySelector("h1").textContent) && !document.querySelector("h1").textContent.startsWith("` + last + `")`)
+	return strings.TrimSuffix(b.text("h1"), " leads")
+}
+
+func (b *browser) text(selector string) string {
+	b.t.Helper()
+	text, err := chromedp.Run(b.ctx, chromedp.Text(selector))
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	return text
+}
+
+// dark makes the browser prefer dark or light pages.
+func dark(is bool) chromedp.Action[chromedp.Void] {
+	scheme := "light"
+	if is {
+		scheme = "dark"
+	}
+	return chromedp.Func(func(ctx context.Context, t *chromedp.Target) error {
+		_, err := cdp.Call(ctx, t, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}})
+		return err
+	})
+}
+
+// shoot saves a screenshot if PAGE_SHOTS names a directory.
+func (b *browser) shoot(name string) {
+	b.t.Helper()
+	dir := os.Getenv("PAGE_SHOTS")
+	if dir == "" {
+		return
+	}
+	png, err := chromedp.Run(b.ctx, chromedp.FullScreenshot(100))
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, name+".png"), png, 0o644); err != nil {
+		b.t.Fatal(err)
+	}
+}

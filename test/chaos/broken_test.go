@@ -1,0 +1,114 @@
+package chaos
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/chaos/history"
+	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/dengine/dengine/test/chaos/workload"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// brokenNode is a defect of nodes, and the workloads that must detect it.
+type brokenNode struct {
+	name       string
+	env        string          // environment variable of all nodes that causes the defect; see node/faults_*.go
+	faults     []nemesis.Fault // faults that make the defect visible
+	detectedBy []string
+}
+
+// brokenNodes returns all defects. The workload identities does not read data, so it detects only the last one.
+func brokenNodes(t *testing.T) []brokenNode {
+	t.Helper()
+	all := workload.Names()
+	without := func(workload string) []string {
+		return slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == workload })
+	}
+	data := without("identities")
+	// The workload registers rarely detects a write that is executed twice: another write must come between the two
+	// executions, and a read after them. It did so in one of eight rounds.
+	doubles := without("registers")
+	return []brokenNode{
+		{"stale reads", "DENGINE_FAULT_STALE_READS=1", named(t, "two-way"), data},
+		{"no fsync", "DENGINE_FAULT_LATE_DISK=1", named(t, "kill-all"), data},
+		{"acknowledged before it is committed", "DENGINE_FAULT_EARLY_ACK=1", named(t, "kill"), data},
+		{"identities are forgotten", "DENGINE_FAULT_NO_IDENTITIES=1", named(t, "pause"), doubles},
+	}
+}
+
+const (
+	brokenRounds = 3 // at least one of these rounds must detect the defect
+	brokenLasts  = 4 * time.Second
+)
+
+// Each defect is detected while all workloads run. Without this test, a passed round would prove nothing.
+func TestBrokenNodesAreCaught(t *testing.T) {
+	t.Parallel()
+	for _, b := range brokenNodes(t) {
+		t.Run(b.name, func(t *testing.T) {
+			t.Parallel()
+			t.Log(b.caught(t, nil))
+		})
+	}
+}
+
+// Each workload detects the defect alone. This takes minutes: "make chaos-broken" runs it.
+func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
+	if os.Getenv("DENGINE_CHAOS_BROKEN") == "" {
+		t.Skip(`run by "make chaos-broken"`)
+	}
+	for _, b := range brokenNodes(t) {
+		for _, name := range b.detectedBy {
+			t.Run(b.name+"/"+name, func(t *testing.T) { t.Log(b.caught(t, []string{name})) })
+		}
+	}
+}
+
+// caught runs rounds until one detects the defect, and returns its verdict.
+func (b brokenNode) caught(t *testing.T, workloads []string) string {
+	t.Helper()
+	for n := range brokenRounds {
+		c := harness.Start(t, harness.Options{Relays: true, Faults: true, NodeEnv: []string{b.env}, NodeArgs: linearizable.NodeArgs()})
+		s := Setup{Reads: linearizable, Faults: b.faults, Lasts: brokenLasts, Seed: seed + uint64(n), Load: workload.DefaultProfile(), Evidence: t.TempDir()}
+		s.Load.Only = workloads
+		if harness.Race {
+			s.Load.PerSecond /= 4
+		}
+		row := Run(t, c, s)
+		for _, p := range c.All() {
+			p.Kill()
+		}
+		if row.Verdict != Passed {
+			return fmt.Sprintf("round %d of %d operations: %s", n+1, row.Operations, row.Verdict)
+		}
+	}
+	t.Errorf("%s: not detected in %d rounds", b.name, brokenRounds)
+	return ""
+}
+
+// Sessions expire during a load, and writes in expired sessions are rejected.
+func TestIdentitiesExpire(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, Setup{Reads: linearizable}.Options())
+	profile := workload.DefaultProfile()
+	profile.Only = []string{"identities"}
+	l := workload.New(profile, linearizable, "")
+	t.Cleanup(l.Stop)
+	l.Start(seed, targets(c, profile))
+	harness.Eventually(t, "expired sessions", func() error {
+		expired := l.History().Only(func(o history.Op) bool { return o.Kind == history.Repeat && o.Result == history.Failed })
+		if len(expired) < 3 {
+			return fmt.Errorf("%d of %d operations", len(expired), len(l.History()))
+		}
+		return nil
+	})
+	l.Stop()
+	l.ReadAll(t)
+	if f := l.Check(); f != nil {
+		t.Errorf("%+v", f)
+	}
+}

@@ -1,0 +1,188 @@
+package checker
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/chaos/history"
+)
+
+// parse parses operations on one key, one on each line:
+//
+//	put a 0..1     read a 2..3     read - 2..3     del 2..3
+//	cas a b 2..3   cas! a b 2..3 (it failed)       cas - b 2..3 (- is nothing)
+//
+// Without an end, the outcome is unknown. Each operation has a client of its own.
+func parse(t *testing.T, lines ...string) history.History {
+	t.Helper()
+	var out history.History
+	for i, line := range lines {
+		words := slices.DeleteFunc(strings.Fields(line), func(word string) bool { return word == "-" })
+		o := history.Op{Client: i + 1, At: "n1", Key: "k", Result: history.OK, Return: history.Never}
+		from, to, _ := strings.Cut(words[len(words)-1], "..")
+		if _, err := fmt.Sscan(from, &o.Call); err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+		if to == "" {
+			o.Result = history.Unknown
+		} else if _, err := fmt.Sscan(to, &o.Return); err != nil {
+			t.Fatalf("%s: %v", line, err)
+		}
+		kind, failed := strings.CutSuffix(words[0], "!")
+		o.Kind = map[string]history.Kind{"put": history.Put, "read": history.Read, "del": history.Delete, "cas": history.CAS, "scan": history.Scan}[kind]
+		if failed {
+			o.Result = history.Failed
+		}
+		if values := words[1 : len(words)-1]; len(values) > 0 {
+			o.Value = values[len(values)-1]
+			if o.Kind == history.CAS && len(values) == 2 {
+				o.Expect = values[0]
+			}
+		}
+		out = append(out, o)
+	}
+	return out
+}
+
+func TestRegisters(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name string
+		good bool
+		ops  []string
+	}{
+		{"sequential operations", true, []string{"read - 0..1", "put a 2..3", "read a 4..5", "del 6..7", "read - 8..9"}},
+		{"concurrent reads see either value", true, []string{"put a 0..1", "put b 2..9", "read a 3..4", "read b 5..6"}},
+		{"reads go back to an older value", false, []string{"put a 0..1", "put b 2..9", "read b 3..4", "read a 5..6"}},
+		{"stale read", false, []string{"put a 0..1", "put b 2..3", "read a 4..5"}},
+		{"lost write", false, []string{"put a 0..1", "read - 2..3"}},
+		{"deleted value returns", false, []string{"put a 0..1", "del 2..3", "read a 4..5"}},
+		{"value was never written", false, []string{"put a 0..1", "read z 2..3"}},
+		{"read before the write", false, []string{"read a 0..1", "put a 2..3"}},
+		{"write is executed twice", false, []string{"put a 0..1", "put b 2..3", "read b 4..5", "read a 6..7"}},
+
+		{"unknown outcome, executed late", true, []string{"put a 0..1", "put b 2..", "read a 10..11", "read b 20..21"}},
+		{"unknown outcome, never executed", true, []string{"put a 0..1", "put b 2..", "read a 10..11", "put c 20..21", "read c 22..23"}},
+		{"unknown outcome, seen value disappears", false, []string{"put a 0..1", "put b 2..", "read b 10..11", "read a 20..21"}},
+		{"unknown outcome, read before the write", false, []string{"read b 0..1", "put b 2.."}},
+		{"unknown delete, executed late", true, []string{"put a 0..1", "del 2..", "read a 10..11", "read - 20..21"}},
+		{"unknown delete, deleted value returns", false, []string{"put a 0..1", "del 2..", "read - 10..11", "read a 20..21"}},
+		{"unknown delete, executed after a later write", true, []string{"read - 0..1", "del 0..", "put a 2..3", "read a 4..5", "read - 6..7"}},
+		{"several unknown outcomes, all executed", true, []string{"put a 0..", "put b 0..", "put c 0..", "read b 1..2", "read a 3..4", "read c 5..6"}},
+
+		{"CAS", true, []string{"cas - a 0..1", "cas a b 2..3", "read b 4..5"}},
+		{"CAS of an outdated value succeeds", false, []string{"put a 0..1", "put b 2..3", "cas a c 4..5"}},
+		{"CAS of a missing key succeeds although it exists", false, []string{"put a 0..1", "cas - b 2..3"}},
+		{"two CAS of the same value succeed", false, []string{"put a 0..1", "cas a b 2..9", "cas a c 2..9"}},
+		{"failed CAS", true, []string{"put a 0..1", "put b 2..3", "cas! a c 4..5", "read b 6..7"}},
+		{"CAS fails although the value matches", false, []string{"put a 0..1", "cas! a b 2..3"}},
+		{"failed CAS is visible", false, []string{"put a 0..1", "put b 2..3", "cas! a c 4..5", "read c 6..7"}},
+		{"unknown CAS, executed", true, []string{"put a 0..1", "cas a b 2..", "read a 3..4", "read b 5..6"}},
+		{"unknown CAS, not executed", true, []string{"put a 0..1", "cas a b 2..", "put c 3..4", "read c 5..6"}},
+		{"unknown CAS, executed but never read", true, []string{"put a 0..1", "cas a b 2..", "cas! a c 4..5"}},
+		{"unknown CAS is visible although the value did not match", false, []string{"put a 0..1", "put c 2..3", "cas a b 4..", "read b 5..6"}},
+	} {
+		f := linearizable(parse(t, tt.ops...), patience)
+		if (f == nil) != tt.good {
+			t.Errorf("%s: %v, want good %t", tt.name, f, tt.good)
+		}
+	}
+}
+
+// Keys are checked separately, and the finding names the bad one.
+func TestRegistersByKey(t *testing.T) {
+	t.Parallel()
+	h := parse(t, "put a 0..1", "read a 2..3")
+	other := parse(t, "put b 0..1", "put c 2..3", "read b 4..5")
+	for i := range other {
+		other[i].Key = "other"
+	}
+	if f := linearizable(append(h, other...), patience); f == nil || f.Key != "other" {
+		t.Errorf("%+v", f)
+	}
+}
+
+// A history that porcupine cannot decide in time is a finding.
+func TestUndecidedIsAFinding(t *testing.T) {
+	t.Parallel()
+	lines := []string{"read z 101..102"}
+	for i := range 40 {
+		lines = append(lines, fmt.Sprintf("put v%d 0..100", i))
+	}
+	f := linearizable(parse(t, lines...), 50*time.Millisecond)
+	if f == nil || !strings.Contains(f.What, "could not decide") {
+		t.Errorf("%+v", f)
+	}
+}
+
+func TestStaleness(t *testing.T) {
+	t.Parallel()
+	const bound = 10
+	for _, tt := range []struct {
+		name string
+		good bool
+		ops  []string
+	}{
+		{"newest value", true, []string{"put a 0..1", "put b 2..3", "read b 100..101"}},
+		{"old value within the bound", true, []string{"put a 0..1", "put b 2..3", "read a 4..5"}},
+		{"old value at the bound", true, []string{"put a 0..1", "put b 2..3", "read a 13..14"}},
+		{"old value beyond the bound", false, []string{"put a 0..1", "put b 2..3", "read a 14..15"}},
+		{"slow read of an old value", true, []string{"put a 0..1", "put b 2..3", "read a 13..99"}},
+		{"first of two concurrent writes", true, []string{"put a 0..5", "put b 4..9", "read a 100..101"}},
+		{"second of two concurrent writes", true, []string{"put a 0..5", "put b 4..9", "read b 100..101"}},
+		{"no value before the first write", true, []string{"read - 0..1", "put a 95..96", "read - 100..101"}},
+		{"no value long after the first write", false, []string{"put a 0..1", "read - 100..101"}},
+		{"no value after a delete", true, []string{"put a 0..1", "del 2..3", "read - 100..101"}},
+		{"no value long after a later write", false, []string{"del 0..1", "put a 2..3", "read - 100..101"}},
+		{"deleted value long after the delete", false, []string{"put a 0..1", "del 2..3", "read a 100..101"}},
+		{"value that a CAS has replaced", false, []string{"put a 0..1", "cas a b 2..3", "read a 100..101"}},
+		{"value that a failed CAS has not replaced", true, []string{"put a 0..1", "cas! x b 2..3", "read a 100..101"}},
+		{"unknown write need not be executed", true, []string{"put a 0..1", "put b 2..", "read a 100..101"}},
+		{"unknown write was read, but not acknowledged", true, []string{"put a 0..1", "put b 2..", "read b 3..4", "read a 100..101"}},
+		{"unknown write may be executed late", true, []string{"put a 0..", "put b 2..3", "read a 100..101"}},
+		{"unknown write was read before a later write", false, []string{"put a 0..", "read a 1..2", "put b 3..4", "read a 100..101"}},
+		{"unknown delete may be executed late", true, []string{"del 0..", "put a 2..3", "read - 100..101"}},
+		{"value was never written", false, []string{"put a 0..1", "read z 2..3"}},
+		{"value of a failed CAS", false, []string{"put a 0..1", "cas! x b 2..3", "read b 4..5"}},
+		{"read before the write", false, []string{"read a 0..1", "put a 2..3"}},
+	} {
+		f := staleness(parse(t, tt.ops...), bound)
+		if (f == nil) != tt.good {
+			t.Errorf("%s: %v, want good %t", tt.name, f, tt.good)
+		}
+	}
+}
+
+// If reads may be stale, porcupine checks only the writes.
+func TestReadsThatMayBeStale(t *testing.T) {
+	t.Parallel()
+	old := parse(t, "put a 0..1", "put b 2..3", "read a 4..5")
+	twice := parse(t, "put a 0..1", "cas a b 2..3", "cas a c 4..5")
+	for _, tt := range []struct {
+		maxStaleness time.Duration
+		h            history.History
+		good         bool
+	}{
+		{0, old, false}, {10, old, true}, {0, twice, false}, {10, twice, false},
+	} {
+		if f := Registers(tt.h, tt.maxStaleness); (f == nil) != tt.good {
+			t.Errorf("%v, %v: %+v, want good %t", tt.maxStaleness, tt.h, f, tt.good)
+		}
+	}
+}
+
+func TestPicture(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "picture.html")
+	h := parse(t, "put a 0..1", "put b 2..3", "cas a c 3..", "read a 4..5")
+	if err := Picture(h, "k", file, patience); err != nil {
+		t.Fatal(err)
+	}
+	if err := Picture(h, "k", filepath.Join(file, "no", "such", "directory"), patience); err == nil {
+		t.Error("no error for a directory that does not exist")
+	}
+}

@@ -1,0 +1,228 @@
+package checker
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/test/chaos/history"
+)
+
+// Initial state of a bank.
+const (
+	Accounts = 6
+	opening  = 100 // balance of each account; an account without a key has it too
+)
+
+// Balance returns the balance of an account, or -1 if the value is not a number.
+func Balance(value string) int {
+	if value == "" {
+		return opening
+	}
+	return history.Number(value)
+}
+
+// Bank checks accounts between which clients move money. A read of all accounts shows the initial sum, less the amounts
+// that are being moved.
+func Bank(h history.History) *Finding {
+	moves := h.Only(func(o history.Op) bool { return o.Amount != 0 && o.IsWrite() })
+	for _, o := range h {
+		if o.Kind != history.Scan {
+			continue
+		}
+		if what := sum(o, moves); what != "" {
+			return &Finding{Key: o.Key, What: what}
+		}
+	}
+	return nil
+}
+
+// sum returns what is wrong with a read of all accounts, or "". The read includes all withdrawals and deposits that
+// were acknowledged before it. It may include those that ran at the same time, or have an unknown outcome. The sum is
+// never higher than the initial one.
+func sum(look history.Op, moves history.History) string {
+	const all = Accounts * opening
+	sum, least, most := all, all, all
+	var balances []string
+	for _, it := range look.Items() {
+		held := Balance(it.Value)
+		if held < 0 {
+			return fmt.Sprintf("%s holds %q, which no client wrote", it.Key, it.Value)
+		}
+		sum += held - opening
+		balances = append(balances, strconv.Itoa(held))
+	}
+	for _, m := range moves {
+		sure, may := m.Result == history.OK && m.Return < look.Call, m.Call < look.Return
+		if sure || may && m.Amount < 0 {
+			least += m.Amount
+		}
+		if sure || may && m.Amount > 0 {
+			most += m.Amount
+		}
+	}
+	if most = min(most, all); sum >= least && sum <= most {
+		return ""
+	}
+	return fmt.Sprintf("client %d at %s, in a read that started at %v, saw %s with the sum %d: want %d to %d",
+		look.Client, look.At, look.Call, strings.Join(balances, "+"), sum, least, most)
+}
+
+// prefix returns a key up to its last dash, which is the prefix of a scan.
+func prefix(key string) string { return key[:strings.LastIndexByte(key, '-')+1] }
+
+// Set checks elements that are put once and scanned by prefix. A scan has all elements that were acknowledged or seen
+// before it, no element that was not put, and none that was written twice.
+func Set(h history.History) *Finding {
+	puts, there := map[string]history.Op{}, presence{}
+	for _, o := range h {
+		if o.Kind != history.Put {
+			continue
+		}
+		if o.Result == history.Failed {
+			return &Finding{Key: o.Key, What: fmt.Sprintf("client %d at %s: the put of a new element was rejected because the element exists", o.Client, o.At)}
+		}
+		if puts[o.Key] = o; o.Result == history.OK {
+			there.note(o.Key, o.Return)
+		}
+	}
+	scans := h.Only(func(o history.Op) bool { return o.Kind == history.Scan })
+	for _, s := range scans {
+		for _, it := range s.Items() {
+			there.note(it.Key, s.Return)
+		}
+	}
+	for _, s := range scans {
+		if key, what := elements(s, puts, there); what != "" {
+			return &Finding{Key: key, What: fmt.Sprintf("client %d at %s, in a scan that started at %v: %s", s.Client, s.At, s.Call, what)}
+		}
+	}
+	return nil
+}
+
+// presence has the time since when an element certainly exists, by prefix and by key.
+type presence map[string]map[string]time.Duration
+
+func (p presence) note(key string, since time.Duration) {
+	group := prefix(key)
+	if p[group] == nil {
+		p[group] = map[string]time.Duration{}
+	}
+	if first, ok := p[group][key]; !ok || since < first {
+		p[group][key] = since
+	}
+}
+
+// elements returns an element that is wrong in a scan, and what is wrong.
+func elements(scan history.Op, puts map[string]history.Op, there presence) (key, what string) {
+	seen := map[string]bool{}
+	for _, it := range scan.Items() {
+		put, ok := puts[it.Key]
+		switch {
+		case !ok || put.Call >= scan.Return:
+			return it.Key, "it appears before it was put, or although the put was rejected"
+		case seen[it.Key]:
+			return it.Key, "it appears twice"
+		case it.Writes != 1 || it.Value != put.Value:
+			return it.Key, fmt.Sprintf("its value is %q, written %d times: want %q, written once", it.Value, it.Writes, put.Value)
+		}
+		seen[it.Key] = true
+	}
+	for key, since := range there[scan.Key] {
+		if since < scan.Call && !seen[key] {
+			return key, fmt.Sprintf("it is missing, but existed at %v", since)
+		}
+	}
+	return "", ""
+}
+
+// Rungs is the number of keys of a ladder.
+const Rungs = 5
+
+// Ladders checks groups of keys that a single client writes in a fixed order, each after the previous write was
+// acknowledged: every rung gets 1, then every rung gets 2, and so on. In any state, the numbers do not increase along
+// the rungs, and differ by at most one. Each rung was written as often as its number says.
+func Ladders(h history.History) *Finding {
+	looks, steps := map[string]history.History{}, map[string]history.History{}
+	for _, o := range h {
+		if o.Kind == history.Scan {
+			looks[o.Key] = append(looks[o.Key], o)
+		} else {
+			steps[prefix(o.Key)] = append(steps[prefix(o.Key)], o)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(looks)) {
+		if what := ladder(name, looks[name], steps[name]); what != "" {
+			return &Finding{Key: name, What: what}
+		}
+	}
+	return nil
+}
+
+// ladder returns what is wrong with the reads of one ladder, or "".
+func ladder(name string, looks, steps history.History) string {
+	acked, begun := [Rungs]watermark{}, [Rungs]map[int]time.Duration{}
+	for r := range Rungs {
+		own := steps.Only(func(o history.Op) bool { return o.Key == name+strconv.Itoa(r) })
+		acked[r] = newWatermark(own, func(o history.Op) (int, bool) { return history.Number(o.Value), o.Result == history.OK })
+		begun[r] = map[int]time.Duration{}
+		for _, o := range own {
+			begun[r][history.Number(o.Value)] = o.Call
+		}
+	}
+	for _, o := range looks {
+		seen, what := pages(name, o)
+		for r := 0; r < Rungs && what == ""; r++ {
+			first, written := begun[r][seen[r]]
+			switch was := acked[r].before(o.Call); {
+			case seen[r] < was:
+				what = fmt.Sprintf("rung %d is %d, but was %d before", r, seen[r], was)
+			case seen[r] > 0 && (!written || first >= o.Return):
+				what = fmt.Sprintf("rung %d is %d before this number was written", r, seen[r])
+			}
+		}
+		if what != "" {
+			return fmt.Sprintf("client %d at %s, in a read that started at %v: %s; it saw %v", o.Client, o.At, o.Call, what, o.Pages)
+		}
+	}
+	return ""
+}
+
+// pages checks each page of a scan, and returns the number of each rung, or 0 for missing ones. A page is not older
+// than the previous one, so its first rung is at most one behind the last rung of the previous page.
+func pages(name string, look history.Op) (seen [Rungs]int, what string) {
+	next, before := 0, 0
+	for i, page := range look.Pages {
+		numbers := []int{}
+		for _, it := range page {
+			n := history.Number(it.Value)
+			if it.Key != name+strconv.Itoa(next) || next == Rungs {
+				return seen, fmt.Sprintf("%s exists, but the rung before it does not", it.Key)
+			}
+			if it.Writes != uint64(n) {
+				return seen, fmt.Sprintf("rung %d is %d, but was written %d times", next, n, it.Writes)
+			}
+			seen[next] = n
+			numbers = append(numbers, n)
+			next++
+		}
+		if i == len(look.Pages)-1 {
+			numbers = append(numbers, make([]int, Rungs-next)...) // the missing rungs
+		}
+		if len(numbers) == 0 {
+			continue
+		}
+		last := numbers[len(numbers)-1]
+		if numbers[0]-last > 1 || !slices.IsSortedFunc(numbers, func(a, b int) int { return b - a }) {
+			return seen, fmt.Sprintf("page %d shows a state that never existed", i+1)
+		}
+		if i > 0 && numbers[0] < before-1 {
+			return seen, fmt.Sprintf("page %d shows an older state than page %d", i+1, i)
+		}
+		before = last
+	}
+	return seen, ""
+}

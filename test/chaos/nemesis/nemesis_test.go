@@ -1,0 +1,90 @@
+package nemesis
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
+
+// Every fault has a unique name that the command line can use, and a description.
+func TestFaultsAreNamed(t *testing.T) {
+	t.Parallel()
+	var seen []string
+	for _, f := range Faults() {
+		if f.Name == "" || f.What == "" || slices.Contains(seen, f.Name) || strings.ContainsAny(f.Name, "+, ") || f.Most <= f.Least {
+			t.Errorf("%+v", f)
+		}
+		seen = append(seen, f.Name)
+	}
+}
+
+// In a ring, each node has connections to two others. In a ring of three, two nodes have only one.
+func TestRing(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		ring string
+		want map[string]string // nodes from which each node receives nothing
+	}{
+		{"a b c", map[string]string{"a": "c", "c": "a"}},
+		{"a b c d e", map[string]string{"a": "c d", "b": "d e", "c": "a e", "d": "a b", "e": "b c"}},
+	} {
+		got := map[string][]string{}
+		for _, l := range acrossRing(strings.Fields(tt.ring)) {
+			got[l.To] = append(got[l.To], l.From)
+		}
+		for to, from := range got {
+			slices.Sort(from)
+			if strings.Join(from, " ") != tt.want[to] {
+				t.Errorf("%s: %s receives nothing from %v, want %s", tt.ring, to, from, tt.want[to])
+			}
+		}
+		if len(got) != len(tt.want) {
+			t.Errorf("%s: %v", tt.ring, got)
+		}
+	}
+}
+
+// If two faults keep the same node down, it runs when both are removed. A node that exits without a fault is started
+// again, and is a finding.
+func TestFaultsHealOnlyThemselves(t *testing.T) {
+	t.Parallel()
+	c := New(harness.Start(t, Options(nil, 3)))
+	p := c.Nodes[0]
+	one, other := c.keepDown(p), c.keepDown(p)
+	if one(); p.Running() {
+		t.Error("the node runs, although one fault still keeps it down")
+	}
+	if err := c.restartEnded(); err == nil || p.Running() {
+		t.Errorf("the node was started, although a fault keeps it down: %v", err)
+	}
+	if other(); !p.Running() {
+		t.Error("no fault keeps the node down, and it does not run")
+	}
+	if c.awaitComplete(); c.Finding() != "" {
+		t.Error(c.Finding())
+	}
+	p.Kill()
+	if c.awaitComplete(); !strings.Contains(c.Finding(), "ended by itself") {
+		t.Errorf("want the finding that the node ended by itself, got %q", c.Finding())
+	}
+}
+
+// A log message that mentions a panic is not a panic.
+func TestPanicked(t *testing.T) {
+	t.Parallel()
+	for log, want := range map[string]bool{
+		"error: it is damaged":                      false,
+		"node stops\npanic: page 7 already freed\n": true,
+		"unexpected fault address 0x7f\nfatal error: fault\n[signal SIGBUS: bus error": true,
+		`{"msg":"a panic: of others"}`: false,
+	} {
+		if got := panicked(log); got != want {
+			t.Errorf("%q: %v", log, got)
+		}
+	}
+}

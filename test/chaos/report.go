@@ -1,0 +1,167 @@
+package chaos
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/chaos/history"
+	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/dengine/dengine/test/chaos/workload"
+)
+
+// Passed is the verdict of a round in which all promises were kept.
+const Passed = "OK"
+
+// Row has the results of one round.
+type Row struct {
+	Level      string         `json:"level"`
+	Fault      string         `json:"fault"` // name of the fault, or two names joined by "+"
+	Nodes      int            `json:"nodes"`
+	Store      string         `json:"store"`
+	Seed       uint64         `json:"seed"`
+	Command    string         `json:"command"`    // command that repeats the round
+	Operations int            `json:"operations"` // operations in the history
+	PerSecond  float64        `json:"per_second"`
+	Healthy    float64        `json:"healthy_per_second"` // operations per second before the first fault
+	Reads      int            `json:"reads"`
+	Leased     int            `json:"leased"`       // reads served under a lease, according to samples of the metrics
+	Acked      int            `json:"acknowledged"` // acknowledged writes
+	Unknown    int            `json:"unknown"`      // writes with an unknown outcome
+	Elections  uint64         `json:"elections"`    // number of new terms
+	Faults     int            `json:"faults"`
+	Stall      time.Duration  `json:"stall_ns"`         // longest time without an acknowledged write through the balancer while writes were waiting
+	Levels     string         `json:"levels,omitempty"` // resources that the processes used, and whether they grew
+	Verdict    string         `json:"verdict"`
+	Evidence   string         `json:"evidence,omitempty"` // directory with the evidence of a failed round
+	Reasons    map[string]int `json:"reasons,omitempty"`  // reasons of rejected and failed requests, except not_leader
+}
+
+// newRow returns the row of a round without results.
+func newRow(s Setup) Row {
+	s = s.complete()
+	return Row{Level: s.Reads.String(), Fault: nemesis.Names(s.Faults), Nodes: s.Nodes, Store: s.Store, Seed: s.Seed, Command: s.Command()}
+}
+
+// Unfinished returns the row of a round that could not be completed.
+func Unfinished(s Setup, why string) Row {
+	out := newRow(s)
+	out.Verdict = "the round was not completed: " + why
+	return out
+}
+
+// row returns the results of the round without the verdict.
+func (r *round) row(healthy float64) Row {
+	ops, last := r.load.History(), time.Duration(0)
+	out := newRow(r.Setup)
+	out.Operations, out.Healthy, out.Stall = len(ops), math.Round(healthy), ops.LongestStall(workload.Timeout)
+	out.Unknown, out.Reasons = r.load.Failures()
+	out.Elections, out.Faults, out.Leased = newestTerm(r.c)-r.term, len(r.faulty.Events()), r.leaks.leased()
+	for _, o := range ops {
+		last = max(last, o.Call)
+		switch {
+		case o.Kind == history.Read || o.Kind == history.Scan:
+			out.Reads++
+		case o.IsWrite() && o.Result == history.OK:
+			out.Acked++
+		}
+	}
+	if last > 0 {
+		out.PerSecond = math.Round(float64(len(ops)) / last.Seconds())
+	}
+	return out
+}
+
+// WriteTable writes the rows as a table in Markdown, with notes below it.
+func WriteTable(w io.Writer, rows []Row) error {
+	head := []string{"round", "fault", "level", "nodes", "store", "operations", "ops/s", "healthy ops/s", "reads", "leased", "acknowledged writes", "unknown outcomes", "elections", "faults caused", "longest stall", "seed", "verdict"}
+	var lines [][]string
+	var notes strings.Builder
+	for i, r := range rows {
+		verdict := r.Verdict
+		if verdict != Passed {
+			verdict = "FAILED"
+			fmt.Fprintf(&notes, "\n- round %d: %s", i+1, r.Verdict)
+			if r.Evidence != "" {
+				fmt.Fprintf(&notes, "; evidence in %s", r.Evidence)
+			}
+		}
+		if r.Levels != "" {
+			fmt.Fprintf(&notes, "\n- round %d: %s", i+1, r.Levels)
+		}
+		for _, why := range slices.Sorted(maps.Keys(r.Reasons)) {
+			fmt.Fprintf(&notes, "\n- round %d: %d × %s", i+1, r.Reasons[why], why)
+		}
+		lines = append(lines, cells(i+1, r.Fault, r.Level, r.Nodes, r.Store, r.Operations, r.PerSecond, r.Healthy, r.Reads, r.Leased, r.Acked, r.Unknown, r.Elections, r.Faults, seconds(r.Stall), r.Seed, verdict))
+	}
+	_, err := io.WriteString(w, benchmark.Table(head, lines)+notes.String()+"\n")
+	return err
+}
+
+func cells(values ...any) []string {
+	var out []string
+	for _, v := range values {
+		out = append(out, fmt.Sprint(v))
+	}
+	return out
+}
+
+// seconds formats a duration for a table.
+func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
+
+// WriteSummary writes the sums of many rounds, which command ran, in Markdown: for each fault, each pair of faults, and
+// each setting.
+func WriteSummary(w io.Writer, command string, rows []Row) error {
+	var alone, pairs []Row
+	var healthy []float64
+	for _, r := range rows {
+		healthy = append(healthy, r.Healthy)
+		if strings.Contains(r.Fault, "+") {
+			pairs = append(pairs, r)
+		} else {
+			alone = append(alone, r)
+		}
+	}
+	fault := func(r Row) string { return r.Fault }
+	setting := func(r Row) string { return fmt.Sprintf("%s; %d nodes, %s", r.Level, r.Nodes, r.Store) }
+	_, err := fmt.Fprintf(w, "`%s`; before the first fault of a round %.0f operations a second (median).\n%s%s%s%s", command, benchmark.Quantile(healthy, 0.5),
+		sums("all", rows, func(Row) string { return "rounds" }), sums("fault", alone, fault), sums("two at once", pairs, fault), sums("reads; cluster", rows, setting))
+	return err
+}
+
+// sums returns a table with one line for all rounds that have the same name.
+func sums(what string, rows []Row, name func(Row) string) string {
+	if len(rows) == 0 {
+		return ""
+	}
+	type sum struct {
+		Row
+		rounds, failed int
+	}
+	byName := map[string]sum{}
+	for _, r := range rows {
+		s := byName[name(r)]
+		s.rounds++
+		if r.Verdict != Passed {
+			s.failed++
+		}
+		s.Operations += r.Operations
+		s.Acked += r.Acked
+		s.Unknown += r.Unknown
+		s.Faults += r.Faults
+		s.Elections += r.Elections
+		s.Stall = max(s.Stall, r.Stall)
+		byName[name(r)] = s
+	}
+	var lines [][]string
+	for _, n := range slices.Sorted(maps.Keys(byName)) {
+		s := byName[n]
+		lines = append(lines, cells(n, s.rounds, s.failed, s.Faults, s.Operations, s.Acked, s.Unknown, s.Elections, seconds(s.Stall)))
+	}
+	return "\n" + benchmark.Table([]string{what, "rounds", "failed", "faults", "operations", "acknowledged writes", "unknown outcomes", "elections", "longest stall"}, lines)
+}

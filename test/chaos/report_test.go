@@ -1,0 +1,64 @@
+package chaos
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/dengine/dengine/test/chaos/workload"
+)
+
+func TestTable(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	err := WriteTable(&out, []Row{
+		{
+			Level: "lease", Fault: "kill", Nodes: 3, Store: "wal", Seed: 7, Operations: 9, PerSecond: 3, Healthy: 4, Reads: 5, Leased: 4, Acked: 3, Unknown: 1,
+			Elections: 2, Faults: 2, Stall: 1500 * time.Millisecond, Verdict: Passed, Reasons: map[string]int{"read: EOF": 6},
+		},
+		Unfinished(Setup{Reads: workload.Consistency{Level: "eventual", MaxStaleness: time.Second}, Faults: []nemesis.Fault{{Name: "pause"}, {Name: "slow"}}, Nodes: 5, Seed: 8}, "no leader"),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := `| round | fault | level | nodes | store | operations | ops/s | healthy ops/s | reads | leased | acknowledged writes | unknown outcomes | elections | faults caused | longest stall | seed | verdict |
+|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|
+| 1 | kill | lease | 3 | wal | 9 | 3 | 4 | 5 | 4 | 3 | 1 | 2 | 2 | 1.50 s | 7 | OK |
+| 2 | pause+slow | eventual, 1s | 5 | bolt | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0.00 s | 8 | FAILED |
+
+- round 1: 6 × read: EOF
+- round 2: the round was not completed: no leader
+`
+	if out.String() != want {
+		t.Errorf("got\n%s\nwant\n%s", out.String(), want)
+	}
+}
+
+func TestSummary(t *testing.T) {
+	t.Parallel()
+	row := func(fault, level string, seed uint64, stall time.Duration, verdict string) Row {
+		return Row{
+			Level: level, Fault: fault, Nodes: 3, Store: "bolt", Seed: seed, Operations: 10, Acked: 4, Unknown: 1,
+			Elections: 2, Faults: 3, Healthy: 100, Stall: stall, Verdict: verdict,
+		}
+	}
+	var out strings.Builder
+	err := WriteSummary(&out, "make chaos ROUNDS=4", []Row{
+		row("pause", "lease", 1, time.Second, Passed),
+		row("kill", "lease", 2, time.Second, Passed),
+		row("kill+pause", "linearizable", 3, 3*time.Second, "k|1: lost"),
+		row("pause", "linearizable", 4, 2*time.Second, Passed),
+	})
+	head := func(what string) string {
+		return "| " + what + " | rounds | failed | faults | operations | acknowledged writes | unknown outcomes | elections | longest stall |\n|---|---|---|---|---|---|---|---|---|\n"
+	}
+	want := "`make chaos ROUNDS=4`; before the first fault of a round 100 operations a second (median).\n\n" +
+		head("all") + "| rounds | 4 | 1 | 12 | 40 | 16 | 4 | 8 | 3.00 s |\n\n" +
+		head("fault") + "| kill | 1 | 0 | 3 | 10 | 4 | 1 | 2 | 1.00 s |\n| pause | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2.00 s |\n\n" +
+		head("two at once") + "| kill+pause | 1 | 1 | 3 | 10 | 4 | 1 | 2 | 3.00 s |\n\n" +
+		head("reads; cluster") + "| lease; 3 nodes, bolt | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 1.00 s |\n| linearizable; 3 nodes, bolt | 2 | 1 | 6 | 20 | 8 | 2 | 4 | 3.00 s |\n"
+	if err != nil || out.String() != want {
+		t.Errorf("got (%v)\n%s\nwant\n%s", err, out.String(), want)
+	}
+}

@@ -1,0 +1,195 @@
+package chaos
+
+import (
+	"bytes"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/chaos/checker"
+	"github.com/dengine/dengine/test/chaos/history"
+	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/dengine/dengine/test/chaos/workload"
+	"github.com/dengine/dengine/test/harness"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
+
+// run runs a short round and checks that there were enough operations and a fault.
+func run(t *testing.T, c *harness.Cluster, s Setup) Row {
+	t.Helper()
+	s.Load = workload.DefaultProfile()
+	if harness.Race {
+		s.Load.PerSecond /= 4
+	}
+	row := Run(t, c, s)
+	t.Logf("%+v", row)
+	// The limits are low, because a busy machine does less.
+	if least := int(float64(s.Load.PerSecond) / 10 * min(1, s.Lasts.Seconds()/6)); row.Operations < least || row.Reads == 0 || row.Reads == row.Operations || row.Faults == 0 {
+		t.Errorf("too few operations, want at least %d, or no fault: %+v", least, row)
+	}
+	return row
+}
+
+// With this seed, the first cut of each kind makes the leader lose its leadership. A fault without an effect would
+// prove nothing.
+const seed = 42
+
+// named returns the faults with these names.
+func named(t *testing.T, names ...string) []nemesis.Fault {
+	t.Helper()
+	var out []nemesis.Fault
+	for _, n := range names {
+		i := slices.IndexFunc(nemesis.Faults(), func(f nemesis.Fault) bool { return f.Name == n })
+		if i < 0 {
+			t.Fatalf("unknown fault %q", n)
+		}
+		out = append(out, nemesis.Faults()[i])
+	}
+	return out
+}
+
+// Reads under a lease return the newest data, and bounded reads are not older than their bound, while nodes are killed,
+// stopped and cut off. Two faults of a round overlap, and each occurs as often as it would alone. TestEveryNemesis covers
+// linearizable reads.
+func TestPromisesAreKept(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		reads  workload.Consistency
+		store  string
+		lasts  time.Duration
+		rounds [][]string
+	}{
+		{workload.Consistency{Level: "lease"}, "wal", brokenLasts, [][]string{{"kill-all"}, {"pause", "one-way"}, {"two-way"}}},
+		{workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}, "bolt", 3 * time.Second, [][]string{{"pause"}, {"two-way", "one-way"}}},
+	} {
+		t.Run(tt.reads.Level, func(t *testing.T) {
+			t.Parallel()
+			c := harness.Start(t, Setup{Reads: tt.reads, Store: tt.store}.Options())
+			for _, faults := range tt.rounds {
+				row := run(t, c, Setup{Reads: tt.reads, Faults: named(t, faults...), Store: tt.store, Lasts: tt.lasts, Seed: seed})
+				if row.Verdict != Passed || row.Elections == 0 { // without an election, the faults had no effect
+					t.Errorf("%+v", row)
+				}
+			}
+		})
+	}
+}
+
+// All workloads run while leaders are killed and cut off, on programs built with the race detector. The other rounds
+// run without it, which is ten times faster.
+func TestProgramsHaveNoDataRace(t *testing.T) {
+	t.Parallel()
+	o := Setup{Reads: linearizable}.Options()
+	o.Race = true
+	c := harness.Start(t, o)
+	s := Setup{Reads: linearizable, Faults: named(t, "kill", "two-way"), Lasts: 4 * time.Second, Seed: seed, Load: workload.DefaultProfile(), Evidence: t.TempDir()}
+	s.Load.PerSecond /= 4
+	if row := Run(t, c, s); row.Verdict != Passed || row.Faults == 0 { // a data race fails the test when the cluster ends
+		t.Errorf("%+v", row)
+	}
+}
+
+// Eventual reads without a bound may be stale. The checker must find that, and the round must leave its evidence.
+func TestViolationLeavesItsEvidence(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := Setup{Reads: workload.Consistency{Level: "eventual"}, Faults: named(t, "two-way"), Lasts: 6 * time.Second, Seed: seed, Evidence: dir}
+	c, row := harness.Start(t, s.Options()), Row{Verdict: Passed}
+	for range 5 { // a busy machine may read too seldom to find a stale node
+		if row.Verdict == Passed {
+			row = run(t, c, s)
+		}
+	}
+	if row.Verdict == Passed || filepath.Dir(row.Evidence) != dir {
+		t.Fatalf("%+v", row)
+	}
+	var e evidence
+	readJSON(t, filepath.Join(row.Evidence, "round.json"), &e)
+	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 STORE=bolt SECONDS=6 SEED=42"; e.Command != want || len(e.Faults) != row.Faults {
+		t.Errorf("%+v, want %s", e, want)
+	}
+	var h history.History
+	readJSON(t, filepath.Join(row.Evidence, "history.json"), &h)
+	if f := checker.Registers(h.Of("registers"), 0); len(h) != row.Operations || f == nil || !strings.HasPrefix(row.Verdict, f.Key) {
+		t.Errorf("the saved history gives %+v, not %s", f, row.Verdict)
+	}
+	for _, name := range []string{"picture.html", "n1.log", "n2.log", "n3.log", "lb.log"} {
+		if info, err := os.Stat(filepath.Join(row.Evidence, name)); err != nil || info.Size() == 0 {
+			t.Errorf("%s is missing or empty: %v", name, err)
+		}
+	}
+}
+
+// A round that cannot be completed leaves its evidence too. This test cannot run in parallel, because it changes
+// TMPDIR.
+func TestUnfinishedRoundLeavesItsEvidence(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	dir := t.TempDir()
+	broken := nemesis.Fault{Name: "broken", Strike: func(c *nemesis.Cluster, _ *nemesis.Random) (string, func()) {
+		c.T.Fatal("this fault cannot be caused")
+		return "", nil
+	}}
+	var out bytes.Buffer
+	code := harness.Main(&out, func(t *harness.Program) {
+		s := Setup{Reads: linearizable, Faults: []nemesis.Fault{broken}, Lasts: time.Second, Load: workload.DefaultProfile(), Evidence: dir}
+		Run(t, harness.Start(t, s.Options()), s)
+	})
+	left, err := filepath.Glob(filepath.Join(dir, "*"))
+	if code != 1 || err != nil || len(left) != 1 {
+		t.Fatalf("exit %d, left %v (%v):\n%s", code, left, err, out.String())
+	}
+	var e evidence
+	readJSON(t, filepath.Join(left[0], "round.json"), &e)
+	var h history.History
+	readJSON(t, filepath.Join(left[0], "history.json"), &h)
+	if !strings.Contains(e.Verdict, "was not completed") || len(h) == 0 {
+		t.Errorf("%+v, %d operations", e, len(h))
+	}
+}
+
+func readJSON(t *testing.T, file string, v any) {
+	t.Helper()
+	b, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(b, v)
+	}
+	if err != nil {
+		t.Fatalf("%s: %v", file, err)
+	}
+}
+
+// linearizable is the consistency of most rounds.
+var linearizable = workload.Consistency{Level: "linearizable"}
+
+// TestEveryNemesis is the short version of "make chaos". It causes each fault once on three nodes, two at the same time.
+// Of the faults that change the members, it causes two. In the end, it kills a node without telling the nemesis, which must
+// report that.
+func TestEveryNemesis(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, Setup{Reads: linearizable, Faults: nemesis.Faults()}.Options())
+	faults := slices.DeleteFunc(nemesis.Faults(), func(f nemesis.Fault) bool { return f.Members && f.Name != "empty" && f.Name != "stranger" })
+	elections := uint64(0)
+	for pair := range slices.Chunk(faults, 2) {
+		row := run(t, c, Setup{Reads: linearizable, Faults: pair, Lasts: time.Second, Seed: seed})
+		if row.Verdict != Passed {
+			t.Errorf("%+v", row)
+		}
+		elections += row.Elections
+	}
+	if elections == 0 {
+		t.Error("no fault had an effect")
+	}
+	murder := nemesis.Fault{Name: "murder", Most: time.Millisecond, Strike: func(*nemesis.Cluster, *nemesis.Random) (string, func()) {
+		c.Nodes[0].Kill()
+		return "killed without telling the nemesis", func() {}
+	}}
+	row := run(t, c, Setup{Reads: linearizable, Faults: []nemesis.Fault{murder}, Lasts: time.Second, Seed: seed, Evidence: t.TempDir()})
+	if !strings.Contains(row.Verdict, "ended by itself") || row.Evidence == "" {
+		t.Errorf("the end of a node was not reported: %+v", row)
+	}
+}

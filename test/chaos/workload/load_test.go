@@ -1,0 +1,68 @@
+package workload
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// A profile selects workloads by name. An unknown name is an error.
+func TestProfileChooses(t *testing.T) {
+	t.Parallel()
+	for name, good := range map[string]bool{"": true, "bank": true, "registers": true, "nonsense": false} {
+		p := DefaultProfile()
+		if name != "" {
+			p.Only = []string{name}
+		}
+		if err := p.Validate(); (err == nil) != good {
+			t.Errorf("%q: %v", name, err)
+		}
+		if !good {
+			continue
+		}
+		want := max(len(p.Only), 1)
+		if name == "" {
+			want = len(Names())
+		}
+		if got := New(p, Consistency{Level: "lease"}, "k").workloads; len(got) != want || name != "" && got[0].name != name {
+			t.Errorf("%q: %+v", name, got)
+		}
+	}
+}
+
+// The profile determines how many clients open a new connection for each request. The others reuse theirs.
+func TestSomeClientsReconnect(t *testing.T) {
+	t.Parallel()
+	var mu sync.Mutex
+	requests := map[string]int{} // by the address of the connection
+	srv := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		mu.Lock()
+		defer mu.Unlock()
+		requests[r.RemoteAddr]++
+	}))
+	t.Cleanup(srv.Close)
+	l := New(Profile{Registers: 1, PerSecond: 400, Reconnect: 2}, Consistency{Level: "lease"}, "k")
+	l.Start(1, []Target{{"lb", srv.Listener.Addr().String(), 4}})
+	harness.Eventually(t, "both kinds of connections", func() error {
+		mu.Lock()
+		defer mu.Unlock()
+		once, kept := 0, 0
+		for _, n := range requests {
+			switch {
+			case n == 1:
+				once++
+			case n > 10:
+				kept++
+			}
+		}
+		if once < 20 || kept == 0 {
+			return fmt.Errorf("%d served one request, %d many", once, kept)
+		}
+		return nil
+	})
+	l.Stop()
+}

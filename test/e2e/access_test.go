@@ -1,0 +1,286 @@
+package e2e
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/rand"
+	"crypto/tls"
+	"encoding/binary"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// With TLS and tokens, clients can do only what their tokens allow, and only members can use the Raft ports. No output of the
+// programs has a secret.
+func TestAccess(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	tokens, accessLog, lines := filepath.Join(dir, "tokens"), filepath.Join(dir, "access.log"), ""
+	secrets := map[string]string{"unknown": "dng_" + rand.Text()} // by the word before the line
+	for _, l := range []string{"shop shop read:shop/ write:shop/", "rotated shop read:shop/ write:shop/", "reader reader read:", "other other read:other/ write:other/", "expired expired read: write: 2020-01-01", "load load read:" + load.KeyPrefix + " write:" + load.KeyPrefix} {
+		fields := strings.Fields(l)
+		line, secret, err := access.New(fields[1], fields[2:]...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines, secrets[fields[0]] = lines+line+"\n", secret
+	}
+	if err := os.WriteFile(tokens, []byte(lines), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	args := []string{"--tokens", tokens, "--log-level", "debug"}
+	c := harness.Start(t, harness.Options{TLS: true, NodeArgs: slices.Concat(args, patient, []string{"--tls", "on"}), LBArgs: append(args, "--access-log", accessLog)})
+	checkTokens(c, secrets)
+	checkHealthPorts(c)
+	checkLoad(c, secrets["load"])
+	t.Run("haproxy", func(t *testing.T) { writeThroughHAProxy(t, c, secrets["shop"]) })
+	checkRaftPorts(c)
+	checkSecrecy(c, secrets, accessLog)
+}
+
+// checkTokens sends requests with all tokens through the balancer and to the leader, alone and pipelined.
+func checkTokens(c *harness.Cluster, secrets map[string]string) {
+	c.T.Helper()
+	type request struct {
+		line, token, header, body string
+		status                    int
+		replayed                  bool
+	}
+	var all []request
+	for token, statuses := range map[string][4]int{
+		"shop": {200, 200, 200, 200}, "reader": {403, 200, 200, 200}, "other": {403, 403, 403, 403},
+		"unknown": {401, 401, 401, 401}, "expired": {401, 401, 401, 401}, "": {401, 401, 401, 401},
+	} {
+		for i, line := range []string{"PUT /kv/shop/a", "GET /kv/shop/a", "GET /kv?prefix=shop/", "POST /kv/get"} {
+			r := request{line: line, token: token, status: statuses[i]}
+			if line == "POST /kv/get" {
+				r.body = `{"keys":["shop/a"]}`
+			}
+			all = append(all, r)
+		}
+	}
+	send := func(addr string, config *tls.Config, requests ...request) {
+		c.T.Helper()
+		conn, err := net.Dial("tcp", addr)
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		if config != nil {
+			conn = tls.Client(conn, config)
+		}
+		defer conn.Close()
+		text := new(bytes.Buffer)
+		for _, r := range requests {
+			if r.token != "" {
+				r.header += "Authorization: Bearer " + secrets[r.token] + "\r\n"
+			}
+			fmt.Fprintf(text, "%s HTTP/1.1\r\nHost: x\r\n%sContent-Length: %d\r\n\r\n%s", r.line, r.header, len(r.body), r.body)
+		}
+		_ = conn.SetDeadline(time.Now().Add(harness.Patience))
+		if _, err := conn.Write(text.Bytes()); err != nil {
+			c.T.Fatal(err)
+		}
+		in := bufio.NewReader(conn)
+		for i, r := range requests {
+			resp, err := http.ReadResponse(in, nil)
+			if err != nil {
+				c.T.Fatalf("%s with the token %q, %d of %d requests: %v", r.line, r.token, i+1, len(requests), err)
+			}
+			body, _ := io.ReadAll(resp.Body)
+			h := resp.Header
+			refused := r.status != http.StatusOK
+			if resp.StatusCode != r.status || (h.Get("Dengine-Outcome") == "not-applied") != refused || (h.Get("WWW-Authenticate") == "Bearer") != (r.status == http.StatusUnauthorized) {
+				c.T.Errorf("%s with the token %q, %d of %d requests: got %d %v %s, want status %d", r.line, r.token, i+1, len(requests), resp.StatusCode, h, body, r.status)
+				return
+			}
+			if replayed := h.Get("Idempotency-Replayed") == "true"; replayed != r.replayed {
+				c.T.Errorf("%s with the token %q: replayed is %t", r.line, r.token, replayed)
+			}
+		}
+	}
+	send(c.Front, c.TLS, request{line: "PUT /kv/shop/a", token: "shop", status: 200})
+	for _, to := range []struct {
+		addr   string
+		config *tls.Config
+	}{{c.Front, c.TLS}, {c.Front, nil}, {c.Leader().HTTP, c.TLS}} {
+		for _, r := range all {
+			send(to.addr, to.config, r)
+		}
+		send(to.addr, to.config, slices.Repeat(all, 3)...)
+	}
+
+	// A client may repeat a write with another token of the same name.
+	send(c.Front, c.TLS, request{line: "PUT /kv/shop/b", token: "shop", header: "Idempotency-Key: order-1\r\n", status: 200})
+	send(c.Front, c.TLS, request{line: "PUT /kv/shop/b", token: "rotated", header: "Idempotency-Key: order-1\r\n", status: 200, replayed: true})
+}
+
+// checkHealthPorts sends health checks without a certificate or a token, as Kubernetes does.
+func checkHealthPorts(c *harness.Cluster) {
+	c.T.Helper()
+	client := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
+	leader := c.Leader()
+	for _, p := range c.Nodes {
+		for _, scheme := range []string{"http://", "https://"} {
+			a, err := harness.Ask(client, http.MethodGet, scheme+p.Health+healthcheck.PathPrimary, "")
+			if err != nil || (a.Status == http.StatusOK) != (p == leader) {
+				c.T.Errorf("%s%s, and %s leads: %+v, %v", scheme, p.Name, leader.Name, a, err)
+			}
+		}
+	}
+}
+
+// checkLoad runs "dengine-up load" at the address of the leader, which accepts only TLS and requests with a token.
+func checkLoad(c *harness.Cluster, token string) {
+	c.T.Helper()
+	cmd := exec.Command(filepath.Join(harness.Programs(c.T), "dengine-up"), "load", "--for", "1s", "--at", c.Leader().HTTP, "--certs", filepath.Join(c.Certs, "lb"))
+	cmd.Env = append(os.Environ(), "DENGINE_TOKEN="+token)
+	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "each is there, once") {
+		c.T.Errorf("%v: %s", err, out)
+	}
+}
+
+// writeThroughHAProxy writes through HAProxy, which finds the leader with health checks over TLS.
+func writeThroughHAProxy(t *testing.T, c *harness.Cluster, token string) {
+	haproxy, err := harness.Find("haproxy")
+	if err != nil {
+		t.Skip("SKIPPED, NOT TESTED:", err)
+	}
+	front, file := harness.FreePorts(t, 1)[0], filepath.Join(t.TempDir(), "haproxy.cfg")
+	text := "defaults\n mode http\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n" +
+		"listen kv\n bind " + front + "\n option httpchk GET " + healthcheck.PathPrimary + "\n default-server check check-ssl ssl verify none inter 100ms rise 1\n"
+	for _, p := range c.Nodes {
+		text += fmt.Sprintf(" server %s %s addr %s\n", p.Name, p.HTTP, strings.Replace(p.Health, ":", " port ", 1))
+	}
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	harness.Foreign(t, t.TempDir(), haproxy, []string{"-f", file})
+	harness.Eventually(t, "a write through HAProxy", func() error {
+		a, err := c.Try(http.MethodPut, "http://"+front+"/kv/shop/haproxy", "x", "Authorization: Bearer "+token)
+		if err == nil && a.Status != http.StatusOK {
+			err = fmt.Errorf("%+v", a)
+		}
+		return err
+	})
+}
+
+// checkRaftPorts connects to the Raft ports without the certificate of a node.
+func checkRaftPorts(c *harness.Cluster) {
+	c.T.Helper()
+	c.WaitSame()
+	state := func(p *harness.Process) string {
+		var s struct {
+			StateHash string `json:"state_hash"`
+			Applied   uint64
+		}
+		if err := c.Ask(p, "/status?hash=true", harness.Patience, &s); err != nil {
+			c.T.Fatal(err)
+		}
+		r, err := c.Role(p)
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		return fmt.Sprint(s, r.Term, r.Members)
+	}
+	before := state(c.Nodes[0])
+	self, err := c.Role(c.Nodes[1])
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	for _, p := range c.Nodes {
+		r, err := c.Role(p)
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		hello, _ := json.Marshal(map[string]any{"cluster": self.Cluster, "from": self.ID, "member": self.Member, "to": r.Member, "run": "x", "nonce": "x"})
+		hello = append(binary.BigEndian.AppendUint32(nil, uint32(len(hello))), hello...)
+		for i := range 60 {
+			in := append([]byte{"RCWTIQ"[i%6]}, hello...)
+			if i%4 == 3 {
+				_, _ = rand.Read(in)
+			}
+			conn, err := net.Dial("tcp", p.Raft)
+			if err != nil {
+				c.T.Fatal(err)
+			}
+			_ = conn.SetDeadline(time.Now().Add(harness.Patience))
+			out := conn
+			if i%4 == 0 {
+				out = tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
+			}
+			_, _ = out.Write(in) // the node may have closed the connection already
+			_ = conn.(*net.TCPConn).CloseWrite()
+			const alert = 0x15
+			if got, _ := io.ReadAll(out); len(got) > 0 && got[0] != alert {
+				c.T.Fatalf("the Raft port of %s answers %.100q with %.100q", p.Name, in, got)
+			}
+			conn.Close()
+		}
+	}
+	if after := state(c.Nodes[0]); after != before {
+		c.T.Errorf("the state was %s, and is now %s", before, after)
+	}
+}
+
+// checkSecrecy searches for tokens, for private keys and for the key of the cluster.
+func checkSecrecy(c *harness.Cluster, tokens map[string]string, accessLog string) {
+	c.T.Helper()
+	secrets := maps.Clone(tokens)
+	read := func(path string) string {
+		b, err := os.ReadFile(path)
+		if err != nil || len(b) == 0 {
+			c.T.Fatalf("%s: %d bytes, %v", path, len(b), err)
+		}
+		return string(b)
+	}
+	n1 := c.Nodes[0]
+	var identity struct{ Data struct{ Key string } }
+	if err := json.Unmarshal([]byte(read(filepath.Join(n1.Dir, "node.json"))), &identity); err != nil || identity.Data.Key == "" {
+		c.T.Fatalf("node.json has no key: %v", err)
+	}
+	backup, saved := filepath.Join(filepath.Dir(n1.Dir), "backup"), filepath.Join(filepath.Dir(n1.Dir), "saved")
+	n1.Backup()
+	cmd := exec.Command(filepath.Join(harness.Programs(c.T), "dengine-node"), "doctor", "--at", n1.Health, "--save", saved)
+	if out, err := cmd.CombinedOutput(); err != nil && cmd.ProcessState.ExitCode() != 1 { // on a busy machine, doctor may have findings
+		c.T.Fatalf("%v: %s", err, out)
+	}
+	texts := map[string]string{"the access log": read(accessLog), "a backup": read(backup), "the file of doctor": read(saved)}
+	for _, p := range c.All() {
+		texts["the log of "+p.Name] = p.Log()
+		for _, path := range []string{"/status", "/metrics", "/role"} {
+			texts[path+" of "+p.Name] = c.Do(http.MethodGet, "http://"+p.Health+path, "").Body
+		}
+		keys, _ := filepath.Glob(filepath.Join(c.Certs, p.Name, "*.key"))
+		for _, key := range keys {
+			block, _ := pem.Decode([]byte(read(key)))
+			secrets["the private key of "+p.Name] = strings.Split(string(pem.EncodeToMemory(block)), "\n")[1]
+		}
+	}
+	for where, text := range texts {
+		for what, secret := range secrets {
+			if strings.Contains(text, strings.TrimPrefix(secret, "dng_")) {
+				c.T.Errorf("%s has the secret: %s", where, what)
+			}
+		}
+		if where != "a backup" && strings.Contains(text, identity.Data.Key) { // with a backup, a new cluster proves that it succeeds this one
+			c.T.Errorf("%s has the key of the cluster", where)
+		}
+	}
+}

@@ -1,0 +1,266 @@
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// incident is a fault of a cluster that is scraped, and the alerts that must fire at the end of the recording.
+type incident struct {
+	name    string
+	options harness.Options
+	writes  int // writes per second
+	disk    int // size in KiB of a small disk for n1; 0: no such disk
+	cause   func(c *harness.Cluster, r *recording)
+	fires   []string
+}
+
+var incidents = []incident{
+	{name: "the majority is lost", writes: 20, options: harness.Options{LBArgs: []string{"--hold-timeout", "5s"}}, cause: func(c *harness.Cluster, _ *recording) {
+		for _, p := range c.Followers() {
+			p.Kill()
+		}
+	}, fires: []string{"DengineNoLeader", "DengineDown", "DengineRequestsFail"}},
+	{name: "a follower lags, since the others do not reach it", writes: 50, options: harness.Options{Relays: true}, cause: func(c *harness.Cluster, _ *recording) {
+		c.Net.Sever(c.Net.Around(c.Followers()[0].Name)...)
+	}, fires: []string{"DengineFollowerLags"}},
+	{name: "a disk is slow", writes: 50, options: harness.Options{Faults: true}, cause: func(c *harness.Cluster, _ *recording) {
+		c.Followers()[0].Fault("slow 100ms")
+	}, fires: []string{"DengineDiskSlow"}},
+	{name: "a disk is nearly full", writes: 5, disk: 256 << 10, fires: []string{"DengineDiskNearlyFull"}},
+	{name: "the balancer has no backend", cause: func(c *harness.Cluster, _ *recording) {
+		for _, p := range c.Nodes {
+			p.Kill()
+		}
+	}, fires: []string{"DengineNoBackend", "DengineNoLeader", "DengineDown"}},
+	{name: "two clusters have a leader", writes: 20, cause: func(c *harness.Cluster, _ *recording) {
+		p := c.Followers()[0]
+		p.Kill()
+		p.Dir += "-new"
+		p.Settings(p.Name, p.Known) // the new settings do not name the other nodes
+		p.Start()
+	}, fires: []string{"DengineTwoClusters", "DengineFollowerLags"}},
+	{name: "certificates expire soon", options: harness.Options{TLS: true}, cause: func(c *harness.Cluster, _ *recording) {
+		const age = 340 * 24 * time.Hour // of the 365 days for which certificates are valid
+		c.Recertify(time.Now().Add(-age), false)
+	}, fires: []string{"DengineCertificateExpires"}},
+	{name: "a rolling restart", writes: 20, cause: func(c *harness.Cluster, r *recording) {
+		for _, p := range append(c.Nodes, c.LB) {
+			p.Stop()
+			r.await(2)
+			p.Start()
+			c.WaitReady()
+			r.await(1)
+		}
+	}},
+}
+
+const (
+	scrapeEvery = 15 * time.Second // as in deploy/prometheus.yml
+	scrapes     = 24
+	before      = 4 // number of scrapes before the fault
+)
+
+// TestRecordAlerts writes deploy/alerts_test.yml. "make alerts" runs it after a change of an alert, or of a metric that
+// an alert uses. If only some of its subtests run, the other recordings remain.
+func TestRecordAlerts(t *testing.T) {
+	if os.Getenv("DENGINE_RECORD_ALERTS") == "" {
+		t.Skip("this test takes six minutes and writes a file: run make alerts")
+	}
+	parts := make([]string, len(incidents))
+	t.Run("clusters", func(t *testing.T) {
+		for i, s := range incidents {
+			t.Run(s.name, func(t *testing.T) {
+				t.Parallel()
+				parts[i] = s.record(t)
+			})
+		}
+	})
+	old, err := os.ReadFile("../../deploy/alerts_test.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, s := range incidents {
+		if parts[i] == "" {
+			_, part, _ := strings.Cut(string(old), beginPart(s.name))
+			part, _, _ = strings.Cut(part, "  - name: ")
+			parts[i] = beginPart(s.name) + part
+		}
+	}
+	head := "# Metrics from clusters with faults, and the alerts that must fire. \"make alerts\" records this file again.\n" +
+		"rule_files: [alerts.yml]\nevaluation_interval: 15s\ntests:\n"
+	if err := os.WriteFile("../../deploy/alerts_test.yml", []byte(head+strings.Join(parts, "")), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// record runs a cluster with the fault, and returns the cluster's part of the file.
+func (s incident) record(t *testing.T) string {
+	var disks *harness.SmallDisks
+	if s.disk > 0 {
+		disks = harness.NewSmallDisks(t)
+	}
+	c := harness.Prepare(t, s.options)
+	if s.disk > 0 {
+		disks.Mount(c.Nodes[0].Dir, s.disk)
+	}
+	for _, p := range c.All() {
+		p.Start()
+	}
+	c.WaitReady()
+	if s.writes > 0 {
+		t.Cleanup(load.Start(c.Front, nil, load.Profile{Writers: 8, Rate: s.writes}).End)
+	}
+	r := newRecording(t, c)
+	r.await(before)
+	if s.disk > 0 {
+		disks.Leave(c.Nodes[0].Dir, 1<<10)
+	}
+	if s.cause != nil {
+		s.cause(c, r)
+	}
+	r.wait()
+	return r.text(s)
+}
+
+// recording scrapes a cluster at fixed intervals.
+type recording struct {
+	c     *harness.Cluster
+	names map[string]bool // metrics that an alert uses
+	began time.Time
+
+	mu     sync.Mutex
+	taken  int
+	values map[string][]string // by series; "": the series was missing
+	done   chan struct{}
+}
+
+func newRecording(t *testing.T, c *harness.Cluster) *recording {
+	r := &recording{c: c, began: time.Now(), names: make(map[string]bool), values: make(map[string][]string), done: make(chan struct{})}
+	for _, rule := range readAlerts(t).Groups[0].Rules {
+		for _, name := range regexp.MustCompile(`dengine_\w+|up`).FindAllString(rule.Expr, -1) {
+			r.names[name] = true
+		}
+	}
+	go func() {
+		defer close(r.done)
+		tick := time.NewTicker(scrapeEvery)
+		defer tick.Stop()
+		for r.take(); r.count() < scrapes; r.take() {
+			<-tick.C
+		}
+	}()
+	return r
+}
+
+// take scrapes all processes.
+func (r *recording) take() {
+	var now []series
+	for _, p := range r.c.All() {
+		now = append(now, scrape(r.c, p)...)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, s := range now {
+		if !r.names[s.name] {
+			continue
+		}
+		var labels []string
+		for _, l := range slices.Sorted(maps.Keys(s.labels)) {
+			labels = append(labels, fmt.Sprintf("%s=%q", l, s.labels[l]))
+		}
+		id := s.name + "{" + strings.Join(labels, ",") + "}"
+		if r.values[id] == nil {
+			r.values[id] = make([]string, scrapes)
+		}
+		if v, err := strconv.ParseFloat(s.value, 64); err == nil {
+			if strings.HasSuffix(s.name, "_timestamp_seconds") { // promtool's clock begins at 0
+				v -= float64(r.began.Unix())
+			}
+			r.values[id][r.taken] = strconv.FormatFloat(math.Round(v*1000)/1000, 'f', -1, 64) // promtool would misread 1e+06+0x3
+		}
+	}
+	r.taken++
+}
+
+func (r *recording) count() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.taken
+}
+
+// await waits for more scrapes.
+func (r *recording) await(more int) {
+	for until := r.count() + more; r.count() < until; {
+		select {
+		case <-r.done:
+			return
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+func (r *recording) wait() { <-r.done }
+
+// beginPart returns the first line of a cluster's part of the file.
+func beginPart(name string) string { return "  - name: " + name + "\n" }
+
+// text returns the recording in the format of "promtool test rules".
+func (r *recording) text(s incident) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s    interval: %v\n    input_series:\n", beginPart(s.name), scrapeEvery)
+	for _, id := range slices.Sorted(maps.Keys(r.values)) {
+		fmt.Fprintf(&b, "      - { series: '%s', values: '%s' }\n", id, short(r.values[id]))
+	}
+	end := (scrapes - 1) * scrapeEvery
+	b.WriteString("    promql_expr_test:\n")
+	if len(s.fires) == 0 {
+		fmt.Fprintf(&b, "      - { expr: 'count_over_time(ALERTS{alertstate=\"firing\"}[1h])', eval_time: %v, exp_samples: [] }\n", end)
+		return b.String()
+	}
+	fmt.Fprintf(&b, "      - expr: 'group by (alertname) (ALERTS{alertstate=\"firing\"})'\n        eval_time: %v\n        exp_samples:\n", end)
+	for _, name := range s.fires {
+		fmt.Fprintf(&b, "          - { labels: '{alertname=%q}', value: 1 }\n", name)
+	}
+	return b.String()
+}
+
+// short writes values in the notation of promtool: 1+0x3 is 1 four times, and _ is a missing value. Prometheus marks
+// the first missing value as stale.
+func short(values []string) string {
+	var out []string
+	for i := 0; i < len(values); {
+		n := 1
+		for i+n < len(values) && values[i+n] == values[i] {
+			n++
+		}
+		switch v := values[i]; {
+		case v == "" && i > 0:
+			out = append(out, "stale")
+			if n > 1 {
+				out = append(out, fmt.Sprintf("_x%d", n-1))
+			}
+		case v == "":
+			out = append(out, fmt.Sprintf("_x%d", n))
+		case n > 2:
+			out = append(out, fmt.Sprintf("%s+0x%d", v, n-1))
+		default:
+			n = 1
+			out = append(out, v)
+		}
+		i += n
+	}
+	return strings.Join(out, " ")
+}

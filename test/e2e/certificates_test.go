@@ -1,0 +1,135 @@
+package e2e
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// All certificates, and then the CA, are replaced while clients write. The clock of one node is 12 hours behind, and the node moves
+// to another host, whose address is not in its certificate. No write fails. The last certificates expire before they are replaced,
+// and no process ends.
+func TestCertificatesAreReplaced(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true, Faults: true})
+	w := startLoad(c, c.Front, 0)
+	n3 := c.Nodes[2]
+	heal := n3.Fault("clock -12h")
+	awaitStatus(c, n3, "to have the wrong time", func(s node.Status) bool { return time.Since(s.Now) > 11*time.Hour })
+	for _, p := range []*harness.Process{c.Nodes[0], n3} {
+		issue(c, time.Now(), p != n3)    // first with a new CA, which signs the next certificates
+		if code := p.Stop(); code != 0 { // its next connections are checked with the new files
+			t.Errorf("%s exits with code %d", p.Name, code)
+		}
+		if p == n3 {
+			for _, address := range []*string{&p.HTTP, &p.Health, &p.Raft} {
+				*address = strings.Replace(*address, "127.0.0.1", "127.0.0.3", 1)
+			}
+			p.Known = harness.Addresses{Name: p.Name, Raft: p.Raft, HTTP: p.HTTP, Health: p.Health}
+			p.Settings(p.Name, c.Known()...)
+		}
+		p.Start()
+		c.WaitReady()
+		w.progress(50)
+	}
+
+	heal()
+
+	// A key that belongs to another certificate is not used.
+	n1 := c.Nodes[0]
+	key := filepath.Join(c.Certs, n1.Name, "node.key")
+	own, err := os.ReadFile(key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	other, err := os.ReadFile(filepath.Join(c.Certs, c.Nodes[1].Name, "node.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(key, other, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "a log line about the wrong key", func() error {
+		if !strings.Contains(n1.Log(), "private key does not match public key") {
+			return fmt.Errorf("there is none")
+		}
+		return nil
+	})
+	w.progress(50)
+	if err := os.WriteFile(key, own, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	w.checkFailures(0)
+	w.checkWrites()
+
+	// These certificates are valid for a few seconds.
+	const lifetime = 365 * 24 * time.Hour
+	expires := time.Now().Add(6 * time.Second)
+	issue(c, expires.Add(-lifetime), false)
+	awaitStatus(c, n1, "to warn before its certificate expires", func(s node.Status) bool {
+		return strings.Contains(fmt.Sprint(s.Warnings), "node.crt is valid until "+expires.UTC().Format(time.RFC3339))
+	})
+	harness.Eventually(t, "the certificates to expire", func() error {
+		conn, err := tls.Dial("tcp", c.Front, c.TLS)
+		if err == nil {
+			_ = conn.Close()
+			return errors.New("they are still valid")
+		}
+		if strings.Contains(err.Error(), "expired") {
+			return nil
+		}
+		return err
+	})
+	c.Nodes[0].Kill()
+	c.Nodes[0].Start()
+	issue(c, time.Now(), false)
+	c.WaitReady()
+	if a, err := (&noretry.Client{Addr: c.Front, TLS: c.TLS, Timeout: harness.Patience}).Do(http.MethodPut, "/kv/renewed", nil); err != nil || a.Status != http.StatusOK {
+		t.Errorf("got %+v, %v", a, err)
+	}
+}
+
+// issue replaces the certificates, and waits until all programs use them.
+func issue(c *harness.Cluster, now time.Time, newCA bool) {
+	c.T.Helper()
+	c.Recertify(now, newCA)
+	for _, p := range c.All() {
+		checkSerial(c, p)
+	}
+}
+
+// checkSerial waits until a program uses the certificate in its directory.
+func checkSerial(c *harness.Cluster, p *harness.Process) {
+	c.T.Helper()
+	name := string(certs.Node)
+	if p == c.LB {
+		name = string(certs.Balancer)
+	}
+	dir := filepath.Join(c.Certs, p.Name)
+	harness.Eventually(c.T, p.Name+" to use its new certificate", func() error {
+		want, err := tls.LoadX509KeyPair(filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key"))
+		if err != nil {
+			return err
+		}
+		conn, err := tls.Dial("tcp", p.HTTP, &tls.Config{InsecureSkipVerify: true})
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		if got := conn.ConnectionState().PeerCertificates[0].SerialNumber; got.Cmp(want.Leaf.SerialNumber) != 0 {
+			return fmt.Errorf("it uses %x, want %x", got, want.Leaf.SerialNumber)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,192 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// crashCounts returns how many suspicions and elections because of a crash the running nodes other than except have
+// counted.
+func crashCounts(c *harness.Cluster, except *harness.Process) (suspicions, elections int) {
+	c.T.Helper()
+	for _, p := range c.Nodes {
+		if p == except || !p.Running() {
+			continue
+		}
+		s, err := c.Metric(p, "dengine_node_suspicions_total")
+		e, err2 := c.Metric(p, "dengine_node_crash_elections_total")
+		if err = errors.Join(err, err2); err != nil {
+			c.T.Fatal(err)
+		}
+		suspicions, elections = suspicions+int(s), elections+int(e)
+	}
+	return suspicions, elections
+}
+
+// watchedLeader waits until all running followers watch the leader for a crash, and returns the leader and its term.
+func watchedLeader(c *harness.Cluster) (*harness.Process, uint64) {
+	c.T.Helper()
+	harness.Eventually(c.T, "all followers to watch their leader", func() error {
+		for _, p := range c.Followers() {
+			if watching, err := c.Metric(p, "dengine_node_watching"); err != nil || watching != 1 {
+				return fmt.Errorf("%s does not: %w", p.Name, err)
+			}
+		}
+		return nil
+	})
+	leader := c.Leader()
+	return leader, roleOf(c, leader).Term
+}
+
+func roleOf(c *harness.Cluster, p *harness.Process) healthcheck.Report {
+	c.T.Helper()
+	r, err := c.Role(p)
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	return r
+}
+
+// nextPrimary waits until a node other than old is primary in a later term, and returns the node and its term.
+func nextPrimary(c *harness.Cluster, old *harness.Process, term uint64) (next *harness.Process, newTerm uint64) {
+	c.T.Helper()
+	harness.Eventually(c.T, fmt.Sprintf("a primary other than %s after term %d", old.Name, term), func() error {
+		for _, p := range c.Nodes {
+			if p == old || !p.Running() {
+				continue
+			}
+			if r, err := c.Role(p); err == nil && r.Primary && r.Term > term {
+				next, newTerm = p, r.Term
+				return nil
+			}
+		}
+		return errors.New("there is none")
+	})
+	return next, newTerm
+}
+
+// A killed leader is replaced by exactly one election, which starts when the crash is detected, long before the
+// heartbeat timeout. Five nodes are the harder case, because four followers detect the crash.
+func TestKilledLeaderIsReplaced(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{Nodes: 5, NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "10s"}})
+	for range 2 {
+		leader, term := watchedLeader(c)
+		c.Put("a", "v")
+		_, before := crashCounts(c, leader)
+		leader.Kill()
+		_, next := nextPrimary(c, leader, term)
+		if _, elections := crashCounts(c, leader); elections != before+1 || next != term+1 {
+			t.Errorf("%d elections because of the crash, and term %d after %d; want 1 election, and the next term", elections-before, next, term)
+		}
+		leader.Start()
+		c.WaitReady()
+	}
+}
+
+// The kernel keeps the connections and the port of a stopped leader open, so that the followers wait for the heartbeat
+// timeout, and detect no crash. When the old leader continues, it never reports that it is primary in its old term.
+func TestStoppedLeader(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{NoLB: true})
+	old, term := watchedLeader(c)
+	pause(t, old)
+	next, _ := nextPrimary(c, old, term)
+	old.Signal(syscall.SIGCONT)
+	for range 50 {
+		a := c.Do(http.MethodGet, "http://"+old.Health+"/primary", "")
+		if a.Status == http.StatusOK && a.Header.Get("Dengine-Term") == fmt.Sprint(term) {
+			t.Fatalf("%s was stopped and reports that it is primary in term %d, but %s leads", old.Name, term, next.Name)
+		}
+	}
+	c.WaitReady()
+	if suspicions, elections := crashCounts(c, nil); suspicions != 0 || elections != 0 {
+		t.Errorf("%d suspicions and %d elections because of a crash", suspicions, elections)
+	}
+}
+
+// A leader may crash and restart before a follower checks its port. The followers notice that another run of the leader
+// responds. They are stopped during the restart, for less than their heartbeat timeout.
+func TestLeaderRestartsAtOnce(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "10s"}})
+	leader, term := watchedLeader(c)
+	followers := c.Followers()
+	for _, p := range followers {
+		pause(t, p)
+	}
+	leader.Kill()
+	leader.Start()
+	harness.Eventually(t, "the leader to respond again", func() error {
+		_, err := c.Role(leader)
+		return err
+	})
+	for _, p := range followers {
+		p.Signal(syscall.SIGCONT)
+	}
+	next, newTerm := nextPrimary(c, leader, term)
+	if _, elections := crashCounts(c, leader); elections != 1 || newTerm != term+1 {
+		t.Errorf("%d elections because of the crash, and term %d after %d", elections, newTerm, term)
+	}
+	if !strings.Contains(next.Log(), "the leader has restarted") {
+		t.Errorf("the log of %s does not name the cause of the election", next.Name)
+	}
+}
+
+// On a busy machine, all processes of a cluster may stop for longer than the heartbeat timeout. When they continue, the
+// followers must not conclude that the leader hangs.
+func TestAllNodesStopForAWhile(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "2s"}})
+	before := roleOf(c, c.Leader())
+	for _, s := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT} {
+		for _, p := range c.Nodes {
+			p.Signal(s)
+		}
+		if s == syscall.SIGSTOP {
+			<-time.After(2500 * time.Millisecond)
+		}
+	}
+	c.WaitReady()
+	c.Put("a", "v")
+	if after := roleOf(c, c.Leader()); after.Term != before.Term {
+		t.Errorf("%s leads in term %d, before it was %s in term %d", after.ID, after.Term, before.ID, before.Term)
+	}
+}
+
+// pause stops a process, and returns when all its threads have stopped: on a busy machine, they run for some time after
+// the signal.
+func pause(t *testing.T, p *harness.Process) {
+	t.Helper()
+	p.Signal(syscall.SIGSTOP)
+	harness.Eventually(t, p.Name+" to be stopped", func() error { return stopped(p) })
+}
+
+// stopped returns nil if all threads of a process are stopped.
+func stopped(p *harness.Process) error {
+	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.PID()))
+	if err != nil || len(threads) == 0 {
+		return fmt.Errorf("%s has no threads: %w", p.Name, err)
+	}
+	for _, thread := range threads {
+		b, err := os.ReadFile(thread)
+		if err != nil {
+			return err
+		}
+		_, rest, _ := strings.Cut(string(b), ") ") // after the program's name
+		if !strings.HasPrefix(rest, "T") {
+			return fmt.Errorf("a thread is in state %.1s", rest)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,80 @@
+package e2e
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// If an address opens more connections to a port than the program may open files, the program keeps running and serves the clients
+// of other addresses, over existing and over new connections. It logs only a few lines about it.
+func TestFewDescriptors(t *testing.T) {
+	t.Parallel()
+	const files = 200
+	c := harness.Start(t, harness.Options{Files: files})
+	hostile := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	c.Put("k", "v")
+	withoutReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	leader, followers := c.Leader(), c.Followers()
+	for what, port := range map[string]struct {
+		of           *harness.Process
+		idle, active string
+	}{
+		"a node's API":              {leader, leader.HTTP, leader.HTTP},
+		"a node's health port":      {followers[0], followers[0].Health, followers[0].HTTP},
+		"a node's raft port":        {followers[1], followers[1].Raft, followers[1].HTTP},
+		"the balancer's port":       {c.LB, c.Front, c.Front},
+		"the balancer's admin port": {c.LB, c.Admin, c.Front},
+	} {
+		var idle []net.Conn
+		for range files + 50 {
+			conn, err := hostile.Dial("tcp", port.idle)
+			if err != nil {
+				t.Fatalf("%s: %v", what, err)
+			}
+			idle = append(idle, conn)
+		}
+		harness.Eventually(t, what+" to be short of connections", func() error {
+			if log := port.of.Log(); !strings.Contains(log, "too many connections") || !strings.Contains(log, port.idle) {
+				return errors.New("its log does not mention it")
+			}
+			return nil
+		})
+		for range 20 {
+			if a, err := c.Try(http.MethodGet, "http://"+port.active+"/kv/k", ""); err != nil || a.Status != http.StatusOK {
+				t.Fatalf("%s: over an existing connection: %+v, %v", what, a, err)
+			}
+			resp, err := withoutReuse.Get("http://" + port.active + "/kv/k")
+			if err != nil {
+				t.Fatalf("%s: %v", what, err)
+			}
+			if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != http.StatusOK {
+				t.Fatalf("%s: %v, %v", what, resp, err)
+			}
+			resp.Body.Close()
+		}
+		c.Put("k", "v")
+		for _, conn := range idle {
+			conn.Close()
+		}
+	}
+	for _, p := range c.All() {
+		if !p.Running() {
+			t.Errorf("%s has ended", p.Name)
+		}
+		lines := 0
+		for line := range strings.Lines(p.Log()) {
+			if strings.Contains(line, "connections") || strings.Contains(line, "too many open files") {
+				lines++
+			}
+		}
+		if lines >= 20 {
+			t.Errorf("%d lines about connections in the log of %s", lines, p.Name)
+		}
+	}
+}

@@ -1,0 +1,65 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// "dengine-node doctor" reports each problem that this test causes.
+func TestDoctor(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{NoLB: true, Faults: true, NodeArgs: patient})
+	file := filepath.Join(t.TempDir(), "answers.json")
+	eventually := func(args []string, says ...string) {
+		t.Helper()
+		harness.Eventually(t, fmt.Sprintf("%v to say %q", args, says), func() error {
+			c.Put("secret", "confidential") // the latency of a disk is only known from writes
+			cmd := exec.Command(filepath.Join(harness.FaultyPrograms(t), "dengine-node"), append([]string{"doctor"}, args...)...)
+			out, err := cmd.CombinedOutput()
+			for _, s := range says {
+				if !strings.Contains(strings.Join(strings.Fields(string(out)), " "), s) {
+					return fmt.Errorf("no %q in\n%s", s, out)
+				}
+			}
+			if found := strings.Contains(string(out), " ! "); found != (err != nil) {
+				return fmt.Errorf("the command ends with %v, and prints\n%s", err, out)
+			}
+			return nil
+		})
+	}
+	leader, followers := c.Leader(), c.Followers()
+	ask := []string{"--at", leader.Health}
+	// On a busy machine, doctor may have findings about disks and timers.
+	eventually([]string{"--at", followers[0].Dir}, "members 3 of 3 serve, and "+leader.Name+" leads", "addresses all answer", "settings the same on all")
+
+	followers[1].Stop()
+	followers[1].StartWith("--max-value-bytes", "2MiB")
+	followers[0].Fault("slow 70ms")
+	followers[0].Fault("clock 1h")
+	eventually(append(ask, "--save", file), "! max_value_bytes differs: ", "2097152 at "+followers[1].Name,
+		"! the disk of "+followers[0].Name+" is slow: it takes ", "! the clock of "+followers[0].Name+" is 1h0m0s ahead of")
+	followers[1].Stop()
+	eventually(ask, "! "+followers[1].Name+" does not answer at "+followers[1].Health+": connection refused", "2 of 3 voters run with their data")
+
+	// A node of another cluster at a member's address is not taken for the member.
+	ports := harness.FreePorts(t, 2)
+	other := exec.Command(filepath.Join(harness.FaultyPrograms(t), "dengine-node"), "--id", followers[1].Name, "--data-dir", t.TempDir(), "--raft-listen", ports[0], "--http-listen", ports[1],
+		"--health-listen", followers[1].Health, "--initial-cluster", "id="+followers[1].Name+",raft="+ports[0]+",http="+ports[1]+",health="+followers[1].Health)
+	if err := other.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = other.Process.Kill(), other.Wait() }()
+	eventually(ask, "! there are two clusters: one on ", "and one on "+followers[1].Name+" (")
+
+	eventually([]string{"--from", file}, "! max_value_bytes differs: ", "is slow")
+	text, err := os.ReadFile(file)
+	if err != nil || strings.Contains(string(text), "secret") || strings.Contains(string(text), "confidential") {
+		t.Errorf("%v; the file of answers:\n%s", err, text)
+	}
+}

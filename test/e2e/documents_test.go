@@ -1,0 +1,121 @@
+package e2e
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// Each message in the table of docs/operations.md is in the source of the node.
+func TestMessagesOfOperations(t *testing.T) {
+	t.Parallel()
+	doc, err := os.ReadFile("../../docs/operations.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var source strings.Builder
+	err = filepath.WalkDir("../../node", func(path string, _ fs.DirEntry, err error) error {
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		source.Write(text)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	messages := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(string(doc), -1)
+	if len(messages) == 0 {
+		t.Fatal("docs/operations.md has no table of messages")
+	}
+	for _, m := range messages {
+		if !strings.Contains(source.String(), m[1]) {
+			t.Errorf("%q is in docs/operations.md, but not in the source of the node", m[1])
+		}
+	}
+}
+
+// The commands of README.md work as shown, from the first to the last.
+func TestREADME(t *testing.T) {
+	t.Parallel()
+	p := openDocument(t, "README.md")
+	p.follow()
+
+	// The settings of dengine-lb name one node, which may be a follower. dengine-lb finds the leader through it.
+	balancer := regexp.MustCompile("`bin/dengine-lb (.*?)`").FindStringSubmatch(p.text)
+	if balancer == nil {
+		t.Fatal("README.md does not show how to start dengine-lb alone")
+	}
+	p.stay("", "--lb", "none")
+	args := strings.Fields(p.here(balancer[1] + " --listen 127.0.0.1:8080 --admin 127.0.0.1:8088"))
+	harness.Foreign(t, p.dir, filepath.Join(p.programs, "dengine-lb"), args, p.env()...)
+	p.enter("", "curl localhost:8080/kv/nothing", []string{`{"error":"key_not_found",…}`})
+	p.enter("", "curl -X PUT localhost:8080/kv/colour -d blue", []string{"{}"})
+}
+
+// The commands of docs/operations.md work as shown, on separate hosts.
+func TestOperations(t *testing.T) {
+	t.Parallel()
+	p := openDocument(t, "docs/operations.md")
+	p.hosts = openHosts(t, p.programs)
+	p.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # as a disk for the data would be")
+	p.follow()
+	p.hosts.run("desk", "curl --silent --fail 10.0.0.1:10001/livez")
+	p.hosts.run("desk", "ip address add 192.0.2.1/32 dev eth0")
+	p.hosts.run("n1", "ip route add 192.0.2.1 dev eth0")
+	p.hosts.run("desk", "curl --silent --interface 192.0.2.1 10.0.0.1:10001/livez; test $? = 7 # the firewall refuses other networks")
+}
+
+// apiAt has, for each section of docs/api.md that lists paths, the address that serves them.
+var apiAt = map[string]string{
+	"Keys":                  "localhost:8081",
+	"Health port":           "localhost:10001",
+	"Balancer's admin port": "localhost:8088",
+	"A node's admin socket": "--unix-socket cluster/n1/admin.sock http://n1",
+}
+
+var (
+	section = regexp.MustCompile(`(?m)^## (.*)$`)
+	route   = regexp.MustCompile("(?m)^\\| `(/[^`]*)` \\| ([A-Z, ]+) \\|")
+	operand = regexp.MustCompile(`\{\w+\}`)
+)
+
+// The commands of docs/api.md have the responses that are shown, and each path allows the methods that are listed.
+func TestAPI(t *testing.T) {
+	t.Parallel()
+	p := openDocument(t, "docs/api.md")
+	for _, curl := range regexp.MustCompile(`(?m)^\$ curl .*\n.*$`).FindAllString(p.text, -1) {
+		if !strings.Contains(curl, "\nHTTP/1.1 ") && !strings.Contains(curl, " -o ") {
+			t.Errorf("docs/api.md shows no response to: %s", curl)
+		}
+	}
+	p.follow()
+	heads := section.FindAllStringSubmatchIndex(p.text, -1)
+	for i, head := range heads {
+		end := len(p.text)
+		if i+1 < len(heads) {
+			end = heads[i+1][0]
+		}
+		name := p.text[head[2]:head[3]]
+		routes := route.FindAllStringSubmatch(p.text[head[1]:end], -1)
+		if (len(routes) > 0) != (apiAt[name] != "") {
+			t.Errorf("section %s lists %d paths, and apiAt has the address %q", name, len(routes), apiAt[name])
+		}
+		for _, r := range routes {
+			out, err := p.shell("", "curl -s -o /dev/null -w '%header{allow}' -X PATCH "+apiAt[name]+operand.ReplaceAllString(r[1], "x")).Output()
+			allowed, listed := strings.Split(string(out), ", "), strings.Split(r[2], ", ")
+			slices.Sort(allowed)
+			slices.Sort(listed)
+			if err != nil || !slices.Equal(allowed, listed) {
+				t.Errorf("%s allows %q, and docs/api.md lists %q (%v)", r[1], allowed, listed, err)
+			}
+		}
+	}
+}

@@ -1,0 +1,85 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// A running cluster changes from plain connections to TLS, and back, as docs/operations.md describes it: the nodes one after the
+// other, then the balancer, and between the two steps the clients. No write fails, and none is lost.
+func TestEncryptionRollout(t *testing.T) {
+	t.Parallel()
+	c := harness.Prepare(t, harness.Options{NodeArgs: patient, TLS: true})
+	lb, other := c.LB, c.TLS
+	c.TLS = nil // the clients begin without TLS
+	lb.KeepPort()
+	for _, p := range c.All() {
+		p.Setenv() // no certificates
+		p.Start()
+	}
+	c.WaitReady()
+	c.LB = nil // WaitReady would use its admin port without TLS
+	defer func() { c.LB = lb }()
+	w := startLoad(c, c.Front, 0)
+	for _, mode := range []certs.Mode{certs.Both, certs.On, certs.Both, certs.Off} {
+		for _, p := range append(slices.Clone(c.Nodes), lb) {
+			if code := p.Stop(); code != 0 {
+				t.Errorf("%s exits with code %d", p.Name, code)
+			}
+			prefix := "DENGINE_"
+			if p == lb {
+				prefix = "DENGINE_LB_"
+			}
+			p.Setenv(prefix+"CERTS="+filepath.Join(c.Certs, p.Name), prefix+"TLS="+string(mode))
+			p.Start()
+			c.WaitReady()
+			w.progress(50)
+			resp, err := http.Get("http://" + p.HTTP + "/kv/none")
+			if err != nil {
+				t.Fatal(err)
+			}
+			_ = resp.Body.Close()
+			if refused := resp.StatusCode == http.StatusBadRequest; refused != (mode == certs.On) {
+				t.Errorf("with tls=%s, %s responds to a plain request with status %d", mode, p.Name, resp.StatusCode)
+			}
+		}
+		switch mode {
+		case certs.Both:
+			w.checkFailures(0)
+			w.checkWrites()
+			c.TLS, other = other, c.TLS
+			w = startLoad(c, c.Front, 0)
+		case certs.On:
+			writeByAPIPorts(t, c, filepath.Join(c.Certs, "lb"))
+		}
+	}
+	w.checkFailures(0)
+	w.checkWrites()
+}
+
+// writeByAPIPorts writes through another balancer, which knows only the API ports of the nodes.
+func writeByAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
+	t.Helper()
+	ports := harness.FreePorts(t, 2)
+	args := []string{"--listen", ports[0], "--admin", ports[1], "--certs", certs, "--tls", "both"}
+	for _, p := range c.Nodes {
+		args = append(args, p.HTTP)
+	}
+	balancer := harness.Foreign(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
+	harness.Eventually(t, "a balancer that knows only the API ports to accept a write", func() error {
+		a, err := c.Try(http.MethodPut, "http://"+ports[0]+"/kv/by-api-ports", "x")
+		if err == nil && a.Status != http.StatusOK {
+			err = fmt.Errorf("status %d: %s", a.Status, a.Body)
+		}
+		return err
+	})
+	if code := balancer.Stop(); code != 0 {
+		t.Errorf("the balancer exits with code %d", code)
+	}
+}

@@ -1,0 +1,220 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/test/harness"
+)
+
+var (
+	ownID      = regexp.MustCompile(`(?m)^id .*$`)
+	memberLine = regexp.MustCompile(`^  \{ id = "\w+"`)
+	setting    = regexp.MustCompile(`(?m)^(\w+)=(.*)$`)
+)
+
+// hosts are the hosts of docs/operations.md, each with its own network address and files. The files of the package are
+// installed on them.
+type hosts struct {
+	t     *testing.T
+	all   map[string]*harness.Host
+	units map[string]*unit // by "HOST NAME"
+}
+
+// unit is a service of a host.
+type unit struct {
+	*harness.Process
+	manager *net.UnixConn // receives the messages of the program for systemd (sd_notify)
+}
+
+// openHosts creates the hosts with the files of this machine and of the package. If DENGINE_ROOT names the root
+// directory of another system with the package installed, the hosts have its files, and run its systemd.
+func openHosts(t *testing.T, programs string) *hosts {
+	if _, err := harness.Find("nft"); err != nil {
+		t.Skip("SKIPPED, NOT TESTED:", err)
+	}
+	h := &hosts{t: t, units: make(map[string]*unit), all: harness.Hosts(t, os.Getenv("DENGINE_ROOT"), map[string]string{
+		"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3", "n4": "10.0.0.4", "lb": "10.0.0.9", "desk": "10.0.0.99",
+	})}
+	installed := filepath.Join(t.TempDir(), "installed")
+	if os.Getenv("DENGINE_ROOT") == "" {
+		if out, err := exec.Command("../../deploy/package/layout.sh", installed, programs).CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+	}
+	for _, host := range h.all {
+		h.write(host, "/root/.curlrc", "no-progress-meter") // on a terminal, curl shows no progress for short responses
+		if os.Getenv("DENGINE_ROOT") != "" {
+			continue
+		}
+		if out, err := exec.Command("cp", "-R", installed+"/.", host.Path("/")).CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		script, err := os.ReadFile("../../deploy/package/preinstall.sh")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if out, err := host.Command(string(script)).CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+	}
+	return h
+}
+
+// named returns the host with this name. Commands without a host run on "desk".
+func (h *hosts) named(name string) *harness.Host {
+	if name == "" {
+		name = "desk"
+	}
+	return h.all[name]
+}
+
+// write writes a file on a host.
+func (h *hosts) write(host *harness.Host, path, text string) {
+	at := host.Path(path)
+	if err := errors.Join(os.MkdirAll(filepath.Dir(at), 0o755), os.WriteFile(at, []byte(text), 0o644)); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// file writes a file on every host, with the host's own id. If text has only entries of initial_cluster, they are added
+// to the existing file, or replace entries with the same id.
+func (h *hosts) file(path, text string) {
+	for name, host := range h.all {
+		now := ownID.ReplaceAllString(text, fmt.Sprintf("id = %q", name))
+		if lines := strings.SplitAfter(now, "\n"); memberLine.MatchString(lines[1]) {
+			old, err := os.ReadFile(host.Path(path))
+			if err != nil {
+				h.t.Fatal(err)
+			}
+			now = string(old)
+			for _, l := range lines[1:] {
+				if id := memberLine.FindString(l); id != "" {
+					now = regexp.MustCompile(`(?m)^`+regexp.QuoteMeta(id)+`.*\n`).ReplaceAllString(now, "")
+					now = strings.Replace(now, "\n]", "\n"+l+"]", 1)
+				}
+			}
+		}
+		h.write(host, path, now)
+	}
+}
+
+// apt checks the command that installs the package. It runs the command only on hosts with another system: elsewhere,
+// openHosts has installed the package.
+func (h *hosts) apt(host, command string) {
+	want := "apt install ./dengine_" + buildinfo.Version() + "_amd64.deb"
+	if command != want {
+		h.t.Errorf("docs/operations.md has %q, want %q", command, want)
+	}
+	if os.Getenv("DENGINE_ROOT") == "" {
+		return
+	}
+	h.run(host, command)
+}
+
+// run runs a command on a host, which must succeed.
+func (h *hosts) run(host, command string) {
+	if out, err := h.named(host).Command(command).CombinedOutput(); err != nil {
+		h.t.Fatalf("%s$ %s: %v\n%s", host, command, err, out)
+	}
+}
+
+// systemctl runs a command of systemctl, or does the same without systemd.
+func (h *hosts) systemctl(host string, words []string) {
+	if os.Getenv("DENGINE_ROOT") != "" {
+		h.run(host, "systemctl "+strings.Join(words, " "))
+		return
+	}
+	verb := slices.DeleteFunc(slices.Clone(words), func(w string) bool { return strings.HasPrefix(w, "--") })
+	name := verb[1]
+	u := h.units[host+" "+name]
+	if u == nil {
+		u = &unit{}
+		h.units[host+" "+name] = u
+	}
+	switch verb[0] {
+	case "enable", "start":
+		u.start(h.t, h.all[host], name)
+	case "disable", "stop":
+		u.Stop()
+		return
+	case "restart":
+		u.Stop()
+		u.start(h.t, h.all[host], name)
+	case "reload":
+		u.Signal(syscall.SIGHUP)
+		return
+	default:
+		h.t.Fatalf("systemctl %s", words)
+	}
+	if !slices.Contains(words, "--no-block") {
+		u.awaitReady(h.t)
+	}
+}
+
+// start runs the program in the unit's file, as the user in that file.
+func (u *unit) start(t *testing.T, host *harness.Host, name string) {
+	file, err := os.ReadFile(host.Path("/usr/lib/systemd/system/" + name + ".service"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	set := make(map[string]string)
+	for _, s := range setting.FindAllStringSubmatch(string(file), -1) {
+		set[s[1]] = s[2]
+	}
+	for key, in := range map[string]string{"StateDirectory": "/var/lib/", "LogsDirectory": "/var/log/"} {
+		if set[key] == "" {
+			continue
+		}
+		script := fmt.Sprintf("mkdir -p %[1]s && chown -R %[2]s: %[1]s", in+set[key], set["User"])
+		if out, err := host.Command(script).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v\n%s", script, err, out)
+		}
+	}
+	socket := "/run/" + name + ".notify"
+	if u.manager != nil {
+		_ = u.manager.Close() // messages of the previous run do not count
+	}
+	_ = os.Remove(host.Path(socket))
+	if u.manager, err = net.ListenUnixgram("unixgram", &net.UnixAddr{Name: host.Path(socket), Net: "unixgram"}); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Chmod(host.Path(socket), 0o666); err != nil {
+		t.Fatal(err)
+	}
+	if u.Process != nil {
+		u.Start()
+		return
+	}
+	t.Cleanup(func() { _ = u.manager.Close() })
+	u.Process = host.Run(t, set["User"], strings.Fields(set["ExecStart"]), "NOTIFY_SOCKET="+socket)
+}
+
+// awaitReady waits until the program reports to systemd that it is ready.
+func (u *unit) awaitReady(t *testing.T) {
+	message := make([]byte, 4096)
+	harness.Eventually(t, u.Name+" to be ready", func() error {
+		if !u.Running() {
+			t.Fatalf("%s has ended:\n%s", u.Name, u.Log())
+		}
+		if err := u.manager.SetReadDeadline(time.Now().Add(time.Second)); err != nil {
+			return err
+		}
+		n, err := u.manager.Read(message)
+		if err == nil && !strings.Contains(string(message[:n]), "READY=1") {
+			err = errors.New(string(message[:n]))
+		}
+		return err
+	})
+}

@@ -1,0 +1,234 @@
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+	"go.yaml.in/yaml/v3"
+)
+
+// series is one line of a scrape, with the labels that Prometheus adds according to deploy/prometheus.yml.
+type series struct {
+	name   string
+	labels map[string]string
+	value  string
+}
+
+var (
+	scraped = regexp.MustCompile(`(?m)^(\w+)(?:\{(.*)\})? (\S+)$`)
+	label   = regexp.MustCompile(`(\w+)="([^"]*)"`)
+)
+
+// scrape returns the series that Prometheus has after it has scraped a node or the balancer.
+func scrape(c *harness.Cluster, p *harness.Process) []series {
+	add := map[string]string{"job": "dengine-node", "cluster": "main", "instance": p.Name}
+	if p == c.LB {
+		add["job"] = "dengine-lb"
+	}
+	a, err := c.Try(http.MethodGet, "http://"+p.Health+"/metrics", "")
+	if err != nil || a.Status != http.StatusOK {
+		return []series{{"up", add, "0"}}
+	}
+	out := []series{{"up", add, "1"}}
+	for _, line := range scraped.FindAllStringSubmatch(a.Body, -1) {
+		labels := maps.Clone(add)
+		for _, l := range label.FindAllStringSubmatch(line[2], -1) {
+			labels[l[1]] = l[2]
+		}
+		out = append(out, series{line[1], labels, line[3]})
+	}
+	return out
+}
+
+// alerts is the part of deploy/alerts.yml that the tests read.
+type alerts struct {
+	Groups []struct {
+		Rules []struct {
+			Alert       string
+			Expr        string
+			Annotations map[string]string
+		}
+	}
+}
+
+func readAlerts(t *testing.T) (a alerts) {
+	t.Helper()
+	text, err := os.ReadFile("../../deploy/alerts.yml")
+	if err == nil {
+		err = yaml.Unmarshal(text, &a)
+	}
+	if err != nil || len(a.Groups) == 0 {
+		t.Fatalf("%d groups, %v", len(a.Groups), err)
+	}
+	return a
+}
+
+var (
+	span      = regexp.MustCompile(`\[\w+\]`)
+	grouping  = regexp.MustCompile(`\b(?:by|without|on) ?\(([^)]*)\)`)
+	selector  = regexp.MustCompile(`([a-z_]+)(?:\{([^}]*)\})?( *\()?`)
+	matcher   = regexp.MustCompile(`(\w+)(=~|=)"([^"]*)"`)
+	shown     = regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`)
+	operators = []string{"and", "or", "unless"}
+)
+
+// lacks returns an error if expr, or the template text beside it, uses a metric or a label that no series has. It
+// parses only the parts of PromQL that deploy/ uses.
+func lacks(all []series, expr, text string) error {
+	expr = span.ReplaceAllString(expr, "")
+	var labels []string
+	for _, m := range grouping.FindAllStringSubmatch(expr, -1) {
+		labels = append(labels, strings.Split(m[1], ", ")...)
+	}
+	for _, m := range shown.FindAllStringSubmatch(text, -1) {
+		labels = append(labels, m[1])
+	}
+	known, metrics := make(map[string]bool), 0
+	for _, m := range selector.FindAllStringSubmatch(grouping.ReplaceAllString(expr, " "), -1) {
+		if m[3] != "" || slices.Contains(operators, m[1]) {
+			continue // a function or an operator
+		}
+		metrics++
+		of := slices.DeleteFunc(slices.Clone(all), func(s series) bool { return s.name != m[1] })
+		if len(of) == 0 {
+			return fmt.Errorf("there is no metric %s", m[1])
+		}
+		for _, want := range matcher.FindAllStringSubmatch(m[2], -1) {
+			value := regexp.MustCompile("^(?:" + strings.ReplaceAll(want[3], "$cluster", "main") + ")$")
+			if !slices.ContainsFunc(of, func(s series) bool { return value.MatchString(s.labels[want[1]]) }) {
+				return fmt.Errorf("%s never has %s", m[1], want[0])
+			}
+		}
+		for l := range of[0].labels {
+			known[l] = true
+		}
+	}
+	if metrics == 0 {
+		return errors.New("the expression has no metric")
+	}
+	for _, l := range labels {
+		if !known[l] {
+			return fmt.Errorf("there is no label %s", l)
+		}
+	}
+	return nil
+}
+
+// panel is the part of a panel in deploy/dashboard.json that the tests read.
+type panel struct {
+	Title   string
+	Targets []struct{ Expr, LegendFormat string }
+}
+
+func readPanels(t *testing.T) []panel {
+	t.Helper()
+	var dashboard struct{ Panels []panel }
+	text, err := os.ReadFile("../../deploy/dashboard.json")
+	if err == nil {
+		err = json.Unmarshal(text, &dashboard)
+	}
+	if err != nil || len(dashboard.Panels) == 0 {
+		t.Fatalf("%d panels, %v", len(dashboard.Panels), err)
+	}
+	return dashboard.Panels
+}
+
+// A scraped cluster has all metrics and labels that the files in deploy/ use, and each alert has a runbook.
+func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
+	t.Parallel()
+	doc, err := os.ReadFile("../../docs/operations.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true})
+	c.Put("a", "v")
+	var all []series
+	for _, p := range c.All() {
+		all = append(all, scrape(c, p)...)
+	}
+	for _, panel := range readPanels(t) {
+		for _, target := range panel.Targets {
+			if err := lacks(all, target.Expr, target.LegendFormat); err != nil {
+				t.Errorf("panel %q: %v", panel.Title, err)
+			}
+		}
+	}
+	for _, rule := range readAlerts(t).Groups[0].Rules {
+		if err := lacks(all, rule.Expr, rule.Annotations["summary"]); err != nil {
+			t.Errorf("%s: %v", rule.Alert, err)
+		}
+		if rule.Annotations["runbook"] != "docs/operations.md#"+strings.ToLower(rule.Alert) || !strings.Contains(string(doc), "\n### "+rule.Alert+"\n") {
+			t.Errorf("docs/operations.md has no section %s, or the alert has no link to it", rule.Alert)
+		}
+	}
+	for wrong, says := range map[string]string{
+		`rate(dengine_node_no_total[1m])`:                "no metric dengine_node_no_total",
+		`sum by (color) (dengine_node_keys)`:             "no label color",
+		`dengine_lb_requests_total{code="6xx"}`:          "never has",
+		`up == 1 or max by (instance) (dengine_missing)`: "no metric dengine_missing",
+	} {
+		if err := lacks(all, wrong, ""); err == nil || !strings.Contains(err.Error(), says) {
+			t.Errorf("%s: %v, want %q", wrong, err, says)
+		}
+	}
+}
+
+// shortLifetime tests the alert for a certificate that is valid for 15 minutes: it fires in the last third of that time.
+const shortLifetime = `
+rule_files: [%s/alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'dengine_tls_expires_timestamp_seconds{file="node.crt"}', values: '900+0x15' }
+      - { series: 'dengine_tls_renew_timestamp_seconds{file="node.crt"}', values: '600+0x15' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: [] }
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 13m, exp_samples: [{ labels: '{}', value: 1 }] }
+`
+
+// promtool checks the rules, the queries of the dashboard, and that the alerts fire for recorded metrics of clusters
+// with faults. During a rolling restart, no alert fires.
+func TestAlerts(t *testing.T) {
+	t.Parallel()
+	promtool, err := harness.Find("promtool")
+	if err != nil {
+		t.Skip("SKIPPED, NOT TESTED: ", err)
+	}
+	deploy, err := filepath.Abs("../../deploy")
+	if err != nil {
+		t.Fatal(err)
+	}
+	queries := "groups:\n- name: dashboard\n  rules:\n"
+	for _, panel := range readPanels(t) {
+		for i, target := range panel.Targets {
+			queries += fmt.Sprintf("  - { record: panel, labels: { is: %q }, expr: %q }\n", fmt.Sprint(panel.Title, i), target.Expr)
+		}
+	}
+	file := filepath.Join(t.TempDir(), "dashboard.yml")
+	if err := os.WriteFile(file, []byte(queries), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	renewal := filepath.Join(t.TempDir(), "renewal.yml")
+	if err := os.WriteFile(renewal, fmt.Appendf(nil, shortLifetime, deploy), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range [][]string{{"check", "config", "prometheus.yml"}, {"check", "rules", file}, {"test", "rules", "alerts_test.yml", renewal}} {
+		cmd := exec.Command(promtool, args...)
+		cmd.Dir = deploy
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("promtool %v: %v\n%s", args, err, out)
+		}
+	}
+}

@@ -1,0 +1,98 @@
+package e2e
+
+import (
+	"debug/buildinfo"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+	"go.yaml.in/yaml/v3"
+)
+
+// After a shell has read a program's completion script, it completes the program's commands and flags.
+func TestCompletion(t *testing.T) {
+	t.Parallel()
+	programs := harness.Programs(t)
+	for _, c := range []struct{ typed, offers string }{
+		{"dengine-node mem", "members"},
+		{"dengine-node backup --o", "--out"},
+		{"dengine-node --raft-l", "--raft-listen"},
+		{"dengine-lb --hold-t", "--hold-timeout"},
+		{"dengine-up restart", "restart"},
+		{"dengine-up logs n1 --fol", "--follow"},
+	} {
+		words := strings.Fields(c.typed)
+		script := `source <("$1" completion bash); COMP_WORDS=("${@:2}"); COMP_CWORD=$(($# - 2)); "_$1"; echo "${COMPREPLY[@]}"`
+		cmd := exec.Command("bash", append([]string{"-c", script, "bash", words[0]}, words...)...)
+		cmd.Env = append(harness.QuietEnv(t.TempDir()), "PATH="+programs+":"+os.Getenv("PATH"))
+		if out, err := cmd.CombinedOutput(); err != nil || strings.TrimSpace(string(out)) != c.offers {
+			t.Errorf("%s<Tab>: %q, %v; want %s", c.typed, out, err, c.offers)
+		}
+	}
+}
+
+// The packages contain the licence of every library that the programs use.
+func TestLicences(t *testing.T) {
+	t.Parallel()
+	programs, root := harness.Programs(t), t.TempDir()
+	if out, err := exec.Command("../../deploy/package/layout.sh", root, programs).CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	text, err := os.ReadFile(filepath.Join(root, "usr/share/doc/dengine/copyright"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, program := range []string{"dengine-node", "dengine-lb", "dengine-up"} {
+		info, err := buildinfo.ReadFile(filepath.Join(programs, program))
+		if err != nil || len(info.Deps) == 0 {
+			t.Fatalf("%s has no list of libraries: %v", program, err)
+		}
+		for _, library := range info.Deps {
+			if !strings.Contains(string(text), "==== "+library.Path+"@"+library.Version+": ") {
+				t.Errorf("%s contains %s, whose licence is missing", program, library.Path)
+			}
+		}
+	}
+}
+
+// The programs accept the environment variables of the containers in the compose file.
+func TestComposeFile(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../../deploy/container/compose.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var file struct {
+		Services map[string]struct {
+			Entrypoint  []string
+			Environment map[string]string
+		}
+	}
+	if err := yaml.Unmarshal(text, &file); err != nil {
+		t.Fatal(err)
+	}
+	if len(file.Services) != 4 {
+		t.Fatalf("%d services", len(file.Services))
+	}
+	for name, s := range file.Services {
+		program := "dengine-node"
+		if len(s.Entrypoint) > 0 {
+			program = s.Entrypoint[0]
+		}
+		cmd := exec.Command(filepath.Join(harness.Programs(t), program), "--check")
+		cmd.Env = append(harness.QuietEnv(t.TempDir()), "DENGINE_DATA_DIR=/data") // as in the image
+		for key, value := range s.Environment {
+			cmd.Env = append(cmd.Env, key+"="+value)
+		}
+		out, err := cmd.CombinedOutput()
+		if err != nil {
+			t.Errorf("%s: %v\n%s", name, err, out)
+		}
+		if from := strings.Count(string(out), "# environment"); from != len(s.Environment)+map[string]int{"dengine-node": 1}[program] {
+			t.Errorf("%s takes %d settings from its environment, and is given %d:\n%s", name, from, len(s.Environment), out)
+		}
+	}
+}

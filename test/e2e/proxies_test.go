@@ -1,0 +1,218 @@
+package e2e
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/failover"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// sample is a configuration in testdata for a proxy of another project.
+type sample struct {
+	failover.Front
+	// isTuned: the proxy's own error responses state the outcome of a write, it retries reads, and it sends all methods
+	// except reads to the leader. The reference configuration does none of this.
+	isTuned bool
+	// closesClients: if a node breaks a connection during a request, the proxy closes the client's connection without a
+	// response, unless the request was the first on this connection. HAProxy has no setting for this.
+	closesClients bool
+}
+
+var samples = []sample{
+	{Front: failover.Front{Name: "haproxy", Program: "haproxy", File: "haproxy.cfg", Run: []string{"-f", "FILE"}}, closesClients: true},
+	{Front: failover.Front{Name: "haproxy-tuned", Program: "haproxy", File: "haproxy-tuned.cfg", Run: []string{"-f", "FILE"}}, isTuned: true, closesClients: true},
+	{Front: failover.Front{
+		Name: "haproxy-tuned with Lua", Program: "haproxy", File: "haproxy-tuned.cfg", Run: []string{"-f", "FILE"}, Env: []string{"HOLD_LUA=TESTDATA/haproxy-hold.lua"},
+	}, isTuned: true, closesClients: true},
+	{Front: failover.Front{Name: "nginx", Program: "nginx", File: "nginx.conf", Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"}}, isTuned: true},
+	{Front: failover.Front{Name: "caddy", Program: "caddy", File: "Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"}}, isTuned: true},
+}
+
+const testdata = "../../testdata"
+
+// TestProxies checks what docs/operations.md promises about other proxies, with the configurations in testdata.
+func TestProxies(t *testing.T) {
+	t.Parallel()
+	for _, s := range samples {
+		t.Run(s.Name, func(t *testing.T) {
+			t.Parallel()
+			if _, err := harness.Find(s.Program); err != nil {
+				t.Skip("SKIPPED, NOT TESTED:", err)
+			}
+			t.Run("writes are sent once", func(t *testing.T) { sendsWritesOnce(t, s) })
+			c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: patient}) // the leader changes only in failsOver
+			front := s.Start(t, c, testdata)
+			writeAndRead(c, front)
+			everyNodeReads(c, front)
+			passesUnchanged(c, front)
+			if s.isTuned {
+				otherMethodsGoToLeader(c, front)
+			}
+			failsOver(c, s, front)
+		})
+	}
+}
+
+// Three nodes with the settings in testdata elect a leader and replicate.
+func TestNodeFilesStart(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports and the client
+	for _, p := range c.Nodes {
+		text, err := os.ReadFile(filepath.Join(testdata, p.Name+".toml"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		file := filepath.Join(dir, p.Name+".toml")
+		if err := os.WriteFile(file, failover.WithPorts(text, c, p.HTTP), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		harness.Foreign(t, dir, filepath.Join(harness.Programs(t), "dengine-node"), []string{"--config", file})
+	}
+	harness.Eventually(t, "one primary and two replicas", func() error {
+		got := map[string]int{}
+		for _, p := range c.Nodes {
+			for _, path := range []string{"/primary", "/replica"} {
+				a, err := c.Try(http.MethodGet, "http://"+p.Health+path, "")
+				if err != nil {
+					return err
+				}
+				got[fmt.Sprintf("%s %d", path, a.Status)]++
+			}
+		}
+		want := map[string]int{"/primary 200": 1, "/primary 503": 2, "/replica 200": 2, "/replica 503": 1}
+		if fmt.Sprint(got) != fmt.Sprint(want) { // fmt sorts the keys of maps
+			return fmt.Errorf("got %v, want %v", got, want)
+		}
+		return nil
+	})
+	harness.Eventually(t, "a write", func() error {
+		var last harness.Answer
+		for _, p := range c.Nodes { // followers reject the write
+			if last = c.Do(http.MethodPut, "http://"+p.HTTP+"/kv/username", "alice"); last.Status == http.StatusOK {
+				return nil
+			}
+		}
+		return fmt.Errorf("%+v", last)
+	})
+	for _, p := range c.Nodes {
+		becomes(c, http.MethodGet, "http://"+p.HTTP+"/kv/username", "", http.StatusOK, `{"value":"alice"}`)
+		if _, err := os.Stat(filepath.Join(dir, "data", p.Name)); err != nil {
+			t.Errorf("the data directory of %s is not where its settings say: %v", p.Name, err)
+		}
+	}
+}
+
+// becomes repeats a request until the response has the status and, unless want is empty, the body: a proxy that has
+// just started may not know the leader yet, and a follower may lag by some milliseconds.
+func becomes(c *harness.Cluster, method, url, body string, status int, want string) {
+	c.T.Helper()
+	harness.Eventually(c.T, fmt.Sprintf("%s %s to give %d %s", method, url, status, want), func() error {
+		a, err := c.Try(method, url, body)
+		if err == nil && (a.Status != status || want != "" && a.Body != want) {
+			err = fmt.Errorf("%d %s", a.Status, a.Body)
+		}
+		return err
+	})
+}
+
+func writeAndRead(c *harness.Cluster, front string) {
+	c.T.Helper()
+	const key = "/kv/username"
+	becomes(c, http.MethodPost, "http://"+front+"/kv", `{"key":"username","value":"alice"}`, http.StatusOK, "{}")
+	at := []string{front}
+	for _, p := range c.Nodes {
+		at = append(at, p.HTTP)
+	}
+	for _, addr := range at {
+		becomes(c, http.MethodGet, "http://"+addr+key, "", http.StatusOK, `{"value":"alice"}`)
+	}
+	becomes(c, http.MethodDelete, "http://"+front+key, "", http.StatusOK, "{}")
+	for _, addr := range at {
+		becomes(c, http.MethodGet, "http://"+addr+key, "", http.StatusNotFound, "")
+	}
+}
+
+// everyNodeReads checks that the proxy sends reads to all nodes.
+func everyNodeReads(c *harness.Cluster, front string) {
+	c.T.Helper()
+	seen := map[string]bool{}
+	harness.Eventually(c.T, "reads from n1, n2 and n3", func() error {
+		a, err := c.Try(http.MethodGet, "http://"+front+"/kv/nothing", "")
+		if err != nil {
+			return err
+		}
+		seen[a.Header.Get("Dengine-Node")] = true
+		if !seen["n1"] || !seen["n2"] || !seen["n3"] {
+			return fmt.Errorf("so far from %v", seen)
+		}
+		return nil
+	})
+}
+
+// passesUnchanged checks that the proxy forwards the longest value, and a key that looks like a path to normalise.
+func passesUnchanged(c *harness.Cluster, front string) {
+	c.T.Helper()
+	const path = "/kv/a%2Fb%20c//d/./../e%3F%25"
+	value := strings.Repeat("0123456789abcdef", 1<<16) // 1 MiB
+	leader := c.Leader().HTTP
+	for _, way := range [][2]string{{front, leader}, {leader, front}} { // write at one address, read at the other
+		value = way[0] + value[len(way[0]):]
+		becomes(c, http.MethodPut, "http://"+way[0]+path, value, http.StatusOK, "{}")
+		harness.Eventually(c.T, "the value at "+way[1], func() error {
+			a, err := c.Try(http.MethodGet, "http://"+way[1]+path, "", "Accept: application/octet-stream")
+			if err == nil && (a.Status != http.StatusOK || a.Body != value) {
+				err = fmt.Errorf("%d, %d bytes", a.Status, len(a.Body))
+			}
+			return err
+		})
+	}
+}
+
+// otherMethodsGoToLeader checks that the proxy treats PATCH, which the nodes do not know, as a write.
+func otherMethodsGoToLeader(c *harness.Cluster, front string) {
+	c.T.Helper()
+	leader := c.Leader()
+	for range 6 { // enough for round-robin to reach another node
+		a := c.Do(http.MethodPatch, "http://"+front+"/kv/x", "x")
+		if a.Status != http.StatusMethodNotAllowed || a.Header.Get("Dengine-Node") != leader.Name {
+			c.T.Errorf("PATCH: %d from %q, want 405 from the leader %s", a.Status, a.Header.Get("Dengine-Node"), leader.Name)
+		}
+	}
+}
+
+// failsOver kills the leader under load. Writes must succeed again, and all nodes must have each acknowledged write,
+// executed once. Behind a tuned proxy no read may fail, and each error must state the outcome of the write.
+func failsOver(c *harness.Cluster, s sample, front string) {
+	c.T.Helper()
+	l := startLoad(c, front, 1)
+	l.progress(20)
+	leader := c.Leader()
+	leader.Kill()
+	l.progress(20)
+	leader.Start()
+	c.WaitReady()
+	l.progress(20)
+	l.checkWrites()
+	if !s.isTuned {
+		return
+	}
+	n := l.Total()
+	if n.Unknown > 2*writers {
+		c.T.Errorf("more writes have an unknown outcome than were in flight: %+v", n)
+	}
+	for reason := range n.Reasons {
+		if strings.HasPrefix(reason, "read: ") {
+			c.T.Errorf("a read failed: %s", reason)
+		}
+		hasResponse := strings.HasPrefix(reason, "write: 5")
+		if hasResponse && !unknownOutcome.MatchString(reason) && !notApplied.MatchString(reason) || !hasResponse && !s.closesClients {
+			c.T.Errorf("a client got: %s", reason)
+		}
+	}
+}

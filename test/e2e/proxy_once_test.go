@@ -1,0 +1,146 @@
+package e2e
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// sendsWritesOnce checks that the proxy sends a write only once if the node breaks the connection after it has received
+// the write: the node may have applied it. The other nodes would accept a second one.
+func sendsWritesOnce(t *testing.T, s sample) {
+	t.Helper()
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports
+	nodes := startScriptedNodes(t, c)
+	front := "http://" + s.Start(t, c, testdata)
+	withoutReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	withReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{}}
+	defer withReuse.CloseIdleConnections()
+	for _, client := range []*http.Client{withoutReuse, withReuse} {
+		// Wait until the proxy knows the nodes, and has connections to them that it can reuse.
+		for _, method := range []string{http.MethodGet, http.MethodPut} {
+			harness.Eventually(t, method+" through the proxy", func() error {
+				status, _, err := request(client, method, front+"/ready")
+				if err == nil && status != http.StatusOK {
+					err = fmt.Errorf("status %d", status)
+				}
+				return err
+			})
+		}
+		breakRequests(t, s, nodes, client, front, client == withReuse)
+	}
+}
+
+// breakRequests sends a write of each kind, and then a read. Each first attempt reaches a node that breaks the
+// connection.
+func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Client, front string, reuses bool) {
+	t.Helper()
+	writes := []string{http.MethodPost, http.MethodPut, http.MethodDelete}
+	if s.isTuned {
+		writes = append(writes, http.MethodPatch)
+	}
+	for _, method := range writes {
+		nodes.reset()
+		status, outcome, err := request(client, method, front+"/kv/x")
+		if seen := nodes.reset(); len(seen) != 1 || seen[0] != method+" /kv/x" {
+			t.Errorf("%s was sent %d times: %v", method, len(seen), seen)
+		}
+		switch {
+		case err != nil && s.closesClients && reuses: // the client knows that the outcome is unknown
+		case err != nil:
+			t.Errorf("%s: %v", method, err)
+		case status != http.StatusBadGateway || s.isTuned && outcome != "unknown":
+			t.Errorf("the response to %s is %d, outcome %q; want 502, unknown", method, status, outcome)
+		}
+	}
+	if !s.isTuned {
+		return
+	}
+	status, _, err := request(client, http.MethodGet, front+"/kv/x")
+	if seen := nodes.reset(); err != nil || status != http.StatusOK || len(seen) != 2 {
+		t.Errorf("a node broke the connection of a read: got %d (%v), and the nodes received %v; want 200 from the second attempt", status, err, seen)
+	}
+}
+
+// request sends a request, with a body unless it is a GET.
+func request(client *http.Client, method, url string) (status int, outcome string, err error) {
+	var body io.Reader
+	if method != http.MethodGet {
+		body = strings.NewReader("body")
+	}
+	req, err := http.NewRequest(method, url, body)
+	if err != nil {
+		return 0, "", err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return 0, "", err
+	}
+	defer resp.Body.Close()
+	_, err = io.Copy(io.Discard, resp.Body)
+	return resp.StatusCode, resp.Header.Get("Dengine-Outcome"), err
+}
+
+// scriptedNodes replace three nodes. All report that they lead, so that each would accept a repeated write. The first
+// request after a reset is read, and then its connection is broken. Requests for /ready always succeed.
+type scriptedNodes struct {
+	mu   sync.Mutex
+	seen []string // "METHOD /path" of the requests since the last reset
+}
+
+// startScriptedNodes serves at the addresses of c's nodes until the test ends.
+func startScriptedNodes(t *testing.T, c *harness.Cluster) *scriptedNodes {
+	t.Helper()
+	s := &scriptedNodes{}
+	for _, p := range c.Nodes {
+		serve(t, p.Health, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Dengine-Node", p.Name) })
+		serve(t, p.HTTP, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Dengine-Node", p.Name)
+			_, _ = io.Copy(io.Discard, r.Body) // a body that ends early is fine too
+			if r.URL.Path != "/ready" && s.isFirst(r.Method+" "+r.URL.Path) {
+				panic(http.ErrAbortHandler) // closes the connection without a response
+			}
+		})
+	}
+	return s
+}
+
+func (s *scriptedNodes) isFirst(request string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.seen = append(s.seen, request)
+	return len(s.seen) == 1
+}
+
+// reset forgets the requests so far, and returns them.
+func (s *scriptedNodes) reset() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	seen := s.seen
+	s.seen = nil
+	return seen
+}
+
+// serve runs an HTTP server at addr until the test ends.
+func serve(t *testing.T, addr string, handler http.HandlerFunc) {
+	t.Helper()
+	ln, err := net.Listen("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := httptest.NewUnstartedServer(handler)
+	srv.Listener.Close()
+	srv.Listener = ln
+	srv.Start()
+	t.Cleanup(func() {
+		srv.CloseClientConnections()
+		srv.Close()
+	})
+}

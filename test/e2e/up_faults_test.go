@@ -1,0 +1,97 @@
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// While the leader is cut off and then killed, clients see no error, and no write is lost. A client on the side of the
+// old leader is told that there is no leader.
+func TestUpFaultsUnderLoad(t *testing.T) {
+	t.Parallel()
+	u := startUp(t, append(calm, "--faults")...)
+	u.pasted("write")
+	load := exec.Command(u.path, "--port-offset", u.offset, "load", "--json", "--rate", "200")
+	load.Env = u.env
+	var seen harness.Buffer
+	load.Stdout, load.Stderr = &seen, &seen
+	if err := load.Start(); err != nil {
+		t.Fatal(err)
+	}
+	harness.Until(t, "a second of load", func() bool { return strings.Contains(seen.String(), "requests") })
+
+	out := u.run("partition leader")
+	m := regexp.MustCompile(`^(n\d) is cut off from .*, the balancer and all clients\nto be a client on that side, use (\S+)\n`).FindStringSubmatch(out)
+	if m == nil {
+		t.Fatalf("partition: %s", out)
+	}
+	u.says(m[1] + ` was cut off by .dengine-up partition leader.; (n\d leads|no leader yet)`)
+	harness.Eventually(t, "a node that is cut off to report that it knows no leader", func() error {
+		if got := u.sh("curl -s -m 5 " + m[2] + "/kv/username || true"); !strings.Contains(got, "no_leader") {
+			return fmt.Errorf("the response is %s", got)
+		}
+		return nil
+	})
+	if got := u.sh("curl -s '" + m[2] + "/kv/username?consistency=eventual'"); !strings.Contains(got, "alice") {
+		t.Errorf("an eventual read at %s: %s", m[1], got)
+	}
+	if got := u.pasted("write"); !strings.Contains(got, "200 OK") {
+		t.Errorf("a write through the balancer: %s", got)
+	}
+	u.run("heal")
+	harness.Eventually(t, "the node to serve again", func() error {
+		if got := u.run("status"); strings.Contains(got, "not ready") || strings.Contains(got, "cut off") {
+			return errors.New(got)
+		}
+		return nil
+	})
+	u.run("kill leader")
+	u.says(`n\d was killed by .dengine-up kill \w+.; (n\d leads|no leader yet)`)
+	harness.Eventually(t, "the load to report the killed leader", func() error {
+		if !strings.Contains(seen.String(), "killed (SIGKILL)") {
+			return fmt.Errorf("%s", seen.String())
+		}
+		return nil
+	})
+	if err := load.Process.Signal(os.Interrupt); err != nil {
+		t.Fatal(err)
+	}
+	if err := load.Wait(); err != nil {
+		t.Errorf("%v\n%s", err, seen.String())
+	}
+	lines := strings.Split(strings.TrimSpace(seen.String()), "\n")
+	var total struct {
+		Requests, Errors int
+		Writes           struct{ Acknowledged, Lost, Doubled int }
+	}
+	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &total); err != nil || total.Errors > 0 || total.Writes.Acknowledged == 0 || total.Writes.Lost+total.Writes.Doubled > 0 {
+		t.Errorf("%v, %+v\n%s", err, total, seen.String())
+	}
+	u.run("down")
+}
+
+// TestUpDemo checks the demonstration: behind dengine-lb, no request fails, and no write is lost.
+func TestUpDemo(t *testing.T) {
+	t.Parallel()
+	offset := fmt.Sprint(harness.FreeOffset(t, 9, 8080, 9081, 10001))
+	cmd := exec.Command(filepath.Join(harness.Programs(t), "dengine-up"), "demo", "--kills", "1", "--port-offset", offset)
+	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir(), "XDG_RUNTIME_DIR=")
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	for _, line := range []string{`n\d was killed by .dengine-up kill \w+.; (n\d leads|no leader yet)`, `failed +0\b.*`, `acknowledged writes lost +0\b.*`, `done twice +0\b.*`} {
+		if !regexp.MustCompile(`(?m)` + line).Match(out) {
+			t.Errorf("no %s in\n%s", line, out)
+		}
+	}
+}

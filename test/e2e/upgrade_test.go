@@ -1,0 +1,121 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// olderVersion has a node built with Options.Faults behave like the last version that had no command for the names of
+// members, which "dengine-node add" needs.
+const olderVersion = "DENGINE_FAULT_FORMAT=3"
+
+// All nodes of a cluster are upgraded, one after the other, while clients write. "add" is rejected for as long as some
+// member runs the older version, whichever node leads, and succeeds afterwards. No write fails.
+func TestRollingUpgrade(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{Faults: true, NodeEnv: []string{olderVersion}, NodeArgs: patient, Guests: []string{"n4"}})
+	w := startLoad(c, c.Front, 0)
+	for i, p := range c.Nodes {
+		for _, leader := range []*harness.Process{c.Nodes[0], c.Nodes[2]} {
+			transfer(c, leader)
+			addIsRejected(c, c.Nodes[i:])
+			w.progress(50)
+		}
+		if code := p.Stop(); code != 0 {
+			t.Errorf("%s exits with code %d", p.Name, code)
+		}
+		p.Setenv()
+		p.Start()
+		c.WaitReady()
+	}
+	c.AddMember("n4", func() []*harness.Process { return c.Nodes })
+	w.progress(50)
+
+	// From now on, the older version cannot read the data. It joins no cluster, and does not start as a member.
+	joiner, member := c.Guests[0], c.Followers()[0]
+	joiner.Settings("n4", append(c.Known(), joiner.Known)...)
+	joiner.Setenv(olderVersion)
+	joiner.Start()
+	harness.Eventually(t, "n4 to be rejected", func() error {
+		r, err := c.Role(joiner)
+		if err == nil && !strings.Contains(r.Reason, "n4 runs an older version") {
+			err = errors.New(r.Reason)
+		}
+		return err
+	})
+	member.Stop()
+	member.Setenv(olderVersion)
+	member.Start()
+	if code := member.Wait(); code == 0 || !strings.Contains(member.RunLog(), "data directory "+member.Dir+": log entry") {
+		t.Errorf("%s runs the older version on newer data, and exits with code %d", member.Name, code)
+	}
+	w.progress(50)
+	for _, p := range []*harness.Process{member, joiner} {
+		p.Stop()
+		p.Setenv()
+		p.Start()
+	}
+	votesAgain(c, joiner)
+	c.WaitReady()
+	w.checkFailures(0)
+	w.checkWrites()
+}
+
+// votesAgain waits until a node that joined with an empty directory is a voter.
+func votesAgain(c *harness.Cluster, p *harness.Process) {
+	c.T.Helper()
+	harness.Eventually(c.T, p.Name+" to be a voter again", func() error {
+		var m healthcheck.Membership
+		if err := c.Ask(c.Leader(), healthcheck.PathMembers, harness.Patience, &m); err != nil {
+			return err
+		}
+		for _, one := range m.Members {
+			if one.ID == p.Name && one.Voter && one.CaughtUp != nil && *one.CaughtUp {
+				r, err := c.Role(p)
+				if err != nil || !r.Ready {
+					return fmt.Errorf("%+v, %w", r, err)
+				}
+				return nil
+			}
+		}
+		return fmt.Errorf("%+v", m)
+	})
+}
+
+// transfer makes a node the leader.
+func transfer(c *harness.Cluster, to *harness.Process) {
+	c.T.Helper()
+	harness.Eventually(c.T, to.Name+" to lead", func() error {
+		if c.Leader() == to {
+			return nil
+		}
+		_, err := admin.At(to.Dir, nil).Transfer(c.T.(*testing.T).Context(), to.Name)
+		return errors.Join(errors.New("leadership was transferred"), err)
+	})
+}
+
+// addIsRejected checks that no member can be added, and that the error names exactly the members of the older version.
+func addIsRejected(c *harness.Cluster, older []*harness.Process) {
+	c.T.Helper()
+	var names []string
+	for _, p := range older {
+		names = append(names, p.Name+" runs an older version")
+	}
+	harness.Eventually(c.T, `"add" to be rejected`, func() error {
+		_, err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4")
+		var refused *admin.Error
+		if err == nil || !errors.As(err, &refused) || refused.Code == "old_versions" && !strings.Contains(err.Error(), ": "+strings.Join(names, ", ")+": ") {
+			c.T.Fatalf("older members: %q; add n4: %v", names, err)
+		}
+		if refused.Code != "old_versions" { // a busy machine may have lost its leader
+			return err
+		}
+		return nil
+	})
+}

@@ -1,0 +1,368 @@
+package failover
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/sock"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// Attack is what a hostile client does to use up a resource of the balancer or of the nodes.
+type Attack struct {
+	Name string
+	What string // description for people
+	// begin starts the attack on a cluster behind front.
+	begin func(h *hostile, c *harness.Cluster, front string)
+	// web means that the backends are ordinary web servers, and not nodes.
+	web bool
+	// noLeader means that the other clients are measured while there is no leader, with and without the attack.
+	noLeader bool
+}
+
+const (
+	attackFiles = 4096            // limit of open files for each program of dengine
+	rampTime    = 3 * time.Second // until the servers have answered or refused the first requests of the hostile client
+	attackTime  = 3 * time.Second
+	maxSlower   = 3 // limit of the ratio between p99 during an attack and without it
+	maxTries    = 3 // for a result over the limit: a busy machine may stop all programs for a moment
+	bigKeys     = 12
+	bigValue    = 1_000_000
+)
+
+// neighbours is the load of the other clients. Their values are long enough to need the same buffers as those of the hostile client.
+var neighbours = load.Profile{Writers: 5, Readers: 35, Rate: 200, ValueBytes: 100_000}
+
+// Attacks returns all attacks, in the order of measurement.
+func Attacks() []Attack {
+	return []Attack{
+		{Name: "connections", What: "4,200 connections that never complete a request", begin: func(h *hostile, _ *harness.Cluster, front string) {
+			h.hold(4200, front, "GET /kv/a HTTP/1.1\r\nHost: ", 0)
+		}},
+		{Name: "downloads", What: "1,500 slow downloads from three web servers", web: true, begin: func(h *hostile, _ *harness.Cluster, front string) {
+			h.hold(1500, front, "GET "+filmPath+" HTTP/1.1\r\nHost: localhost\r\n\r\n", 0)
+		}},
+		{Name: "responses", What: "60 slow downloads of 12 MB, which the nodes have in memory", begin: func(h *hostile, _ *harness.Cluster, front string) {
+			var keys []string
+			for i := range bigKeys {
+				keys = append(keys, fmt.Sprintf(`"big-%d"`, i))
+			}
+			body := `{"keys":[` + strings.Join(keys, ",") + `]}`
+			h.hold(60, front, fmt.Sprintf("POST /kv/get HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", len(body), body), 0)
+		}},
+		{Name: "uploads", What: "34 uploads of 8 MB that stop before their end", begin: func(h *hostile, _ *harness.Cluster, front string) {
+			h.hold(34, front, "PUT /kv/film HTTP/1.1\r\nHost: localhost\r\nContent-Length: 8388608\r\n\r\n", 8388598)
+		}},
+		{Name: "polls", What: "300 long polls at the health port of each node", begin: func(h *hostile, c *harness.Cluster, _ string) {
+			for _, p := range c.Nodes {
+				r, err := c.Role(p)
+				if err != nil {
+					h.t.Fatal(err)
+				}
+				h.hold(300, p.Health, fmt.Sprintf("GET %s?wait=60s&epoch=%s HTTP/1.1\r\nHost: localhost\r\n\r\n", healthcheck.PathRole, r.Epoch), 0)
+			}
+		}},
+		{Name: "writes", What: "1,500 writes of 100 kB while there is no leader", noLeader: true, begin: func(h *hostile, _ *harness.Cluster, front string) {
+			h.hold(1500, front, "PUT /kv/film HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n", 100_000)
+		}},
+		{Name: "sessions", What: "300 sessions, before the balancer restarts", begin: openSessions},
+	}
+}
+
+// openSessions opens sessions like a balancer. The balancer that starts afterwards needs one too.
+func openSessions(h *hostile, c *harness.Cluster, _ string) {
+	client := http.Client{Transport: &http.Transport{DialContext: h.from.DialContext}}
+	defer client.CloseIdleConnections()
+	for range 300 {
+		r, err := http.NewRequest(http.MethodPost, "http://"+c.Leader().HTTP+"/dengine/session", nil)
+		if err != nil {
+			h.t.Fatal(err)
+		}
+		r.Header.Set("Dengine-Session", "new")
+		a, err := client.Do(r)
+		if err != nil {
+			h.t.Fatal(err)
+		}
+		a.Body.Close()
+	}
+	if c.LB == nil {
+		return
+	}
+	c.LB.Stop()
+	c.LB.Start()
+	harness.Eventually(h.t, "a session of the balancer", func() error {
+		a, err := c.Try(http.MethodGet, "http://"+c.Admin+"/status", "")
+		if err == nil && !strings.Contains(a.Body, `"state":"open"`) {
+			err = fmt.Errorf("%.1000s", a.Body)
+		}
+		return err
+	})
+}
+
+// hostile is a client with an address of its own.
+type hostile struct {
+	t         harness.T
+	from      net.Dialer
+	processes []*harness.Process
+}
+
+func newHostile(t harness.T) *hostile {
+	return &hostile{t: t, from: net.Dialer{
+		LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}, // the other clients have 127.0.0.1
+		Timeout:   time.Second,
+		Control: func(_, _ string, c syscall.RawConn) error { // a response must not fit into the buffers of the sockets
+			return c.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 4096) })
+		},
+	}}
+}
+
+// holdCommand is the first argument of a process of the hostile client. The others are those of hold.
+const holdCommand = "hold"
+
+// hold starts a process that sends a request with head and a body of size bytes on each of n connections, and reads nothing. hold
+// returns when all connections are open.
+func (h *hostile) hold(n int, addr, head string, size int) {
+	h.t.Helper()
+	self, err := os.Executable()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	p := harness.Foreign(h.t, "", self, []string{holdCommand, strconv.Itoa(n), addr, head, strconv.Itoa(size)})
+	h.processes = append(h.processes, p)
+	harness.Eventually(h.t, "the connections of the hostile client", func() error {
+		if !strings.Contains(p.Log(), holdCommand) {
+			return errors.New("they are not open yet")
+		}
+		return nil
+	})
+}
+
+func (h *hostile) end() {
+	for _, p := range h.processes {
+		p.Kill()
+	}
+}
+
+// AssistIfAsked is a process of the hostile client, or the web servers, and does not return, if args say so. Programs that call
+// MeasureAttacks call it first.
+func AssistIfAsked(args []string) {
+	if len(args) == 0 {
+		return
+	}
+	switch args[0] {
+	case holdCommand:
+		holdAll(args)
+	case serveCommand:
+		serveWeb(args[1:])
+	}
+}
+
+func holdAll(args []string) {
+	n, _ := strconv.Atoi(args[1]) // hold has formatted the numbers
+	size, _ := strconv.Atoi(args[4])
+	request := []byte(args[3] + strings.Repeat("x", size))
+	from := newHostile(nil).from
+	var opening sync.WaitGroup
+	opening.Add(n)
+	for range n {
+		opened := sync.OnceFunc(opening.Done)
+		go func() {
+			for {
+				c, err := from.Dial("tcp", args[2])
+				opened()
+				if err == nil {
+					_, _ = c.Write(request) // fails if the server refuses the request
+				}
+				// A connection that the server closes is replaced after some seconds.
+				for open := true; open; open = err == nil && !sock.IsClosed(c) {
+					time.Sleep(time.Second + rand.N(4*time.Second))
+				}
+				if err == nil {
+					_ = c.Close()
+				}
+			}
+		}()
+	}
+	opening.Wait()
+	fmt.Println(holdCommand)
+	select {}
+}
+
+// The web servers behind the proxy. serveCommand is the first argument of their process, and their addresses follow.
+const (
+	serveCommand = "serve"
+	filmPath     = "/film" // a response that is too long for all buffers
+	webConns     = "400"   // limit of the balancer's connections to each of them
+)
+
+// startWeb starts three web servers behind a proxy, and returns the address for clients.
+func startWeb(t harness.T, f Front, testdata string) string {
+	t.Helper()
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ports := harness.FreePorts(t, 5)
+	harness.Foreign(t, "", self, append([]string{serveCommand}, ports[2:]...))
+	c := &harness.Cluster{T: t, Front: ports[0]}
+	args := []string{"--listen", ports[0], "--admin", ports[1], "--backend-connections", webConns}
+	for _, addr := range ports[2:] {
+		harness.AwaitPort(t, "a web server", addr)
+		c.Nodes = append(c.Nodes, &harness.Process{HTTP: addr, Health: addr, Raft: addr})
+		args = append(args, "--backend", addr)
+	}
+	if !f.Rival() {
+		harness.Foreign(t, "", filepath.Join(harness.Programs(t), "dengine-lb"), args)
+	}
+	front := f.Start(t, c, testdata)
+	harness.Eventually(t, "the web servers behind "+f.What, func() error {
+		r, err := http.Get("http://" + front)
+		if err != nil {
+			return err
+		}
+		defer r.Body.Close()
+		if r.StatusCode != http.StatusOK {
+			return errors.New(r.Status)
+		}
+		return nil
+	})
+	return front
+}
+
+func serveWeb(addrs []string) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		size := neighbours.ValueBytes
+		if r.URL.Path == filmPath {
+			size = 50_000_000
+		}
+		w.Header().Set("Content-Length", strconv.Itoa(size))
+		for piece := make([]byte, 100_000); size > 0; size -= len(piece) {
+			if _, err := w.Write(piece); err != nil {
+				return
+			}
+		}
+	})
+	for _, addr := range addrs {
+		go func() { fmt.Println(http.ListenAndServe(addr, handler)) }()
+	}
+	select {}
+}
+
+// Attacked has what the other clients saw without an attack, and during it.
+type Attacked struct {
+	Attack         Attack
+	Front          Front
+	Before, During load.Figures
+}
+
+// Over returns what is not acceptable, or "".
+func (a Attacked) Over() string {
+	switch {
+	case a.During.Errors > 0:
+		return fmt.Sprintf("%d of %d requests failed: %v", a.During.Errors, a.During.Requests, a.During.Reasons)
+	case a.During.P99 > maxSlower*a.Before.P99:
+		return fmt.Sprintf("p99 is more than %d times as long as without the attack", maxSlower)
+	}
+	return ""
+}
+
+// MeasureAttacks starts a cluster behind a proxy, and causes the attacks one after the other.
+func MeasureAttacks(t harness.T, f Front, attacks []Attack, testdata string) (out []Attacked) {
+	t.Helper()
+	c := harness.Start(t, harness.Options{NoLB: f.Rival(), TLS: f.TLS, Files: attackFiles})
+	front := f.Start(t, c, testdata)
+	AwaitFront(t, front, c.TLS)
+	for i := range bigKeys {
+		c.Put(fmt.Sprint("big-", i), strings.Repeat("x", bigValue))
+	}
+	web := startWeb(t, f, testdata)
+	Attack{}.measure(t, c, front, neighbours, nil) // the disks still write the large values
+	for _, a := range attacks {
+		addr, others := front, neighbours
+		if a.web {
+			addr, others = web, load.Profile{Readers: neighbours.Readers, Rate: neighbours.Rate, Path: "/"}
+		}
+		r := Attacked{Attack: a, Front: f}
+		for tries := 0; tries == 0 || tries < maxTries && !f.Rival() && r.Over() != ""; tries++ {
+			r.Before = a.measure(t, c, addr, others, nil)
+			r.During = a.measure(t, c, addr, others, a.begin)
+			t.Logf("%s: p99 %v, and %v during the attack; %s", a.Name, r.Before.P99, r.During.P99, r.Over())
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
+// measure returns what the other clients see while the hostile client does what begin starts.
+func (a Attack) measure(t harness.T, c *harness.Cluster, front string, others load.Profile, begin func(*hostile, *harness.Cluster, string)) load.Figures {
+	t.Helper()
+	h := newHostile(t)
+	defer h.end()
+	followers := c.Followers()
+	if a.noLeader {
+		for _, p := range followers {
+			p.Signal(syscall.SIGSTOP)
+		}
+	}
+	if begin != nil {
+		begin(h, c, front)
+	}
+	if begin != nil || a.noLeader {
+		time.Sleep(rampTime)
+	} else {
+		time.Sleep(time.Second) // the server still frees what the last attack has used
+	}
+	encryption := c.TLS
+	if a.web {
+		encryption = nil
+	}
+	l := load.Start(front, encryption, others)
+	time.Sleep(attackTime)
+	for _, p := range followers {
+		p.Signal(syscall.SIGCONT)
+	}
+	ended := make(chan struct{})
+	go func() {
+		l.End()
+		close(ended)
+	}()
+	select { // the end of thousands of connections would delay the last responses
+	case <-ended:
+	case <-time.After(time.Second): // the server is blocked until the attack ends
+	}
+	h.end()
+	<-ended
+	c.WaitReady()
+	return l.Total()
+}
+
+// AttackTable returns a table in Markdown, with a row for each attack and a column for each proxy. A cell has the failed requests of the
+// other clients during the attack, and their p99 without the attack and during it.
+func AttackTable(results []Attacked) string {
+	head, rows := []string{"hostile client"}, [][]string(nil)
+	for _, r := range results {
+		if !slices.Contains(head, r.Front.What) {
+			head = append(head, r.Front.What)
+		}
+		i := slices.IndexFunc(rows, func(row []string) bool { return row[0] == r.Attack.What })
+		if i < 0 {
+			i, rows = len(rows), append(rows, []string{r.Attack.What})
+		}
+		rows[i] = append(rows[i], fmt.Sprintf("%d of %d failed, p99 %s → %s", r.During.Errors, r.During.Requests, length(ms(r.Before.P99)), length(ms(r.During.P99))))
+	}
+	return benchmark.Table(head, rows)
+}

@@ -1,0 +1,213 @@
+// Package failover measures the interruptions that clients of a cluster see when a part of it fails. A load writes and
+// reads through a proxy at a fixed rate while faults are caused. Afterwards, every key is compared on every node.
+// Package harness runs the cluster. bench/failover and test/e2e call this package.
+package failover
+
+import (
+	"crypto/tls"
+	"encoding/json"
+	"fmt"
+	"math"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// The measured window starts lead before a fault, and ends Settle after it is removed.
+const lead, Settle = 100 * time.Millisecond, 2 * time.Second
+
+const (
+	warmUp        = 200 // successful writes before the first fault
+	burst         = 24  // additional writes at the moment of a fault, so that some are in flight
+	answerTimeout = 2 * time.Minute
+)
+
+// Clients returns a load with these numbers of writes and reads per second. Each client sends one request per second: the rate
+// stays the same during stalls of less than a second.
+func Clients(writes, reads int) load.Profile {
+	return load.Profile{Writers: writes, Readers: reads, Rate: writes + reads}
+}
+
+// Setup describes a measurement.
+type Setup struct {
+	Fault    Fault
+	Front    Front
+	Attempts int
+	Load     load.Profile
+	Settle   time.Duration // time from the end of the fault to the end of the window; use Settle if results are compared
+	Testdata string        // directory with the configurations of other proxies
+}
+
+// attempt has the measurements of one fault.
+type attempt struct {
+	stall time.Duration // longest time without a successful write in the window
+	back  time.Duration // time from the start of Heal until the cluster is complete
+}
+
+// Measure starts a cluster and a load, causes the fault s.Attempts times, and checks every key on every node. It fails
+// t only if the measurement is impossible. The caller compares the results with limits.
+func Measure(t harness.T, s Setup) Row {
+	t.Helper()
+	var l *load.Load
+	t.Cleanup(func() { // after the processes have ended, so that it does not wait for responses
+		if l != nil {
+			l.End()
+		}
+	})
+	o := s.Fault.Needs
+	o.NoLB, o.TLS = s.Front.Rival(), s.Front.TLS
+	c := harness.Start(t, o)
+	front := s.Front.Start(t, c, s.Testdata)
+	AwaitFront(t, front, c.TLS)
+	l = load.Start(front, c.TLS, s.Load)
+	AwaitWrites(t, l, warmUp)
+
+	var attempts []attempt
+	cpu := benchmark.ReadMachineTime()
+	for i := range s.Attempts {
+		a := attemptOne(t, l, c, s.Fault, s.Settle)
+		attempts = append(attempts, a)
+		t.Logf("attempt %d of %d: stall %v, recovery %v", i+1, s.Attempts, a.stall.Round(time.Millisecond), a.back.Round(time.Millisecond))
+	}
+	stolen := benchmark.ReadMachineTime().StolenSince(cpu)
+	l.End()
+	row := newRow(s, attempts, l.Total(), CheckNodes(l, c))
+	row.Stolen = math.Round(10*stolen) / 10
+	return row
+}
+
+// AwaitFront waits until many writes in a row succeed: a proxy may need some time to find the leader, and the errors
+// until then should not count.
+func AwaitFront(t harness.T, addr string, encryption *tls.Config) {
+	t.Helper()
+	const inARow = 50
+	c := &noretry.Client{Addr: addr, TLS: encryption, Timeout: answerTimeout}
+	defer c.Close()
+	good := 0
+	harness.Eventually(t, "writes through "+addr, func() error {
+		for ; good < inARow; good++ {
+			if a, err := c.Do(http.MethodPut, "/kv/warm-up", nil); noretry.OutcomeOf(a, err) != noretry.Acked {
+				good = 0
+				return fmt.Errorf("%s", noretry.Reason(a, err))
+			}
+		}
+		return nil
+	})
+}
+
+// AwaitWrites waits until n more writes have succeeded.
+func AwaitWrites(t harness.T, l *load.Load, n int) {
+	t.Helper()
+	from := l.Total().Acked
+	harness.Eventually(t, "writes to succeed", func() error {
+		if now := l.Total(); now.Acked < from+n {
+			return fmt.Errorf("%d of %d; failures so far: %v", now.Acked-from, n, now.Reasons)
+		}
+		return nil
+	})
+}
+
+// CheckNodes waits until all running nodes have the same data, and compares the data of each node with the responses. The load must
+// have ended. The result has at most one violation for each key.
+func CheckNodes(l *load.Load, c *harness.Cluster) (found []load.Violation) {
+	c.T.Helper()
+	c.WaitSame()
+	for _, p := range c.Nodes {
+		if !p.Running() {
+			continue
+		}
+		items := c.Items(p, load.KeyPrefix)
+		wrong, err := l.Check(func(key string) (string, uint64, error) { return items[key].Value, uint64(items[key].Writes), nil })
+		if err != nil {
+			c.T.Fatal(err)
+		}
+		for _, v := range wrong {
+			if !slices.ContainsFunc(found, func(f load.Violation) bool { return f.Key == v.Key }) {
+				found = append(found, v)
+			}
+		}
+	}
+	return found
+}
+
+// attemptOne causes the fault once.
+func attemptOne(t harness.T, l *load.Load, c *harness.Cluster, f Fault, settle time.Duration) (a attempt) {
+	var victim *harness.Process
+	if f.Victim != nil {
+		victim = f.Victim(c)
+	}
+	l.Second() // begins the window
+	time.Sleep(lead)
+	l.Burst(burst)
+	f.Strike(c, victim)
+	time.Sleep(f.Lasts)
+	start := time.Now()
+	f.Heal(c, victim)
+	a.back = time.Since(start)
+	time.Sleep(settle)
+	found := l.Second()
+	a.stall = found.Stall
+	if before := start.Sub(found.Stalled); f.FromHeal && before > 0 {
+		a.stall -= before
+	}
+	if most := f.Limit.Max; most > 0 && c.LB != nil && a.stall > most {
+		explain(t, c, found.Stalled, a.stall)
+	}
+	return a
+}
+
+// around is the time before and after a stall for which explain prints the logs.
+const around = 50 * time.Millisecond
+
+// explain prints what all processes of dengine logged around a stall that exceeds its limit, sorted by time.
+func explain(t harness.T, c *harness.Cluster, begin time.Time, length time.Duration) {
+	var lines []logLine
+	for _, p := range append(slices.Clone(c.Nodes), c.LB) {
+		if p != nil {
+			lines = append(lines, readLog(p.Name, p.Log())...)
+		}
+	}
+	t.Logf("a stall of %v, and the logs around it (0 is its start):\n%s",
+		length.Round(time.Millisecond), window(lines, begin, begin.Add(length)))
+}
+
+// logLine is one line of a process's log.
+type logLine struct {
+	at   time.Time
+	name string
+	text string
+}
+
+// readLog parses a log whose lines are JSON, or begin with their time and a tab. It skips other lines.
+func readLog(name, log string) []logLine {
+	var lines []logLine
+	for text := range strings.Lines(log) {
+		var stamp struct{ TS time.Time }
+		if json.Unmarshal([]byte(text), &stamp) != nil {
+			first, _, _ := strings.Cut(text, "\t")
+			stamp.TS, _ = time.Parse(time.RFC3339Nano, first) // zero if it is not a time
+		}
+		if !stamp.TS.IsZero() {
+			lines = append(lines, logLine{stamp.TS, name, strings.TrimSpace(text)})
+		}
+	}
+	return lines
+}
+
+// window returns the lines around [from, to], each with its time relative to from.
+func window(lines []logLine, from, to time.Time) string {
+	slices.SortStableFunc(lines, func(a, b logLine) int { return a.at.Compare(b.at) })
+	var out strings.Builder
+	for _, l := range lines {
+		if l.at.After(from.Add(-around)) && l.at.Before(to.Add(around)) {
+			fmt.Fprintf(&out, "%+8.1f ms %s %s\n", l.at.Sub(from).Seconds()*1000, l.name, l.text)
+		}
+	}
+	return out.String()
+}

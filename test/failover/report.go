@@ -1,0 +1,162 @@
+package failover
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/internal/load"
+)
+
+// maxExamples limits Row.Examples.
+const maxExamples = 10
+
+// Row has the results for one fault and one proxy. Times are in milliseconds.
+type Row struct {
+	Name     string `json:"name"`  // name of the fault
+	Fault    string `json:"fault"` // description of the fault
+	Front    string `json:"front"`
+	Attempts int    `json:"attempts"`
+
+	Writes      int            `json:"writes"`
+	Failed      int            `json:"failed"` // failed writes
+	Reads       int            `json:"reads"`
+	FailedReads int            `json:"failed_reads"`
+	StaleReads  int            `json:"stale_reads"` // reads that did not return a write that was acknowledged before
+	Lost        int            `json:"lost"`        // acknowledged writes that a node lacks
+	Doubled     int            `json:"doubled"`     // writes that were applied twice, or although the response said otherwise
+	Reasons     map[string]int `json:"reasons,omitempty"`
+	Examples    []string       `json:"examples,omitempty"` // keys with lost or doubled writes
+
+	StallP50 float64 `json:"stall_p50_ms"`
+	StallP99 float64 `json:"stall_p99_ms"`
+	StallMax float64 `json:"stall_max_ms"`
+	Slowest  float64 `json:"slowest_ms"`  // slowest request
+	BackP50  float64 `json:"back_p50_ms"` // from the end of the fault until the cluster is complete
+	BackMax  float64 `json:"back_max_ms"`
+
+	Stolen float64 `json:"stolen_percent"` // processor time that the host gave to other virtual machines
+
+	Over    []string `json:"over,omitempty"`    // limits that the row exceeds
+	Problem string   `json:"problem,omitempty"` // why the measurement was impossible
+}
+
+// Unmeasured returns the row of a measurement that was impossible.
+func Unmeasured(s Setup, problem string) Row {
+	return Row{Name: s.Fault.Name, Fault: s.Fault.What, Front: s.Front.What, Problem: problem}
+}
+
+func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.Violation) Row {
+	failed := total.Writes - total.Acked
+	r := Row{
+		Name: s.Fault.Name, Fault: s.Fault.What, Front: s.Front.What, Attempts: len(attempts),
+		Writes: total.Writes, Failed: failed, Reads: total.Requests - total.Writes, FailedReads: total.Errors - failed,
+		StaleReads: total.Stale, Reasons: total.Reasons, Slowest: ms(total.Worst.Took),
+	}
+	for i, v := range violations {
+		r.Lost, r.Doubled = r.Lost+v.Lost, r.Doubled+v.Doubled
+		if i < maxExamples {
+			r.Examples = append(r.Examples, fmt.Sprintf("%+v", v))
+		}
+	}
+	var stalls, backs []time.Duration
+	for _, a := range attempts {
+		stalls, backs = append(stalls, a.stall), append(backs, a.back)
+	}
+	r.StallP50, r.StallP99, r.StallMax = ms(benchmark.Quantile(stalls, 0.5)), ms(benchmark.Quantile(stalls, 0.99)), ms(benchmark.Quantile(stalls, 1))
+	r.BackP50, r.BackMax = ms(benchmark.Quantile(backs, 0.5)), ms(benchmark.Quantile(backs, 1))
+	return r
+}
+
+func ms(d time.Duration) float64 {
+	return float64(d.Round(100*time.Microsecond)) / float64(time.Millisecond)
+}
+
+// Compare records the limits that the row exceeds. Without a control, it skips the limit that is relative to the
+// control.
+func (r *Row) Compare(limit Limit, control *Row) {
+	over := func(what string, got float64, limit time.Duration) {
+		if limit > 0 && got > ms(limit) {
+			r.Over = append(r.Over, fmt.Sprintf("stall %s is %v ms, the limit is %v ms", what, got, ms(limit)))
+		}
+	}
+	over("p50", r.StallP50, limit.P50)
+	over("max", r.StallMax, limit.Max)
+	if limit.AboveControl > 0 && control != nil {
+		over("max", r.StallMax, limit.AboveControl+time.Duration(control.StallMax*float64(time.Millisecond)))
+	}
+}
+
+// Bad reports whether a request failed, or a response was wrong.
+func (r Row) Bad() bool {
+	return r.Problem != "" || r.Failed+r.FailedReads+r.StaleReads+r.Lost+r.Doubled > 0
+}
+
+// WriteTable writes the rows as a table in Markdown, with notes below it.
+func WriteTable(w io.Writer, rows []Row) error {
+	head := []string{"fault", "through", "attempts", "writes", "failed", "failed reads", "lost", "doubled", "stall p50", "p99", "max", "slowest request", "back after", "CPU stolen"}
+	var cells [][]string
+	for _, r := range rows {
+		cells = append(cells, r.cells())
+	}
+	out := benchmark.Table(head, cells)
+	for _, r := range rows {
+		for _, note := range r.notes() {
+			out += fmt.Sprintf("\n- %s, %s: %s", r.Fault, r.Front, note)
+		}
+	}
+	_, err := io.WriteString(w, out+"\n")
+	return err
+}
+
+func (r Row) cells() []string {
+	if r.Problem != "" {
+		return append([]string{r.Fault, r.Front, "not measured"}, make([]string, 11)...)
+	}
+	mark := ""
+	if len(r.Over) > 0 {
+		mark = " (over)"
+	}
+	out := []string{r.Fault, r.Front}
+	for _, n := range []int{r.Attempts, r.Writes, r.Failed, r.FailedReads, r.Lost, r.Doubled} {
+		out = append(out, fmt.Sprint(n))
+	}
+	return append(out, length(r.StallP50), length(r.StallP99), length(r.StallMax)+mark, length(r.Slowest), length(r.BackP50),
+		fmt.Sprintf("%.0f %%", r.Stolen))
+}
+
+// length formats milliseconds for people.
+func length(ms float64) string {
+	if ms >= 1000 {
+		return fmt.Sprintf("%.2f s", ms/1000)
+	}
+	return fmt.Sprintf("%.0f ms", ms)
+}
+
+func (r Row) notes() []string {
+	var out []string
+	if r.Problem != "" {
+		return append(out, r.Problem)
+	}
+	out = append(out, r.Over...)
+	for _, why := range slices.Sorted(maps.Keys(r.Reasons)) {
+		out = append(out, fmt.Sprintf("%d × %s", r.Reasons[why], why))
+	}
+	if r.StaleReads > 0 {
+		out = append(out, fmt.Sprintf("%d reads did not return a write that was acknowledged before", r.StaleReads))
+	}
+	return append(out, r.Examples...)
+}
+
+// Result is the file that a run of the benchmark writes.
+type Result struct {
+	Date    time.Time         `json:"date"`
+	Command string            `json:"command"`
+	Machine benchmark.Machine `json:"machine"`
+	Load    load.Profile      `json:"load"`
+	Fronts  map[string]string `json:"fronts,omitempty"` // versions of the other proxies
+	Rows    []Row             `json:"rows"`
+}

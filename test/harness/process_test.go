@@ -1,0 +1,123 @@
+package harness_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// parentOf is an environment variable. If it names a directory, this test binary starts a child there and waits.
+const parentOf = "HARNESS_TEST_PARENT"
+
+// The kernel kills a child when its parent is killed.
+func TestChildrenDieWithTheirParent(t *testing.T) {
+	if dir := os.Getenv(parentOf); dir != "" {
+		harness.Foreign(t, dir, "/bin/sh", []string{"-c", "echo $$ >child; exec sleep 600"})
+		select {}
+	}
+	t.Parallel()
+	dir := t.TempDir()
+	parent := exec.Command(os.Args[0], "-test.run", "^TestChildrenDieWithTheirParent$")
+	parent.Env = append(os.Environ(), parentOf+"="+dir)
+	if err := parent.Start(); err != nil {
+		t.Fatal(err)
+	}
+	pid := 0
+	harness.Eventually(t, "the child", func() error {
+		b, err := os.ReadFile(filepath.Join(dir, "child"))
+		if err == nil {
+			pid, err = strconv.Atoi(strings.TrimSpace(string(b)))
+		}
+		return err
+	})
+	if err := parent.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	_ = parent.Wait() // the error says that the parent was killed
+	harness.Eventually(t, "the child's end", func() error {
+		if err := syscall.Kill(pid, 0); !errors.Is(err, syscall.ESRCH) {
+			return fmt.Errorf("signal 0 gives %w", err)
+		}
+		return nil
+	})
+}
+
+func TestProgramFailsAndCleansUp(t *testing.T) {
+	var out bytes.Buffer
+	var order []string
+	var dir string
+	code := harness.Main(&out, func(p *harness.Program) {
+		p.Cleanup(func() { order = append(order, "outer") })
+		problem := p.Run("part", func(p *harness.Program) {
+			dir = p.TempDir()
+			p.Cleanup(func() { order = append(order, "inner") })
+			p.Fatalf("broke at %d", 7)
+		})
+		if problem != "broke at 7" || p.Failed() {
+			t.Errorf("problem %q, outer failed %t", problem, p.Failed())
+		}
+		p.Errorf("so it fails")
+	})
+	if code != 1 || strings.Join(order, " ") != "inner outer" {
+		t.Errorf("code %d, clean-ups %v", code, order)
+	}
+	if !strings.Contains(out.String(), "part: broke at 7") {
+		t.Errorf("printed %q", out.String())
+	}
+	if _, err := os.Stat(dir); !os.IsNotExist(err) {
+		t.Errorf("%s is still there: %v", dir, err)
+	}
+}
+
+// After SIGTERM, Main ends the processes and returns, even if the body never returns.
+func TestProgramInterrupted(t *testing.T) {
+	started := make(chan *harness.Process, 1)
+	forever := make(chan struct{})
+	code := harness.Main(&bytes.Buffer{}, func(p *harness.Program) {
+		p.Run("part", func(p *harness.Program) {
+			started <- harness.Foreign(p, p.TempDir(), "/bin/sleep", []string{"600"})
+			if err := syscall.Kill(os.Getpid(), syscall.SIGTERM); err != nil {
+				t.Error(err)
+			}
+			<-forever
+		})
+	})
+	p1 := <-started
+	if code != 130 || p1.Running() {
+		t.Errorf("code %d, the child runs: %t", code, p1.Running())
+	}
+	p1.Start()
+	if p1.Running() {
+		p1.Kill()
+		t.Error("something was started after the interrupt")
+	}
+}
+
+// Programs print their version on stdout or stderr, and some exit with an error.
+func TestVersion(t *testing.T) {
+	t.Parallel()
+	for script, want := range map[string]string{
+		"echo one; echo two":   "one",
+		"echo three >&2":       "three",
+		"echo ' four'; exit 1": "four",
+	} {
+		if got, err := harness.Version("sh", "-c", script); err != nil || got != want {
+			t.Errorf("%s: %q, %v; want %q", script, got, err, want)
+		}
+	}
+	if _, err := harness.Version("sh", "-c", "exit 1"); err == nil || !strings.Contains(err.Error(), "prints nothing") {
+		t.Errorf("a program that prints nothing: %v", err)
+	}
+	if _, err := harness.Version("no-such-program"); err == nil || !strings.Contains(err.Error(), "install the Debian package no-such-program") {
+		t.Errorf("a program that is not installed: %v", err)
+	}
+}

@@ -1,0 +1,137 @@
+package rules
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// isPublic reports whether a package is meant for other programs.
+func isPublic(p pkg) bool {
+	isTool := strings.HasPrefix(p.ImportPath, module+"test/") || strings.HasPrefix(p.ImportPath, module+"bench/")
+	return !isTool && p.Name != "main" && !strings.Contains(p.ImportPath+"/", "/internal/")
+}
+
+// Other programs can name the types of everything that they can use. No exported function, field or variable has a type
+// that is not exported, or that is from an internal package.
+func TestExportedTypesHaveNames(t *testing.T) {
+	t.Parallel()
+	for _, p := range list(t) {
+		path := strings.TrimPrefix(p.ImportPath, module)
+		if !isPublic(p) {
+			continue
+		}
+		for _, name := range p.GoFiles {
+			file := filepath.Join(p.Dir, name)
+			fset := token.NewFileSet()
+			f, err := parser.ParseFile(fset, file, nil, parser.SkipObjectResolution)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, bad := range nameless(f) {
+				t.Errorf("%s/%s:%d: other programs cannot name the type %s", path, name, fset.Position(bad.Pos()).Line, types.ExprString(bad))
+			}
+		}
+	}
+}
+
+// Each [Name] in a public package's documentation is a link to something that exists.
+func TestDocumentationLinks(t *testing.T) {
+	t.Parallel()
+	broken := regexp.MustCompile(`\[\*?[A-Za-z.]*[A-Z]\w*\]`) // go doc prints a link without its brackets
+	for _, p := range list(t) {
+		if !isPublic(p) {
+			continue
+		}
+		out, err := exec.Command("go", "doc", "-all", p.ImportPath).Output()
+		if err != nil {
+			t.Fatalf("go doc %s: %v", p.ImportPath, err)
+		}
+		for _, link := range broken.FindAll(out, -1) {
+			t.Errorf("the documentation of package %s links to %s, which does not exist", p.Name, link)
+		}
+	}
+}
+
+// nameless returns the types in the exported declarations of a file that other programs cannot name.
+func nameless(f *ast.File) (out []ast.Expr) {
+	internal := make(map[string]bool) // by the name of the package in this file
+	for _, spec := range f.Imports {
+		path, _ := strconv.Unquote(spec.Path.Value) // the parser has read it
+		name := path[strings.LastIndexByte(path, '/')+1:]
+		if spec.Name != nil {
+			name = spec.Name.Name
+		}
+		internal[name] = strings.Contains(path, "/internal/")
+	}
+	var check func(ast.Node) bool
+	check = func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.SelectorExpr:
+			if x, ok := n.X.(*ast.Ident); ok && internal[x.Name] {
+				out = append(out, n)
+			}
+			return false
+		case *ast.Ident:
+			if !n.IsExported() && types.Universe.Lookup(n.Name) == nil {
+				out = append(out, n)
+			}
+		case *ast.Field: // of an interface or a function; only its type matters
+			ast.Inspect(n.Type, check)
+			return false
+		case *ast.StructType:
+			for _, field := range n.Fields.List {
+				exported := isExported(field.Type) // an embedded field has the name of its type
+				if len(field.Names) > 0 {
+					exported = field.Names[0].IsExported()
+				}
+				if exported {
+					ast.Inspect(field.Type, check)
+				}
+			}
+			return false
+		}
+		return true
+	}
+	for _, d := range f.Decls {
+		switch d := d.(type) {
+		case *ast.FuncDecl:
+			if d.Name.IsExported() && (d.Recv == nil || isExported(d.Recv.List[0].Type)) {
+				ast.Inspect(d.Type, check)
+			}
+		case *ast.GenDecl:
+			for _, spec := range d.Specs {
+				switch s := spec.(type) {
+				case *ast.TypeSpec:
+					if s.Name.IsExported() {
+						ast.Inspect(s.Type, check)
+					}
+				case *ast.ValueSpec:
+					if s.Names[0].IsExported() && s.Type != nil {
+						ast.Inspect(s.Type, check)
+					}
+				}
+			}
+		}
+	}
+	return out
+}
+
+// isExported reports whether the type that an expression names or points to is exported.
+func isExported(e ast.Expr) bool {
+	if p, ok := e.(*ast.StarExpr); ok {
+		e = p.X
+	}
+	if s, ok := e.(*ast.SelectorExpr); ok {
+		e = s.Sel
+	}
+	name, ok := e.(*ast.Ident)
+	return ok && name.IsExported()
+}

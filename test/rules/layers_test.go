@@ -1,0 +1,68 @@
+package rules
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// layers lists the internal packages of each program. A package may import only packages that come before it. To change a package,
+// you therefore need to understand only the packages before it, and can break only those after it.
+var layers = map[string][]string{
+	"node": {
+		"clock", "input", "kv", "consensus/membership", "disk", // import none of the others
+		"disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
+		"consensus/fsm", "consensus/replica", "consensus/transport", "consensus/peer",
+		"consensus/batch", "consensus/readindex", "consensus/election", "consensus/role", "consensus/roster",
+	},
+	"lb":       {"policy", "message", "pool", "traffic", "routing", "stream", "session", "proxy", "eventproxy", "page"},
+	"launcher": {"plan", "process", "report", "datadir", "monitor", "control", "cluster"},
+}
+
+func TestLayers(t *testing.T) {
+	t.Parallel()
+	for _, p := range list(t) {
+		program, name, internal := strings.Cut(strings.TrimPrefix(p.ImportPath, module), "/internal/")
+		names, known := layers[program]
+		if !internal || !known {
+			continue
+		}
+		position := slices.Index(names, name)
+		if position < 0 {
+			t.Errorf("%s/internal/%s is missing in layers: add it after the packages that it imports", program, name)
+			continue
+		}
+		for _, d := range p.Imports {
+			if imported, own := strings.CutPrefix(d, module+program+"/internal/"); own && slices.Index(names, imported) >= position {
+				t.Errorf("%s/internal/%s imports %s, which comes after it in layers", program, name, imported)
+			}
+		}
+	}
+}
+
+// Limits for the size of a package, so that a person can read it in one sitting.
+const (
+	mostFiles = 30
+	mostLines = 3000
+)
+
+func TestPackagesAreSmall(t *testing.T) {
+	t.Parallel()
+	for _, p := range list(t) {
+		lines := 0
+		for _, name := range p.GoFiles {
+			text, err := os.ReadFile(filepath.Join(p.Dir, name))
+			if err != nil {
+				t.Fatal(err)
+			}
+			lines += bytes.Count(text, []byte("\n"))
+		}
+		if len(p.GoFiles) > mostFiles || lines > mostLines {
+			t.Errorf("%s has %d files and %d lines, limits are %d and %d: move a part of it to another package",
+				strings.TrimPrefix(p.ImportPath, module), len(p.GoFiles), lines, mostFiles, mostLines)
+		}
+	}
+}
