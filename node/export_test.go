@@ -15,7 +15,6 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/readindex"
 	"github.com/dengine/dengine/node/internal/consensus/role"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
-	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -196,9 +195,6 @@ func (n *Node) RaftIsBusy() bool {
 		return true
 	}
 }
-
-// HasNewestFormat reports whether the state has the newest format.
-func (n *Node) HasNewestFormat() bool { return n.core.Load().FSM.Format.Load() == kv.FormatNewest }
 
 // idOf returns the id of the member with this name, or the name if there is no such member.
 func (n *Node) idOf(name string) raft.ServerID {

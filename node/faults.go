@@ -4,16 +4,15 @@ package node
 
 import (
 	"os"
-	"strconv"
 
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// init makes the node behave like an older version if DENGINE_FAULT_FORMAT is set. Such a version reads the state only up to
-// this format.
+// init makes the node behave like one of two versions with different formats, if
+// DENGINE_FAULT_VERSION is "older" or "newer".
 func init() {
-	if format, err := strconv.ParseUint(os.Getenv("DENGINE_FAULT_FORMAT"), 10, 8); err == nil {
-		kv.ReadableFormat = format
+	if version := os.Getenv("DENGINE_FAULT_VERSION"); version != "" {
+		kv.SimulateUpgrade(version == "newer")
 	}
 }
 

@@ -11,9 +11,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// olderVersion has a node built with Options.Faults behave like the last version that had no command for the names of
-// members, which "dengine-node add" needs.
-const olderVersion = "DENGINE_FAULT_FORMAT=3"
+// These variables make a node that was built with Options.Faults behave like one of two versions.
+// Only the newer one has the command for the names of members, which "dengine-node add" needs.
+const (
+	olderVersion = "DENGINE_FAULT_VERSION=older"
+	newerVersion = "DENGINE_FAULT_VERSION=newer"
+)
 
 // All nodes of a cluster are upgraded, one after the other, while clients write. "add" is rejected for as long as some
 // member runs the older version, whichever node leads, and succeeds afterwards. No write fails.
@@ -30,7 +33,7 @@ func TestRollingUpgrade(t *testing.T) {
 		if code := p.Stop(); code != 0 {
 			t.Errorf("%s exits with code %d", p.Name, code)
 		}
-		p.Setenv()
+		p.Setenv(newerVersion)
 		p.Start()
 		c.WaitReady()
 	}
@@ -58,7 +61,7 @@ func TestRollingUpgrade(t *testing.T) {
 	w.progress(50)
 	for _, p := range []*harness.Process{member, joiner} {
 		p.Stop()
-		p.Setenv()
+		p.Setenv(newerVersion)
 		p.Start()
 	}
 	votesAgain(c, joiner)

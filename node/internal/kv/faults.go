@@ -2,6 +2,15 @@
 
 package kv
 
-// ReadableFormat is the newest format that this program reads and writes. A test can lower it
-// before the node starts, so that the node behaves like an older version.
+// ReadableFormat is the newest format that this program reads and writes.
 var ReadableFormat uint64 = FormatNewest
+
+// SimulateUpgrade pretends that the next version has a new format, which introduces OpMemberName.
+// The program then behaves as that version if isUpgraded is true, and else as the version before.
+// It must be called before a node starts.
+func SimulateUpgrade(isUpgraded bool) {
+	introduced[OpMemberName] = FormatNewest + 1
+	if isUpgraded {
+		ReadableFormat = FormatNewest + 1
+	}
+}

@@ -6,18 +6,13 @@ import (
 	"testing"
 )
 
-// Each operation states the format that introduced it, and is not executed in an earlier format.
+// Each operation states the format that introduced it.
 func TestOperationsStateTheirFormat(t *testing.T) {
 	t.Parallel()
 	for op := range opEnd {
 		if f := op.Introduced(); f < formatFirst || f > FormatNewest {
 			t.Errorf("operation %d states format %d", op, f)
 		}
-	}
-	m := new(Machine)
-	name := Entry{Commands: []Command{{Op: OpMemberName, Key: []byte("n4"), Allowed: true}}}
-	if res := m.Apply(1, 1, &name, nil); res[0].Status != StatusPrecondition || m.names != nil {
-		t.Errorf("an operation of a later format was executed: %+v", res)
 	}
 }
 

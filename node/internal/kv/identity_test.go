@@ -126,10 +126,6 @@ func TestRepeatGetsTheFirstAnswer(t *testing.T) {
 func TestNumberOfAnotherWrite(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	s.want(in(put("a", "before"), 1, 1, 0), kv.StatusOK, false)
-	s.want(in(put("a", "other"), 1, 1, 0), kv.StatusOK, true) // the format knows no better
-	s.do(kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest})
-	s.want(in(put("a", "other"), 1, 1, 0), kv.StatusOK, true) // nor what was kept before it was raised
 	match := func(revs ...uint64) kv.Condition { return kv.Condition{Kind: kv.CondMatch, Revs: revs} }
 	writes := []kv.Command{
 		put("a", "bc"), put("ab", "c"), put("a", ""), put("a", "bc", match(1)), put("a", "bc", match(1, 2)), put("a", "bc", ifAbsent()), del("a"), del("a", match(1)), del("b"),

@@ -14,14 +14,15 @@ import (
 func TestRestoreRefusesForgedAnswers(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
-	const acked, each = 5, 16 + 8 + 5 // an answer: session, number, five small numbers
+	const acked, each = 5, 16 + 8 + 5 + 5 // a result: session, number, five small numbers, checksum
 	for _, id := range []byte{1, 2} {
 		s := kv.Identity{Session: kv.SessionID{id}, Acked: acked}
 		apply(m, kv.Command{Op: kv.OpOpenSession, ID: s}, kv.Command{Op: kv.OpRenewSession, ID: s})
 		apply(m, in(put("k", "v"), id, acked+1, 0), in(put("k", "v"), id, acked+2, 0))
 	}
 	data := snapshot(t, m)
-	head, tail := data[:len(data)-4*each], data[len(data)-4*each:]
+	end := len(data) - 1 // the number of member names follows
+	head, tail := data[:end-4*each], data[end-4*each:end]
 	for _, c := range []struct {
 		what   string
 		forge  func(a [][]byte)
@@ -44,7 +45,7 @@ func TestRestoreRefusesForgedAnswers(t *testing.T) {
 		if c.forge != nil {
 			c.forge(answers)
 		}
-		forged := slices.Concat(head, bytes.Join(answers, nil))
+		forged := slices.Concat(head, bytes.Join(answers, nil), data[end:])
 		back, err := kv.ReadSnapshot(bytes.NewReader(forged))
 		if (err == nil) != c.ok || err != nil && !errors.Is(err, kv.ErrFormat) {
 			t.Errorf("%s: %v", c.what, err)

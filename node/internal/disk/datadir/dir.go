@@ -6,7 +6,6 @@ package datadir
 import (
 	"cmp"
 	"crypto/rand"
-	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
@@ -31,13 +30,6 @@ const (
 // DefaultLogStore is the log store of a new data directory if the settings name none. raft-wal writes a seventh of the
 // bytes that raft-boltdb writes, and is faster with any number of writers.
 const DefaultLogStore = "wal"
-
-// identityFormat is the format of the whole directory. In format 2, nodes were identified by their names; format 1 had no
-// checksums.
-const (
-	identityFormat        = 3
-	identityFormatByNames = 2
-)
 
 // Identity is the content of node.json: the node, the member and the cluster that the directory belongs to.
 type Identity struct {
@@ -90,32 +82,6 @@ func (i Identity) After() (ids []string) {
 	return ids
 }
 
-// migrate converts an identity that an earlier version wrote. All members of a cluster convert their identities to the same
-// cluster and key, so they accept each other after all of them were stopped.
-func (i *Identity) migrate() {
-	if i.Format == identityFormatByNames { // the name was the member id, and clusters were identified by names too
-		i.Format = identityFormat
-		if i.Joined {
-			i.Member, i.Cluster = i.Name, "named-"+i.Cluster
-		} else {
-			i.Member, i.Cluster = RandomID(), ""
-		}
-	}
-	if i.Cluster != "" && i.Key == "" { // an earlier version, in which clusters had no key
-		i.Key = weakKey(i.Cluster)
-	}
-}
-
-// weakKey returns the key of a cluster that was founded before clusters had keys. It is not secret, because nodes reveal the
-// cluster's id, from which it is derived.
-func weakKey(cluster string) string {
-	sum := sha256.Sum256([]byte("dengine cluster " + cluster))
-	return hex.EncodeToString(sum[:])
-}
-
-// HasWeakKey reports whether the cluster's key can be guessed, because the cluster was founded before clusters had keys.
-func (i Identity) HasWeakKey() bool { return i.Cluster != "" && i.Key == weakKey(i.Cluster) }
-
 // Dir is a data directory that this process has locked.
 type Dir struct {
 	Path     string
@@ -141,7 +107,12 @@ func Open(path, name, store string) (*Dir, error) {
 
 // Lock locks a data directory. If there is none, Lock creates one that only its owner can read. If a restore or a recovery
 // was interrupted in the directory, Lock completes it.
+//
+// Lock refuses a directory of another format, and changes nothing in it.
 func Lock(path string) (*Dir, error) {
+	if err := checkFormat(path); err != nil {
+		return nil, err
+	}
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
 	}
@@ -196,8 +167,6 @@ func (d *Dir) Identify(name, store string) error {
 	switch {
 	case err != nil:
 		return err
-	case id.Format != identityFormat && id.Format != identityFormatByNames:
-		return fmt.Errorf("%s has format %d, but this version reads format %d: use the version that wrote the file", d.File(identityFile), id.Format, identityFormat)
 	case name != "" && id.Name != name:
 		return fmt.Errorf("data directory %s belongs to node %s, not to %s: give %s another directory", d.Path, id.Name, name, name)
 	case store != "" && id.LogStore != store:
@@ -205,7 +174,7 @@ func (d *Dir) Identify(name, store string) error {
 			"or empty the directory, and the other members send it the data", d.Path, id.LogStore, store)
 	}
 	d.id.Store(&id)
-	return d.Change((*Identity).migrate)
+	return nil
 }
 
 // Identity returns the directory's identity, or the zero Identity if d is nil.

@@ -36,7 +36,7 @@ func ReadJSON(dir, path string, v any) error {
 	if err == nil && json.Compact(&plain, s.Data) == nil && s.Sum == checksum(plain.Bytes()) {
 		err = json.Unmarshal(s.Data, v)
 	} else if err == nil {
-		err = errors.New("the file's checksum does not match or is missing (an earlier version wrote none)")
+		err = errors.New("the file's checksum does not match or is missing")
 	}
 	if err != nil {
 		return Unreadable(dir, path, err)
