@@ -30,8 +30,10 @@ func (r *request) identity() (id node.Identity, err error) {
 	}
 	if key := r.fields[fieldIdempotencyKey]; key != nil {
 		id.Scope = r.fields[fieldAuthorization]
-		if r.token.Name != access.Anonymous { // the secret of a token can change between two copies of a write
-			id.Scope = []byte(r.token.Name)
+		if r.token.Name != access.Anonymous {
+			// The secret of a token can change between two copies of a write, so the name counts.
+			// No header has a line break, so no other client can have this scope.
+			id.Scope = []byte("\n" + r.token.Name)
 		}
 		id.Key, err = parseIdempotencyKey(key)
 	}

@@ -224,6 +224,17 @@ func TestRights(t *testing.T) {
 	}
 }
 
+// A client without a token cannot use the idempotency keys of a token by sending its name.
+func TestScopesDoNotCollide(t *testing.T) {
+	t.Parallel()
+	c, secrets := withTokens(t, "shop write:shop/", "- - write:public/")
+	for path, authorization := range map[string]string{"/kv/public/a": "shop", "/kv/shop/a": "Bearer " + secrets[0]} {
+		if a := c.do("PUT", path, "1", "Authorization: "+authorization, HeaderIdempotencyKey+": order-1"); a.Status != 200 {
+			t.Errorf("PUT %s: %d %s, want 200", path, a.Status, a.Body)
+		}
+	}
+}
+
 // A write that is repeated with the new token of a client is not executed again.
 func TestTokenRotation(t *testing.T) {
 	t.Parallel()
