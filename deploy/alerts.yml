@@ -78,3 +78,11 @@ groups:
         annotations:
           summary: "{{ $labels.file }} of {{ $labels.instance }} in cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}: connections fail after that time."
           runbook: docs/operations.md#denginecertificateexpires
+
+      - alert: DengineSecurityWarning
+        expr: dengine_security_warnings > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} in cluster {{ $labels.cluster }} cannot use its certificates or tokens, or has an unprotected port: see the warnings in its /status."
+          runbook: docs/operations.md#denginesecuritywarning

@@ -31,6 +31,9 @@ type Status struct {
 	Written uint64        `json:"written"`
 	Session SessionStatus `json:"session"`
 	Clients ClientStatus  `json:"clients"`
+	// Warnings has files that cannot be used, certificates that expire soon, unprotected ports, and
+	// nodes that open no session.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // ServiceStatus is the kind of service that the backends are.
@@ -118,7 +121,7 @@ func (b *Balancer) Status() Status {
 	s := Status{
 		Version: b.cfg.Load().Version, Since: b.started, Cluster: v.Cluster, Draining: b.server.IsDraining(),
 		Service: ServiceStatus{Kind: v.Kind.String(), Evidence: v.Evidence},
-		Written: b.registry.Written(),
+		Written: b.registry.Written(), Warnings: b.security.Warnings(),
 		Requests: RequestStatus{
 			InFlight: b.traffic.InFlight.Load(), BufferedBytes: server.Memory,
 			WritesInDoubt: b.traffic.InDoubt.Load(), ReadFailovers: b.traffic.ReadFailovers.Load(),

@@ -123,6 +123,8 @@ type Config struct {
 	// Tokens is the file with the tokens, one of which must have the right admin to drain the balancer. Empty: no token is needed.
 	// The balancer forwards the tokens of clients to the nodes, which check them.
 	Tokens string
+	// Insecure turns off the warning that other hosts can use the ports without encryption or a token.
+	Insecure bool
 
 	AccessLog string // AccessLogOff, AccessLogStdout or the path of a file
 
@@ -200,7 +202,8 @@ func (c *Config) settings() *proxy.Settings {
 func (b *Balancer) routingConfig(c *Config) routing.Config {
 	out := routing.Config{
 		Discover: c.tuning.Discover, Checks: c.Checks, Nodes: b.security.Certs, Servers: b.security.Servers, TLSOnly: b.security.TLS == certs.On,
-		Conns: pool.Limits{Open: c.BackendConns, Idle: c.tuning.BackendIdleConns, IdleFor: c.tuning.BackendIdleTimeout, BufferSize: c.Limits.HeaderBytes},
+		Tokens: b.security.Tokens,
+		Conns:  pool.Limits{Open: c.BackendConns, Idle: c.tuning.BackendIdleConns, IdleFor: c.tuning.BackendIdleTimeout, BufferSize: c.Limits.HeaderBytes},
 	}
 	for _, be := range c.Backends {
 		out.Backends = append(out.Backends, routing.Address{ID: be.ID, HTTP: be.HTTP, Health: c.healthOf(be)})

@@ -21,8 +21,8 @@ func (b *Balancer) Reload(cfg Config) error {
 		return errors.New("reload: tcp and listen-replicas cannot change: start the balancer again")
 	case cfg.Workers != old.Workers:
 		return fmt.Errorf("reload: workers cannot change from %d to %d: start the balancer again", old.Workers, cfg.Workers)
-	case cfg.Certs != old.Certs || cfg.TLS != old.TLS || cfg.Tokens != old.Tokens:
-		return errors.New("reload: certs, tls and tokens cannot change: start the balancer again")
+	case cfg.Certs != old.Certs || cfg.TLS != old.TLS || cfg.Tokens != old.Tokens || cfg.Insecure != old.Insecure:
+		return errors.New("reload: insecure, certs, tls and tokens cannot change: start the balancer again")
 	}
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("reload: %w", err)

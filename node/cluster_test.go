@@ -238,13 +238,17 @@ func (c *cluster) role(i int, query string) healthcheck.Report {
 
 func (c *cluster) hash(i int) string {
 	c.t.Helper()
-	var s struct {
-		StateHash string `json:"state_hash"`
-		Applied   uint64 `json:"applied"`
-	}
-	if err := json.Unmarshal([]byte(c.do("GET", c.health(i, "/status?hash=true"), "").body), &s); err != nil {
-		c.t.Fatal(err)
-	}
+	applied := c.role(i, "").Applied
+	var s node.Status
+	harness.Eventually(c.t, "a hash of the present state", func() error {
+		if err := json.Unmarshal([]byte(c.do("GET", c.health(i, "/status?hash=true"), "").body), &s); err != nil {
+			return err
+		}
+		if s.Applied < applied { // a node pauses between two hashes
+			return fmt.Errorf("it is that of index %d, want %d", s.Applied, applied)
+		}
+		return nil
+	})
 	return fmt.Sprintf("%s at %d", s.StateHash, s.Applied)
 }
 

@@ -48,7 +48,7 @@ type Config struct {
 	TLS string
 	// Tokens is the file with the clients' tokens, as "dengine-node token" writes its lines. Empty: clients need no token.
 	Tokens string
-	// Insecure turns off the warning that other hosts can use the ports without encryption.
+	// Insecure turns off the warning that other hosts can use the ports without encryption or a token.
 	Insecure bool
 
 	// HeartbeatTimeout is how long a leader may be silent. Then the followers elect another leader, and a leader that

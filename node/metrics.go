@@ -1,7 +1,6 @@
 package node
 
 import (
-	"encoding/hex"
 	"runtime"
 	"time"
 
@@ -79,16 +78,4 @@ func boolean(b bool) float64 {
 		return 1
 	}
 	return 0
-}
-
-// StateHash returns a hash of the whole state, and the log index of this state. Nodes with the same index have the same
-// hash.
-func (n *Node) StateHash() (hash string, index uint64) {
-	c := n.core.Load()
-	if c == nil {
-		return "", 0
-	}
-	v := c.FSM.View()
-	sum := v.Hash()
-	return hex.EncodeToString(sum[:]), v.Index()
 }

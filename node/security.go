@@ -1,58 +1,61 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
 	"net"
-	"slices"
 
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/input"
 	"github.com/valyala/fasthttp"
 )
 
 func init() {
-	access.OfNode = func(n any) *access.Security { return &n.(*Node).security } // see access.OfNode
+	access.OfNode = func(n any) *access.Security { return n.(*Node).security } // see access.OfNode
 }
 
 // openSecurity reads the certificates and the tokens.
 func openSecurity(n *Node) (err error) {
-	if n.security, err = access.OpenSecurity(n.cfg.Certs, n.cfg.TLS, n.cfg.Tokens, certs.Node, clock.Now, n.log); err != nil {
+	if n.security, err = access.OpenSecurity(n.cfg.security(""), clock.Now, n.log); err != nil {
 		return err
 	}
 	n.tasks.Go(func() { n.security.Watch(n.ctx) })
 	return nil
 }
 
-const openToStrangers = "connections are not encrypted, and every host that reaches the ports of this node can read and write all keys: " +
-	"create certificates with dengine-node certs, or let a firewall protect the ports and set insecure"
-
-// isOpenToStrangers reports whether other hosts can use a port of the node without TLS. The health port does not count: it changes
-// nothing and shows no keys, and accepts plain connections also with certificates.
-func isOpenToStrangers(n *Node) bool {
-	return n.security.Certs == nil && !n.cfg.Insecure && slices.ContainsFunc([]string{n.cfg.RaftListen, n.cfg.AdminListen, n.security.API.Listen}, func(addr string) bool {
-		return addr != "" && !input.IsLoopback(addr)
-	})
+// CheckSecurity reads the certificates and the tokens. It returns an error if a node could not use
+// them, and otherwise the warnings of the node's Status. httpListen is the address of the HTTP API.
+func (c Config) CheckSecurity(httpListen string) (warnings []string, err error) {
+	return access.Check(c.security(httpListen))
 }
 
-// warnings returns what an operator should change.
-func warnings(n *Node) (out []string) {
-	if isOpenToStrangers(n) {
-		out = append(out, openToStrangers)
+// security returns the settings for package access. A running node learns httpListen later.
+func (c Config) security(httpListen string) access.Settings {
+	return access.Settings{
+		Certs: c.Certs, TLS: c.TLS, Tokens: c.Tokens, Insecure: c.Insecure, Kind: certs.Node, Name: c.ID, Others: warnOfPlain,
+		// The health port does not count: it changes nothing and shows no keys.
+		Ports: func(s *access.Security) []access.Port {
+			return []access.Port{
+				{Setting: "http-listen", Addr: cmp.Or(s.API.Listen, httpListen), IsGuarded: s.Tokens.AreRequired()},
+				{Setting: "admin-listen", Addr: c.AdminListen, IsGuarded: s.Tokens.AreRequired()},
+				{Setting: "raft-listen", Addr: c.RaftListen, IsGuarded: true},
+			}
+		},
 	}
-	if n.security.TLS == certs.Both {
-		plain := uint64(0)
-		if n.security.API.Plain != nil {
-			plain = n.security.API.Plain()
-		}
-		out = append(out, fmt.Sprintf("tls is both, which does not protect against attackers on the network. The number of plain connections to the HTTP API since the start is %d: "+
-			"change the clients that still use http://, and then set tls to on", plain))
+}
+
+// warnOfPlain returns a warning if the node accepts plain connections although it has certificates.
+func warnOfPlain(s *access.Security) []string {
+	if s.TLS != certs.Both {
+		return nil
 	}
-	if err := n.security.Certs.Expiring(); err != nil {
-		out = append(out, err.Error())
+	plain := uint64(0)
+	if s.API.Plain != nil {
+		plain = s.API.Plain()
 	}
-	return out
+	return []string{fmt.Sprintf("tls is both, which does not protect against attackers on the network. "+
+		"The number of plain connections to the HTTP API since the start is %d: change the clients that still use http://, and then set tls to on", plain)}
 }
 
 // onlyAdmins returns a handler that rejects clients without the right admin. Clients of the socket in the data directory need no

@@ -32,7 +32,7 @@ type Status struct {
 	Version     string            `json:"version"`
 	Now         time.Time         `json:"now"`                   // this node's clock
 	TimersLate  string            `json:"timers_late,omitempty"` // longest delay of a timer in the last minute: the process was stopped or not scheduled
-	// Warnings has certificates that expire soon, and ports that other hosts can use without encryption.
+	// Warnings has files that cannot be used, certificates that expire soon, and unprotected ports.
 	Warnings []string `json:"warnings,omitempty"`
 	// Settings has the settings that must be the same on all members, by the names of dengine-node's flags.
 	Settings map[string]string `json:"settings"`
@@ -82,7 +82,7 @@ type SnapshotStatus struct {
 // Status returns a description of the node. It reads from the disk, unless the disk hangs.
 func (n *Node) Status() Status {
 	s := Status{Report: n.Report(), DataDir: n.cfg.DataDir, Version: buildinfo.Version(), Now: clock.Now(), Settings: n.cfg.shared()}
-	s.InitialCluster, s.Warnings = n.role.InitialCluster(), warnings(n)
+	s.InitialCluster, s.Warnings = n.role.InitialCluster(), n.security.Warnings()
 	if n.security.Tokens != nil {
 		s.Settings["tokens"] = n.security.Tokens.Hash()
 	}

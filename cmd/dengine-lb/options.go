@@ -40,8 +40,9 @@ func (o *options) list() []settings.Setting {
 		{Name: "listen", Usage: "address for clients", Value: settings.Address(&c.Listen)},
 		{Name: "admin", Usage: "address for operators, with a live page, /status, /metrics, /livez, /readyz and POST /drain", Value: settings.Address(&c.Admin)},
 		{Name: "certs", Usage: "directory with the balancer's certificates, as \"dengine-node certs\" writes them; empty: connections are not encrypted", Value: settings.String(&c.Certs)},
-		{Name: "tokens", Usage: "file with tokens, as \"dengine-node token\" prints its lines; then /drain needs the right admin", Value: settings.String(&c.Tokens)},
+		{Name: "tokens", Usage: "file with tokens, as \"dengine-node token\" prints its lines; then /drain needs the right admin; without certs, the nodes open sessions only for a balancer with their tokens file", Value: settings.String(&c.Tokens)},
 		{Name: "tls", Usage: "on: clients must use HTTPS; both: clients can use HTTP, too; off: no TLS; by default, on if certs is set", Value: settings.String(&c.TLS)},
+		{Name: "insecure", Usage: "do not warn that other hosts can use the ports without encryption or a token, for example behind a firewall", Value: settings.Bool(&c.Insecure)},
 		{Name: "tcp", Usage: "forward connections instead of HTTP requests: those to listen go to the primary; needs health-port, or health= in each backend", Value: settings.Bool(&c.TCP)},
 		{Name: "listen-replicas", Usage: "with tcp: address for connections to replicas", Value: settings.Address(&c.ListenReplicas)},
 		{Name: "backend", Usage: `a backend as HOST:PORT, or https://HOST:PORT if it needs TLS, or "id=n1,http=HOST:PORT,health=HOST:PORT", where id and health are optional; repeat the flag for each backend, or give the backends as arguments`,
@@ -72,7 +73,7 @@ func (o *options) list() []settings.Setting {
 		{Name: "drain-timeout", Usage: "how long the program waits for requests in progress after SIGTERM", Value: settings.Duration(&c.DrainTimeout)},
 	}, o.logs.Settings(), []settings.Setting{
 		{Name: "access-log", Usage: "off, stdout, or a file that gets a JSON line for each request", Value: settings.String(&c.AccessLog)},
-		{Name: "check", Usage: "check the settings, print them with their sources, and exit", Value: settings.Bool(&o.check)},
+		{Name: "check", Usage: "check the settings, certificates and tokens, print the settings with their sources, and exit", Value: settings.Bool(&o.check)},
 	})
 }
 

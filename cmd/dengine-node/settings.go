@@ -28,7 +28,7 @@ func nodeSettings(c *node.Config, h *httpapi.Config, l *program.LogConfig) []set
 		{Name: "certs", Usage: "directory with this node's certificates, see the command certs; without it, connections are not encrypted", Value: settings.String(&c.Certs)},
 		{Name: "tls", Usage: "on: accept and make only encrypted connections; both: plain ones too, while a cluster changes; off (default: on if certs is set)", Value: settings.String(&c.TLS)},
 		{Name: "tokens", Usage: "file with the tokens of clients, see the command token; without it, clients need no token", Value: settings.String(&c.Tokens)},
-		{Name: "insecure", Usage: "do not warn that other hosts can use the ports without encryption, for example behind a firewall", Value: settings.Bool(&c.Insecure)},
+		{Name: "insecure", Usage: "do not warn that other hosts can use the ports without encryption or a token, for example behind a firewall", Value: settings.Bool(&c.Insecure)},
 		{Name: "hosts", Usage: "a name that is accepted in the Host header, in addition to localhost and addresses; repeat the flag for each name (default: all names)", Value: settings.Strings(&h.Hosts)},
 		{Name: "heartbeat-timeout", Usage: "followers elect another leader after hearing nothing from their leader for this long", Value: settings.Duration(&c.HeartbeatTimeout)},
 		{Name: "disk-timeout", Usage: "a node whose write to the log takes longer than this stops sending heartbeats, so that another node can lead", Value: settings.Duration(&c.DiskTimeout)},

@@ -4,6 +4,7 @@ package access
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
@@ -142,6 +143,8 @@ var noSecret = sha256.Sum256(nil)
 type table struct {
 	tokens map[hash]*Token
 	hash   string
+	proof  string        // see Tokens.Proof
+	proofs map[hash]bool // has the hash of the proof of each line
 }
 
 // Open reads the tokens file at path. now is the clock that decides which tokens have expired.
@@ -176,12 +179,39 @@ func (t *Tokens) Reload() error {
 	return nil
 }
 
+// AreRequired reports whether a client needs a token to act as an operator, and to write all keys.
+func (t *Tokens) AreRequired() bool {
+	if t == nil {
+		return false
+	}
+	anonymous := t.table.Load().tokens[noSecret]
+	return !anonymous.Allows(Admin, nil) && !anonymous.Allows(Write, nil)
+}
+
+// Proof returns an Authorization header that shows that its sender has the tokens file, or "" if the
+// file has no hash. With it, a balancer without a certificate opens sessions.
+//
+// The proof is derived from the first hash in the file, and IsProof accepts that of any line. So it
+// stays valid while a changed file is being copied to the hosts.
+func (t *Tokens) Proof() string {
+	if t == nil {
+		return ""
+	}
+	return t.table.Load().proof
+}
+
+// IsProof reports whether an Authorization header is the Proof of a file that has a token in common
+// with this one.
+func (t *Tokens) IsProof(authorization []byte) bool {
+	return t != nil && t.table.Load().proofs[sha256.Sum256(authorization)]
+}
+
 // Hash returns a hash of the file in use, to find nodes whose copy is out of date.
 func (t *Tokens) Hash() string { return t.table.Load().hash }
 
 func parse(text string) (*table, error) {
 	whole := sha256.Sum256([]byte(text))
-	out := &table{tokens: map[hash]*Token{noSecret: {Name: Anonymous}}, hash: hex.EncodeToString(whole[:8])}
+	out := &table{tokens: map[hash]*Token{noSecret: {Name: Anonymous}}, hash: hex.EncodeToString(whole[:8]), proofs: make(map[hash]bool)}
 	lines := make(map[hash]int) // numbers of the lines
 	number := 0
 	for line := range strings.Lines(text) {
@@ -198,6 +228,11 @@ func parse(text string) (*table, error) {
 			return nil, fmt.Errorf("line %d has the same hash as line %d: delete one of the two lines", number, lines[sum])
 		}
 		lines[sum], out.tokens[sum] = number, token
+		if token.Name != Anonymous {
+			proof := fmt.Sprintf("Balancer %x", sha256.Sum256(sum[:]))
+			out.proof = cmp.Or(out.proof, proof)
+			out.proofs[sha256.Sum256([]byte(proof))] = true
+		}
 	}
 	if len(lines) == 0 { // perhaps an editor is writing the file
 		return nil, errors.New("no line has a token: add one that dengine-node token prints")

@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/internal/certs"
@@ -11,6 +12,21 @@ import (
 	"go.uber.org/zap"
 )
 
+// Settings has the settings of a program that concern security.
+type Settings struct {
+	Certs    string // directory; empty: there are no certificates
+	TLS      string // a certs.Mode
+	Tokens   string // file; empty: clients need no token
+	Insecure bool   // no warnings about open ports
+
+	Kind certs.Kind
+	Name string // that the program's certificate must have; "": any
+	// Ports returns the ports through which a client can read keys or change something.
+	Ports func(*Security) []Port
+	// Others returns more warnings of the program.
+	Others func(*Security) []string
+}
+
 // Security has the certificates of a program, and the tokens of its clients.
 type Security struct {
 	Certs   *certs.Store // nil without TLS
@@ -18,7 +34,10 @@ type Security struct {
 	TLS     certs.Mode
 	Tokens  *Tokens // nil: clients need no token
 	API     API     // of a node; package httpapi sets it before the node opens its other ports
-	log     *zap.Logger
+
+	settings Settings
+	log      *zap.Logger
+	unusable atomic.Pointer[error] // why the last reload could not use some files; the error may be nil
 }
 
 // API describes the port of a node's HTTP API. It is zero if the node has none.
@@ -32,38 +51,54 @@ type API struct {
 // other programs cannot name.
 var OfNode func(node any) *Security
 
-// OpenSecurity reads the certificates in a directory and the file with tokens. An empty path means that there are none. mode is the
-// setting tls. now is the clock that decides what has expired.
-func OpenSecurity(directory, mode, tokens string, kind certs.Kind, now func() time.Time, log *zap.Logger) (s Security, err error) {
-	s.log = log.Named("access")
-	if s.TLS, err = certs.Mode(mode).Resolve(directory); err != nil {
-		return s, err
+// OpenSecurity reads the certificates and the tokens. now is the clock that decides what has expired.
+func OpenSecurity(set Settings, now func() time.Time, log *zap.Logger) (s *Security, err error) {
+	s = &Security{settings: set, log: log.Named("access")}
+	if s.TLS, err = certs.Mode(set.TLS).Resolve(set.Certs); err != nil {
+		return nil, err
 	}
 	switch {
 	case s.TLS != certs.Off:
-		s.Certs, err = certs.Open(directory, kind, now, log)
+		s.Certs, err = certs.OpenAs(set.Certs, set.Kind, set.Name, now, log)
 		s.Servers = s.Certs
-	case directory != "" && kind == certs.Balancer:
-		s.Servers, err = certs.Open(directory, certs.Other, now, log)
+	case set.Certs != "" && set.Kind == certs.Balancer:
+		s.Servers, err = certs.Open(set.Certs, certs.Other, now, log)
+	}
+	if err == nil && set.Tokens != "" {
+		s.Tokens, err = Open(set.Tokens, now, log)
 	}
 	if err != nil {
-		return s, err
+		return nil, err
 	}
-	if tokens != "" {
-		s.Tokens, err = Open(tokens, now, log)
-	}
-	return s, err
+	_ = s.reload() // Warnings reports certificates that are not valid now
+	return s, nil
 }
 
-// reload reads the files again. It returns an error if an operator must replace one. Until then, the old content stays in use.
-func (s *Security) reload() (err error) {
+// Check returns the warnings that a program with these settings would have, or an error if it could
+// not use its files.
+func Check(set Settings) (warnings []string, err error) {
+	s, err := OpenSecurity(set, time.Now, zap.NewNop())
+	if err == nil {
+		err = *s.unusable.Load()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.Warnings(), nil
+}
+
+// reload reads the files again. It returns an error if an operator must replace one. Until then,
+// the old content stays in use.
+func (s *Security) reload() error {
+	var err error
 	if s.Servers != nil {
-		err = errors.Join(s.Servers.Reload(), s.Servers.Expiring())
+		err = s.Servers.Reload()
 	}
 	if s.Tokens != nil {
 		err = errors.Join(err, s.Tokens.Reload())
 	}
-	return err
+	s.unusable.Store(&err)
+	return errors.Join(err, s.Servers.Expiring())
 }
 
 // Watch reads the files again when they change, until ctx ends. It logs once a day which files must be replaced.
@@ -103,8 +138,9 @@ func watch(ctx context.Context, log *zap.Logger, check func() error) {
 }
 
 var (
-	expiresDesc = prometheus.NewDesc("dengine_tls_expires_timestamp_seconds", "time at which the certificate in a file expires, in seconds since 1970", []string{"file"}, nil)
-	renewDesc   = prometheus.NewDesc("dengine_tls_renew_timestamp_seconds", "time from which the certificate in a file should be renewed, in seconds since 1970", []string{"file"}, nil)
+	warningsDesc = prometheus.NewDesc("dengine_security_warnings", "number of warnings in /status about unusable files and unprotected ports; expiry has its own metrics", nil, nil)
+	expiresDesc  = prometheus.NewDesc("dengine_tls_expires_timestamp_seconds", "time at which the certificate in a file expires, in seconds since 1970", []string{"file"}, nil)
+	renewDesc    = prometheus.NewDesc("dengine_tls_renew_timestamp_seconds", "time from which the certificate in a file should be renewed, in seconds since 1970", []string{"file"}, nil)
 )
 
 // Describe implements prometheus.Collector. It sends nothing, because the metrics depend on the settings.
@@ -112,7 +148,8 @@ func (s *Security) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (s *Security) Collect(out chan<- prometheus.Metric) {
-	for _, e := range s.Certs.Expiries() {
+	out <- prometheus.MustNewConstMetric(warningsDesc, prometheus.GaugeValue, float64(len(s.Problems())))
+	for _, e := range s.Servers.Expiries() {
 		out <- prometheus.MustNewConstMetric(expiresDesc, prometheus.GaugeValue, float64(e.Expires.Unix()), e.File)
 		out <- prometheus.MustNewConstMetric(renewDesc, prometheus.GaugeValue, float64(e.RenewFrom.Unix()), e.File)
 	}

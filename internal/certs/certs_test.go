@@ -130,7 +130,7 @@ func TestConnections(t *testing.T) {
 		if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 			t.Errorf("%s: %v, want %q", c.what, err, c.err)
 		}
-		if kind, name := certs.Identify(&seen); err == nil && (kind != c.kind || name != c.name) {
+		if kind, name := certs.Identify(&seen); err == nil && (kind != c.kind || name.String() != c.name) {
 			t.Errorf("%s: the server sees a client %q %q, want %q %q", c.what, kind, name, c.kind, c.name)
 		}
 	}
@@ -254,11 +254,19 @@ func TestExpiry(t *testing.T) {
 		t.Errorf("with a new certificate: %v", err)
 	}
 	registry := prometheus.NewPedanticRegistry()
-	registry.MustRegister(&access.Security{Certs: n1})
+	security, err := access.OpenSecurity(access.Settings{
+		Certs: filepath.Join(dir, "n1"), Kind: certs.Node,
+		Ports: func(*access.Security) []access.Port { return nil }, Others: func(*access.Security) []string { return nil },
+	}, func() time.Time { return now }, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	registry.MustRegister(security)
 	metrics, err := registry.Gather()
-	if err != nil || len(metrics) != 2 {
+	if err != nil || len(metrics) != 3 {
 		t.Fatal(metrics, err)
 	}
+	metrics = metrics[1:]                          // without the number of warnings
 	for i, days := range []int{365, 365 - 366/3} { // the expiry, and the time from which the alert fires
 		if leaf := metrics[i].Metric[1]; leaf.Label[0].GetValue() != "node.crt" || leaf.Gauge.GetValue() != float64(now.AddDate(0, 0, days).Unix()) {
 			t.Errorf("%s has %v, want the time in %d days", metrics[i].GetName(), leaf, days)
@@ -300,13 +308,13 @@ func TestUnusableFiles(t *testing.T) {
 		{"a key that others can read", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o644) }, "n1/node.key has mode 0644, and a key must have 0600 or 0640: run chmod 600 "},
 		{"an empty ca.crt", func(dir string) error { return os.Truncate(dir+"/n1/ca.crt", 0) }, "n1/ca.crt: it has no certificate in PEM format"},
 		{"the ca.crt of another CA", func(dir string) error { return os.Rename(issue(t, "n1")+"/ca.crt", dir+"/n1/ca.crt") }, "ca.crt does not accept the certificate"},
-		{"a certificate for two nodes", func(dir string) error {
-			again(t, dir, start, false, "n1=n2.node.dengine")
+		{"a certificate for a node and a balancer", func(dir string) error {
+			again(t, dir, start, false, "n1=lb.lb.dengine")
 			return nil
-		}, `DNS names ["localhost" "n1.node.dengine" "n2.node.dengine"]: want exactly one`},
+		}, "no name of another kind of program"},
 		{"the certificate of a balancer", func(dir string) error {
 			return errors.Join(os.Rename(dir+"/lb/lb.crt", dir+"/n1/node.crt"), os.Rename(dir+"/lb/lb.key", dir+"/n1/node.key"))
-		}, `DNS names ["lb.lb.dengine" "localhost"]: want exactly one that ends with .node.dengine`},
+		}, `DNS names ["lb.lb.dengine" "localhost"]: want NAME.node.dengine or *.node.dengine`},
 	} {
 		dir := issue(t, "n1", "lb:lb")
 		if err := c.damage(dir); err != nil {

@@ -116,11 +116,12 @@ func issued(dir string) (hosts []Host, err error) {
 		if err := cmp.Or(err, parseErr); err != nil {
 			return nil, fmt.Errorf("%s: %w", file, err)
 		}
-		h := Host{Addresses: chain[0].DNSNames}
+		h := Host{Name: filepath.Base(filepath.Dir(file)), Addresses: chain[0].DNSNames}
 		for _, ip := range chain[0].IPAddresses {
 			h.Addresses = append(h.Addresses, ip.String())
 		}
-		if h.Kind, h.Name = identity(chain[0]); h.Kind != Other { // not a CA
+		h.Kind, _ = identity(chain[0])
+		if h.Kind != Other { // not a CA
 			hosts = append(hosts, h)
 		}
 	}

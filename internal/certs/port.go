@@ -71,10 +71,18 @@ type begun struct {
 func (b begun) Read(p []byte) (int, error) { return b.data.Read(p) }
 
 // Dial connects with TLS, as config says. If the mode is Both and the other side does not support TLS, the connection is plain.
+//
+// If config is from a Store, the Store closes the connection that dial has returned when ca.crt no
+// longer accepts the server. Accept does the same for clients.
 func Dial(ctx context.Context, config *tls.Config, mode Mode, dial func(context.Context) (net.Conn, error)) (net.Conn, error) {
 	c, err := dial(ctx)
 	if err != nil || config == nil {
 		return c, err
+	}
+	if config.GetConfigForClient != nil { // a Store learns of the connection
+		if config, err = config.GetConfigForClient(&tls.ClientHelloInfo{Conn: c}); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
 	}
 	t := tls.Client(c, config)
 	if err = t.HandshakeContext(ctx); err == nil {

@@ -69,7 +69,7 @@ func TestModes(t *testing.T) {
 						if e, ok := got.(encrypted); ok {
 							state := e.ConnectionState()
 							kind, name := certs.Identify(&state)
-							what = string(kind) + " " + name
+							what = string(kind) + " " + name.String()
 						}
 						_, _ = io.WriteString(got, what)
 					}()

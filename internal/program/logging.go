@@ -54,3 +54,10 @@ func NewLogger(c LogConfig, w io.Writer) (*zap.Logger, error) {
 	}
 	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(w)), level)), nil
 }
+
+// PrintWarnings prints the warnings of --check, one in each line.
+func PrintWarnings(w io.Writer, warnings []string) {
+	for _, warning := range warnings {
+		fmt.Fprintln(w, "warning:", warning)
+	}
+}

@@ -23,12 +23,16 @@ func (a *api) read(r *request, h *http1.Head) error {
 }
 
 // needBalancer returns an error unless the client may send writes for other clients: it has the certificate of a balancer or the
-// right session. Without TLS and tokens, every client may.
+// right session. Without TLS and tokens, every client may. If balancers need no certificate, the
+// proof that a client has the tokens file is enough.
 func (a *api) needBalancer(x *httpserver.Exchange, r *request) error {
 	if c := x.Conn(); c != nil {
 		if kind, _ := certs.Identify(c.TLS()); kind == certs.Balancer {
 			return nil
 		}
+	}
+	if a.security.TLS != certs.On && a.security.Tokens.IsProof(r.fields[fieldAuthorization]) {
+		return nil
 	}
 	if a.security.Tokens == nil && a.security.TLS == certs.On {
 		return &http1.Problem{Status: http.StatusForbidden, Code: "forbidden", Message: "only balancers may do this: connect with the certificate of a balancer"}

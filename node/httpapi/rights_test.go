@@ -246,3 +246,22 @@ func TestTokenRotation(t *testing.T) {
 		}
 	}
 }
+
+// However often clients ask for the hash of a changing state, most of them get an earlier one.
+func TestHashesHavePauses(t *testing.T) {
+	t.Parallel()
+	c := serving(t, func(*node.Config) {})
+	for i := range 8 {
+		c.do("PUT", fmt.Sprint("/kv/large", i), strings.Repeat("x", 1<<19))
+	}
+	const requests = 20
+	hashes := make(map[string]bool)
+	for i := range requests {
+		c.do("PUT", "/kv/a", fmt.Sprint(i))
+		hash, _ := c.Node.StateHash()
+		hashes[hash] = true
+	}
+	if len(hashes) == requests {
+		t.Errorf("each of %d requests caused a new hash", requests)
+	}
+}

@@ -140,8 +140,15 @@ func (c *Cluster) WaitSame() {
 				StateHash string `json:"state_hash"`
 				Applied   uint64
 			}
+			before, err := c.Role(p)
+			if err != nil {
+				return err
+			}
 			if err := c.Ask(p, "/status?hash=true", Patience, &s); err != nil {
 				return err
+			}
+			if s.Applied < before.Applied { // a node pauses between two hashes
+				return fmt.Errorf("%s has applied %d, and its hash is that of %d", p.Name, before.Applied, s.Applied)
 			}
 			now := fmt.Sprintf("%s at %d", s.StateHash, s.Applied)
 			if first == "" {

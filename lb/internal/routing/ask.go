@@ -67,6 +67,9 @@ func (g *Registry) Ask(ctx context.Context, v *View, line, fields string, by tim
 		be.Pool.Put(u)
 		return r, pool.ErrNewLeader
 	}
+	if proof := g.tokens.Proof(); proof != "" {
+		fields += "Authorization: " + proof + "\r\n"
+	}
 	var a message.Answer
 	defer func() {
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"go.uber.org/zap"
 )
@@ -54,6 +55,39 @@ func TestReportsWakeWaitingRequests(t *testing.T) {
 	if g.View().Leader() != g.backends[1] {
 		t.Error("after its next report, the leader receives no requests")
 	}
+}
+
+// With TLSOnly, one report of a node ends plain connections to all backends, whatever reports and
+// reloads follow.
+func TestNoWayBackToPlainConnections(t *testing.T) {
+	t.Parallel()
+	cfg := threeBackends()
+	cfg.Nodes = new(certs.Store)
+	cfg.TLSOnly = true
+	g := New(context.Background(), cfg, zap.NewNop())
+	report := func(be *Backend, kind healthcheck.Kind) {
+		g.observe(be, nil, healthcheck.Observation{Up: true, Report: healthcheck.Report{Kind: kind, Ready: true}})
+	}
+	check := func(when string, want bool) {
+		t.Helper()
+		for _, be := range g.backends {
+			if hasTLS := be.Pool.TLS.Load() != nil; hasTLS != want {
+				t.Errorf("%s: TLS of backend %s = %t, want %t", when, be.Name(), hasTLS, want)
+			}
+		}
+	}
+	report(g.backends[0], healthcheck.KindPlain)
+	check("for a web application", false)
+	report(g.backends[1], healthcheck.KindDengine)
+	check("after the report of a node", true)
+	report(g.backends[1], healthcheck.KindPlain)
+	cfg.Backends = append(cfg.Backends, Address{HTTP: "d", Health: "dh"})
+	g.Reload(cfg)
+	check("after a reload", true)
+	for _, be := range g.backends {
+		report(be, healthcheck.KindPlain)
+	}
+	check("after forged reports", true)
 }
 
 // After a restart, a node may have applied less than before.

@@ -7,6 +7,7 @@ import (
 	"net"
 	"regexp"
 
+	"github.com/dengine/dengine/internal/access"
 	"go.uber.org/zap"
 )
 
@@ -61,14 +62,8 @@ func CheckListen(what, addr string) error {
 // WarnIfUnreachable logs a warning if only this host can reach a port of a node, although other hosts are told to use it. listen is the
 // address on which the node listens, and advertised the one under which other hosts know it. setting is the name for listen.
 func WarnIfUnreachable(log *zap.Logger, setting, listen, advertised string) {
-	if advertised != "" && IsLoopback(listen) && !IsLoopback(advertised) {
+	if advertised != "" && access.IsLoopback(listen) && !access.IsLoopback(advertised) {
 		log.Warn("other hosts do not reach this node: have it listen on an address of theirs, or on all (:PORT)",
 			zap.String("setting", setting), zap.String("listen", listen), zap.String("initial_cluster", advertised))
 	}
-}
-
-// IsLoopback reports whether only this host can connect to a listening address.
-func IsLoopback(addr string) bool {
-	host, _, _ := net.SplitHostPort(addr)
-	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }

@@ -100,20 +100,20 @@ func (p *Port) dial(ctx context.Context, name, addr string) (net.Conn, error) {
 	})
 }
 
-// encrypt makes the TLS handshake of an accepted connection. It returns the name of the node in the caller's certificate, or "" if
+// encrypt makes the TLS handshake of an accepted connection. It returns the names of the nodes in the caller's certificate, or nil if
 // the connection is plain. No other program may use this port.
-func (p *Port) encrypt(c *inbound) (caller string, err error) {
+func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 	if c.Conn, err = certs.Accept(c.raw, p.Certs.Server(), p.TLS); err != nil {
-		return "", err
+		return nil, err
 	}
 	t, ok := c.Conn.(*tls.Conn)
 	if !ok {
-		return "", nil
+		return nil, nil
 	}
 	state := t.ConnectionState()
 	kind, caller := certs.Identify(&state)
 	if kind != certs.Node {
-		return "", errors.New("the caller has no certificate of a node")
+		return nil, errors.New("the caller has no certificate of a node")
 	}
 	return caller, nil
 }

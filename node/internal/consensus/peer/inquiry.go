@@ -59,7 +59,7 @@ func (p *Port) Inquire(ctx context.Context, addr string, q Inquiry) (i Introduct
 	i.nonce = q.Nonce
 	if t, ok := conn.(*tls.Conn); ok && err == nil {
 		state := t.ConnectionState()
-		if _, certified := certs.Identify(&state); certified != i.Name {
+		if _, certified := certs.Identify(&state); !certified.Include(i.Name) {
 			err = fmt.Errorf("the node at %s claims to be %s, but its certificate is for node %s", addr, i.Name, certified)
 		}
 	}

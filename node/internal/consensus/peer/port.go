@@ -270,7 +270,7 @@ func (p *Port) handshake(c *inbound) (kind byte, h Hello, err error) {
 		return 0, h, err
 	}
 	asked, refused := p.challenge(first[0], h, raw)
-	if certified != "" && certified != h.From {
+	if certified != nil && !certified.Include(h.From) {
 		refused = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certified, h.From)
 		p.rarely.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(refused))
 		asked = challenge{Error: refused.Error()}

@@ -38,14 +38,15 @@ type Reporter struct {
 
 // Config has the dependencies and settings that a Reporter needs before raft runs.
 type Config struct {
-	Name      string
-	Run       string // random name of this run of the process, for epochs
-	Dir       *datadir.Dir
-	Settings  []membership.Attributes // the nodes that the settings name
-	Contact   *transport.Contact
-	Heartbeat time.Duration
-	TLS       bool        // the node accepts encrypted connections
-	Closing   func() bool // reports whether the node is stopping
+	Name       string
+	Run        string // random name of this run of the process, for epochs
+	Dir        *datadir.Dir
+	Settings   []membership.Attributes // the nodes that the settings name
+	Contact    *transport.Contact
+	Heartbeat  time.Duration
+	TLS        bool        // the node accepts encrypted connections
+	NeedsToken func() bool // see access.Tokens.AreRequired
+	Closing    func() bool // reports whether the node is stopping
 	// SucceededBy returns the cluster that has proven that it succeeds this node's cluster, or "".
 	SucceededBy func() string
 	Log         *zap.Logger
@@ -133,6 +134,7 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 	f.observed = now
 	own := f.Dir.Identity()
 	out := healthcheck.Report{ID: f.Name, Member: own.Member, Cluster: own.Cluster, After: own.After(), SucceededBy: f.SucceededBy(), TLS: f.TLS, Role: healthcheck.RoleStarting}
+	out.Tokens = f.NeedsToken()
 	p := f.parts.Load()
 	outOfService, _ := f.outOfServiceNow()
 	if p == nil {

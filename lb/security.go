@@ -1,0 +1,47 @@
+package lb
+
+import (
+	"slices"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/dengine/dengine/lb/internal/session"
+)
+
+// CheckSecurity reads the certificates and the tokens. It returns an error if a balancer could not
+// use them, and otherwise the warnings of the balancer's Status that do not depend on the backends.
+func (c Config) CheckSecurity() (warnings []string, err error) {
+	return access.Check(c.security(nil))
+}
+
+// security returns the settings for package access. b is nil if no balancer runs.
+func (c *Config) security(b *Balancer) access.Settings {
+	return access.Settings{
+		Certs: c.Certs, TLS: c.TLS, Tokens: c.Tokens, Insecure: c.Insecure, Kind: certs.Balancer,
+		Ports: func(s *access.Security) []access.Port {
+			ports := []access.Port{{Setting: "admin", Addr: c.Admin, IsGuarded: s.Tokens.AreRequired()}}
+			if b == nil || b.registry.View().Kind != healthcheck.KindDengine {
+				return ports // other services have their own protection, or are public
+			}
+			// The nodes check the tokens of clients.
+			isOpen := slices.ContainsFunc(b.registry.View().Nodes, func(n routing.Node) bool { return n.Ready && !n.Tokens })
+			return append(ports, access.Port{Setting: "listen", Addr: b.Addr(), IsGuarded: !isOpen})
+		},
+		Others: func(s *access.Security) (warnings []string) {
+			if s.TLS == certs.Both {
+				warnings = append(warnings, "tls is both, which does not protect against attackers on the network: "+
+					"change the clients that still use http://, and then set tls to on")
+			}
+			if b == nil {
+				return warnings
+			}
+			if state, _, _ := b.sessions.Report(); state == session.Refused {
+				warnings = append(warnings, "the nodes open no session, so writes can fail when the leader does: "+
+					"set certs if the nodes have certificates, and otherwise their tokens file; the log has their response")
+			}
+			return warnings
+		},
+	}
+}
