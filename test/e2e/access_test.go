@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -53,6 +54,29 @@ func TestAccess(t *testing.T) {
 	t.Run("haproxy", func(t *testing.T) { writeThroughHAProxy(t, c, secrets["shop"]) })
 	checkRaftPorts(c)
 	checkSecrecy(c, secrets, accessLog)
+}
+
+// With tokens and without TLS, a balancer opens a session if it has the tokens file. Otherwise, it warns.
+func TestSessionWithoutTLS(t *testing.T) {
+	t.Parallel()
+	line, _, err := access.New("shop", "write:")
+	if err != nil {
+		t.Fatal(err)
+	}
+	tokens := filepath.Join(t.TempDir(), "tokens")
+	if err := os.WriteFile(tokens, []byte(line), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	withTokens := []string{"--tokens", tokens}
+	for want, args := range map[string][]string{`"session":{"state":"open"`: withTokens, `"warnings":["the nodes open no session`: nil} {
+		c := harness.Start(t, harness.Options{Nodes: 1, NodeArgs: withTokens, LBArgs: args})
+		harness.Eventually(t, want+" in the balancer's status", func() error {
+			if status := c.Do(http.MethodGet, "http://"+c.LB.Health+"/status", "").Body; !strings.Contains(status, want) {
+				return errors.New(status)
+			}
+			return nil
+		})
+	}
 }
 
 // checkTokens sends requests with all tokens through the balancer and to the leader, alone and pipelined.

@@ -1,0 +1,65 @@
+package routing
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+)
+
+// A node whose CA has left ca.crt is down, although its health checks had open connections.
+func TestHealthChecksEndWithTheirCA(t *testing.T) {
+	t.Parallel()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	old, next := t.TempDir(), t.TempDir()
+	for _, dir := range []string{old, next} {
+		_, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"})
+		must(err)
+	}
+	node, err := certs.Open(old+"/n1", certs.Node, time.Now, zap.NewNop())
+	must(err)
+	servers, err := certs.Open(old, certs.Other, time.Now, zap.NewNop())
+	must(err)
+	health := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("wait") {
+			<-r.Context().Done()
+		}
+		_ = json.NewEncoder(w).Encode(healthcheck.Report{ID: "n1", Epoch: "1", Ready: true})
+	}))
+	health.TLS = node.Server()
+	health.Config.ErrorLog = zap.NewStdLog(zap.NewNop())
+	health.StartTLS()
+	defer health.Close()
+
+	ctx, cancel := context.WithCancel(t.Context())
+	g := New(ctx, Config{Backends: []Address{{HTTP: health.URL, Health: health.URL}}, Checks: healthcheck.DefaultChecks(), Servers: servers}, zap.NewNop())
+	g.Start()
+	defer g.Wait()
+	defer cancel()
+	await := func(what string, isUp bool) {
+		harness.Eventually(t, what, func() error {
+			if g.View().Nodes[0].Up != isUp {
+				return errors.New("it is not")
+			}
+			return nil
+		})
+	}
+	await("the node to be up", true)
+	must(os.Rename(next+"/ca.crt", old+"/ca.crt"))
+	must(servers.Reload())
+	await("the node to be down", false)
+}
