@@ -12,7 +12,7 @@ const (
 	maxRedialPause = 100 * time.Millisecond
 )
 
-// Dial connects to addr (host:port). It starts further attempts after short pauses, and returns the first result. So it succeeds soon
+// Dial connects to addr as DialOnce does. It starts further attempts after short pauses, and returns the first result. So it succeeds soon
 // after a network cut has ended, and fails soon if a process has just crashed: the first SYN to its port sometimes gets no answer.
 func Dial(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -25,7 +25,7 @@ func Dial(ctx context.Context, addr string) (net.Conn, error) {
 	defer close(done)
 	for pause := minRedialPause; ; pause = min(2*pause, maxRedialPause) {
 		go func() {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			conn, err := DialOnce(ctx, new(net.Dialer), addr)
 			select {
 			case results <- result{conn, err}:
 			case <-done:

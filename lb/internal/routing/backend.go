@@ -182,7 +182,7 @@ func askOnce(ctx context.Context, be *Backend, isNode bool, limit time.Duration)
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	c, err := certs.Dial(ctx, be.Pool.TLS.Load(), certs.On, func(ctx context.Context) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "tcp", be.Pool.Addr)
+		return healthcheck.DialOnce(ctx, new(net.Dialer), be.Pool.Addr)
 	})
 	if err != nil {
 		return ""

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/connlimit"
 	"github.com/dengine/dengine/internal/sock"
 	"github.com/dengine/dengine/lb/internal/routing"
@@ -158,7 +159,7 @@ func (s *Server) connect(client *net.TCPConn, toReplica bool) (l *link, why stri
 		v := s.registry.View()
 		if be := s.reserve(v, toReplica, from.String()); be != nil {
 			be.Requests.Add(1)
-			c, err := d.DialContext(s.ctx, "tcp", be.HTTP)
+			c, err := healthcheck.DialOnce(s.ctx, &d, be.HTTP)
 			if err == nil {
 				l := &link{backend: be, toReplica: toReplica, client: client, server: c.(*net.TCPConn), began: time.Now()}
 				s.mu.Lock()
