@@ -77,7 +77,7 @@ func (c *core) openToPeers() {
 	questions[election.AskConnected.Asks] = election.AskConnected.HandledBy(c.elections.Connected)
 	c.port.Handlers.Store(&peer.Handlers{
 		Questions: questions,
-		Probes:    map[byte]func(string, uint64) peer.Answer{peer.StreamTerm: c.reads.AnswerTerm, peer.StreamIndex: c.reads.AnswerIndex},
+		Probes:    map[byte]func(string) peer.Answer{peer.StreamTerm: c.reads.AnswerTerm, peer.StreamIndex: c.reads.AnswerIndex},
 		Ended:     c.elections.Wake,
 	})
 	c.joiner.Roster.Store(c.roster)
@@ -89,7 +89,7 @@ func (c *core) openToPeers() {
 	// If the data directory is an older copy, a member that knows a newer one refuses this node now, before Raft can send
 	// or receive anything. A member that does not answer must not delay an election for long: it refuses an older copy
 	// later too, at each connection.
-	if c.port.AnnounceOnce(c.ctx, c.Others(), c.cfg.HeartbeatTimeout/4); c.ctx.Err() == nil && c.successor.Cluster() == "" {
+	if c.port.Refill(c.ctx, c.Others(), c.cfg.HeartbeatTimeout/4); c.ctx.Err() == nil && c.successor.Cluster() == "" {
 		c.port.RaftOpen.Store(true)
 		c.refreshRole()
 	}
@@ -192,7 +192,7 @@ func (c *core) newParts() {
 
 // run starts the goroutines of all parts, and watches the role until the node ends.
 func (c *core) run() {
-	c.tasks.Go(func() { c.port.Announce(c.ctx, c.Others, c.cfg.HeartbeatTimeout) })
+	c.tasks.Go(func() { c.port.KeepConnected(c.ctx, c.Others) })
 	c.elections.Run(c.ctx)
 	c.reads.Run()
 	c.tasks.Go(func() { c.roster.Run(c.ctx) })

@@ -71,11 +71,16 @@ func (n *Node) TimeoutNow() bool {
 	}
 }
 
+// Follow makes the node's raft name another node as the leader of a term.
+func (n *Node) Follow(leader *Node, term uint64) {
+	answer := make(chan raft.RPCResponse, 1)
+	n.core.Load().trans.RPCs <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: term}, RespChan: answer}
+	<-answer
+}
+
 // HoldTurn prevents changes of raft's state until release is called.
 func (n *Node) HoldTurn() (release func()) {
-	turn := &n.core.Load().trans.Turn
-	turn.Lock()
-	return turn.Unlock
+	return harness.Hold(func(wait func() error) { n.core.Load().trans.BetweenCalls(func() { _ = wait() }) })
 }
 
 // HoldApply prevents the node from applying entries until release is called.
@@ -255,7 +260,9 @@ func (f founder) Identity() datadir.Identity {
 func (f founder) Admit(membership.Hello, []datadir.Predecessor) error {
 	return errors.New("founder admits no node")
 }
-func (f founder) AddressesOf(string) []string { return nil }
+func (f founder) IsMember(membership.Self, string) bool { return false }
+func (f founder) Excludes(string) bool                  { return false }
+func (f founder) AddressesOf(string) []string           { return nil }
 
 func (f founder) NameOf(string) string { return "" }
 func (f founder) Receive(q peer.Inquiry) peer.Introduction {

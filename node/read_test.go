@@ -276,6 +276,28 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 	}
 }
 
+// raft handles heartbeats beside its main loop, so a follower may still name the old leader after it has voted for a new one.
+// The old leader answers at once, and only the follower's check of its own term prevents a stale read.
+func TestFollowerChecksItsTerm(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, timeouts10s, func(cfg *node.Config) { cfg.ReadTimeout = 500 * time.Millisecond })
+	relays := c.relays()
+	old := c.leader()
+	next, follower := c.others(old)[0], c.others(old)[1]
+	c.put(old, "k", "old")
+	c.sameState()
+	defer c.nodes[follower].HoldApply()()
+	for _, r := range []*relay{relays[old][next], relays[old][follower], relays[next][old]} {
+		defer r.drop()()
+	}
+	c.elect(next)
+	c.put(next, "k", "new")
+	c.nodes[follower].Follow(c.nodes[old], c.nodes[next].Report().Term+1)
+	if got := c.get(follower, "k", linearizable); got.err == nil {
+		t.Errorf("read %q from a state that lacks an acknowledged write", got.value)
+	}
+}
+
 // Reads do not wait for another entry if the last committed one is a change of the members, which the state machine does not
 // execute.
 func TestReadAfterChangeOfMembers(t *testing.T) {

@@ -24,7 +24,7 @@ type relay struct {
 	ln     net.Listener // nil while the relay refuses connections
 	target string
 	pairs  map[*pair]struct{}
-	seen   map[byte]int // number of connections so far, by kind
+	seen   map[byte]int // number of connections so far, by kind; each frame on a spare connection counts too
 	held   int          // number of delayed responses
 }
 
@@ -175,9 +175,25 @@ func (r *relay) join(ln net.Listener, c net.Conn) {
 	var wg sync.WaitGroup
 	if r.forward(to, first[:]) {
 		wg.Go(func() { r.pump(c, to, r.backward) })
-		r.pump(to, c, r.forward)
+		r.pump(to, c, func(to net.Conn, b []byte) bool {
+			r.noteUse(p, b)
+			return r.forward(to, b)
+		})
 	}
 	wg.Wait()
+}
+
+// noteUse counts a frame on a spare connection, or notes that the connection becomes a stream of another kind.
+func (r *relay) noteUse(p *pair, sent []byte) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if p.kind != 'C' || len(sent) == 0 {
+		return
+	}
+	if strings.ContainsRune("RTI", rune(sent[0])) {
+		p.kind = sent[0]
+	}
+	r.seen[p.kind]++
 }
 
 // pump copies data until one side closes its connection, and then closes the other one. While packets are dropped, the other

@@ -17,7 +17,7 @@ import (
 const reportTick = 100 * time.Millisecond
 
 // watch keeps the role up to date until the node ends. It also writes a first command into the log for each term of this
-// leader (kv.OpTermStart).
+// leader (kv.OpTermStart), and closes the connections of removed members.
 func (c *core) watch() {
 	tick := time.NewTicker(min(reportTick, c.cfg.HeartbeatTimeout/10))
 	defer tick.Stop()
@@ -40,6 +40,7 @@ func (c *core) watch() {
 				c.refreshRole()
 			})
 		}
+		c.port.Recheck()
 		c.logOutage(&out, c.role.Report())
 		silent = c.watchDisk(silent)
 		c.logSilentMembers(&members, term, leads)

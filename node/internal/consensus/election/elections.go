@@ -97,9 +97,7 @@ func (e *Elections) Wake() {
 
 // Observe is the function that raft calls at each change of its state or leader, on the goroutine that makes the change.
 func (e *Elections) Observe(o *raft.Observation) {
-	e.Transport.Turn.Lock()
-	e.Wake()
-	e.Transport.Turn.Unlock()
+	e.Transport.BetweenCalls(e.Wake)
 	if now, ok := o.Data.(raft.RaftState); ok {
 		e.noteStateChange(now)
 	}

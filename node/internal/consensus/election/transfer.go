@@ -203,10 +203,8 @@ func (e *Elections) checkSuccessor(ctx context.Context, id raft.ServerID) (net.C
 	}
 	ctx, cancel := context.WithTimeout(ctx, e.Heartbeat)
 	defer cancel()
-	switch _, err = AskConnected.Ask(ctx, e.Port, string(id), struct{}{}); {
-	case errors.Is(err, peer.ErrUnknownQuestion): // during an upgrade
-		err = nil
-	case err != nil && ctx.Err() != nil:
+	_, err = AskConnected.Ask(ctx, e.Port, string(id), struct{}{})
+	if err != nil && ctx.Err() != nil {
 		err = fmt.Errorf("it has not answered for %v", e.Heartbeat)
 	}
 	for err == nil {
@@ -230,23 +228,28 @@ func (e *Elections) checkSuccessor(ctx context.Context, id raft.ServerID) (net.C
 // response is an error if it cannot.
 var AskConnected = peer.Question[struct{}, struct{}]{Asks: "connected", Answers: "connected"}
 
-// Connected answers AskConnected.
+// Connected answers AskConnected. It opens new connections, because a leader needs more than the spare ones.
 func (e *Elections) Connected(membership.Self, struct{}) (none struct{}, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), e.Heartbeat/2)
-	defer cancel()
 	others, missing := e.OtherVoters()
-	AskStops.AskAll(ctx, e.Port, others, struct{}{}, func(_ string, _ bool, err error) {
-		if err == nil {
+	results := make(chan error, len(others))
+	for _, id := range others {
+		go func() { // ends after its timeout
+			w, err := e.dialWatch(context.Background(), id, "", e.Heartbeat/2)
+			if err == nil {
+				w.conn.Close()
+			}
+			results <- err
+		}()
+	}
+	for range others {
+		if <-results == nil {
 			missing--
 		}
 		if missing <= 0 {
-			cancel()
+			return none, nil
 		}
-	})
-	if missing > 0 {
-		return none, errors.New("it cannot connect to a majority of the voters")
 	}
-	return none, nil
+	return none, errors.New("it cannot connect to a majority of the voters")
 }
 
 func later(a, b time.Time) time.Time {

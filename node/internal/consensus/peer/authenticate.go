@@ -38,7 +38,8 @@ type challenge struct {
 
 // credentials are the caller's response to a challenge.
 type credentials struct {
-	Proof string `json:"proof"`
+	Proof  string `json:"proof"`
+	Ticket string `json:"ticket,omitempty"` // see ticketFor
 	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The caller sends it only if the
 	// challenge asks for the key.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
@@ -72,6 +73,14 @@ func proves(proof, key, kind string, parts ...string) bool {
 
 func newNonce() string { return rand.Text() }
 
+// ticketFor returns the secret by which a member recognises this process. The key does not show that,
+// because removed members have it too. The member learns the ticket's seal at this node's address, and
+// the ticket is worthless at other members.
+func (p *Port) ticketFor(member string) string { return prove(p.secret, byCaller, member) }
+
+// seal returns a hash of a ticket, which any program may know.
+func seal(ticket string) string { return prove(ticket, byAcceptor) }
+
 // challenge returns the response to a hello, and an error if the connection ends with it. raw is the hello as it was sent.
 func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	c := challenge{Nonce: newNonce()}
@@ -94,7 +103,7 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 func (p *Port) answer(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
 	key := p.Node.Identity().KeyOf(h.Cluster)
 	transcript := []string{string(kind), string(raw), c.Nonce}
-	out := credentials{Proof: prove(key, byCaller, transcript...)}
+	out := credentials{Proof: prove(key, byCaller, transcript...), Ticket: p.ticketFor(h.To)}
 	switch {
 	case c.Successor != "" && proves(c.Proof, key, bySuccessor+c.Successor, transcript...):
 		p.Succeeded(c.Successor, addr)
@@ -111,14 +120,14 @@ func (p *Port) answer(c challenge, addr string, kind byte, h Hello, raw []byte) 
 	return out, nil
 }
 
-// authenticate returns an error unless the credentials show that the caller belongs to the cluster which its hello names.
-func (p *Port) authenticate(c challenge, r credentials, kind byte, h Hello, raw []byte) error {
-	key := p.Node.Identity().KeyOf(h.Cluster)
+// authenticate returns the key of the cluster that the hello names, or an error unless the caller knows that key.
+func (p *Port) authenticate(c challenge, r credentials, kind byte, h Hello, raw []byte) (key string, err error) {
+	key = p.Node.Identity().KeyOf(h.Cluster)
 	if c.NeedsKey && len(r.Lineage) > 0 && r.Lineage[0].Cluster == h.Cluster {
 		key = r.Lineage[0].Key
 	}
 	if !proves(r.Proof, key, byCaller, string(kind), string(raw), c.Nonce) {
-		return fmt.Errorf("%s claims to be member %s of cluster %s: %w", h.From, h.Member, h.Cluster, ErrNoKey)
+		return "", fmt.Errorf("%s claims to be member %s of cluster %s: %w", h.From, h.Member, h.Cluster, ErrNoKey)
 	}
-	return nil
+	return key, nil
 }

@@ -84,15 +84,16 @@ func TestProofsAreNotReplayed(t *testing.T) {
 		t.Fatal(err)
 	}
 	proof := credentials{Proof: prove("key", byCaller, string(StreamWatch), "hello", first.Nonce)}
-	if err := p.authenticate(first, proof, StreamWatch, h, []byte("hello")); err != nil {
+	if _, err := p.authenticate(first, proof, StreamWatch, h, []byte("hello")); err != nil {
 		t.Fatal(err)
 	}
 	second, _ := p.challenge(StreamWatch, h, []byte("hello"))
+	errorOf := func(_ string, err error) error { return err }
 	for name, err := range map[string]error{
-		"another challenge":      p.authenticate(second, proof, StreamWatch, h, []byte("hello")),
-		"another kind of stream": p.authenticate(first, proof, StreamRaft, h, []byte("hello")),
-		"another hello":          p.authenticate(first, proof, StreamWatch, h, []byte("hullo")),
-		"the acceptor's proof":   p.authenticate(first, credentials{Proof: first.Proof}, StreamWatch, h, []byte("hello")),
+		"another challenge":      errorOf(p.authenticate(second, proof, StreamWatch, h, []byte("hello"))),
+		"another kind of stream": errorOf(p.authenticate(first, proof, StreamRaft, h, []byte("hello"))),
+		"another hello":          errorOf(p.authenticate(first, proof, StreamWatch, h, []byte("hullo"))),
+		"the acceptor's proof":   errorOf(p.authenticate(first, credentials{Proof: first.Proof}, StreamWatch, h, []byte("hello"))),
 	} {
 		if !errors.Is(err, ErrNoKey) {
 			t.Errorf("%s: got error %v, want ErrNoKey", name, err)

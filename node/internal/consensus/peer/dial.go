@@ -16,26 +16,43 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Connect opens a connection of one kind to a member, at any of the addresses that this node knows for it.
+// Connect returns a connection of one kind to a member, at any of the addresses that this node knows for it. It uses a spare
+// connection if there is one, but not for a watch: that connection must show that the member responds now.
 func (p *Port) Connect(ctx context.Context, kind byte, to string) (net.Conn, HelloReply, error) {
+	if kind != StreamWatch {
+		if c := p.takeSpare(to); c != nil {
+			if _, err := c.Write([]byte{kind}); err == nil {
+				return c, c.reply, nil
+			}
+			c.Close()
+		}
+	}
 	return p.ConnectAt(ctx, kind, to, p.Node.AddressesOf(to))
 }
 
-// ConnectAt connects to a member at several addresses at once, and returns the first connection that the member accepts. An
-// address that is no longer in use may drop packets, so trying one address after the other could take too long.
+// ConnectAt opens a new connection to a member at one of these addresses.
 func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []string) (net.Conn, HelloReply, error) {
-	type met struct {
-		net.Conn
-		HelloReply
-	}
-	m, err := firstOf(ctx, addrs, func(ctx context.Context, addr string) (met, error) {
-		c, v, err := p.connectTo(ctx, kind, to, addr)
-		return met{c, v}, err
-	}, func(m met) { m.Close() })
+	c, err := p.connect(ctx, kind, to, addrs)
 	if err != nil {
-		return nil, HelloReply{}, fmt.Errorf("connect to member %s: %w", to, err)
+		return nil, HelloReply{}, err
 	}
-	return m.Conn, m.HelloReply, nil
+	return c, c.reply, nil
+}
+
+// connect connects to a member at several addresses at once, and returns the first connection that the member accepts. An
+// address that is no longer in use may drop packets, so trying one address after the other could take too long.
+func (p *Port) connect(ctx context.Context, kind byte, to string, addrs []string) (*outbound, error) {
+	c, err := firstOf(ctx, addrs, func(ctx context.Context, addr string) (*outbound, error) {
+		conn, reply, err := p.connectTo(ctx, kind, to, addr)
+		if err != nil {
+			return nil, err
+		}
+		return p.track(conn, to, reply), nil
+	}, func(c *outbound) { c.Close() })
+	if err != nil {
+		return nil, fmt.Errorf("connect to member %s: %w", to, err)
+	}
+	return c, nil
 }
 
 var errNoAddress = errors.New("this node knows no address of the member")
@@ -161,10 +178,10 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	case v.Error != "":
 		return v, errors.New(v.Error)
 	}
-	if err := p.Starts.noteStart(to, v.startHistory, true); err != nil { // an older copy answers
+	if err := p.Starts.noteStart(to, p.Node.NameOf(to), v.startHistory, true); err != nil { // an older copy answers
 		return v, err
 	}
-	p.locations.Store(to, Location{addr, v.Run})
+	p.locations.Store(to, Location{addr, v.Run, v.Seal})
 	return v, nil
 }
 

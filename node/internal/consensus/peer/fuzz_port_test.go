@@ -28,8 +28,8 @@ func frames(f *testing.F, values ...any) []byte {
 }
 
 var (
-	askName  = Question[struct{}, string]{"name", "named"}
-	askCount = Question[[]string, int]{"count", "counted"}
+	askName  = Question[struct{}, string]{"progress", "named"}
+	askCount = Question[[]string, int]{"change", "counted"}
 )
 
 // testHandlers returns handlers that need no node.
@@ -39,7 +39,7 @@ func testHandlers() *Handlers {
 			askName.Asks:  askName.HandledBy(func(from membership.Self, _ struct{}) (string, error) { return from.Name, nil }),
 			askCount.Asks: askCount.HandledBy(func(membership.Self, []string) (int, error) { return 0, errors.New("none") }),
 		},
-		Probes: map[byte]func(string, uint64) Answer{StreamTerm: func(string, uint64) Answer { return Answer{OK: true, Term: 3} }, StreamIndex: func(string, uint64) Answer { return Answer{} }},
+		Probes: map[byte]func(string) Answer{StreamTerm: func(string) Answer { return Answer{OK: true, Term: 3} }, StreamIndex: func(string) Answer { return Answer{} }},
 		Ended:  func() {},
 	}
 }
@@ -49,7 +49,7 @@ func FuzzRaftPort(f *testing.F) {
 	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}
 	kinds := []byte{StreamRaft, streamCluster, StreamWatch, StreamTerm, StreamIndex, 'X'}
 	for _, kind := range kinds {
-		f.Add(append([]byte{kind}, frames(f, h, credentials{}, map[string]any{"name": struct{}{}})...))
+		f.Add(append([]byte{kind}, frames(f, h, credentials{}, map[string]any{"progress": struct{}{}})...))
 	}
 	f.Add(append([]byte{streamCluster}, frames(f, h, credentials{Lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}})...))
 	f.Add(append([]byte{streamCluster}, frames(f, Hello{Cluster: "other", To: "m1"})...))
@@ -90,7 +90,7 @@ func packed(a Answer) []byte {
 // Whatever a member sends, it receives one response for each complete question, and nothing else.
 func FuzzMember(f *testing.F) {
 	type asks = map[string]any
-	f.Add(byte(streamCluster), frames(f, asks{"name": struct{}{}}, asks{"count": []string{"a"}}, asks{}, asks{"name": 1}, nil))
+	f.Add(byte(streamCluster), frames(f, asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
 	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
 	f.Add(byte(StreamWatch), []byte("more"))
 	p := openPort(f, "n1", "run")
@@ -103,8 +103,9 @@ func FuzzMember(f *testing.F) {
 		}
 		conn := fuzzing.NewConn(in)
 		go func() {
-			p.serve(conn, kind, Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"})
-			conn.Close()
+			c := &inbound{Conn: conn, raw: conn, port: p}
+			p.serve(c, kind, caller{Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}, Member})
+			c.Close()
 		}()
 		checkAnswers(t, kind, in, conn.Answered(t))
 	})
@@ -133,6 +134,12 @@ func checkAnswers(t *testing.T, kind byte, in, out []byte) {
 		}
 	default:
 		for answers.Len() > 0 {
+			if rest := in[len(in)-questions.Len():]; len(rest) > 0 && rest[0] == StreamTerm {
+				checkAnswers(t, StreamTerm, rest[1:], out[len(out)-answers.Len():])
+				return
+			} else if len(rest) > 0 && rest[0] == StreamIndex {
+				return
+			}
 			var q, r frame
 			if err := errors.Join(ReadFrame(questions, &q), ReadFrame(answers, &r)); err != nil {
 				t.Errorf("response to %q is %q: %v", in, out, err)

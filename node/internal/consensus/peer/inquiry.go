@@ -12,7 +12,7 @@ import (
 
 // Inquiry asks a node which member it is. Nodes accept it from any program, because a new node has no key yet.
 type Inquiry struct {
-	From string `json:"from"` // the caller's name, for logs
+	Member string `json:"member,omitempty"` // the caller's member id, for Introduction.Seal
 	// Join is the caller's address for raft's configuration. It is set if the caller wants to become a member, or to
 	// announce new addresses.
 	Join  string `json:"join,omitempty"`
@@ -21,16 +21,18 @@ type Inquiry struct {
 
 // Introduction is the response to an Inquiry.
 type Introduction struct {
-	Cluster string   `json:"cluster,omitempty"` // empty while the log is empty
-	Member  string   `json:"member"`
-	Name    string   `json:"name"`
-	Address string   `json:"address"` // the node's address for raft's configuration
-	Run     string   `json:"run"`
-	Names   []string `json:"names"`             // the members that the node's settings list
-	Refused string   `json:"refused,omitempty"` // why the node does not admit the caller, for operators
-	Leads   bool     `json:"leads,omitempty"`
-	Format  uint64   `json:"format"`          // the newest format of the state that the node reads
-	Proof   string   `json:"proof,omitempty"` // see Knows
+	Cluster string            `json:"cluster,omitempty"` // empty while the log is empty
+	Member  string            `json:"member"`
+	Name    string            `json:"name"`
+	Address string            `json:"address"` // the node's address for raft's configuration
+	Run     string            `json:"run"`
+	Names   []string          `json:"names"`             // the members that the node's settings list
+	Refused string            `json:"refused,omitempty"` // why the node does not admit the caller, for operators
+	Leads   bool              `json:"leads,omitempty"`
+	Format  uint64            `json:"format"`            // the newest format of the state that the node reads
+	Proof   string            `json:"proof,omitempty"`   // see Knows
+	Seal    string            `json:"seal,omitempty"`    // of the node's ticket for the caller
+	Members map[string]string `json:"members,omitempty"` // the names of the members in the node's log, by id
 
 	nonce string // of the inquiry
 }
@@ -38,19 +40,20 @@ type Introduction struct {
 // SignedBy returns the introduction with a proof that its sender knows the key of a cluster. nonce is that of the inquiry.
 func (i Introduction) SignedBy(key, cluster, nonce string) Introduction {
 	if key != "" && nonce != "" {
-		i.Proof = prove(key, byIntroduction, nonce, cluster, i.Member, i.Run)
+		i.Proof = prove(key, byIntroduction, nonce, cluster, i.Member, i.Run, i.Address)
 	}
 	return i
 }
 
 // Knows reports whether the node that answered Port.Inquire has proven that it knows the key of a cluster.
 func (i Introduction) Knows(key, cluster string) bool {
-	return proves(i.Proof, key, byIntroduction, i.nonce, cluster, i.Member, i.Run)
+	return proves(i.Proof, key, byIntroduction, i.nonce, cluster, i.Member, i.Run, i.Address)
 }
 
 // Inquire asks the node at an address which member it is. With TLS, the node's certificate must have the name in the response.
 func (p *Port) Inquire(ctx context.Context, addr string, q Inquiry) (i Introduction, err error) {
-	q.From, q.Nonce = p.self.From, newNonce()
+	q.Member = p.self.Member
+	q.Nonce = newNonce()
 	conn, err := p.dial(ctx, "", addr)
 	if err != nil {
 		return i, err
@@ -66,18 +69,28 @@ func (p *Port) Inquire(ctx context.Context, addr string, q Inquiry) (i Introduct
 	return i, err
 }
 
-// InquireAll asks the nodes at several addresses at once which members they are, and returns the responses by address.
-func (p *Port) InquireAll(ctx context.Context, addrs []string, q Inquiry) map[string]Introduction {
-	out := make(map[string]Introduction)
+// InquireEach asks the nodes at several addresses at once which members they are, and calls heard with each response.
+// Calls of heard never overlap.
+func (p *Port) InquireEach(ctx context.Context, addrs []string, q Inquiry, heard func(addr string, i Introduction)) {
 	ask := func(addr string) (Introduction, error) { return p.Inquire(ctx, addr, q) }
 	forAll(addrs, ask, func(addr string, i Introduction, err error) {
 		if err == nil {
-			out[addr] = i
+			heard(addr, i)
 		} else {
 			p.Log.Debug("no answer", zap.String("addr", addr), zap.Error(err))
 		}
 	})
-	return out
+}
+
+// answerInquiry reads an Inquiry, and writes the response.
+func (p *Port) answerInquiry(c net.Conn) error {
+	var q Inquiry
+	if err := ReadFrame(c, &q); err != nil {
+		return err
+	}
+	i := p.Node.Receive(q)
+	i.Seal = seal(p.ticketFor(q.Member))
+	return WriteFrame(c, i)
 }
 
 // InquireOver sends an inquiry over a new connection, and closes the connection.

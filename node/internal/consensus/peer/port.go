@@ -1,6 +1,6 @@
 // Package peer has a node's port for the other members. On each connection, both sides first prove that they are members
 // (authenticate.go). The connections carry raft's RPCs, the requests of other packages (Question), and probes, for which
-// JSON would be too slow. Package membership decides which members a node accepts.
+// JSON would be too slow. rights.go lists all messages, and who may send each.
 package peer
 
 import (
@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -29,7 +28,7 @@ import (
 // The kinds of connections. The kind is the first byte that the caller sends.
 const (
 	StreamRaft    = 'R' // raft's RPCs
-	streamCluster = 'C' // one Question and its response, in JSON frames
+	streamCluster = 'C' // Questions and their responses in JSON frames, until the byte of another kind follows
 	StreamWatch   = 'W' // no data: the end of the connection shows that the process has ended
 	StreamTerm    = 'T' // probes for the node's term
 	StreamIndex   = 'I' // probes for the log index that a read must wait for
@@ -61,7 +60,8 @@ type HelloReply struct {
 	// Format is the newest format of the state that the acceptor can read; 0 means the first format.
 	Format uint64 `json:"format,omitempty"`
 	startHistory
-	Older bool `json:"older,omitempty"` // the caller's data directory is an older copy
+	Older bool   `json:"older,omitempty"` // the caller's data directory is an older copy
+	Seal  string `json:"seal,omitempty"`  // of the acceptor's ticket for the caller
 }
 
 // Port is a node's port for the other members. It implements raft.StreamLayer, and answers the cluster's other requests on
@@ -71,6 +71,7 @@ type Port struct {
 	Config
 	ln     *connlimit.Listener // limits the connections that are not authenticated yet
 	self   Hello               // without Cluster, To and Nonce
+	secret string              // of this process, for its tickets
 	rarely *zap.Logger         // logs each message at most once a minute
 
 	Handlers atomic.Pointer[Handlers] // nil until raft runs
@@ -82,8 +83,9 @@ type Port struct {
 
 	locations sync.Map // Location by member id
 
-	mu   sync.Mutex
-	open map[*inbound]streamsOf // connections that peers have opened; the value is zero during the handshake
+	mu      sync.Mutex
+	open    map[*inbound]streamsOf // connections that peers have opened; the value is zero unless the peer is a member
+	dialled map[*outbound]bool     // connections that this node has opened; the value is true for spare ones
 }
 
 // Config has the settings of a Port. The port calls its functions from any goroutine.
@@ -111,12 +113,12 @@ func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 
 // Handlers answer the requests that need raft.
 type Handlers struct {
 	Questions map[string]Handler
-	Probes    map[byte]func(member string, number uint64) Answer // by kind of stream; the arguments are the asker and the probe
-	Ended     func()                                             // called when a connection that a peer has opened for raft ends
+	Probes    map[byte]func(member string) Answer // by kind of stream; the argument is the asker
+	Ended     func()                              // called when a connection that a peer has opened for raft ends
 }
 
-// Location is the address at which a member was reached last, and the run of its process that answered there.
-type Location struct{ Addr, Run string }
+// Location is the address at which a member was reached last, and the run and the seal of its process that answered there.
+type Location struct{ Addr, Run, Seal string }
 
 // Node is what the port needs to know about its node.
 type Node interface {
@@ -125,6 +127,10 @@ type Node interface {
 	// Admit returns an error unless the node accepts the caller as a member. lineage has the keys that the caller sent,
 	// and is nil if the node has the cluster's key already.
 	Admit(h membership.Hello, lineage []datadir.Predecessor) error
+	// IsMember reports whether a caller that knows the cluster's key is a member. It may ask other nodes.
+	IsMember(caller membership.Self, key string) bool
+	// Excludes reports whether the node is certain that no member has this id. It returns at once.
+	Excludes(member string) bool
 	AddressesOf(member string) []string
 	NameOf(member string) string // "" if the node does not know the member
 	Receive(q Inquiry) Introduction
@@ -150,6 +156,8 @@ func Listen(cfg Config) (*Port, error) {
 		ctx:     ctx,
 		end:     end,
 		open:    make(map[*inbound]streamsOf),
+		dialled: make(map[*outbound]bool),
+		secret:  newNonce(),
 	}, nil
 }
 
@@ -180,6 +188,7 @@ type inbound struct {
 	net.Conn         // encrypted after the handshake, if TLS is on
 	raw              net.Conn
 	port             *Port
+	member           string // id of the caller; empty unless the handshake has shown that it is a member
 }
 
 // CloseSoon implements connlimit.Holder. The port may close a connection during the handshake to make room for another one.
@@ -198,33 +207,43 @@ func (c *inbound) Close() error {
 	return err
 }
 
+// caller is the other side of an inbound connection, after the handshake.
+type caller struct {
+	Hello
+	sender Sender
+}
+
 // handle makes the handshake, and then serves the connection.
 func (p *Port) handle(c *inbound) {
+	defer p.ln.Release(&c.Client)
 	var kind byte
-	var peer Hello
+	var from caller
 	err := p.count(c, streamsOf{})
 	if err == nil {
-		kind, peer, err = p.handshake(c)
-	}
-	p.ln.Release(&c.Client)
-	if err == nil && kind != StreamInquiry {
-		err = p.count(c, streamsOf{Run{peer.Member, peer.Run}, kind})
+		kind, from, err = p.handshake(c)
 	}
 	switch {
 	case err != nil:
 		p.Log.Debug("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(err))
-	case kind != StreamInquiry && p.serve(c, kind, peer):
+	case kind != StreamInquiry && p.serve(c, kind, from):
 		return // raft closes the connection
 	}
 	c.Close()
 }
 
-// serve answers a member's requests until the connection ends. It returns true at once if raft has taken over the
+// serve answers the caller's requests until the connection ends. It returns true at once if raft has taken over the
 // connection.
-func (p *Port) serve(c net.Conn, kind byte, peer Hello) bool {
+func (p *Port) serve(c *inbound, kind byte, from caller) bool {
+	if from.sender == Member { // other callers remain under the limits for strangers
+		p.ln.Release(&c.Client)
+		c.member = from.Member
+		if c.SetDeadline(time.Time{}) != nil || p.count(c, streamsOf{Run{from.Member, from.Run}, kind}) != nil {
+			return false
+		}
+	}
 	switch kind {
 	case StreamRaft:
-		if p.Node.Admit(peer.membership(), nil) != nil { // the directory may have changed its cluster since the handshake
+		if p.Node.Admit(from.membership(), nil) != nil { // the directory may have changed its cluster since the handshake
 			return false
 		}
 		select {
@@ -235,39 +254,37 @@ func (p *Port) serve(c net.Conn, kind byte, peer Hello) bool {
 	case StreamWatch:
 		_, _ = io.Copy(io.Discard, c) // until either side ends
 	case StreamTerm, StreamIndex:
-		p.answerProbes(c, peer.Member, p.Handlers.Load().Probes[kind])
-	default:
-		p.serveQuestion(c, membership.Self{Cluster: peer.Cluster, ID: peer.Member, Name: peer.From})
+		p.answerProbes(c, from.Member, p.Handlers.Load().Probes[kind])
+	case streamCluster:
+		next, err := p.serveQuestions(c, from)
+		return err == nil && next != kind && p.mayOpen(next, from.sender) == nil && p.serve(c, next, from)
 	}
 	return false
 }
 
 // handshake authenticates the caller of a connection, and returns the connection's kind. It also answers an Inquiry.
-func (p *Port) handshake(c *inbound) (kind byte, h Hello, err error) {
+func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if err := c.SetDeadline(time.Now().Add(p.Timeout)); err != nil {
-		return 0, h, err
+		return 0, from, err
 	}
 	certified, err := p.encrypt(c)
 	if err != nil {
-		return 0, h, err
+		return 0, from, err
 	}
 	var first [1]byte
 	if _, err := io.ReadFull(c, first[:]); err != nil {
-		return 0, h, err
+		return 0, from, err
 	}
-	if first[0] == StreamInquiry {
-		var q Inquiry
-		if err := ReadFrame(c, &q); err != nil {
-			return 0, h, err
-		}
-		return StreamInquiry, h, WriteFrame(c, p.Node.Receive(q))
+	if Stranger.Check(string(first[0])) == nil {
+		return StreamInquiry, from, p.answerInquiry(c)
 	}
+	var h Hello
 	raw, err := readFrame(c)
 	if err == nil {
 		err = json.Unmarshal(raw, &h)
 	}
 	if err != nil {
-		return 0, h, err
+		return 0, from, err
 	}
 	asked, refused := p.challenge(first[0], h, raw)
 	if certified != nil && !certified.Include(h.From) {
@@ -276,20 +293,28 @@ func (p *Port) handshake(c *inbound) (kind byte, h Hello, err error) {
 		asked = challenge{Error: refused.Error()}
 	}
 	if err := WriteFrame(c, asked); err != nil || refused != nil {
-		return 0, h, errors.Join(refused, err)
+		return 0, from, errors.Join(refused, err)
 	}
 	var answer credentials
 	if err := ReadFrame(c, &answer); err != nil {
-		return 0, h, err
+		return 0, from, err
 	}
-	if refused = p.authenticate(asked, answer, first[0], h, raw); refused == nil {
-		refused = p.authorize(first[0], h, answer.Lineage)
+	from.Hello = h
+	key, refused := p.authenticate(asked, answer, first[0], h, raw)
+	if refused == nil {
+		from.sender, refused = p.identify(h, key, answer)
 	}
-	v := HelloReply{Run: p.self.Run, Patience: p.Patience, Format: kv.ReadableFormat, startHistory: p.self.startHistory, Older: errors.Is(refused, ErrOlderCopy)}
+	if refused == nil {
+		refused = p.mayOpen(first[0], from.sender)
+	}
+	v := HelloReply{
+		Run: p.self.Run, Patience: p.Patience, Format: kv.ReadableFormat, startHistory: p.self.startHistory,
+		Older: errors.Is(refused, ErrOlderCopy), Seal: seal(p.ticketFor(h.Member)),
+	}
 	if refused != nil {
 		v.Error = refused.Error()
 	}
-	return first[0], h, errors.Join(refused, WriteFrame(c, v), c.SetDeadline(time.Time{}))
+	return first[0], from, errors.Join(refused, WriteFrame(c, v))
 }
 
 // membership returns the parts of a hello that package membership checks.
@@ -297,22 +322,28 @@ func (h Hello) membership() membership.Hello {
 	return membership.Hello{From: membership.Self{Cluster: h.Cluster, ID: h.Member, Name: h.From}, To: h.To}
 }
 
-// authorize returns an error unless this node accepts the connection of an authenticated member.
-func (p *Port) authorize(kind byte, h Hello, lineage []datadir.Predecessor) error {
-	if err := p.Node.Admit(h.membership(), lineage); err != nil {
-		return err
+// identify returns whether a caller that knows the key is a member. It returns an error if the caller
+// only poses as one.
+func (p *Port) identify(h Hello, key string, proofs credentials) (Sender, error) {
+	if !p.Node.IsMember(h.membership().From, key) {
+		return Removed, nil
 	}
-	switch {
-	case h.Member == p.self.Member:
-		return fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)
-	case !slices.Contains([]byte{StreamRaft, streamCluster, StreamWatch, StreamTerm, StreamIndex}, kind):
-		return fmt.Errorf("unknown kind of stream %q", kind)
+	if err := p.Node.Admit(h.membership(), proofs.Lineage); err != nil {
+		return Stranger, err
 	}
-	proven, err := p.verifyCaller(h)
-	if err == nil {
-		err = p.Starts.noteStart(h.Member, h.startHistory, proven)
+	if h.Member == p.self.Member {
+		return Stranger, fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)
 	}
-	switch {
+	proven, err := p.verifyCaller(h, seal(proofs.Ticket))
+	if err != nil {
+		return Stranger, err
+	}
+	return Member, p.Starts.noteStart(h.Member, h.From, h.startHistory, proven)
+}
+
+// mayOpen returns an error unless the sender may open a stream of this kind, and this node can serve it.
+func (p *Port) mayOpen(kind byte, sender Sender) error {
+	switch err := sender.Check(string(kind)); {
 	case err != nil:
 		return err
 	case kind == StreamRaft && !p.awaitRaft(), kind != StreamRaft && kind != StreamWatch && p.Handlers.Load() == nil:
@@ -332,9 +363,10 @@ func (p *Port) awaitRaft() bool {
 }
 
 // verifyCaller checks that the caller's process is the one that answers at the member's address. Otherwise, a copy of a data
-// directory that runs elsewhere could act as the member. If this node knows no address of the member, proven is false.
-func (p *Port) verifyCaller(h Hello) (proven bool, err error) {
-	if p.LastLocation(h.Member).Run == h.Run {
+// directory that runs elsewhere, or a removed member, could act as the member. sealed is the seal of the caller's ticket.
+// If this node knows no address of the member, proven is false.
+func (p *Port) verifyCaller(h Hello, sealed string) (proven bool, err error) {
+	if last := p.LastLocation(h.Member); last.Run == h.Run && last.Seal == sealed {
 		return true, nil
 	}
 	addrs := p.Node.AddressesOf(h.Member)
@@ -352,7 +384,7 @@ func (p *Port) verifyCaller(h Hello) (proven bool, err error) {
 			err = fmt.Errorf("%s has the address %s, but another node answers there: %w", h.From, addr, ErrNoKey)
 		case i.Member != h.Member:
 			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, i.Member, h.Member)
-		case i.Run != h.Run:
+		case i.Run != h.Run || i.Seal != sealed:
 			err = fmt.Errorf("%s runs at %s, so the caller is another process with a copy of its data directory", h.From, addr)
 		}
 		return addr, err
@@ -360,7 +392,7 @@ func (p *Port) verifyCaller(h Hello) (proven bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	p.locations.Store(h.Member, Location{addr, h.Run})
+	p.locations.Store(h.Member, Location{addr, h.Run, sealed})
 	return true, nil
 }
 
@@ -394,6 +426,11 @@ func (p *Port) Close() error {
 			c.raw.Close()
 		}
 	}
+	for c, isSpare := range p.dialled {
+		if isSpare {
+			c.raw.Close()
+		}
+	}
 	p.mu.Unlock()
 	p.ln.Close()
 	p.wg.Wait()
@@ -410,8 +447,8 @@ type streamsOf struct {
 }
 
 // maxStreams limits the connections of one kind from one run of a peer. So a faulty member cannot use up this node's file
-// descriptors. raft's connection pool has 3.
-const maxStreams = 16
+// descriptors. A correct member has at most 8 spare connections, and 3 in raft's pool.
+const maxStreams = 32
 
 // count records what a connection is used for, until it is closed. It returns an error if the peer has too many such
 // connections, or if the port is closed.

@@ -8,6 +8,7 @@ import (
 	"net"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -26,7 +27,7 @@ func openPort(t testing.TB, id, run string, other ...func(*Config)) *Port {
 		t.Fatal(err)
 	}
 	cfg := Config{
-		Listen: "127.0.0.1:0", Run: run, Node: &fakeNode{id: id, lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}}, Starts: known, Timeout: 2 * time.Second,
+		Listen: "127.0.0.1:0", Run: run, Node: &fakeNode{id: id, run: run, lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}}, Starts: known, Timeout: 2 * time.Second,
 		Answered: func(string, HelloReply) {}, Outdated: func(error) {}, Failed: func(error) {}, Log: zap.NewNop(),
 	}
 	for _, f := range other {
@@ -44,8 +45,10 @@ func openPort(t testing.TB, id, run string, other ...func(*Config)) *Port {
 // fakeNode implements Node. Its name is also its member id.
 type fakeNode struct {
 	id      string
+	run     string
 	lineage []datadir.Predecessor // of its cluster; nil for a new node
 	at      map[string][]string   // addresses by member id
+	removed sync.Map              // has the ids of removed members as keys
 }
 
 func (f *fakeNode) Self() membership.Self {
@@ -61,10 +64,17 @@ func (f *fakeNode) Identity() datadir.Identity {
 
 func (f *fakeNode) AddressesOf(member string) []string { return f.at[member] }
 
+func (f *fakeNode) IsMember(caller membership.Self, _ string) bool { return !f.Excludes(caller.ID) }
+
+func (f *fakeNode) Excludes(member string) bool {
+	_, removed := f.removed.Load(member)
+	return removed
+}
+
 func (f *fakeNode) NameOf(member string) string { return member }
 
 func (f *fakeNode) Receive(q Inquiry) Introduction {
-	return Introduction{Member: f.id, Name: f.id}.SignedBy(f.Identity().Key, f.Identity().Cluster, q.Nonce)
+	return Introduction{Member: f.id, Name: f.id, Run: f.run}.SignedBy(f.Identity().Key, f.Identity().Cluster, q.Nonce)
 }
 
 func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) error {

@@ -44,7 +44,7 @@ func (a *Answer) decode(b *[answerBytes]byte) {
 }
 
 // answerProbes answers a member's probes on a connection until it ends, or carries none for probeIdle.
-func (p *Port) answerProbes(c net.Conn, member string, answer func(member string, number uint64) Answer) {
+func (p *Port) answerProbes(c net.Conn, member string, answer func(member string) Answer) {
 	var in [probeBytes]byte
 	for {
 		if err := c.SetReadDeadline(time.Now().Add(probeIdle)); err != nil {
@@ -53,9 +53,8 @@ func (p *Port) answerProbes(c net.Conn, member string, answer func(member string
 		if _, err := io.ReadFull(c, in[:]); err != nil {
 			return
 		}
-		number := binary.BigEndian.Uint64(in[:])
-		a := answer(member, number)
-		a.Number = number
+		a := answer(member)
+		a.Number = binary.BigEndian.Uint64(in[:])
 		if _, err := c.Write(a.encode()); err != nil {
 			return
 		}

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -15,7 +16,7 @@ import (
 )
 
 // Question is a kind of request between members, besides raft's RPCs. Q is the request's data, and A the response's. Asks and
-// Answers are the JSON fields that hold them, and Asks also names the kind.
+// Answers are the JSON fields that hold them, and Asks also names the kind in the table of rights (rights.go).
 type Question[Q, A any] struct{ Asks, Answers string }
 
 // frame has the only field of a request or of a response.
@@ -24,8 +25,8 @@ type frame map[string]json.RawMessage
 // fieldError is the field of a response that has the text of an error.
 const fieldError = "error"
 
-// ErrUnknownQuestion means that a member does not know a kind of question, because it runs an older version.
-var ErrUnknownQuestion = errors.New("unknown question: the nodes run different versions")
+// errUnknownMessage means that this node does not know a kind of message, because it runs an older version.
+var errUnknownMessage = errors.New("unknown message: the nodes run different versions")
 
 // Handler answers questions of one kind. from is the member that asks.
 type Handler func(from membership.Self, q json.RawMessage) (response any, err error)
@@ -45,19 +46,22 @@ func (k Question[Q, A]) HandledBy(answer func(from membership.Self, q Q) (A, err
 // Ask sends a question to a member and returns the response. If the member's handler failed, the error has the text of the
 // handler's error.
 func (k Question[Q, A]) Ask(ctx context.Context, p *Port, to string, q Q) (a A, err error) {
-	c, _, err := p.Connect(ctx, streamCluster, to)
-	if err != nil {
-		return a, err
+	c := p.takeSpare(to)
+	if c == nil {
+		if c, err = p.connect(ctx, streamCluster, to, p.Node.AddressesOf(to)); err != nil {
+			return a, err
+		}
 	}
-	defer c.Close()
 	var response frame
 	if err := exchange(ctx, c, map[string]Q{k.Asks: q}, &response); err != nil {
+		c.Close()
 		return a, err
 	}
+	c.release()
 	if failed := response[fieldError]; failed != nil {
 		var text string
-		if err := json.Unmarshal(failed, &text); err != nil || text == ErrUnknownQuestion.Error() {
-			return a, ErrUnknownQuestion
+		if err := json.Unmarshal(failed, &text); err != nil {
+			return a, err
 		}
 		return a, errors.New(text)
 	}
@@ -86,34 +90,41 @@ func forAll[A any](to []string, ask func(string) (A, error), heard func(string, 
 	wg.Wait()
 }
 
-// serveQuestion answers the question of a connection.
-func (p *Port) serveQuestion(c net.Conn, from membership.Self) {
-	var q frame
-	if err := c.SetReadDeadline(time.Now().Add(p.Timeout)); err != nil {
-		return
-	}
-	if err := ReadFrame(c, &q); err != nil {
-		return
-	}
-	answer := p.Handlers.Load().answer(from, q) // may take longer than p.Timeout
-	if err := c.SetWriteDeadline(time.Now().Add(p.Timeout)); err != nil {
-		return
-	}
-	_ = WriteFrame(c, answer) // the caller notices if it gets no response
-}
-
-func (a *Handlers) answer(from membership.Self, q frame) any {
-	err := ErrUnknownQuestion
-	for kind, data := range q {
-		if handle := a.Questions[kind]; handle != nil {
-			response, failed := handle(from, data)
-			if failed == nil {
-				return response
-			}
-			err = failed
+// serveQuestions answers the questions of a connection, until the caller sends the first byte of another kind of stream in
+// place of a frame. It returns that kind. The first byte of a frame is 0.
+func (p *Port) serveQuestions(c net.Conn, from caller) (next byte, err error) {
+	for {
+		first := make([]byte, 1)
+		if _, err := io.ReadFull(c, first); err != nil || first[0] != 0 {
+			return first[0], err
+		}
+		var q frame
+		if err := ReadFrame(io.MultiReader(bytes.NewReader(first), c), &q); err != nil {
+			return 0, err
+		}
+		if err := WriteFrame(c, p.Handlers.Load().answer(from, q)); err != nil {
+			return 0, err
+		}
+		if from.sender != Member { // the caller may be a member by the time of its next question
+			return 0, errNoRight
 		}
 	}
-	return map[string]string{fieldError: err.Error()}
+}
+
+// answer returns the response to a request, which has one field.
+func (a *Handlers) answer(from caller, q frame) (response any) {
+	err := errUnknownMessage
+	for kind, data := range q {
+		if handle := a.Questions[kind]; handle != nil && len(q) == 1 {
+			if err = from.sender.Check(kind); err == nil {
+				response, err = handle(from.membership().From, data)
+			}
+		}
+	}
+	if err != nil {
+		return map[string]string{fieldError: err.Error()}
+	}
+	return response
 }
 
 // maxFrameBytes is the size limit of a frame, so that unauthenticated callers cannot use much memory.
@@ -121,7 +132,12 @@ const maxFrameBytes = 64 << 10
 
 // exchange writes a frame that holds out, and reads a frame into in. It ends with ctx.
 func exchange(ctx context.Context, c net.Conn, out, in any) error {
-	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
+	stop := context.AfterFunc(ctx, func() {
+		if errors.Is(ctx.Err(), context.Canceled) { // not a timeout, which outbound.Read blames on the peer
+			c.Close()
+		}
+		_ = c.SetDeadline(time.Unix(1, 0))
+	})
 	err := WriteFrame(c, out)
 	if err == nil {
 		err = ReadFrame(c, in)

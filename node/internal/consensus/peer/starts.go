@@ -1,18 +1,13 @@
 package peer
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
-	"net"
 	"path/filepath"
 	"sync"
-	"time"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
-	"go.uber.org/zap"
 )
 
 // A node that starts from an older copy of its data directory lacks the entries and votes that it has acknowledged since
@@ -37,8 +32,9 @@ const keptRuns = 16
 
 // start is one start of a data directory.
 type start struct {
-	Number uint64 `json:"number"` // counts the directory's starts from 1
-	Run    string `json:"run"`    // random name of the start
+	Number uint64 `json:"number"`         // counts the directory's starts from 1
+	Run    string `json:"run"`            // random name of the start
+	Name   string `json:"name,omitempty"` // of the member
 }
 
 // startHistory is what a node states about the starts of its directory.
@@ -90,19 +86,31 @@ func (s *Starts) knows(member string) bool {
 	return s.Kept.Members[member].Number > 0
 }
 
+// KnowsName reports whether a member with this name has stated a start to this node before.
+func (s *Starts) KnowsName(name string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, known := range s.Kept.Members {
+		if known.Name == name {
+			return true
+		}
+	}
+	return false
+}
+
 // noteStart stores the start that a member states. It returns an error that wraps ErrOlderCopy if this node knows of a later
 // start of the same directory.
 //
 // If proven is false, the caller may be a copy of the member's directory elsewhere. The start is then checked but not
 // stored, because otherwise the copy could discredit the original.
-func (s *Starts) noteStart(member string, l startHistory, proven bool) error {
+func (s *Starts) noteStart(member, name string, l startHistory, proven bool) error {
 	if l.Start == 0 || len(l.Runs) == 0 {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.Kept.Members[member]
-	now := start{l.Start, l.Runs[len(l.Runs)-1]}
+	now := start{l.Start, l.Runs[len(l.Runs)-1], name}
 	switch {
 	case now == known:
 		return nil
@@ -118,35 +126,4 @@ func (s *Starts) noteStart(member string, l startHistory, proven bool) error {
 		s.Kept.Members[member] = known
 	}
 	return err
-}
-
-// Announce connects to every member, so that all of them know of this start. It blocks until it has reached all of them in one
-// round of attempts, or ctx ends. Each round lasts at most limit.
-func (p *Port) Announce(ctx context.Context, members func() []string, limit time.Duration) {
-	for wait := 100 * time.Millisecond; !p.AnnounceOnce(ctx, members(), limit); wait = min(2*wait, 10*time.Second) {
-		if !clock.Sleep(ctx, wait) {
-			return
-		}
-	}
-	p.Log.Info("all members know of this start", zap.Uint64("start", p.self.Start))
-}
-
-// AnnounceOnce makes one attempt to connect to each member, and reports whether it reached all of them. The handshake tells a
-// member of this start.
-func (p *Port) AnnounceOnce(ctx context.Context, members []string, limit time.Duration) (all bool) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	all = true
-	connect := func(member string) (net.Conn, error) {
-		c, _, err := p.Connect(ctx, streamCluster, member)
-		return c, err
-	}
-	forAll(members, connect, func(_ string, c net.Conn, err error) {
-		if err != nil { // the member is down, or has refused this node, which Connect has handled
-			all = false
-			return
-		}
-		c.Close()
-	})
-	return all
 }

@@ -38,7 +38,7 @@ func TestOlderCopyIsNoticed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			err = kept.noteStart("n2", l, true)
+			err = kept.noteStart("n2", "name", l, true)
 			if older := errors.Is(err, ErrOlderCopy); older != (tt.older && i == len(tt.earlier)) || (err != nil && !older) {
 				t.Errorf("%s: history %+v: got error %v", name, l, err)
 			}
@@ -57,7 +57,7 @@ func TestStartsAreKept(t *testing.T) {
 			t.Fatal(err)
 		}
 		now := s.history()
-		if i > 0 && !now.follows(start{last.Start, last.Runs[len(last.Runs)-1]}) {
+		if i > 0 && !now.follows(start{Number: last.Start, Run: last.Runs[len(last.Runs)-1]}) {
 			t.Errorf("%+v does not follow %+v", now, last)
 		}
 		last = now
@@ -82,7 +82,7 @@ func TestStartThatCannotBeKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		if err := s.noteStart("n2", historyOf(1, "a"), true); err == nil || errors.Is(err, ErrOlderCopy) {
+		if err := s.noteStart("n2", "name", historyOf(1, "a"), true); err == nil || errors.Is(err, ErrOlderCopy) {
 			t.Errorf("the start was not stored, and the error is %v", err)
 		}
 	}

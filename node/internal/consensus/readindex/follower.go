@@ -22,12 +22,8 @@ type follower struct {
 	got    chan peer.Answer // its answer
 }
 
-// A follower numbers its probes from checksTerm on. Such a number tells the leader that the follower uses an answer only if its
-// own term is not newer. Earlier versions did not check this, and counted their probes from 1.
-const checksTerm = 1 << 63
-
 func newFollower(r *Reader) *follower {
-	a := &follower{reader: r, number: checksTerm}
+	a := &follower{reader: r}
 	a.probes = peer.NewProbes(r.Port, r.Tasks, r.Patience, peer.StreamIndex, a.takeAnswer)
 	return a
 }

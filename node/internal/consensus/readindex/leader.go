@@ -113,18 +113,16 @@ func (r *Reader) committed() (c committed, ok bool) {
 
 // AnswerTerm returns this node's answer to a probe for its term. raft shows a new term only once it is on the disk, and
 // votes after that. So a node that has voted for another leader never reports the earlier term again.
-func (r *Reader) AnswerTerm(string, uint64) peer.Answer {
+func (r *Reader) AnswerTerm(string) peer.Answer {
 	return peer.Answer{OK: true, Term: r.Raft.CurrentTerm()}
 }
 
-// AnswerIndex returns the leader's answer to a follower's probe for the read index. If the follower checks its own term, as
-// follower.ask does, and is a majority together with the leader, the follower completes the proof that leader.Run needs. So the
-// leader answers at once. Otherwise it answers after a round.
-func (r *Reader) AnswerIndex(member string, number uint64) peer.Answer {
-	if number > checksTerm {
-		if c, ok := r.committed(); ok && c.missing <= 1 && slices.Contains(c.voters, member) {
-			return peer.Answer{OK: true, Term: c.term, Index: c.index}
-		}
+// AnswerIndex returns the leader's answer to a follower's probe for the read index. If the follower is a majority together
+// with the leader, its check of its own term in follower.ask completes the proof that leader.Run needs. So the leader answers
+// at once. Otherwise it answers after a round.
+func (r *Reader) AnswerIndex(member string) peer.Answer {
+	if c, ok := r.committed(); ok && c.missing <= 1 && slices.Contains(c.voters, member) {
+		return peer.Answer{OK: true, Term: c.term, Index: c.index}
 	}
 	now := r.LeaderRounds.Join()
 	<-now.known // also closed when the node ends

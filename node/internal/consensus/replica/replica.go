@@ -55,6 +55,11 @@ func (r *Replica) Members() membership.Configuration {
 	return ServersOf(r.Raft.GetConfiguration().Configuration())
 }
 
+// Lists reports whether this node's log has a member with this id. It is cheaper than Members.
+func (r *Replica) Lists(id raft.ServerID) bool {
+	return slices.ContainsFunc(r.Raft.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
+}
+
 // Voters lists the voters alone: it is asked for with each read under a lease.
 func (r *Replica) Voters() []raft.ServerID {
 	voters := make([]raft.ServerID, 0, membership.MaxMembers)

@@ -61,8 +61,14 @@ func (j *Joiner) Receive(q peer.Inquiry) peer.Introduction {
 	for _, m := range j.Settings {
 		out.Names = append(out.Names, m.Name)
 	}
-	if r := j.Roster.Load(); r != nil && q.Join != "" {
-		out.Leads, out.Refused = r.noteApplicant(q.Join)
+	if r := j.Roster.Load(); r != nil {
+		out.Members = make(map[string]string)
+		for _, m := range r.Members() {
+			out.Members[m.ID] = m.Name
+		}
+		if q.Join != "" {
+			out.Leads, out.Refused = r.noteApplicant(q.Join)
+		}
 	}
 	return out.SignedBy(own.Key, own.Cluster, q.Nonce)
 }
@@ -147,13 +153,13 @@ func (j *Joiner) inquire(q peer.Inquiry) map[string]peer.Introduction {
 		}
 	}
 	out := make(map[string]peer.Introduction)
-	for addr, i := range j.Port.InquireAll(ctx, slices.Collect(maps.Keys(names)), q) {
+	j.Port.InquireEach(ctx, slices.Collect(maps.Keys(names)), q, func(addr string, i peer.Introduction) {
 		if i.Name != names[addr] {
 			j.Log.Warn("another node answers: check the addresses in the settings", zap.String("expected", names[addr]), zap.String("found", i.Name))
-			continue
+			return
 		}
 		out[i.Name] = i
-	}
+	})
 	return out
 }
 

@@ -1,6 +1,7 @@
 package roster
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -134,29 +135,31 @@ const moveAfter = 3 * time.Second
 func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.Introduction) {
 	ctx, cancel := context.WithTimeout(ctx, r.Heartbeat)
 	defer cancel()
-	for _, i := range r.Port.InquireAll(ctx, addresses, peer.Inquiry{}) {
+	r.Port.InquireEach(ctx, addresses, peer.Inquiry{}, func(_ string, i peer.Introduction) {
 		if found.Member != member {
 			found = i
 		}
-	}
+		if i.Member == member {
+			cancel()
+		}
+	})
 	return found
 }
 
-// moved reports whether a member has the new attributes that an applicant claims. The member must respond at its new
-// address. If this leader does not know the process there, the member must also have been silent for moveAfter, and must not
-// respond at its old address.
+// moved reports whether a member has the new attributes that an applicant claims, which has proven that it knows the key.
+// If the member responds where this leader has reached it before, its own statement decides. Otherwise, it must have been
+// silent for moveAfter.
 func (r *Roster) moved(ctx context.Context, term uint64, m, to membership.Server) bool {
-	if m.Attributes == to.Attributes || m.ID == string(r.Self) {
-		return m.Attributes != to.Attributes
-	}
-	now := r.nodeAt(ctx, m.ID, to.Raft)
-	if own := r.Joiner.Identity(); !now.Knows(own.Key, own.Cluster) {
+	switch {
+	case m.Attributes == to.Attributes:
 		return false
+	case m.ID == string(r.Self):
+		return to.Attributes == r.Joiner.Own.Attributes
 	}
-	if now.Member != m.ID || m.Raft == to.Raft || now.Run == r.Port.LastLocation(m.ID).Run {
-		return now.Member == m.ID
+	if found := r.nodeAt(ctx, m.ID, m.Raft, cmp.Or(r.Port.LastLocation(m.ID).Addr, m.Raft)); found.Member == m.ID {
+		return found.Address == to.Address()
 	}
-	return r.silentFor(m, term) >= moveAfter && r.nodeAt(ctx, m.ID, m.Raft).Member != m.ID
+	return r.silentFor(m, term) >= moveAfter
 }
 
 // silentFor returns the time since a member last responded to this leader, or since this node became the leader.

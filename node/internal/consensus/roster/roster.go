@@ -117,8 +117,7 @@ func (r *Roster) announceAddresses() {
 }
 
 // noteApplicant records, if this node leads, that a node with an empty directory wants to join, or that a member has new
-// addresses. Any program could claim that, so the node must respond at the address that it gives. refused is the reason if
-// an applicant may not join.
+// addresses. refused is the reason if an applicant may not join.
 func (r *Roster) noteApplicant(address string) (leads bool, refused string) {
 	if _, leads = r.Leading(); !leads {
 		return false, ""
@@ -142,15 +141,15 @@ func (r *Roster) noteApplicant(address string) (leads bool, refused string) {
 	// The applicant waits for Timeout, and a host that is down never responds.
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.Joiner.Timeout/2)
 	defer cancel()
-	found := r.nodeAt(ctx, s.ID, s.Raft)
-	if found.Member != s.ID {
-		return true, fmt.Sprintf("%s does not respond at its own raft address %s", s.Name, s.Raft)
+	sender, readable, why := r.identify(ctx, s)
+	if sender.Check(peer.Join) != nil {
+		return true, why
 	}
-	if format := r.FSM.Format.Load(); found.Format < format {
-		return true, fmt.Sprintf("%s runs an older version: it reads formats up to %d, and the data of this cluster has format %d: install the version of the members", s.Name, found.Format, format)
+	if format := r.FSM.Format.Load(); readable < format {
+		return true, fmt.Sprintf("%s runs an older version: it reads formats up to %d, and the data of this cluster has format %d: install the version of the members", s.Name, readable, format)
 	}
-	r.applicants.Store(s.Name, applicant{s, found.Format, clock.Now()})
-	if _, member := r.Members().Find(s.ID); !member {
+	r.applicants.Store(s.Name, applicant{s, readable, clock.Now()})
+	if sender == peer.Applicant {
 		if err := r.state(ctx).Admit(s); err != nil {
 			refused = err.Error()
 		}

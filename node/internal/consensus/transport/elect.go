@@ -14,7 +14,7 @@ import (
 // term end first.
 
 const (
-	turnWait     = time.Millisecond       // for raft to accept a message while Turn is held
+	turnWait     = time.Millisecond       // for raft to accept a message while turn is held
 	takeOverWait = 200 * time.Millisecond // for a busy raft to accept leadership; the old leader rejects writes in the meantime
 )
 
@@ -42,17 +42,25 @@ func (t *Transport) EndCandidacy(patience time.Duration) bool {
 	})
 }
 
+// BetweenCalls calls f at a moment when neither CallElection nor EndCandidacy is between its check and its message. raft's
+// observer must call it at each change of raft's state or leader, so that raft waits for them.
+func (t *Transport) BetweenCalls(f func()) {
+	t.turn.Lock()
+	defer t.turn.Unlock()
+	f()
+}
+
 // localHeader is the header of the messages that this node sends to its own raft.
 var localHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 
 // sendToRaft sends raft the message that choose returns, and returns true when raft has answered. It returns false if choose
 // returns nil, or if raft accepts no message for longer than patience. It calls choose before each attempt, while it holds
-// Turn.
+// turn.
 func (t *Transport) sendToRaft(patience time.Duration, choose func() any) bool {
 	answer := make(chan raft.RPCResponse, 1)
 	end := time.Now().Add(patience)
 	for taken := false; !taken; {
-		t.Turn.Lock()
+		t.turn.Lock()
 		message := choose()
 		if message != nil {
 			select {
@@ -61,7 +69,7 @@ func (t *Transport) sendToRaft(patience time.Duration, choose func() any) bool {
 			case <-time.After(turnWait):
 			}
 		}
-		t.Turn.Unlock()
+		t.turn.Unlock()
 		if !taken && (message == nil || time.Now().After(end)) {
 			return false
 		}

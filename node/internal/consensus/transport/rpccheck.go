@@ -18,8 +18,8 @@ import (
 //   - It deletes committed entries if a leader sends others.
 //   - It adopts any term, even the largest number, after which no node can be elected.
 //
-// So this file first checks each message by the rules that every correct leader and candidate follows. It does not check
-// whether the sender is a member, because this node's list of members may be outdated.
+// So this file first checks each message by the rules that every correct leader and candidate follows. Package peer has
+// checked that the sender is a member.
 
 const (
 	// maxTermLeap is the largest difference between the term of a message and this node's term. It is enough for ten elections a

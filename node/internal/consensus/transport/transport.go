@@ -34,9 +34,9 @@ type Transport struct {
 	once     sync.Once
 	wg       sync.WaitGroup
 
-	// Turn is held from the check of raft's state until raft has accepted a message that depends on that state. raft's observer
+	// turn is held from the check of raft's state until raft has accepted a message that depends on that state. raft's observer
 	// also takes it, on the goroutine that changes the state or the leader, so neither can change in between.
-	Turn sync.Mutex
+	turn sync.Mutex
 
 	unreachable sync.Map // the last failure of the replication to a peer, by id, until one succeeds
 }

@@ -1,0 +1,108 @@
+package roster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/hashicorp/raft"
+)
+
+// This file finds out which peer.Sender a node is. Package peer has the rights of each, and its
+// DESIGN.md the reasons.
+
+// Excludes implements peer.Node. This node's log is proof only while the node leads, or follows a
+// member that it knows. Otherwise, the members may have changed while this node was away.
+func (j *Joiner) Excludes(id string) bool {
+	r := j.Roster.Load()
+	if r == nil || r.Lists(raft.ServerID(id)) {
+		return false
+	}
+	leader := r.Leader()
+	isHeard := leader == r.Self || time.Since(r.Raft.LastContact()) < r.Heartbeat
+	return isHeard && r.Lists(leader)
+}
+
+// IsMember implements peer.Node.
+func (j *Joiner) IsMember(caller membership.Self, key string) bool {
+	if name := j.NameOf(caller.ID); name != "" {
+		return name == caller.Name
+	}
+	return !j.Excludes(caller.ID) && j.othersAccept(caller, key)
+}
+
+// othersAccept decides about a caller that this node's log lacks, by the logs of all other nodes that
+// this node knows. If too few of them respond, it accepts the caller unless its name was removed: the
+// caller may be the only node with which this node can form a majority.
+func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
+	var members membership.Configuration
+	isRemoved := func(string) bool { return false }
+	if r := j.Roster.Load(); r != nil {
+		members = r.Members()
+		isRemoved = r.isRemoved
+	}
+	nodes := slices.Clone(j.Settings)
+	for _, m := range members {
+		nodes = append(nodes, m.Attributes)
+	}
+	var addrs []string
+	for _, n := range nodes {
+		if n.Name != caller.Name && !isRemoved(n.Name) && !slices.Contains(addrs, n.Raft) {
+			addrs = append(addrs, n.Raft)
+		}
+	}
+	ctx, cancel := context.WithTimeout(j.Ctx, j.Timeout/4)
+	defer cancel()
+	isListed := false
+	against := make(map[string]bool)
+	j.Port.InquireEach(ctx, addrs, peer.Inquiry{}, func(_ string, i peer.Introduction) { // also at this node
+		witness, _ := members.Find(i.Member)
+		switch {
+		case len(i.Members) == 0 || i.Name == caller.Name || !i.Knows(key, caller.Cluster):
+		case i.Members[caller.ID] == caller.Name:
+			isListed = true
+			cancel()
+		case witness.Voter || len(members) == 0:
+			against[i.Member] = true
+		}
+	})
+	isOutvoted := len(against) >= membership.Majority(members.Voters())
+	return isListed || (!isOutvoted && !isRemoved(caller.Name))
+}
+
+// isRemoved reports whether no member has a name, although one had it. After a start, the state may
+// not have the removal before there is a leader, so the names of earlier peers count too.
+func (r *Roster) isRemoved(name string) bool {
+	if len(r.Members()) == 0 || len(r.Members().Named(name)) > 0 {
+		return false
+	}
+	if isAllowed, decided := r.FSM.NameAllowed(name); decided {
+		return !isAllowed
+	}
+	return r.Port.Starts.KnowsName(name)
+}
+
+// identify returns who has asked to join, or to have its addresses changed. Any program can ask, so
+// the request only names an address: the node that responds there must state the same about itself.
+// For a node that is neither a member nor may join, why has the reason.
+func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer.Sender, format uint64, why string) {
+	found := r.nodeAt(ctx, s.ID, s.Raft)
+	own := r.Joiner.Identity()
+	m, isListed := r.Members().Find(s.ID)
+	switch {
+	case found.Address != s.Address() || found.Name != s.Name:
+		return peer.Stranger, 0, fmt.Sprintf("%s does not respond at its own raft address %s", s.Name, s.Raft)
+	case found.Cluster != "" && found.Cluster != own.Cluster:
+		return peer.Stranger, 0, fmt.Sprintf("%s belongs to cluster %s: empty its data directory", s.Name, found.Cluster)
+	case isListed && m.Name == s.Name && found.Knows(own.Key, own.Cluster):
+		return peer.Member, found.Format, ""
+	case isListed:
+		return peer.Stranger, 0, fmt.Sprintf("%s is admitted, but has not received the cluster's key yet", s.Name)
+	case found.Cluster != "":
+		return peer.Removed, 0, fmt.Sprintf("the data directory of %s is no longer a member: empty it", s.Name)
+	}
+	return peer.Applicant, found.Format, ""
+}
