@@ -70,6 +70,14 @@ groups:
           summary: "The disk of {{ $labels.instance }} in cluster {{ $labels.cluster }} has only {{ $value | humanize1024 }}B free."
           runbook: docs/operations.md#denginedisknearlyfull
 
+      - alert: DengineQuotaNearlyFull
+        expr: max by (cluster) (dengine_node_data_bytes / (dengine_node_data_quota_bytes > 0)) >= 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The data of cluster {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of its quota."
+          runbook: docs/operations.md#denginequotanearlyfull
+
       - alert: DengineCertificateExpires
         # Renewal is due when less than a third of the lifetime is left, whether the certificate is valid for a day or for a year.
         expr: dengine_tls_expires_timestamp_seconds - time() and dengine_tls_renew_timestamp_seconds < time()

@@ -380,6 +380,109 @@ tests:
         eval_time: 5m45s
         exp_samples:
           - { labels: '{alertname="DengineDiskNearlyFull"}', value: 1 }
+  - name: the quota is nearly full
+    interval: 15s
+    input_series:
+      - { series: 'dengine_lb_backend_up{address="127.0.0.1:13538",backend="n2",cluster="main",instance="lb",job="dengine-lb"}', values: '1+0x23' }
+      - { series: 'dengine_lb_backend_up{address="127.0.0.1:13734",backend="n1",cluster="main",instance="lb",job="dengine-lb"}', values: '1+0x23' }
+      - { series: 'dengine_lb_backend_up{address="127.0.0.1:29256",backend="n3",cluster="main",instance="lb",job="dengine-lb"}', values: '1+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="1xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="2xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="3xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="4xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="5xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="left",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="1xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="2xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="3xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="4xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="5xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="left",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_node_cluster_info{cluster="main",cluster_id="6fcf4e4c831f3b21f5a9b288a18a6a21",instance="n1",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'dengine_node_cluster_info{cluster="main",cluster_id="6fcf4e4c831f3b21f5a9b288a18a6a21",instance="n2",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'dengine_node_cluster_info{cluster="main",cluster_id="6fcf4e4c831f3b21f5a9b288a18a6a21",instance="n3",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'dengine_node_data_bytes{cluster="main",instance="n1",job="dengine-node"}', values: '0+0x3 870533+0x19' }
+      - { series: 'dengine_node_data_bytes{cluster="main",instance="n2",job="dengine-node"}', values: '0+0x3 870533+0x19' }
+      - { series: 'dengine_node_data_bytes{cluster="main",instance="n3",job="dengine-node"}', values: '0+0x3 870533+0x19' }
+      - { series: 'dengine_node_data_quota_bytes{cluster="main",instance="n1",job="dengine-node"}', values: '1048576+0x23' }
+      - { series: 'dengine_node_data_quota_bytes{cluster="main",instance="n2",job="dengine-node"}', values: '1048576+0x23' }
+      - { series: 'dengine_node_data_quota_bytes{cluster="main",instance="n3",job="dengine-node"}', values: '1048576+0x23' }
+      - { series: 'dengine_node_disk_free_bytes{cluster="main",instance="n1",job="dengine-node"}', values: '81322237952 81442963456 80927637504 80323952640 81177391104 80951439360 80876298240 79634231296 80985477120 80985317376 80917897216 80087019520 78615482368 78014119936 78734831616 80248586240 79807205376 79489576960 80740061184 81354801152 81139793920 81065107456 81293582336 80825331712' }
+      - { series: 'dengine_node_disk_free_bytes{cluster="main",instance="n2",job="dengine-node"}', values: '81322237952 81442963456 80927637504 80323952640 81177391104 80951439360 80876056576 79634231296 80985477120 80985317376 80917897216 80086753280 78613385216 78009401344 78734307328 80248578048 79806849024 79489302528 80740061184 81354801152 81139793920 81065107456 81293582336 80825331712' }
+      - { series: 'dengine_node_disk_free_bytes{cluster="main",instance="n3",job="dengine-node"}', values: '81322237952 81442963456 80927637504 80323690496 81177391104 80951439360 80874508288 79634231296 80985477120 80985317376 80917897216 80086757376 78612598784 78202671104 78733783040 80047181824 79807021056 79489327104 80740061184 81354801152 81139793920 81065107456 81293582336 80825331712' }
+      - { series: 'dengine_node_disk_size_bytes{cluster="main",instance="n1",job="dengine-node"}', values: '270553174016+0x23' }
+      - { series: 'dengine_node_disk_size_bytes{cluster="main",instance="n2",job="dengine-node"}', values: '270553174016+0x23' }
+      - { series: 'dengine_node_disk_size_bytes{cluster="main",instance="n3",job="dengine-node"}', values: '270553174016+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="+Inf"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22 23 23 24 25 26 26 27 28 29' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0001"}', values: '1+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0002"}', values: '1+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0004"}', values: '2+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0008"}', values: '4+0x10 5+0x7 6+0x4' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0016"}', values: '7 7 8+0x7 9 10+0x6 11 12 12 13+0x2' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0032"}', values: '9 9 10+0x7 11 12+0x5 13 14 15 15 16+0x2' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0064"}', values: '10 10 11 12 13 13 14+0x2 15 16 17 17 18 19+0x2 20 21 22 22 23 24 25' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0128"}', values: '10 10 11 12 13 13 14 15 15 16 17 18 18 19 20+0x2 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0256"}', values: '11 11 12 13 14 14 15 16 16 17 18 19 19 20 21+0x2 22 23 24 24 25 26 27' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0512"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22+0x2 23 24 25 25 26 27 28' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.1024"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22 23 23 24 25 26 26 27 28 29' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.2048"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22 23 23 24 25 26 26 27 28 29' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.4096"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22 23 23 24 25 26 26 27 28 29' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.8192"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22 23 23 24 25 26 26 27 28 29' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="1.6384"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22 23 23 24 25 26 26 27 28 29' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="3.2768"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22 23 23 24 25 26 26 27 28 29' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="6.5536"}', values: '11 11 12 13 15 15 16 17 17 18 19 20 20 21 22 23 23 24 25 26 26 27 28 29' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="+Inf"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0001"}', values: '1+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0002"}', values: '1+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0004"}', values: '1+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0008"}', values: '2+0x5 3+0x3 4 5+0x7 6 6 7+0x2' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0016"}', values: '4 4 5 6+0x2 7+0x3 8 9+0x6 10 11 11 12+0x2' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0032"}', values: '6 6 7 8 9 9 10+0x3 11 12+0x6 13 14 14 15 16 16' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0064"}', values: '7 7 8 9 10 10 11 12 12 13 14 15 16 16 17+0x2 18 19 20 20 21 22 23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0128"}', values: '8 8 9 10 11 11 12 13 13 14 15 16 17 17 18+0x2 19 20 21 21 22 23 24' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0256"}', values: '8 8 9 10 11 11 12 13 13 14 15 16 17 17 18+0x2 19 20 21 21 22 23 24' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0512"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19+0x2 20 21 22 22 23 24 25' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.1024"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.2048"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.4096"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.8192"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="1.6384"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="3.2768"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="6.5536"}', values: '8 8 9 10 12 12 13 14 14 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="+Inf"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0001"}', values: '1+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0002"}', values: '1+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0004"}', values: '1+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0008"}', values: '5+0x6 6+0x2 7 8+0x5 9+0x3 10+0x2' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0016"}', values: '6 6 7 7 8+0x2 9+0x2 10 11+0x5 12 13 14 14 15+0x2' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0032"}', values: '8 8 9 10 11+0x2 12 13 13 14 15+0x5 16 17 18 18 19 20 20' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0064"}', values: '8 8 9 10 11 11 12 13 14 14 15 16 17 17 18+0x2 19 20 21 21 22 23 24' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0128"}', values: '8 8 9 10 11 11 12 13 14 14 15 16 17 17 18+0x2 19 20 21 21 22 23 24' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0256"}', values: '8 8 9 10 11 11 12 13 14 14 15 16 17 17 18+0x2 19 20 21 21 22 23 24' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0512"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19+0x2 20 21 22 22 23 24 25' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.1024"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.2048"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.4096"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.8192"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="1.6384"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="3.2768"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="6.5536"}', values: '8 8 9 10 12 12 13 14 15 15 16 17 18 18 19 20 20 21 22 23 23 24 25 26' }
+      - { series: 'dengine_node_peer_lag_entries{cluster="main",instance="n1",job="dengine-node",peer="n2"}', values: '0+0x23' }
+      - { series: 'dengine_node_peer_lag_entries{cluster="main",instance="n1",job="dengine-node",peer="n3"}', values: '0+0x23' }
+      - { series: 'dengine_node_peer_last_contact_seconds{cluster="main",instance="n1",job="dengine-node",peer="n2"}', values: '0.04 0.044 0.032 0.059 0.039 0.03 0.031 0.049 0.015 0.013 0.159 0.056 0.076 0.077 0.034 0.003 0.113 0.009 0.039 0.013 0.046 0.057 0.062 0.132' }
+      - { series: 'dengine_node_peer_last_contact_seconds{cluster="main",instance="n1",job="dengine-node",peer="n3"}', values: '0.04 0.002 0.038 0.01 0.037 0.085 0.021 0.038 0.077 0.137 0.07 0.037 0.108 0.115 0.122 0.073 0.096 0.1 0.015 0.111 0.055 0.078 0.054 0.082' }
+      - { series: 'dengine_node_primary{cluster="main",instance="n1",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'dengine_node_primary{cluster="main",instance="n2",job="dengine-node"}', values: '0+0x23' }
+      - { series: 'dengine_node_primary{cluster="main",instance="n3",job="dengine-node"}', values: '0+0x23' }
+      - { series: 'up{cluster="main",instance="lb",job="dengine-lb"}', values: '1+0x23' }
+      - { series: 'up{cluster="main",instance="n1",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'up{cluster="main",instance="n2",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'up{cluster="main",instance="n3",job="dengine-node"}', values: '1+0x23' }
+    promql_expr_test:
+      - expr: 'group by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 5m45s
+        exp_samples:
+          - { labels: '{alertname="DengineQuotaNearlyFull"}', value: 1 }
   - name: the balancer has no backend
     interval: 15s
     input_series:

@@ -71,7 +71,7 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 	for i := range count {
 		o := Outcome{Err: err}
 		if err == nil {
-			o.Result, o.Err = resultOf(&results[i])
+			o.Result, o.Err = b.node.resultOf(&results[i])
 		}
 		b.outcomes = append(b.outcomes, o)
 	}

@@ -107,11 +107,11 @@ func (c *cluster) settle() int {
 		c.makeLeader(longest)
 	}
 	l := c.leader()
-	harness.Eventually(c.t, "the first command on all nodes", func() error { // after this entry, only tests cause new ones
+	harness.Eventually(c.t, "the quota on all nodes", func() error { // after this entry, only tests cause new ones
 		for i, n := range c.nodes {
-			if want := c.nodes[l].AppliedIndex(); n.AppliedIndex() < want {
-				_, _ = n.Get(c.t.Context(), []byte("first"), node.ReadOptions{Level: node.Linearizable}) // without this read, raft may not tell for hours that the entry is committed
-				return fmt.Errorf("%s has not applied entry %d", c.configs[i].ID, want)
+			if n.Quota().MaxDataBytes == 0 {
+				_, _ = n.Get(c.t.Context(), []byte("quota"), node.ReadOptions{Level: node.Linearizable}) // without this read, raft may not tell for hours that the entry is committed
+				return fmt.Errorf("%s has no quota", c.configs[i].ID)
 			}
 		}
 		return nil

@@ -63,6 +63,10 @@ type Config struct {
 
 	// MaxValueBytes is the maximum length of a value.
 	MaxValueBytes int
+	// MaxDataBytes is the quota for all keys and values; each key counts 128 bytes more. The leader's
+	// setting applies to the whole cluster. 0: a quarter of the smallest memory limit among the voters.
+	// Set it if the program needs much memory of its own.
+	MaxDataBytes int64
 	// ReadLevel is the consistency of reads that do not ask for a level.
 	ReadLevel Level
 	// WeakerReads allows reads to ask for a weaker level than ReadLevel.

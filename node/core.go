@@ -50,10 +50,11 @@ func startRaft(n *Node, founders membership.Configuration) error {
 		return err
 	}
 	c.store, err = storage.Open(storage.Config{
-		Dir: n.dir, Logger: cfg.Logger, Failed: n.Fail, CacheBytes: logCacheBytes, EntryBytes: n.cfg.entryRoom(),
+		Dir: n.dir, Logger: cfg.Logger, Failed: n.Fail, CacheBytes: n.cfg.logCacheBytes(), EntryBytes: n.cfg.entryRoom(),
 		Timeout: n.cfg.DiskTimeout, Unstuck: c.diskRecovered,
 		SnapshotInterval: n.cfg.SnapshotInterval, SnapshotThreshold: n.cfg.SnapshotThreshold,
 		SnapshotBytes: uint64(n.cfg.SnapshotBytes), TrailingLogs: n.cfg.TrailingLogs,
+		Applying: &c.FSM.Applying, BacklogBytes: n.cfg.MemoryBytes / 16,
 		Slowest: n.contact.Slowest, Silence: n.cfg.HeartbeatTimeout,
 	})
 	if err != nil {
@@ -187,6 +188,7 @@ func (c *core) newParts() {
 	c.roster = roster.New(roster.Config{
 		Replica: c.Replica, Timeouts: times, Joiner: c.joiner, Port: c.port, Contact: c.contact, Elections: c.elections, Proposer: c.proposer,
 		Learner: c.cfg.Learner, WriteTimeout: c.cfg.WriteTimeout, Role: c.role, Log: c.log,
+		Memory: c.cfg.MemoryBytes, MaxDataBytes: uint64(c.cfg.MaxDataBytes),
 	})
 }
 

@@ -30,8 +30,10 @@ var (
 	// ErrOutOfService means that this node must not serve requests, because it was removed from its cluster, or because
 	// another cluster has succeeded its own. Use another node. Report.Reason tells operators what to do.
 	ErrOutOfService = replica.ErrOutOfService
-	ErrBadInput     = input.ErrBadInput // an argument is invalid; the message names it
-	ErrTooLarge     = input.ErrTooLarge // a key, a value or a list exceeds its limit; the message has both
+	// ErrQuotaExceeded means that a write would raise the data beyond Config.MaxDataBytes.
+	ErrQuotaExceeded = errors.New("the quota has no room for this write")
+	ErrBadInput      = input.ErrBadInput // an argument is invalid; the message names it
+	ErrTooLarge      = input.ErrTooLarge // a key, a value or a list exceeds its limit; the message has both
 )
 
 // Reasons why the cluster rejects a write because of its identity.

@@ -15,6 +15,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/readindex"
 	"github.com/dengine/dengine/node/internal/consensus/role"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -305,4 +306,10 @@ func (n *Node) LastIndex() uint64 { return n.core.Load().Raft.LastIndex() }
 func (n *Node) AckedIndex(peer string) uint64 {
 	index, _ := n.contact.Matched(n.idOf(peer), n.core.Load().Raft.CurrentTerm())
 	return index
+}
+
+// Quota returns the quota in this node's state.
+func (n *Node) Quota() kv.Quota {
+	_, quota := n.core.Load().FSM.Data()
+	return quota
 }

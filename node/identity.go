@@ -83,7 +83,7 @@ func (n *Node) session(ctx context.Context, op kv.Op, id SessionID, acked uint64
 	case results[0].Status == kv.StatusSessionUnknown: // for a write, the outcome would be unknown: an earlier copy may have been executed
 		return replica.NotApplied(ErrSessionUnknown)
 	}
-	_, err = resultOf(&results[0])
+	_, err = n.resultOf(&results[0])
 	return err
 }
 

@@ -39,6 +39,8 @@ func (n *Node) Collect(out chan<- prometheus.Metric) {
 	emit(gauge, "disk_stuck", "1 while a write to the log takes longer than the disk timeout.", boolean(s.Disk.Stuck))
 	emit(gauge, "snapshot_index", "Log index of the newest snapshot.", float64(s.Snapshot.Index))
 	emit(gauge, "keys", "Keys in the state machine.", float64(s.Keys))
+	emit(gauge, "data_bytes", "Size of all keys and values, as the quota counts it.", float64(s.Data.Bytes))
+	emit(gauge, "data_quota_bytes", "Quota for the data (max-data-bytes); 0 if unknown.", float64(s.Data.Quota))
 	emit(gauge, "sessions", "Open sessions.", float64(s.Kept.Sessions))
 	emit(gauge, "session_answers", "Responses that the cluster keeps for retries in sessions.", float64(s.Kept.Answers))
 	emit(gauge, "idempotency_keys", "Idempotency keys that the cluster remembers.", float64(s.Kept.Keys))

@@ -9,6 +9,7 @@ import (
 	"github.com/dengine/dengine/internal/buildinfo"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/kv"
 )
 
 // Status describes a node in detail, for operators and tools.
@@ -16,6 +17,7 @@ type Status struct {
 	healthcheck.Report
 	Keys     int            `json:"keys"`
 	Lag      uint64         `json:"lag"` // committed entries that this node has not applied yet
+	Data     DataStatus     `json:"data"`
 	Disk     DiskStatus     `json:"disk"`
 	Log      LogStatus      `json:"log"`
 	Snapshot SnapshotStatus `json:"snapshot"`
@@ -36,6 +38,13 @@ type Status struct {
 	Warnings []string `json:"warnings,omitempty"`
 	// Settings has the settings that must be the same on all members, by the names of dengine-node's flags.
 	Settings map[string]string `json:"settings"`
+}
+
+// DataStatus compares the data with its quota. All sizes are in bytes.
+type DataStatus struct {
+	Bytes uint64 `json:"bytes"` // all keys and values, as the quota counts them
+	Quota uint64 `json:"quota"` // 0 until the first leader has set it
+	Fits  uint64 `json:"fits"`  // the highest quota for which this node has enough memory
 }
 
 // DiskStatus describes the disk of the data directory, and how long writes to the log take.
@@ -90,6 +99,8 @@ func (n *Node) Status() Status {
 	if c == nil {
 		return s
 	}
+	bytes, quota := c.FSM.Data()
+	s.Data = DataStatus{Bytes: bytes, Quota: quota.MaxDataBytes, Fits: n.cfg.MemoryBytes / kv.DataDivisor}
 	s.Voters = len(c.Voters())
 	s.Keys, s.Lag, s.Kept = c.FSM.Len(), s.Report.Lag(), KeptStatus(c.FSM.Usage())
 	s.Log = LogStatus{Store: string(n.cfg.LogStore), Bytes: c.store.Bytes()}
@@ -114,7 +125,7 @@ func (c Config) shared() map[string]string {
 	return map[string]string{
 		"heartbeat-timeout": c.HeartbeatTimeout.String(), "crash-detection": fmt.Sprint(c.CrashDetection), "disk-timeout": c.DiskTimeout.String(),
 		"max-value-bytes": fmt.Sprint(c.MaxValueBytes), "idempotency-window": c.IdempotencyWindow.String(),
-		"read-consistency": c.ReadLevel.String(), "weaker-reads": fmt.Sprint(c.WeakerReads),
+		"read-consistency": c.ReadLevel.String(), "weaker-reads": fmt.Sprint(c.WeakerReads), "max-data-bytes": fmt.Sprint(c.MaxDataBytes),
 	}
 }
 

@@ -18,6 +18,8 @@ type tuning struct {
 	TrailingLogs      uint64        // maximum number of log entries to keep after a snapshot
 	MaxEntryBytes     int           // maximum size of a log entry with several writes; a larger write has its own entry
 
+	MemoryBytes uint64 // the node's memory limit; 0: that of the process
+
 	SessionTimeout     time.Duration // how long the cluster keeps a session that is not used
 	MaxSessions        int           // maximum number of sessions; each may keep 1,024 responses
 	MaxIdempotencyKeys int           // maximum number of idempotency keys
@@ -38,7 +40,8 @@ func defaultTuning() tuning {
 	}
 }
 
-const (
-	maxAppendBytes = 4 << 20  // entries in one message to a follower; a larger entry is sent alone
-	logCacheBytes  = 32 << 20 // recent log entries that are kept in memory for followers
-)
+// maxAppendBytes limits the entries in one message to a follower. A larger entry is sent alone.
+const maxAppendBytes = 4 << 20
+
+// logCacheBytes returns the size of the recent log entries that are kept in memory for followers.
+func (t tuning) logCacheBytes() int { return int(min(32<<20, t.MemoryBytes/32)) }

@@ -38,6 +38,9 @@ func (c Config) Validate() error {
 	if c.MaxValueBytes < 1 || c.MaxValueBytes > maxValueBytes {
 		return fmt.Errorf("max value bytes is %d: must be 1 to %d", c.MaxValueBytes, maxValueBytes)
 	}
+	if c.MaxDataBytes < 0 {
+		return fmt.Errorf("max data bytes is %d: must be positive, or 0 for the default", c.MaxDataBytes)
+	}
 	if err := c.validateMembers(); err != nil {
 		return err
 	}

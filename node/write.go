@@ -121,8 +121,13 @@ var statusErrors = map[kv.Status]error{
 }
 
 // resultOf converts a result of the state machine.
-func resultOf(res *kv.Result) (Result, error) {
-	if err := statusErrors[res.Status]; err != nil {
+func (n *Node) resultOf(res *kv.Result) (Result, error) {
+	err := statusErrors[res.Status]
+	if res.Status == kv.StatusOverQuota {
+		bytes, quota := n.core.Load().FSM.Data()
+		err = replica.NotApplied(fmt.Errorf("%w: the data has %d bytes, max-data-bytes is %d", ErrQuotaExceeded, bytes, quota.MaxDataBytes))
+	}
+	if err != nil {
 		return Result{Index: res.Index, Replayed: res.Replayed}, err
 	}
 	return Result{

@@ -80,7 +80,7 @@ func TestInvalidSettings(t *testing.T) {
 func TestDoctorOfAHealthyCluster(t *testing.T) {
 	var out bytes.Buffer
 	err := run(t.Context(), []string{"dengine-node", "doctor", "--from", "../../internal/doctor/testdata/answers.json"}, &out, &out)
-	if err != nil || strings.Count(out.String(), "\n") != 8 {
+	if err != nil || strings.Count(out.String(), "\n") != 9 {
 		t.Errorf("%v\n%s", err, &out)
 	}
 }

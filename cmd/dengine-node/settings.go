@@ -34,6 +34,7 @@ func nodeSettings(c *node.Config, h *httpapi.Config, l *program.LogConfig) []set
 		{Name: "disk-timeout", Usage: "a node whose write to the log takes longer than this stops sending heartbeats, so that another node can lead", Value: settings.Duration(&c.DiskTimeout)},
 		{Name: "crash-detection", Usage: "replace a leader as soon as its process ends, instead of after the heartbeat timeout", Value: settings.Bool(&c.CrashDetection)},
 		{Name: "max-value-bytes", Usage: "maximum length of a value", Value: settings.Bytes(&c.MaxValueBytes)},
+		{Name: "max-data-bytes", Usage: "quota for all keys and values; 0: a quarter of the smallest memory limit among the voters", Value: settings.Bytes(&c.MaxDataBytes)},
 		{Name: "read-consistency", Usage: "default consistency of reads: " + strings.Join(node.LevelNames(), ", "), Value: settings.Parsed(&c.ReadLevel, node.ParseLevel, node.Level.String)},
 		{Name: "weaker-reads", Usage: "allow reads to ask for a weaker consistency than read-consistency", Value: settings.Bool(&c.WeakerReads)},
 		{Name: "idempotency-window", Usage: "how long the cluster remembers an Idempotency-Key", Value: settings.Duration(&c.IdempotencyWindow)},

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/dengine/dengine/node"
 )
 
 // Check is the result of one kind of check.
@@ -25,6 +27,7 @@ const (
 	slowWrite  = 50 * time.Millisecond // median time to write to the log
 	leastFree  = 0.1                   // share of the disk that should be free, unless muchFree is free
 	muchFree   = 10 << 30              // bytes that are enough on any disk
+	fullQuota  = 0.8                   // share of the quota that the data may take
 	lateTimers = 0.5                   // of the heartbeat timeout
 )
 
@@ -32,7 +35,7 @@ const (
 func Examine(a Answers) []Check {
 	c := clusterOf(a)
 	a.Members = c.members
-	return []Check{c.checkMembers(), c.checkAddresses(), a.clocks(), a.disks(), a.timers(), a.settings(), a.security(), a.versions()}
+	return []Check{c.checkMembers(), c.checkAddresses(), a.clocks(), a.disks(), a.quota(), a.timers(), a.settings(), a.security(), a.versions()}
 }
 
 func (c *Check) found(problem, consequence, remedy string) {
@@ -115,6 +118,30 @@ func (a Answers) disks() Check {
 	c.Summary = "unknown: no node uses its disk yet"
 	if known {
 		c.Summary = fmt.Sprintf("at worst, %s for a write to the log and %.0f %% free", short(slowest), 100*least)
+	}
+	return c
+}
+
+// quota looks for data that nearly fills the quota, and for nodes with too little memory for it.
+func (a Answers) quota() Check {
+	c := Check{Name: "quota", Summary: "unknown"}
+	var newest node.Status
+	for _, m := range a.answered() {
+		if m.Status.Applied >= newest.Applied {
+			newest = *m.Status
+		}
+		if d := m.Status.Data; max(d.Bytes, d.Quota) > d.Fits {
+			c.found(fmt.Sprintf("%s has memory for only %d MiB of data", m.ID, d.Fits>>20),
+				"The node may run out of memory before writes are refused.", "Give the node more memory, or delete keys and lower max_data_bytes.")
+		}
+	}
+	d := newest.Data
+	if d.Quota == 0 {
+		return c
+	}
+	c.Summary = fmt.Sprintf("the data takes %d %% of %d MiB", 100*d.Bytes/d.Quota, d.Quota>>20)
+	if float64(d.Bytes) >= fullQuota*float64(d.Quota) {
+		c.found(c.Summary, "At 100 %, writes that add data are refused (quota_exceeded).", "Delete keys, or give the nodes more memory and raise max_data_bytes.")
 	}
 	return c
 }

@@ -69,7 +69,7 @@ func (a *api) written(sequence uint64, res *node.Result, err error) response {
 		p.index = res.Index
 	}
 	p.tag, p.writes, p.replayed = res.ETag, res.Writes, res.Replayed
-	if err == nil || errors.Is(err, node.ErrIdentitiesFull) || errors.Is(err, node.ErrKeyReused) || errors.Is(err, node.ErrSequenceReused) {
+	if err == nil || errors.Is(err, node.ErrQuotaExceeded) || errors.Is(err, node.ErrIdentitiesFull) || errors.Is(err, node.ErrKeyReused) || errors.Is(err, node.ErrSequenceReused) {
 		p.sequence = sequence
 	}
 	return p

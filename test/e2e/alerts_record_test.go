@@ -40,6 +40,9 @@ var incidents = []incident{
 		c.Followers()[0].Fault("slow 100ms")
 	}, fires: []string{"DengineDiskSlow"}},
 	{name: "a disk is nearly full", writes: 5, disk: 256 << 10, fires: []string{"DengineDiskNearlyFull"}},
+	{name: "the quota is nearly full", options: harness.Options{NodeArgs: []string{"--max-data-bytes", "1MiB"}}, cause: func(c *harness.Cluster, _ *recording) {
+		c.Put("large", strings.Repeat("v", 850<<10))
+	}, fires: []string{"DengineQuotaNearlyFull"}},
 	{name: "the balancer has no backend", cause: func(c *harness.Cluster, _ *recording) {
 		for _, p := range c.Nodes {
 			p.Kill()

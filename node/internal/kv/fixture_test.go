@@ -53,6 +53,8 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 	s.term, s.elapsed = 4, 0
 	s.pass(timeout / 2)
 	s.do(del("k1"))
+	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 1, Memory: 1 << 30}})
+	s.want(in(put("new", "v"), 1, 1, 0), kv.StatusOverQuota, false)
 	return s.m
 }
 
@@ -61,7 +63,7 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 // change, add a format, and a file for it in testdata.
 func TestSnapshotOfEarlierVersions(t *testing.T) {
 	t.Parallel()
-	for format := uint64(4); format <= kv.FormatNewest; format++ {
+	for format := uint64(5); format <= kv.FormatNewest; format++ {
 		t.Run(fmt.Sprint("format ", format), func(t *testing.T) { sameSnapshot(t, format) })
 	}
 }
@@ -72,6 +74,9 @@ func sameSnapshot(t *testing.T, format uint64) {
 		t.Fatal(err)
 	}
 	m := sampleState(t, format)
+	if got := snapshot(t, m); !bytes.Equal(got, want) {
+		t.Errorf("the snapshot (%d bytes) differs from the file (%d bytes)", len(got), len(want))
+	}
 	back, err := kv.ReadSnapshot(bytes.NewReader(want))
 	if err != nil {
 		t.Fatal(err)
@@ -82,4 +87,20 @@ func sameSnapshot(t *testing.T, format uint64) {
 	if back.Usage() != m.Usage() {
 		t.Errorf("restored: %+v, want %+v", back.Usage(), m.Usage())
 	}
+}
+
+// The state in a backup of an earlier build can be read. Results that such a build has stored
+// without a checksum still answer a retry.
+func TestSnapshotOfAnOldBackup(t *testing.T) {
+	t.Parallel()
+	data, err := os.ReadFile("testdata/format4.snapshot")
+	if err != nil {
+		t.Fatal(err)
+	}
+	m, err := kv.ReadSnapshot(bytes.NewReader(data))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &story{t: t, m: restored(t, m), term: m.Term()}
+	s.want(in(put("a", "value"), 3, 945, 0), kv.StatusOK, true)
 }

@@ -39,10 +39,14 @@ func (l *Limits) appendTo(b []byte) []byte {
 
 // Limits returns the current limits.
 func (m *Machine) Limits() Limits {
-	if m.limits == (Limits{}) {
-		return DefaultLimits()
+	l := m.limits
+	if l == (Limits{}) {
+		l = DefaultLimits()
 	}
-	return m.limits
+	if m.quota.Memory > 0 {
+		l.MaxKeyBytes = min(l.MaxKeyBytes, m.quota.Memory/idempotencyDivisor)
+	}
+	return l
 }
 
 // startTerm replaces the limits with those of a new leader. If the new session timeout is longer,

@@ -16,10 +16,11 @@ const (
 // Everything else continues as if the old cluster had been stopped when the state was taken. Values
 // keep their revisions, and the cluster clock continues from its value. Sessions and idempotency keys
 // keep their results, so a retry is executed only if the state does not contain the write. Only the
-// decisions about member names are dropped.
+// decisions about member names and the quota are dropped, since they belong to the old members.
 func (m *Machine) BeginNewCluster(microseconds uint64) {
 	m.index = max(m.index+counterStep, microseconds)
 	m.rev = max(m.rev+counterStep, microseconds)
 	m.term += termStep
 	m.names = nil
+	m.quota = Quota{}
 }

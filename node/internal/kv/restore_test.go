@@ -21,7 +21,7 @@ func TestRestoreRefusesForgedAnswers(t *testing.T) {
 		apply(m, in(put("k", "v"), id, acked+1, 0), in(put("k", "v"), id, acked+2, 0))
 	}
 	data := snapshot(t, m)
-	end := len(data) - 1 // the number of member names follows
+	end := len(data) - 3 // the number of member names and the quota follow
 	head, tail := data[:end-4*each], data[end-4*each:end]
 	for _, c := range []struct {
 		what   string

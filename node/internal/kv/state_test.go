@@ -50,6 +50,9 @@ func (w *writer) command() kv.Command {
 			return w.sent[w.rnd.IntN(len(w.sent))] // again, perhaps much later
 		}
 	case 14:
+		if w.rnd.IntN(3) == 0 {
+			return kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: w.rnd.Uint64N(2000), Memory: w.rnd.Uint64N(1 << 20)}}
+		}
 		if w.rnd.IntN(4) == 0 {
 			return kv.Command{Op: kv.OpFormat, Format: w.rnd.Uint64N(kv.FormatNewest + 1)}
 		}

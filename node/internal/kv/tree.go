@@ -20,6 +20,7 @@ type tree struct {
 type version struct {
 	root  *page // nil if there was never a key
 	count int   // number of keys
+	bytes int64 // sum of dataBytes of all records
 }
 
 // view returns the current content of the tree.
@@ -84,7 +85,9 @@ func (t *tree) set(r record) {
 func (t *tree) setBelow(p *page, r record) {
 	if p.isLeaf() {
 		i, found := p.find(r.key())
+		t.bytes += r.dataBytes()
 		if found {
+			t.bytes -= p.records[i].dataBytes()
 			p.records[i] = r
 			return
 		}
@@ -139,6 +142,7 @@ func (t *tree) delete(key []byte) {
 func (t *tree) deleteBelow(p *page, key string) {
 	if p.isLeaf() {
 		i, _ := p.find(key)
+		t.bytes -= p.records[i].dataBytes()
 		p.remove(i)
 		return
 	}

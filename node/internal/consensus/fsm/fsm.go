@@ -26,6 +26,8 @@ type FSM struct {
 
 	// Index, Term and Format are those of Machine, for callers that must not wait for the lock.
 	Index, Term, Format atomic.Uint64
+	// Applying is the index of the entry that is being applied, or 0 between two batches.
+	Applying atomic.Uint64
 	// Awaited is closed when the next entries have been applied. It is nil if no call of Await has begun to wait since the
 	// last ones.
 	Awaited atomic.Pointer[chan struct{}]
@@ -66,8 +68,10 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	}
 	out := make([]any, len(logs))
 	for i, l := range logs {
+		f.Applying.Store(l.Index)
 		out[i] = f.applyLog(l)
 	}
+	f.Applying.Store(0)
 	f.publish()
 	return out
 }
@@ -215,6 +219,13 @@ func (f *FSM) Usage() kv.Usage {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.Machine.Usage()
+}
+
+// Data returns the size of the data, and the quota that limits it.
+func (f *FSM) Data() (bytes uint64, quota kv.Quota) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.DataBytes(), f.Machine.Quota()
 }
 
 // View returns the whole current state, in constant time.

@@ -59,6 +59,8 @@ type HelloReply struct {
 	Patience time.Duration `json:"patience,omitempty"`
 	// Format is the newest format of the state that the acceptor can read; 0 means the first format.
 	Format uint64 `json:"format,omitempty"`
+	// Memory is the acceptor's memory limit in bytes, from which the leader derives the quota.
+	Memory uint64 `json:"memory,omitempty"`
 	startHistory
 	Older bool   `json:"older,omitempty"` // the caller's data directory is an older copy
 	Seal  string `json:"seal,omitempty"`  // of the acceptor's ticket for the caller
@@ -100,6 +102,7 @@ type Config struct {
 	Succeeded func(cluster, addr string)
 	Failed    func(error)   // the port cannot accept connections any more
 	Patience  time.Duration // for HelloReply.Patience
+	Memory    uint64        // for HelloReply.Memory
 	Timeout   time.Duration // for connecting, and for a request and its response
 	Certs     *certs.Store  // nil if TLS is off
 	TLS       certs.Mode
@@ -308,7 +311,7 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 		refused = p.mayOpen(first[0], from.sender)
 	}
 	v := HelloReply{
-		Run: p.self.Run, Patience: p.Patience, Format: kv.ReadableFormat, startHistory: p.self.startHistory,
+		Run: p.self.Run, Patience: p.Patience, Format: kv.ReadableFormat, Memory: p.Memory, startHistory: p.self.startHistory,
 		Older: errors.Is(refused, ErrOlderCopy), Seal: seal(p.ticketFor(h.Member)),
 	}
 	if refused != nil {

@@ -52,7 +52,9 @@ type Config struct {
 	Contact      *transport.Contact
 	Elections    *election.Elections
 	Proposer     *batch.Proposer
-	Learner      bool // this node stays a learner
+	Learner      bool   // this node stays a learner
+	Memory       uint64 // this node's memory limit in bytes
+	MaxDataBytes uint64 // the quota while this node leads; 0: it follows from the voters' memory
 	WriteTimeout time.Duration
 	Role         *role.Reporter
 	Log          *zap.Logger
@@ -92,6 +94,7 @@ func (r *Roster) Run(ctx context.Context) {
 			r.askWhetherRemoved(ctx)
 			asked = time.Now()
 		}
+		r.adjustQuota(ctx)
 		r.raiseFormat(ctx)
 		for r.makeNextChange(ctx) {
 		}

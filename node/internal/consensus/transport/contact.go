@@ -207,14 +207,15 @@ type grant struct {
 	since    time.Time     // when this node first connected to the run
 	patience time.Duration // after each append that it accepts, the peer elects no other node for this long
 	format   uint64        // the newest format of the state that the peer can read
+	memory   uint64        // the peer's memory limit in bytes
 }
 
 // NotePromise records the promises of a peer. The caller calls it for each new connection, before it sends anything over it.
-func (c *Contact) NotePromise(peer raft.ServerID, run string, patience time.Duration, format uint64) {
+func (c *Contact) NotePromise(peer raft.ServerID, run string, patience time.Duration, format, memory uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.grants[peer].run != run {
-		c.grants[peer] = grant{run, clock.Now(), patience, format}
+		c.grants[peer] = grant{run, clock.Now(), patience, format, memory}
 	}
 }
 
@@ -256,4 +257,11 @@ func (c *Contact) ReadableFormat(peer raft.ServerID) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.grants[peer].format
+}
+
+// Memory returns a peer's memory limit in bytes, or 0 if this node has never connected to the peer.
+func (c *Contact) Memory(peer raft.ServerID) uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.grants[peer].memory
 }

@@ -75,17 +75,17 @@ func TestLeaseUntil(t *testing.T) {
 func TestRestartedPeerEndsLease(t *testing.T) {
 	t.Parallel()
 	c := NewContact()
-	c.NotePromise("b", "1", time.Hour, 0)
+	c.NotePromise("b", "1", time.Hour, 0, 0)
 	c.noteAppended("b", &raft.AppendEntriesRequest{Term: 7}, &raft.AppendEntriesResponse{Term: 7, Success: true}, time.Now())
 	voters := []raft.ServerID{"a", "b", "c"}
 	if c.LeaseUntil(voters, "a", 7).IsZero() {
 		t.Error("no lease")
 	}
-	c.NotePromise("b", "1", time.Hour, 0) // another connection
+	c.NotePromise("b", "1", time.Hour, 0, 0) // another connection
 	if c.LeaseUntil(voters, "a", 7).IsZero() {
 		t.Error("no lease after another connection from the same run")
 	}
-	c.NotePromise("b", "2", time.Hour, 0)
+	c.NotePromise("b", "2", time.Hour, 0, 0)
 	if !c.LeaseUntil(voters, "a", 7).IsZero() {
 		t.Error("the lease still counts the answer of an earlier run")
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"time"
 
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/hashicorp/raft"
@@ -39,6 +40,9 @@ func (s *Store) write(what string, do func() error) error {
 // GetLog implements raft.LogStore. If the entry is damaged, GetLog stops the node and ends the calling
 // goroutine: raft would panic if it got an error for an entry that it must apply.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
+	for s.exceedsBacklog(index) {
+		time.Sleep(time.Millisecond)
+	}
 	s.mu.RLock()
 	hit := s.cache.get(index)
 	s.mu.RUnlock()
@@ -56,6 +60,22 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	s.cfg.Failed(s.files.Damaged(index, err))
 	runtime.Goexit()
 	return err
+}
+
+// exceedsBacklog reports whether GetLog must wait until the state machine is closer to an index. raft
+// queues 128 batches of any size for the state machine, so after a start it would hold the whole log
+// in memory. An idle state machine delays nothing, since it may be waiting for this very entry.
+func (s *Store) exceedsBacklog(index uint64) bool {
+	if s.cfg.Applying == nil {
+		return false
+	}
+	applying := s.cfg.Applying.Load()
+	if applying == 0 {
+		return false
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.size.after(applying) > s.size.after(index)+s.cfg.BacklogBytes
 }
 
 // StoreLog implements raft.LogStore.

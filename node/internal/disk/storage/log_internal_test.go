@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -181,4 +183,40 @@ func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
 	if err := s.check(0, func(*raft.Log) {}); !errors.Is(err, datadir.ErrDamaged) || !strings.Contains(err.Error(), "the list of members") {
 		t.Errorf("got error %v, want ErrDamaged because of the list of members", err)
 	}
+}
+
+// GetLog does not run far ahead of a busy state machine, and never waits for an idle one.
+func TestGetLogWaitsForTheStateMachine(t *testing.T) {
+	t.Parallel()
+	var applying atomic.Uint64
+	s := openIn(t, t.TempDir(), raftlog.WAL, func(c *Config) {
+		c.Applying = &applying
+		c.BacklogBytes = 3 * logSizeStep
+	})
+	logs := entries(1, 8)
+	for _, l := range logs {
+		l.Data = make([]byte, logSizeStep)
+	}
+	if err := s.StoreLogs(logs); err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		var read atomic.Uint64
+		applying.Store(1)
+		go func() {
+			for _, l := range logs {
+				if err := s.GetLog(l.Index, new(raft.Log)); err != nil {
+					t.Error(err)
+				}
+				read.Store(l.Index)
+			}
+		}()
+		for _, step := range []struct{ applying, want uint64 }{{1, 3}, {3, 5}, {0, 8}} {
+			applying.Store(step.applying)
+			<-time.After(time.Second) // of the test's own clock
+			if got := read.Load(); got != step.want {
+				t.Errorf("while entry %d is applied: last entry read = %d, want %d", step.applying, got, step.want)
+			}
+		}
+	})
 }

@@ -41,6 +41,9 @@ type Config struct {
 	// append in the given term since the given time. It returns math.MaxUint64 if there is no such follower.
 	Slowest func(term uint64, since time.Time) uint64
 	Silence time.Duration // a follower without acknowledgements for longer than this counts as unreachable
+
+	Applying     *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
+	BacklogBytes uint64         // how far GetLog may be ahead of that entry
 }
 
 // Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method Votes returns raft's

@@ -1,0 +1,34 @@
+package roster
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/dengine/dengine/node/internal/kv"
+	"go.uber.org/zap"
+)
+
+// adjustQuota makes the quota in the state follow this leader's setting and the voters' memory.
+func (r *Roster) adjustQuota(ctx context.Context) {
+	if _, leads := r.Leading(); !leads {
+		return
+	}
+	_, current := r.FSM.Data()
+	memory := r.Memory
+	for _, id := range r.Voters() {
+		if id != r.Self {
+			// A voter that this node has never reached may be the one with the least memory.
+			memory = min(memory, cmp.Or(r.Contact.Memory(id), current.Memory, memory))
+		}
+	}
+	next := kv.Quota{MaxDataBytes: cmp.Or(r.MaxDataBytes, memory/kv.DataDivisor), Memory: memory}
+	if next == current {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, r.WriteTimeout)
+	defer cancel()
+	// After an error, the next check of the members tries again.
+	if _, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpQuota, Quota: next}); err == nil {
+		r.Log.Info("the quota was set", zap.Uint64("max_data_bytes", next.MaxDataBytes), zap.Uint64("smallest_memory_limit", memory))
+	}
+}

@@ -1,0 +1,50 @@
+package kv
+
+// Quota bounds the memory that the state takes. It is part of the state, so every node refuses the
+// same writes. The zero value bounds nothing. See "The quota" in DESIGN.md.
+type Quota struct {
+	MaxDataBytes uint64 // limit for Machine.DataBytes
+	Memory       uint64 // the smallest memory limit among the voters, in bytes
+}
+
+// A node divides its memory limit by these numbers to get the limits of its parts.
+const (
+	// DataDivisor gives the default quota. The data can be in memory twice while a snapshot is
+	// written or installed, and Go rounds the size of an allocation up by as much as a quarter.
+	DataDivisor = 4
+	// idempotencyDivisor gives the room for idempotency keys, if Limits.MaxKeyBytes is more.
+	idempotencyDivisor = 16
+)
+
+// keyOverhead is the memory that a key takes beside its own bytes and its value, if its page is
+// nearly empty. Without it, many short keys could take any amount of memory.
+const keyOverhead = 128
+
+// dataBytes returns how much a key and its value count for the quota.
+func dataBytes(keyLen, valueLen int) int64 { return int64(keyLen + valueLen + keyOverhead) }
+
+func (r record) dataBytes() int64 { return dataBytes(len(r.key()), len(r.item().Value)) }
+
+// DataBytes returns the size of all keys and values, as the quota counts it.
+func (m *Machine) DataBytes() uint64 { return uint64(m.items.bytes) }
+
+// Quota returns the current quota.
+func (m *Machine) Quota() Quota { return m.quota }
+
+// growth returns by how much a put or a delete changes the size of the data. old is the key's item.
+func (c *Command) growth(old Item, found bool) (bytes int64) {
+	if c.Op == OpPut {
+		bytes += dataBytes(len(c.Key), len(c.Value))
+	}
+	if found {
+		bytes -= dataBytes(len(c.Key), len(old.Value))
+	}
+	return bytes
+}
+
+// fitsQuota reports whether a command may change the size of the data by growth. A command that
+// adds nothing always may, even if the data exceeds the quota.
+func (m *Machine) fitsQuota(growth int64) bool {
+	limit := m.quota.MaxDataBytes
+	return growth <= 0 || limit == 0 || m.DataBytes()+uint64(growth) <= limit
+}

@@ -1,0 +1,127 @@
+package kv_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// overhead is what each key counts beside its own bytes, according to the manual.
+const overhead = 128
+
+func quota(maxDataBytes uint64) kv.Command {
+	return kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: maxDataBytes}}
+}
+
+// Only growth beyond the quota is refused, also after a snapshot, and if the data exceeds the quota.
+func TestQuotaRefusesOnlyGrowth(t *testing.T) {
+	s := newStory(t)
+	s.do(quota(2*overhead + 6))
+	s.want(put("a", "12"), kv.StatusOK, false)
+	s.want(put("long", ""), kv.StatusOverQuota, false)
+	s.want(put("b", "12"), kv.StatusOK, false)
+	s.m = restored(t, s.m)
+	s.want(put("b", "123"), kv.StatusOverQuota, false)
+	s.want(put("b", "123", ifAbsent()), kv.StatusPrecondition, false)
+	s.holds("b", "12")
+
+	s.do(quota(1))
+	s.want(put("a", "34"), kv.StatusOK, false)
+	s.want(put("a", "3"), kv.StatusOK, false)
+	s.want(put("a", "34"), kv.StatusOverQuota, false)
+	s.want(del("b"), kv.StatusOK, false)
+	s.want(del("none"), kv.StatusOK, false)
+}
+
+// A retry never contradicts the response to an earlier copy of the write.
+func TestQuotaAndRetries(t *testing.T) {
+	s := newStory(t)
+	s.open(1)
+	numbered, keyed := in(put("a", "v"), 1, 1, 0), under(put("b", "v"), "first")
+	s.want(numbered, kv.StatusOK, false)
+	s.want(keyed, kv.StatusOK, false)
+	s.do(del("a"))
+	s.do(del("b"))
+	s.do(quota(1))
+	s.want(numbered, kv.StatusOK, true)
+	s.want(keyed, kv.StatusOK, true)
+
+	numbered, keyed = in(put("c", "v"), 1, 2, 0), under(put("d", "v"), "second")
+	s.want(numbered, kv.StatusOverQuota, false)
+	s.want(keyed, kv.StatusOverQuota, false)
+	s.m = restored(t, s.m)
+	s.do(quota(1 << 20))
+	s.want(numbered, kv.StatusOverQuota, true) // a late copy of a write that was reported as not applied
+	s.want(keyed, kv.StatusOK, false)          // the client tries again
+}
+
+// Idempotency keys have room of their own, which follows from the voters' memory.
+func TestIdempotencyKeysFitTheMemory(t *testing.T) {
+	s := newStory(t)
+	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{Memory: 16 * 300}})
+	s.want(under(put("a", "v"), "first"), kv.StatusOK, false)
+	s.want(under(put("a", "v"), "second"), kv.StatusFull, false)
+}
+
+// The size of the data follows every change while pages are split and merged, and is restored.
+func TestDataBytes(t *testing.T) {
+	t.Parallel()
+	m, rnd := new(kv.Machine), rand.New(rand.NewPCG(1, 2))
+	sizes := make(map[string]int)
+	for i := range 30_000 {
+		key, value := fmt.Sprint(rnd.IntN(5000)), strings.Repeat("v", rnd.IntN(300))
+		if rnd.IntN(30_000) < i { // deletions become more frequent
+			apply(m, del(key))
+			delete(sizes, key)
+			continue
+		}
+		apply(m, put(key, value))
+		sizes[key] = len(key) + len(value) + overhead
+	}
+	want := uint64(0)
+	for _, size := range sizes {
+		want += uint64(size)
+	}
+	if got, back := m.DataBytes(), restored(t, m).DataBytes(); got != want || back != want {
+		t.Errorf("DataBytes = %d, and %d after a snapshot, want %d", got, back, want)
+	}
+}
+
+// Data of any shape takes at most 1.3 times the memory that the quota counts. (No other test runs
+// at the same time.)
+func TestQuotaCountsTheMemory(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		keys        int
+		key         func(i int) string
+		value       int
+		deletesSome bool // leaves the pages as empty as they can be
+	}{
+		{"tiny keys", 50_000, func(i int) string { return fmt.Sprintf("%05d", i) }, 0, true},
+		{"small values", 20_000, func(i int) string { return fmt.Sprint("user/", i*7919%20_000) }, 100, false},
+		{"large values", 8, func(i int) string { return fmt.Sprint(i) }, 1 << 20, false},
+		{"long keys", 2000, func(i int) string { return fmt.Sprintf("%04096d", i) }, 0, false},
+		{"values that Go rounds up", 200, func(i int) string { return fmt.Sprint(i) }, 32 << 10, false},
+	} {
+		before := live()
+		m := new(kv.Machine)
+		for i := range c.keys {
+			apply(m, put(c.key(i), strings.Repeat("v", c.value)))
+		}
+		for i := range c.keys {
+			if c.deletesSome && i%4 != 0 {
+				apply(m, del(c.key(i)))
+			}
+		}
+		ratio := (live() - before) / float64(m.DataBytes())
+		t.Logf("%s: memory = %.2f times DataBytes", c.name, ratio)
+		if ratio > 1.3 {
+			t.Errorf("%s: memory = %.2f times DataBytes, want at most 1.3", c.name, ratio)
+		}
+		runtime.KeepAlive(m)
+	}
+}

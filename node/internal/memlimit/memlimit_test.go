@@ -1,0 +1,59 @@
+package memlimit
+
+import (
+	"math"
+	"runtime/debug"
+	"testing"
+	"testing/fstest"
+)
+
+func TestOfCgroup(t *testing.T) {
+	for _, c := range []struct {
+		name, groups string
+		files        map[string]string
+		want         uint64
+	}{
+		{"no cgroups", "", nil, math.MaxInt64},
+		{"no limit", "0::/\n", map[string]string{"memory.max": "max\n"}, math.MaxInt64},
+		{"container", "0::/\n", map[string]string{"memory.max": "100\n"}, 100},
+		{"slice of systemd", "0::/a/b\n", map[string]string{"a/memory.max": "100\n", "a/b/memory.max": "200\n", "c/memory.max": "1\n"}, 100},
+		{"MemoryHigh", "0::/a\n", map[string]string{"a/memory.max": "max\n", "a/memory.high": "100\n"}, 100},
+		{"version 1", "5:cpu:/c\n4:memory:/a\n0::/\n", map[string]string{"memory/a/memory.limit_in_bytes": "100\n"}, 100},
+		{"version 1, container", "4:memory:/docker/1\n", map[string]string{"memory/memory.limit_in_bytes": "100\n"}, 100},
+	} {
+		root := fstest.MapFS{"proc/self/cgroup": {Data: []byte(c.groups)}}
+		for name, text := range c.files {
+			root["sys/fs/cgroup/"+name] = &fstest.MapFile{Data: []byte(text)}
+		}
+		if got := ofCgroup(root); got != c.want {
+			t.Errorf("%s: limit = %d, want %d", c.name, got, c.want)
+		}
+	}
+}
+
+// Apply sets Go's limit only if nothing else has, and a second node in the process gets the same result.
+func TestApply(t *testing.T) {
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(math.MaxInt64))
+	t.Setenv("GOMEMLIMIT", "")
+	available := Apply()
+	if got := debug.SetMemoryLimit(-1); available == 0 || got != int64(available) || Apply() != available {
+		t.Fatalf("Go's limit = %d, second result = %d, want %d", got, Apply(), available)
+	}
+	for _, c := range []struct {
+		env       string
+		set, want uint64
+	}{
+		{"", available / 2, available / 2},
+		{"", available * 2, available},
+		{"off", math.MaxInt64, available},
+	} {
+		t.Setenv("GOMEMLIMIT", c.env)
+		debug.SetMemoryLimit(int64(c.set))
+		if got := Apply(); got != c.want {
+			t.Errorf("with a limit of %d: Apply = %d, want %d", c.set, got, c.want)
+		}
+		if got := debug.SetMemoryLimit(-1); got != int64(c.set) {
+			t.Errorf("Go's limit = %d, want it unchanged at %d", got, c.set)
+		}
+	}
+}
