@@ -56,7 +56,6 @@ test: ## run every test once (7 minutes)
 	$(if $(RACE),$(GOTEST) -run='$(UNRACED)' -benchtime=2000x $(SLOWEST))
 	$(GOTEST) $(RACE) -parallel=4 $(SLOWEST) $(OTHERS)
 	$(GOTEST) $(PROGRAMS) $(PURE)
-	$(GOTEST) -tags=portable -parallel=8 ./internal/eventloop ./internal/httpserver ./internal/sock
 
 race: ## run every test, and every program, with the race detector (15 minutes)
 	$(GO) test -count=1 -race -timeout=30m ./...

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
 	"github.com/valyala/fasthttp/fasthttpadaptor"
 )
@@ -123,10 +124,7 @@ func yesNo(w http.ResponseWriter, r Report, yes bool, code string) {
 }
 
 func refuse(w http.ResponseWriter, r Report, status int, code, msg string) {
-	respond(w, r, status, struct {
-		Error   string `json:"error"`
-		Message string `json:"message"`
-	}{code, msg})
+	respond(w, r, status, protocol.Problem{Code: code, Message: msg})
 }
 
 func respond(w http.ResponseWriter, r Report, status int, body any) {

@@ -1,7 +1,6 @@
 package healthcheck
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -15,6 +14,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
 )
 
 // maxReportBytes is the maximum size of a response.
@@ -101,7 +102,7 @@ func (p *Prober) report(ctx context.Context, scheme, path string, wait time.Dura
 	switch {
 	case err != nil:
 		return r, err
-	case resp.StatusCode == http.StatusBadRequest && bytes.HasPrefix(body, []byte(`{"error":"https_only"`)):
+	case resp.StatusCode == http.StatusBadRequest && protocol.ParseProblem(body).Code == protocol.CodeHTTPSOnly:
 		return r, fmt.Errorf("check %s: %w", p.addr, errHTTPSOnly)
 	case resp.StatusCode != http.StatusOK:
 		return r, fmt.Errorf("%w: status %d", ErrNoRole, resp.StatusCode)

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/valyala/fasthttp"
 )
@@ -27,10 +27,8 @@ type Status struct {
 	Backends []BackendStatus `json:"backends"`
 	Requests RequestStatus   `json:"requests"`
 	Held     HeldStatus      `json:"held"`
-	// Written is the highest log index of an answered write if reads must see the clients' own writes; otherwise 0.
-	Written uint64        `json:"written"`
-	Session SessionStatus `json:"session"`
-	Clients ClientStatus  `json:"clients"`
+	Session  SessionStatus   `json:"session"`
+	Clients  ClientStatus    `json:"clients"`
 	// Warnings has files that cannot be used, certificates that expire soon, unprotected ports, and
 	// nodes that open no session.
 	Warnings []string `json:"warnings,omitempty"`
@@ -67,7 +65,6 @@ type BackendStatus struct {
 	Term    uint64           `json:"term"`
 	Cluster string           `json:"cluster"` // by its last report
 	Applied uint64           `json:"applied"` // log index by its last report
-	Reached uint64           `json:"reached"` // highest log index by its reports and responses
 	// Requests counts attempts, and Errors those without a response.
 	Requests    uint64 `json:"requests"`
 	Errors      uint64 `json:"errors"`
@@ -120,8 +117,8 @@ func (b *Balancer) Status() Status {
 	server := b.server.Stats()
 	s := Status{
 		Version: b.cfg.Load().Version, Since: b.started, Cluster: v.Cluster, Draining: b.server.IsDraining(),
-		Service: ServiceStatus{Kind: v.Kind.String(), Evidence: v.Evidence},
-		Written: b.registry.Written(), Warnings: b.security.Warnings(),
+		Service:  ServiceStatus{Kind: v.Kind.String(), Evidence: v.Evidence},
+		Warnings: b.security.Warnings(),
 		Requests: RequestStatus{
 			InFlight: b.traffic.InFlight.Load(), BufferedBytes: server.Memory,
 			WritesInDoubt: b.traffic.InDoubt.Load(), ReadFailovers: b.traffic.ReadFailovers.Load(),
@@ -149,7 +146,7 @@ func (b *Balancer) Status() Status {
 		s.Backends = append(s.Backends, BackendStatus{
 			State: string(conditions[i].State), Since: conditions[i].Since, Reason: conditions[i].Reason,
 			ID: n.ID, HTTP: n.HTTP, Health: n.Health, Up: n.Up && !n.Suspect, Ready: slices.Contains(v.Readers, i), Leader: i == v.LeaderAt,
-			Role: n.Role, Term: n.Term, Cluster: n.Cluster, Applied: n.Applied, Reached: n.Backend.Reached.Load(),
+			Role: n.Role, Term: n.Term, Cluster: n.Cluster, Applied: n.Applied,
 			Requests: n.Backend.Requests.Load(), Errors: n.Backend.Errors.Load(), Connections: n.Backend.Pool.Size() + int(n.Backend.Streams.Load()),
 		})
 	}
@@ -161,12 +158,12 @@ func (b *Balancer) serveAdmin(ctx *fasthttp.RequestCtx) {
 	path := string(ctx.Path())
 	if path == "/drain" {
 		if !ctx.IsPost() && !ctx.IsDelete() {
-			http1.MethodNotAllowed("POST, DELETE").Write(ctx)
+			protocol.MethodNotAllowed("POST, DELETE").Write(ctx)
 			return
 		}
 		if len(ctx.Request.Header.Peek("Origin")) > 0 {
 			// Any website that an operator visits could send the request.
-			(&http1.Problem{Status: fasthttp.StatusForbidden, Code: "forbidden", Message: "browsers may not do this: send it without Origin"}).Write(ctx)
+			(&protocol.Problem{Status: fasthttp.StatusForbidden, Code: "forbidden", Message: "browsers may not do this: send it without Origin"}).Write(ctx)
 			return
 		}
 		if p := b.security.Tokens.CheckAdmin(ctx.Request.Header.Peek("Authorization")); p != nil {
@@ -179,7 +176,7 @@ func (b *Balancer) serveAdmin(ctx *fasthttp.RequestCtx) {
 			// Unlike after SIGTERM, the process and this port stay, so that an operator can watch in_flight go to zero.
 			b.beginDrain()
 		case !b.registry.Drain(name, ctx.IsPost()):
-			(&http1.Problem{Status: fasthttp.StatusNotFound, Code: "not_found",
+			(&protocol.Problem{Status: fasthttp.StatusNotFound, Code: "not_found",
 				Message: fmt.Sprintf("there is no backend %.100q: want ?backend= with an id or http address from /status", name)}).Write(ctx)
 			return
 		}
@@ -198,13 +195,13 @@ func (b *Balancer) serveAdmin(ctx *fasthttp.RequestCtx) {
 		serve = b.serveReady
 	default:
 		if !b.page.Serve(ctx) {
-			(&http1.Problem{Status: fasthttp.StatusNotFound, Code: "not_found",
+			(&protocol.Problem{Status: fasthttp.StatusNotFound, Code: "not_found",
 				Message: "unknown path; the admin port has a page at /, and /status /metrics /livez /readyz and POST /drain"}).Write(ctx)
 		}
 		return
 	}
 	if !ctx.IsGet() && !ctx.IsHead() {
-		serve = http1.MethodNotAllowed("GET, HEAD").Write
+		serve = protocol.MethodNotAllowed("GET, HEAD").Write
 	}
 	serve(ctx)
 }
@@ -227,7 +224,7 @@ func (b *Balancer) Problem() string {
 
 func (b *Balancer) serveReady(ctx *fasthttp.RequestCtx) {
 	if why := b.Problem(); why != "" {
-		(&http1.Problem{Status: fasthttp.StatusServiceUnavailable, Code: "not_ready", Message: why}).Write(ctx)
+		(&protocol.Problem{Status: fasthttp.StatusServiceUnavailable, Code: "not_ready", Message: why}).Write(ctx)
 		return
 	}
 	writeJSON(ctx, fasthttp.StatusOK, map[string]bool{"ready": true})

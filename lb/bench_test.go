@@ -6,13 +6,12 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
-	"net/http"
-	"sync"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/mux"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -21,21 +20,6 @@ import (
 // those of the balancer.
 func BenchmarkProxyGet(b *testing.B) {
 	benchmarkProxy(b, benched{request: shortGet})
-}
-
-// BenchmarkGoroutineGet measures GETs without event loops.
-func BenchmarkGoroutineGet(b *testing.B) {
-	benchmarkProxy(b, benched{goroutine: true, request: shortGet})
-}
-
-// BenchmarkGoroutinePut measures short writes without event loops.
-func BenchmarkGoroutinePut(b *testing.B) {
-	benchmarkProxy(b, benched{goroutine: true, request: shortPut})
-}
-
-// BenchmarkProxyGetOwnWrites measures GETs with --read-your-writes.
-func BenchmarkProxyGetOwnWrites(b *testing.B) {
-	benchmarkProxy(b, benched{ownWrites: true, before: shortPut, request: shortGet})
 }
 
 // BenchmarkProxyPut measures short writes.
@@ -53,9 +37,9 @@ func BenchmarkProxyPutMuxed(b *testing.B) {
 	benchmarkProxy(b, benched{numbered: true, muxed: true, request: shortPut})
 }
 
-// BenchmarkProxyGetShared measures GETs on a shared connection.
-func BenchmarkProxyGetShared(b *testing.B) {
-	benchmarkProxy(b, benched{shared: true, request: shortGet})
+// BenchmarkProxyGetMuxed measures GETs on a mux.
+func BenchmarkProxyGetMuxed(b *testing.B) {
+	benchmarkProxy(b, benched{numbered: true, muxed: true, request: shortGet})
 }
 
 // In the steady state, a request allocates no memory if the access log is off.
@@ -64,15 +48,19 @@ func TestRequestsAllocateNothing(t *testing.T) {
 		t.Skip("with the race detector, sync.Pool drops some objects")
 	}
 	for name, bench := range map[string]func(*testing.B){
-		"GET": BenchmarkProxyGet, "GET of own writes": BenchmarkProxyGetOwnWrites, "GET, shared": BenchmarkProxyGetShared,
-		"GET, in a goroutine": BenchmarkGoroutineGet, "PUT": BenchmarkProxyPut, "PUT, in a goroutine": BenchmarkGoroutinePut,
+		"GET": BenchmarkProxyGet, "GET, over a mux": BenchmarkProxyGetMuxed,
+		"PUT":           BenchmarkProxyPut,
 		"PUT, numbered": BenchmarkProxyPutNumbered, "PUT, over a mux": BenchmarkProxyPutMuxed,
 	} {
 		r := testing.Benchmark(bench)
 		if r.N == 0 {
 			t.Errorf("%s: the benchmark failed", name)
 		}
-		if n := r.AllocsPerOp(); n > 0 {
+		allowed := int64(0)
+		if strings.HasPrefix(name, "PUT") {
+			allowed = 1 // fasthttp makes an io.LimitReader after each request with a body
+		}
+		if n := r.AllocsPerOp(); n > allowed {
 			t.Errorf("%s: %d allocations of %d bytes for each request", name, n, r.AllocedBytesPerOp())
 		}
 	}
@@ -85,13 +73,9 @@ const (
 
 // benched is what a benchmark measures.
 type benched struct {
-	goroutine bool   // there are no event loops
-	numbered  bool   // writes have sequence numbers
-	ownWrites bool   // reads must see earlier writes
-	shared    bool   // reads share connections
-	muxed     bool   // writes use a mux
-	before    string // a request that is sent once before the measurement
-	request   string
+	numbered bool // writes have sequence numbers
+	muxed    bool // requests use a mux
+	request  string
 }
 
 func benchmarkProxy(b *testing.B, what benched) {
@@ -108,7 +92,7 @@ func benchmarkProxy(b *testing.B, what benched) {
 					return
 				}
 				body = body || bytes.HasPrefix(line, []byte("Content-Length: 5"))
-				muxes = muxes || what.muxed && bytes.HasPrefix(line, []byte("GET /dengine/writes"))
+				muxes = muxes || what.muxed && bytes.HasPrefix(line, []byte("GET /dengine/mux"))
 				if bytes.HasPrefix(line, sequence) {
 					number = append(number, line...)
 				}
@@ -142,14 +126,10 @@ func benchmarkProxy(b *testing.B, what benched) {
 		cfg, leader = config(n), "n1"
 		cfg.Backends[0].HTTP = addr
 	}
-	cfg.ReadYourWrites = what.ownWrites
-	if what.goroutine {
-		cfg.Workers = 0
-	}
 	cfg.AccessLog = lb.AccessLogOff
 	cfg.Checks.Interval = time.Hour // the allocations of health checks must not count
-	if what.shared || what.muxed {
-		lb.ShareHard(&cfg)
+	if what.muxed {
+		lb.AlwaysMux(&cfg)
 	}
 	p := start(b, cfg)
 	p.settled(b, 1, leader)
@@ -174,16 +154,9 @@ func benchmarkProxy(b *testing.B, what benched) {
 			n += m
 		}
 	}
-	if what.before != "" {
-		exchange([]byte(what.before))
-	}
 	req := []byte(what.request)
 	// On a busy machine, the first requests may be served in another way.
-	arrived := func() bool {
-		rides, _ := p.SharedReads()
-		works := what.goroutine || what.numbered && !what.muxed || p.worked() > 0
-		return works && (!what.shared || rides > 0) && (!what.muxed || p.Muxed() > 0)
-	}
+	arrived := func() bool { return !what.muxed || p.Muxed()+p.MuxedReads() > 0 }
 	for n := 0; n < 100 || !arrived(); n++ {
 		if exchange(req); n == 1_000_000 {
 			b.Fatal("requests are not served in the way that the benchmark measures")
@@ -192,41 +165,6 @@ func benchmarkProxy(b *testing.B, what benched) {
 	b.ReportAllocs()
 	for b.Loop() {
 		exchange(req)
-	}
-}
-
-// BenchmarkGoroutineBesideWorkers measures GETs in goroutines, while event loops serve other requests. Waiting loops must not
-// occupy the processors.
-func BenchmarkGoroutineBesideWorkers(b *testing.B) {
-	p := startWorkers(b, scripted(b, nil), 2, nil)
-	ask := func(c net.Conn, r *bufio.Reader, request string) {
-		write(b, c, request)
-		if a := readAnswer(b, r, http.MethodGet); a.status != http.StatusOK {
-			b.Fatalf("%+v", a)
-		}
-	}
-	stop := make(chan struct{})
-	var beside sync.WaitGroup
-	defer beside.Wait()
-	defer close(stop)
-	for range 2 {
-		c := dial(b, p.Addr())
-		warm(b, c)
-		beside.Go(func() {
-			for r := bufio.NewReader(c); ; {
-				select {
-				case <-stop:
-					return
-				default:
-					ask(c, r, plainGet)
-				}
-			}
-		})
-	}
-	c := dial(b, p.Addr())
-	r := bufio.NewReader(c)
-	for b.Loop() {
-		ask(c, r, "GET /plain HTTP/1.1\r\nHost: x\r\nTe: trailers\r\n\r\n")
 	}
 }
 
@@ -241,17 +179,20 @@ func appendAlice(out, number []byte) []byte {
 
 // answerFrames sends the same response to all requests on a mux.
 func answerFrames(c net.Conn, r *bufio.Reader) {
-	if _, err := io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+mux.Protocol+"\r\n\r\n"); err != nil {
+	if _, err := io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+protocol.Mux+"\r\n\r\n"); err != nil {
 		return
 	}
-	frames := mux.NewReader(r)
+	frames := protocol.NewFrameReader(r)
 	var answer, out []byte
 	for {
-		place, request, err := mux.ReadFrame(frames)
+		place, request, err := protocol.ReadFrame(frames)
 		if err != nil {
 			return
 		}
-		number := request[max(bytes.Index(request, sequence), 0):]
+		var number []byte
+		if at := bytes.Index(request, sequence); at >= 0 {
+			number = request[at:]
+		}
 		answer = appendAlice(answer[:0], number[:bytes.IndexByte(number, '\n')+1])
 		out = binary.BigEndian.AppendUint32(out[:0], uint32(len(answer)))
 		out = append(binary.BigEndian.AppendUint32(out, place), answer...)

@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"runtime"
 	"strconv"
 	"strings"
 	"time"
@@ -72,17 +71,9 @@ type Config struct {
 
 	Limits Limits
 
-	// Workers is the number of event loops, each of which serves many requests at a time. The best value is the number of
-	// processors, with one more for Go (runtime.GOMAXPROCS). Zero: each request has its own goroutine.
-	Workers int
-
 	// ReadPaths are reads beside GET, HEAD and OPTIONS, as "METHOD /path" without a query. Any backend may execute a read, and more than
 	// once. If all backends are dengine nodes, POST /kv/get is always a read.
 	ReadPaths []string
-	// ReadYourWrites lets each read see all writes that this balancer has answered, at every level of consistency. Reads carry
-	// the highest Dengine-Index of these responses as Dengine-Min-Index, and prefer nodes that have reached it. Linearizable
-	// reads do not need this setting.
-	ReadYourWrites bool
 
 	// Sticky makes the requests of a client go to the same backend as long as it is up, because some applications keep sessions in
 	// memory. StickyCookie recognises the client by a cookie, and StickyAddress by its address; empty: no request is sticky.
@@ -147,9 +138,6 @@ type Control struct {
 	Faults        bool // the launcher can interrupt a node's network
 }
 
-// processors is the number of processors at the start of the process. GOMAXPROCS may change later.
-var processors = runtime.GOMAXPROCS(0)
-
 // DefaultConfig returns the settings for a balancer and three nodes on one machine.
 func DefaultConfig() Config {
 	l := httpserver.DefaultLimits()
@@ -163,7 +151,6 @@ func DefaultConfig() Config {
 		},
 		Checks:         healthcheck.DefaultChecks(),
 		Limits:         Limits{HeaderBytes: l.HeaderBytes, IdleTimeout: l.IdleTimeout, Conns: l.Conns},
-		Workers:        processors,
 		HoldTimeout:    10 * time.Second,
 		ConnectTimeout: 500 * time.Millisecond,
 		BackendTimeout: 5 * time.Minute,
@@ -171,8 +158,8 @@ func DefaultConfig() Config {
 		AccessLog:      AccessLogOff,
 		Version:        "unknown",
 		tuning: tuning{Discover: true, Settings: proxy.Settings{
-			Limits: l, Identities: true, ShareNodes: true, BufferBody: 8 << 20, HoldRequests: 4096, HoldBytes: 64 << 20,
-			ReadAttemptTimeout: time.Second, BackendIdleConns: 256, BackendIdleTimeout: 30 * time.Second,
+			Limits: l, Identities: true, MuxFrom: 2, BufferBody: 8 << 20, HoldRequests: 4096, HoldBytes: 64 << 20,
+			ReadAttemptTimeout: time.Second, MuxReadTimeout: 400 * time.Millisecond, BackendIdleConns: 256, BackendIdleTimeout: 30 * time.Second,
 		}},
 	}
 }
@@ -189,7 +176,7 @@ func (c *Config) limits() httpserver.Limits {
 func (c *Config) settings() *proxy.Settings {
 	s := c.tuning.Settings
 	s.Limits, s.ReadPaths = c.limits(), c.ReadPaths
-	s.ReadYourWrites, s.BackendConns = c.ReadYourWrites, c.BackendConns
+	s.BackendConns = c.BackendConns
 	s.HoldTimeout, s.ConnectTimeout, s.BackendTimeout, s.DrainTimeout = c.HoldTimeout, c.ConnectTimeout, c.BackendTimeout, c.DrainTimeout
 	s.ByAddress = c.Sticky == StickyAddress
 	if _, port, err := net.SplitHostPort(c.Listen); err == nil && c.Sticky == StickyCookie {
@@ -202,8 +189,8 @@ func (c *Config) settings() *proxy.Settings {
 func (b *Balancer) routingConfig(c *Config) routing.Config {
 	out := routing.Config{
 		Discover: c.tuning.Discover, Checks: c.Checks, Nodes: b.security.Certs, Servers: b.security.Servers, TLSOnly: b.security.TLS == certs.On,
-		Tokens: b.security.Tokens,
-		Conns:  pool.Limits{Open: c.BackendConns, Idle: c.tuning.BackendIdleConns, IdleFor: c.tuning.BackendIdleTimeout, BufferSize: c.Limits.HeaderBytes},
+		Tokens: b.security.Tokens, Muxes: c.tuning.MuxFrom > 0,
+		Conns: pool.Limits{Open: c.BackendConns, Idle: c.tuning.BackendIdleConns, IdleFor: c.tuning.BackendIdleTimeout, BufferSize: c.Limits.HeaderBytes},
 	}
 	for _, be := range c.Backends {
 		out.Backends = append(out.Backends, routing.Address{ID: be.ID, HTTP: be.HTTP, Health: c.healthOf(be)})
@@ -253,7 +240,6 @@ func (c Config) Validate() error {
 		{"max header bytes", int64(c.Limits.HeaderBytes), 1},
 		{"idle timeout", int64(c.Limits.IdleTimeout), 1},
 		{"max connections", int64(c.Limits.Conns), 1},
-		{"workers", int64(c.Workers), 0},
 		{"hold timeout", int64(c.HoldTimeout), 0},
 		{"connect timeout", int64(c.ConnectTimeout), 1},
 		{"backend timeout", int64(c.BackendTimeout), 1},

@@ -41,7 +41,8 @@ func (b *Balancer) finishDrain() error {
 	ended := make(chan struct{})
 	go func() {
 		<-b.drained
-		b.proxy.Tunnels.Wait()
+		_ = b.server.AwaitTunnels(context.Background()) // the context never ends
+		b.streams.Wait()
 		close(ended)
 	}()
 	select {
@@ -63,7 +64,7 @@ func (b *Balancer) finishDrain() error {
 	}
 	b.cancel()
 	b.registry.Abort()
-	b.server.Cut()
+	_ = b.server.Close() // Shutdown has reported any error of the port
 	<-ended
 	return err
 }
@@ -72,6 +73,6 @@ func (b *Balancer) finishDrain() error {
 func (b *Balancer) closeAdmin() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = b.admin.ShutdownWithContext(ctx)
-	_ = b.adminLn.Close() // fasthttp does not close a port that it does not serve yet
+	_ = b.admin.Shutdown(ctx)
+	_ = b.admin.Close()
 }

@@ -210,7 +210,7 @@ func TestAnswerHeaders(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 	for _, want := range []string{"x-lower-Case: kept", "X-Twice: 1", "X-Twice: 2", "Set-Cookie: a=b; Path=/", "Set-Cookie: c=d", "Server: theirs",
-		"Content-Type: text/odd", "Content-Encoding: gzip", "Content-Encoding: br", `ETag: "x"`, "Content-Length: 2", "Connection: close", "Date: "} {
+		"Content-Type: text/odd", "Content-Encoding: gzip, br", `ETag: "x"`, "Content-Length: 2", "Connection: close", "Date: "} {
 		if strings.Count(got, "\r\n"+want) != 1 {
 			t.Errorf("%q is not once in %q", want, got)
 		}

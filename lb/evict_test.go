@@ -18,17 +18,17 @@ import (
 func TestIdleClientsMakeRoom(t *testing.T) {
 	t.Parallel()
 	addr := scripted(t, nil)
-	p := startWorkers(t, addr, 2, func(cfg *lb.Config) { cfg.Limits.Conns = 8 }) // one address may have 6
+	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 8 }) // one address may have 6
 	works := dial(t, p.Addr())
 	idle := map[string]net.Conn{}
-	for _, name := range []string{"silent", "at a worker", "part of a head", "part of a body", "part of a head, at a worker"} {
+	for _, name := range []string{"silent", "used", "part of a head", "part of a body", "part of a head, used"} {
 		idle[name] = dial(t, p.Addr())
-		if strings.HasSuffix(name, "worker") {
+		if strings.HasSuffix(name, "used") {
 			warm(t, idle[name])
 		}
 	}
 	write(t, idle["part of a head"], "GET / HTTP/1.1\r\nHost:")
-	write(t, idle["part of a head, at a worker"], "GET / HTTP/1.1\r\nHost:")
+	write(t, idle["part of a head, used"], "GET / HTTP/1.1\r\nHost:")
 	write(t, idle["part of a body"], "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\nabc")
 	for range 10 {
 		warm(t, works)
@@ -62,11 +62,11 @@ func TestBusyClientsStay(t *testing.T) {
 			_, _ = io.WriteString(c, okAnswer)
 		}
 	})
-	p := startWorkers(t, addr, 1, func(cfg *lb.Config) { cfg.Limits.Conns = 2 })
-	atServer, atWorker := dial(t, p.Addr()), dial(t, p.Addr())
-	warm(t, atWorker)
+	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 2 })
+	fresh, used := dial(t, p.Addr()), dial(t, p.Addr())
+	warm(t, used)
 	const wait = "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n"
-	for _, c := range []net.Conn{atServer, atWorker} {
+	for _, c := range []net.Conn{fresh, used} {
 		write(t, c, wait)
 		<-asked
 	}
@@ -82,7 +82,7 @@ func TestBusyClientsStay(t *testing.T) {
 		t.Errorf("its body: %v", err)
 	}
 	close(let)
-	for _, c := range []net.Conn{atServer, atWorker} {
+	for _, c := range []net.Conn{fresh, used} {
 		if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
 			t.Errorf("a waiting client got %+v", a)
 		}

@@ -157,7 +157,6 @@ func TestServiceIsRestored(t *testing.T) {
 	k := startKeepers(t)
 	belong("x", k.nodes...)
 	cfg := config(k.nodes...)
-	cfg.ReadYourWrites = true
 	p := k.start(t, cfg)
 	c := client(t)
 	k.fail(k.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
@@ -165,11 +164,10 @@ func TestServiceIsRestored(t *testing.T) {
 			k.nodes[0].follow(3)
 			return hangUp(ctx)
 		}
-		ctx.Response.Header.Set("Dengine-Index", "1000")
 		return false
 	}})
-	if r := do(t, c, "PUT", p.url("/kv/a"), "x"); r.status != 200 || p.Status().Written != 1000 {
-		t.Fatalf("got %+v, written %d", r, p.Status().Written)
+	if r := do(t, c, "PUT", p.url("/kv/a"), "x"); r.status != 200 {
+		t.Fatalf("got %+v", r)
 	}
 	lost := async(c, "PUT", p.url("/kv/lost"), "x")
 	eventually(t, "the write to wait for a leader", func() bool { return p.Status().Held.Now == 1 })
@@ -198,8 +196,8 @@ func TestServiceIsRestored(t *testing.T) {
 			}
 		}
 	})
-	if s := p.Status(); s.Cluster != "z" || s.Written != 0 {
-		t.Errorf("cluster %q, written %d", s.Cluster, s.Written)
+	if s := p.Status(); s.Cluster != "z" {
+		t.Errorf("cluster = %q, want z", s.Cluster)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -116,9 +115,6 @@ func config(nodes ...*node) lb.Config {
 	// On a busy machine, a goroutine may wait for seconds. Tests of timeouts set shorter ones.
 	cfg.HoldTimeout = 2 * deadline // half of it is for the first attempt
 	cfg.Checks.Timeout, cfg.ConnectTimeout, lb.Tune(&cfg).ReadAttemptTimeout = deadline, deadline, deadline
-	if os.Getenv(allShared) != "" {
-		lb.ShareHard(&cfg)
-	}
 	return cfg
 }
 

@@ -1,7 +1,6 @@
 package lb_test
 
 import (
-	"bufio"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -73,13 +72,23 @@ func TestWritesShareAConnection(t *testing.T) {
 	p.muxed(t, 100)
 	stop()
 	k.all(t)
-	for _, n := range k.nodes[1:] {
-		n.locked(func() {
-			if n.muxes > 0 {
-				t.Errorf("%d muxes to %s, which follows", n.muxes, n.id)
-			}
-		})
+}
+
+// The muxes to all nodes are open before the leader dies, so that its writes reach the next one
+// without a new connection.
+func TestWritesInDoubtUseTheNextLeadersMux(t *testing.T) {
+	t.Parallel()
+	k := startKeepers(t)
+	k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+		k.elect(k.nodes[1], 3)
+		return hangUp(ctx)
+	}})
+	p := k.start(t, config(k.nodes...))
+	eventually(t, "muxes to all nodes", p.HasMuxes)
+	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || p.Muxed() != 1 {
+		t.Errorf("got %+v and %d writes on a mux, want status 200 and 1", r, p.Muxed())
 	}
+	k.all(t)
 }
 
 // If a node supports no muxes, each write has its own connection.
@@ -116,7 +125,7 @@ func TestBrokenMuxes(t *testing.T) {
 	}
 	k.fail(k.nodes[0], fault{before: now, after: now})
 	cfg := config(k.nodes...)
-	lb.ShareHard(&cfg)
+	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
 	stop := writers(t, p, 16)
 	p.muxed(t, 300)
@@ -139,7 +148,7 @@ func TestSlowWriteDelaysNoOther(t *testing.T) {
 		return false
 	}})
 	cfg := config(k.nodes...)
-	lb.ShareHard(&cfg)
+	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
 	stop := writers(t, p, 4)
 	p.muxed(t, 1)
@@ -176,7 +185,7 @@ func TestLateResponseOnAMux(t *testing.T) {
 	}})
 	cfg := config(k.nodes...)
 	cfg.HoldTimeout = 10 * time.Second // half of it is for the first attempt, which must be enough for the other writes on a busy machine
-	lb.ShareHard(&cfg)
+	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
 	stop := writers(t, p, 4)
 	p.muxed(t, 1)
@@ -198,7 +207,7 @@ func TestLateResponseOnAMux(t *testing.T) {
 	}
 }
 
-// A write that breaks the mux is sent again over its own connection.
+// A write that breaks the mux is sent over its own connection after the second time.
 func TestWriteThatBreaksTheMux(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -206,7 +215,7 @@ func TestWriteThatBreaksTheMux(t *testing.T) {
 		return strings.HasPrefix(string(ctx.Path()), "/kv/poison") && isMuxed(ctx) && hangUp(ctx)
 	}})
 	cfg := config(k.nodes...)
-	lb.ShareHard(&cfg)
+	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
 	stop := writers(t, p, 4)
 	c := client(t)
@@ -217,7 +226,7 @@ func TestWriteThatBreaksTheMux(t *testing.T) {
 			t.Errorf("got %+v", r)
 		}
 		k.locked(func() {
-			if n := k.arrived[path]; n > 2 {
+			if n := k.arrived[path]; n > 3 {
 				t.Errorf("the write was sent %d times", n)
 			}
 		})
@@ -233,7 +242,7 @@ func TestMuxToAHungLeaderIsBrokenOff(t *testing.T) {
 	release := make(chan struct{})
 	defer close(release)
 	cfg := config(k.nodes...)
-	lb.ShareHard(&cfg)
+	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
 	writers(t, p, 8)
 	p.muxed(t, 50)
@@ -254,7 +263,7 @@ func TestClientsAreNotBalancers(t *testing.T) {
 		cfg.Checks.PrimaryPath, cfg.Checks.HealthPath = checks.PrimaryPath, checks.HealthPath
 		p := start(t, cfg)
 		eventually(t, "three readers", func() bool { return p.Problem() == "" })
-		got := raw(t, p.Addr(), "GET /dengine/writes HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-writes\r\n\r\n"+
+		got := raw(t, p.Addr(), "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"+
 			"GET /kv/a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 		if strings.Contains(got, " 101 ") || strings.Count(got, "HTTP/1.1 200") != 2 {
 			t.Errorf("%+v: a client that asks for a mux got %q", checks, got)
@@ -280,21 +289,11 @@ func TestClientLeavesDuringAMuxedWrite(t *testing.T) {
 		return false
 	}})
 	cfg := config(k.nodes...)
-	cfg.Workers = 1
+	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
 	k.locked(func() { k.refuse = true }) // no further session
-	var leavers []net.Conn
-	for i := range 3 {
-		c := dial(t, p.Addr())
-		r := bufio.NewReader(c)
-		for before := p.Muxed() + p.worked(); p.Muxed()+p.worked() < before+4; { // until an event loop sends the writes over a mux
-			write(t, c, plainPut(fmt.Sprintf("/kv/w%d", i)))
-			if a := readAnswer(t, r, "PUT"); a.status != 200 {
-				t.Fatalf("%+v", a)
-			}
-		}
-		leavers = append(leavers, c)
-	}
+	eventually(t, "muxes", p.HasMuxes)
+	leavers := []net.Conn{dial(t, p.Addr()), dial(t, p.Addr()), dial(t, p.Addr())}
 	for i, c := range leavers {
 		write(t, c, plainPut(fmt.Sprintf("/kv/slow%d", i)))
 	}
@@ -309,7 +308,6 @@ func TestClientLeavesDuringAMuxedWrite(t *testing.T) {
 		_ = c.(*net.TCPConn).SetLinger(0)
 		_ = c.Close()
 	}
-	eventually(t, "the clients to be forgotten", func() bool { return p.Status().Clients.Open == 0 })
 	if n := p.Status().Session.InFlight; n != 3 {
 		t.Errorf("%d numbers are in use while three writes are not decided", n)
 	}

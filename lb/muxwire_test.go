@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/dengine/dengine/internal/mux"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb"
 )
 
@@ -50,12 +50,12 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 				return
 			}
 		}
-		if _, err := c.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: dengine-writes\r\n\r\n")); err != nil {
+		if _, err := c.Write([]byte("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
 			return
 		}
-		frames := mux.NewReader(r)
+		frames := protocol.NewFrameReader(r)
 		for {
-			place, block, err := mux.ReadFrame(frames)
+			place, block, err := protocol.ReadFrame(frames)
 			if err != nil {
 				return
 			}
@@ -82,7 +82,7 @@ func TestMuxRejectsOtherResponses(t *testing.T) {
 	t.Parallel()
 	for name, first := range map[string]answers{
 		"another place": func(p uint32, r *http.Request) []byte { return inFrame(p+1, fine(r)) },
-		"far place":     func(p uint32, r *http.Request) []byte { return inFrame(mux.MaxStreams, fine(r)) },
+		"far place":     func(p uint32, r *http.Request) []byte { return inFrame(protocol.MaxStreams, fine(r)) },
 		"another write": func(p uint32, r *http.Request) []byte {
 			r.Header.Set("Dengine-Sequence", "999")
 			return inFrame(p, fine(r))
@@ -105,7 +105,7 @@ func TestMuxRejectsOtherResponses(t *testing.T) {
 			t.Parallel()
 			n, scripted := startMuxer(t, first)
 			cfg := config(n)
-			lb.ShareHard(&cfg)
+			lb.AlwaysMux(&cfg)
 			p := start(t, cfg)
 			p.settled(t, 1, "n1")
 			p.session(t, "open")

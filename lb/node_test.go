@@ -8,10 +8,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/mux"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
 )
 
@@ -88,7 +87,7 @@ func (n *node) answer(h fasthttp.RequestHandler) {
 }
 
 func (n *node) serve(ctx *fasthttp.RequestCtx) {
-	if string(ctx.Path()) == "/dengine/writes" && n.mux(ctx) {
+	if string(ctx.Path()) == "/dengine/mux" && n.mux(ctx) {
 		return
 	}
 	n.hits.Add(1)
@@ -111,24 +110,37 @@ func (n *node) serve(ctx *fasthttp.RequestCtx) {
 func (n *node) mux(ctx *fasthttp.RequestCtx) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.alone || string(ctx.Request.Header.Peek("Upgrade")) != mux.Protocol {
+	if n.alone || string(ctx.Request.Header.Peek("Upgrade")) != protocol.Mux {
 		return false
 	}
 	ctx.SetStatusCode(101)
 	ctx.Response.Header.Set("Connection", "Upgrade")
-	ctx.Response.Header.Set("Upgrade", mux.Protocol)
+	ctx.Response.Header.Set("Upgrade", protocol.Mux)
 	ctx.Hijack(func(c net.Conn) {
 		own := c.(interface{ UnsafeConn() net.Conn }).UnsafeConn() // Close of the hijacked connection does nothing
 		n.mu.Lock()
 		n.muxes++
 		n.mu.Unlock()
-		mux.NewConn(own, mux.Config{IdleTimeout: time.Minute, WriteTimeout: time.Minute, NewBatch: func() mux.Batch { return noBatch{} }, Serve: func(request, out []byte) []byte { return n.serveFrame(own, request, out) }}).Run()
+		n.serveMux(own)
 	})
 	return true
 }
 
+// serveMux answers each request on a mux in a goroutine of its own, so that tests can delay single ones.
+func (n *node) serveMux(c net.Conn) {
+	frames := protocol.NewFrameReader(c)
+	for {
+		stream, request, err := protocol.ReadFrame(frames)
+		if err != nil {
+			return
+		}
+		request = bytes.Clone(request)
+		go func() { _, _ = c.Write(protocol.AppendFrame(nil, stream, n.serveFrame(c, request))) }()
+	}
+}
+
 // serveFrame answers a request that arrived on a mux.
-func (n *node) serveFrame(over net.Conn, request, out []byte) []byte {
+func (n *node) serveFrame(over net.Conn, request []byte) []byte {
 	var ctx fasthttp.RequestCtx
 	ctx.Init2(over, nolog{}, false)
 	ctx.Request.Header.DisableNormalizing()
@@ -137,16 +149,10 @@ func (n *node) serveFrame(over net.Conn, request, out []byte) []byte {
 	}
 	ctx.SetUserValue(muxedConn, over)
 	n.serve(&ctx)
-	b := bytes.NewBuffer(out)
+	b := new(bytes.Buffer)
 	_, _ = ctx.Response.WriteTo(b) // memory accepts everything
 	return b.Bytes()
 }
-
-// noBatch accepts no requests.
-type noBatch struct{}
-
-func (noBatch) Take([]byte) bool    { return false }
-func (noBatch) Answer(func([]byte)) {}
 
 // muxedConn is the user value with the connection of a request that arrived on a mux.
 const muxedConn = "muxed"

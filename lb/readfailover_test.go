@@ -50,7 +50,7 @@ func (g *gate) wait() { g.waiting.Add(1); <-g.open }
 // patient returns a configuration in which no attempt of a read has a timeout, and no read waits behind another.
 func patient(nodes ...*node) lb.Config {
 	cfg := config(nodes...)
-	lb.Tune(&cfg).ShareNodes = false
+	lb.Tune(&cfg).MuxFrom = 0
 	lb.Tune(&cfg).ReadAttemptTimeout, cfg.BackendTimeout = time.Hour, time.Hour
 	return cfg
 }

@@ -108,10 +108,10 @@ func TestErrorsNameTheirCause(t *testing.T) {
 		status  int
 		want    string
 	}{
-		"closes":       {func(net.Conn) {}, nil, 502, "closed the connection before its answer was whole"},
+		"closes":       {func(net.Conn) {}, nil, 502, "closed the connection before its response was complete"},
 		"resets":       {func(c net.Conn) { _ = c.(*net.TCPConn).SetLinger(0) }, nil, 502, "reset the connection"},
-		"half a body":  {answer("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nab"), nil, 502, "closed the connection before its answer was whole"},
-		"another port": {answer("SSH-2.0-OpenSSH_9\r\n\r\n"), nil, 502, "answer is not valid HTTP/1.1: status line"},
+		"half a body":  {answer("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nab"), nil, 502, "closed the connection before its response was complete"},
+		"another port": {answer("SSH-2.0-OpenSSH_9\r\n\r\n"), nil, 502, "response is not valid HTTP/1.1: status line"},
 		"too slow": {func(c net.Conn) { _, _ = c.Read(make([]byte, 1)) }, func(cfg *lb.Config) { cfg.BackendTimeout = 300 * time.Millisecond },
 			504, "did not answer within 300ms (--backend-timeout)"},
 		"no connection": {nil, func(cfg *lb.Config) { cfg.HoldTimeout = 200 * time.Millisecond }, 503, "within 200ms (--hold-timeout)"},
@@ -166,7 +166,7 @@ func TestOtherProblemsAreLogged(t *testing.T) {
 	if _, err := try(client(t), "GET", p.url("/"), ""); err == nil {
 		t.Error("the client took half a response for complete")
 	}
-	const why = "the backend closed the connection before its answer was whole"
+	const why = "the backend closed the connection before its response was complete"
 	eventually(t, "the answer to be logged", func() bool {
 		access, err := os.ReadFile(cfg.AccessLog)
 		return err == nil && strings.Contains(string(access), "broken: "+why)

@@ -6,7 +6,7 @@ import (
 )
 
 // Reload replaces the configuration without closing a connection. Requests in progress keep the old settings. The listening
-// addresses and the number of workers cannot change. If Reload returns an error, nothing has changed.
+// addresses cannot change. If Reload returns an error, nothing has changed.
 func (b *Balancer) Reload(cfg Config) error {
 	b.reloading.Lock()
 	defer b.reloading.Unlock()
@@ -19,8 +19,6 @@ func (b *Balancer) Reload(cfg Config) error {
 		return fmt.Errorf("reload: admin cannot change from %q to %q: start the balancer again", old.Admin, cfg.Admin)
 	case cfg.TCP != old.TCP || cfg.ListenReplicas != old.ListenReplicas:
 		return errors.New("reload: tcp and listen-replicas cannot change: start the balancer again")
-	case cfg.Workers != old.Workers:
-		return fmt.Errorf("reload: workers cannot change from %d to %d: start the balancer again", old.Workers, cfg.Workers)
 	case cfg.Certs != old.Certs || cfg.TLS != old.TLS || cfg.Tokens != old.Tokens || cfg.Insecure != old.Insecure:
 		return errors.New("reload: insecure, certs, tls and tokens cannot change: start the balancer again")
 	}

@@ -80,7 +80,7 @@ func TestWriteRejectsOtherResponses(t *testing.T) {
 				return true
 			}})
 			cfg := config(k.nodes...)
-			lb.Tune(&cfg).ShareNodes = false // without a mux: see TestMuxRejectsOtherResponses
+			lb.Tune(&cfg).MuxFrom = 0 // without a mux: see TestMuxRejectsOtherResponses
 			p := k.start(t, cfg)
 			if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
 				t.Errorf("got %+v", r)
@@ -107,7 +107,7 @@ func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
 				k.fail(k.nodes[0], fault{before: hang})
 			}
 			cfg := config(k.nodes...)
-			cfg.BackendTimeout, lb.Tune(&cfg).ShareNodes = 10*deadline, false // each write has its own connection
+			cfg.BackendTimeout, lb.Tune(&cfg).MuxFrom = 10*deadline, 0 // each write has its own connection
 			p := k.start(t, cfg)
 			var answers []<-chan reply
 			for i := range 20 {

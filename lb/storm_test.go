@@ -153,7 +153,6 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 	roll := func(n int) int { mu.Lock(); defer mu.Unlock(); return dice.IntN(n) }
 	k.storm(roll)
 	cfg := config(k.nodes...)
-	cfg.Workers = 2
 	p := k.start(t, cfg)
 
 	over := make(chan struct{})
@@ -184,7 +183,7 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 			k.elect(k.nodes[roll(3)], uint64(3+round))
 		case 1:
 			cfg.BackendConns, cfg.Limits.HeaderBytes = []int{4, 8, 1024}[roll(3)], []int{4096, 16 << 10}[roll(2)]
-			lb.Tune(&cfg).ShareNodes = roll(3) > 0
+			lb.Tune(&cfg).MuxFrom = roll(3)
 			if err := p.Reload(sameListeners(p, cfg)); err != nil {
 				t.Error(err)
 			}
@@ -212,10 +211,7 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 		s := p.Status()
 		return s.Requests.InFlight == 0 && s.Session.InFlight == 0 && s.Clients.Open == 0 && len(p.Audit()) == 0
 	})
-	worked, returned := p.Worked()
-	shared, left := p.SharedReads()
-	t.Logf("event loops answered %d requests, and %d continued in goroutines; %d used muxes; %d shared a connection, %d lost it; %+v", worked, returned, p.Muxed(), shared, left, p.Status().Session)
-	if worked == 0 || returned == 0 || p.Muxed() == 0 || shared == 0 {
+	if p.Muxed() == 0 || p.MuxedReads() == 0 {
 		t.Error("not all paths were tested")
 	}
 }
@@ -237,19 +233,19 @@ func TestRunEndsDespiteAHungMux(t *testing.T) {
 				return false
 			}})
 			cfg := config(k.nodes...)
-			cfg.Workers, cfg.DrainTimeout = 1, 10*time.Millisecond
+			lb.AlwaysMux(&cfg)
+			cfg.DrainTimeout = 10 * time.Millisecond
 			if !leaves {
 				cfg.BackendTimeout, cfg.HoldTimeout, cfg.DrainTimeout = 5*time.Second, 5*time.Second, deadline/2
 			}
 			p := k.start(t, cfg)
 			c := dial(t, p.Addr())
-			p.writesMuxed(t, c)
+			eventually(t, "muxes", p.HasMuxes)
 			write(t, c, "PUT /kv/hang HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 			<-came
 			if leaves {
 				_ = c.(*net.TCPConn).SetLinger(0)
 				_ = c.Close()
-				eventually(t, "the client to be forgotten", func() bool { return p.Status().Clients.Open == 0 })
 			} else if a := readAnswer(t, bufio.NewReader(c), http.MethodPut); a.header.Get("Dengine-Outcome") != "unknown" {
 				t.Errorf("%+v", a)
 			}
@@ -263,21 +259,5 @@ func TestRunEndsDespiteAHungMux(t *testing.T) {
 				t.Errorf("Run: %v", p.err)
 			}
 		})
-	}
-}
-
-// writesMuxed sends writes over c until an event loop sends them over a mux.
-func (p *proxy) writesMuxed(t *testing.T, c net.Conn) {
-	t.Helper()
-	r := bufio.NewReader(c)
-	for inRow := 0; inRow < 3; {
-		worked, muxed := p.worked(), p.Muxed()
-		write(t, c, plainPut(fmt.Sprintf("/kv/warm%d-%d", worked, muxed)))
-		if a := readAnswer(t, r, http.MethodPost); a.status != http.StatusOK {
-			t.Fatalf("%+v", a)
-		}
-		if inRow++; p.worked() == worked || p.Muxed() == muxed {
-			inRow = 0
-		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -208,7 +209,6 @@ func TestHeadAndEmptyAnswers(t *testing.T) {
 		}
 	})
 	cfg := foreign(t, addr)
-	cfg.Workers = 0
 	p := start(t, cfg)
 	p.settled(t, 1, addr)
 	c := client(t)
@@ -222,12 +222,13 @@ func TestHeadAndEmptyAnswers(t *testing.T) {
 		t.Errorf("304: %q", got)
 	}
 	const early, hints = " /early HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
+	date := regexp.MustCompile("Date: .*\r\n")
 	for request, want := range map[string]string{
 		"GET" + early: hints + "HTTP/1.1 200",
 		"GET" + strings.Replace(early, "1.1", "1.0", 1):        "HTTP/1.1 200",
 		"GET /204 HTTP/1.1\r\nHost: x\r\n\r\n" + "GET" + early: "HTTP/1.1 204",
 	} {
-		if got := raw(t, p.Addr(), request); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "\r\n\r\nok") {
+		if got := date.ReplaceAllString(raw(t, p.Addr(), request), ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "\r\n\r\nok") {
 			t.Errorf("%q: %q", request, got)
 		}
 	}

@@ -1,12 +1,10 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -15,22 +13,19 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/connlimit"
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/roster"
 	"github.com/dengine/dengine/node/internal/disk/backup"
-	"github.com/valyala/fasthttp"
 	"github.com/valyala/fasthttp/fasthttpadaptor"
 	"go.uber.org/zap"
 )
 
 // adminServer serves the requests of package admin, on the socket in the data directory and on Config.AdminListen.
 type adminServer struct {
-	*fasthttp.Server
 	node    *Node
-	ports   []net.Listener
+	servers []*httpserver.Server
 	serving sync.WaitGroup
 }
 
@@ -40,14 +35,18 @@ func openAdmin(n *Node) (*adminServer, error) {
 	if err != nil {
 		return nil, err
 	}
-	log, conns := n.log.Named("admin"), connlimit.ForAdmins(connlimit.Files())
-	a := &adminServer{node: n, ports: []net.Listener{httpserver.LimitConns(socket, conns, nil, certs.Off, log)}}
+	log := n.log.Named("admin")
+	config := httpserver.OperatorConfig{Conns: connlimit.ForAdmins(connlimit.Files())}
+	a := &adminServer{node: n, servers: []*httpserver.Server{httpserver.NewForOperators(socket, config, log)}}
 	if n.cfg.AdminListen != "" {
 		port, err := net.Listen("tcp", n.cfg.AdminListen)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("open the admin port: %w", err), socket.Close())
 		}
-		a.ports = append(a.ports, httpserver.LimitConns(port, conns, n.security.Certs.Server(), n.security.TLS, log))
+		config.Hosts = n.security.API.Hosts // no website can reach the socket
+		config.TLS = n.security.Certs.Server()
+		config.Mode = n.security.TLS
+		a.servers = append(a.servers, httpserver.NewForOperators(port, config, log))
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+admin.PathMembers, func(w http.ResponseWriter, _ *http.Request) { answerAdmin(w, http.StatusOK, n.Members()) })
@@ -57,10 +56,10 @@ func openAdmin(n *Node) (*adminServer, error) {
 		return n.TransferLeadership(ctx, r.URL.Query().Get("to"))
 	}))
 	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
-	a.Server = httpserver.NewForOperators(httpserver.LimitsForOperators(n.security.API.Hosts), log, onlyAdmins(n.security.Tokens, fasthttpadaptor.NewFastHTTPHandler(mux)))
-	for _, ln := range a.ports {
+	handler := httpserver.OperatorHandler(onlyAdmins(n.security.Tokens, fasthttpadaptor.NewFastHTTPHandler(mux)))
+	for _, server := range a.servers {
 		a.serving.Go(func() {
-			if err := a.Serve(ln); err != nil && !n.closing.Load() {
+			if err := server.Serve(handler); err != nil {
 				n.Fail(fmt.Errorf("the admin port failed: %w", err))
 			}
 		})
@@ -73,13 +72,13 @@ func (a *adminServer) close(limit time.Duration) {
 	if a == nil {
 		return
 	}
-	for _, ln := range a.ports {
-		_ = ln.Close()
-	}
-	a.serving.Wait() // otherwise, ShutdownWithContext would count the ports as open connections, and wait for 100 ms
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	_ = a.ShutdownWithContext(ctx)
+	for _, server := range a.servers {
+		_ = server.Shutdown(ctx) // the clients that remain lose their connections
+		_ = server.Close()
+	}
+	a.serving.Wait()
 	_ = os.Remove(filepath.Join(a.node.dir.Path, admin.Socket)) // if this fails, the next start removes the socket
 }
 
@@ -118,34 +117,13 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 		answerAdmin(w, http.StatusServiceUnavailable, &admin.Error{Code: "not_ready", Message: a.node.Explain("this node cannot take a backup now", err)})
 		return
 	}
-	out := backupWriter{w, http.NewResponseController(w), a.node.ctx}
-	defer context.AfterFunc(a.node.ctx, func() { _ = out.SetWriteDeadline(time.Unix(1, 0)) })() // a slow client must not delay Close
 	w.Header().Set("Content-Type", "application/octet-stream")
-	_ = out.Flush() // from now on, each Write sends its data instead of keeping them in memory
-	if err := backup.Write(a.node.ctx, out, a.node.dir.Identity().Lineage(), view); err != nil {
+	_ = http.NewResponseController(w).Flush() // from now on, each Write sends its data instead of keeping them in memory
+	if err := backup.Write(a.node.ctx, w, a.node.dir.Identity().Lineage(), view); err != nil {
 		a.node.log.Info("a backup failed", zap.Uint64("index", view.Index()), zap.Error(err))
 		panic(http.ErrAbortHandler)
 	}
 	a.node.log.Info("a backup was taken", zap.Uint64("index", view.Index()), zap.Int("keys", view.Len()))
-}
-
-// backupWriter sends a backup to a client. The time limit applies to each Write, because a long backup can take hours.
-type backupWriter struct {
-	io.Writer
-	*http.ResponseController
-	ctx context.Context // ends when the node does
-}
-
-// partTimeout is how long a client may take to receive the data of one Write, which are at most 256 KiB.
-const partTimeout = 30 * time.Second
-
-// Write implements io.Writer.
-func (w backupWriter) Write(p []byte) (int, error) {
-	err := w.SetWriteDeadline(time.Now().Add(partTimeout))
-	if err = cmp.Or(err, w.ctx.Err()); err != nil {
-		return 0, err
-	}
-	return w.Writer.Write(p)
 }
 
 // answerAdmin writes v as JSON. It ignores errors, because they only mean that the client has disconnected.

@@ -11,7 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/mux"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -26,12 +27,12 @@ func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
 	if err := conn.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
 		c.t.Fatal(err)
 	}
-	if _, err := io.WriteString(conn, "GET /dengine/writes HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-writes\r\n\r\n"); err != nil {
+	if _, err := io.WriteString(conn, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"); err != nil {
 		c.t.Fatal(err)
 	}
-	r := mux.NewReader(conn)
+	r := protocol.NewFrameReader(conn)
 	resp, err := http.ReadResponse(r, nil)
-	if err != nil || resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != "dengine-writes" {
+	if err != nil || resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != "dengine-mux" {
 		c.t.Fatalf("%+v, %v", resp, err)
 	}
 	return conn, r
@@ -46,7 +47,7 @@ func framed(number uint32, request string) []byte {
 // readMuxed reads the next response, and returns it with the number of its request.
 func (c *cluster) readMuxed(r *bufio.Reader) (uint32, response) {
 	c.t.Helper()
-	number, block, err := mux.ReadFrame(r)
+	number, block, err := protocol.ReadFrame(r)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -95,10 +96,10 @@ func TestMuxedWrites(t *testing.T) {
 	if again.status != 200 || again.header.Get("Idempotency-Replayed") != "true" || again.header.Get("Dengine-Index") != seen[7].header.Get("Dengine-Index") {
 		t.Errorf("the retry got %+v, and the first copy %+v", again, seen[7])
 	}
-	if _, err := conn.Write(framed(0, "GET /dengine/writes HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-writes\r\n\r\n")); err != nil {
+	if _, err := conn.Write(framed(0, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
-	if _, a := c.readMuxed(r); a.status != 426 {
+	if _, a := c.readMuxed(r); a.status != protocol.StatusSendAlone {
 		t.Errorf("an upgrade within a shared connection: %+v", a)
 	}
 	f := c.others(l)[0]
@@ -109,7 +110,7 @@ func TestMuxedWrites(t *testing.T) {
 	if _, a := c.readMuxed(r); a.status != 503 || a.code() != "not_leader" || a.header.Get("Dengine-Outcome") != "not-applied" {
 		t.Errorf("at a follower: %+v", a)
 	}
-	if a := c.do("GET", c.api(l, "/dengine/writes"), ""); a.status != 426 || a.code() != "upgrade_required" {
+	if a := c.do("GET", c.api(l, "/dengine/mux"), ""); a.status != 426 || a.code() != "upgrade_required" {
 		t.Errorf("without Upgrade: %+v", a)
 	}
 }
@@ -137,7 +138,7 @@ func TestCloseEndsMuxedConnections(t *testing.T) {
 		t.Errorf("Close took %v", took)
 	}
 	for {
-		_, block, err := mux.ReadFrame(r)
+		_, block, err := protocol.ReadFrame(r)
 		if err != nil {
 			break
 		}
@@ -153,7 +154,10 @@ func TestCloseEndsMuxedConnections(t *testing.T) {
 // Each write that came over a muxed connection gets its own response, also if many share a log entry.
 func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts10s)
+	c := startCluster(t, 3, timeouts10s, func(cfg *node.Config) { // the writes need several entries
+		cfg.MaxValueBytes = 1000
+		cfg.MaxEntryBytes = 20_000
+	})
 	l := c.leader()
 	session := c.openSession(l)
 	conn, r := c.dialMux(l)
@@ -164,7 +168,7 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 		if n%10 == 0 {
 			lines = fmt.Sprintf("Idempotency-Key: k%d\r\n", n)
 		}
-		value := fmt.Sprint(n)
+		value := fmt.Sprintf("%01000d", n)
 		all = append(all, framed(uint32(n), fmt.Sprintf("PUT /kv/f%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\n%sContent-Length: %d\r\n\r\n%s", n, session, n, lines, len(value), value))...)
 	}
 	if _, err := conn.Write(all); err != nil {
@@ -172,12 +176,42 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	}
 	for range writes {
 		n, a := c.readMuxed(r)
-		if a.status != 200 || a.body != "{}" || a.header.Get("Date") != "" {
+		if a.status != 200 || a.body != "{}" {
 			t.Errorf("%d: %+v", n, a)
 		}
 		got := c.do("GET", c.api(l, fmt.Sprintf("/kv/f%d", n)), "")
-		if got.header.Get("ETag") != a.header.Get("ETag") || got.header.Get("Dengine-Writes") != a.header.Get("Dengine-Writes") || got.body != fmt.Sprintf(`{"value":"%d"}`, n) {
+		if got.header.Get("ETag") != a.header.Get("ETag") || got.header.Get("Dengine-Writes") != a.header.Get("Dengine-Writes") || got.body != fmt.Sprintf(`{"value":"%01000d"}`, n) {
 			t.Errorf("write %d got the response %+v, and the key is %+v", n, a, got)
+		}
+	}
+}
+
+// A mux carries reads of short values. All other reads get the status that makes the balancer send
+// them alone, and none of them breaks the mux.
+func TestMuxedReads(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, timeouts10s)
+	l := c.leader()
+	c.do("PUT", c.api(l, "/kv/short"), "x")
+	c.do("PUT", c.api(l, "/kv/long"), strings.Repeat("x", 100_000))
+	c.do("PUT", c.api(l, "/kv/escaped"), strings.Repeat("\x01", 16_000))
+	conn, r := c.dialMux(c.others(l)[0])
+	for request, want := range map[string]int{
+		"GET /kv/short HTTP/1.1":                                     200,
+		"GET /kv/none HTTP/1.1":                                      404,
+		"GET /kv/short?a HTTP/1.1":                                   400,
+		"GET /kv/long HTTP/1.1":                                      protocol.StatusSendAlone,
+		"GET /kv/escaped HTTP/1.1":                                   protocol.StatusSendAlone,
+		"GET /kv HTTP/1.1":                                           protocol.StatusSendAlone,
+		"HEAD /kv/short HTTP/1.1":                                    protocol.StatusSendAlone,
+		"GET /kv/short HTTP/1.1\r\nDengine-Min-Index: 1000000":       protocol.StatusSendAlone,
+		"GET /kv/short?" + strings.Repeat("<", 15_000) + " HTTP/1.1": protocol.StatusSendAlone,
+	} {
+		if _, err := conn.Write(framed(0, request+"\r\nHost: x\r\n\r\n")); err != nil {
+			t.Fatal(err)
+		}
+		if _, a := c.readMuxed(r); a.status != want {
+			t.Errorf("%.40q: status = %d, want %d", request, a.status, want)
 		}
 	}
 }

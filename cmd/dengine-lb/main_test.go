@@ -146,9 +146,9 @@ func TestBadSettings(t *testing.T) {
 
 func TestCheckPrintsTheSettings(t *testing.T) {
 	t.Parallel()
-	p := start(t, "--check", "--backend", "http=127.0.0.1:1", "--hold-timeout", "3s", "--read-your-writes")
+	p := start(t, "--check", "--backend", "http=127.0.0.1:1", "--hold-timeout", "3s")
 	code, out := p.wait(t)
-	if code != 0 || !strings.Contains(out, `"http=127.0.0.1:1"`) || !strings.Contains(out, `hold_timeout = "3s"`) || !strings.Contains(out, "read_your_writes = true") || strings.Contains(out, "8081") {
+	if code != 0 || !strings.Contains(out, `"http=127.0.0.1:1"`) || !strings.Contains(out, `hold_timeout = "3s"`) || strings.Contains(out, "8081") {
 		t.Errorf("exit %d, %q", code, out)
 	}
 	p = start(t, "--check", "--tcp", "a:1", "--health-port", "8008", "b:1")

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node"
-	"github.com/dengine/dengine/node/httpapi"
 )
 
 // queue stores each job under a key that starts with "job/" and the time, so that the keys are in the order of arrival.
@@ -35,7 +34,7 @@ func (q queue) add(w http.ResponseWriter, r *http.Request) {
 		Key:   fmt.Appendf(nil, "job/%020d/%s", time.Now().UnixNano(), rand.Text()),
 		Value: job,
 		// The job is part of the identity, so that two different jobs with the same Idempotency-Key are both added.
-		Identity: node.Identity{Key: []byte(r.Header.Get(httpapi.HeaderIdempotencyKey)), Scope: job},
+		Identity: node.Identity{Key: []byte(r.Header.Get("Idempotency-Key")), Scope: job},
 	})
 	switch {
 	case err == nil, errors.Is(err, node.ErrKeyReused): // reused: an earlier request has added the job, with an earlier time in its key
@@ -79,13 +78,13 @@ func (q queue) take(ctx context.Context) (*node.Item, error) {
 // fail sends an error response, with the outcome of the request. If the outcome is not-applied, dengine-lb sends the request again
 // to the next leader, so that the client does not see the error.
 func (q queue) fail(w http.ResponseWriter, err error) {
-	status, outcome := http.StatusServiceUnavailable, httpapi.OutcomeNotApplied
+	status, outcome := http.StatusServiceUnavailable, "not-applied"
 	switch {
 	case errors.Is(err, node.ErrUnknown):
-		status, outcome = http.StatusGatewayTimeout, httpapi.OutcomeUnknown
+		status, outcome = http.StatusGatewayTimeout, "unknown"
 	case errors.Is(err, node.ErrBadInput): // another leader would reject the request too
 		status = http.StatusBadRequest
 	}
-	w.Header().Set(httpapi.HeaderOutcome, outcome)
+	w.Header().Set("Dengine-Outcome", outcome)
 	http.Error(w, err.Error(), status)
 }

@@ -19,14 +19,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
 
 // unauthorized returns the error for a request that needs a token, or a different one.
 func unauthorized(format string, args ...any) error {
-	return &http1.Problem{Status: http.StatusUnauthorized, Code: "unauthorized", Message: fmt.Sprintf(format, args...)}
+	return &protocol.Problem{Status: http.StatusUnauthorized, Code: "unauthorized", Message: fmt.Sprintf(format, args...)}
 }
 
 // Right is a kind of operation that tokens allow.
@@ -69,7 +69,7 @@ func (t *Token) Allows(right Right, key []byte) bool {
 	return false
 }
 
-// Check returns an error, which is an http1.Problem, unless the token has a right. The parameters are those of Allows.
+// Check returns an error, which is a protocol.Problem, unless the token has a right. The parameters are those of Allows.
 func (t *Token) Check(right Right, key []byte) error {
 	if t.Allows(right, key) {
 		return nil
@@ -81,7 +81,7 @@ func (t *Token) Check(right Right, key []byte) error {
 	if t.Name == Anonymous {
 		return unauthorized("the request has no token, and needs the right %s: send Authorization: Bearer dng_…", missing)
 	}
-	return &http1.Problem{
+	return &protocol.Problem{
 		Status: http.StatusForbidden, Code: "forbidden",
 		Message: fmt.Sprintf("the token %s lacks the right %s: add it to the line of %[1]s in the tokens file", t.Name, missing),
 	}
@@ -110,7 +110,7 @@ func (t *Tokens) Find(authorization []byte) (*Token, error) {
 }
 
 // CheckAdmin returns the error for a request with this Authorization header, unless its token has the right Admin.
-func (t *Tokens) CheckAdmin(authorization []byte) (p *http1.Problem) {
+func (t *Tokens) CheckAdmin(authorization []byte) (p *protocol.Problem) {
 	token, err := t.Find(authorization)
 	if err == nil {
 		err = token.Check(Admin, nil)

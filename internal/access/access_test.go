@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 	"go.uber.org/zap"
 )
 
@@ -238,7 +238,7 @@ func BenchmarkFind(b *testing.B) {
 
 // codeOf returns the code of the HTTP response to an error, or "" if there is none.
 func codeOf(err error) string {
-	if p := (*http1.Problem)(nil); errors.As(err, &p) {
+	if p := (*protocol.Problem)(nil); errors.As(err, &p) {
 		return p.Code
 	}
 	return ""

@@ -28,7 +28,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 )
 
 // Paths of the requests.
@@ -42,7 +42,7 @@ const (
 const Socket = "admin.sock"
 
 // Error is the response to a request that the node rejects.
-type Error = http1.Problem
+type Error = protocol.Problem
 
 // CodeNotAMember is the error code of a request that names an unknown member.
 const CodeNotAMember = "not_a_member"

@@ -35,8 +35,8 @@ func ClientOf(c net.Conn) *Client {
 
 // Holder serves a connection.
 type Holder interface {
-	// CloseSoon closes the connection, or makes the goroutine or event loop that serves it do so. The connection may have been
-	// closed before.
+	// CloseSoon closes the connection, or makes the goroutine that serves it do so. The connection may
+	// have been closed before.
 	CloseSoon()
 }
 

@@ -21,8 +21,7 @@ func Files() int {
 }
 
 // ForClients returns how many of files may be client connections, and in a proxy also backend connections. The rest is
-// for the two other ports (ForOthers) and for the process itself: its log, its peers and its health checks. A connection
-// that moves between the server and an event loop also needs a second descriptor for a moment.
+// for the two other ports (ForOthers) and for the process itself: its log, its peers and its health checks.
 func ForClients(files int) int { return files - min(files/3, 1024) - 2*ForOthers(files) }
 
 // ForOthers returns how many connections a port may have that is not for clients. Such ports serve operators, health

@@ -90,20 +90,11 @@ func (l *Listener) Open() int {
 func (l *Listener) Evicted() uint64 { return l.evicted.Load() }
 
 // Accept implements net.Listener. It returns an error only if the port is closed, or can never accept again.
-func (l *Listener) Accept() (c net.Conn, err error) {
-	err = l.Retry(func() error {
-		c, err = l.Listener.Accept()
-		return err
-	})
-	return c, err
-}
-
-// Retry calls accept until it succeeds or fails for good. Servers use it that do not accept with Accept.
-func (l *Listener) Retry(accept func() error) error {
+func (l *Listener) Accept() (net.Conn, error) {
 	for {
-		err := accept()
+		c, err := l.Listener.Accept()
 		if err == nil || !temporary(err) {
-			return err
+			return c, err
 		}
 		if outOfResources(err) {
 			l.warn(tooMany, err)

@@ -10,14 +10,30 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/valyala/fasthttp"
 )
 
-const limit = 1 << 10
+const limit = 4 << 10
 
-// The golden cases: what Read returns for a head, or the status of its Problem. Most invalid heads are in package httpserver,
+// read lets fasthttp parse a head, and checks it. closes reports whether the connection ends after it.
+func read(in string) (h http1.Head, closes bool, p *protocol.Problem) {
+	if p := http1.CheckProtocol([]byte(in)); p != nil {
+		return h, true, p
+	}
+	var parsed fasthttp.RequestHeader
+	parsed.DisableNormalizing()
+	if err := parsed.Read(bufio.NewReaderSize(strings.NewReader(in), limit)); err != nil {
+		return h, true, protocol.BadRequest(err.Error())
+	}
+	p = h.Check(&parsed)
+	return h, parsed.ConnectionClose(), p
+}
+
+// The golden cases: what Check makes of a head, or the status of its Problem. Most invalid heads are in package httpserver,
 // whose tests send them to real ports.
-func TestRead(t *testing.T) {
+func TestCheck(t *testing.T) {
 	t.Parallel()
 	const get = "GET /a HTTP/1.1\r\nHost: x\r\n"
 	for in, want := range map[string]string{
@@ -33,33 +49,31 @@ func TestRead(t *testing.T) {
 		"GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n":             "GET /a , length -2, HTTP/1.0",
 		"PATCH /\xc3\xa4?b=%20'<>\" HTTP/1.1\r\nhost: [::1]:80\r\n\r\n": "PATCH /\xc3\xa4?b=%20'<>\" [::1]:80, length -2",
 		"OPTIONS * HTTP/1.1\r\nHost: a-b.c_d\r\n\r\n":                   "OPTIONS * a-b.c_d, length -2",
-		get + "A: " + strings.Repeat("a", limit):                        "431",
-		get + strings.Repeat("A:\r\n", 250):                             "431",
+		get + strings.Repeat("A:\r\n", 250) + "\r\n":                             "431",
 		"GET /a HTTP/1.1\nHost: x\n\n":                                  "400",
-		"GET /a HTTP/1.1\nHost: x\r\n\r\n":                              "400",
+		get + "A: b\nC: d\r\n\r\n":                                      "400",
+		get + "A: b\r\n c\r\n\r\n":                                      "400",
+		get + "A b: c\r\n\r\n":                                          "400",
 		"GET  /a HTTP/1.1\r\nHost: x\r\n\r\n":                           "400",
 		"GET /a b HTTP/1.1\r\nHost: x\r\n\r\n":                          "400",
 		"GET /a\r\nHost: x\r\n\r\n":                                     "400",
 		"GET\r\n\r\n":                                                   "400",
 		"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n":                              "505 HTTP/2",
 		"\x16\x03\x01\x02\x00":                                          "400 TLS",
-		"get / HTTP/1.1\r\n":                                            "501",
+		"get / HTTP/1.1\r\nHost: x\r\n\r\n":                             "501",
 	} {
-		var h http1.Head
-		whole, p := h.Read([]byte(in), limit)
+		h, closes, p := read(in)
 		got := ""
 		switch {
 		case p != nil:
 			warning, _, _ := strings.Cut(strings.TrimPrefix(p.Warning, "a client speaks "), ",")
 			got = strings.TrimSpace(fmt.Sprint(p.Status, " ", warning))
-		case !whole:
-			got = "part"
 		default:
 			got = fmt.Sprintf("%s %s %s, length %d", h.Method, h.Target, h.Host, h.Length)
-			if h.HTTP10 {
+			if h.IsHTTP10 {
 				got += ", HTTP/1.0"
 			}
-			if h.Close {
+			if closes {
 				got += ", closes"
 			}
 			if h.Upgrade != nil {
@@ -75,17 +89,6 @@ func TestRead(t *testing.T) {
 	}
 }
 
-func TestReadNeedsMoreData(t *testing.T) {
-	t.Parallel()
-	in := []byte("PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
-	for n := range in {
-		var h http1.Head
-		if whole, p := h.Read(in[:n], limit); whole || p != nil {
-			t.Errorf("%q: whole %v, %+v", in[:n], whole, p)
-		}
-	}
-}
-
 func TestHost(t *testing.T) {
 	t.Parallel()
 	for host, valid := range map[string]bool{
@@ -93,67 +96,14 @@ func TestHost(t *testing.T) {
 		"": false, ":80": false, "<script>": false, `a"b`: false, "user@shop": false, `a\b`: false, "a|b": false, "a^b": false, "{a}": false, "a'b": false, "a b": false,
 		"a/b": false, "a,b": false, "a:b": false, "::1": false, "[::1": false, "[a]": false, "[::1]80": false, "[fe80::1%25eth0]": false, "a:1:2": false, "a%41": false,
 	} {
-		var h http1.Head
-		_, p := h.Read([]byte("GET / HTTP/1.1\r\nHost: "+host+"\r\n\r\n"), limit)
+		_, _, p := read("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n")
 		if (p == nil) != valid {
 			t.Errorf("%q: %+v, want valid %v", host, p, valid)
 		}
 	}
 }
 
-// Fields finds all valid header lines.
-func TestFields(t *testing.T) {
-	t.Parallel()
-	const block = "A: b\r\nC-1_x:d\r\nE: \t f:g \t\r\nH:\r\n!#$%&'*+.^`|~: \x80\t!\r\n\r\nI: j\r\n"
-	found, s := "", http1.Fields{Rest: []byte(block)}
-	for s.Next() {
-		found += fmt.Sprintf("%s=%s;", s.Name, s.Value)
-	}
-	if want := "A=b;C-1_x=d;E=f:g;H=;!#$%&'*+.^`|~=\x80\t!;"; found != want || s.Bad {
-		t.Errorf("got %q, bad %v", found, s.Bad)
-	}
-}
-
-// A Head that has read another request before reads each request as a new Head does.
-func TestRepeatedLines(t *testing.T) {
-	t.Parallel()
-	var requests []string
-	for _, line := range []string{"GET /a HTTP/1.1\r\n", "PUT /b?c HTTP/1.1\r\n", "GET /abcdefgh%20 HTTP/1.1\r\n", "GET /abcd+efghijk HTTP/1.1\r\n", "GET http://x/ HTTP/1.1\r\n", "GET /a HTTP/1.0\r\n", "GET /a HTTP/1.1\n", "\r\nGET /a HTTP/1.1\r\n"} {
-		for _, fields := range []string{
-			"Host: x\r\n\r\n", "Host: x\r\nConnection: close\r\n\r\n", "Host: y\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nEmpty:\r\n\r\n", "\r\n",
-			"Host: x\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\nabc", "Host: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "Host: x\r\n", "Host: x\r\nA: b\n\r\n",
-		} {
-			requests = append(requests, line+fields)
-		}
-	}
-	read := func(h *http1.Head, in string) string {
-		b := []byte(in)
-		whole, p := h.Read(b, limit)
-		if p != nil || !whole {
-			return fmt.Sprint(whole, p)
-		}
-		if h.Plain == strings.ContainsAny(string(h.Target), "%+") {
-			t.Errorf("%q: plain is %v", in, h.Plain)
-		}
-		parts := fmt.Sprintf("%q %q %q %q %q %d %v %v %v %d", h.Method, h.Target, h.Host, h.Upgrade, h.Fields, h.Length, h.HTTP10, h.Close, h.Expects, h.Size)
-		clear(b)
-		if h.Host != nil && h.Host[0] != 0 || len(h.Fields) > 0 && h.Fields[0].Name[0] != 0 {
-			t.Errorf("%q: the fields do not belong to the data", in)
-		}
-		return parts
-	}
-	for _, before := range requests {
-		for _, next := range requests {
-			var used http1.Head
-			read(&used, before)
-			if got, want := read(&used, next), read(new(http1.Head), next); got != want {
-				t.Errorf("%q after %q: got %s, want %s", next, before, got, want)
-			}
-		}
-	}
-}
-
-// Whatever Read accepts, the parser of the standard library reads as the same request.
+// Whatever Check accepts, the parser of the standard library reads as the same request.
 func FuzzRead(f *testing.F) {
 	for _, in := range []string{
 		"GET /a?b#c HTTP/1.1\r\nHost: x\r\n\r\n", "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nConnection: close\r\n\r\nabc", "\r\nGET http://x/a HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -162,12 +112,12 @@ func FuzzRead(f *testing.F) {
 		f.Add([]byte(in))
 	}
 	f.Fuzz(func(t *testing.T, in []byte) {
-		var h http1.Head
-		if whole, p := h.Read(in, limit); !whole || p != nil {
+		h, _, p := read(string(in))
+		if p != nil {
 			return
 		}
 		if h.Length > 0 { // the other reader wants the body as well
-			in = append(bytes.Clone(in[:h.Size]), make([]byte, min(h.Length, limit))...)
+			in = append(bytes.Clone(in), make([]byte, min(h.Length, limit))...)
 		}
 		want, err := fuzzing.ReadRequest(bufio.NewReader(bytes.NewReader(bytes.TrimLeft(in, "\r\n"))))
 		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, fuzzing.ErrMalformed) && h.Length == http1.Chunked {

@@ -35,7 +35,7 @@ func FuzzServer(f *testing.F) {
 	s := start(f, small(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			if _, err := x.Buffer(1 << 20); err != nil {
-				x.Refuse(httpserver.ReadProblem(err, small()), "")
+				x.Refuse(httpserver.ReadProblem(err, new(small())))
 				return
 			}
 			mu.Lock()
@@ -45,7 +45,7 @@ func FuzzServer(f *testing.F) {
 		}
 	})
 	f.Fuzz(func(t *testing.T, in []byte) {
-		if bytes.Contains(in, []byte(" /quick")) || bytes.Contains(in, []byte(" /wait")) || bytes.Contains(in, []byte(" /later")) || bytes.Contains(in, []byte(" /big")) {
+		if bytes.Contains(in, []byte(" /quick")) || bytes.Contains(in, []byte(" /wait")) || bytes.Contains(in, []byte(" /big")) {
 			return // the test server answers these in other ways
 		}
 		mu.Lock()

@@ -63,7 +63,7 @@ func TestBusyConnectionsStay(t *testing.T) {
 	one, other := s.dial(t), s.dial(t)
 	one.send(waitGet)
 	<-s.waits
-	other.send(laterGet)
+	other.send(waitGet)
 	<-s.waits
 	more := s.dial(t)
 	if got, err := io.ReadAll(more); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 503") || !strings.Contains(string(got), `"too_many_connections"`) {
@@ -83,7 +83,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 	s := start(t, l)
 	for range 5 {
 		var all []*client
-		for _, request := range []string{waitGet, laterGet, slowGet} {
+		for _, request := range []string{waitGet, waitGet, slowGet} {
 			c := s.dial(t)
 			c.send(request)
 			all = append(all, c)
@@ -114,7 +114,7 @@ func TestTimeouts(t *testing.T) {
 	for i := range 7 { // seven seconds, longer than the idle timeout
 		used.send(quickGet)
 		used.want("quick")
-		if i%4 == 0 { // its buffers are freed in the meantime
+		if i%4 == 0 {
 			rests.send(quickGet)
 			rests.want("quick")
 		}
@@ -259,7 +259,7 @@ func TestWaitingConnectionsAreLimited(t *testing.T) {
 	}
 	other.send("x")
 	other.want("served /put " + repeat("x", 60000))
-	s.Cut()
+	_ = s.Close()
 	harness.Eventually(t, "no reserved memory", func() error {
 		if st := s.Stats(); st.Open+int(st.Memory) > 0 {
 			return fmt.Errorf("%+v", st)

@@ -1,15 +1,16 @@
 package httpserver
 
 import (
+	"cmp"
 	"errors"
-	"net"
+	"fmt"
 	"net/netip"
+	"os"
 	"slices"
-	"strconv"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
 )
 
@@ -43,7 +44,7 @@ func DefaultLimits() Limits {
 		BodyTimeout:   30 * time.Second,
 		IdleTimeout:   75 * time.Second,
 		WriteTimeout:  30 * time.Second,
-		Conns:         65536,
+		Conns:         16384, // idle, they take 300 MiB, or 600 MiB with TLS
 	}
 }
 
@@ -53,36 +54,75 @@ var (
 	errEvicted  = errors.New("the connection is being closed to make room for others")
 )
 
-// ReadProblem returns the response to a request that could not be read because of err. It names the limit that was exceeded,
-// like the settings.
-func ReadProblem(err error, l Limits) *http1.Problem {
-	var small *fasthttp.ErrSmallBuffer
-	var netErr net.Error
+// check makes head the view of a parsed request, and returns an error if it must be rejected.
+func (l *Limits) check(head *http1.Head, parsed *fasthttp.RequestHeader) *protocol.Problem {
+	if p := head.Check(parsed); p != nil {
+		return p
+	}
+	if head.Size > l.HeaderBytes {
+		return headerTooLarge(l.HeaderBytes)
+	}
+	if head.Length > l.BodyBytes {
+		return BodyTooLarge(l.BodyBytes)
+	}
+	return l.Hosts.Check(head.Host)
+}
+
+// ReadProblem returns the response to a request that could not be read because of err. It names the
+// limit that was exceeded, like the settings.
+func ReadProblem(err error, l *Limits) *protocol.Problem {
 	switch {
-	case errors.As(err, &small):
-		return http1.TooLarge(l.HeaderBytes)
+	case errors.As(err, new(*fasthttp.ErrSmallBuffer)):
+		return headerTooLarge(l.HeaderBytes)
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
-		return http1.BodyTooLarge(l.BodyBytes)
+		return BodyTooLarge(l.BodyBytes)
 	case errors.Is(err, ErrNoMemory):
-		return &http1.Problem{
-			Status: fasthttp.StatusServiceUnavailable, Code: "overloaded", Close: true,
-			Message: "there is no memory for another long request body or response of this client; the limit for all clients is " + strconv.Itoa(l.MemoryBytes) + " bytes: send the request again later",
+		return &protocol.Problem{
+			Status: fasthttp.StatusServiceUnavailable, Code: protocol.CodeOverloaded, Close: true,
+			Message: fmt.Sprintf("there is no memory for another long request body or response of this client; "+
+				"the limit for all clients is %d bytes: send the request again later", l.MemoryBytes),
 		}
-	case errors.Is(err, certs.ErrPlain):
-		return httpsOnly(nil)
 	case errors.Is(err, errEvicted):
-		return &http1.Problem{
-			Status: fasthttp.StatusServiceUnavailable, Code: "too_many_connections", Close: true,
-			Message: "this connection is closed to make room for others: send the request again",
-		}
-	case errors.As(err, &netErr) && netErr.Timeout():
-		return &http1.Problem{
+		p := tooManyConns()
+		p.Message = "this connection is closed to make room for others: send the request again"
+		return p
+	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, fasthttp.ErrTimeout):
+		return &protocol.Problem{
 			Status: fasthttp.StatusRequestTimeout, Code: "request_timeout", Close: true,
-			Message: "the request did not arrive in time: its headers within " + l.HeaderTimeout.String() + " (header timeout), then its body without a pause of " + l.BodyTimeout.String() + " (body timeout)",
+			Message: fmt.Sprintf("the request did not arrive in time: its headers within %v (header timeout), "+
+				"then its body without a pause of %v (body timeout)", l.HeaderTimeout, l.BodyTimeout),
 		}
 	}
-	return &http1.Problem{
-		Status: fasthttp.StatusBadRequest, Code: "bad_request", Close: true,
-		Message: "the request is not valid HTTP/1.1: check the request line, the headers and the framing of the body",
+	return protocol.BadRequest("the request is not valid HTTP/1.1: check the request line, the headers " +
+		"(one Host, at most one Content-Length) and the framing of the body; lines must end in CR LF")
+}
+
+// BodyTooLarge returns the error for a body of more than limit bytes.
+func BodyTooLarge(limit int) *protocol.Problem {
+	return &protocol.Problem{
+		Status: fasthttp.StatusRequestEntityTooLarge, Code: "body_too_large", Close: true,
+		Message: fmt.Sprintf("the request body must not exceed %d bytes (max body bytes)", limit),
+	}
+}
+
+func headerTooLarge(limit int) *protocol.Problem {
+	return &protocol.Problem{
+		Status: fasthttp.StatusRequestHeaderFieldsTooLarge, Code: "header_too_large", Close: true,
+		Message: fmt.Sprintf("request line and headers must fit in %d bytes (max header bytes)", limit),
+	}
+}
+
+func tooManyConns() *protocol.Problem {
+	return &protocol.Problem{
+		Status: fasthttp.StatusServiceUnavailable, Code: "too_many_connections", Close: true,
+		Message: "all connections are in use: close some, or try again later",
+	}
+}
+
+// httpsOnly returns the error for a plain request to a port that requires TLS. host may be empty.
+func httpsOnly(host []byte) *protocol.Problem {
+	return &protocol.Problem{
+		Status: fasthttp.StatusBadRequest, Code: protocol.CodeHTTPSOnly,
+		Message: "this port accepts only HTTPS: use https://" + cmp.Or(string(host), " instead of http://"),
 	}
 }

@@ -1,7 +1,6 @@
 package httpserver_test
 
 import (
-	"context"
 	"io"
 	"strconv"
 	"strings"
@@ -15,8 +14,8 @@ import (
 func TestResponsesAreInOrder(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
-	requests := []string{quickGet, slowGet, waitGet, laterGet, putAbc, bigGet}
-	bodies := map[string]string{quickGet: "quick", slowGet: "served /slow ", waitGet: "waited", laterGet: "later", putAbc: "served /put abc", bigGet: string(big)}
+	requests := []string{quickGet, slowGet, waitGet, putAbc, bigGet}
+	bodies := map[string]string{quickGet: "quick", slowGet: "served /slow ", waitGet: "waited", putAbc: "served /put abc", bigGet: string(big)}
 	for _, first := range requests {
 		for _, second := range requests {
 			all := first + second + quickGet
@@ -26,7 +25,7 @@ func TestResponsesAreInOrder(t *testing.T) {
 				go func() {
 					defer close(done)
 					for _, r := range []string{first, second} {
-						if r == waitGet || r == laterGet {
+						if r == waitGet {
 							s.answer(bodies[r])
 						}
 					}
@@ -37,18 +36,6 @@ func TestResponsesAreInOrder(t *testing.T) {
 				_ = c.Close()
 			}
 		}
-	}
-}
-
-// The loop continues a pending request in a goroutine, with what is behind it.
-func TestPendingRequestContinues(t *testing.T) {
-	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
-	c := s.dial(t)
-	for range 20 {
-		c.send(laterGet + quickGet)
-		s.answer(letContinue)
-		c.want("served /later ", "quick")
 	}
 }
 
@@ -84,44 +71,11 @@ func TestBodiesAreNotRequests(t *testing.T) {
 			{chunked, body + "\r\n0\r\n\r\n"}, {chunked + body[:5], body[5:] + "\r\n0\r", "\n\r\n"}, {chunked + body + "\r\n0\r\n\r\n"},
 		} {
 			c := s.dial(t)
-			go func() { c.sendPieces(append(sent, quickGet+quickGet)...) }()
-			c.want("served /put "+body, "quick", "quick")
+			c.sendPieces(sent...)
+			c.want("served /put " + body)
+			c.send(quickGet + quickGet)
+			c.want("quick", "quick")
 		}
-	}
-}
-
-// Requests of many connections that are answered together each get their own response.
-func TestBatchAnswersEachRequest(t *testing.T) {
-	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
-	const clients, rounds = 20, 50
-	go func() {
-		for i := range clients * rounds {
-			<-s.waits
-			s.let <- strconv.Itoa(i)
-		}
-	}()
-	var all sync.WaitGroup
-	var mu sync.Mutex
-	seen := make(map[string]bool)
-	for range clients {
-		c := s.dial(t)
-		all.Go(func() {
-			for range rounds {
-				c.send(waitGet)
-				body := c.read()
-				mu.Lock()
-				if seen[body] {
-					t.Errorf("two requests got the response %q", body)
-				}
-				seen[body] = true
-				mu.Unlock()
-			}
-		})
-	}
-	all.Wait()
-	if len(seen) != clients*rounds {
-		t.Errorf("%d requests got %d different responses", clients*rounds, len(seen))
 	}
 }
 
@@ -155,31 +109,11 @@ func TestNoRequestIsLostInAHurry(t *testing.T) {
 	all.Wait()
 }
 
-// After a panic in a batch, the connection ends without a response: the request may have been executed.
-func TestPanics(t *testing.T) {
-	t.Parallel()
-	s := start(t, httpserver.DefaultLimits())
-	c := s.dial(t)
-	c.send(waitGet + quickGet)
-	s.answer(letPanic)
-	c.wantEnd()
-	for _, path := range []string{"/panic", "/panic-in-loop"} {
-		c := s.dial(t)
-		c.send("GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n")
-		if got, _ := io.ReadAll(c); !strings.HasPrefix(string(got), "HTTP/1.1 500") || !strings.Contains(string(got), "Executed: true") {
-			t.Errorf("%s: got %q", path, got)
-		}
-	}
-	c = s.dial(t)
-	c.send(quickGet)
-	c.want("quick")
-}
-
 // A client that has closed its sending half still gets its responses.
 func TestHalfClosedClientGetsItsResponse(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
-	for request, body := range map[string]string{waitGet: "at last", laterGet: "at last", slowGet: "served /slow ", quickGet: "quick"} {
+	for request, body := range map[string]string{waitGet: "at last", slowGet: "served /slow ", quickGet: "quick"} {
 		for range 20 {
 			c := s.dial(t)
 			c.send(request)
@@ -195,34 +129,38 @@ func TestHalfClosedClientGetsItsResponse(t *testing.T) {
 	}
 }
 
-// Without event loops, goroutines answer pipelined requests, each once and in order.
-func TestPipelinedWithoutLoops(t *testing.T) {
-	t.Parallel()
-	s := start(t, httpserver.DefaultLimits(), func(s *testServer) { s.loops = 0 })
-	c := s.dial(t)
-	c.send(slowGet + putAbc + quickGet + slowGet)
-	c.want("served /slow ", "served /put abc", "served /quick ", "served /slow ")
-	c.send(quickGet)
-	c.want("served /quick ")
-}
-
-// Without event loops, responses to pipelined requests are sent together, but none of them waits for a slow one.
+// fasthttp would keep a response in its buffer until the next pipelined request has one too.
 func TestResponseDoesNotWaitForASlowOne(t *testing.T) {
 	t.Parallel()
-	received, finish := context.WithCancel(t.Context())
-	defer finish() // so that the handler ends if the test fails
+	s := start(t, httpserver.DefaultLimits())
+	c := s.dial(t)
+	c.send(quickGet + quickGet + waitGet + quickGet)
+	defer c.want("at last", "quick")
+	defer s.answer("at last") // also if the test fails, so that the handler ends
+	c.want("quick", "quick")
+}
+
+// A panic, which fasthttp does not recover from, harms only its own connection.
+func TestPanics(t *testing.T) {
+	t.Parallel()
 	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
-		s.loops = 0
 		s.serve = func(x *httpserver.Exchange) {
-			if string(x.Head.Target) == "/slow" {
-				<-received.Done()
+			if string(x.Head.Target) == "/tunnel" {
+				x.Tunnel(func(*httpserver.Tunnel) { panic("as asked") }, nil)
+				return
 			}
-			respond(x, string(x.Head.Target))
+			panic("as asked")
 		}
 	})
+	got := exchange(t, s.addr, slowGet)
+	if !strings.HasPrefix(got, "HTTP/1.1 500") || !strings.Contains(got, "Executed: true") {
+		t.Errorf("got %q, want status 500 with the stamp of a request that was served", got)
+	}
+	exchange(t, s.addr, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\n")
+	if s.ServeFrames(func(*httpserver.Frames) { panic("as asked") }) {
+		t.Error("ServeFrames reports success after a panic")
+	}
 	c := s.dial(t)
-	c.send(quickGet + quickGet + slowGet + quickGet)
-	c.want("/quick", "/quick")
-	finish()
-	c.want("/slow", "/quick")
+	c.send(quickGet)
+	c.want("quick")
 }

@@ -154,7 +154,7 @@ func TestShareBehindProxy(t *testing.T) {
 		return c
 	}
 	for range 6 { // they are not idle, so none of them can be closed for another one
-		from(1, laterGet)
+		from(1, waitGet)
 	}
 	for range 6 {
 		<-s.waits

@@ -1,7 +1,6 @@
 package httpserver_test
 
 import (
-	"context"
 	"io"
 	"net"
 	"strings"
@@ -28,19 +27,16 @@ func startForOperators(t *testing.T, l httpserver.Limits) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := httpserver.NewForOperators(l, zap.NewNop(), func(ctx *fasthttp.RequestCtx) {
-		if string(ctx.Path()) == "/panic" {
-			panic("as asked")
-		}
-		ctx.SetBodyString("served " + string(ctx.Path()) + " " + string(ctx.PostBody()))
-	})
+	srv := httpserver.NewForOperators(ln, httpserver.OperatorConfig{Conns: l.Conns}, zap.NewNop())
+	srv.SetLimits(l)
 	done := make(chan error, 1)
-	go func() { done <- srv.Serve(httpserver.LimitConns(ln, l.Conns, nil, "", zap.NewNop())) }()
+	go func() {
+		done <- srv.Serve(httpserver.OperatorHandler(func(ctx *fasthttp.RequestCtx) {
+			ctx.SetBodyString("served " + string(ctx.Path()) + " " + string(ctx.PostBody()))
+		}))
+	}()
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		_ = srv.ShutdownWithContext(ctx)
-		_ = ln.Close()
+		_ = srv.Close()
 		<-done
 	})
 	return ln.Addr().String()
@@ -85,12 +81,14 @@ func TestInvalidRequests(t *testing.T) {
 		"signed length":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400", ""},
 		"list of lengths":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400", ""},
 		"no length":           {"POST / HTTP/1.1\r\n" + host + "Content-Length:\r\n\r\n", "400", ""},
-		"other encoding":      {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n", "400", "Transfer-Encoding"},
+		"other encoding":      {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n", "400", "framing"},
 		"identity encoding":   {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: identity\r\n\r\n", "400", "chunked and nothing else"},
 		"foreign scheme":      {"GET ftp://x/ HTTP/1.1\r\n" + host + "\r\n", "400", "neither a path"},
-		"chunked in 1.0":      {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", "Transfer-Encoding"},
+		"chunked in 1.0":      {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", "framing"},
 		"obs-fold":            {"GET / HTTP/1.1\r\n" + host + "A: b\r\n c\r\n\r\n", "400", ""},
 		"LF in a header":      {"GET / HTTP/1.1\r\n" + host + "A: b\nC: d\r\n\r\n", "400", ""},
+		"only LF":             {"GET / HTTP/1.1\nHost: x\n\n", "400", "CR LF"},
+		"TLS":                 {"\x16\x03\x01\x02", "400", "not valid"},
 		"CR in a header":      {"GET / HTTP/1.1\r\n" + host + "A: b\rC: d\r\n\r\n", "400", ""},
 		"HTTP/1.2":            {"GET / HTTP/1.2\r\n" + host + "\r\n", "505", "HTTP/1.1"},
 		"HTTP/2.0":            {"GET / HTTP/2.0\r\n" + host + "\r\n", "505", "HTTP/1.1"},
@@ -157,13 +155,5 @@ func TestValidRequests(t *testing.T) {
 				}
 			})
 		}
-	}
-}
-
-func TestOperatorsHandlerPanics(t *testing.T) {
-	t.Parallel()
-	addr := startForOperators(t, small())
-	if got := exchange(t, addr, "GET /panic HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 500") {
-		t.Errorf("got %q", got)
 	}
 }

@@ -53,7 +53,7 @@ func TestShutdownServesWaitingConnections(t *testing.T) {
 func TestDrainAnnouncesTheEnd(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
-	requests := []string{quickGet, slowGet, waitGet, laterGet, putAbc}
+	requests := []string{quickGet, slowGet, waitGet, putAbc}
 	var all []*client
 	for range requests {
 		c := s.dial(t)
@@ -65,12 +65,12 @@ func TestDrainAnnouncesTheEnd(t *testing.T) {
 	pipelining.send(quickGet)
 	pipelining.want("quick")
 	s.Drain()
-	pipelining.send(quickGet + slowGet + quickGet) // the server answers all requests that have arrived
-	pipelining.want("quick", "served /slow ", "quick")
+	pipelining.send(quickGet + slowGet + quickGet) // the first response tells the client to send the others again
+	pipelining.want("quick")
 	pipelining.wantEnd()
 	for i, request := range requests {
 		all[i].send(request)
-		if request == waitGet || request == laterGet {
+		if request == waitGet {
 			s.answer("at last")
 		}
 		if got, err := io.ReadAll(all[i].in); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 200") || !strings.Contains(string(got), "Connection: close") {
@@ -82,7 +82,7 @@ func TestDrainAnnouncesTheEnd(t *testing.T) {
 // Shutdown waits for requests that wait for their responses.
 func TestShutdownWaitsForResponses(t *testing.T) {
 	t.Parallel()
-	for _, request := range []string{waitGet, laterGet} {
+	for _, request := range []string{waitGet} {
 		s := start(t, httpserver.DefaultLimits())
 		c := s.dial(t)
 		c.send(request)

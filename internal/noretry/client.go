@@ -20,6 +20,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/internal/sock"
 )
 
@@ -134,9 +135,9 @@ func (k *conn) exchange(c *Client, method, path string, body []byte, headers []s
 		return r, false, err
 	}
 	defer resp.Body.Close()
-	r = Response{Status: resp.StatusCode, Type: resp.Header.Get("Content-Type"), Outcome: resp.Header.Get("Dengine-Outcome"), ETag: resp.Header.Get("Etag"), ID: resp.Header.Get("X-Request-Id")}
-	r.Replayed = resp.Header.Get("Idempotency-Replayed") == "true"
-	r.Writes, _ = strconv.ParseUint(resp.Header.Get("Dengine-Writes"), 10, 64) // 0 without the header
+	r = Response{Status: resp.StatusCode, Type: resp.Header.Get("Content-Type"), Outcome: resp.Header.Get(protocol.HeaderOutcome), ETag: resp.Header.Get("Etag"), ID: resp.Header.Get("X-Request-Id")}
+	r.Replayed = resp.Header.Get(protocol.HeaderReplayed) == "true"
+	r.Writes, _ = strconv.ParseUint(resp.Header.Get(protocol.HeaderWrites), 10, 64) // 0 without the header
 	r.Body, err = io.ReadAll(resp.Body)
 	return r, err == nil && !resp.Close, err
 }
@@ -181,7 +182,7 @@ func OutcomeOf(r Response, err error) Outcome {
 	switch {
 	case err == nil && r.OK():
 		return Acked
-	case err == nil && r.Outcome == "not-applied", errors.Is(err, ErrNotSent):
+	case err == nil && r.Outcome == string(protocol.NotApplied), errors.Is(err, ErrNotSent):
 		return NotApplied
 	default:
 		return Unknown

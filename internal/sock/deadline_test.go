@@ -1,11 +1,8 @@
 package sock
 
 import (
-	"crypto/tls"
 	"errors"
-	"io"
 	"net"
-	"net/http/httptest"
 	"os"
 	"testing"
 	"testing/synctest"
@@ -112,27 +109,4 @@ func TestEarlierDeadlineAfterRearm(t *testing.T) {
 			})
 		})
 	}
-}
-
-// A TLS connection accepts no write after one has timed out, so an earlier write deadline must not stay in place.
-func TestWriteDeadlineOfTLS(t *testing.T) {
-	server := httptest.NewTLSServer(nil) // for its certificate
-	defer server.Close()
-	synctest.Test(t, func(t *testing.T) {
-		near, far := net.Pipe()
-		client := New(tls.Client(near, &tls.Config{InsecureSkipVerify: true}))
-		defer near.Close()
-		go func() {
-			_, _ = io.Copy(io.Discard, tls.Server(far, &tls.Config{Certificates: server.TLS.Certificates}))
-		}()
-		for i := range 3 {
-			if err := client.SetWriteDeadline(time.Now().Add(time.Second)); err != nil {
-				t.Fatal(err)
-			}
-			if _, err := client.Write([]byte("x")); err != nil {
-				t.Fatalf("write %d: %v", i, err)
-			}
-			time.Sleep(2 * time.Second) // virtual time of synctest; the deadline passes
-		}
-	})
 }

@@ -111,21 +111,6 @@ func Send(fd uintptr, p []byte) (int, error) {
 	return rawCall(unix.SYS_SENDTO, fd, p[:min(len(p), maxSend)], unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
-// SendAll writes as much of p as the socket accepts now, and returns the number of bytes.
-func SendAll(fd uintptr, p []byte) (n int, err error) {
-	for n < len(p) {
-		sent, err := Send(fd, p[n:])
-		n += sent
-		if err == unix.EAGAIN {
-			break
-		}
-		if err != nil {
-			return n, err
-		}
-	}
-	return n, nil
-}
-
 // rawCall makes a system call without informing Go's scheduler, and repeats it after interrupts by signals.
 func rawCall(trap, fd uintptr, p []byte, flags uintptr) (int, error) {
 	for {

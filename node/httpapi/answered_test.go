@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Each response is counted once, in a batch, in a goroutine or in the event loop.
+// Each response is counted once, whether it is sent over a mux or over a connection of its own.
 func TestAnswersAreCounted(t *testing.T) {
 	t.Parallel()
 	s := alone(t)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -56,7 +57,7 @@ func (c *client) write(key, value string) {
 // openSession opens a session, and returns its header.
 func (c *client) openSession() string {
 	c.t.Helper()
-	a := c.do("POST", pathSession, "", "Dengine-Session: new")
+	a := c.do("POST", protocol.PathSession, "", "Dengine-Session: new")
 	var s struct{ Session string }
 	if err := json.Unmarshal([]byte(a.Body), &s); err != nil || a.Status != 200 || len(s.Session) != 32 {
 		c.t.Fatalf("%+v", a)

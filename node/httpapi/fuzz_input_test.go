@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node"
 
 	"bytes"
@@ -109,7 +110,7 @@ func FuzzQuery(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, query []byte) {
 		var q form
-		err := q.read(bytes.Clone(query), scanParameters, url.QueryUnescape)
+		err := q.read(bytes.Clone(query), scanParameters)
 		var r node.Range
 		if err == nil {
 			r, _, err = parseScan(&q)
@@ -196,6 +197,6 @@ func checkIndex(t *testing.T, number string) {
 	want, ok := new(big.Int).SetString(number, 10)
 	ok = ok && want.IsUint64() && strings.Trim(number, "0123456789") == ""
 	if ok != (err == nil) || ok && o.MinIndex != want.Uint64() || err != nil && !isInput(err) {
-		t.Errorf("%s: %q is taken for %d (%v)", HeaderMinIndex, number, o.MinIndex, err)
+		t.Errorf("%s: %q is taken for %d (%v)", protocol.HeaderMinIndex, number, o.MinIndex, err)
 	}
 }

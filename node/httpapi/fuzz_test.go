@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/fuzzing"
 	"github.com/dengine/dengine/test/harness"
@@ -93,13 +94,29 @@ func send(t testing.TB, s *Server, in []byte) []byte {
 	return out
 }
 
-// sendFrame does what the node does with a request in a frame.
-func sendFrame(s *Server, in []byte) (out []byte) {
-	b := s.api.newBatch()
-	if !b.Take(in) {
-		return s.api.server.Do(in, nil)
+// sendFrame sends a message over a mux, and returns the response. It returns nil if the node asks
+// for a connection of its own.
+func sendFrame(t *testing.T, s *Server, in []byte) []byte {
+	if len(in) == 0 || len(in) > protocol.MaxMessage {
+		return nil
 	}
-	b.Answer(func(p []byte) { out = bytes.Clone(p) })
+	c, err := net.Dial("tcp", s.Addr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(harness.Patience))
+	upgrade := "GET " + protocol.PathMux + " HTTP/1.1\r\nHost: x\r\nUpgrade: " + protocol.Mux + "\r\n\r\n"
+	_, _ = c.Write(protocol.AppendFrame([]byte(upgrade), 0, in))
+	r := protocol.NewFrameReader(c)
+	_, _ = http.ReadResponse(r, nil)
+	_, out, err := protocol.ReadFrame(r)
+	if err != nil {
+		t.Fatalf("%q: %v", in, err)
+	}
+	if bytes.HasPrefix(out, fmt.Append(nil, "HTTP/1.1 ", protocol.StatusSendAlone)) {
+		return nil
+	}
 	return out
 }
 
@@ -115,7 +132,10 @@ func FuzzAPI(f *testing.F) {
 	s := alone(f)
 	store(f, s)
 	f.Fuzz(func(t *testing.T, in []byte) {
-		for name, out := range map[string][]byte{"port": send(t, s, in), "frame": sendFrame(s, in)} {
+		for name, out := range map[string][]byte{"port": send(t, s, in), "frame": sendFrame(t, s, in)} {
+			if name == "frame" && out == nil {
+				continue
+			}
 			answers := fuzzing.Answers(t, in, out)
 			for _, a := range answers {
 				if why := wrong(&a); why != "" {
@@ -131,18 +151,18 @@ func FuzzAPI(f *testing.F) {
 
 // wrong returns what is wrong with a response, by the rules for all responses of the API, or "".
 func wrong(a *fuzzing.Answer) string {
-	outcome := a.Header.Get(HeaderOutcome)
+	outcome := a.Header.Get(protocol.HeaderOutcome)
 	write := a.To.Method != http.MethodGet && a.To.Method != http.MethodHead
 	switch {
 	case a.Status == http.StatusSwitchingProtocols:
 		return ""
-	case a.Header.Get(healthcheck.HeaderNode) != "n1" || a.Header.Get(HeaderIndex) == "":
+	case a.Header.Get(healthcheck.HeaderNode) != "n1" || a.Header.Get(protocol.HeaderIndex) == "":
 		return "the node or the index is missing"
 	case a.Status == http.StatusInternalServerError:
 		return "a bug"
 	case a.Status < 400:
 		return ""
-	case write && outcome != OutcomeNotApplied && outcome != OutcomeUnknown:
+	case write && outcome != "not-applied" && outcome != "unknown":
 		return "the outcome of the write is missing"
 	case a.To.Method == http.MethodHead:
 		return ""
@@ -158,9 +178,9 @@ func wrong(a *fuzzing.Answer) string {
 func checkKey(t *testing.T, s *Server, a *fuzzing.Answer) {
 	t.Helper()
 	path, _, _ := strings.Cut(a.To.Target, "?")
-	name, isKey := strings.CutPrefix(path, pathKVKey)
+	name, isKey := strings.CutPrefix(path, protocol.PathKey)
 	key, err := url.PathUnescape(name)
-	if err != nil || a.Status != http.StatusOK || !isKey || a.Header.Get(HeaderReplayed) != "" {
+	if err != nil || a.Status != http.StatusOK || !isKey || a.Header.Get(protocol.HeaderReplayed) != "" {
 		return
 	}
 	v, err := s.Node.Get(context.Background(), []byte(key), node.ReadOptions{Level: node.Eventual})

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -44,12 +45,12 @@ func TestHandlerAnswersAsThePortDoes(t *testing.T) {
 		"GET /kv/latin" + end + "Accept: application/octet-stream\r\n\r\n", "GET /kv/latin" + end + "If-None-Match: *\r\n\r\n",
 		"GET /kv?prefix=a&limit=2" + end + "\r\n", "GET /kv?limit=x" + end + "\r\n", "GET /kv/a?consistency=%65ventual" + end + "\r\n", "GET /elsewhere" + end + "\r\n", "GET /" + end + "\r\n",
 		"PUT /kv/new" + end + "Content-Length: 3\r\nIf-Match: *\r\n\r\nabc", "PUT /kv/new" + end + "Dengine-Acked: 3\r\nDengine-ttl: 3\r\nContent-Length: 0\r\n\r\n",
-		"PATCH /kv/a" + end + "Content-Length: 0\r\n\r\n", "GET /dengine/writes" + end + "\r\n",
+		"PATCH /kv/a" + end + "Content-Length: 0\r\n\r\n", "GET /dengine/mux" + end + "\r\n",
 		"POST /kv/get" + end + "Content-Type: application/json\r\nContent-Length: 17\r\n\r\n{\"keys\":[\"zero\"]}",
 	} {
 		want, wantBody := ask(s.Addr(), request)
 		got, gotBody := ask(own.Listener.Addr().String(), request)
-		for _, differs := range []string{"Date", HeaderIndex} {
+		for _, differs := range []string{"Date", protocol.HeaderIndex} {
 			want.Header.Del(differs)
 			got.Header.Del(differs)
 		}
@@ -61,7 +62,7 @@ func TestHandlerAnswersAsThePortDoes(t *testing.T) {
 		}
 	}
 	big := "PUT /kv/a" + end + "Content-Length: 99999999\r\n\r\n"
-	if resp, body := ask(own.Listener.Addr().String(), big); resp.StatusCode != http.StatusRequestEntityTooLarge || resp.Header.Get(HeaderOutcome) != OutcomeNotApplied {
+	if resp, body := ask(own.Listener.Addr().String(), big); resp.StatusCode != http.StatusRequestEntityTooLarge || resp.Header.Get(protocol.HeaderOutcome) != "not-applied" {
 		t.Errorf("a body that is too large: %+v %s", resp, body)
 	}
 }

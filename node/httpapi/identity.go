@@ -11,6 +11,7 @@ import (
 
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node"
 )
 
@@ -21,7 +22,7 @@ func (r *request) identity() (id node.Identity, err error) {
 		if id.Session, err = parseSession(session); err != nil {
 			return id, err
 		}
-		if id.Sequence, err = parseNumber(HeaderSequence, sequence, 1); err != nil {
+		if id.Sequence, err = parseNumber(protocol.HeaderSequence, sequence, 1); err != nil {
 			return id, err
 		}
 		if id.Acked, err = parseAcked(acked); err != nil {
@@ -42,10 +43,10 @@ func (r *request) identity() (id node.Identity, err error) {
 
 func parseSession(value []byte) (id node.SessionID, err error) {
 	if len(value) != hex.EncodedLen(len(id)) {
-		return id, fmt.Errorf("%s: %w: want the %d hex digits that opened the session", HeaderSession, node.ErrBadInput, hex.EncodedLen(len(id)))
+		return id, fmt.Errorf("%s: %w: want the %d hex digits that opened the session", protocol.HeaderSession, node.ErrBadInput, hex.EncodedLen(len(id)))
 	}
 	if _, err := hex.Decode(id[:], value); err != nil { // the text of err would show the session
-		return id, fmt.Errorf("%s: %w: not hex digits", HeaderSession, node.ErrBadInput)
+		return id, fmt.Errorf("%s: %w: not hex digits", protocol.HeaderSession, node.ErrBadInput)
 	}
 	return id, nil
 }
@@ -62,7 +63,7 @@ func parseAcked(value []byte) (uint64, error) {
 	if value == nil {
 		return 0, nil
 	}
-	return parseNumber(HeaderAcked, value, 0)
+	return parseNumber(protocol.HeaderAcked, value, 0)
 }
 
 // parseIdempotencyKey reads a key. Most clients send bare keys, and the IETF draft has quoted ones
@@ -73,18 +74,15 @@ func parseIdempotencyKey(value []byte) ([]byte, error) {
 		key = value[1:last]
 	}
 	if len(key) == 0 || len(key) > node.MaxIdempotencyKeyBytes || bytes.ContainsFunc(key, func(c rune) bool { return c < ' ' || c > '~' }) {
-		return nil, fmt.Errorf("%s: %w: want 1 to %d ASCII characters", HeaderIdempotencyKey, node.ErrBadInput, node.MaxIdempotencyKeyBytes)
+		return nil, fmt.Errorf("%s: %w: want 1 to %d ASCII characters", protocol.HeaderIdempotencyKey, node.ErrBadInput, node.MaxIdempotencyKeyBytes)
 	}
 	return key, nil
 }
 
-// newSession is the value of HeaderSession that asks for a new session.
-const newSession = "new"
-
 // serveOpen opens a session, and returns its id in the body. Clients then send the id in a header, so that no access log has it.
 func (a *api) serveOpen(x *httpserver.Exchange, r *request) response {
-	if string(r.fields[fieldSession]) != newSession {
-		return a.refuse(fmt.Errorf("%s: %w: want %s; the node makes up the session's id", HeaderSession, node.ErrBadInput, newSession))
+	if string(r.fields[fieldSession]) != protocol.NewSession {
+		return a.refuse(fmt.Errorf("%s: %w: want %s; the node makes up the session's id", protocol.HeaderSession, node.ErrBadInput, protocol.NewSession))
 	}
 	if !a.owners.allows(x.Client(), a.node.Config().MaxSessions) {
 		return a.fail(fmt.Errorf("%w: this client has opened most of the sessions: %w", node.ErrIdentitiesFull, node.ErrNotApplied), true)
@@ -94,11 +92,7 @@ func (a *api) serveOpen(x *httpserver.Exchange, r *request) response {
 		return a.fail(err, true)
 	}
 	a.owners.note(s.ID, x.Client(), s.Timeout)
-	body, err := json.Marshal(struct {
-		Session   string `json:"session"`
-		Window    uint64 `json:"window"`
-		TimeoutMS int64  `json:"timeout_ms"`
-	}{hex.EncodeToString(s.ID[:]), s.Window, s.Timeout.Milliseconds()})
+	body, err := json.Marshal(protocol.Session{ID: hex.EncodeToString(s.ID[:]), Window: s.Window, TimeoutMS: s.Timeout.Milliseconds()})
 	if err != nil { // plain fields always marshal
 		panic(err)
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
@@ -42,13 +43,13 @@ func TestBadIdentities(t *testing.T) {
 		{"DELETE", "/kv/a", []string{"Idempotency-Key: "}, "Idempotency-Key"},
 		{"DELETE", "/kv/a", []string{"Idempotency-Key: " + strings.Repeat("k", 256)}, "Idempotency-Key"},
 		{"DELETE", "/kv/a", []string{"Idempotency-Key: a", "Authorization: a", "Authorization: b"}, "Authorization"},
-		{"POST", pathSession, nil, "Dengine-Session"},
-		{"POST", pathSession, []string{session}, "Dengine-Session"},
-		{"PUT", pathSession, nil, "Dengine-Session"},
-		{"PUT", pathSession, []string{"Dengine-Session: new"}, "Dengine-Session"},
-		{"PUT", pathSession, []string{session, "Dengine-Acked: x"}, "Dengine-Acked"},
-		{"DELETE", pathSession, nil, "Dengine-Session"},
-		{"DELETE", pathSession, []string{session, session}, "Dengine-Session"},
+		{"POST", protocol.PathSession, nil, "Dengine-Session"},
+		{"POST", protocol.PathSession, []string{session}, "Dengine-Session"},
+		{"PUT", protocol.PathSession, nil, "Dengine-Session"},
+		{"PUT", protocol.PathSession, []string{"Dengine-Session: new"}, "Dengine-Session"},
+		{"PUT", protocol.PathSession, []string{session, "Dengine-Acked: x"}, "Dengine-Acked"},
+		{"DELETE", protocol.PathSession, nil, "Dengine-Session"},
+		{"DELETE", protocol.PathSession, []string{session, session}, "Dengine-Session"},
 	} {
 		a := c.do(s.method, s.path, `{"key":"a","value":"v"}`, s.headers...)
 		if a.Status != 400 || a.Code() != "bad_request" || !strings.Contains(a.Body, s.names) || a.Header.Get("Dengine-Outcome") != "not-applied" || a.Header.Get("Dengine-Sequence") != "" {
@@ -70,7 +71,7 @@ func TestFullTablesOverHTTP(t *testing.T) {
 		t.Fatalf("%+v", a)
 	}
 	for what, a := range map[string]harness.Answer{
-		"session": c.do("POST", pathSession, "", "Dengine-Session: new"),
+		"session": c.do("POST", protocol.PathSession, "", "Dengine-Session: new"),
 		"key":     put("Idempotency-Key: second"),
 		"both":    put("Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 		"repeat":  put("Idempotency-Key: second", session, "Dengine-Sequence: 1"),
@@ -105,7 +106,7 @@ func TestFullTablesOverHTTP(t *testing.T) {
 func TestOneClientCannotTakeAllSessions(t *testing.T) {
 	t.Parallel()
 	c := serving(t, func(cfg *node.Config) { cfg.MaxSessions = 8 })
-	open := func(c *client) int { return c.do("POST", pathSession, "", "Dengine-Session: new").Status }
+	open := func(c *client) int { return c.do("POST", protocol.PathSession, "", "Dengine-Session: new").Status }
 	for i := range 6 {
 		if status := open(c); status != 200 {
 			t.Errorf("session %d: status %d", i+1, status)
@@ -134,7 +135,7 @@ func TestSessionIDsAreSecret(t *testing.T) {
 		"error":   fmt.Sprint(c.do("PUT", "/kv/a", "v", session)),
 		"half":    fmt.Sprint(c.do("PUT", "/kv/a", "v", session+"0", "Dengine-Sequence: 1")),
 		"typo":    fmt.Sprint(c.do("PUT", "/kv/a", "v", session[:len(session)-1]+"g", "Dengine-Sequence: 1")),
-		"close":   fmt.Sprint(c.do("DELETE", pathSession, "", session)),
+		"close":   fmt.Sprint(c.do("DELETE", protocol.PathSession, "", session)),
 		"unknown": fmt.Sprint(c.do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 2")),
 		"status":  c.do("GET", c.health("/status"), "").Body,
 		"metrics": c.do("GET", c.health("/metrics"), "").Body,

@@ -240,7 +240,7 @@ func TestUnknownInputIsRejected(t *testing.T) {
 		{"GET", "/kv/a?consistency=lease&consistency=lease", "", "consistency", "given twice"},
 		{"GET", "/kv?ttl=2s", "", "ttl", "want prefix, start, limit, cursor, consistency, max_staleness"},
 		{"POST", "/dengine/session?ttl=2s", "Dengine-Session: new", "ttl", none},
-		{"GET", "/dengine/writes?ttl=2s", "", "ttl", none},
+		{"GET", "/dengine/mux?ttl=2s", "", "ttl", none},
 		{"GET", "/kv/a", "Dengine-Min-Idnex: 1", "Dengine-Min-Idnex", "want Dengine-Consistency, Dengine-Max-Staleness, Dengine-Min-Index"},
 		{"GET", "/kv", "dengine-ttl: 1", "Dengine-Ttl", "want Dengine-Consistency"},
 		{"GET", "/kv/a", "Dengine-Sequence: 1", "Dengine-Sequence", "want Dengine-Consistency"},
@@ -249,7 +249,7 @@ func TestUnknownInputIsRejected(t *testing.T) {
 		{"DELETE", "/kv/a", "Dengine-Ttl: 2s", "Dengine-Ttl", "want Dengine-Session"},
 		{"POST", "/kv", "Dengine-Consistency: lease", "Dengine-Consistency", "want Dengine-Session"},
 		{"DELETE", "/dengine/session", "Dengine-Acked: 1", "Dengine-Acked", "want Dengine-Session"},
-		{"GET", "/dengine/writes", "Dengine-Min-Index: 1", "Dengine-Min-Index", none},
+		{"GET", "/dengine/mux", "Dengine-Min-Index: 1", "Dengine-Min-Index", none},
 	} {
 		var headers []string
 		if s.header != "" {

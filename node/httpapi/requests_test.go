@@ -24,7 +24,7 @@ func store(tb testing.TB, s *Server) {
 	}
 }
 
-// requests returns requests for a node with the values of store, and the status of each. A request with status 0 is not complete.
+// requests returns requests for a node with the values of store, and the status of each. Status 0 stands for no response.
 // The requests are also the seeds of FuzzAPI.
 func requests() map[string]int {
 	const host = " HTTP/1.1\r\nHost: 127.0.0.1:8081\r\n"
@@ -58,7 +58,7 @@ func requests() map[string]int {
 	}
 	const session, put = "Dengine-Session: 000102030405060708090a0b0c0d0e0f\r\n", "PUT /kv/n" + host
 	for status, in := range map[int][]string{
-		0: {"", "\r\n\r\n", "GET /kv/", "GET /kv/a" + host, "GET /kv/a" + host + "\r", put + "Content-Length: 6\r\n\r\nvalue"},
+		0: {"", "\r\n\r\n"},
 		200: {
 			"GET http://127.0.0.1:8081/kv/a" + host + "\r\n", "GET /kv/a HTTP/1.0\r\n\r\n", "GET /kv/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", "GET /kv/a" + host + body("body"), "\r\nGET /kv/a" + host + "\r\n",
 			"GET /kv/a" + host + "Dengine-Min-Index: 0000000000000000000000000000001\r\n\r\n", "GET /kv?prefix=a&limit=2" + host + "\r\n", "HEAD /kv HTTP/1.0\r\n\r\n", "POST /kv/get?consistency=eventual" + host + body(`{"keys":["a"]}`),
@@ -73,14 +73,16 @@ func requests() map[string]int {
 			put + session + body("value"), put + session + "Dengine-Sequence: 0\r\n" + body("value"), put + session + session + "Dengine-Sequence: 1\r\n" + body("value"), put + "Content-Type: application/json\r\n" + body(key),
 			"POST /kv" + host + body(""), "POST /kv" + host + body(`{"key":"n","value":"b","ttl":"1"}`), "POST /kv" + host + body(`{"key":"n","value":"\ud800"}`), "PUT /kv/n?b" + host + body("value"),
 			"PUT /kv/n?b" + host + "Expect: 100-continue\r\nContent-Length: 200000\r\n\r\n", // rejected before the client sends the body
+			put + "Content-Length: 18446744073709551621\r\n\r\nvalue",
+			"GET /kv/", "GET /kv/a" + host, "GET /kv/a" + host + "\r", put + "Content-Length: 6\r\n\r\nvalue", // not complete
 		},
 		404: {"GET /kv/none" + host + "\r\n", "GET /kv/none?consistency=eventual" + host + "\r\n", "HEAD /kv/none HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", "OPTIONS *" + host + "\r\n", "GET http://127.0.0.1:8081?/kv/a" + host + "\r\n"},
 		405: {"PATCH /kv/a" + host + body("value"), "POST /kv/a" + host + body("value")},
 		409: {put + session + "Dengine-Sequence: 0018446744073709551599\r\n" + body("value")},
 		412: {put + "If-Match: \"0\"\r\n" + body("value"), "DELETE http://127.0.0.1:8081/kv/a" + host + "If-Match: W/\"1\"\r\nIdempotency-Key: \"l\"\r\n\r\n"},
-		413: {"GET /kv/" + strings.Repeat("k", node.MaxKeyBytes+1) + host + "\r\n", put + body(strings.Repeat("v", 2_000_000)), put + "Content-Length: 18446744073709551621\r\n\r\nvalue"},
+		413: {"GET /kv/" + strings.Repeat("k", node.MaxKeyBytes+1) + host + "\r\n", put + body(strings.Repeat("v", 2_000_000))},
 		415: {"POST /kv" + host + "Content-Type: text/plain\r\n" + body(key), "POST /kv" + host + "Origin: http://x\r\n" + body(key)},
-		426: {"GET /dengine/writes" + host + "\r\n"},
+		426: {"GET /dengine/mux" + host + "\r\n"},
 		431: {"PUT /kv/a" + host + "A: " + strings.Repeat("a", 20<<10) + "\r\n\r\n"},
 		501: {"put /kv/a" + host + body("value")},
 		505: {"PUT /kv/a HTTP/1.2\r\nHost: x\r\n" + body("value")},
@@ -108,7 +110,7 @@ func TestRequests(t *testing.T) {
 		if status == 0 || strings.Contains(in, "chunked") {
 			want = []byte("HTTP/1.1 400 ")
 		}
-		if got := sendFrame(s, []byte(in)); !bytes.HasPrefix(got, want) {
+		if got := sendFrame(t, s, []byte(in)); got != nil && !bytes.HasPrefix(got, want) {
 			t.Errorf("%.300q in a frame: got %.300q, want %s", in, got, want)
 		}
 	}

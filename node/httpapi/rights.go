@@ -7,19 +7,23 @@ import (
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/http1"
 	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
 )
 
-// read reads what a request asks for, and finds its token. It also checks the right to read a key, because batches answer such
-// reads. All other rights are checked when the body is decoded, since it may have the keys.
-func (a *api) read(r *request, h *http1.Head) error {
-	err := r.read(h)
-	if err == nil {
-		r.token, err = a.security.Tokens.Find(r.fields[fieldAuthorization])
+// read reads what a request asks for, and finds its token. It checks the right for a key in the
+// path. All other rights are checked when the body is decoded, since it may have the keys.
+func (a *api) read(r *request, h *http1.Head) (err error) {
+	if err := r.read(h); err != nil {
+		return err
 	}
-	if err == nil && r.handling == batchedReads {
-		err = r.token.Check(access.Read, r.key)
+	r.token, err = a.security.Tokens.Find(r.fields[fieldAuthorization])
+	switch {
+	case err != nil || !r.route.isKeyed:
+		return err
+	case r.route.class == classWrite:
+		return r.token.Check(access.Write, r.key)
 	}
-	return err
+	return r.token.Check(access.Read, r.key)
 }
 
 // needBalancer returns an error unless the client may send writes for other clients: it has the certificate of a balancer or the
@@ -35,7 +39,7 @@ func (a *api) needBalancer(x *httpserver.Exchange, r *request) error {
 		return nil
 	}
 	if a.security.Tokens == nil && a.security.TLS == certs.On {
-		return &http1.Problem{Status: http.StatusForbidden, Code: "forbidden", Message: "only balancers may do this: connect with the certificate of a balancer"}
+		return &protocol.Problem{Status: http.StatusForbidden, Code: "forbidden", Message: "only balancers may do this: connect with the certificate of a balancer"}
 	}
 	return r.token.Check(access.Session, nil)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
@@ -204,19 +205,19 @@ func TestRights(t *testing.T) {
 		{"PUT", "/dengine/session", "", shop, 403},
 		{"PUT", "/dengine/session", "", none, 401},
 		{"DELETE", "/dengine/session", "", none, 401},
-		{"GET", "/dengine/writes", "", none, 401},
+		{"GET", "/dengine/mux", "", none, 401},
 		{"PATCH", "/kv/a", "", none, 405},
 	} {
 		headers := []string{r.token}
 		if r.path == "/dengine/session" {
-			headers = append(headers, HeaderSession+": "+strings.Repeat("0", 32)) // made up
+			headers = append(headers, protocol.HeaderSession+": "+strings.Repeat("0", 32)) // made up
 		}
 		a := c.do(r.method, r.path, r.body, headers...)
 		if a.Status != r.status {
 			t.Errorf("%s %s %s: %d %s, want %d", r.method, r.path, r.token[:min(len(r.token), 25)], a.Status, a.Body, r.status)
 		}
-		if isWrite := r.method != "GET" && r.method != "HEAD" && r.path != "/kv/get"; isWrite && r.status >= 400 && a.Header.Get(HeaderOutcome) != OutcomeNotApplied {
-			t.Errorf("%s %s: outcome %q", r.method, r.path, a.Header.Get(HeaderOutcome))
+		if isWrite := r.method != "GET" && r.method != "HEAD" && r.path != "/kv/get"; isWrite && r.status >= 400 && a.Header.Get(protocol.HeaderOutcome) != "not-applied" {
+			t.Errorf("%s %s: outcome %q", r.method, r.path, a.Header.Get(protocol.HeaderOutcome))
 		}
 		if challenge := a.Header.Get("WWW-Authenticate"); (challenge == "Bearer") != (r.status == 401) {
 			t.Errorf("%s %s: WWW-Authenticate: %q", r.method, r.path, challenge)
@@ -229,7 +230,7 @@ func TestScopesDoNotCollide(t *testing.T) {
 	t.Parallel()
 	c, secrets := withTokens(t, "shop write:shop/", "- - write:public/")
 	for path, authorization := range map[string]string{"/kv/public/a": "shop", "/kv/shop/a": "Bearer " + secrets[0]} {
-		if a := c.do("PUT", path, "1", "Authorization: "+authorization, HeaderIdempotencyKey+": order-1"); a.Status != 200 {
+		if a := c.do("PUT", path, "1", "Authorization: "+authorization, protocol.HeaderIdempotencyKey+": order-1"); a.Status != 200 {
 			t.Errorf("PUT %s: %d %s, want 200", path, a.Status, a.Body)
 		}
 	}
@@ -240,8 +241,8 @@ func TestTokenRotation(t *testing.T) {
 	t.Parallel()
 	c, secrets := withTokens(t, "shop write:", "shop write:", "other write:")
 	for i, replayed := range []string{"", "true", ""} {
-		a := c.do("PUT", "/kv/a", "1", "Authorization: Bearer "+secrets[i], HeaderIdempotencyKey+": order-1")
-		if a.Status != 200 || a.Header.Get(HeaderReplayed) != replayed {
+		a := c.do("PUT", "/kv/a", "1", "Authorization: Bearer "+secrets[i], protocol.HeaderIdempotencyKey+": order-1")
+		if a.Status != 200 || a.Header.Get(protocol.HeaderReplayed) != replayed {
 			t.Errorf("copy %d: %s", i+1, fmt.Sprint(a))
 		}
 	}

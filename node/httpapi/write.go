@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/http1"
 	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/internal/input"
 )
@@ -36,7 +36,7 @@ func (r *request) write(body []byte) (w node.Write, err error) {
 	if err == nil {
 		w.Identity, err = r.identity()
 	}
-	if err == nil {
+	if err == nil && !r.route.isKeyed {
 		err = r.token.Check(access.Write, w.Key)
 	}
 	return w, err
@@ -63,12 +63,14 @@ func (a *api) written(sequence uint64, res *node.Result, err error) response {
 		if res.Found {
 			msg = "the condition does not hold for the current value, whose ETag is in the answer"
 		}
-		p = a.refuse(&http1.Problem{Status: http.StatusPreconditionFailed, Code: "precondition_failed", Message: msg})
+		p = a.refuse(&protocol.Problem{Status: http.StatusPreconditionFailed, Code: "precondition_failed", Message: msg})
 	}
 	if res.Index != 0 { // the state machine has seen the write
 		p.index = res.Index
 	}
-	p.tag, p.writes, p.replayed = res.ETag, res.Writes, res.Replayed
+	p.tag = res.ETag
+	p.writes = res.Writes
+	p.isReplayed = res.Replayed
 	if err == nil || errors.Is(err, node.ErrQuotaExceeded) || errors.Is(err, node.ErrIdentitiesFull) || errors.Is(err, node.ErrKeyReused) || errors.Is(err, node.ErrSequenceReused) {
 		p.sequence = sequence
 	}

@@ -75,12 +75,9 @@ func (b *builder) compile() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("find the module %s: %w", module, err)
 	}
-	name, tags, flags := b.name, b.tags, []string(nil)
+	name, flags := b.name, []string(nil)
 	if Race || b.race && hasRaceDetector() {
 		name, flags = name+"-race", []string{"-race"}
-	}
-	if portable {
-		name, tags = name+"-portable", append(slices.Clone(tags), "portable")
 	}
 	built := filepath.Join(strings.TrimSpace(string(root)), "bin", "harness", name)
 	if err := os.MkdirAll(built, 0o755); err != nil {
@@ -94,7 +91,7 @@ func (b *builder) compile() (string, error) {
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return "", fmt.Errorf("lock %s: %w", built, err)
 	}
-	args := append([]string{"build", "-o", built + "/", "-tags", strings.Join(tags, ",")}, flags...)
+	args := append([]string{"build", "-o", built + "/", "-tags", strings.Join(b.tags, ",")}, flags...)
 	if out, err := exec.Command("go", append(args, module+"/cmd/...")...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the programs: %w\n%s", err, out)
 	}

@@ -25,11 +25,11 @@ type rule struct {
 }
 
 var importRules = []rule{
+	{"internal/protocol", []string{module, raft, cliLib}, "it has what nodes and the balancer agree on, and therefore depends on neither"},
 	{"healthcheck", []string{module, raft, cliLib}, "any service and any balancer can use the role contract, without Raft and without the rest of dengine"},
-	{"internal/http1", []string{module, raft, cliLib}, "nodes and the balancer parse HTTP/1.1 with the same code, which therefore depends on neither"},
+	{"internal/http1", []string{module, raft, cliLib}, "nodes and the balancer validate HTTP/1.1 with the same code, which therefore depends on neither"},
 	{"internal/connlimit", []string{module, raft, cliLib}, "every port has a limit for connections, whatever its protocol is"},
 	{"internal/sock", []string{module, raft, cliLib}, "its functions are for sockets with any protocol"},
-	{"internal/eventloop", []string{module, raft, cliLib}, "an event loop only reports events; the owner of a socket reads and writes"},
 	{"internal/relay", []string{module, raft, cliLib}, "it forwards bytes for tests and for dengine-up --faults, and does not depend on how the nodes were started"},
 	{"internal/httpserver", programs, "nodes and the balancer share the server, which therefore depends on neither"},
 	{"internal/certs", programs, "all programs use the same certificates, and the package therefore depends on none"},
@@ -114,7 +114,7 @@ func TestPublicPackagesSuffice(t *testing.T) {
 }
 
 // broken returns the dependencies of a package that the rule forbids. Packages in the directory of the rule may depend on each
-// other. Packages of the standard library are forbidden only as direct imports.
+// other, and all may depend on package protocol. Packages of the standard library are forbidden only as direct imports.
 func (r rule) broken(p pkg) []string {
 	var out []string
 	for _, never := range r.never {
@@ -124,7 +124,7 @@ func (r rule) broken(p pkg) []string {
 		}
 		for _, d := range deps {
 			own := d == module+r.directory || strings.HasPrefix(d, module+r.directory+"/")
-			if !own && strings.HasPrefix(d+"/", strings.TrimSuffix(never, "/")+"/") {
+			if !own && d != module+"internal/protocol" && strings.HasPrefix(d+"/", strings.TrimSuffix(never, "/")+"/") {
 				out = append(out, d)
 			}
 		}

@@ -18,7 +18,7 @@ var layers = map[string][]string{
 		"consensus/fsm", "consensus/replica", "consensus/transport", "consensus/peer",
 		"consensus/batch", "consensus/readindex", "consensus/election", "consensus/role", "consensus/roster",
 	},
-	"lb":       {"policy", "message", "pool", "traffic", "routing", "stream", "session", "proxy", "eventproxy", "page"},
+	"lb":       {"policy", "message", "pool", "traffic", "routing", "stream", "session", "proxy", "page"},
 	"launcher": {"plan", "process", "report", "datadir", "monitor", "control", "cluster"},
 }
 

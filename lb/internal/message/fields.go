@@ -1,98 +1,76 @@
-// Package message translates the heads of HTTP/1.1 requests and responses between client and backend. It rejects heads that two
-// readers could understand differently.
+// Package message translates the heads of requests and responses between client and backend.
+// fasthttp parses and writes them. This package decides which headers are passed on, and rejects
+// responses that two readers could understand differently.
 package message
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 )
 
-// maxOptions limits the options in Connection headers, because each option is compared with each header.
+// maxOptions limits the options in Connection headers, because each is compared with each header.
 const maxOptions = 32
 
-// names is a set of header names in lower case, by their first letter.
-type names [256][]string
+// names is a set of header names, by their length.
+type names [32][]string
 
 func namesOf(all ...string) *names {
 	set := new(names)
 	for _, name := range all {
-		set[name[0]] = append(set[name[0]], name)
+		set[len(name)] = append(set[len(name)], name)
 	}
 	return set
 }
 
 // has reports whether the set has a name, in upper or lower case.
 func (set *names) has(name []byte) bool {
-	for _, lower := range set[name[0]|0x20] {
-		if http1.EqualFold(name, lower) {
+	if len(name) >= len(set) {
+		return false
+	}
+	for _, member := range set[len(name)] {
+		if http1.EqualFold(name, member) {
 			return true
 		}
 	}
 	return false
 }
 
-// hopByHop lists the headers that apply to one connection only, even if Connection does not name them (RFC 9110, sections 7.6.1
-// and 11.7). That includes the headers for authentication to a proxy: clients do not know the balancer as a proxy.
+// hopByHop lists the headers that apply to one connection only, even if Connection does not name
+// them (RFC 9110, sections 7.6.1 and 11.7). That includes the headers for authentication to a
+// proxy: clients do not know the balancer as a proxy.
 var hopByHop = []string{
-	"connection", "keep-alive", "proxy-authenticate", "proxy-authorization", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade",
+	"Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization", "Proxy-Connection", "TE", "Trailer",
+	"Transfer-Encoding", "Upgrade",
 }
 
-// The headers that are not copied: the balancer sets them itself, if they are necessary. Only the balancer may send the identities
-// of writes. The server has answered Expect already. nginx does not compress the response to a request with a Via header.
+// The headers that are not copied: the balancer sets them itself, if they are necessary. Only the
+// balancer may send the identities of writes. The server has answered Expect already. nginx does
+// not compress the response to a request with a Via header.
 var (
-	replacedInRequests = namesOf(append(hopByHop, "content-length", "dengine-acked", "dengine-sequence", "dengine-session", "expect", "host",
-		"http2-settings", "via", idName)...)
-	replacedInAnswers = namesOf(append(hopByHop, "date", idName)...)
+	replacedInRequests = namesOf(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,
+		protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderAcked)...)
+	replacedInResponses = namesOf(append(hopByHop, "Date", "Content-Encoding", IDHeader)...)
 )
 
-// connection has the options of the Connection headers of a message.
-type connection struct {
-	named     [][]byte // all options, including the following ones
-	close     bool
-	keepAlive bool
-	upgrade   bool
-}
+// endToEnd lists headers without which a request would mean something else, for example a write
+// without its condition. A Connection header must not name them (RFC 9110, section 7.6.1).
+var endToEnd = namesOf("If-Match", "If-None-Match", "Content-Type", "Content-Range", "Authorization",
+	protocol.HeaderIdempotencyKey, protocol.HeaderMinIndex)
 
-// Reset removes all options, and keeps the memory.
-func (c *connection) Reset() { *c = connection{named: c.named[:0]} }
+// options are the elements of a message's Connection headers.
+type options [][]byte
 
 // add adds the options of a Connection header.
-func (c *connection) add(value []byte) {
-	for len(value) > 0 {
-		var one []byte
-		one, value, _ = http1.Cut(value, ',')
-		one = http1.TrimSpace(one)
-		if len(one) == 0 {
-			continue
-		}
-		c.named = append(c.named, one)
-		c.close = c.close || http1.EqualFold(one, "close")
-		c.keepAlive = c.keepAlive || http1.EqualFold(one, "keep-alive")
-		c.upgrade = c.upgrade || http1.EqualFold(one, "upgrade")
+func (o *options) add(value []byte) {
+	for option := range http1.Elements(value) {
+		*o = append(*o, option)
 	}
 }
 
-// endToEnd lists headers without which a request would mean something else, for example a write without its condition. A Connection
-// header must not name them (RFC 9110, section 7.6.1).
-var endToEnd = namesOf("if-match", "if-none-match", "idempotency-key", "content-type", "content-range", "authorization", minIndexName)
-
-// misnamed returns an option that must not be one, because it is an end-to-end header, or nil.
-func (c *connection) misnamed() []byte {
-	for _, one := range c.named {
-		if endToEnd.has(one) {
-			return one
-		}
-	}
-	return nil
-}
-
-// names reports whether a header is one of the options.
-func (c *connection) names(name []byte) bool {
-	for _, one := range c.named {
-		if bytes.EqualFold(one, name) {
-			return true
-		}
-	}
-	return false
+// has reports whether a header is one of the options.
+func (o options) has(name []byte) bool {
+	return slices.ContainsFunc(o, func(option []byte) bool { return bytes.EqualFold(option, name) })
 }

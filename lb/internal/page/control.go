@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
 	"go.uber.org/zap"
 )
@@ -61,7 +61,7 @@ func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	_, origin, _ := strings.Cut(string(h.Peek("Origin")), "://") // http or https
 	switch {
 	case !ctx.IsPost():
-		http1.MethodNotAllowed("POST").Write(ctx)
+		protocol.MethodNotAllowed("POST").Write(ctx)
 	case !p.control.isSet():
 		forbid(ctx, "the page has buttons only where dengine-up runs the nodes")
 	case !isLocal(host), origin != host, site != "" && site != "same-origin":
@@ -69,7 +69,7 @@ func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	case subtle.ConstantTimeCompare([]byte(token), []byte(p.control.Token)) != 1:
 		forbid(ctx, "the token is missing or wrong: open the page with the address that dengine-up printed last")
 	case commands == nil || !p.knows(name):
-		(&http1.Problem{Status: fasthttp.StatusNotFound, Code: "not_found", Message: "there is no such node, or the command " + button + " is not available"}).Write(ctx)
+		(&protocol.Problem{Status: fasthttp.StatusNotFound, Code: "not_found", Message: "there is no such node, or the command " + button + " is not available"}).Write(ctx)
 	default:
 		p.run(ctx, name, commands)
 	}
@@ -85,10 +85,10 @@ func (p *Page) knows(name string) bool {
 // run sends commands to the launcher, until the node needs one of them. It forwards the launcher's last response.
 func (p *Page) run(ctx *fasthttp.RequestCtx, name string, commands []string) {
 	for _, command := range commands {
-		status, body, err := p.control.send(p.DialCtx, name, command)
+		status, body, err := p.control.send(p.proxy.DialCtx, name, command)
 		if err != nil {
 			p.log.Warn("the launcher did not answer a command", zap.String("command", command), zap.String("node", name), zap.Error(err))
-			(&http1.Problem{Status: fasthttp.StatusBadGateway, Code: "no_launcher", Message: "dengine-up does not answer: " + err.Error()}).Write(ctx)
+			(&protocol.Problem{Status: fasthttp.StatusBadGateway, Code: "no_launcher", Message: "dengine-up does not answer: " + err.Error()}).Write(ctx)
 			return
 		}
 		ctx.SetStatusCode(status)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/dengine/dengine/lb/internal/proxy"
 	"github.com/dengine/dengine/lb/internal/routing"
@@ -32,9 +33,9 @@ const (
 
 // Page is the live page. The goroutine of Run takes the samples for all viewers.
 type Page struct {
-	*proxy.Deps
-	Stream  *stream.Server // serves the clients, if they do not send HTTP requests. It must be set before Run
-	queue   *proxy.WaitQueue
+	proxy   *proxy.Proxy
+	server  *httpserver.Server // of the clients
+	Stream  *stream.Server     // serves the clients, if they do not send HTTP requests. It must be set before Run
 	version string
 	local   bool // only this machine can reach the port
 	control Control
@@ -49,10 +50,10 @@ type Page struct {
 }
 
 // New returns the page of a balancer whose admin port has the address addr.
-func New(p *proxy.Proxy, addr net.Addr, version string, c Control, log *zap.Logger) *Page {
+func New(p *proxy.Proxy, clients *httpserver.Server, addr net.Addr, version string, c Control, log *zap.Logger) *Page {
 	tcp, ok := addr.(*net.TCPAddr)
 	page := &Page{
-		Deps: p.Deps, queue: &p.Queue, version: version, local: ok && tcp.IP.IsLoopback(), control: c, log: log,
+		proxy: p, server: clients, version: version, local: ok && tcp.IP.IsLoopback(), control: c, log: log,
 		record: record{before: counters{at: time.Now()}, up: make(map[string]bool)}, viewers: make(map[*viewer]struct{}),
 	}
 	page.update(false)
@@ -76,7 +77,7 @@ func (p *Page) Run(ctx context.Context) {
 				changed = p.update(true)
 				continue
 			}
-			p.Registry.CheckAll()
+			p.proxy.Registry.CheckAll()
 			reported.Reset(reportTime)
 		case <-reported.C:
 			changed = p.update(true)
@@ -97,13 +98,13 @@ func (p *Page) watched() bool {
 // is closed when the state of the backends changes.
 func (p *Page) update(sample bool) <-chan struct{} {
 	now := time.Now()
-	v := p.Registry.View()
-	conditions := p.Registry.Conditions(v)
+	v := p.proxy.Registry.View()
+	conditions := p.proxy.Registry.Conditions(v)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	before := p.now
 	p.now = stateOf(v, conditions)
-	p.now.At, p.now.Draining, p.now.Waiting = now.UnixMilli(), p.Server.IsDraining(), p.queue.Requests.Used()
+	p.now.At, p.now.Draining, p.now.Waiting = now.UnixMilli(), p.server.IsDraining(), p.proxy.Queue.Requests.Used()
 	p.now.Events = p.record.compare(before, p.now)
 	if sample {
 		c := p.count(now)
@@ -120,8 +121,8 @@ func (p *Page) update(sample bool) <-chan struct{} {
 
 // count reads the counters for a sample.
 func (p *Page) count(now time.Time) counters {
-	t := p.Traffic
-	c := counters{at: now, held: p.queue.Total.Load(), replays: t.Replays.Load()}
+	t := p.proxy.Traffic
+	c := counters{at: now, held: p.proxy.Queue.Total.Load(), replays: t.Replays.Load()}
 	for class := range t.Answers {
 		for i := range t.Answers[class] {
 			n := t.Answers[class][i].Load()

@@ -8,7 +8,7 @@ import (
 	"path"
 	"strings"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
 )
 
@@ -35,7 +35,7 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 		return false
 	}
 	if !ctx.IsGet() && !ctx.IsHead() {
-		http1.MethodNotAllowed("GET, HEAD").Write(ctx)
+		protocol.MethodNotAllowed("GET, HEAD").Write(ctx)
 		return true
 	}
 	if p.local && !isLocal(string(ctx.Host())) {
@@ -68,5 +68,5 @@ func isLocal(host string) bool {
 }
 
 func forbid(ctx *fasthttp.RequestCtx, why string) {
-	(&http1.Problem{Status: fasthttp.StatusForbidden, Code: "forbidden", Message: why}).Write(ctx)
+	(&protocol.Problem{Status: fasthttp.StatusForbidden, Code: "forbidden", Message: why}).Write(ctx)
 }

@@ -3,16 +3,12 @@ package page
 import (
 	"bufio"
 	"net/netip"
-	"time"
 
 	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/traffic"
 	"github.com/valyala/fasthttp"
 )
-
-// writeTimeout is how long a viewer may take to accept data.
-const writeTimeout = 5 * time.Second
 
 // history is the first message of an event stream.
 type history struct {
@@ -40,16 +36,15 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 	}
 	v := &viewer{page: p, from: connlimit.AddressOf(ctx.Conn()), frames: make(chan []byte, maxFrames)}
 	if !p.join(v) {
-		(&http1.Problem{Status: fasthttp.StatusServiceUnavailable, Code: "too_many_viewers", Message: "too many browsers show this page: close it in another one"}).Write(ctx)
+		(&protocol.Problem{Status: fasthttp.StatusServiceUnavailable, Code: "too_many_viewers", Message: "too many browsers show this page: close it in another one"}).Write(ctx)
 		return
 	}
 	ctx.Response.ImmediateHeaderFlush = true
-	conn := ctx.Conn()
 	ctx.SetBodyStreamWriter(func(w *bufio.Writer) {
 		defer v.leave()
 		for f := range v.frames {
 			_, _ = w.Write(f) // Flush returns the error
-			if conn.SetWriteDeadline(time.Now().Add(writeTimeout)) != nil || w.Flush() != nil {
+			if w.Flush() != nil {
 				return
 			}
 		}

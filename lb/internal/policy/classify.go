@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
 )
 
@@ -21,27 +22,15 @@ const (
 	APIInternal            // between nodes and balancers
 )
 
-var (
-	pathKV   = []byte("/kv")
-	pathKeys = []byte("/kv/")
-	// multiGet reads several keys at once. In another service, it may be a write.
-	multiGet = []byte("/kv/get")
-	// InternalPath begins the paths that nodes and balancers use among themselves. Clients' requests to these paths are forwarded
-	// like any others.
-	InternalPath = []byte("/dengine/")
-)
-
 // APIOf returns the part of the API that a request belongs to. Like nodes, it compares the target, which must be in origin form,
 // byte for byte up to the query.
 func APIOf(method, target []byte) API {
-	if !bytes.HasPrefix(target, pathKV) {
-		if bytes.HasPrefix(target, InternalPath) {
-			return APIInternal
-		}
-		return APINone
+	if bytes.HasPrefix(target, []byte(protocol.PathInternal)) {
+		return APIInternal
 	}
 	path, _, _ := bytes.Cut(target, []byte("?"))
-	isKV, isKey := len(path) == len(pathKV), bytes.HasPrefix(path, pathKeys) && !hasDotSegment(path)
+	isKV := string(path) == protocol.PathKV
+	isKey := bytes.HasPrefix(path, []byte(protocol.PathKey)) && !hasDotSegment(path)
 	isRead := string(method) == "GET" || string(method) == "HEAD"
 	switch {
 	case isKV && isRead:
@@ -50,7 +39,7 @@ func APIOf(method, target []byte) API {
 		return APIKey
 	case isKV && string(method) == "POST", isKey && (string(method) == "PUT" || string(method) == "DELETE"):
 		return APIWrite
-	case string(method) == "POST" && bytes.Equal(path, multiGet):
+	case string(method) == "POST" && string(path) == protocol.PathGetMany:
 		return APIMulti
 	}
 	return APINone
@@ -85,7 +74,7 @@ func (r ReadPaths) Classify(method, target []byte, a API, dengine bool) Class {
 		m, p, _ := strings.Cut(read, " ")
 		return m == string(method) && p == string(path)
 	}
-	if dengine && a == APIMulti || slices.ContainsFunc(r, isRead) {
+	if (dengine && a == APIMulti) || slices.ContainsFunc(r, isRead) {
 		return Read
 	}
 	return Write

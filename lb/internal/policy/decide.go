@@ -2,7 +2,10 @@
 // a backend. All functions are pure.
 package policy
 
-import "github.com/valyala/fasthttp"
+import (
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/valyala/fasthttp"
+)
 
 // Class says whether a request may change something.
 type Class uint8
@@ -18,15 +21,6 @@ func (c Class) String() string {
 	}
 	return "write"
 }
-
-// Outcome is the value of the Dengine-Outcome header, in which a backend reports what became of a write.
-type Outcome uint8
-
-const (
-	OutcomeNone    Outcome = iota // the response has no such header
-	NotApplied                    // the write was not executed, and will not be
-	OutcomeUnknown                // the write may have been executed
-)
 
 // ending says how an attempt ended.
 type ending uint8
@@ -46,32 +40,33 @@ type Attempt struct {
 	Sent    bool // a part of the request may have been sent
 	Reused  bool // the connection had served other requests before
 	Status  int  // of the response, if there is one
-	Outcome Outcome
+	Outcome protocol.Outcome
 	// Unready means that a dengine node rejected the request with 503 for the moment: it knows no leader, is starting or is
 	// shutting down.
 	Unready bool
-	// Echoes means that the response is what the state machine decided for the write's sequence number, in this attempt or an
+	// IsDecided means that the response is what the state machine decided for the write's sequence number, in this attempt or an
 	// earlier one.
-	Echoes bool
+	IsDecided bool
 	// Expired means that the cluster does not know the session. This attempt was not executed, but earlier ones may have been.
 	Expired bool
 	// FailedOver means that the balancer ended the attempt of a read early, because the backend would not have answered.
 	FailedOver bool
-	// SharedLost means that a read lost the connection that it shared with other reads. The backend need not be the cause.
-	SharedLost bool
 }
+
+// Succeeded reports whether the response is no error. The client then gets it in every Situation.
+func (a Attempt) Succeeded() bool { return a.End == Answered && a.Status < fasthttp.StatusBadRequest }
 
 // Uncertain reports whether this attempt of a write may have been executed, although the client would get an error.
 func (a Attempt) Uncertain() bool {
 	if a.End == Answered {
-		return a.Outcome == OutcomeUnknown && a.Status >= fasthttp.StatusInternalServerError
+		return a.Outcome == protocol.OutcomeUnknown && a.Status >= fasthttp.StatusInternalServerError
 	}
 	return a.Sent
 }
 
 // isRefusal reports whether the backend rejected the write for a reason that may pass, and did not execute it.
 func (a Attempt) isRefusal() bool {
-	return a.End == Answered && a.Status == fasthttp.StatusServiceUnavailable && a.Outcome == NotApplied
+	return a.End == Answered && a.Status == fasthttp.StatusServiceUnavailable && a.Outcome == protocol.NotApplied
 }
 
 // Situation is the state of a request after an attempt.
@@ -91,7 +86,7 @@ type Situation struct {
 // InDoubt reports whether an attempt of the write may have been executed, and its outcome is unknown. Only a response under the
 // sequence number ends the doubt, because a refusal only concerns one attempt.
 func (s Situation) InDoubt() bool {
-	return s.Class == Write && !s.Attempt.Echoes && (s.InDoubtBefore || s.Attempt.Uncertain())
+	return s.Class == Write && !s.Attempt.IsDecided && (s.InDoubtBefore || s.Attempt.Uncertain())
 }
 
 // replayOrFail returns Replay if that is possible.
@@ -126,7 +121,7 @@ func Decide(s Situation) Verdict {
 		return decideAnswer(s)
 	case s.InDoubt():
 		return s.replayOrFail()
-	case a.Sent && !s.Repeatable, a.Sent && s.IsForeign && s.HasRetried && !a.SharedLost:
+	case a.Sent && !s.Repeatable, a.Sent && s.IsForeign && s.HasRetried:
 		return Fail
 	case !s.HasTime, a.End == TooLong, a.End == TimedOut && a.Sent && !a.FailedOver:
 		return Fail // another backend would do the same work with the same result
@@ -134,8 +129,6 @@ func Decide(s Situation) Verdict {
 		return RetrySame // the backend has probably closed the connection while it was idle
 	case s.HasAlternative:
 		return RetryOther
-	case a.SharedLost:
-		return RetrySame
 	case !a.Sent:
 		return Hold
 	case a.End == TimedOut:
@@ -155,7 +148,7 @@ func decideAnswer(s Situation) Verdict {
 		return Fail // the next session does not know the earlier attempts
 	case a.Expired:
 		return Hold
-	case a.Echoes: // another attempt would bring the same response
+	case a.IsDecided: // another attempt would bring the same response
 		return Forward
 	case s.InDoubt() && !a.isRefusal() && (!a.Uncertain() || s.replayOrFail() == Fail):
 		return Forward // with an unknown outcome
@@ -163,7 +156,7 @@ func decideAnswer(s Situation) Verdict {
 		return s.replayOrFail()
 	case a.Status != fasthttp.StatusServiceUnavailable || !s.Repeatable || !s.HasTime:
 		return Forward
-	case s.Class == Write && !a.isRefusal(), s.IsForeign && a.Outcome != NotApplied: // a service may have its own reasons for a 503
+	case s.Class == Write && !a.isRefusal(), s.IsForeign && a.Outcome != protocol.NotApplied: // a service may have its own reasons for a 503
 		return Forward
 	case s.HasAlternative:
 		return RetryOther

@@ -1,10 +1,14 @@
 package policy
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/dengine/dengine/internal/protocol"
+)
 
 func TestDecide(t *testing.T) {
 	t.Parallel()
-	answered := func(status int, m Outcome) Attempt {
+	answered := func(status int, m protocol.Outcome) Attempt {
 		return Attempt{End: Answered, Sent: true, Status: status, Outcome: m}
 	}
 	all := Situation{Repeatable: true, HasAlternative: true, HasTime: true}
@@ -24,25 +28,25 @@ func TestDecide(t *testing.T) {
 	waited := func(s *Situation) { s.HasWaited = true }
 	numbered := func(s *Situation) { s.HasNumber = true }
 	doubted := func(s *Situation) { s.HasNumber, s.InDoubtBefore = true, true }
-	echoed := func(s *Situation) { s.Attempt.Echoes = true }
+	echoed := func(s *Situation) { s.Attempt.IsDecided = true }
 	broke, timedOut := Attempt{End: Broken, Sent: true}, Attempt{End: TimedOut, Sent: true}
 	left := Attempt{End: TimedOut, Sent: true, FailedOver: true}
-	expired := Attempt{End: Answered, Sent: true, Status: 409, Outcome: OutcomeUnknown, Expired: true}
+	expired := Attempt{End: Answered, Sent: true, Status: 409, Outcome: protocol.OutcomeUnknown, Expired: true}
 
 	for name, c := range map[string]struct {
 		in   Situation
 		want Verdict
 	}{
-		"write, 200":                          {with(Write, answered(200, OutcomeNone)), Forward},
-		"write, 500":                          {with(Write, answered(500, OutcomeNone)), Forward},
-		"write, foreign 503":                  {with(Write, answered(503, OutcomeNone)), Forward},
-		"write, 503 unknown":                  {with(Write, answered(503, OutcomeUnknown)), Forward},
-		"write, 504 unknown":                  {with(Write, answered(504, OutcomeUnknown)), Forward},
-		"write, 412 not applied":              {with(Write, answered(412, NotApplied)), Forward},
-		"write, 503 not applied, another":     {with(Write, answered(503, NotApplied)), RetryOther},
-		"write, 503 not applied":              {with(Write, answered(503, NotApplied), alone), Hold},
-		"write, 503 not applied, late":        {with(Write, answered(503, NotApplied), alone, late), Forward},
-		"write, 503 not applied, streamed":    {with(Write, answered(503, NotApplied), streamed), Forward},
+		"write, 200":                          {with(Write, answered(200, "")), Forward},
+		"write, 500":                          {with(Write, answered(500, "")), Forward},
+		"write, foreign 503":                  {with(Write, answered(503, "")), Forward},
+		"write, 503 unknown":                  {with(Write, answered(503, protocol.OutcomeUnknown)), Forward},
+		"write, 504 unknown":                  {with(Write, answered(504, protocol.OutcomeUnknown)), Forward},
+		"write, 412 not applied":              {with(Write, answered(412, protocol.NotApplied)), Forward},
+		"write, 503 not applied, another":     {with(Write, answered(503, protocol.NotApplied)), RetryOther},
+		"write, 503 not applied":              {with(Write, answered(503, protocol.NotApplied), alone), Hold},
+		"write, 503 not applied, late":        {with(Write, answered(503, protocol.NotApplied), alone, late), Forward},
+		"write, 503 not applied, streamed":    {with(Write, answered(503, protocol.NotApplied), streamed), Forward},
 		"write, refused":                      {with(Write, Attempt{End: Unreachable}, alone), Hold},
 		"write, refused, another":             {with(Write, Attempt{End: Unreachable}), RetryOther},
 		"write, refused, late":                {with(Write, Attempt{End: Unreachable}, late), Fail},
@@ -53,15 +57,15 @@ func TestDecide(t *testing.T) {
 		"write, stale after a byte":           {with(Write, Attempt{End: Broken, Sent: true, Reused: true}), Fail},
 		"write, timed out":                    {with(Write, Attempt{End: TimedOut, Sent: true}), Fail},
 		"write, client left":                  {with(Write, Attempt{End: ClientLeft}), Fail},
-		"read, 200":                           {with(Read, answered(200, OutcomeNone)), Forward},
-		"read, 404":                           {with(Read, answered(404, OutcomeNone)), Forward},
-		"read, 502":                           {with(Read, answered(502, OutcomeNone)), Forward},
-		"read, 503":                           {with(Read, answered(503, OutcomeNone)), RetryOther},
-		"read, foreign 503":                   {with(Read, answered(503, OutcomeNone), foreign), Forward},
-		"read, foreign 503, not applied":      {with(Read, answered(503, NotApplied), foreign), RetryOther},
-		"read, 503 by all":                    {with(Read, answered(503, OutcomeNone), alone), Forward},
-		"read, 503 by all, unready":           {with(Read, answered(503, OutcomeNone), alone, unready), Hold},
-		"read, 503, late":                     {with(Read, answered(503, OutcomeNone), late), Forward},
+		"read, 200":                           {with(Read, answered(200, "")), Forward},
+		"read, 404":                           {with(Read, answered(404, "")), Forward},
+		"read, 502":                           {with(Read, answered(502, "")), Forward},
+		"read, 503":                           {with(Read, answered(503, "")), RetryOther},
+		"read, foreign 503":                   {with(Read, answered(503, ""), foreign), Forward},
+		"read, foreign 503, not applied":      {with(Read, answered(503, protocol.NotApplied), foreign), RetryOther},
+		"read, 503 by all":                    {with(Read, answered(503, ""), alone), Forward},
+		"read, 503 by all, unready":           {with(Read, answered(503, ""), alone, unready), Hold},
+		"read, 503, late":                     {with(Read, answered(503, ""), late), Forward},
 		"read, refused":                       {with(Read, Attempt{End: Unreachable}), RetryOther},
 		"read, refused by all":                {with(Read, Attempt{End: Unreachable}, alone), Hold},
 		"read, stale":                         {with(Read, Attempt{End: Broken, Sent: true, Reused: true}), RetrySame},
@@ -75,33 +79,33 @@ func TestDecide(t *testing.T) {
 		"read, failed over, alone":            {with(Read, left, alone), Hold},
 		"read, failed over, late":             {with(Read, left, late), Fail},
 		"read, body streamed, broke":          {with(Read, Attempt{End: Broken, Sent: true}, streamed), Fail},
-		"read, body streamed, 503":            {with(Read, answered(503, OutcomeNone), streamed), Forward},
+		"read, body streamed, 503":            {with(Read, answered(503, ""), streamed), Forward},
 		"read, client left":                   {with(Read, Attempt{End: ClientLeft, Sent: true}), Fail},
 		"write, client left in a sent stream": {with(Write, Attempt{End: ClientLeft, Sent: true}, streamed), Fail},
 
-		"numbered, 200":                              {with(Write, answered(200, OutcomeNone), numbered, echoed), Forward},
-		"numbered, 412":                              {with(Write, answered(412, NotApplied), numbered, echoed), Forward},
+		"numbered, 200":                              {with(Write, answered(200, ""), numbered, echoed), Forward},
+		"numbered, 412":                              {with(Write, answered(412, protocol.NotApplied), numbered, echoed), Forward},
 		"numbered, broke":                            {with(Write, broke, numbered), Replay},
 		"numbered, broke, stale":                     {with(Write, Attempt{End: Broken, Sent: true, Reused: true}, numbered), Replay},
 		"numbered, broke, late":                      {with(Write, broke, numbered, late), Fail},
 		"numbered, broke, streamed":                  {with(Write, broke, numbered, streamed), Fail},
 		"numbered, timed out":                        {with(Write, timedOut, numbered), Replay},
-		"numbered, 504 unknown":                      {with(Write, answered(504, OutcomeUnknown), numbered), Replay},
-		"numbered, 503 unknown":                      {with(Write, answered(503, OutcomeUnknown), numbered), Replay},
-		"numbered, 504 unknown, late":                {with(Write, answered(504, OutcomeUnknown), numbered, late), Forward},
-		"numbered, 409 unknown":                      {with(Write, answered(409, OutcomeUnknown), numbered), Forward},
-		"numbered, 503 not applied":                  {with(Write, answered(503, NotApplied), numbered, alone), Hold},
+		"numbered, 504 unknown":                      {with(Write, answered(504, protocol.OutcomeUnknown), numbered), Replay},
+		"numbered, 503 unknown":                      {with(Write, answered(503, protocol.OutcomeUnknown), numbered), Replay},
+		"numbered, 504 unknown, late":                {with(Write, answered(504, protocol.OutcomeUnknown), numbered, late), Forward},
+		"numbered, 409 unknown":                      {with(Write, answered(409, protocol.OutcomeUnknown), numbered), Forward},
+		"numbered, 503 not applied":                  {with(Write, answered(503, protocol.NotApplied), numbered, alone), Hold},
 		"numbered, refused":                          {with(Write, Attempt{End: Unreachable}, numbered, alone), Hold},
 		"numbered, session expired":                  {with(Write, expired, numbered, alone), Hold},
 		"numbered, session expired, late":            {with(Write, expired, numbered, alone, late), Fail},
-		"in doubt, 200":                              {with(Write, answered(200, OutcomeNone), doubted, echoed), Forward},
-		"in doubt, 412":                              {with(Write, answered(412, NotApplied), doubted, echoed), Forward},
-		"in doubt, 200 without a number":             {with(Write, answered(200, OutcomeNone), doubted), Forward},
-		"in doubt, 413 without a number":             {with(Write, answered(413, NotApplied), doubted), Forward},
-		"in doubt, 503 not applied":                  {with(Write, answered(503, NotApplied), doubted, alone), Replay},
-		"in doubt, 503 not applied, late":            {with(Write, answered(503, NotApplied), doubted, late), Fail},
-		"in doubt, 503 not applied under its number": {with(Write, answered(503, NotApplied), doubted, echoed, alone), Forward},
-		"in doubt, 504 unknown":                      {with(Write, answered(504, OutcomeUnknown), doubted, alone), Replay},
+		"in doubt, 200":                              {with(Write, answered(200, ""), doubted, echoed), Forward},
+		"in doubt, 412":                              {with(Write, answered(412, protocol.NotApplied), doubted, echoed), Forward},
+		"in doubt, 200 without a number":             {with(Write, answered(200, ""), doubted), Forward},
+		"in doubt, 413 without a number":             {with(Write, answered(413, protocol.NotApplied), doubted), Forward},
+		"in doubt, 503 not applied":                  {with(Write, answered(503, protocol.NotApplied), doubted, alone), Replay},
+		"in doubt, 503 not applied, late":            {with(Write, answered(503, protocol.NotApplied), doubted, late), Fail},
+		"in doubt, 503 not applied under its number": {with(Write, answered(503, protocol.NotApplied), doubted, echoed, alone), Forward},
+		"in doubt, 504 unknown":                      {with(Write, answered(504, protocol.OutcomeUnknown), doubted, alone), Replay},
 		"in doubt, refused":                          {with(Write, Attempt{End: Unreachable}, doubted, alone), Replay},
 		"in doubt, refused, late":                    {with(Write, Attempt{End: Unreachable}, doubted, late), Fail},
 		"in doubt, broke":                            {with(Write, broke, doubted), Replay},
@@ -120,8 +124,8 @@ func TestDecideNeverDoublesAWrite(t *testing.T) {
 	t.Parallel()
 	everySituation(func(s Situation) {
 		a := s.Attempt
-		notNow := a.End == Answered && (a.Outcome == NotApplied || a.Expired || a.Echoes) || !a.Sent // this attempt was not executed, or its outcome is known
-		before := s.InDoubtBefore && !(a.End == Answered && a.Echoes)
+		notNow := a.End == Answered && (a.Outcome == protocol.NotApplied || a.Expired || a.IsDecided) || !a.Sent // this attempt was not executed, or its outcome is known
+		before := s.InDoubtBefore && !(a.End == Answered && a.IsDecided)
 		v := Decide(s)
 		switch v {
 		case Forward, Fail:
@@ -135,7 +139,7 @@ func TestDecideNeverDoublesAWrite(t *testing.T) {
 			}
 			t.Fatalf("%+v: verdict %d sends it again", s, v)
 		}
-		if a.Echoes && v != Forward {
+		if (a.IsDecided || a.Succeeded()) && v != Forward {
 			t.Fatalf("%+v: verdict %d repeats a write whose outcome is known", s, v)
 		}
 		if v == Forward && a.isRefusal() && before {
@@ -152,7 +156,7 @@ func everySituation(visit func(Situation)) {
 	bits := 0
 	flag := func() bool { b := bits&1 == 1; bits >>= 1; return b }
 	for end := Answered; end <= ClientLeft; end++ {
-		for _, m := range []Outcome{OutcomeNone, NotApplied, OutcomeUnknown} {
+		for _, m := range []protocol.Outcome{"", protocol.NotApplied, protocol.OutcomeUnknown} {
 			for _, status := range []int{200, 409, 500, 502, 503, 504} {
 				for i := range 1 << 11 {
 					bits = i
@@ -161,9 +165,9 @@ func everySituation(visit func(Situation)) {
 					s.HasNumber, s.InDoubtBefore = flag(), flag()
 					if end == Answered { // the following fields describe a response
 						s.Attempt.Sent = true
-						s.Attempt.Unready, s.Attempt.Echoes, s.Attempt.Expired = flag(), flag(), flag()
-						s.Attempt.Echoes = s.Attempt.Echoes && s.HasNumber && !s.Attempt.Expired
-						s.Attempt.Expired = s.Attempt.Expired && s.HasNumber && status == 409 && m == OutcomeUnknown
+						s.Attempt.Unready, s.Attempt.IsDecided, s.Attempt.Expired = flag(), flag(), flag()
+						s.Attempt.IsDecided = s.Attempt.IsDecided && s.HasNumber && !s.Attempt.Expired
+						s.Attempt.Expired = s.Attempt.Expired && s.HasNumber && status == 409 && m == protocol.OutcomeUnknown
 					}
 					visit(s)
 				}

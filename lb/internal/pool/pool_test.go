@@ -58,7 +58,7 @@ func (p *Pool) waiters(t *testing.T, n int) {
 // A request that waits for a connection to a backend that is removed can try another backend at once.
 func TestPoolCloseWakesWaiters(t *testing.T) {
 	t.Parallel()
-	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func() {}, func(run func()) { go run() }, zap.NewNop())
+	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 	far := time.Now().Add(time.Hour)
 	u, err := p.Get(context.Background(), netip.Addr{}, far, false)
 	if err != nil {
@@ -87,7 +87,7 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 func TestPoolShrinks(t *testing.T) {
 	t.Parallel()
 	limits := Limits{Open: 3, Idle: 3, IdleFor: time.Minute, BufferSize: 4096}
-	p := New(acceptor(t), limits, func() {}, func(run func()) { go run() }, zap.NewNop())
+	p := New(acceptor(t), limits, func(run func()) { go run() }, zap.NewNop())
 	far := time.Now().Add(time.Hour)
 	var taken []*Conn
 	for range 3 {
@@ -121,7 +121,7 @@ func TestClaimOrBreak(t *testing.T) {
 	t.Parallel()
 	addr, far := acceptor(t), time.Now().Add(time.Hour)
 	for round := range 300 {
-		p := New(addr, Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func() {}, func(run func()) { go run() }, zap.NewNop())
+		p := New(addr, Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 		u, err := p.Get(context.Background(), netip.Addr{}, far, false)
 		if err != nil {
 			t.Fatal(err)
@@ -153,7 +153,7 @@ func TestClaimOrBreak(t *testing.T) {
 // BreakOff does not close a connection that serves another request after its claim. It ends the waits for a connection.
 func TestBreakOffSparesOthers(t *testing.T) {
 	t.Parallel()
-	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func() {}, func(run func()) { go run() }, zap.NewNop())
+	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 	far := time.Now().Add(time.Hour)
 	get := func() *Conn {
 		t.Helper()
@@ -185,7 +185,7 @@ func TestBreakOffSparesOthers(t *testing.T) {
 // The pool opens a limited number of connections at the same time. Further requests get the first free connection.
 func TestPoolDialsAFewAtOnce(t *testing.T) {
 	t.Parallel()
-	p := New(acceptor(t), Limits{Open: 10 * maxDials, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func() {}, func(run func()) { go run() }, zap.NewNop())
+	p := New(acceptor(t), Limits{Open: 10 * maxDials, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 	far := time.Now().Add(time.Hour)
 	u, err := p.Get(context.Background(), netip.Addr{}, far, false)
 	if err != nil {
@@ -216,12 +216,12 @@ func TestPoolDialsAFewAtOnce(t *testing.T) {
 	}
 }
 
-// Connections with TLS are used again, and stay in the pool when an event loop asks for one.
+// Connections with TLS are used again.
 func TestPoolWithTLS(t *testing.T) {
 	t.Parallel()
 	backend := httptest.NewTLSServer(http.NotFoundHandler())
 	defer backend.Close()
-	p := New(backend.Listener.Addr().String(), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func() {}, func(run func()) { go run() }, zap.NewNop())
+	p := New(backend.Listener.Addr().String(), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 	defer p.Close()
 	config := backend.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
 	config.ServerName = "example.com" // of the test certificate
@@ -236,9 +236,6 @@ func TestPoolWithTLS(t *testing.T) {
 	}
 	u := get()
 	p.Put(u)
-	if lent, _ := p.Lend(); lent != nil {
-		t.Error("an event loop got the connection")
-	}
 	if again := get(); again != u {
 		t.Error("the connection was not kept")
 	}
@@ -251,7 +248,7 @@ func TestPoolWithTLS(t *testing.T) {
 // A long response ends only for a request of another client, once for each, and leaves its client half of the connections.
 func TestYield(t *testing.T) {
 	t.Parallel()
-	p := New(acceptor(t), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func() {}, func(run func()) { go run() }, zap.NewNop())
+	p := New(acceptor(t), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 	far := time.Now().Add(time.Hour)
 	slow, other := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2")
 	for range 4 {

@@ -7,9 +7,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/dengine/dengine/lb/internal/pool"
-	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/valyala/fasthttp"
 )
 
@@ -17,53 +17,63 @@ import (
 // requests until its next report. If only a connection broke, the backend is checked again: a request that makes a backend close
 // its connection must not take the backend from all other clients.
 func (x *exchange) reportAttempt(a *policy.Attempt) {
-	x.pushback = nil
-	excused := a.SharedLost || errors.Is(x.err, errUnfit) // the registry knows the cause, or the backend is not the cause
-	x.strained = a.Sent && a.End != policy.Answered && !excused
+	registry := x.proxy.Registry
+	be := x.last.backend
+	err := x.last.err
 	switch a.End {
 	case policy.Unreachable:
 		switch {
-		case errors.Is(x.err, pool.ErrBusy):
-			x.told.Held += time.Since(x.began)
-		case isRefused(x.err):
-			x.Registry.Suspect(x.Backend, x.err)
-		case !errors.Is(x.err, errLongBusy) && !errors.Is(x.err, pool.ErrClosed) && !errors.Is(x.err, pool.ErrNewLeader):
-			x.Registry.CheckNow(x.Backend)
-			if errors.Is(x.err, os.ErrDeadlineExceeded) { // for example because of a firewall that lets the checks pass
-				x.Backend.Outlier.MarkHung(x.Answers)
+		case errors.Is(err, pool.ErrBusy):
+			x.record.Held += time.Since(x.last.began)
+		case isRefused(err):
+			registry.Suspect(be, err)
+		case !errors.Is(err, errLongBusy) && !errors.Is(err, pool.ErrClosed) && !errors.Is(err, pool.ErrNewLeader):
+			registry.CheckNow(be)
+			if errors.Is(err, os.ErrDeadlineExceeded) { // for example because of a firewall that lets the checks pass
+				be.Outlier.MarkHung(x.last.responses)
 			}
 		}
 	case policy.Broken, policy.TimedOut:
-		if !excused {
-			x.Registry.CheckNow(x.Backend)
+		if errors.Is(err, errUnfit) { // the registry knows the cause
+			return
 		}
-		if errors.Is(x.err, errSilent) {
-			x.Backend.Outlier.MarkHung(x.Answers)
+		x.last.wasLost = a.Sent
+		registry.CheckNow(be)
+		if errors.Is(err, errSilent) {
+			be.Outlier.MarkHung(x.last.responses)
 		}
 	case policy.Answered:
-		if a.Status != fasthttp.StatusServiceUnavailable || !x.ans.FromNode && a.Outcome == policy.OutcomeNone {
-			x.Backend.Outlier.Answered()
-			if a.Status == fasthttp.StatusConflict && a.Outcome == policy.OutcomeUnknown && x.identity.IsSet() {
-				x.learnExpiry(a)
-			}
-			return
+		x.reportResponse(a)
+	}
+}
+
+// reportResponse is reportAttempt for an attempt with a response.
+func (x *exchange) reportResponse(a *policy.Attempt) {
+	registry := x.proxy.Registry
+	be := x.last.backend
+	speaksProtocol := x.mem.response.IsFromNode || a.Outcome != ""
+	if a.Status != fasthttp.StatusServiceUnavailable || !speaksProtocol {
+		be.Outlier.Answered()
+		if a.Status == fasthttp.StatusConflict && a.Outcome == protocol.OutcomeUnknown && x.number.identity.IsSet() {
+			x.learnExpiry(a)
 		}
-		r := x.refusal()
-		a.Unready = r.TryElsewhere() || x.raised && r.Error == routing.CodeBehind
-		if x.Class == policy.Read && (r.Error == routing.CodeNoLeader || r.Error == routing.CodeLeaderUnreachable) {
-			x.Registry.RefusedRead(x.Backend)
-			return
-		}
-		x.Backend.Outlier.Answered()
-		if x.Class != policy.Write || a.Outcome != policy.NotApplied {
-			return
-		}
-		if !a.Unready {
-			x.pushback = &r
-			return
-		}
-		x.Registry.Suspect(x.Backend, errNotLeading)
-		x.Registry.CheckAll() // another node may lead already
+		return
+	}
+	p := protocol.ParseProblem(x.last.body)
+	a.Unready = p.TryElsewhere()
+	lacksLeader := p.Code == protocol.CodeNoLeader || p.Code == protocol.CodeLeaderUnreachable
+	if x.class == policy.Read && lacksLeader {
+		registry.RefusedRead(be)
+		return
+	}
+	be.Outlier.Answered()
+	switch {
+	case x.class != policy.Write || a.Outcome != protocol.NotApplied:
+	case a.Unready:
+		registry.Suspect(be, errNotLeading)
+		registry.CheckAll() // another node may lead already
+	default:
+		x.last.pushback = &p
 	}
 }
 
@@ -78,13 +88,14 @@ var errNotLeading = errors.New("it rejected a write, because it does not lead no
 
 // learnExpiry handles a conflict that may mean that the cluster does not know the session. If so, this attempt was not executed.
 func (x *exchange) learnExpiry(a *policy.Attempt) {
-	if x.refusal().Error != routing.CodeSessionUnknown {
+	if protocol.ParseProblem(x.last.body).Code != protocol.CodeSessionUnknown {
 		return
 	}
-	a.Expired, a.Echoes = true, false
-	x.Sessions.Lose(x.identity)
-	if !x.doubt {
-		x.dropIdentity() // the write gets a number of the next session
+	a.Expired = true
+	a.IsDecided = false
+	x.proxy.Sessions.Lose(x.number.identity)
+	if !x.number.isInDoubt {
+		x.finishNumber() // the write gets a number of the next session
 	}
 }
 
@@ -100,46 +111,51 @@ const maxCheckPause = time.Second
 
 // Wait implements pool.Patience. It ends the wait for the backend when the time is over or the client has left. A read of the
 // nodes' API can also leave a backend that does not serve it. Other backends would execute any other slow request once more.
-func (c *call) Wait(waited time.Duration) (more time.Duration, err error) {
+func (x *exchange) Wait(waited time.Duration) (more time.Duration, err error) {
 	now := time.Now()
-	left := c.Set.BackendTimeout - waited
-	if !c.by.IsZero() {
-		left = c.by.Sub(now)
-		c.noteSlow(now)
+	left := x.settings.BackendTimeout - waited
+	if !x.last.by.IsZero() {
+		left = x.last.by.Sub(now)
+		x.noteSlow(now)
 	}
 	switch {
 	case left <= 0:
 		err = os.ErrDeadlineExceeded
 	case waited == 0:
-	case c.by.IsZero() || c.API == policy.APINone:
-		if c.client.Left() {
+	case x.last.by.IsZero() || x.api == policy.APINone:
+		if x.client.Conn().HasLeft() {
 			err = errClientGone
 		}
-	case c.Class == policy.Read && c.stream == nil && !c.switches:
-		err = c.checkBackend(now)
+	case x.class == policy.Read && x.upload == nil && !x.asksToSwitch():
+		err = x.checkBackend(now)
 	}
-	return min(left, max(now.Sub(c.began)/8, CheckPause), maxCheckPause), err
+	return min(left, max(now.Sub(x.last.began)/8, checkPause), maxCheckPause), err
 }
 
 // checkBackend returns an error if a waiting read should go elsewhere.
-func (c *call) checkBackend(now time.Time) error {
-	be := c.Backend
-	if n := be.Outlier.Answers.Load(); n != c.Answers {
-		c.Answers, c.heard = n, now
+func (x *exchange) checkBackend(now time.Time) error {
+	be := x.last.backend
+	if n := be.Outlier.Answers.Load(); n != x.last.responses {
+		x.last.responses = n
+		x.last.respondedAt = now
 	}
-	v := c.Registry.View()
+	v := x.proxy.Registry.View()
 	wait := policy.ReadWait{
-		Unusable: v.Deserted(be), HasAlternative: v.Reader(c.API, 0, c.minIndex, c.tried) != nil,
-		Age: now.Sub(c.began), Quiet: now.Sub(c.heard), Probed: be.Outlier.Probing(now), Patience: c.Set.ReadAttemptTimeout,
+		Unusable:       v.Deserted(be),
+		HasAlternative: v.Reader(x.api, 0, x.mem.tried) != nil,
+		Age:            now.Sub(x.last.began),
+		Quiet:          now.Sub(x.last.respondedAt),
+		Probed:         be.Outlier.Probing(now),
+		Patience:       x.settings.ReadAttemptTimeout,
 	}
 	switch wait.Next() {
 	case policy.StepProbe:
-		c.Registry.Probe(be, wait.HungAfter())
+		x.proxy.Registry.Probe(be, wait.HungAfter())
 	case policy.StepLeave:
-		c.Traffic.ReadFailovers.Add(1)
+		x.proxy.Traffic.ReadFailovers.Add(1)
 		return errUnfit
 	case policy.StepHung:
-		c.Traffic.ReadFailovers.Add(1)
+		x.proxy.Traffic.ReadFailovers.Add(1)
 		return errSilent
 	}
 	return nil

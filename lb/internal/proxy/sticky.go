@@ -16,26 +16,26 @@ const cookieBase = 36
 func (x *exchange) reader(v *routing.View, turn uint64) *routing.Backend {
 	var be *routing.Backend
 	switch {
-	case x.API != policy.APINone:
-	case x.Set.Cookie != "":
-		be = v.Labelled(x.label(), x.tried)
-	case x.Set.ByAddress:
-		be = v.Nearest(x.from.String(), x.tried)
+	case x.api != policy.APINone:
+	case x.settings.Cookie != "":
+		be = v.Labelled(x.label(), x.mem.tried)
+	case x.settings.ByAddress:
+		be = v.Nearest(x.from.String(), x.mem.tried)
 	}
 	if be != nil {
 		return be
 	}
-	return v.Reader(x.API, turn, x.minIndex, x.tried)
+	return v.Reader(x.api, turn, x.mem.tried)
 }
 
 // label returns the label of the backend in the client's cookie; 0: there is none.
 func (x *exchange) label() uint64 {
-	for _, f := range x.in.Head.Fields {
+	for _, f := range x.client.Head.Fields {
 		if !f.Is("cookie") {
 			continue
 		}
 		for cookie := range strings.SplitSeq(string(f.Value), ";") {
-			if value, ok := strings.CutPrefix(strings.TrimSpace(cookie), x.Set.Cookie+"="); ok {
+			if value, ok := strings.CutPrefix(strings.TrimSpace(cookie), x.settings.Cookie+"="); ok {
 				label, _ := strconv.ParseUint(value, cookieBase, 64) // after an error, no backend has the label
 				return label
 			}
@@ -46,13 +46,14 @@ func (x *exchange) label() uint64 {
 
 // isSticky reports whether the client's next requests would go to the backend of the last attempt again.
 func (x *exchange) isSticky() bool {
-	return x.API == policy.APINone && (x.Set.ByAddress || x.Set.Cookie != "" && x.label() == x.Backend.Hash(""))
+	hasCookie := x.settings.Cookie != "" && x.label() == x.last.backend.Hash("")
+	return x.api == policy.APINone && (x.settings.ByAddress || hasCookie)
 }
 
 // newCookie returns the cookie that leads the client's next requests to the same backend; "" if the client needs none, or has it.
 func (x *exchange) newCookie() string {
-	if x.Set.Cookie == "" || x.API != policy.APINone || x.leaderOnly() || x.isSticky() {
+	if x.settings.Cookie == "" || x.api != policy.APINone || x.leaderOnly() || x.isSticky() {
 		return ""
 	}
-	return x.Set.Cookie + "=" + strconv.FormatUint(x.Backend.Hash(""), cookieBase) + "; Path=/; HttpOnly; SameSite=Lax"
+	return x.settings.Cookie + "=" + strconv.FormatUint(x.last.backend.Hash(""), cookieBase) + "; Path=/; HttpOnly; SameSite=Lax"
 }

@@ -4,29 +4,29 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/dengine/dengine/lb/internal/routing"
 )
 
-// A write in doubt is only sent to backends that execute each number once, even if the View has changed since the last decision.
-func TestSetTarget(t *testing.T) {
+// A write in doubt is only sent to a leader that executes each number once, even if the View has
+// changed since the last decision.
+func TestPickLeader(t *testing.T) {
 	t.Parallel()
-	keeper, other := &routing.Backend{}, &routing.Backend{}
-	v := &routing.View{Nodes: []routing.Node{{Report: healthcheck.Report{Identities: true}, Up: true, Backend: keeper}, {Up: true, Backend: other}}}
-	for _, c := range []struct {
-		numbering
-		be   *routing.Backend
-		want *routing.Backend
-	}{
-		{numbering{numbered: true}, keeper, keeper},
-		{numbering{numbered: true}, other, other},
-		{numbering{numbered: true, doubt: true}, keeper, keeper},
-		{numbering{numbered: true, doubt: true}, other, nil},
-		{numbering{numbered: true, doubt: true}, &routing.Backend{}, nil},
-		{numbering{doubt: true}, keeper, nil},
+	for _, c := range []struct{ mayHaveNumber, isInDoubt, keepsNumbers, wantsLeader bool }{
+		{true, false, true, true},
+		{true, false, false, true},
+		{true, true, true, true},
+		{true, true, false, false},
+		{false, true, true, false},
 	} {
-		x := exchange{call: call{numbering: c.numbering}}
-		if got := x.setTarget(c.be, v); got != c.want || x.keeps != (x.numbered && c.be == keeper) {
-			t.Errorf("numbered %v, in doubt %v: wrong backend, or keeps is %v", x.numbered, x.doubt, x.keeps)
+		v := &routing.View{Nodes: []routing.Node{{Report: healthcheck.Report{Identities: c.keepsNumbers}, Backend: new(routing.Backend)}}}
+		x := exchange{class: policy.Write, api: policy.APIWrite, settings: &Settings{Identities: c.mayHaveNumber}}
+		x.number.isInDoubt = c.isInDoubt
+		if got := x.pick(v) != nil; got != c.wantsLeader {
+			t.Errorf("%+v: got the leader = %v, want %v", c, got, c.wantsLeader)
+		}
+		if want := c.mayHaveNumber && c.keepsNumbers; x.number.isWanted != want {
+			t.Errorf("%+v: gets a number = %v, want %v", c, x.number.isWanted, want)
 		}
 	}
 }

@@ -1,9 +1,9 @@
 package routing
 
 import (
+	"bufio"
 	"cmp"
 	"context"
-	"io"
 	"net"
 	"net/netip"
 	"strings"
@@ -12,7 +12,9 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/pool"
+	"github.com/valyala/fasthttp"
 )
 
 // Address has the addresses of a backend.
@@ -41,12 +43,8 @@ type Backend struct {
 	Streams  atomic.Int64  // open TCP connections of package stream
 	// Ended is when the backend last closed a TCP connection that was older than a second; nil if it never did.
 	Ended atomic.Pointer[time.Time]
-	// Reads on shared connections: those that got a response there, and those that had to be sent again.
-	SharedReads, SharedLost atomic.Uint64
 
 	Outlier outlier
-	Reached atomic.Uint64 // a log index that the backend has applied
-	near    atomic.Bool   // the backend applies writes with little delay
 
 	// The registry's lock protects the following fields.
 	nodeID  string // the name of the dengine node there, as its last report says
@@ -147,10 +145,8 @@ func (g *Registry) RefusedRead(be *Backend) {
 const (
 	// minProbeTimeout is how long a probe may wait for its response, if no read allows more.
 	minProbeTimeout = 5 * time.Second
-	// probeOfNode begins a probe of a dengine node. The node has to read a key, which is impossible without a leader.
-	probeOfNode = "GET /kv/dengine-lb"
-	// noService begins the response of a node that cannot serve the read.
-	noService = "HTTP/1.1 503"
+	// probePath is what a probe of a dengine node reads. Reading a key is impossible without a leader.
+	probePath = protocol.PathKey + "dengine-lb"
 )
 
 // Probe sends a request of the balancer's own to a backend, unless such a request is under way. The response distinguishes
@@ -163,39 +159,41 @@ func (g *Registry) Probe(be *Backend, limit time.Duration) {
 	isNode := g.View().Kind == healthcheck.KindDengine
 	g.wg.Go(func() {
 		status := askOnce(g.ctx, be, isNode, max(limit, minProbeTimeout))
-		if status != "" && !(isNode && status == noService) {
+		if status != 0 && status != fasthttp.StatusServiceUnavailable {
 			be.Outlier.Answered()
 		}
 		be.Outlier.probed.Store(0)
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if isServing := status != ""; be.isServing != isServing {
+		if isServing := status != 0; be.isServing != isServing {
 			be.isServing = isServing
 			g.publish()
 		}
 	})
 }
 
-// askOnce sends a probe to the HTTP port of a backend, and returns the beginning of the response; "" if none comes in time. Other
+// askOnce sends a probe to the HTTP port of a backend, and returns the status of the response; 0 if none comes in time. Other
 // services than nodes only have to accept the connection.
-func askOnce(ctx context.Context, be *Backend, isNode bool, limit time.Duration) string {
+func askOnce(ctx context.Context, be *Backend, isNode bool, limit time.Duration) int {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	c, err := certs.Dial(ctx, be.Pool.TLS.Load(), certs.On, func(ctx context.Context) (net.Conn, error) {
 		return healthcheck.DialOnce(ctx, new(net.Dialer), be.Pool.Addr)
 	})
 	if err != nil {
-		return ""
+		return 0
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
 	if !isNode {
-		return "connected"
+		return fasthttp.StatusOK
 	}
-	if _, err := io.WriteString(c, probeOfNode+" HTTP/1.1\r\nHost: "+be.Pool.Addr+"\r\nUser-Agent: dengine-lb\r\nConnection: close\r\n\r\n"); err != nil {
-		return ""
+	request := be.Pool.NewRequest(fasthttp.MethodGet, probePath)
+	request.SetUserAgent("dengine-lb")
+	request.SetConnectionClose()
+	var response fasthttp.ResponseHeader
+	if _, err := request.WriteTo(c); err != nil || response.Read(bufio.NewReader(c)) != nil {
+		return 0
 	}
-	status := make([]byte, len(noService))
-	n, _ := io.ReadFull(c, status) // an error means that less came
-	return string(status[:n])
+	return response.StatusCode()
 }

@@ -90,25 +90,6 @@ func TestNoWayBackToPlainConnections(t *testing.T) {
 	check("after forged reports", true)
 }
 
-// After a restart, a node may have applied less than before.
-func TestReachedIndexAfterRestart(t *testing.T) {
-	t.Parallel()
-	g := New(context.Background(), threeBackends(), zap.NewNop())
-	be := g.backends[0]
-	up := func(applied uint64) healthcheck.Observation {
-		return healthcheck.Observation{Up: true, Report: healthcheck.Report{Applied: applied}}
-	}
-	for i, c := range []struct {
-		o    healthcheck.Observation
-		want uint64
-	}{{up(50), 50}, {up(40), 50}, {healthcheck.Observation{}, 50}, {up(7), 7}} {
-		g.observe(be, nil, c.o)
-		if n := be.Reached.Load(); n != c.want {
-			t.Errorf("after report %d: %d, want %d", i, n, c.want)
-		}
-	}
-}
-
 // A numbered write is not sent to the old leader after a change of the leader. If the same leader is elected again, the write is
 // still sent.
 func TestNewLeaderVoidsClaims(t *testing.T) {

@@ -9,7 +9,7 @@ func (be *Backend) Hash(key string) uint64 { return xxhash.Sum64String(be.Name()
 // or if the request has tried it.
 func (v *View) Labelled(label uint64, tried []*Backend) *Backend {
 	for _, n := range v.Nodes {
-		if n.Backend.Hash("") == label && v.canServe(n) && n.Backend.rank(0, tried) < rankHung {
+		if n.Backend.Hash("") == label && v.canServe(n) && n.Backend.rank(tried) < rankHung {
 			return n.Backend
 		}
 	}
@@ -22,7 +22,7 @@ func (v *View) Nearest(client string, tried []*Backend) (best *Backend) {
 	var most uint64
 	for _, i := range v.Readers {
 		be := v.Nodes[i].Backend
-		if h := be.Hash(client); h >= most && be.rank(0, tried) < rankHung {
+		if h := be.Hash(client); h >= most && be.rank(tried) < rankHung {
 			best, most = be, h
 		}
 	}

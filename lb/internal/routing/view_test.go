@@ -145,51 +145,18 @@ func TestReaderRoundRobin(t *testing.T) {
 	}
 	v := newView(nodes, nil)
 	for turn := range uint64(6) {
-		if be := v.Reader(policy.APIKey, turn, 0, nil); be != nodes[turn%3].Backend {
+		if be := v.Reader(policy.APIKey, turn, nil); be != nodes[turn%3].Backend {
 			t.Errorf("turn %d: wrong backend", turn)
 		}
 	}
 	tried := []*Backend{nodes[0].Backend, nodes[1].Backend}
 	for turn := range uint64(3) {
-		if be := v.Reader(policy.APIKey, turn, 0, tried); be != nodes[2].Backend {
+		if be := v.Reader(policy.APIKey, turn, tried); be != nodes[2].Backend {
 			t.Errorf("turn %d: not the backend that was not tried", turn)
 		}
 	}
-	if v.Reader(policy.APIKey, 0, 0, append(tried, nodes[2].Backend)) != nil {
+	if v.Reader(policy.APIKey, 0, append(tried, nodes[2].Backend)) != nil {
 		t.Error("a backend was returned although all were tried")
-	}
-}
-
-// Reads go to the backends that can answer at once. The others come after them.
-func TestReaderPrefersReachedIndex(t *testing.T) {
-	t.Parallel()
-	var nodes []Node
-	for _, reached := range []uint64{10, 9, 10, 10} {
-		be := &Backend{}
-		be.Reached.Store(reached)
-		nodes = append(nodes, Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: be})
-	}
-	v := newView(nodes, nil)
-	nodes[3].Backend.Outlier.MarkHung(0)
-	counts := make(map[*Backend]int)
-	for turn := range uint64(12) {
-		counts[v.Reader(policy.APIKey, turn, 10, nil)]++
-	}
-	if counts[nodes[0].Backend] != 6 || counts[nodes[2].Backend] != 6 {
-		t.Errorf("reads of 10: %v", counts)
-	}
-	tried := []*Backend{nodes[0].Backend, nodes[2].Backend}
-	if v.Reader(policy.APIKey, 0, 10, tried) != nodes[1].Backend {
-		t.Error("a backend that hangs is preferred to one that may not have reached the index")
-	}
-	clear(counts)
-	for turn := range uint64(12) {
-		counts[v.Reader(policy.APIKey, turn, 11, nil)]++
-	}
-	for _, n := range nodes[:3] {
-		if counts[n.Backend] != 4 {
-			t.Errorf("reads of 11, which no backend has reached: %v", counts)
-		}
 	}
 }
 
@@ -203,11 +170,11 @@ func TestHungBackendIsLast(t *testing.T) {
 	sick := nodes[1].Backend
 	sick.Outlier.MarkHung(0)
 	for turn := range uint64(6) {
-		if v.Reader(policy.APIKey, turn, 0, nil) == sick {
+		if v.Reader(policy.APIKey, turn, nil) == sick {
 			t.Errorf("turn %d: the read goes to the backend that hangs", turn)
 		}
 	}
-	if v.Reader(policy.APIKey, 0, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}) != sick {
+	if v.Reader(policy.APIKey, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}) != sick {
 		t.Error("the only remaining backend gets no reads")
 	}
 }
@@ -245,7 +212,7 @@ func TestReaderLeastBusy(t *testing.T) {
 	v := newView(nodes, nil)
 	counts := make(map[*Backend]int)
 	for turn := range uint64(8) {
-		counts[v.Reader(policy.APINone, turn, 0, nil)]++
+		counts[v.Reader(policy.APINone, turn, nil)]++
 	}
 	if counts[nodes[1].Backend] != 4 || counts[nodes[3].Backend] != 4 {
 		t.Errorf("the backends with one request got %d and %d of 8 requests", counts[nodes[1].Backend], counts[nodes[3].Backend])

@@ -15,13 +15,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/valyala/fasthttp"
 	"go.uber.org/zap"
 )
-
-// sessionPath is where nodes open, renew and close sessions.
-const sessionPath = "/dengine/session"
 
 const (
 	// openWait is how long writes wait by default while a session is being opened. Then they are sent without a number.
@@ -286,7 +284,7 @@ func (k *Keeper) open(ctx context.Context, v *routing.View, limit time.Duration)
 	if others == 0 && state != Refused {
 		k.setState(Opening)
 	}
-	r, err := k.registry.Ask(ctx, v, "POST "+sessionPath, "Dengine-Session: new\r\n", time.Now().Add(limit))
+	r, err := k.registry.Ask(ctx, v, request(v, fasthttp.MethodPost, protocol.NewSession), time.Now().Add(limit))
 	var s *session
 	if err == nil && r.Status == fasthttp.StatusOK {
 		s, err = readSession(r.Body)
@@ -309,19 +307,27 @@ func (k *Keeper) open(ctx context.Context, v *routing.View, limit time.Duration)
 	}
 }
 
+// request returns a request to the leader of v that opens, renews or closes a session.
+func request(v *routing.View, method, session string) *fasthttp.RequestHeader {
+	h := v.Leader().Pool.NewRequest(method, protocol.PathSession)
+	h.Set(protocol.HeaderSession, session)
+	return h
+}
+
 // refuses reports whether a cluster opens no session, because it has too many or does not support them.
 func refuses(r routing.Reply) bool {
-	return r.Status > fasthttp.StatusOK && (r.Status != fasthttp.StatusServiceUnavailable || r.Code() == "identities_full")
+	return r.Status > fasthttp.StatusOK && (r.Status != fasthttp.StatusServiceUnavailable || r.Code() == protocol.CodeIdentitiesFull)
 }
 
 // renew keeps a session alive, and tells the cluster which responses it can forget.
 func (k *Keeper) renew(ctx context.Context, v *routing.View, s *session) {
-	fields := "Dengine-Session: " + s.id + "\r\nDengine-Acked: " + strconv.FormatUint(s.acknowledged(), 10) + "\r\n"
-	r, err := k.registry.Ask(ctx, v, "PUT "+sessionPath, fields, time.Now().Add(min(requestTimeout, s.timeout/3)))
+	renewal := request(v, fasthttp.MethodPut, s.id)
+	renewal.Set(protocol.HeaderAcked, strconv.FormatUint(s.acknowledged(), 10))
+	r, err := k.registry.Ask(ctx, v, renewal, time.Now().Add(min(requestTimeout, s.timeout/3)))
 	switch {
 	case err == nil && r.Status == fasthttp.StatusOK:
 		s.renewal = schedule{due: time.Now().Add(s.timeout / 3)}
-	case err == nil && r.Status == fasthttp.StatusConflict && r.Code() == routing.CodeSessionUnknown:
+	case err == nil && r.Status == fasthttp.StatusConflict && r.Code() == protocol.CodeSessionUnknown:
 		k.lost(s)
 	default:
 		k.log.Debug("cannot renew the session yet", zap.Int("status", r.Status), zap.Error(err))
@@ -339,7 +345,7 @@ func (k *Keeper) closeAll() {
 	var asked sync.WaitGroup
 	for _, s := range all {
 		asked.Go(func() {
-			r, err := k.registry.Ask(context.Background(), v, "DELETE "+sessionPath, "Dengine-Session: "+s.id+"\r\n", until)
+			r, err := k.registry.Ask(context.Background(), v, request(v, fasthttp.MethodDelete, s.id), until)
 			if err != nil || r.Status != fasthttp.StatusOK {
 				k.log.Debug("a session is left to expire", zap.Int("status", r.Status), zap.Error(err))
 			}
@@ -350,15 +356,11 @@ func (k *Keeper) closeAll() {
 
 // readSession parses a node's response to the opening of a session.
 func readSession(body []byte) (*session, error) {
-	var a struct {
-		Session   string `json:"session"`
-		Window    uint64 `json:"window"`
-		TimeoutMS int64  `json:"timeout_ms"`
-	}
+	var a protocol.Session
 	if err := json.Unmarshal(body, &a); err != nil {
 		return nil, fmt.Errorf("read the new session: %w", err)
 	}
-	if id, err := hex.DecodeString(a.Session); err != nil || len(id) != 16 {
+	if id, err := hex.DecodeString(a.ID); err != nil || len(id) != 16 {
 		return nil, errors.New("read the new session: its id must have 32 hexadecimal digits")
 	}
 	timeout := time.Duration(min(a.TimeoutMS, maxTimeout.Milliseconds())) * time.Millisecond
@@ -366,7 +368,7 @@ func readSession(body []byte) (*session, error) {
 		return nil, errors.New("read the new session: window and timeout must be positive")
 	}
 	return &session{
-		id: a.Session, timeout: timeout, window: window{size: min(a.Window, maxWindow)},
+		id: a.ID, timeout: timeout, window: window{size: min(a.Window, maxWindow)},
 		renewal: schedule{due: time.Now().Add(timeout / 3)},
 	}, nil
 }

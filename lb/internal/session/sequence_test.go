@@ -39,8 +39,8 @@ func TestNumbers(t *testing.T) {
 					oldest = min(oldest, u.Number)
 				}
 			}
-			if tk.Number != newest[tk.session]+1 || tk.acked >= oldest || tk.Number > tk.acked+tk.session.size {
-				t.Fatalf("sizes %d: number %d, acked %d", sizes, tk.Number, tk.acked)
+			if tk.Number != newest[tk.session]+1 || tk.Acked >= oldest || tk.Number > tk.Acked+tk.session.size {
+				t.Fatalf("sizes %d: number %d, acked %d", sizes, tk.Number, tk.Acked)
 			}
 			newest[tk.session], used = tk.Number, append(used, tk)
 		}
@@ -70,7 +70,7 @@ func TestNumbers(t *testing.T) {
 					waiting = append(waiting, ch)
 				}
 			case i < 49:
-				if tk, ok := n.TryTake(i % 3); ok {
+				if tk, ok := n.tryTake(); ok {
 					if took(tk); len(waiting) > 0 {
 						t.Fatalf("sizes %d: a number is taken while writes wait", sizes)
 					}
@@ -86,7 +86,7 @@ func TestNumbers(t *testing.T) {
 				n.CancelWait(waiting[j])
 				waiting = slices.Delete(waiting, j, j+1)
 			}
-			if tk, ok := n.free(0); ok {
+			if tk, ok := n.free(); ok {
 				if len(waiting) > 0 {
 					t.Fatalf("sizes %d: a write waits while a number is free", sizes)
 				}
@@ -114,10 +114,10 @@ func TestNumbersOfMany(t *testing.T) {
 	n.onWait = func() {}
 	n.set(with(n, 2, 1))
 	var wg sync.WaitGroup
-	for i := range 8 {
+	for range 8 {
 		wg.Go(func() {
 			for range 5_000 {
-				tk, ok := n.TryTake(i)
+				tk, ok := n.tryTake()
 				if !ok {
 					var ch chan Identity
 					if tk, ch = n.Take(); ch != nil {
@@ -146,12 +146,12 @@ func TestNumbersEnd(t *testing.T) {
 		t.Errorf("numbers were short %d times", *short)
 	}
 	first.session.finish(first.Number) // without handOut
-	if _, ok := n.TryTake(0); ok {
+	if _, ok := n.tryTake(); ok {
 		t.Error("a number is taken while writes wait")
 	}
 	n.handOut()
 	n.CancelWait(left) // the number has arrived
-	if tk := <-stays; tk.Number != 3 || tk.acked != 2 {
+	if tk := <-stays; tk.Number != 3 || tk.Acked != 2 {
 		t.Errorf("got %+v", tk)
 	}
 	_, waits := n.Take()
@@ -170,7 +170,16 @@ func TestNumbersEnd(t *testing.T) {
 	if tk, ch := n.Take(); tk.session != nil || ch != nil {
 		t.Errorf("after the end, Take returns %+v", tk)
 	}
-	if _, ok := n.TryTake(0); ok || n.queued.Load() != 0 {
-		t.Errorf("after the end, TryTake returns a number, or %d wait", n.queued.Load())
+	if _, ok := n.tryTake(); ok || n.queued.Load() != 0 {
+		t.Errorf("after the end, there is a number, or %d wait", n.queued.Load())
 	}
+}
+
+// tryTake returns a number if one is free and no write waits for it.
+func (n *numbers) tryTake() (Identity, bool) {
+	id, granted := n.Take()
+	if granted != nil {
+		n.CancelWait(granted)
+	}
+	return id, id.IsSet()
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/http1"
-	"github.com/dengine/dengine/lb/internal/message"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -72,25 +72,30 @@ type Record struct {
 }
 
 // Finish counts a request whose response is complete, and logs it. h is the head of the request, and id its id.
-func (t *Traffic) Finish(r Record, client net.Conn, h *http1.Head, id []byte) {
+func (t *Traffic) Finish(r *Record, client net.Conn, h *http1.Head, id []byte) {
 	r.Took = time.Since(r.Start)
-	t.Count(r.Class, r.Status, r.Took)
+	t.count(r.Class, r.Status, r.Took)
 	t.InFlight.Add(-1)
 	isLogged := t.Access.file.Load() != nil
-	if isLogged || r.Took >= slowFrom && int64(r.Took) > t.longest[r.Class].Load() {
+	isSlowest := r.Took >= slowFrom && int64(r.Took) > t.longest[r.Class].Load()
+	if isLogged || isSlowest {
 		path, _, _ := bytes.Cut(h.Target, []byte("?"))
-		r.client, r.Method, r.Path, r.ID, r.Trace = client.RemoteAddr().String(), string(h.Method), string(path), string(id), string(message.TraceOf(h))
+		r.client = client.RemoteAddr().String()
+		r.Method = string(h.Method)
+		r.Path = string(path)
+		r.ID = string(id)
+		r.Trace = string(h.Get("traceparent")) // W3C Trace Context
 	}
 	if !r.Streamed {
-		t.compare(&r)
+		t.compare(r)
 	}
 	if isLogged {
-		t.Access.write(&r)
+		t.Access.write(r)
 	}
 }
 
-// Count counts a response.
-func (t *Traffic) Count(c policy.Class, status int, d time.Duration) {
+// count counts a response.
+func (t *Traffic) count(c policy.Class, status int, d time.Duration) {
 	i := status / 100
 	if i < 0 || i > 5 || status == StatusClientLeft {
 		i = 0
@@ -154,7 +159,7 @@ func (c *complaints) isDue(kind complaint, now time.Time) bool {
 
 // Complain logs that a request got the error p from the balancer, once a minute for each kind of error. backend is that of the last
 // attempt, or "", and err its error.
-func (t *Traffic) Complain(backend string, p *http1.Problem, err error) {
+func (t *Traffic) Complain(backend string, p *protocol.Problem, err error) {
 	if t.complaints.isDue(complaint{p.Code, backend}, time.Now()) {
 		t.log.Warn("requests end with an error", zap.Int("status", p.Status), zap.String("code", p.Code), zap.String("cause", p.Message),
 			zap.String("backend", backend), zap.NamedError("last_error", err))

@@ -1,0 +1,204 @@
+package mux
+
+import (
+	"errors"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+)
+
+// clientWriteTimeout is how long a node may take to accept frames.
+const clientWriteTimeout = time.Second
+
+// errUnasked means that a node sent a response on a stream without a request.
+var errUnasked = errors.New("a response on the mux was not asked for")
+
+// Client is a balancer's end of a mux.
+type Client struct {
+	conn net.Conn
+	out  writer
+
+	mu        sync.Mutex
+	streams   []*Call  // the call that waits on each stream; nil if the stream is free
+	free      []uint32 // streams without a request
+	waiting   int      // calls in streams, apart from abandoned
+	responses uint64   // that have arrived
+	isClosing bool     // Start accepts no more calls
+}
+
+// Call is a request on a mux. The zero value is ready for use, and can be used again after Do or Cancel.
+type Call struct {
+	client    *Client
+	stream    uint32
+	responses uint64 // Client.responses when the call started
+	response  []byte
+	ended     chan error
+	timer     *time.Timer
+}
+
+// abandoned takes the place of a call that has reached its deadline, until its response arrives.
+// Otherwise, the next call on the stream would get that response.
+var abandoned = new(Call)
+
+// NewClient returns a Client for a connection that the node has upgraded. Run must be called.
+func NewClient(c net.Conn) *Client {
+	return &Client{conn: c, out: writer{conn: c, timeout: clientWriteTimeout}}
+}
+
+// Start gives a call a stream. It returns false if none is free, or the connection is ending.
+// Otherwise, the caller must call Call.Do or Call.Cancel.
+func (c *Client) Start(call *Call) bool {
+	if call.ended == nil {
+		call.ended = make(chan error, 1)
+		call.timer = time.NewTimer(time.Hour)
+		call.timer.Stop()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isClosing {
+		return false
+	}
+	if len(c.free) == 0 {
+		if len(c.streams) == protocol.MaxStreams {
+			return false
+		}
+		c.free = append(c.free, uint32(len(c.streams)))
+		c.streams = append(c.streams, nil)
+	}
+	last := len(c.free) - 1
+	call.client = c
+	call.stream = c.free[last]
+	call.responses = c.responses
+	c.free = c.free[:last]
+	c.streams[call.stream] = call
+	c.waiting++
+	return true
+}
+
+// Cancel ends a call whose request was not sent.
+func (call *Call) Cancel() {
+	c := call.client
+	c.mu.Lock()
+	if c.streams[call.stream] == call {
+		c.end(call.stream, nil)
+	}
+	c.mu.Unlock()
+	<-call.ended
+}
+
+// Do sends a request of at most protocol.MaxMessage bytes, and returns the response, which is valid
+// until the Call is used again. After an error, the node may have executed the request. The error
+// is os.ErrDeadlineExceeded if no response has arrived within the timeout.
+func (call *Call) Do(request []byte, timeout time.Duration) ([]byte, error) {
+	c := call.client
+	call.timer.Reset(timeout)
+	c.out.add(call.stream, request)
+	c.out.flush()
+	var err error
+	select {
+	case err = <-call.ended:
+		call.timer.Stop()
+	case <-call.timer.C:
+		c.abandon(call)
+		err = <-call.ended
+	}
+	return call.response, err
+}
+
+// abandon ends a call that has reached its deadline. If no response at all has arrived since it
+// started, the connection may be dead, and is closed after its other calls.
+func (c *Client) abandon(call *Call) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.streams[call.stream] != call { // it has just ended
+		return
+	}
+	if c.responses == call.responses {
+		c.isClosing = true
+	}
+	c.streams[call.stream] = abandoned
+	c.finish(call, os.ErrDeadlineExceeded)
+}
+
+// end frees a stream, and ends its call with err. The lock is held.
+func (c *Client) end(stream uint32, err error) {
+	call := c.streams[stream]
+	if call == nil {
+		return
+	}
+	c.streams[stream] = nil
+	c.free = append(c.free, stream)
+	if call != abandoned {
+		c.finish(call, err)
+	}
+}
+
+// finish wakes the caller. The lock is held.
+func (c *Client) finish(call *Call, err error) {
+	call.ended <- err
+	c.waiting--
+	if c.isClosing && c.waiting == 0 {
+		_ = c.conn.Close()
+	}
+}
+
+// Run reads responses until the connection ends. Then it ends all calls with the error.
+func (c *Client) Run() {
+	r := protocol.NewFrameReader(c.conn)
+	for {
+		stream, message, err := protocol.ReadFrame(r)
+		if err == nil {
+			err = c.deliver(stream, message)
+		}
+		if err != nil {
+			c.Abort(err)
+			return
+		}
+	}
+}
+
+// deliver gives a response to the call that waits on its stream.
+func (c *Client) deliver(stream uint32, message []byte) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if int(stream) >= len(c.streams) || c.streams[stream] == nil {
+		return errUnasked
+	}
+	c.responses++
+	if call := c.streams[stream]; call != abandoned {
+		call.response = append(call.response[:0], message...)
+	}
+	c.end(stream, nil)
+	return nil
+}
+
+// Abort closes the connection, and ends all calls with err.
+func (c *Client) Abort(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isClosing = true
+	for stream := range c.streams {
+		c.end(uint32(stream), err)
+	}
+	_ = c.conn.Close()
+}
+
+// Close closes the connection as soon as all calls have ended.
+func (c *Client) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isClosing = true
+	if c.waiting == 0 {
+		_ = c.conn.Close()
+	}
+}
+
+// Waiting returns how many calls wait for their responses.
+func (c *Client) Waiting() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.waiting
+}

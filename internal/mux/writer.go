@@ -1,0 +1,68 @@
+// Package mux has both ends of a connection that carries many requests of a balancer to a node at
+// once. Each request is in a frame (package protocol), and one system call sends many frames.
+// DESIGN.md has the rules.
+package mux
+
+import (
+	"net"
+	"runtime"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+)
+
+// maxKeptBuffer is the largest buffer that is kept for reuse.
+const maxKeptBuffer = 256 << 10
+
+// writer sends the frames of several goroutines over one connection. If that fails, it closes the
+// connection, so that the goroutine that reads it notices.
+type writer struct {
+	conn    net.Conn
+	timeout time.Duration // for each write
+
+	mu        sync.Mutex
+	waiting   []byte // frames that have not been sent
+	spare     []byte // memory for the next value of waiting
+	isSending bool
+}
+
+// add adds a frame to those that flush sends.
+func (w *writer) add(stream uint32, message []byte) {
+	w.mu.Lock()
+	w.waiting = protocol.AppendFrame(w.waiting, stream, message)
+	w.mu.Unlock()
+}
+
+// flush sends all frames. If another goroutine is sending, flush returns at once, and that
+// goroutine sends them.
+func (w *writer) flush() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.isSending {
+		return
+	}
+	w.isSending = true
+	w.mu.Unlock()
+	runtime.Gosched() // goroutines that are ready to run can add their frames to the same system call
+	w.mu.Lock()
+	for len(w.waiting) > 0 {
+		frames := w.waiting
+		w.waiting = w.spare[:0]
+		w.spare = nil
+		w.mu.Unlock()
+		w.send(frames)
+		w.mu.Lock()
+		if cap(frames) <= maxKeptBuffer {
+			w.spare = frames
+		}
+	}
+	w.isSending = false
+}
+
+func (w *writer) send(frames []byte) {
+	_ = w.conn.SetWriteDeadline(time.Now().Add(w.timeout)) // if this fails, so does Write
+	if _, err := w.conn.Write(frames); err != nil {
+		_ = w.conn.Close()
+	}
+}

@@ -1,0 +1,88 @@
+// Package protocol has all that balancer and nodes agree on: paths, headers, the outcomes of
+// writes, error responses and the frames of a mux. docs/api.md describes them for users. The
+// reports of the health port are in package healthcheck, because other services use them too.
+package protocol
+
+// Paths of the key-value API.
+const (
+	PathKV      = "/kv"
+	PathKey     = "/kv/" // the key follows
+	PathGetMany = "/kv/get"
+)
+
+// Paths that nodes and balancers use among themselves.
+const (
+	PathInternal = "/dengine/" // begins all of them
+	PathRole     = "/dengine/role"
+	PathSession  = "/dengine/session"
+	PathMux      = "/dengine/mux"
+)
+
+// HeaderPrefix begins the names of dengine's own headers.
+const HeaderPrefix = "Dengine-"
+
+// Headers of a node's responses.
+const (
+	HeaderNode     = "Dengine-Node"         // name of the node
+	HeaderIndex    = "Dengine-Index"        // log index of the write, or of the state that was read
+	HeaderWrites   = "Dengine-Writes"       // writes to the key since it was created
+	HeaderOutcome  = "Dengine-Outcome"      // an Outcome, on errors of writes
+	HeaderReplayed = "Idempotency-Replayed" // "true": this is the response to an earlier copy
+)
+
+// Headers with which a read says how new the state must be.
+const (
+	HeaderConsistency  = "Dengine-Consistency"   // linearizable, lease or eventual
+	HeaderMaxStaleness = "Dengine-Max-Staleness" // a duration, such as 500ms
+	HeaderMinIndex     = "Dengine-Min-Index"     // a log index that the node must have applied
+)
+
+// Headers that identify a write, so that the cluster executes it once. On a response,
+// HeaderSequence means that the state machine has decided the write with that number. Copies of
+// the write that were sent before cannot change the result.
+const (
+	HeaderSession        = "Dengine-Session"  // an open session as 32 hex digits, or NewSession
+	HeaderSequence       = "Dengine-Sequence" // number of the write in its session, from 1
+	HeaderAcked          = "Dengine-Acked"    // all writes up to this number have their responses
+	HeaderIdempotencyKey = "Idempotency-Key"  // 1 to 255 visible ASCII characters, bare or quoted
+)
+
+// NewSession is the value of HeaderSession in a request that opens a session.
+const NewSession = "new"
+
+// Session is the body of the response to a request that opens a session.
+type Session struct {
+	ID        string `json:"session"`
+	Window    uint64 `json:"window"`     // how many numbers may be in use at the same time
+	TimeoutMS int64  `json:"timeout_ms"` // the session expires if it is not used for this long
+}
+
+// Outcome says what became of a write that ended with an error. It is empty if a response does not
+// say that.
+type Outcome string
+
+// The outcomes. There is no third one.
+const (
+	NotApplied     Outcome = "not-applied" // the write was not executed, and will not be
+	OutcomeUnknown Outcome = "unknown"     // the write may have been executed
+)
+
+// OutcomeOf returns the outcome of a write that has failed. wasSent reports whether it has reached
+// anything that could execute it.
+func OutcomeOf(wasSent bool) Outcome {
+	if wasSent {
+		return OutcomeUnknown
+	}
+	return NotApplied
+}
+
+// ParseOutcome returns the Outcome in the value of HeaderOutcome, or "" for any other text.
+func ParseOutcome(value []byte) Outcome {
+	switch string(value) {
+	case string(NotApplied):
+		return NotApplied
+	case string(OutcomeUnknown):
+		return OutcomeUnknown
+	}
+	return ""
+}

@@ -1,0 +1,439 @@
+package lb_test
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb"
+)
+
+const plainGet = "GET /plain HTTP/1.1\r\nHost: x\r\n\r\n"
+
+// plainPost returns a short POST to a path.
+func plainPost(path string) string {
+	return "POST " + path + " HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"
+}
+
+// plainPut returns a short PUT to a path.
+func plainPut(path string) string {
+	return "PUT " + path + " HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc"
+}
+
+// warm sends a request over c, so that the balancer has a connection to the backend.
+func warm(t testing.TB, c net.Conn) {
+	t.Helper()
+	write(t, c, plainGet)
+	if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
+		t.Fatalf("a plain GET: %+v", a)
+	}
+}
+
+// readAnswer reads a final response. It removes Date and X-Request-Id.
+func readAnswer(t testing.TB, r *bufio.Reader, method string) reply {
+	t.Helper()
+	resp, err := http.ReadResponse(r, &http.Request{Method: method})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if resp.StatusCode == http.StatusEarlyHints {
+		return readAnswer(t, r, method)
+	}
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp.Header.Del("Date")
+	resp.Header.Del("X-Request-Id")
+	if resp.Close {
+		resp.Header.Set("Connection", "close") // ReadResponse has removed it
+	}
+	return reply{resp.StatusCode, resp.Header, string(body)}
+}
+
+// scripted starts a backend with a response for each path in answers. The response to all other paths is okAnswer.
+func scripted(t testing.TB, answers map[string]string) string {
+	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		for {
+			req, _, err := readRequest(r)
+			if err != nil {
+				return
+			}
+			answer, ok := answers[req.URL.Path]
+			if !ok {
+				answer = okAnswer
+			}
+			if _, err := io.WriteString(c, strings.TrimSuffix(answer, parting)); err != nil || strings.HasSuffix(answer, parting) {
+				return
+			}
+		}
+	})
+}
+
+// parting at the end of a scripted response means that the backend then closes the connection.
+const parting = "\x00"
+
+// startBefore starts a balancer with one backend, which is no dengine node.
+func startBefore(t testing.TB, addr string, change func(*lb.Config)) *proxy {
+	t.Helper()
+	cfg := foreign(t, addr)
+	if change != nil {
+		change(&cfg)
+	}
+	p := start(t, cfg)
+	p.settled(t, 1, addr)
+	return p
+}
+
+// The client gets each kind of response as the backend has sent it, or 502, and its connection
+// stays usable.
+func TestKindsOfResponses(t *testing.T) {
+	t.Parallel()
+	const ok = "HTTP/1.1 200 OK\r\n"
+	long := strings.Repeat("l", 200000)
+	cases := map[string]struct {
+		response string
+		status   int
+		body     string
+	}{
+		"/empty":        {ok + "Content-Length: 0\r\n\r\n", 200, ""},
+		"/reason":       {"HTTP/1.1 299 Well Done\r\nContent-Length: 2\r\n\r\nok", 299, "ok"},
+		"/error":        {"HTTP/1.1 500 Internal Server Error\r\nContent-Length: 3\r\n\r\nbug", 500, "bug"},
+		"/busy":         {"HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 4\r\n\r\nbusy", 503, "busy"},
+		"/no-content":   {"HTTP/1.1 204 No Content\r\n\r\n", 204, ""},
+		"/not-modified": {"HTTP/1.1 304 Not Modified\r\nEtag: \"x\"\r\n\r\n", 304, ""},
+		"/chunked":      {ok + "Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nA: b\r\n\r\n", 200, "ok"},
+		"/early":        {"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n" + okAnswer, 200, "ok"},
+		"/long":         {ok + "Content-Length: 200000\r\n\r\n" + long, 200, long},
+		"/whole":        {ok + "Content-Length: 60000\r\n\r\n" + long[:60000], 200, long[:60000]},
+		"/closes":       {ok + "Connection: close\r\nContent-Length: 2\r\n\r\nok" + parting, 200, "ok"},
+		"/to-the-end":   {ok + "\r\nthe end" + parting, 200, "the end"},
+		"/old":          {"HTTP/1.0 200 OK\r\nContent-Length: 2\r\n\r\nok" + parting, 200, "ok"},
+		"/unasked":      {ok + "Content-Length: 2\r\n\r\nok" + ok + "Content-Length: 5\r\n\r\nwrong", 200, "ok"},
+		"/two-lengths":  {ok + "Content-Length: 2\r\nContent-Length: 3\r\n\r\nok", 502, ""},
+		"/nonsense":     {"nonsense\r\n\r\n" + parting, 502, ""},
+		"/nothing":      {parting, 502, ""},
+	}
+	responses := make(map[string]string)
+	for path, c := range cases {
+		responses[path] = c.response
+	}
+	p := startBefore(t, scripted(t, responses), nil)
+	for path, want := range cases {
+		for _, request := range []string{"GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n", plainPost(path)} {
+			c := dial(t, p.Addr())
+			write(t, c, request)
+			got := readAnswer(t, bufio.NewReader(c), http.MethodGet)
+			if got.status != want.status || (got.status != 502 && got.body != want.body) {
+				t.Errorf("%.20q: got %d %.40q, want %d %.40q", request, got.status, got.body, want.status, want.body)
+			}
+			warm(t, c)
+		}
+	}
+}
+
+// The balancer forwards the headers for consistency unchanged.
+func TestConsistencyHeadersAreForwarded(t *testing.T) {
+	t.Parallel()
+	addr, heads, _ := recorder(t, okAnswer)
+	p := startBefore(t, addr, nil)
+	const head = "GET /kv/a?consistency=eventual&max_staleness=5s HTTP/1.1\r\nHost: x\r\n" +
+		"dengine-consistency: lease\r\nDengine-Max-Staleness: 1s\r\nDengine-Min-Index: 3\r\n"
+	raw(t, p.Addr(), head+"Connection: close\r\n\r\n")
+	if got := <-heads; !strings.HasPrefix(got, head) {
+		t.Errorf("the backend got %q, want %q", got, head)
+	}
+}
+
+// A write without a number is not sent again, whatever happens to the connection. The client gets the outcome
+// unknown.
+func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
+	t.Parallel()
+	for name, end := range map[string]func(net.Conn){
+		"closed": func(c net.Conn) { _ = c.Close() },
+		"reset":  func(c net.Conn) { _ = c.(*net.TCPConn).SetLinger(0); _ = c.Close() },
+		"silent": func(net.Conn) {},
+		"partly": func(c net.Conn) { _, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-"); _ = c.Close() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var writes atomic.Int64
+			addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+				for {
+					req, _, err := readRequest(r)
+					if err != nil {
+						return
+					}
+					if req.Method == http.MethodPost {
+						writes.Add(1)
+						end(c)
+						continue
+					}
+					_, _ = io.WriteString(c, okAnswer)
+				}
+			})
+			p := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendTimeout = 2 * time.Second })
+			c := dial(t, p.Addr())
+			warm(t, c)
+			write(t, c, plainPost("/a"))
+			a := readAnswer(t, bufio.NewReader(c), http.MethodPost)
+			if a.status < 500 || a.header.Get("Dengine-Outcome") != "unknown" {
+				t.Errorf("%+v", a)
+			}
+			if n := writes.Load(); n != 1 {
+				t.Errorf("the write was sent %d times", n)
+			}
+		})
+	}
+}
+
+// Before a write is sent, the balancer notices that the backend has closed the idle connection.
+func TestClosedConnectionIsNotReused(t *testing.T) {
+	t.Parallel()
+	var mu sync.Mutex
+	var open []net.Conn
+	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		mu.Lock()
+		open = append(open, c)
+		mu.Unlock()
+		for {
+			if _, _, err := readRequest(r); err != nil {
+				return
+			}
+			_, _ = io.WriteString(c, okAnswer)
+		}
+	})
+	p := startBefore(t, addr, nil)
+	c := dial(t, p.Addr())
+	warm(t, c)
+	r := bufio.NewReader(c)
+	for i := range 50 {
+		write(t, c, plainPost("/a"))
+		if a := readAnswer(t, r, http.MethodPost); a.body != "ok" {
+			t.Fatalf("write %d: %+v", i, a)
+		}
+		mu.Lock()
+		for _, one := range open {
+			_ = one.Close()
+		}
+		open = nil
+		mu.Unlock()
+	}
+}
+
+// Responses to pipelined requests are in order.
+func TestPipelinedResponsesAreInOrder(t *testing.T) {
+	t.Parallel()
+	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		for {
+			req, body, err := readRequest(r)
+			if err != nil {
+				return
+			}
+			said := req.URL.Path + string(body)
+			fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(said), said)
+		}
+	})
+	p := startBefore(t, addr, nil)
+	c := dial(t, p.Addr())
+	warm(t, c)
+	r := bufio.NewReader(c)
+	for round := range 20 {
+		var all, want strings.Builder
+		for i := range 30 {
+			path := fmt.Sprintf("/%d/%d", round, i)
+			switch i % 7 {
+			case 3:
+				all.WriteString(plainPost(path))
+				path += "abc"
+			default:
+				all.WriteString("GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n")
+			}
+			want.WriteString(path)
+		}
+		// The data arrives in small parts.
+		for rest, n := all.String(), 1; len(rest) > 0; n = n*5%97 + 1 {
+			n = min(n, len(rest))
+			write(t, c, rest[:n])
+			rest = rest[n:]
+		}
+		var got strings.Builder
+		for range 30 {
+			got.WriteString(readAnswer(t, r, http.MethodGet).body)
+		}
+		if got.String() != want.String() {
+			t.Fatalf("round %d: got %s, want %s", round, got.String(), want.String())
+		}
+	}
+}
+
+// held starts a backend that answers /held after a value is sent to answer, and all other requests at once.
+func held(t testing.TB) (addr string, came <-chan struct{}, answer chan<- struct{}) {
+	asked, let := make(chan struct{}, 64), make(chan struct{})
+	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		for {
+			req, _, err := readRequest(r)
+			if err != nil {
+				return
+			}
+			if req.URL.Path == "/held" {
+				asked <- struct{}{}
+				<-let
+			}
+			if _, err := io.WriteString(c, okAnswer); err != nil {
+				return
+			}
+		}
+	}), asked, let
+}
+
+// If a client leaves, the next client does not get its response.
+func TestClientLeavesDuringItsRequest(t *testing.T) {
+	t.Parallel()
+	addr, came, answer := held(t)
+	p := startBefore(t, addr, nil)
+	c := dial(t, p.Addr())
+	warm(t, c)
+	write(t, c, plainPost("/held"))
+	<-came
+	_ = c.(*net.TCPConn).SetLinger(0)
+	_ = c.Close()
+	eventually(t, "the client to be forgotten", func() bool { return p.Status().Clients.Open == 0 })
+	close(answer)
+	c = dial(t, p.Addr())
+	warm(t, c)
+	write(t, c, plainGet)
+	if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.body != "ok" {
+		t.Errorf("%+v", a)
+	}
+}
+
+// During the drain, requests get their responses, and then their connections are closed. Idle connections are closed.
+func TestDrainEndsConnections(t *testing.T) {
+	t.Parallel()
+	addr, came, answer := held(t)
+	defer close(answer)
+	p := startBefore(t, addr, nil)
+	idle, busy := dial(t, p.Addr()), dial(t, p.Addr())
+	warm(t, idle)
+	warm(t, busy)
+	write(t, busy, plainPost("/held"))
+	<-came
+	p.stop()
+	if n, err := idle.Read(make([]byte, 1)); err != io.EOF {
+		t.Errorf("an idle connection: %d bytes, %v", n, err)
+	}
+	answer <- struct{}{}
+	if a := readAnswer(t, bufio.NewReader(busy), http.MethodPost); a.body != "ok" || a.header.Get("Connection") != "close" {
+		t.Errorf("%+v", a)
+	}
+	if <-p.done; p.err != nil {
+		t.Error(p.err)
+	}
+}
+
+// A request that hangs does not delay the end beyond the drain timeout.
+func TestDrainCutsOffAHungRequest(t *testing.T) {
+	t.Parallel()
+	addr, came, answer := held(t)
+	defer close(answer)
+	p := startBefore(t, addr, func(cfg *lb.Config) {
+		cfg.DrainTimeout = 10 * time.Millisecond
+	})
+	c := dial(t, p.Addr())
+	warm(t, c)
+	write(t, c, plainPost("/held"))
+	<-came
+	p.stop()
+	if <-p.done; p.err == nil {
+		t.Error("Run returned no error")
+	}
+}
+
+// Requests wait for a connection to the backend if there are too few.
+func TestRequestsShareFewConnections(t *testing.T) {
+	t.Parallel()
+	var open, most atomic.Int64
+	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		defer open.Add(-1)
+		if n := open.Add(1); n > most.Load() {
+			most.Store(n)
+		}
+		for {
+			if _, _, err := readRequest(r); err != nil {
+				return
+			}
+			_, _ = io.WriteString(c, okAnswer)
+		}
+	})
+	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendConns = 1 })
+	var clients sync.WaitGroup
+	for range 4 {
+		clients.Go(func() {
+			c, err := net.Dial("tcp", p.Addr())
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer c.Close()
+			r := bufio.NewReader(c)
+			for i := range 100 {
+				_, _ = io.WriteString(c, plainPost("/a"))
+				resp, err := http.ReadResponse(r, nil)
+				if err != nil || resp.StatusCode != http.StatusOK {
+					t.Errorf("request %d: %v, %v", i, resp, err)
+					return
+				}
+				_, _ = io.Copy(io.Discard, resp.Body)
+			}
+		})
+	}
+	clients.Wait()
+	if n := most.Load(); n != 1 {
+		t.Errorf("%d connections at the same time", n)
+	}
+	if s := p.Status().Requests; s.Writes != 400 || s.InFlight != 0 {
+		t.Errorf("of 400 writes %d were counted, and %d are in flight", s.Writes, s.InFlight)
+	}
+}
+
+// No client gets data that a backend sends behind a response.
+func TestDataBehindAResponse(t *testing.T) {
+	t.Parallel()
+	let := make(chan struct{}, 1)
+	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		for {
+			req, _, err := readRequest(r)
+			if err != nil {
+				return
+			}
+			_, _ = io.WriteString(c, okAnswer)
+			if req.URL.Path == "/more" {
+				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong")
+				let <- struct{}{}
+			}
+		}
+	})
+	p := startBefore(t, addr, nil)
+	c := dial(t, p.Addr())
+	warm(t, c)
+	r := bufio.NewReader(c)
+	for range 50 {
+		for _, path := range []string{"/more", "/next"} {
+			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")
+			if a := readAnswer(t, r, http.MethodGet); a.body != "ok" {
+				t.Fatalf("%s: %+v", path, a)
+			}
+			if path == "/more" {
+				<-let
+			}
+		}
+	}
+}

@@ -1,0 +1,269 @@
+package message
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/valyala/fasthttp"
+)
+
+const (
+	// ShortRequest is the longest request body that is sent together with the head.
+	ShortRequest = 16 << 10
+	// ShortResponse is the longest response body that is read completely before it is sent, so that
+	// the connection to the backend is free sooner.
+	ShortResponse = 64 << 10
+)
+
+var (
+	// ErrBadResponse means that a backend's response is not valid HTTP/1.1, or that two readers
+	// could understand it differently.
+	ErrBadResponse = errors.New("response is not valid HTTP/1.1")
+	// ErrLongHead means that the head of a response is longer than Limits.HeaderBytes.
+	ErrLongHead = errors.New("the response's head is longer than --max-header allows")
+)
+
+// Response is the head of a backend's response. It keeps its buffers between responses.
+type Response struct {
+	Status     int
+	Length     int    // of the body: a number of bytes, http1.Chunked or http1.Unframed
+	KeepsAlive bool   // the connection can be used again after the body
+	Upgrade    []byte // the new protocol of the connection, if Status is 101
+
+	// What a dengine node reports.
+	IsFromNode bool
+	Outcome    protocol.Outcome
+	Sequence   uint64 // of the write that the state machine has decided; 0: none
+
+	parsed  fasthttp.Response
+	options options
+	codings []byte // all values of Content-Encoding
+
+	message bytes.Reader  // for ReadMessage
+	reader  *bufio.Reader // of message
+}
+
+// Expectation is what a request allows its response to be.
+type Expectation struct {
+	IsHead    bool // the response has no body, whatever its headers say
+	MaySwitch bool // the response may have status 101
+}
+
+// Read reads the head of the final response. passOn is called while r is an interim response
+// (status 1xx) that the client should get. It may be nil.
+func (r *Response) Read(in *bufio.Reader, e Expectation, passOn func()) error {
+	for {
+		head, err := peekHead(in)
+		if err != nil {
+			return err
+		}
+		if err := r.parse(in, head, e.IsHead); err != nil {
+			return err
+		}
+		switches := r.Status == fasthttp.StatusSwitchingProtocols
+		switch {
+		case switches && !e.MaySwitch:
+			return fmt.Errorf("%w: it switches protocols unasked", ErrBadResponse)
+		case switches || r.Status >= fasthttp.StatusOK:
+			return nil
+		case passOn != nil && r.Status != fasthttp.StatusContinue: // the server sends that one itself
+			passOn()
+		}
+	}
+}
+
+// ReadMessage reads the response in a frame, and returns its body.
+func (r *Response) ReadMessage(message []byte) (body []byte, err error) {
+	const longestHead = 1 << 10 // of a node's response
+	if r.reader == nil {
+		r.reader = bufio.NewReaderSize(nil, longestHead)
+	}
+	r.message.Reset(message)
+	r.reader.Reset(&r.message)
+	if err := r.Read(r.reader, Expectation{}, nil); err != nil {
+		return nil, err
+	}
+	body = message[len(message)-r.message.Len()-r.reader.Buffered():]
+	if r.Length != len(body) {
+		return nil, fmt.Errorf("%w: its body is not as long as its head says", ErrBadResponse)
+	}
+	return body, nil
+}
+
+// peekHead waits for a complete head, and returns it. fasthttp would turn a reset into io.EOF, and
+// lose other errors of the connection.
+func peekHead(in *bufio.Reader) ([]byte, error) {
+	for size := 1; ; size = in.Buffered() + 1 {
+		_, err := in.Peek(size)
+		if errors.Is(err, bufio.ErrBufferFull) {
+			return nil, ErrLongHead
+		}
+		if err != nil {
+			return nil, err
+		}
+		data, _ := in.Peek(in.Buffered()) // cannot fail
+		if end := bytes.Index(data, []byte("\r\n\r\n")); end >= 0 {
+			return data[:end+len("\r\n")], nil
+		}
+	}
+}
+
+// parse lets fasthttp parse the head at the beginning of in.
+func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
+	if err := r.checkLines(head); err != nil {
+		return err
+	}
+	h := &r.parsed.Header
+	h.DisableNormalizing()
+	h.SetNoDefaultContentType(true)
+	if h.Read(in) != nil { // the error quotes the head, which the client must not see
+		return fmt.Errorf("%w: status line or header lines", ErrBadResponse)
+	}
+	r.Status = h.StatusCode()
+	isKnownVersion := h.IsHTTP11() || string(h.Protocol()) == "HTTP/1.0"
+	if !isKnownVersion || r.Status < 100 || r.Status > 599 {
+		return fmt.Errorf("%w: status line", ErrBadResponse)
+	}
+	r.Length = h.ContentLength()
+	hasNoBody := r.Status < fasthttp.StatusOK || r.Status == fasthttp.StatusNoContent || r.Status == fasthttp.StatusNotModified
+	if isHead || hasNoBody {
+		r.Length = 0
+	}
+	r.KeepsAlive = !h.ConnectionClose() && r.Length != http1.Unframed
+	return r.readFields()
+}
+
+// checkLines looks at what fasthttp hides: it accepts a bare LF, folded lines, spaces in names and
+// two framings, and keeps only the last Content-Encoding. head is without its empty line.
+func (r *Response) checkLines(head []byte) error {
+	status, fields, _ := bytes.Cut(head, []byte("\r\n"))
+	if len(status) == 0 || bytes.ContainsFunc(status, isControl) {
+		return fmt.Errorf("%w: status line", ErrBadResponse)
+	}
+	r.codings = r.codings[:0]
+	hasLength := false
+	isChunked := false
+	for line := range bytes.Lines(fields) {
+		name, value, _ := bytes.Cut(line, []byte(":"))
+		hasSpace := line[0] == '\t' || bytes.IndexByte(name, ' ') >= 0
+		switch {
+		case hasSpace || !bytes.HasSuffix(value, []byte("\r\n")):
+			return fmt.Errorf("%w: header lines", ErrBadResponse)
+		case http1.EqualFold(name, fasthttp.HeaderContentLength):
+			hasLength = true
+		case http1.EqualFold(name, fasthttp.HeaderTransferEncoding):
+			isChunked = true
+		case http1.EqualFold(name, fasthttp.HeaderContentEncoding):
+			if len(r.codings) > 0 {
+				r.codings = append(r.codings, ", "...)
+			}
+			r.codings = append(r.codings, bytes.TrimSpace(value)...)
+		}
+	}
+	isHTTP10 := bytes.HasPrefix(status, []byte("HTTP/1.0"))
+	if isChunked && (hasLength || isHTTP10) {
+		return fmt.Errorf("%w: Transfer-Encoding beside Content-Length, or in HTTP/1.0", ErrBadResponse)
+	}
+	return nil
+}
+
+func isControl(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }
+
+// readFields reads the headers that the balancer acts on.
+func (r *Response) readFields() error {
+	r.options = r.options[:0]
+	r.Upgrade = nil
+	r.IsFromNode = false
+	r.Outcome = ""
+	r.Sequence = 0
+	for name, value := range r.parsed.Header.All() {
+		switch {
+		case http1.EqualFold(name, fasthttp.HeaderConnection):
+			r.options.add(value)
+		case http1.EqualFold(name, fasthttp.HeaderUpgrade):
+			r.Upgrade = value
+		case http1.EqualFold(name, protocol.HeaderNode):
+			r.IsFromNode = true
+		case http1.EqualFold(name, protocol.HeaderOutcome):
+			r.Outcome = protocol.ParseOutcome(value)
+		case http1.EqualFold(name, protocol.HeaderSequence):
+			if n, err := fasthttp.ParseUint(value); err == nil {
+				r.Sequence = uint64(n)
+			}
+		}
+	}
+	if len(r.options) > maxOptions {
+		return fmt.Errorf("%w: Connection names too many options", ErrBadResponse)
+	}
+	return nil
+}
+
+// CheckSequence returns an error if this is not the response to the write with a sequence number.
+// Nodes report the number of each write that they have executed.
+func (r *Response) CheckSequence(number uint64) error {
+	needsNumber := r.IsFromNode && r.Status < fasthttp.StatusMultipleChoices
+	if r.Sequence == number || (r.Sequence == 0 && !needsNumber) {
+		return nil
+	}
+	return fmt.Errorf("%w: it is another request's", ErrBadResponse)
+}
+
+// Body returns the body of the response, of which the caller has read the first skipped bytes from
+// in. If the length of the body is known, the caller must check that all of it has arrived.
+func (r *Response) Body(in *bufio.Reader, skipped int) io.Reader {
+	switch r.Length {
+	case http1.Unframed:
+		return in
+	case http1.Chunked:
+		r.parsed.StreamBody = true
+		_ = r.parsed.CloseBodyStream() // of an earlier response
+		_ = r.parsed.ReadBody(in, 0)   // only makes the stream
+		return r.parsed.BodyStream()
+	}
+	return io.LimitReader(in, int64(r.Length-skipped))
+}
+
+// Changes says how the head that the client gets differs from the backend's.
+type Changes struct {
+	IsNumbered bool   // Dengine-Sequence is removed, because the number is the balancer's own
+	IsInDoubt  bool   // the outcome is unknown, whatever the backend reports for this attempt
+	ID         []byte // the id of the request
+	Cookie     string // a cookie of the balancer's own; empty: there is none
+}
+
+// Fill makes out the head for the client. fasthttp adds the headers of the client's connection.
+func (r *Response) Fill(out *fasthttp.ResponseHeader, c Changes) {
+	in := &r.parsed.Header
+	out.SetStatusCode(r.Status)
+	if reason := in.StatusMessage(); string(reason) != fasthttp.StatusMessage(r.Status) {
+		out.SetStatusMessage(reason)
+	}
+	for name, value := range in.All() {
+		switch {
+		case replacedInResponses.has(name), r.options.has(name):
+		case c.IsNumbered && http1.EqualFold(name, protocol.HeaderSequence):
+		case c.IsInDoubt && http1.EqualFold(name, protocol.HeaderOutcome):
+		default:
+			out.AddBytesKV(name, value)
+		}
+	}
+	out.SetContentEncodingBytes(r.codings)
+	if c.IsInDoubt {
+		out.Add(protocol.HeaderOutcome, string(protocol.OutcomeUnknown))
+	}
+	if r.Status == fasthttp.StatusSwitchingProtocols {
+		out.Add(fasthttp.HeaderConnection, "Upgrade")
+		out.AddBytesV(fasthttp.HeaderUpgrade, r.Upgrade)
+	}
+	if c.ID != nil {
+		out.AddBytesV(IDHeader, c.ID)
+	}
+	if c.Cookie != "" {
+		out.Add(fasthttp.HeaderSetCookie, c.Cookie)
+	}
+}

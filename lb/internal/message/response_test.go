@@ -1,0 +1,67 @@
+package message
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/http1"
+	"github.com/valyala/fasthttp"
+)
+
+// The client gets these heads for those of a backend. fasthttp itself accepts all that are rejected
+// here, and keeps only the last Content-Encoding.
+func TestResponseHeads(t *testing.T) {
+	t.Parallel()
+	const ok = "HTTP/1.1 200 OK\r\n"
+	const rejected = ""
+	for in, want := range map[string]string{
+		ok + "x-b: 1\r\nX-A: 2\r\nx-b: 3\r\nContent-Length: 0\r\n":                     ok + "Content-Length: 0\r\nx-b: 1\r\nX-A: 2\r\nx-b: 3\r\n",
+		ok + "Content-Encoding: gzip\r\ncontent-encoding: br\r\nContent-Length: 0\r\n": ok + "Content-Encoding: gzip, br\r\nContent-Length: 0\r\n",
+		ok + "Set-Cookie: a=b\r\nSet-Cookie: a=c\r\nConnection: close, X\r\nX: 1\r\n":  ok + "Set-Cookie: a=b\r\nSet-Cookie: a=c\r\n",
+		"HTTP/1.0 299 Well Done\r\n":  "HTTP/1.1 299 Well Done\r\n",
+		ok + "A: b\r\n c\r\n":         rejected,
+		ok + "A: b\nC: d\r\n":         rejected,
+		ok + "Content-Length : 1\r\n": rejected,
+		ok + "A B: c\r\n":             rejected,
+		ok + "Content-Length: 1\r\nTransfer-Encoding: chunked\r\n": rejected,
+		"HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n":        rejected,
+		"HTTP/2.0 200 OK\r\n":     rejected,
+		"HTTP/1.1 600 OK\r\n":     rejected,
+		"HTTP/1.1 200 O\x01K\r\n": rejected,
+	} {
+		var r Response
+		err := r.Read(bufio.NewReader(strings.NewReader(in+"\r\n")), Expectation{}, nil)
+		if want == rejected {
+			if !errors.Is(err, ErrBadResponse) {
+				t.Errorf("%q: error = %v, want ErrBadResponse", in, err)
+			}
+			continue
+		}
+		var out fasthttp.ResponseHeader
+		out.DisableNormalizing()
+		r.Fill(&out, Changes{})
+		got := regexp.MustCompile("Date: .*\r\n").ReplaceAllString(out.String(), "")
+		if err != nil || got != want+"\r\n" {
+			t.Errorf("%q: got %q, %v; want %q", in, got, err, want)
+		}
+	}
+}
+
+func FuzzResponseHead(f *testing.F) {
+	f.Add([]byte("HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close, X\r\nX: y\r\n\r\n"))
+	f.Add([]byte("HTTP/1.0 304 \r\nTransfer-Encoding: chunked\r\n\r\n"))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var r Response
+		if err := r.Read(bufio.NewReader(bytes.NewReader(b)), Expectation{}, nil); err != nil {
+			return
+		}
+		endsWithConnection := r.Length == http1.Unframed
+		if r.Status < 200 || r.Status > 599 || r.Length < http1.Unframed || (endsWithConnection && r.KeepsAlive) {
+			t.Errorf("%q: status %d, length %d, keeps alive %v", b, r.Status, r.Length, r.KeepsAlive)
+		}
+	})
+}

@@ -1,0 +1,130 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/lb/internal/message"
+	"github.com/valyala/fasthttp"
+)
+
+// errClientGone ends the wait for a response whose client has left.
+var errClientGone = errors.New("the client has left")
+
+// deliver makes the backend's response that of the client. It returns true if more of it has to
+// arrive: the server then calls finish at the end.
+func (x *exchange) deliver() (isStreamed bool) {
+	response := &x.mem.response
+	x.record.Status = response.Status
+	response.Fill(&x.client.Response.Header, message.Changes{
+		IsNumbered: x.number.identity.IsSet(),
+		IsInDoubt:  x.number.isInDoubt,
+		ID:         x.mem.request.ID,
+		Cookie:     x.newCookie(),
+	})
+	switch {
+	case x.last.conn == nil:
+		x.record.Bytes = int64(len(x.last.body))
+		x.client.Response.SetBody(x.last.body)
+		return false
+	case response.Status == fasthttp.StatusSwitchingProtocols:
+		x.tunnel()
+	default:
+		x.stream()
+	}
+	x.record.Streamed = true
+	return true
+}
+
+// stream makes the server send the body as it arrives.
+func (x *exchange) stream() {
+	be := x.last.backend
+	x.last.conn.Unclaim() // the client gets a part of the response, so no other backend can answer
+	x.last.by = time.Time{}
+	x.finishNumber()
+	x.endLong()
+	be.Busy.Add(1)
+	hasYielded := x.watchSlow()
+	err := errClientGone // unless the server asks for the body
+	write := func(w io.Writer) (int64, error) {
+		err = x.copyBody(w)
+		return x.record.Bytes, err
+	}
+	x.client.Send(x.mem.response.Length, write, func() {
+		if hasYielded() {
+			err = errYielded
+		}
+		be.Busy.Add(-1)
+		if err == nil {
+			be.Pool.Done(x.last.conn, x.mem.response.KeepsAlive)
+			x.last.conn = nil
+		} else {
+			x.record.Note = "broken: " + x.breakReason(err)
+		}
+		x.finish()
+	})
+}
+
+// errClientStalled means that a part of a long response could not be sent.
+var errClientStalled = errors.New("the client has left, or took nothing")
+
+// copyBody sends the body of a long response to the client.
+func (x *exchange) copyBody(w io.Writer) error {
+	buf := copyBuffers.Get().(*copyBuffer)
+	defer copyBuffers.Put(buf)
+	response := &x.mem.response
+	body := response.Body(x.last.conn.Reader, len(x.last.body))
+	part := x.last.body
+	var errRead error
+	for {
+		if _, err := w.Write(part); err != nil {
+			return fmt.Errorf("%w for %v", errClientStalled, x.settings.Limits.WriteTimeout)
+		}
+		x.record.Bytes += int64(len(part))
+		if errRead != nil {
+			break
+		}
+		var n int
+		n, errRead = body.Read(buf[:])
+		part = buf[:n]
+	}
+	switch {
+	case errRead == io.EOF && x.record.Bytes < int64(response.Length):
+		return io.ErrUnexpectedEOF
+	case errRead == io.EOF:
+		return nil
+	case response.Length == http1.Chunked && !isConnError(errRead):
+		return fmt.Errorf("%w: chunk", message.ErrBadResponse)
+	}
+	return errRead
+}
+
+// isConnError reports whether a read has failed because of the connection, and not of its data.
+func isConnError(err error) bool {
+	return errors.As(err, new(net.Error)) || errors.Is(err, errClientGone) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+// breakReason describes why a body was not sent to its end, and logs it unless the client was the
+// cause.
+func (x *exchange) breakReason(err error) string {
+	var cause string
+	switch {
+	case errors.Is(err, errClientGone), errors.Is(err, errClientStalled):
+		return err.Error()
+	case errors.Is(err, errYielded):
+		cause = err.Error()
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		cause = "the backend sent nothing for " + x.settings.BackendTimeout.String() + " (--backend-timeout)"
+	default:
+		cause = "the backend" + breakCause(err)
+	}
+	p := &protocol.Problem{Status: x.record.Status, Code: "answer_broken", Message: cause}
+	x.proxy.Traffic.Complain(x.last.backend.Name(), p, err)
+	return cause
+}

@@ -1,0 +1,192 @@
+package lb_test
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/lb"
+	"github.com/valyala/fasthttp"
+)
+
+// unruly starts a backend that answers GET /ID with ID. Now and then, it closes the connection, waits, or frames the response in
+// another way.
+func unruly(t testing.TB, seed uint64) string {
+	var mu sync.Mutex
+	dice := rand.New(rand.NewPCG(seed, 1))
+	roll := func(n int) int { mu.Lock(); defer mu.Unlock(); return dice.IntN(n) }
+	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		out := bufio.NewWriter(c)
+		defer out.Flush()
+		for {
+			req, err := http.ReadRequest(r)
+			if err != nil {
+				return
+			}
+			id := strings.TrimPrefix(req.URL.Path, "/")
+			whole := fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(id), id)
+			switch roll(400) {
+			case 0:
+				return
+			case 1:
+				_, _ = out.WriteString(whole[:roll(len(whole))])
+				return
+			case 2:
+				_, _ = out.WriteString("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + whole)
+			case 3:
+				_, _ = out.WriteString("HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n" + id)
+				return
+			case 4:
+				fmt.Fprintf(out, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(id), id)
+			case 5:
+				_ = out.Flush()
+				time.Sleep(150 * time.Millisecond) // longer than the pause between two checks of a waiting request
+				_, _ = out.WriteString(whole)
+			case 6:
+				fmt.Fprintf(out, "HTTP/1.1 404 Not Found\r\nX-Id: %s\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", id, len(id), id)
+				return
+			case 7:
+				_, _ = out.WriteString(whole[:len(whole)-1])
+				_ = out.Flush()
+				time.Sleep(time.Millisecond)
+				_, _ = out.WriteString(whole[len(whole)-1:])
+			case 8:
+				fmt.Fprintf(out, "HTTP/1.1 503 Service Unavailable\r\nContent-Length: %d\r\n\r\n%s", len(id), id)
+			case 9:
+				fmt.Fprintf(out, "HTTP/1.1 203 Long\r\nContent-Length: %d\r\n\r\n%s%s", 70000+len(id), id, strings.Repeat(" ", 70000))
+			default:
+				_, _ = out.WriteString(whole)
+			}
+			if r.Buffered() == 0 || roll(3) == 0 {
+				if out.Flush() != nil {
+					return
+				}
+			}
+		}
+	})
+}
+
+// Whatever the backends do, each client gets the response to its own request, or an error if both attempts of a read met a backend that
+// closed the connection.
+func TestResponsesAreNeverMixedUp(t *testing.T) {
+	t.Parallel()
+	cfg := config()
+	for i := range 3 {
+		addr := unruly(t, uint64(i))
+		cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: addr, Health: alwaysPrimary(t)})
+	}
+	cfg.Checks.PrimaryPath = "/primary"
+	p := start(t, cfg)
+	eventually(t, "three readers", func() bool {
+		n := 0
+		for _, be := range p.Status().Backends {
+			if be.Ready {
+				n++
+			}
+		}
+		return n == 3
+	})
+	const clients, each = 32, 150
+	var wg sync.WaitGroup
+	for i := range clients {
+		wg.Go(func() {
+			c := dial(t, p.Addr())
+			defer c.Close()
+			if err := c.SetDeadline(time.Now().Add(2 * time.Minute)); err != nil {
+				t.Error(err)
+				return
+			}
+			r := bufio.NewReader(c)
+			for n := range each {
+				id := fmt.Sprintf("c%d-%d-%s", i, n, strings.Repeat("x", (i*7+n*13)%200))
+				if _, err := io.WriteString(c, "GET /"+id+" HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
+					t.Errorf("client %d, request %d: %v", i, n, err)
+					return
+				}
+				resp, err := http.ReadResponse(r, nil)
+				if err == nil && resp.StatusCode == http.StatusEarlyHints {
+					resp, err = http.ReadResponse(r, nil)
+				}
+				if err != nil {
+					t.Errorf("client %d, request %d: %v", i, n, err)
+					return
+				}
+				body, err := io.ReadAll(resp.Body)
+				if err == nil && resp.StatusCode == http.StatusBadGateway && strings.Contains(string(body), "backend_broken") {
+					continue
+				}
+				if err != nil || strings.TrimRight(string(body), " ") != id {
+					t.Errorf("client %d asked for %q and got %d %q, %v", i, id, resp.StatusCode, body, err)
+					return
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// On muxes too, each client gets the response to its own read, although the nodes answer late, break
+// the mux, or ask for a connection of its own.
+func TestMuxedReadsAreNeverMixedUp(t *testing.T) {
+	t.Parallel()
+	k := startKeepers(t)
+	var arrived atomic.Int64
+	late := make(chan struct{})
+	for _, n := range k.nodes {
+		n.answer(func(ctx *fasthttp.RequestCtx) {
+			if !ctx.IsGet() {
+				k.serve(n, ctx)
+				return
+			}
+			ctx.SetBody(ctx.Path())
+			if !isMuxed(ctx) {
+				select {
+				case late <- struct{}{}: // a response whose read has timed out is sent now
+				default:
+				}
+				return
+			}
+			switch arrived.Add(1) % 300 {
+			case 50, 150:
+				select {
+				case <-late:
+				case <-t.Context().Done():
+				}
+			case 100, 200:
+				ctx.SetStatusCode(protocol.StatusSendAlone)
+			case 0:
+				hangUp(ctx)
+			}
+		})
+	}
+	cfg := config(k.nodes...)
+	lb.AlwaysMux(&cfg)
+	lb.Tune(&cfg).MuxReadTimeout = 50 * time.Millisecond
+	p := k.start(t, cfg)
+	c := client(t)
+	var readers sync.WaitGroup
+	for i := range 16 {
+		readers.Go(func() {
+			for n := 0; p.MuxedReads() < 1500 && n < 100_000; n++ {
+				path := fmt.Sprintf("/kv/%d-%d", i, n)
+				if r, err := try(c, "GET", p.url(path), ""); err != nil || r.status != 200 || r.body != path {
+					t.Errorf("GET %s: got %d %q, %v", path, r.status, r.body, err)
+					return
+				}
+			}
+		})
+	}
+	readers.Wait()
+	if p.MuxedReads() == 0 {
+		t.Error("no read used a mux")
+	}
+}

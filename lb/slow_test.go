@@ -1,0 +1,169 @@
+package lb_test
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb"
+)
+
+// A client that sends pipelined requests and then reads slowly gets all responses completely.
+func TestSlowReader(t *testing.T) {
+	t.Parallel()
+	const n, repeats = 200, 3750
+	body := func(path string) string { return strings.Repeat(fmt.Sprintf("%-16s", path), repeats) }
+	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		for {
+			req, _, err := readRequest(r)
+			if err != nil {
+				return
+			}
+			said := body(req.URL.Path)
+			fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(said), said)
+		}
+	})
+	p := startBefore(t, addr, nil)
+	c := dial(t, p.Addr())
+	_ = c.(*net.TCPConn).SetReadBuffer(64 << 10)
+	var all strings.Builder
+	for i := range n {
+		fmt.Fprintf(&all, "GET /%d HTTP/1.1\r\nHost: x\r\n\r\n", i)
+	}
+	write(t, c, all.String())
+	// Wait until all sockets on the way are full.
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for last := uint64(0); last == 0 || p.Status().Requests.Reads != last; <-tick.C {
+		last = p.Status().Requests.Reads
+	}
+	r := bufio.NewReader(c)
+	for i := range n {
+		if a := readAnswer(t, r, http.MethodGet); a.body != body(fmt.Sprintf("/%d", i)) {
+			t.Fatalf("response %d: %d bytes, %.40q", i, len(a.body), a.body)
+		}
+	}
+}
+
+// Data behind a response is not the response to the next request, even if the response ends at the end of a buffer.
+func TestDataBehindAFullBuffer(t *testing.T) {
+	t.Parallel()
+	const size, length = 16 << 10, 16300 // size is that of the buffer for heads
+	head := fmt.Sprintf("HTTP/1.1 503 Service Unavailable\r\nContent-Length: %d\r\nX: ", length)
+	full := head + strings.Repeat("p", size-length-len(head)-len("\r\n\r\n")) + "\r\n\r\n" + strings.Repeat("b", length)
+	addr := scripted(t, map[string]string{"/busy": full + "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong"})
+	p := startBefore(t, addr, nil)
+	c := dial(t, p.Addr())
+	warm(t, c)
+	r := bufio.NewReader(c)
+	for range 3 {
+		for path, want := range map[string]int{"/busy": http.StatusServiceUnavailable, "/next": http.StatusOK} {
+			write(t, c, plainPost(path))
+			if a := readAnswer(t, r, http.MethodPost); a.status != want || a.body == "wrong" {
+				t.Fatalf("%s: %d %.20q", path, a.status, a.body)
+			}
+		}
+	}
+}
+
+// If a reload lowers a limit after a write was sent, the outcome of the write is unknown, and not "not applied".
+func TestReloadDuringAWrite(t *testing.T) {
+	t.Parallel()
+	addr, came, answer := held(t)
+	defer close(answer)
+	var cfg lb.Config
+	p := startBefore(t, addr, func(c *lb.Config) { c.BackendTimeout = time.Second; cfg = *c })
+	c := dial(t, p.Addr())
+	warm(t, c)
+	write(t, c, "POST /held HTTP/1.1\r\nHost: x\r\nX: "+strings.Repeat("x", 6000)+"\r\nContent-Length: 3\r\n\r\nabc")
+	<-came
+	cfg.Limits.HeaderBytes = 4096
+	if err := p.Reload(cfg); err != nil {
+		t.Fatal(err)
+	}
+	if a := readAnswer(t, bufio.NewReader(c), http.MethodPost); a.header.Get("Dengine-Outcome") != "unknown" {
+		t.Errorf("%d %s, outcome %q", a.status, a.body, a.header.Get("Dengine-Outcome"))
+	}
+}
+
+// A read that takes long stays at its backend, while other reads get their responses.
+func TestBackendWithOneSlowPath(t *testing.T) {
+	t.Parallel()
+	addr, came, answer := held(t)
+	defer close(answer)
+	other := scripted(t, nil)
+	cfg := foreign(t, addr)
+	lb.Tune(&cfg).ReadAttemptTimeout = time.Second
+	cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: other, Health: alwaysPrimary(t)})
+	p := start(t, cfg)
+	eventually(t, "both to be ready", func() bool {
+		s := p.Status()
+		return s.Backends[0].Ready && s.Backends[1].Ready
+	})
+	busy := dial(t, p.Addr())
+	r := bufio.NewReader(busy)
+	get := func() {
+		write(t, busy, plainGet)
+		if a := readAnswer(t, r, http.MethodGet); a.body != "ok" {
+			t.Fatalf("%+v", a)
+		}
+	}
+	for range 10 {
+		get()
+	}
+	var hung <-chan reply
+	for waits := false; !waits; {
+		hung = async(client(t), "GET", p.url("/held"), "")
+		select {
+		case <-came:
+			waits = true
+		case <-hung: // the other backend has answered
+		}
+	}
+	for began := time.Now(); time.Since(began) < 2*lb.Tune(&cfg).ReadAttemptTimeout; {
+		select {
+		case r := <-hung:
+			t.Fatalf("a slow read went elsewhere: %+v", r)
+		default:
+			get()
+		}
+	}
+}
+
+// After a response with Connection: close, the connection is not used again.
+func TestBackendClosesItsConnection(t *testing.T) {
+	t.Parallel()
+	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		for n := 0; ; n++ {
+			req, _, err := readRequest(r)
+			if err != nil {
+				return
+			}
+			said := okAnswer
+			switch {
+			case req.URL.Path == "/last":
+				said, n = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", 1000
+			case n > 1000:
+				said = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong"
+			}
+			_, _ = io.WriteString(c, said)
+		}
+	})
+	p := startBefore(t, addr, nil)
+	c := dial(t, p.Addr())
+	warm(t, c)
+	r := bufio.NewReader(c)
+	for range 5 {
+		for _, path := range []string{"/last", "/next"} {
+			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")
+			if a := readAnswer(t, r, http.MethodGet); a.body != "ok" || a.header.Get("Connection") != "" {
+				t.Fatalf("%s: %+v", path, a)
+			}
+		}
+	}
+}

@@ -1,0 +1,99 @@
+package httpapi
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
+)
+
+func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because other tests allocate
+	if harness.Race {
+		t.Skip("the race detector allocates")
+	}
+	s := alone(t)
+	store(t, s)
+	c, err := net.Dial("tcp", s.Addr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	response := make([]byte, 4096)
+	for _, accept := range []string{"*/*", binaryType} {
+		request := []byte("GET /kv/quoted?consistency=eventual HTTP/1.1\r\nHost: x\r\nUser-Agent: y\r\nAccept: " + accept + "\r\n\r\n")
+		if got := testing.AllocsPerRun(1000, func() {
+			_, _ = c.Write(request)
+			if _, err := c.Read(response); err != nil || !bytes.HasPrefix(response, []byte("HTTP/1.1 200")) {
+				t.Fatalf("got %.40q, %v", response, err)
+			}
+		}); got >= 1 { // other goroutines allocate a little meanwhile
+			t.Errorf("Accept %s: %v allocations", accept, got)
+		}
+	}
+}
+
+// Pipelined requests of all kinds get their responses in order. Reads that arrive together share a round.
+func TestPipelinedRequests(t *testing.T) {
+	t.Parallel()
+	s := alone(t)
+	store(t, s)
+	const many = 200
+	var in strings.Builder
+	var want []string
+	add := func(request, body, response string) {
+		fmt.Fprintf(&in, "%s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", request, len(body), body)
+		want = append(want, response)
+	}
+	for i := range many {
+		add(fmt.Sprintf("PUT /kv/k%d", i), fmt.Sprintf("v%d", i), "{}")
+	}
+	for i := range many {
+		add(fmt.Sprintf("GET /kv/k%d", i), "", fmt.Sprintf(`{"value":"v%d"}`, i))
+	}
+	for _, request := range []string{"DELETE /kv/k0", "PUT /kv/k1?ttl=1", "PUT /kv/k1", "GET /kv/k0", "HEAD /kv/k1", "GET /kv/longer", "GET /kv/k1?consistency=eventual", "POST /kv", "PUT /kv/k2"} {
+		add(request, "", map[string]string{
+			"DELETE /kv/k0": "{}", "PUT /kv/k1": "{}", "PUT /kv/k2": "{}", "HEAD /kv/k1": "", "GET /kv/longer": `{"value":"` + strings.Repeat("x", longBody+1) + `"}`, "GET /kv/k1?consistency=eventual": `{"value":""}`,
+		}[request])
+	}
+	rounds := metric(t, s, "read_rounds_total")
+	answers := fuzzing.Answers(t, []byte(in.String()), send(t, s, []byte(in.String())))
+	if len(answers) != len(want) {
+		t.Fatalf("%d requests got %d responses", len(want), len(answers))
+	}
+	for i, a := range answers {
+		if want[i] == "" && a.To.Method != "HEAD" != (a.Status >= 400) || a.Status == 200 && string(a.Body) != want[i] {
+			t.Errorf("response %d, to %s %s: got status %d and body %.100q, want %.100q", i, a.To.Method, a.To.Target, a.Status, a.Body, want[i])
+		}
+	}
+	if rounds = metric(t, s, "read_rounds_total") - rounds; rounds > many/10 {
+		t.Errorf("%d reads took %d rounds", many, rounds)
+	}
+}
+
+// A client that does not read its long responses does not make the node run out of memory.
+func TestLongResponsesAreLimited(t *testing.T) {
+	t.Parallel()
+	s := alone(t)
+	store(t, s)
+	limits := s.api.limits
+	limits.MemoryBytes = 2 * longBody
+	s.api.server.SetLimits(limits)
+	for request, status := range map[string]int{
+		"GET /kv/longest": 503, "GET /kv/longer": 200, "HEAD /kv/longest": 200, "GET /kv?prefix=l": 503, "GET /kv?prefix=a": 200,
+	} {
+		out := string(send(t, s, []byte(request+" HTTP/1.1\r\nHost: x\r\n\r\n")))
+		if !strings.HasPrefix(out, fmt.Sprintf("HTTP/1.1 %d ", status)) || status == 503 && !(strings.Contains(out, `"overloaded"`) && strings.Contains(out, "Retry-After: 1")) {
+			t.Errorf("%s: got %.300q, want status %d", request, out, status)
+		}
+	}
+	harness.Eventually(t, "no reserved memory", func() error {
+		if n := s.api.server.Stats().Memory; n != 0 {
+			return fmt.Errorf("%d bytes", n)
+		}
+		return nil
+	})
+}

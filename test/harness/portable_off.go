@@ -1,5 +1,0 @@
-//go:build !portable
-
-package harness
-
-const portable = false
