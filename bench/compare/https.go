@@ -1,7 +1,7 @@
 package main
 
 import (
-	"bytes"
+	"bufio"
 	"crypto/tls"
 	"fmt"
 	"os"
@@ -11,13 +11,13 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/valyala/fasthttp"
 )
 
-// issueCertificate creates a certificate with a P-256 key for all proxies, and returns its directory. HAProxy reads the
-// certificate and the key from one file.
-func issueCertificate(t harness.T) string {
+// issueCertificate creates a certificate with a P-256 key for all proxies, from the CA in dir or a new one, and
+// returns its directory. HAProxy reads the certificate and the key from one file.
+func issueCertificate(t harness.T, dir string) string {
 	t.Helper()
-	dir := t.TempDir()
 	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Balancer, Name: "lb"}); err != nil {
 		t.Fatal(err)
 	}
@@ -36,48 +36,46 @@ func issueCertificate(t harness.T) string {
 	return dir
 }
 
-// tlsConn is a client's connection with TLS. It gets plainPath, whose response fits into one record.
+// tlsConn is a client's connection with TLS. It repeats the request of a workload.
 type tlsConn struct {
 	*tls.Conn
-	in [4 << 10]byte
+	request  []byte
+	minBody  int
+	in       *bufio.Reader
+	response fasthttp.Response
 }
 
-func dialTLS(addr string) (*tlsConn, error) {
+func (w workload) dialTLS(addr string) (*tlsConn, error) {
 	c, err := tls.Dial("tcp", addr, &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13})
-	return &tlsConn{Conn: c}, err
+	return &tlsConn{Conn: c, request: []byte(w.request(addr)), minBody: w.minBody, in: bufio.NewReader(c)}, err
 }
 
-var plainGet = []byte("GET " + plainPath + " HTTP/1.1\r\nHost: localhost\r\n\r\n")
-
-// get sends a request, and reads its response.
-func (c *tlsConn) get() error {
-	if _, err := c.Write(plainGet); err != nil {
+// roundTrip sends the request, and reads its response.
+func (c *tlsConn) roundTrip() error {
+	if _, err := c.Write(c.request); err != nil {
 		return err
 	}
-	for have := 0; have < len(c.in); {
-		n, err := c.Read(c.in[have:])
-		if err != nil {
-			return err
-		}
-		if have += n; bytes.HasSuffix(c.in[:have], []byte("\r\n\r\n"+plainBody)) && bytes.HasPrefix(c.in[:have], []byte("HTTP/1.1 200")) {
-			return nil
-		}
+	if err := c.response.Read(c.in); err != nil {
+		return err
 	}
-	return fmt.Errorf("the response is not the expected one: %.100q", c.in)
+	if c.response.StatusCode() != fasthttp.StatusOK || len(c.response.Body()) < c.minBody {
+		return fmt.Errorf("the response is not the expected one: %.200q", c.response.String())
+	}
+	return nil
 }
 
 // openTLS connects n clients to a proxy.
-func openTLS(t harness.T, k benchmark.Key, addr string, n int) request {
+func (w workload) openTLS(t harness.T, k benchmark.Key, addr string, n int) request {
 	t.Helper()
 	conns := make([]*tlsConn, n)
 	for i := range conns {
-		c, err := dialTLS(addr)
+		c, err := w.dialTLS(addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		conns[i] = c
 	}
-	return request{k, benchmark.Clients(n, func(i int) func() error { return conns[i].get }), func() {
+	return request{k, benchmark.Clients(n, func(i int) func() error { return conns[i].roundTrip }), func() {
 		for _, c := range conns {
 			_ = c.Close()
 		}

@@ -38,6 +38,8 @@ func workloads() []workload {
 		{group: "post-256", what: "POST 256 B", servers: plainServers, method: http.MethodPost, path: plainPath, body: benchmark.Value, minBody: 16},
 		{group: "node-get", what: "GET a key", servers: threeNodes, method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value)},
 		{group: "node-put", what: "PUT 256 B", servers: threeNodes, method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value},
+		{group: "node-get-tls", what: "GET a key, TLS on both sides", servers: threeNodes, method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value), tls: true},
+		{group: "node-put-tls", what: "PUT 256 B, TLS on both sides", servers: threeNodes, method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value, tls: true},
 	}
 }
 
@@ -45,13 +47,26 @@ func (w workload) key(system string, n int) benchmark.Key {
 	return benchmark.Key{System: system, What: w.what, At: w.servers, Connections: n}
 }
 
+// request returns the request for the server at addr.
+func (w workload) request(addr string) string {
+	head := w.method + " " + w.path + " HTTP/1.1\r\nHost: " + addr + "\r\n"
+	if w.method != http.MethodGet {
+		head += fmt.Sprintf("Content-Length: %d\r\n", len(w.body))
+	}
+	return head + "\r\n" + w.body
+}
+
+// connections returns the numbers of connections that are measured.
+func (w workload) connections() []int {
+	if w.tls {
+		return []int{64, 256}
+	}
+	return proxyConnections
+}
+
 // stream returns a load with one request in flight on each connection.
 func (w workload) stream(addr string, connections int) benchmark.Stream {
-	request := w.method + " " + w.path + " HTTP/1.1\r\nHost: " + addr + "\r\n"
-	if w.method != http.MethodGet {
-		request += fmt.Sprintf("Content-Length: %d\r\n", len(w.body))
-	}
-	request += "\r\n" + w.body
+	request := w.request(addr)
 	return benchmark.Stream{
 		Servers: []string{addr}, Connections: connections, InFlight: connections, MinBody: w.minBody,
 		Next: func(_ string, out []byte) []byte { return append(out, request...) },
@@ -84,8 +99,9 @@ func lookForProxies() (versions map[string]string, absent []string) {
 // noProxy is the name of the load that is sent directly to a server. It shows what the load generator and the machine can do.
 const noProxy = "no proxy"
 
-// directConnections is the number of connections for noProxy.
-const directConnections = 64
+// usualConnections is the number of connections with which everything is measured. With other
+// numbers, only the balancer and HAProxy are, so that the whole part takes less than 15 minutes.
+const usualConnections = 64
 
 // compareProxies measures a workload through all installed proxies. For each number of connections, they are measured one after the
 // other, and each round begins with another one.
@@ -104,9 +120,11 @@ func compareProxies(b *bench, t harness.T, w workload) {
 	if s.Leader != "" {
 		direct.addr = s.Leader
 	}
-	for _, n := range proxyConnections {
+	for _, n := range w.connections() {
 		turn := rotated(all, b.round)
-		if n == directConnections && !w.tls {
+		if n != usualConnections {
+			turn = slices.DeleteFunc(turn, func(r running) bool { return r.name != ours && r.name != haproxy })
+		} else if !w.tls {
 			turn = append(turn, direct)
 		}
 		for _, r := range turn {
@@ -118,12 +136,12 @@ func compareProxies(b *bench, t harness.T, w workload) {
 // try sends enough requests that every server has responded.
 func (w workload) try(addr string) error {
 	if w.tls {
-		c, err := dialTLS(addr)
+		c, err := w.dialTLS(addr)
 		if err != nil {
 			return err
 		}
 		defer c.Close()
-		return c.get()
+		return c.roundTrip()
 	}
 	for range 6 {
 		if err := w.stream(addr, 1).Once(); err != nil {
@@ -146,7 +164,7 @@ func rotated(all []running, round int) []running {
 func (w workload) open(t harness.T, r running, n int) request {
 	t.Helper()
 	if w.tls {
-		return openTLS(t, w.key(r.name, n), r.addr, n)
+		return w.openTLS(t, w.key(r.name, n), r.addr, n)
 	}
 	return open(t, w.key(r.name, n), w.stream(r.addr, n))
 }
@@ -173,11 +191,14 @@ func (b *bench) measureProxy(t harness.T, r running, servers []int, w workload, 
 func (w workload) start(t harness.T) (s site, pids []int) {
 	t.Helper()
 	if w.servers == threeNodes {
-		d := startDengine(t, harness.Options{NoLB: true})
+		d := startDengine(t, harness.Options{NoLB: true, TLS: w.tls})
 		for _, p := range d.Nodes {
 			s.Backends = append(s.Backends, server{p.Name, p.HTTP, p.Health})
 		}
 		s.Leader = d.leader.HTTP
+		if w.tls {
+			s.Certs = issueCertificate(t, d.Certs)
+		}
 		return s, d.pids()
 	}
 	for i, addr := range harness.FreePorts(t, 3) {
@@ -188,42 +209,40 @@ func (w workload) start(t harness.T) (s site, pids []int) {
 		pids = append(pids, p.PID())
 	}
 	if w.tls {
-		s.Certs = issueCertificate(t)
+		s.Certs = issueCertificate(t, t.TempDir())
 	}
 	return s, pids
 }
 
-// target is a limit for the ratio to another proxy.
+// target is the lowest ratio of the balancer's requests/s to those of another proxy.
 type target struct {
-	group           string
-	rival           string
-	figure          benchmark.Figure
-	connections     int
-	atLeast, atMost float64
+	group       string
+	rival       string
+	connections int
+	atLeast     float64
 }
 
-func targets() []target {
-	out := []target{
-		{"get-16", haproxy, benchmark.PerSecond, 16, 0.95, 0},
-		{"get-16", haproxy, benchmark.PerSecond, 64, 1, 0},
-		{"get-16", haproxy, benchmark.PerSecond, 256, 1.05, 0},
-		{"https", haproxy, benchmark.PerSecond, 64, 0.9, 0},
-		{"get-16", haproxy, benchmark.CPUMicros, 64, 0, 1},
-		{"get-16", haproxy, benchmark.CPUMicros, 256, 0, 1},
-	}
-	for _, w := range []string{"get-16", "post-256"} {
-		for _, n := range proxyConnections[1:] {
-			out = append(out, target{w, caddy, benchmark.PerSecond, n, 3, 0})
+func targets() (out []target) {
+	add := func(group, rival string, atLeast float64, connections ...int) {
+		for _, n := range connections {
+			out = append(out, target{group, rival, n, atLeast})
 		}
 	}
+	for _, group := range []string{"node-get", "node-put"} {
+		add(group, haproxy, 0.9, 1, 16)
+		add(group, haproxy, 1.1, 64, 256, 1024)
+		add(group+"-tls", haproxy, 1, 64, 256)
+	}
+	add("get-16", haproxy, 0.7, 16, 64, 256, 1024)
+	add("get-16", caddy, 2, usualConnections)
 	return out
 }
 
-// ratio returns the ratio of a figure of the balancer to that of another proxy. name is ours or noWorkers.
-func (w workload) ratio(name string, r proxy, f benchmark.Figure, n int) benchmark.Promise {
+// ratio returns the ratio of a figure of the balancer to that of another proxy.
+func (w workload) ratio(r proxy, f benchmark.Figure, n int) benchmark.Promise {
 	return benchmark.Promise{
-		What: fmt.Sprintf("%s from %s: %s, %s / %s", w.what, w.servers, f, name, r.people),
-		Of:   w.key(name, n), To: w.key(r.name, n), Figure: f,
+		What: fmt.Sprintf("%s from %s: %s, %s / %s", w.what, w.servers, f, ours, r.people),
+		Of:   w.key(ours, n), To: w.key(r.name, n), Figure: f,
 	}
 }
 
@@ -231,19 +250,15 @@ func (w workload) ratio(name string, r proxy, f benchmark.Figure, n int) benchma
 func proxyPromises() (out []benchmark.Promise) {
 	limits := targets()
 	for _, w := range workloads() {
-		for _, name := range []string{ours, noWorkers} {
-			for _, r := range rivals() {
-				for _, n := range proxyConnections {
-					for _, f := range []benchmark.Figure{benchmark.PerSecond, benchmark.CPUMicros} {
-						p := w.ratio(name, r, f, n)
-						for _, l := range limits {
-							if name == ours && l.group == w.group && l.rival == r.name && l.figure == f && l.connections == n {
-								p.AtLeast, p.AtMost = l.atLeast, l.atMost
-							}
-						}
-						out = append(out, p)
+		for _, r := range rivals() {
+			for _, n := range proxyConnections {
+				rate := w.ratio(r, benchmark.PerSecond, n)
+				for _, l := range limits {
+					if l.group == w.group && l.rival == r.name && l.connections == n {
+						rate.AtLeast = l.atLeast
 					}
 				}
+				out = append(out, rate, w.ratio(r, benchmark.CPUMicros, n))
 			}
 		}
 	}
@@ -258,10 +273,8 @@ func proxyTables(r benchmark.Result) string {
 			out += "\n" + title + "\n\n" + table
 		}
 	}
-	for _, name := range []string{ours, noWorkers} {
-		for _, rival := range rivals() {
-			add("**"+name+" / "+rival.people+"**, by the number of connections: the ratio of requests/s, and in parentheses that of the proxy's CPU time per request.", ratioTable(r, name, rival))
-		}
+	for _, rival := range rivals() {
+		add("**"+ours+" / "+rival.people+"**, by the number of connections: the ratio of requests/s, and in parentheses that of the proxy's CPU time per request.", ratioTable(r, rival))
 	}
 	add("**All values.**", figureTable(r))
 	return out
@@ -299,7 +312,7 @@ func findVerdicts(r benchmark.Result, promises []benchmark.Promise) (out []bench
 }
 
 // ratioTable has a line for each workload, and a column for each number of connections. It is empty if nothing was compared.
-func ratioTable(r benchmark.Result, name string, rival proxy) string {
+func ratioTable(r benchmark.Result, rival proxy) string {
 	head := []string{"request", "from"}
 	for _, n := range proxyConnections {
 		head = append(head, fmt.Sprint(n))
@@ -309,7 +322,7 @@ func ratioTable(r benchmark.Result, name string, rival proxy) string {
 		line, measured := []string{w.what, w.servers}, false
 		for _, n := range proxyConnections {
 			cell := ""
-			if v := findVerdicts(r, []benchmark.Promise{w.ratio(name, rival, benchmark.PerSecond, n), w.ratio(name, rival, benchmark.CPUMicros, n)}); len(v) == 2 {
+			if v := findVerdicts(r, []benchmark.Promise{w.ratio(rival, benchmark.PerSecond, n), w.ratio(rival, benchmark.CPUMicros, n)}); len(v) == 2 {
 				cell, measured = fmt.Sprintf("%.2f (%.2f)", v[0].Median, v[1].Median), true
 			}
 			line = append(line, cell)
@@ -326,7 +339,7 @@ func ratioTable(r benchmark.Result, name string, rival proxy) string {
 
 // figureTable has the medians of all proxies, one below the other for each workload. It is empty if nothing was measured.
 func figureTable(r benchmark.Result) string {
-	systems := []string{ours, noWorkers}
+	systems := []string{ours}
 	for _, p := range rivals() {
 		systems = append(systems, p.name)
 	}

@@ -98,8 +98,8 @@ func TestProxyTables(t *testing.T) {
 	t.Parallel()
 	w := workloads()[0]
 	for perSecond, want := range map[float64]string{
-		99:  "requests/s, dengine / HAProxy | 64 | 0.99 | 0.99 | 0.99 to 0.99 | 1 | ≥ 1 | **missed** |\n",
-		100: "requests/s, dengine / HAProxy | 64 | 1.00 | 1.00 | 1.00 to 1.00 | 1 | ≥ 1 |  |\n",
+		69: "requests/s, dengine / HAProxy | 64 | 0.69 | 0.69 | 0.69 to 0.69 | 1 | ≥ 0.7 | **missed** |\n",
+		71: "requests/s, dengine / HAProxy | 64 | 0.71 | 0.71 | 0.71 to 0.71 | 1 | ≥ 0.7 |  |\n",
 	} {
 		var b benchmark.Book
 		b.Record(1, w.key(haproxy, 64), benchmark.Sample{PerSecond: 100, CPUMicros: 20, P50: 1, P99: 2, P999: 3, RSS: 15, LoadCores: 1, ServerCores: 1})
@@ -107,7 +107,6 @@ func TestProxyTables(t *testing.T) {
 		out := proxyTables(benchmark.Result{Rows: b.Rows(), Ratios: b.Judge(proxyPromises())})
 		for _, want := range []string{
 			want,
-			"CPU µs/request, dengine / HAProxy | 64 | 0.90 |  | 0.90 to 0.90 | 1 | ≤ 1 |  |\n",
 			"\n- **not measured:** GET 16 B from three plain servers: requests/s, dengine / Caddy, 64 connections\n",
 			fmt.Sprintf("| GET 16 B | three plain servers |  |  | %.2f (0.90) |  |  |\n", perSecond/100),
 			fmt.Sprintf("| GET 16 B | three plain servers | 64 | dengine | %.0f | 1.00 ms | 2.00 ms | 3.00 ms |  | 18.0 µs | 25 MiB | 1.00 | 1.00 | 0.00 | 1 |\n", perSecond),

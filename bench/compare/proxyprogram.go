@@ -16,7 +16,7 @@ type site struct {
 	Listen, Admin string // HOST:PORT of the proxy itself
 	Backends      []server
 	Leader        string // HOST:PORT for writes; empty: all backends
-	Certs         string // directory with the certificate of the proxy; empty: clients do not use TLS
+	Certs         string // directory with the certificate of the proxy; empty: neither clients nor nodes use TLS
 }
 
 // server is a server behind a proxy.
@@ -40,11 +40,10 @@ type proxy struct {
 
 // The names of the proxies. For the other projects, these are also the names of the Debian packages.
 const (
-	ours      = "dengine"
-	noWorkers = "dengine without workers"
-	haproxy   = "haproxy"
-	nginx     = "nginx"
-	caddy     = "caddy"
+	ours    = "dengine"
+	haproxy = "haproxy"
+	nginx   = "nginx"
+	caddy   = "caddy"
 )
 
 //go:embed proxyconf/haproxy.cfg
@@ -56,16 +55,12 @@ var nginxConfig string
 //go:embed proxyconf/Caddyfile
 var caddyConfig string
 
-// proxies returns the balancer and its rivals. In front of plain servers, the balancer is also measured without its workers.
+// proxies returns the balancer and its rivals.
 func (w workload) proxies() []proxy {
 	if w.tls {
-		return []proxy{balancer(ours), rivals()[0]}
+		return []proxy{balancer(), rivals()[0]}
 	}
-	out := []proxy{balancer(ours)}
-	if w.servers == plainServers {
-		out = append(out, balancer(noWorkers, "--workers", "0"))
-	}
-	return append(out, rivals()...)
+	return append([]proxy{balancer()}, rivals()...)
 }
 
 // rivals returns the proxies of other projects. Their configurations contain what they cannot find out themselves, such as the leader.
@@ -90,9 +85,9 @@ func rivals() []proxy {
 	}
 }
 
-// balancer returns dengine-lb with additional flags.
-func balancer(name string, flags ...string) proxy {
-	return proxy{name: name, people: name, args: func(s site, _, _ string) []string {
+// balancer returns dengine-lb.
+func balancer() proxy {
+	return proxy{name: ours, people: ours, args: func(s site, _, _ string) []string {
 		out := []string{"--listen", s.Listen, "--admin", s.Admin}
 		for _, b := range s.Backends {
 			out = append(out, "--backend", "id="+b.Name+",http="+b.HTTP+",health="+b.Health)
@@ -103,7 +98,7 @@ func balancer(name string, flags ...string) proxy {
 		if s.Leader == "" { // the settings for a service without a leader
 			out = append(out, "--health-path", plainHealth)
 		}
-		return append(out, flags...)
+		return out
 	}}
 }
 

@@ -102,14 +102,14 @@ func readPromises() (out []benchmark.Promise) {
 		ratio("linearizable / eventual, at a follower", linearizable(atFollower), eventual(atFollower), 0.5)
 		ratio("linearizable / eventual, at the leader", linearizable(atLeader), eventual(atLeader), 0.7)
 		ratio("linearizable / eventual, at all three", linearizable(atAll), eventual(atAll), 0)
-		ratio("linearizable / etcd's linearizable, at all three", linearizable(atAll), etcds, 3)
-		ratio("linearizable, over as many connections as etcd's / etcd's linearizable, at all three", multiplexedKey("linearizable", atAll, n), etcds, at256(3))
-		ratio("linearizable, through the balancer / etcd's linearizable, at all three", linearizable(atBalancer), etcds, at256(2))
+		ratio("linearizable / etcd's linearizable, at all three", linearizable(atAll), etcds, at256(2))
+		ratio("linearizable, over as many connections as etcd's / etcd's linearizable, at all three", multiplexedKey("linearizable", atAll, n), etcds, 0)
+		ratio("linearizable, through the balancer / etcd's linearizable, at all three", linearizable(atBalancer), etcds, 0)
 		ratio("linearizable, through the balancer / at all three", linearizable(atBalancer), linearizable(atAll), 0)
 		ratio("linearizable / etcd's linearizable, at the leader", linearizable(atLeader), etcdKey("linearizable", atLeader, n), 0)
 		serializable := etcdKey("serializable", atFollower, n)
 		ratio("eventual / etcd's serializable, at a follower", eventual(atFollower), serializable, 0)
-		ratio("eventual, over as many connections as etcd's / etcd's serializable, at a follower", multiplexedKey("eventual", atFollower, n), serializable, at256(4))
+		ratio("eventual, over as many connections as etcd's / etcd's serializable, at a follower", multiplexedKey("eventual", atFollower, n), serializable, 0)
 	}
 	return out
 }

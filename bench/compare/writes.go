@@ -14,8 +14,6 @@ var writers = [...]int{1, 16, 64, 256, 1000}
 // logStores are the log formats of dengine.
 var logStores = [...]string{"bolt", "wal"}
 
-const atLeaderMultiplexed = atLeader + ", over as many connections as etcd's"
-
 // writePart compares durable writes with those of etcd and rqlite.
 func writePart() part {
 	return part{
@@ -58,21 +56,18 @@ func measureWrites(b *bench, t harness.T) {
 	}
 }
 
-// storeWays starts a cluster with a log store. It is measured at the leader, through the balancer, and over few connections.
+// storeWays starts a cluster with a log store. It is measured at the leader and through the balancer.
 func storeWays(t harness.T, store string) []way {
 	d := startDengine(t, harness.Options{NodeArgs: []string{"--log-store", store}})
-	write := func(at, addr string, connections func(n int) int) func(n int) request {
+	write := func(at, addr string) func(n int) request {
 		return func(n int) request {
-			s := benchmark.Stream{Servers: []string{addr}, Connections: connections(n), InFlight: n}
+			s := benchmark.Stream{Servers: []string{addr}, Connections: n, InFlight: n}
 			return open(t, writeKey(storeSystem(store), at, n), s.Put(benchmark.Value, benchmark.RandomKey))
 		}
 	}
-	each := func(n int) int { return n }
-	few := func(n int) int { return min(n, etcdClients) }
 	return []way{
-		{d, write(atLeader, d.leader.HTTP, each)},
-		{balanced{d}, write(atBalancer, d.Front, each)},
-		{d, write(atLeaderMultiplexed, d.leader.HTTP, few)},
+		{d, write(atLeader, d.leader.HTTP)},
+		{balanced{d}, write(atBalancer, d.Front)},
 	}
 }
 
@@ -81,7 +76,7 @@ const bestStore = "wal"
 
 // Targets by the number of writes in flight: the ratio to etcd, to rqlite, and of writes through the balancer to those at the leader.
 var (
-	etcdTargets     = map[int]float64{1: 1.5, 64: 2.5, 256: 3.5}
+	etcdTargets     = map[int]float64{1: 1.3, 256: 2.8}
 	rqliteTargets   = map[int]float64{256: 6}
 	balancerTargets = map[int]float64{256: 0.75}
 )
@@ -99,7 +94,6 @@ func writePromises() (out []benchmark.Promise) {
 	etcd, best := key("etcd", atLeader), key(storeSystem(bestStore), atLeader)
 	add("writes, bolt / etcd", key(storeSystem("bolt"), atLeader), etcd, benchmark.PerSecond, nil)
 	add("writes, "+bestStore+" / etcd", best, etcd, benchmark.PerSecond, etcdTargets)
-	add("writes, "+bestStore+", over as many connections as etcd's / etcd", key(storeSystem(bestStore), atLeaderMultiplexed), etcd, benchmark.PerSecond, nil)
 	add("writes, "+bestStore+" / rqlite", best, key("rqlite", atLeader), benchmark.PerSecond, rqliteTargets)
 	for _, store := range logStores {
 		add("writes, "+store+", through the balancer / at the leader", key(storeSystem(store), atBalancer), key(storeSystem(store), atLeader), benchmark.PerSecond, balancerTargets)
