@@ -1,10 +1,16 @@
-// Package node is a node of a replicated key-value store that runs inside your program. Open starts the node, Put and Delete
-// write, and Get reads. Your program can serve the node with an API of its own, as examples/embedded does, or with package
-// httpapi.
+// Package node makes a Go program a highly available service. Each copy of the program is a node of
+// a Raft cluster, with a replicated key-value store inside. The program adds HTTP routes that run in
+// transactions:
 //
-// A node acknowledges a write after a majority has it on disk and this node has applied it. Each error of a write states
-// whether the write may have been applied: see ErrNotApplied and ErrUnknown. A node that cannot keep these promises stops,
-// for example because its disk fails.
+//	func main() { node.Main(routes) }
 //
-// Package lb finds the leader for clients, and retries writes. Package launcher starts processes.
+//	func routes(n *node.Node) {
+//		n.HandleTx("POST /visits", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+//			tx.Add("visits", 1)
+//		})
+//	}
+//
+// "dengine-up --node-cmd ./program" runs three copies behind a balancer. If the leader dies, no
+// client gets an error, and each request is executed once. docs/embedding.md is the guide, and
+// package nodetest runs a cluster in a test.
 package node

@@ -36,9 +36,12 @@ type Right string
 const (
 	Read    Right = "read"
 	Write   Right = "write"
+	Route   Right = "route"   // use the routes of a program whose paths have certain prefixes
 	Admin   Right = "admin"   // change members, take backups
 	Session Right = "session" // open sessions and send writes for other clients, as a balancer does
 )
+
+func (r Right) hasPrefix() bool { return r == Read || r == Write || r == Route }
 
 // Token has the rights of one line of the file.
 type Token struct {
@@ -75,7 +78,7 @@ func (t *Token) Check(right Right, key []byte) error {
 		return nil
 	}
 	missing := string(right)
-	if right == Read || right == Write {
+	if right.hasPrefix() {
 		missing = fmt.Sprintf("%s for %.100q", right, key)
 	}
 	if t.Name == Anonymous {
@@ -107,6 +110,16 @@ func (t *Tokens) Find(authorization []byte) (*Token, error) {
 	}
 	token.found.Inc()
 	return token, nil
+}
+
+// FindForRoute is Find for the routes of a program, which may have tokens of its own. An
+// Authorization header that is no token of dengine counts as none.
+func (t *Tokens) FindForRoute(authorization []byte) (*Token, error) {
+	_, secret, _ := bytes.Cut(authorization, []byte(" "))
+	if !bytes.HasPrefix(bytes.TrimSpace(secret), []byte(secretPrefix)) {
+		authorization = nil
+	}
+	return t.Find(authorization)
 }
 
 // CheckAdmin returns the error for a request with this Authorization header, unless its token has the right Admin.
@@ -265,12 +278,12 @@ func parseLine(fields []string) (t *Token, sum hash, err error) {
 		name, prefix, hasPrefix := strings.Cut(field, ":")
 		right := Right(name)
 		switch {
-		case hasPrefix && (right == Read || right == Write), !hasPrefix && (right == Admin || right == Session):
+		case hasPrefix && right.hasPrefix(), !hasPrefix && (right == Admin || right == Session):
 			t.rights[right] = append(t.rights[right], prefix)
 		case notDate == nil && i == len(fields[2:])-1:
 			t.expires = day.AddDate(0, 0, 1)
 		default:
-			return nil, sum, fmt.Errorf("%s has the right %q: want read:PREFIX, write:PREFIX, admin or session, or at the end a date such as 2027-12-31", t.Name, field)
+			return nil, sum, fmt.Errorf("%s has the right %q: want read:PREFIX, write:PREFIX, route:/PATH, admin or session, or at the end a date such as 2027-12-31", t.Name, field)
 		}
 	}
 	return t, sum, nil

@@ -47,10 +47,6 @@ type API struct {
 	Plain  func() uint64 // returns the number of connections without TLS since the start
 }
 
-// OfNode returns the Security of a *node.Node. Package node sets the variable, because its exported functions cannot have types that
-// other programs cannot name.
-var OfNode func(node any) *Security
-
 // OpenSecurity reads the certificates and the tokens. now is the clock that decides what has expired.
 func OpenSecurity(set Settings, now func() time.Time, log *zap.Logger) (s *Security, err error) {
 	s = &Security{settings: set, log: log.Named("access")}

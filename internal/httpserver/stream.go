@@ -1,6 +1,8 @@
 package httpserver
 
 import (
+	"bytes"
+	"context"
 	"io"
 	"net"
 	"time"
@@ -52,7 +54,7 @@ func (b *longBody) WriteTo(w io.Writer) (int64, error) {
 // HTTP/1.0 does not have.
 func (x *Exchange) sendUnframed(write func(io.Writer) (int64, error)) {
 	x.Response.Header.SetContentLength(http1.Unframed)
-	x.hijack(func(io.Reader) {
+	x.hijack(x.Response.Header.AppendBytes(nil), func(io.Reader) {
 		if _, err := write(x.conn); err != nil {
 			x.conn.socket.Reset() // shows the client that a part is missing
 		}
@@ -65,19 +67,52 @@ func (x *Exchange) sendUnframed(write func(io.Writer) (int64, error)) {
 func (x *Exchange) Tunnel(serve func(*Tunnel), done func()) {
 	x.done = done
 	c := x.conn
-	x.hijack(func(in io.Reader) {
-		c.isTunnel.Store(true)
-		c.phase = inTunnel
-		c.mustLinger = false
-		_ = c.socket.SetDeadline(time.Time{})
-		serve(&Tunnel{Conn: c.stream, conn: c, in: in})
+	x.hijack(x.Response.Header.AppendBytes(nil), func(in io.Reader) { serve(c.beginTunnel(in)) })
+}
+
+func (c *Conn) beginTunnel(in io.Reader) *Tunnel {
+	c.isTunnel.Store(true)
+	c.phase = inTunnel
+	c.mustLinger = false
+	c.socket.ClearDeadlines()
+	return &Tunnel{Conn: c.stream, conn: c, in: in}
+}
+
+// Hijack is Tunnel for code that expects a connection of package net/http. It sends no head, and
+// passes the connection to taker, which must have room, after the handler has returned. The connection ends when it is
+// closed, or ctx ends.
+func (x *Exchange) Hijack(ctx context.Context, taker chan<- net.Conn, done func()) {
+	x.done = done
+	c := x.conn
+	x.hijack(nil, func(in io.Reader) {
+		var ahead bytes.Buffer // fasthttp reuses in when this function returns, perhaps during a Read
+		tunnel := c.beginTunnel(io.MultiReader(&ahead, c.stream))
+		c.socket.Poll(func() { _, _ = ahead.ReadFrom(io.LimitReader(in, int64(c.server.fast.ReadBufferSize))) })
+		open, closed := context.WithCancel(ctx)
+		defer closed()
+		taker <- &hijacked{Tunnel: tunnel, closed: closed}
+		<-open.Done()
 	})
 }
 
-// hijack sends the head of the response, and takes the connection from fasthttp.
-func (x *Exchange) hijack(serve func(in io.Reader)) {
-	// The head is taken now, because a drain would add "Connection: close" to it.
-	head := x.Response.Header.AppendBytes(nil)
+// hijacked is a Tunnel whose deadlines any goroutine may set.
+type hijacked struct {
+	*Tunnel
+	closed func()
+}
+
+func (h *hijacked) SetDeadline(t time.Time) error      { return h.conn.socket.Conn.SetDeadline(t) }
+func (h *hijacked) SetReadDeadline(t time.Time) error  { return h.conn.socket.Conn.SetReadDeadline(t) }
+func (h *hijacked) SetWriteDeadline(t time.Time) error { return h.conn.socket.Conn.SetWriteDeadline(t) }
+
+func (h *hijacked) Close() error {
+	h.closed()
+	return nil
+}
+
+// hijack sends head, and takes the connection from fasthttp. The caller has taken the head from the
+// response, because a drain would add "Connection: close" to it later.
+func (x *Exchange) hijack(head []byte, serve func(in io.Reader)) {
 	x.ctx.HijackSetNoResponse(true)
 	x.ctx.Hijack(func(in net.Conn) {
 		defer func() { x.server.logPanic(recover()) }()

@@ -21,7 +21,8 @@ const (
 	MaxStreams = 1024
 	// StatusSendAlone is the status with which a node declines a request in a frame, for example
 	// because the value is long. The node has not executed the request, and the balancer sends it
-	// again over an ordinary connection.
+	// again over an ordinary connection. A route of a program that cannot recognise a repeated
+	// request declines a sequence number in the same way, and then gets the request without one.
 	StatusSendAlone = fasthttp.StatusMisdirectedRequest
 )
 

@@ -75,7 +75,7 @@ func (p *Problem) Body() []byte {
 	if err != nil { // two strings always marshal
 		panic(err)
 	}
-	return body
+	return append(body, '\n')
 }
 
 // Fill makes p the response r. Headers that r has already stay.

@@ -8,6 +8,7 @@ const (
 	PathKV      = "/kv"
 	PathKey     = "/kv/" // the key follows
 	PathGetMany = "/kv/get"
+	PathTxn     = "/kv/txn"
 )
 
 // Paths that nodes and balancers use among themselves.
@@ -16,6 +17,7 @@ const (
 	PathRole     = "/dengine/role"
 	PathSession  = "/dengine/session"
 	PathMux      = "/dengine/mux"
+	PathProbe    = "/dengine/probe" // 200 if the node can serve a read
 )
 
 // HeaderPrefix begins the names of dengine's own headers.
@@ -42,18 +44,22 @@ const (
 // the write that were sent before cannot change the result.
 const (
 	HeaderSession        = "Dengine-Session"  // an open session as 32 hex digits, or NewSession
-	HeaderSequence       = "Dengine-Sequence" // number of the write in its session, from 1
-	HeaderAcked          = "Dengine-Acked"    // all writes up to this number have their responses
+	HeaderSequence       = "Dengine-Sequence" // number of the write in its session, from 1: see Session.Slots
 	HeaderIdempotencyKey = "Idempotency-Key"  // 1 to 255 visible ASCII characters, bare or quoted
 )
+
+// MaxRouteRequest is the longest body of a request to a route that runs in a transaction.
+const MaxRouteRequest = 1 << 20
 
 // NewSession is the value of HeaderSession in a request that opens a session.
 const NewSession = "new"
 
 // Session is the body of the response to a request that opens a session.
 type Session struct {
-	ID        string `json:"session"`
-	Window    uint64 `json:"window"`     // how many numbers may be in use at the same time
+	ID string `json:"session"`
+	// Slots is how many writes may be in progress. Number n uses slot n % Slots. A higher number in
+	// a slot makes the cluster forget the response to the lower one, and refuse its copies.
+	Slots     uint64 `json:"slots"`
 	TimeoutMS int64  `json:"timeout_ms"` // the session expires if it is not used for this long
 }
 

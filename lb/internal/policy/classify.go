@@ -10,7 +10,7 @@ import (
 )
 
 // API is the part of the HTTP API of dengine nodes that a request belongs to. A program that embeds a node may have other routes
-// on the same port. The balancer does not know these, and treats them like those of any other service.
+// on the same port. The balancer does not know these: see Situation.MayEndNodes.
 type API uint8
 
 const (
@@ -30,7 +30,7 @@ func APIOf(method, target []byte) API {
 	}
 	path, _, _ := bytes.Cut(target, []byte("?"))
 	isKV := string(path) == protocol.PathKV
-	isKey := bytes.HasPrefix(path, []byte(protocol.PathKey)) && !hasDotSegment(path)
+	isKey := bytes.HasPrefix(path, []byte(protocol.PathKey))
 	isRead := string(method) == "GET" || string(method) == "HEAD"
 	switch {
 	case isKV && isRead:
@@ -39,24 +39,12 @@ func APIOf(method, target []byte) API {
 		return APIKey
 	case isKV && string(method) == "POST", isKey && (string(method) == "PUT" || string(method) == "DELETE"):
 		return APIWrite
+	case string(method) == "POST" && string(path) == protocol.PathTxn:
+		return APIWrite
 	case string(method) == "POST" && string(path) == protocol.PathGetMany:
 		return APIMulti
 	}
 	return APINone
-}
-
-// hasDotSegment reports whether a path has a segment "." or "..", also percent-encoded. For a node, the segment belongs to the key.
-// But the router of the program around the node may resolve it: /kv/../order can mean /order.
-func hasDotSegment(path []byte) bool {
-	if bytes.IndexByte(path, '%') < 0 && !bytes.Contains(path, []byte("/.")) {
-		return false
-	}
-	for segment := range bytes.SplitSeq(fasthttp.AppendUnquotedArg(nil, path), []byte("/")) {
-		if string(segment) == "." || string(segment) == ".." {
-			return true
-		}
-	}
-	return false
 }
 
 // ReadPaths are reads beside GET, HEAD and OPTIONS, as "METHOD /path".

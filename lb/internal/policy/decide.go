@@ -80,7 +80,10 @@ type Situation struct {
 	HasNumber      bool // the write has a sequence number
 	InDoubtBefore  bool // an earlier attempt may have been executed
 	IsForeign      bool // the request is not for the nodes' API
-	HasRetried     bool // a backend has received the request in an earlier attempt
+	// MayEndNodes means that two nodes have lost a request to a route of their program. Its handler
+	// may have ended their processes, and must not end a third one.
+	MayEndNodes bool
+	HasRetried  bool // a backend has received the request in an earlier attempt
 }
 
 // InDoubt reports whether an attempt of the write may have been executed, and its outcome is unknown. Only a response under the
@@ -119,6 +122,8 @@ func Decide(s Situation) Verdict {
 		return Fail
 	case a.End == Answered:
 		return decideAnswer(s)
+	case s.MayEndNodes:
+		return Fail
 	case s.InDoubt():
 		return s.replayOrFail()
 	case a.Sent && !s.Repeatable, a.Sent && s.IsForeign && s.HasRetried:

@@ -118,16 +118,17 @@ func (x *exchange) Wait(waited time.Duration) (more time.Duration, err error) {
 		left = x.last.by.Sub(now)
 		x.noteSlow(now)
 	}
+	mayLeave := x.class == policy.Read && x.upload == nil && !x.asksToSwitch() && !x.last.by.IsZero()
 	switch {
 	case left <= 0:
 		err = os.ErrDeadlineExceeded
 	case waited == 0:
-	case x.last.by.IsZero() || x.api == policy.APINone:
-		if x.client.Conn().HasLeft() {
-			err = errClientGone
-		}
-	case x.class == policy.Read && x.upload == nil && !x.asksToSwitch():
+	case mayLeave && (x.api != policy.APINone || x.isRoute):
 		err = x.checkBackend(now)
+	}
+	canEndEarly := x.last.by.IsZero() || x.api == policy.APINone
+	if err == nil && waited > 0 && canEndEarly && x.client.Conn().HasLeft() {
+		err = errClientGone
 	}
 	return min(left, max(now.Sub(x.last.began)/8, checkPause), maxCheckPause), err
 }

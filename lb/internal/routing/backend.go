@@ -145,8 +145,6 @@ func (g *Registry) RefusedRead(be *Backend) {
 const (
 	// minProbeTimeout is how long a probe may wait for its response, if no read allows more.
 	minProbeTimeout = 5 * time.Second
-	// probePath is what a probe of a dengine node reads. Reading a key is impossible without a leader.
-	probePath = protocol.PathKey + "dengine-lb"
 )
 
 // Probe sends a request of the balancer's own to a backend, unless such a request is under way. The response distinguishes
@@ -188,7 +186,7 @@ func askOnce(ctx context.Context, be *Backend, isNode bool, limit time.Duration)
 	if !isNode {
 		return fasthttp.StatusOK
 	}
-	request := be.Pool.NewRequest(fasthttp.MethodGet, probePath)
+	request := be.Pool.NewRequest(fasthttp.MethodGet, protocol.PathProbe)
 	request.SetUserAgent("dengine-lb")
 	request.SetConnectionClose()
 	var response fasthttp.ResponseHeader

@@ -1,5 +1,5 @@
 // Package session gives writes their sequence numbers, so that nodes execute each write once, however often it is sent. It keeps
-// sessions with the cluster open, to which the numbers belong.
+// a session with the cluster open, to which the numbers belong.
 package session
 
 import (
@@ -9,8 +9,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,20 +31,7 @@ const (
 	refusedPause = 5 * time.Second
 	// maxTimeout limits the time between renewals, whatever timeout a node reports.
 	maxTimeout = 24 * time.Hour
-	// maxSessions is the maximum number of open sessions. Another one is opened if numbers run out: there are very many clients,
-	// or an old write without a response blocks the window.
-	maxSessions = 4
 )
-
-// session is a session of this balancer with the cluster.
-type session struct {
-	id      string // secret: it must not appear in logs or responses
-	timeout time.Duration
-	numbers *numbers
-	void    atomic.Bool // the balancer serves another cluster now
-	window
-	renewal schedule // belongs to Keeper.Run
-}
 
 // schedule is when to send the next request of a kind.
 type schedule struct {
@@ -76,16 +61,16 @@ const (
 	Refused State = "refused" // the cluster opens no session, and writes are sent without a number
 )
 
-// Keeper keeps at least one session open while there is a leader that supports sequence numbers, and more if numbers run out. A
+// Keeper keeps a session open while there is a leader that supports sequence numbers. A
 // session belongs to the cluster, and survives a change of the leader. It does not survive a restart of the balancer.
 type Keeper struct {
 	registry *routing.Registry
 	log      *zap.Logger
 	patience time.Duration // how long writes wait while a session is being opened
 	enabled  atomic.Bool
-	wake     chan struct{} // makes Run call step
-	Waits    atomic.Uint64 // writes that had to wait for a number
-	numbers
+	wake     chan struct{}           // makes Run call step
+	Waits    atomic.Uint64           // writes that had to wait for a number
+	current  atomic.Pointer[session] // nil if there is none; mu protects changes
 
 	mu      sync.Mutex
 	state   State
@@ -105,7 +90,6 @@ func New(g *routing.Registry, enabled bool, patience time.Duration, log *zap.Log
 		wake: make(chan struct{}, 1), changed: make(chan struct{}),
 	}
 	k.enabled.Store(enabled)
-	k.onWait = k.recheck
 	return k
 }
 
@@ -163,48 +147,41 @@ func (k *Keeper) Await() (open bool, changed <-chan struct{}, until time.Time) {
 func (k *Keeper) add(s *session) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	s.numbers = &k.numbers
-	k.set(append(slices.Clone(k.all()), s))
+	k.current.Store(s)
 	k.setStateLocked(Open)
 }
 
 // Lose must be called if the cluster does not know the session of a write any more.
 func (k *Keeper) Lose(t Identity) { k.lost(t.session) }
 
-// lost removes a session that the cluster does not know any more. If it was the last one, Run opens another.
+// lost removes a session that the cluster does not know any more. Run then opens another.
 func (k *Keeper) lost(s *session) {
 	defer s.end()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	i := slices.Index(k.all(), s)
-	if i < 0 {
-		return
-	}
-	k.log.Warn("the cluster has forgotten a session of this balancer's", zap.Int("others", len(k.all())-1))
-	if k.set(slices.Delete(slices.Clone(k.all()), i, i+1)); len(k.all()) == 0 {
+	if k.current.CompareAndSwap(s, nil) {
+		k.log.Warn("the cluster has forgotten the session of this balancer")
 		k.setStateLocked(Opening)
 		k.recheck()
 	}
 }
 
-// NewCluster removes all sessions, because the balancer serves another cluster now. That cluster may have the old one's state,
+// NewCluster removes the session, because the balancer serves another cluster now. That cluster may have the old one's state,
 // and must not execute its writes again.
 func (k *Keeper) NewCluster() { k.drop(None, true) }
 
-// drop removes all sessions, and leaves them to expire, because writes in progress still need them.
+// drop removes the session, and leaves it to expire, because writes in progress still need it.
 func (k *Keeper) drop(why State, void bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	all := k.all()
-	k.set(nil)
-	for _, s := range all {
+	if s := k.current.Swap(nil); s != nil {
 		s.void.Store(void)
 		s.end()
 	}
 	k.setStateLocked(why)
 }
 
-// Run keeps sessions open until ctx ends. Then it closes them, and no write may use them any more.
+// Run keeps a session open until ctx ends. Then it closes it, and no write may use it any more.
 func (k *Keeper) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		v := k.registry.View()
@@ -218,7 +195,7 @@ func (k *Keeper) Run(ctx context.Context) {
 		t.Stop()
 	}
 	k.setState(Off)
-	k.closeAll()
+	k.close()
 }
 
 // Report returns the state, the number of open sessions, and how many sequence numbers are in use.
@@ -226,11 +203,10 @@ func (k *Keeper) Report() (state State, open, inUse int) {
 	k.mu.Lock()
 	state = k.state
 	k.mu.Unlock()
-	all := k.all()
-	for _, s := range all {
-		inUse += s.used()
+	if s := k.current.Load(); s != nil {
+		return state, 1, s.used()
 	}
-	return state, len(all), inUse
+	return state, 0, 0
 }
 
 // step does what is due, and returns how long Run may wait before the next call.
@@ -243,48 +219,32 @@ func (k *Keeper) step(ctx context.Context, v *routing.View) time.Duration {
 		k.opening = schedule{}
 		return idle
 	case leader == nil || !v.KeepsIdentities(leader):
-		if len(k.all()) == 0 {
+		if k.current.Load() == nil {
 			k.setState(None)
 		}
 		return idle
 	case v.Epoch != k.epoch:
 		k.epoch, k.opening = v.Epoch, schedule{}
 	}
-	limit := requestTimeout
-	var asked sync.WaitGroup // at the same time, so that a slow request does not make another session expire
-	for _, s := range k.all() {
-		limit = min(limit, s.timeout/3)
+	if s := k.current.Load(); s != nil {
 		if s.renewal.isDue() {
-			asked.Go(func() { k.renew(ctx, v, s) })
+			k.renew(ctx, v, s)
 		}
+		return time.Until(s.renewal.due)
 	}
-	if k.needsSession() && k.opening.isDue() {
-		asked.Go(func() { k.open(ctx, v, limit) })
+	if k.opening.isDue() {
+		k.open(ctx, v)
 	}
-	asked.Wait()
-	wait := idle
-	for _, s := range k.all() {
-		wait = min(wait, time.Until(s.renewal.due))
-	}
-	if k.needsSession() {
-		wait = min(wait, time.Until(k.opening.due))
-	}
-	return wait
-}
-
-// needsSession reports whether to open a session: there is none, or writes wait for numbers.
-func (k *Keeper) needsSession() bool {
-	n := len(k.all())
-	return n == 0 || n < maxSessions && k.awaited()
+	return time.Until(k.opening.due)
 }
 
 // open asks the cluster for a session. If it fails, an unused session may remain there until it expires.
-func (k *Keeper) open(ctx context.Context, v *routing.View, limit time.Duration) {
-	state, others, _ := k.Report()
-	if others == 0 && state != Refused {
+func (k *Keeper) open(ctx context.Context, v *routing.View) {
+	state, _, _ := k.Report()
+	if state != Refused {
 		k.setState(Opening)
 	}
-	r, err := k.registry.Ask(ctx, v, request(v, fasthttp.MethodPost, protocol.NewSession), time.Now().Add(limit))
+	r, err := k.registry.Ask(ctx, v, request(v, fasthttp.MethodPost, protocol.NewSession), time.Now().Add(requestTimeout))
 	var s *session
 	if err == nil && r.Status == fasthttp.StatusOK {
 		s, err = readSession(r.Body)
@@ -297,8 +257,8 @@ func (k *Keeper) open(ctx context.Context, v *routing.View, limit time.Duration)
 	switch {
 	case s != nil:
 		k.add(s)
-		k.log.Info("session opened", zap.Duration("timeout", s.timeout), zap.Uint64("window", s.size), zap.Int("others", others))
-	case refused && others == 0 && state != Refused:
+		k.log.Info("session opened", zap.Duration("timeout", s.timeout), zap.Uint64("slots", s.size))
+	case refused && state != Refused:
 		k.setState(Refused)
 		k.log.Warn("the cluster opens no session: writes are sent without a number, and are not sent again if their outcome is unknown",
 			zap.Int("status", r.Status), zap.String("code", r.Code()))
@@ -319,10 +279,9 @@ func refuses(r routing.Reply) bool {
 	return r.Status > fasthttp.StatusOK && (r.Status != fasthttp.StatusServiceUnavailable || r.Code() == protocol.CodeIdentitiesFull)
 }
 
-// renew keeps a session alive, and tells the cluster which responses it can forget.
+// renew keeps a session alive.
 func (k *Keeper) renew(ctx context.Context, v *routing.View, s *session) {
 	renewal := request(v, fasthttp.MethodPut, s.id)
-	renewal.Set(protocol.HeaderAcked, strconv.FormatUint(s.acknowledged(), 10))
 	r, err := k.registry.Ask(ctx, v, renewal, time.Now().Add(min(requestTimeout, s.timeout/3)))
 	switch {
 	case err == nil && r.Status == fasthttp.StatusOK:
@@ -335,23 +294,18 @@ func (k *Keeper) renew(ctx context.Context, v *routing.View, s *session) {
 	}
 }
 
-// closeAll closes all sessions, so that the cluster need not keep them until they expire.
-func (k *Keeper) closeAll() {
-	all, v, until := k.all(), k.registry.View(), time.Now().Add(closeTimeout)
-	k.set(nil)
-	if v.Leader() == nil || !v.KeepsIdentities(v.Leader()) {
+// close closes the session, so that the cluster need not keep it until it expires.
+func (k *Keeper) close() {
+	s := k.current.Swap(nil)
+	v := k.registry.View()
+	if s == nil || !v.KeepsIdentities(v.Leader()) {
 		return
 	}
-	var asked sync.WaitGroup
-	for _, s := range all {
-		asked.Go(func() {
-			r, err := k.registry.Ask(context.Background(), v, request(v, fasthttp.MethodDelete, s.id), until)
-			if err != nil || r.Status != fasthttp.StatusOK {
-				k.log.Debug("a session is left to expire", zap.Int("status", r.Status), zap.Error(err))
-			}
-		})
+	s.end()
+	r, err := k.registry.Ask(context.Background(), v, request(v, fasthttp.MethodDelete, s.id), time.Now().Add(closeTimeout))
+	if err != nil || r.Status != fasthttp.StatusOK {
+		k.log.Debug("the session is left to expire", zap.Int("status", r.Status), zap.Error(err))
 	}
-	asked.Wait()
 }
 
 // readSession parses a node's response to the opening of a session.
@@ -364,11 +318,11 @@ func readSession(body []byte) (*session, error) {
 		return nil, errors.New("read the new session: its id must have 32 hexadecimal digits")
 	}
 	timeout := time.Duration(min(a.TimeoutMS, maxTimeout.Milliseconds())) * time.Millisecond
-	if a.Window == 0 || timeout < time.Millisecond {
-		return nil, errors.New("read the new session: window and timeout must be positive")
+	if a.Slots == 0 || a.Slots > maxSlots || timeout < time.Millisecond {
+		return nil, errors.New("read the new session: the number of slots or the timeout is invalid")
 	}
 	return &session{
-		id: a.ID, timeout: timeout, window: window{size: min(a.Window, maxWindow)},
+		id: a.ID, timeout: timeout, size: a.Slots,
 		renewal: schedule{due: time.Now().Add(timeout / 3)},
 	}, nil
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 )
@@ -25,29 +26,68 @@ func EachField(data []byte, known []string, read func(o *Object, name string) er
 	if !utf8.Valid(data) {
 		return fmt.Errorf("body: %w: not UTF-8; bytes go in a field whose name ends in _base64", ErrBadInput)
 	}
-	o := &Object{data: data, rest: data, known: known}
+	o := &Object{data: data, rest: data}
+	err := o.Fields("body", known, read)
+	if err == nil && len(o.space()) > 0 {
+		return o.unexpected("body", wantObject)
+	}
+	return err
+}
+
+// Fields consumes a value that must be an object, as EachField does. what names it in errors.
+func (o *Object) Fields(what string, known []string, read func(o *Object, name string) error) error {
+	o.known = known
 	seen := 0 // a bit for each known field
-	err := o.each('{', '}', "body", wantObject, func() error {
-		name, err := o.text("body")
+	return o.each('{', '}', what, wantObject, func() error {
+		o.known = known // read may have consumed another object
+		name, err := o.text(what)
 		if err != nil {
 			return err
 		}
 		i := slices.Index(known, string(name))
 		switch {
 		case !o.take(':'):
-			return o.unexpected("body", wantObject)
+			return o.unexpected(what, wantObject)
 		case i < 0:
-			return fmt.Errorf("body: %w: unknown field %q: want %s", ErrBadInput, name, strings.Join(known, ", "))
+			return fmt.Errorf("%s: %w: unknown field %q: want %s", what, ErrBadInput, name, strings.Join(known, ", "))
 		case seen&(1<<i) != 0:
 			return fmt.Errorf("%s: %w: given twice", name, ErrBadInput)
 		}
 		seen |= 1 << i
 		return read(o, known[i])
 	})
-	if err == nil && len(o.space()) > 0 {
-		return o.unexpected("body", wantObject)
+}
+
+// Elements consumes a value that must be an array, and calls read to consume each element.
+func (o *Object) Elements(name string, read func() error) error {
+	return o.each('[', ']', name, "a list", read)
+}
+
+// Bool consumes a value that must be true or false.
+func (o *Object) Bool(name string) (bool, error) {
+	word := o.word()
+	if word != "true" && word != "false" {
+		return false, o.unexpected(name, "true or false")
 	}
-	return err
+	return word == "true", nil
+}
+
+// Int consumes a value that must be a whole number.
+func (o *Object) Int(name string) (int64, error) {
+	word := o.word()
+	n, err := strconv.ParseInt(word, 10, 64)
+	if err != nil || !json.Valid([]byte(word)) {
+		return 0, o.unexpected(name, "a whole number with 64 bits")
+	}
+	return n, nil
+}
+
+// word consumes a value that is no string, array or object.
+func (o *Object) word() string {
+	rest := o.space()
+	end := max(0, bytes.IndexAny(rest, ",}] \t\r\n"))
+	o.rest = rest[end:]
+	return string(rest[:end])
 }
 
 // Value consumes and returns the value of a field, which must be a string. It decodes the string if the name

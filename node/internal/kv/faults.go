@@ -14,3 +14,8 @@ func SimulateUpgrade(isUpgraded bool) {
 		ReadableFormat = FormatNewest + 1
 	}
 }
+
+// SkipsRanges breaks transactions on purpose: the checks of prefixes always hold.
+var SkipsRanges bool
+
+func skipsCheck(c *Check) bool { return SkipsRanges && c.Range.IsPrefix }

@@ -2,9 +2,6 @@ package kv
 
 import "encoding/binary"
 
-// Window is how far the sequence numbers of a session may be ahead of the last acknowledged one.
-const Window = 1024
-
 // Limits bound what the state stores to recognise retries. Each leader sets its own limits with the
 // first command of its term (OpTermStart). The limits are part of the state, so nodes with different
 // settings come to the same results.
@@ -54,7 +51,7 @@ func (m *Machine) Limits() Limits {
 // been told that these sessions are gone.
 func (m *Machine) startTerm(l Limits) {
 	if l.SessionTimeout > m.Limits().SessionTimeout {
-		m.expireSessions(m.sessions.Len() * (Window + 1))
+		m.expireSessions(m.sessions.Len() * (Slots + 1))
 	}
 	m.limits = l
 }

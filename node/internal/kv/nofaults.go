@@ -4,3 +4,5 @@ package kv
 
 // ReadableFormat is the newest format that this program reads and writes.
 const ReadableFormat = FormatNewest
+
+func skipsCheck(*Check) bool { return false }

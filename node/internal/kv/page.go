@@ -23,6 +23,7 @@ type page struct {
 	// children[i+1] are not.
 	records  []record
 	children []*page
+	summary  Summary // of all keys in or below the page
 	// All keys in a page, and all keys that are searched there, begin with the same prefixLen bytes.
 	prefixLen int
 	heads     [pageLen + 1]uint64 // of the records
@@ -37,11 +38,19 @@ const (
 
 // newPage returns a page with copies of records and children. The caller sets the length of the prefix.
 func (t *tree) newPage(records []record, children []*page) *page {
-	p := &page{views: t.views.Load(), records: append(make([]record, 0, pageLen+1), records...)}
-	if len(children) > 0 {
-		p.children = append(make([]*page, 0, pageLen+2), children...)
+	return t.copyPage(&page{records: records, children: children, summary: summaryOf(records, children)})
+}
+
+// copyPage returns a copy that may be changed until the next view is taken.
+func (t *tree) copyPage(p *page) *page {
+	c := *p
+	c.views = t.views.Load()
+	c.records = append(make([]record, 0, pageLen+1), p.records...)
+	c.children = nil
+	if len(p.children) > 0 {
+		c.children = append(make([]*page, 0, pageLen+2), p.children...)
 	}
-	return p
+	return &c
 }
 
 // writable returns p if it may be changed in place, and otherwise a copy of p.
@@ -49,9 +58,7 @@ func (t *tree) writable(p *page) *page {
 	if p.views == t.views.Load() {
 		return p
 	}
-	c := t.newPage(p.records, p.children)
-	c.prefixLen, c.heads = p.prefixLen, p.heads
-	return c
+	return t.copyPage(p)
 }
 
 func (p *page) isLeaf() bool { return len(p.children) == 0 }

@@ -42,9 +42,9 @@ func (c *Command) growth(old Item, found bool) (bytes int64) {
 	return bytes
 }
 
-// fitsQuota reports whether a command may change the size of the data by growth. A command that
-// adds nothing always may, even if the data exceeds the quota.
-func (m *Machine) fitsQuota(growth int64) bool {
+// fitsQuota reports whether a command may change the size of the data from before to after. A
+// command that adds nothing always may, even if the data exceeds the quota.
+func (m *Machine) fitsQuota(before, after int64) bool {
 	limit := m.quota.MaxDataBytes
-	return growth <= 0 || limit == 0 || m.DataBytes()+uint64(growth) <= limit
+	return after <= before || limit == 0 || uint64(after) <= limit
 }

@@ -6,17 +6,29 @@ import (
 )
 
 // record is a key with its item, in one piece of memory: the length of the key, the key, the length of
-// the value, the value, the revision, and the number of writes. This is also the encoding in snapshots,
+// the value, the value, the revision, 0 and the deadline if there is one, and the number of writes,
+// which is never 0. This is also the encoding in snapshots,
 // so writing and reading a snapshot copies whole records. One piece takes less memory, and less time of
 // the garbage collector, than a key and a value apart. A record is a string because it must never change.
 type record string
 
 // newRecord returns the record of a key. It copies the key and the value.
-func newRecord(key, value []byte, rev, writes uint64) record {
-	length := numberLen(uint64(len(key))) + len(key) + numberLen(uint64(len(value))) + len(value) + numberLen(rev) + numberLen(writes)
-	b := appendBytes(appendBytes(make([]byte, 0, length), key), value)
-	return record(stringOf(appendNumbers(b, rev, writes))) // nothing changes b afterwards
+func newRecord(key []byte, it Item) record {
+	length := numberLen(uint64(len(key))) + len(key) + numberLen(uint64(len(it.Value))) + len(it.Value) + numberLen(it.Rev) + numberLen(it.Writes)
+	if it.Deadline != 0 {
+		length += 1 + numberLen(it.Deadline)
+	}
+	b := appendBytes(make([]byte, 0, length), key)
+	b = appendBytes(b, it.Value)
+	b = appendNumbers(b, it.Rev)
+	if it.Deadline != 0 {
+		b = appendNumbers(b, 0, it.Deadline)
+	}
+	return record(stringOf(appendNumbers(b, it.Writes))) // nothing changes b afterwards
 }
+
+// keyRecord returns a record of which only the key matters.
+func keyRecord(key []byte) record { return newRecord(key, Item{Writes: 1}) }
 
 // numberLen returns the length of an encoded number.
 func numberLen(n uint64) int { return max(1, (bits.Len64(n)+6)/7) }
@@ -34,9 +46,13 @@ func (r record) item() Item {
 	n, r := r.number()
 	n, r = r[n:].number()
 	value := r[:n]
-	rev, r := r[n:].number()
-	writes, _ := r.number()
-	return Item{Value: unsafe.Slice(unsafe.StringData(string(value)), len(value)), Rev: rev, Writes: writes}
+	it := Item{Value: unsafe.Slice(unsafe.StringData(string(value)), len(value))}
+	it.Rev, r = r[n:].number()
+	if r[0] == 0 {
+		it.Deadline, r = r[1:].number()
+	}
+	it.Writes, _ = r.number()
+	return it
 }
 
 // number decodes the number at the beginning of r, and returns what follows it. Unlike reader, it checks nothing, because the
@@ -56,6 +72,13 @@ func (r *reader) record() []byte {
 	r.bytes()
 	r.bytes()
 	r.uvarint()
-	r.uvarint()
+	hasDeadline := r.uvarint() == 0
+	if hasDeadline {
+		deadline := r.uvarint()
+		writes := r.uvarint()
+		if deadline == 0 || writes == 0 {
+			r.fail()
+		}
+	}
 	return all[:len(all)-len(r.b)]
 }

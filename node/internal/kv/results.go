@@ -1,54 +1,53 @@
 package kv
 
-import (
-	"cmp"
-	"slices"
-)
+// Slots is how many writes of a session may be in progress, as in NFS 4.1 (RFC 8881, 2.10.6.1).
+// The sequence number n uses slot n % Slots. A higher number in a slot shows that the client needs
+// the result of the lower one no longer, so a slow write delays no other.
+const Slots = 1024
 
-// results are the stored results of one session. A retry of a write gets the stored result instead of
-// being executed.
-type results struct {
-	acked  uint64         // the client has received the responses up to this sequence number; their results are dropped
-	stored []storedResult // in the order of the sequence numbers, which is nearly that of the writes
+// slot has the newest write of one slot of a session.
+type slot struct {
+	number uint64 // sequence number; 0 if the slot was never used
+	at     uint64 // cluster time of the write
+	result Result
 }
 
-type storedResult struct {
-	number uint64 // sequence number
-	Result
-}
-
-// find returns the position of a sequence number in stored, or the position at which it would be inserted.
-func (a *results) find(number uint64) (i int, found bool) {
-	return slices.BinarySearchFunc(a.stored, number, func(r storedResult, number uint64) int { return cmp.Compare(r.number, number) })
-}
-
-// get returns the stored result of a sequence number.
-func (a *results) get(number uint64) (Result, bool) {
-	i, found := a.find(number)
-	if !found {
-		return Result{}, false
+// slot returns the slot of a sequence number.
+func (s *session) slot(number uint64) slot {
+	if i := number % Slots; i < uint64(len(s.slots)) {
+		return s.slots[i]
 	}
-	r := a.stored[i].Result
-	r.Replayed = true
-	return r, true
+	return slot{}
 }
 
-// put stores the result of a sequence number that has none yet.
-func (a *results) put(number uint64, r Result) {
-	i, _ := a.find(number)
-	a.stored = slices.Insert(a.stored, i, storedResult{number, r})
+// setSlot replaces a slot of a session that may be changed: see touch.
+func (m *Machine) setSlot(s *session, next slot) {
+	i := int(next.number % Slots)
+	if missing := i + 1 - len(s.slots); missing > 0 {
+		s.slots = append(s.slots, make([]slot, missing)...)
+	}
+	m.countSlot(&s.slots[i], -1)
+	m.countSlot(&next, 1)
+	s.slots[i] = next
 }
 
-// acknowledge drops the results up to a sequence number, and returns how many there were. It does
-// nothing if a later number was acknowledged before: requests may arrive out of order.
-func (a *results) acknowledge(to uint64) int {
-	if to <= a.acked {
-		return 0
+// countSlot adds a slot to the totals of all sessions, or subtracts it if sign is -1.
+func (m *Machine) countSlot(s *slot, sign int) {
+	if s.number != 0 {
+		m.results += sign
+		m.responseBytes += sign * len(s.result.Response)
 	}
-	n, found := a.find(to)
-	if found {
-		n++
+}
+
+// shortResponse is the length up to which a session always has room for a response.
+const shortResponse = 256
+
+// hasRoomFor reports whether a response can be stored under an identity. Sessions and idempotency
+// keys have separate room of the same size, so that neither causes a refusal of the other.
+func (m *Machine) hasRoomFor(id *Identity, response string) bool {
+	isCounted := id.Sequence != 0 && len(response) > shortResponse
+	if isCounted && uint64(m.responseBytes+len(response)) > m.Limits().MaxKeyBytes {
+		return false
 	}
-	a.acked, a.stored = to, slices.Delete(a.stored, 0, n)
-	return n
+	return len(id.Key) == 0 || m.makeRoom(len(keyName(id))+len(response))
 }

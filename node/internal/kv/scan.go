@@ -1,19 +1,35 @@
 package kv
 
-import "strings"
+import (
+	"iter"
+	"strings"
+)
 
 // Items are all keys and their items at one log index. They do not change when the Machine does.
 type Items struct {
 	version
 	index uint64
+	now   uint64
 }
 
 // Items returns the current keys and their items, in constant time. Several goroutines may call it at
 // once, but not while the Machine applies an entry.
-func (m *Machine) Items() Items { return Items{m.items.view(), m.index} }
+func (m *Machine) Items() Items { return Items{m.items.view(), m.index, m.clock.now} }
 
 // Index returns the log index of the items.
 func (t Items) Index() uint64 { return t.index }
+
+// Now returns the cluster time of the items, in nanoseconds.
+func (t Items) Now() uint64 { return t.now }
+
+// All returns the keys that begin with prefix and are not less than start, in byte order.
+func (t Items) All(prefix, start string) iter.Seq2[string, Item] {
+	return func(yield func(string, Item) bool) {
+		t.ascend(max(prefix, start), func(r record) bool {
+			return strings.HasPrefix(r.key(), prefix) && yield(r.key(), r.item())
+		})
+	}
+}
 
 // Get returns the item of a key. The caller must not change the value.
 func (t Items) Get(key []byte) (Item, bool) { return t.item(key) }
@@ -24,20 +40,14 @@ func (t Items) Get(key []byte) (Item, bool) { return t.item(key) }
 // must not change the values.
 func (t Items) Scan(prefix, start string, limit, maxBytes int, visit func(key string, it Item)) (next string, more bool) {
 	visited := 0
-	t.ascend(max(prefix, start), func(r record) bool {
-		key := r.key()
-		if !strings.HasPrefix(key, prefix) {
-			return false
-		}
-		it := r.item()
+	for key, it := range t.All(prefix, start) {
 		maxBytes -= len(key) + len(it.Value)
-		if visited > 0 && (visited >= limit || maxBytes < 0) {
-			next, more = strings.Clone(key), true // a clone does not keep the record in memory
-			return false
+		isFull := visited >= limit || maxBytes < 0
+		if isFull && visited > 0 {
+			return strings.Clone(key), true // a clone does not keep the record in memory
 		}
 		visited++
 		visit(key, it)
-		return true
-	})
-	return next, more
+	}
+	return "", false
 }

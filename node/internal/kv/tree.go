@@ -68,7 +68,7 @@ func (p *page) ascend(from string, visit func(record) bool) (more bool) {
 	return true
 }
 
-// set adds a record, or replaces the one with the same key.
+// set adds a record, or replaces the one with the same key, whose revision must not be higher.
 func (t *tree) set(r record) {
 	if t.root == nil {
 		t.root = t.newPage(nil, nil)
@@ -83,24 +83,30 @@ func (t *tree) set(r record) {
 
 // setBelow sets a record in p or below it. p must be writable, and may have one record too many afterwards.
 func (t *tree) setBelow(p *page, r record) {
+	before := t.count
 	if p.isLeaf() {
-		i, found := p.find(r.key())
-		t.bytes += r.dataBytes()
-		if found {
-			t.bytes -= p.records[i].dataBytes()
-			p.records[i] = r
-			return
+		t.setInLeaf(p, r)
+	} else {
+		i := p.childIndex(r.key())
+		p.children[i] = t.writable(p.children[i])
+		t.setBelow(p.children[i], r)
+		if len(p.children[i].records) > pageLen {
+			t.split(p, i)
 		}
-		p.insert(i, r)
-		t.count++
+	}
+	p.summary.add(Summary{Count: uint64(t.count - before), Rev: r.item().Rev})
+}
+
+func (t *tree) setInLeaf(p *page, r record) {
+	i, found := p.find(r.key())
+	t.bytes += r.dataBytes()
+	if found {
+		t.bytes -= p.records[i].dataBytes()
+		p.records[i] = r
 		return
 	}
-	i := p.childIndex(r.key())
-	child := t.writable(p.children[i])
-	p.children[i] = child
-	if t.setBelow(child, r); len(child.records) > pageLen {
-		t.split(p, i)
-	}
+	p.insert(i, r)
+	t.count++
 }
 
 // split replaces child i of p, which has too many records, by two pages with half of them each. The last
@@ -114,7 +120,7 @@ func (t *tree) split(p *page, i int) {
 	separator, rest := old.records[half], old.records[half:]
 	var left, right []*page
 	if old.isLeaf() {
-		separator = newRecord([]byte(separator.key()), nil, 0, 0) // a copy does not keep the value in memory
+		separator = keyRecord([]byte(separator.key())) // a copy does not keep the value in memory
 	} else {
 		rest, left, right = rest[1:], old.children[:half+1], old.children[half+1:]
 	}
@@ -127,11 +133,12 @@ func (t *tree) split(p *page, i int) {
 
 // delete removes the record of a key, if there is one.
 func (t *tree) delete(key []byte) {
-	if _, found := t.item(key); !found {
+	old, found := t.item(key)
+	if !found {
 		return
 	}
 	t.root = t.writable(t.root)
-	t.deleteBelow(t.root, stringOf(key))
+	t.deleteBelow(t.root, stringOf(key), old.Rev)
 	t.count--
 	if len(t.root.children) == 1 {
 		t.root = t.root.children[0]
@@ -139,17 +146,23 @@ func (t *tree) delete(key []byte) {
 }
 
 // deleteBelow removes the record of an existing key from p or a page below it. p must be writable.
-func (t *tree) deleteBelow(p *page, key string) {
+func (t *tree) deleteBelow(p *page, key string, rev uint64) {
 	if p.isLeaf() {
 		i, _ := p.find(key)
 		t.bytes -= p.records[i].dataBytes()
 		p.remove(i)
-		return
+	} else {
+		i := p.childIndex(key)
+		p.children[i] = t.writable(p.children[i])
+		t.deleteBelow(p.children[i], key, rev)
+		if len(p.children[i].records) < minLen {
+			t.merge(p, min(i, len(p.children)-2))
+		}
 	}
-	i := p.childIndex(key)
-	p.children[i] = t.writable(p.children[i])
-	if t.deleteBelow(p.children[i], key); len(p.children[i].records) < minLen {
-		t.merge(p, min(i, len(p.children)-2))
+	p.summary.Count--
+	wasNewest := rev != 0 && rev == p.summary.Rev
+	if wasNewest {
+		p.summary = summaryOf(p.records, p.children)
 	}
 }
 

@@ -1,11 +1,16 @@
 package batch
 
-import "github.com/dengine/dengine/node/internal/kv"
+import (
+	"slices"
+
+	"github.com/dengine/dengine/node/internal/kv"
+)
 
 // Commands is a list of encoded commands that enter the log together. The zero value is empty.
 type Commands struct {
 	encoded []byte
 	count   int
+	weight  int    // the length of encoded, or more if the commands take long to apply
 	format  uint64 // that introduced the newest of their operations
 }
 
@@ -17,13 +22,27 @@ func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 	}
 	size := len(c.encoded)
 	c.encoded = kv.AppendCommand(c.encoded, cmd)
-	if c.count > 0 && len(c.encoded) > maxBytes {
+	weight := c.weight + len(c.encoded) - size + extraWeight(cmd)
+	if c.count > 0 && weight > maxBytes {
 		c.encoded = c.encoded[:size]
 		return false
 	}
 	c.count++
+	c.weight = weight
 	c.format = max(c.format, cmd.Op.Introduced())
 	return true
+}
+
+// prefixWeight makes the deletion of a prefix count as the keys that it may meet. So a log entry has
+// few such commands, and reads do not wait long while it is applied.
+const prefixWeight = 16 * kv.MaxTxnKeys
+
+func extraWeight(cmd *kv.Command) int {
+	deletesPrefix := func(c kv.Change) bool { return c.Kind == kv.ChangeDeletePrefix }
+	if cmd.Txn != nil && slices.ContainsFunc(cmd.Txn.Changes, deletesPrefix) {
+		return prefixWeight
+	}
+	return 0
 }
 
 // Len returns the number of commands.

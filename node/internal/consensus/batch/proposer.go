@@ -261,15 +261,17 @@ func (p *Proposer) gather(batch []*proposal) ([]*proposal, *proposal) {
 			return nil, nil
 		}
 	}
-	size, count := len(batch[0].encoded), batch[0].count
+	weight := batch[0].weight
+	count := batch[0].count
 	for count < MaxEntryCommands {
 		select {
 		case pr := <-p.queue:
 			if !pr.claim() {
 				continue
 			}
-			size, count = size+len(pr.encoded), count+pr.count
-			if size > p.MaxBytes || count > MaxEntryCommands {
+			weight += pr.weight
+			count += pr.count
+			if weight > p.MaxBytes || count > MaxEntryCommands {
 				return batch, pr
 			}
 			batch = append(batch, pr)

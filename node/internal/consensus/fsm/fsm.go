@@ -36,6 +36,9 @@ type FSM struct {
 
 	applied time.Time // when the last entry with commands was applied
 
+	attempts attempts
+	waiters  waiters
+
 	entry kv.Entry // reused for each entry; raft calls ApplyBatch from one goroutine
 
 	ApplyDuration prometheus.Histogram // of each entry with commands
@@ -45,11 +48,14 @@ var _ raft.BatchingFSM = (*FSM)(nil)
 
 // New returns an FSM with an empty state. It calls fatal if a log entry cannot be read: the node must then end.
 func New(fatal func(error)) *FSM {
-	f := &FSM{fatal: fatal, Machine: new(kv.Machine), ApplyDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
+	f := &FSM{fatal: fatal, ApplyDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name: "dengine_node_apply_duration_seconds", Help: "Time that log entries took to be applied; an entry has up to 1,024 writes.",
 		Buckets: prometheus.ExponentialBuckets(0.000005, 4, 11), // to 5 s
 	})}
-	f.publish()
+	f.attempts.pending = make(map[kv.Attempt]chan Outcome)
+	f.waiters.of = make(map[subject]map[chan struct{}]bool)
+	f.waiters.lengths = make(map[int]int)
+	f.ReplaceState(new(kv.Machine))
 	return f
 }
 
@@ -85,6 +91,7 @@ func (f *FSM) applyLog(l *raft.Log) any {
 		return Applied{Err: f.broken}
 	case l.Type != raft.LogCommand:
 		f.Machine.Advance(l.Index, l.Term)
+		f.attempts.applied(l.Term, nil, nil)
 		return nil
 	}
 	return f.applyEntry(l)
@@ -116,6 +123,7 @@ func (f *FSM) applyEntry(l *raft.Log) Applied {
 		return Applied{Err: err}
 	}
 	results := f.Machine.Apply(l.Index, l.Term, &f.entry, make([]kv.Result, 0, len(f.entry.Commands)))
+	f.attempts.applied(l.Term, f.entry.Commands, results)
 	clear(f.entry.Commands) // they refer to the log's data
 	f.ApplyDuration.Observe(time.Since(began).Seconds())
 	return Applied{Results: results, Began: began}
@@ -158,17 +166,36 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 // ReplaceState replaces the state.
 func (f *FSM) ReplaceState(m *kv.Machine) {
 	f.mu.Lock()
+	m.OnChange = f.waiters.changed
 	f.Machine = m
 	f.mu.Unlock()
+	f.attempts.skip(m.Term())
 	f.publish()
+	f.waiters.wakeAll()
 }
 
-// Get returns the item of a key, and the log index of the state.
-func (f *FSM) Get(key []byte) (kv.Item, bool, uint64) {
+// Stored calls kv.Machine.Stored.
+func (f *FSM) Stored(id *kv.Identity, checksum uint32) (kv.Result, bool) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	it, ok := f.Machine.Get(key)
-	return it, ok, f.Machine.Index()
+	return f.Machine.Stored(id, checksum)
+}
+
+// NextExpiry returns the time from the last entry until the next key expires, and the time since
+// this node applied that entry. hasTTL is false if no key expires.
+func (f *FSM) NextExpiry() (untilNext, sinceEntry time.Duration, hasTTL bool) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	next, hasTTL := f.Machine.NextExpiry()
+	return time.Duration(next), time.Since(f.applied), hasTTL
+}
+
+// Get returns the item of a key, and the log index and the cluster time of the state.
+func (f *FSM) Get(key []byte) (it kv.Item, found bool, index, now uint64) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	it, found = f.Machine.Get(key)
+	return it, found, f.Machine.Index(), f.Machine.Now()
 }
 
 // Items returns all keys and their items. Reading them, however long it takes, does not delay writes.

@@ -32,6 +32,7 @@ const (
 	StreamWatch   = 'W' // no data: the end of the connection shows that the process has ended
 	StreamTerm    = 'T' // probes for the node's term
 	StreamIndex   = 'I' // probes for the log index that a read must wait for
+	StreamForward = 'F' // a follower's writes: see package forward
 	StreamInquiry = 'Q' // one Inquiry, without a handshake
 )
 
@@ -117,6 +118,7 @@ func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 
 type Handlers struct {
 	Questions map[string]Handler
 	Probes    map[byte]func(member string) Answer // by kind of stream; the argument is the asker
+	Forward   func(c net.Conn, member string)     // serves a StreamForward until it ends
 	Ended     func()                              // called when a connection that a peer has opened for raft ends
 }
 
@@ -258,6 +260,8 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 		_, _ = io.Copy(io.Discard, c) // until either side ends
 	case StreamTerm, StreamIndex:
 		p.answerProbes(c, from.Member, p.Handlers.Load().Probes[kind])
+	case StreamForward:
+		p.Handlers.Load().Forward(c, from.Member)
 	case streamCluster:
 		next, err := p.serveQuestions(c, from)
 		return err == nil && next != kind && p.mayOpen(next, from.sender) == nil && p.serve(c, next, from)

@@ -40,6 +40,7 @@ var rights = map[string]Sender{
 	string(StreamWatch):   Member,
 	string(StreamTerm):    Member,
 	string(StreamIndex):   Member,
+	string(StreamForward): Member,
 }
 
 // errNoRight means that the sender of a message may not send it.

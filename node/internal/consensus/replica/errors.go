@@ -16,6 +16,7 @@ var (
 	ErrNotLeader  = errors.New("this node is not the leader")
 	ErrNoLeader   = errors.New("no leader is known")
 	ErrOverloaded = errors.New("too many writes are waiting")
+	ErrKeyShare   = errors.New("the cluster remembers more idempotency keys of this client than of any other, and has little room left")
 	ErrClosed     = errors.New("the node is shutting down")
 	ErrStarting   = errors.New("the node is starting")
 	ErrBehind     = errors.New("the node has not applied the wanted index in time")

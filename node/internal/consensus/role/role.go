@@ -23,6 +23,7 @@ import (
 
 // Reporter makes the reports of this node. It implements healthcheck.Source.
 type Reporter struct {
+	HasRoutes atomic.Bool // for healthcheck.Report.Routes
 	Config
 	parts        atomic.Pointer[Parts]                 // nil until raft runs
 	phase        atomic.Pointer[string]                // see SetPhase
@@ -135,6 +136,7 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 	own := f.Dir.Identity()
 	out := healthcheck.Report{ID: f.Name, Member: own.Member, Cluster: own.Cluster, After: own.After(), SucceededBy: f.SucceededBy(), TLS: f.TLS, Role: healthcheck.RoleStarting}
 	out.Tokens = f.NeedsToken()
+	out.Routes = f.HasRoutes.Load()
 	p := f.parts.Load()
 	outOfService, _ := f.outOfServiceNow()
 	if p == nil {

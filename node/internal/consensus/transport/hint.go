@@ -10,8 +10,19 @@ type CommitHint struct {
 	Index  uint64
 }
 
-// Hint passes a commit index to raft. A newer hint replaces one that is still waiting. Only one goroutine may call Hint.
-func (t *Transport) Hint(h CommitHint) { replace(t.hints, h) }
+// Hint passes a commit index to raft. Of two hints that wait, the higher index counts.
+func (t *Transport) Hint(h CommitHint) {
+	for {
+		select {
+		case t.hints <- h:
+			return
+		case other := <-t.hints:
+			if other.Index > h.Index {
+				h = other
+			}
+		}
+	}
+}
 
 // replace puts v into a channel with a buffer for one value, in place of a value that is still there. Only one goroutine may
 // send to the channel.

@@ -1,0 +1,100 @@
+package forward
+
+import (
+	"context"
+	"errors"
+	"net/rpc"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/hashicorp/raft"
+)
+
+var errOldTerm = errors.New("there is a later term")
+
+// link is a follower's connection to the leader of one term. It carries many calls at once.
+type link struct {
+	term  uint64
+	ctx   context.Context // ends when the link must not be used any more
+	close context.CancelCauseFunc
+
+	opened  chan struct{} // closed when the following fields are set
+	client  *rpc.Client
+	settled uint64 // no proposal on an earlier link of this term can have a higher log index
+}
+
+// connect returns the link to the leader of a term, and opens one if necessary.
+func (f *Forwarder) connect(ctx context.Context, leader raft.ServerID, term uint64) (*link, error) {
+	f.mu.Lock()
+	l := f.link
+	isOutdated := l == nil || l.term < term
+	isBroken := l != nil && l.term == term && l.ctx.Err() != nil
+	if isOutdated || isBroken {
+		l = f.replaceLink(leader, term)
+	}
+	f.mu.Unlock()
+	if l.term != term {
+		return nil, errOldTerm
+	}
+	select {
+	case <-l.opened:
+		return l, context.Cause(l.ctx)
+	case <-l.ctx.Done():
+		return nil, context.Cause(l.ctx)
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// replaceLink closes the link, and begins to open another one. The lock is held.
+func (f *Forwarder) replaceLink(leader raft.ServerID, term uint64) *link {
+	if f.link != nil {
+		f.link.close(errOldTerm)
+	}
+	l := &link{term: term, opened: make(chan struct{})}
+	l.ctx, l.close = context.WithCancelCause(f.cfg.Ctx)
+	f.cfg.Tasks.Go(func() {
+		if err := l.open(f.cfg.Port, leader); err != nil {
+			l.close(err)
+		}
+	})
+	f.link = l
+	return l
+}
+
+func (l *link) open(port *peer.Port, leader raft.ServerID) error {
+	timeout := time.AfterFunc(port.Timeout, func() { l.close(context.DeadlineExceeded) })
+	defer timeout.Stop()
+	conn, _, err := port.Connect(l.ctx, peer.StreamForward, string(leader))
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(l.ctx, func() { conn.Close() })
+	l.client = rpc.NewClient(conn)
+	if err := l.client.Call("Leader.Settle", l.term, &l.settled); err != nil {
+		return err
+	}
+	close(l.opened)
+	return nil
+}
+
+// propose sends a proposal. After an error, which ends the link, the leader may have received it.
+func (l *link) propose(ctx context.Context, p *Proposal, limit time.Duration) (Reply, error) {
+	timeout := time.AfterFunc(limit, func() { l.close(context.DeadlineExceeded) })
+	defer timeout.Stop()
+	return call[Reply](ctx, l, "Leader.Propose", p)
+}
+
+// call calls a method of the leader, and returns when it has a result or ctx has ended.
+func call[R any](ctx context.Context, l *link, method string, args any) (none R, err error) {
+	result := new(R)
+	select {
+	case c := <-l.client.Go(method, args, result, make(chan *rpc.Call, 1)).Done:
+		if c.Error != nil {
+			l.close(c.Error)
+		}
+		return *result, c.Error
+	case <-ctx.Done():
+		return none, context.Cause(ctx)
+	}
+}

@@ -1,0 +1,89 @@
+package fsm
+
+import (
+	"errors"
+	"sync"
+
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+var (
+	// ErrLost means that an attempt was not executed, and never will be.
+	ErrLost = errors.New("the attempt was lost")
+	// ErrSkipped means that this node cannot tell whether an attempt was executed.
+	ErrSkipped = errors.New("this node has loaded a snapshot instead of the log entries that would show the outcome")
+)
+
+// Outcome is what became of an attempt.
+type Outcome struct {
+	Result kv.Result
+	Err    error // ErrLost or ErrSkipped
+}
+
+// attempts has the attempts of this node whose outcome is not known yet: see kv.Attempt.
+type attempts struct {
+	mu      sync.Mutex
+	term    uint64 // of the last applied entry
+	pending map[kv.Attempt]chan Outcome
+}
+
+// Expect returns a channel that receives the outcome of an attempt, before the index of the
+// deciding entry is published. It must be called before the attempt is sent. Forget must follow.
+func (f *FSM) Expect(a kv.Attempt) <-chan Outcome {
+	t := &f.attempts
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	outcome := make(chan Outcome, 1)
+	t.pending[a] = outcome
+	if a.Term < t.term {
+		t.decide(a, Outcome{Err: ErrLost})
+	}
+	return outcome
+}
+
+// Forget ends the wait for an attempt.
+func (f *FSM) Forget(a kv.Attempt) {
+	f.attempts.mu.Lock()
+	defer f.attempts.mu.Unlock()
+	delete(f.attempts.pending, a)
+}
+
+// decide delivers an outcome, if this node waits for it. The lock is held.
+func (t *attempts) decide(a kv.Attempt, o Outcome) {
+	if outcome := t.pending[a]; outcome != nil {
+		outcome <- o
+		delete(t.pending, a)
+	}
+}
+
+// applied delivers the outcomes that follow from an entry. Terms in a log never fall, so the first
+// entry of a term ends all attempts of earlier terms.
+func (t *attempts) applied(term uint64, commands []kv.Command, results []kv.Result) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if term > t.term {
+		t.term = term
+		for a := range t.pending {
+			if a.Term < term {
+				t.decide(a, Outcome{Err: ErrLost})
+			}
+		}
+	}
+	for i := 0; i < len(commands) && len(t.pending) > 0; i++ {
+		if results[i].Status == kv.StatusLate {
+			t.decide(commands[i].Attempt, Outcome{Err: ErrLost})
+		} else {
+			t.decide(commands[i].Attempt, Outcome{Result: results[i]})
+		}
+	}
+}
+
+// skip ends all attempts, because a snapshot has replaced the state.
+func (t *attempts) skip(term uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.term = term
+	for a := range t.pending {
+		t.decide(a, Outcome{Err: ErrSkipped})
+	}
+}

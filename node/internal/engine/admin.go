@@ -1,0 +1,153 @@
+package engine
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/roster"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/valyala/fasthttp/fasthttpadaptor"
+	"go.uber.org/zap"
+)
+
+// adminServer serves the requests of package admin, on the socket in the data directory and on Config.AdminListen.
+type adminServer struct {
+	node    *Node
+	servers []*httpserver.Server
+	serving sync.WaitGroup
+}
+
+// openAdmin opens the admin ports and starts to serve them.
+func openAdmin(n *Node) (*adminServer, error) {
+	socket, err := admin.Listen(n.dir.Path)
+	if err != nil {
+		return nil, err
+	}
+	log := n.log.Named("admin")
+	config := httpserver.OperatorConfig{Conns: connlimit.ForAdmins(connlimit.Files())}
+	a := &adminServer{node: n, servers: []*httpserver.Server{httpserver.NewForOperators(socket, config, log)}}
+	if n.cfg.AdminListen != "" {
+		port, err := net.Listen("tcp", n.cfg.AdminListen)
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("open the admin port: %w", err), socket.Close())
+		}
+		config.Hosts = n.security.API.Hosts // no website can reach the socket
+		config.TLS = n.security.Certs.Server()
+		config.Mode = n.security.TLS
+		a.servers = append(a.servers, httpserver.NewForOperators(port, config, log))
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+admin.PathMembers, func(w http.ResponseWriter, _ *http.Request) { answerAdmin(w, http.StatusOK, n.Members()) })
+	mux.HandleFunc("POST "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error { return n.AddMember(ctx, r.PathValue("name")) }))
+	mux.HandleFunc("DELETE "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error { return n.RemoveMember(ctx, r.PathValue("name")) }))
+	mux.HandleFunc("POST "+admin.PathTransfer, a.serveChange(func(ctx context.Context, r *http.Request) error {
+		return n.TransferLeadership(ctx, r.URL.Query().Get("to"))
+	}))
+	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
+	handler := httpserver.OperatorHandler(onlyAdmins(n.security.Tokens, fasthttpadaptor.NewFastHTTPHandler(mux)))
+	for _, server := range a.servers {
+		a.serving.Go(func() {
+			if err := server.Serve(handler); err != nil {
+				n.Fail(fmt.Errorf("the admin port failed: %w", err))
+			}
+		})
+	}
+	return a, nil
+}
+
+// close closes the admin ports. It waits at most limit for open requests.
+func (a *adminServer) close(limit time.Duration) {
+	if a == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	for _, server := range a.servers {
+		_ = server.Shutdown(ctx) // the clients that remain lose their connections
+		_ = server.Close()
+	}
+	a.serving.Wait()
+	_ = os.Remove(filepath.Join(a.node.dir.Path, admin.Socket)) // if this fails, the next start removes the socket
+}
+
+// serveChange returns a handler that changes the members, and responds with the new members.
+func (a *adminServer) serveChange(do func(context.Context, *http.Request) error) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Origin") != "" { // any website could make an operator's browser send this request
+			answerAdmin(w, http.StatusForbidden, &admin.Error{Code: "forbidden", Message: "browsers cannot change members: send the request without the header Origin"})
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), a.node.cfg.WriteTimeout)
+		defer cancel()
+		if err := do(ctx, r); err != nil {
+			code := roster.ChangeCode(err)
+			refused := changeProblems[code]
+			refused.Code, refused.Message = code, a.node.Explain(refused.Message, err)
+			answerAdmin(w, refused.Status, &refused)
+			return
+		}
+		ctx, cancel = context.WithTimeout(ctx, a.node.cfg.HeartbeatTimeout)
+		defer cancel()
+		after := a.node.Members()
+		for after.Leader.ID == "" && ctx.Err() == nil { // after a transfer of leadership, or the removal of the leader
+			clock.Sleep(ctx, roster.LeaderPause)
+			after = a.node.Members()
+		}
+		answerAdmin(w, http.StatusOK, after)
+	}
+}
+
+// serveBackup streams a backup. If the backup fails, serveBackup closes the connection, so that the client notices that the
+// backup is incomplete.
+func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
+	view, err := a.node.newestState(r.Context())
+	if err != nil {
+		answerAdmin(w, http.StatusServiceUnavailable, &admin.Error{Code: "not_ready", Message: a.node.Explain("this node cannot take a backup now", err)})
+		return
+	}
+	w.Header().Set("Content-Type", "application/octet-stream")
+	_ = http.NewResponseController(w).Flush() // from now on, each Write sends its data instead of keeping them in memory
+	if err := backup.Write(a.node.ctx, w, a.node.dir.Identity().Lineage(), view); err != nil {
+		a.node.log.Info("a backup failed", zap.Uint64("index", view.Index()), zap.Error(err))
+		panic(http.ErrAbortHandler)
+	}
+	a.node.log.Info("a backup was taken", zap.Uint64("index", view.Index()), zap.Int("keys", view.Len()))
+}
+
+// answerAdmin writes v as JSON. It ignores errors, because they only mean that the client has disconnected.
+func answerAdmin(w http.ResponseWriter, status int, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(v)
+}
+
+// changeProblems has the response for each error code of a change (roster.ChangeCode).
+var changeProblems = map[string]admin.Error{
+	"bad_request":      {Status: http.StatusBadRequest, Message: "the request is invalid"},
+	"not_a_member":     {Status: http.StatusNotFound, Message: "there is no such member"},
+	"is_member":        {Status: http.StatusConflict, Message: "nothing was changed"},
+	"last_voter":       {Status: http.StatusConflict, Message: "the last voter cannot be removed"},
+	"no_majority":      {Status: http.StatusConflict, Message: "start the members that are down first"},
+	"change_under_way": {Status: http.StatusConflict, Message: "members change one at a time: try again shortly"},
+	"old_versions":     {Status: http.StatusConflict, Message: "nothing was changed"},
+	"cannot_lead":      {Status: http.StatusConflict, Message: "leadership was not transferred"},
+	"too_many_names":   {Status: http.StatusConflict, Message: "nothing was changed"},
+	"no_leader":        {Status: http.StatusServiceUnavailable, Message: "only the leader can do that, and this node found none in time"},
+	"shutting_down":    {Status: http.StatusServiceUnavailable, Message: "this node is shutting down: ask another node"},
+	"out_of_service":   {Status: http.StatusServiceUnavailable, Message: "this node is out of service: ask another node"},
+	"starting":         {Status: http.StatusServiceUnavailable, Message: "this node is starting: ask another node"},
+	"outcome_unknown":  {Status: http.StatusGatewayTimeout, Message: "the members may have changed: list them before you try again"},
+	"internal":         {Status: http.StatusInternalServerError, Message: "the node failed to change the members"},
+}

@@ -1,0 +1,181 @@
+package engine
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// Config has the settings of a node. Start from DefaultConfig, and set ID, DataDir and InitialCluster.
+type Config struct {
+	// ID is the name of this node. InitialCluster must contain it, and it never changes.
+	ID string
+	// DataDir is the directory for the log, the snapshots and the node's identity. Only one process can use it at a time.
+	DataDir string
+	// LogStore is the format of the log on disk. It cannot change once the data directory exists. Empty: the format that
+	// the directory has, or DefaultLogStore for a new directory.
+	LogStore LogStore
+
+	// InitialCluster lists the nodes that found a cluster together, this node included. The list is the same on all of
+	// them. A node that joins an existing cluster (see Node.AddMember) lists itself and at least one member. Once the node
+	// is a member, the log decides which nodes are members and at which addresses. The node also tries the addresses that
+	// are listed here, so that it finds a member that has moved.
+	InitialCluster []Member
+	// InitialClusterState is what a node with an empty data directory may do: StateNew or StateExisting. Empty: StateNew.
+	InitialClusterState string
+	// Learner keeps a new node a learner, which has all data and never votes. Otherwise, the leader makes the node a voter
+	// as soon as the node has caught up. A voter stays a voter.
+	Learner bool
+
+	// RaftListen is the host:port on which this node listens for the other nodes. Port 0 picks a free port. Empty: the
+	// node's Raft address in InitialCluster. Set RaftListen if this host does not have that address, for example to
+	// ":9081", which listens on all addresses.
+	RaftListen string
+	// AdminListen is the host:port of an additional port for changing members and taking backups. Empty: only the socket
+	// in DataDir accepts such requests. Any client that reaches this port can end the cluster.
+	AdminListen string
+
+	// Certs is the directory with this node's certificates, as "dengine-node certs" writes them. Empty: no TLS.
+	Certs string
+	// TLS says whether connections are encrypted: "on", "off", or "both" while a cluster changes from one to the other. Empty: on
+	// if there are Certs.
+	TLS string
+	// Tokens is the file with the clients' tokens, as "dengine-node token" writes its lines. Empty: clients need no token.
+	Tokens string
+	// Insecure turns off the warning that other hosts can use the ports without encryption or a token.
+	Insecure bool
+
+	// HeartbeatTimeout is how long a leader may be silent. Then the followers elect another leader, and a leader that
+	// no majority answers steps down.
+	HeartbeatTimeout time.Duration
+	// DiskTimeout is the longest time that a write to the log may take. After that, the node stops sending heartbeats, so
+	// that another node can lead.
+	DiskTimeout time.Duration
+	// CrashDetection replaces a leader as soon as its process ends, instead of after HeartbeatTimeout. It needs a majority
+	// of voters with this setting.
+	CrashDetection bool
+
+	// MaxValueBytes is the maximum length of a value.
+	MaxValueBytes int
+	// MaxDataBytes is the quota for all keys and values; each key counts 128 bytes more. The leader's
+	// setting applies to the whole cluster. 0: a quarter of the smallest memory limit among the voters.
+	// Set it if the program needs much memory of its own.
+	MaxDataBytes int64
+	// ReadLevel is the consistency of reads that do not ask for a level.
+	ReadLevel Level
+	// WeakerReads allows reads to ask for a weaker level than ReadLevel.
+	WeakerReads bool
+	// IdempotencyWindow is how long the cluster remembers an idempotency key (see Identity). The leader's setting applies
+	// to the whole cluster.
+	IdempotencyWindow time.Duration
+
+	// RepeatsUpdates runs the function of each Update twice, so that tests find effects outside its Tx.
+	RepeatsUpdates bool
+
+	tuning
+}
+
+// Member is a node as Config.InitialCluster lists it.
+type Member struct {
+	ID     string
+	Raft   string // host:port of its Raft port, as the other nodes reach it
+	HTTP   string // host:port of its HTTP API, as clients reach it
+	Health string // host:port of its health port, as load balancers reach it
+}
+
+// Values of Config.InitialClusterState, as in etcd.
+const (
+	StateNew      = "new"      // found a cluster with the nodes of InitialCluster, if none of them has data
+	StateExisting = "existing" // only join a cluster: use this once the cluster has data
+)
+
+// LogStore is a format of the log on disk.
+type LogStore string
+
+// The formats of the log.
+const (
+	LogStoreBolt LogStore = raftlog.Bolt // raft-boltdb: a B+tree in one file, with two fsyncs for each append
+	LogStoreWAL  LogStore = raftlog.WAL  // raft-wal: segment files, with one fsync for each append
+)
+
+// DefaultLogStore is the format of the log in a new data directory. raft-wal writes a seventh of the bytes that
+// raft-boltdb writes, and is faster with any number of clients.
+const DefaultLogStore LogStore = raftlog.Default
+
+// LogStores returns the names of all formats.
+func LogStores() []string { return raftlog.Names() }
+
+const (
+	// MaxKeyBytes is the maximum length of a key.
+	MaxKeyBytes = input.MaxKeyBytes
+	// MaxIdempotencyKeyBytes is the maximum length of Identity.Key.
+	MaxIdempotencyKeyBytes = kv.MaxIDKeyBytes
+	// MaxConditionTags is the maximum number of tags for IfMatch and IfNoneMatch.
+	MaxConditionTags = kv.MaxRevs
+)
+
+// DefaultConfig returns settings that lack only ID, DataDir and InitialCluster.
+func DefaultConfig() Config {
+	return Config{
+		HeartbeatTimeout:  time.Second,
+		DiskTimeout:       time.Second,
+		CrashDetection:    true,
+		MaxValueBytes:     1 << 20,
+		ReadLevel:         Linearizable,
+		WeakerReads:       true,
+		IdempotencyWindow: 10 * time.Minute,
+		tuning:            defaultTuning(),
+	}
+}
+
+// resolved returns c with the settings that default to other settings.
+func (c Config) resolved() Config {
+	own, _ := c.Member(c.ID)
+	c.RaftListen = cmp.Or(c.RaftListen, own.Raft)
+	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, c.HeartbeatTimeout)
+	c.RPCTimeout = cmp.Or(c.RPCTimeout, peer.Timeout(c.HeartbeatTimeout))
+	return c
+}
+
+// Member returns the node of InitialCluster with this ID, and whether there is one.
+func (c Config) Member(id string) (Member, bool) {
+	for _, m := range c.InitialCluster {
+		if m.ID == id {
+			return m, true
+		}
+	}
+	return Member{ID: id}, false
+}
+
+// attributes returns m in the form that the replicated list of members has.
+func (m Member) attributes() membership.Attributes {
+	return membership.Attributes{Name: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
+}
+
+// attributes returns all nodes of InitialCluster in the form that the replicated list of members has.
+func (c Config) attributes() (out []membership.Attributes) {
+	for _, m := range c.InitialCluster {
+		out = append(out, m.attributes())
+	}
+	return out
+}
+
+// timeouts returns the timeouts of elections.
+func (c Config) timeouts() election.Timeouts {
+	return election.Timeouts{Heartbeat: c.HeartbeatTimeout, Election: c.ElectionTimeout, CrashDetection: c.CrashDetection}
+}
+
+// patience returns how long this node supports no other leader after it has accepted an append. 0: the node makes no
+// such promise. Leases are based on this promise: see transport.Contact.LeaseUntil.
+func (c Config) patience() time.Duration {
+	if c.CrashDetection {
+		return 0
+	}
+	return c.HeartbeatTimeout
+}

@@ -1,0 +1,36 @@
+package engine
+
+import (
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+const (
+	// minTickPause is the time between two ticks of an idle leader, unless more keys are due.
+	minTickPause = 100 * time.Millisecond
+	// maxTickPause is the longest time without an entry while a key has a TTL. A new leader continues
+	// the cluster clock from the last entry, so a failover delays expiry by this much more.
+	maxTickPause = 900 * time.Millisecond
+)
+
+// expireKeys moves the cluster clock of an idle leader, because only log entries remove keys. It
+// proposes nothing while no key has a TTL, and returns when the node ends.
+func (c *core) expireKeys() {
+	for clock.Sleep(c.ctx, minTickPause) {
+		for c.needsTick() {
+			if _, err := c.proposeOne(c.ctx, &kv.Command{Op: kv.OpTick}); err != nil {
+				break
+			}
+		}
+	}
+}
+
+// needsTick reports whether this node leads, and the log needs an entry for keys to expire in time.
+func (c *core) needsTick() bool {
+	untilNext, sinceEntry, hasTTL := c.FSM.NextExpiry()
+	_, isLeading := c.Leading()
+	isDue := untilNext == 0 || sinceEntry >= max(min(untilNext, maxTickPause), minTickPause/2)
+	return isLeading && hasTTL && isDue
+}

@@ -1,0 +1,35 @@
+//go:build faults
+
+package engine
+
+import (
+	"os"
+
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// init makes the node behave like one of two versions with different formats, if
+// DENGINE_FAULT_VERSION is "older" or "newer". With DENGINE_FAULT_SKIP_RANGES=1, the node does not
+// check the ranges that transactions have scanned.
+func init() {
+	kv.SkipsRanges = os.Getenv("DENGINE_FAULT_SKIP_RANGES") == "1"
+	if version := os.Getenv("DENGINE_FAULT_VERSION"); version != "" {
+		kv.SimulateUpgrade(version == "newer")
+	}
+}
+
+// spoilIdentity removes the identities of writes if DENGINE_FAULT_NO_IDENTITIES is 1. Tests must then notice writes that
+// were executed twice.
+func spoilIdentity(c *kv.Command) {
+	if os.Getenv("DENGINE_FAULT_NO_IDENTITIES") == "1" {
+		c.ID = kv.Identity{}
+	}
+}
+
+// staleReads reports whether all reads see the current state of the node, regardless of their level
+// (DENGINE_FAULT_STALE_READS=1). Tests must then notice stale reads.
+func staleReads() bool { return os.Getenv("DENGINE_FAULT_STALE_READS") == "1" }
+
+// resendsBlindly reports whether a follower sends a write again when its connection to the leader
+// breaks (DENGINE_FAULT_BLIND_RESEND=1). Tests must then notice writes that were executed twice.
+func resendsBlindly() bool { return os.Getenv("DENGINE_FAULT_BLIND_RESEND") == "1" }

@@ -1,0 +1,149 @@
+package engine
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// SessionID identifies a session. Keep it secret: any client that knows it can use the session.
+type SessionID [16]byte
+
+// String returns a fixed text, so that no log contains an id by accident.
+func (SessionID) String() string { return "(session)" }
+
+// GoString returns the same text as String.
+func (id SessionID) GoString() string { return id.String() }
+
+// Session is a session that OpenSession has opened.
+type Session struct {
+	ID      SessionID
+	Timeout time.Duration // the session expires if it is not used for this long
+}
+
+// Identity marks the copies of one write. The cluster executes the write once, and each copy gets the same Result. An
+// identity is a sequence number in a session, an idempotency key, or both. Either of them is enough to recognise a copy. A
+// write without an identity is executed each time that it is sent.
+type Identity struct {
+	Session  SessionID
+	Sequence uint64 // number of the write in the session, from 1 (see kv.Slots); 0: the write belongs to no session
+	// Key is an idempotency key of 1 to 255 bytes, which the cluster remembers for Config.IdempotencyWindow. Empty: the
+	// write has no such key.
+	Key []byte
+	// Scope separates the keys of different clients, for example by their credentials. The cluster stores only a hash of it.
+	// All keys with an empty Scope share one name space.
+	Scope []byte
+}
+
+// OpenSession opens a session. An error wraps ErrNotApplied or ErrUnknown. In the second case, the cluster may have opened a
+// session, which expires unused.
+func (n *Node) OpenSession(ctx context.Context) (Session, error) {
+	var id SessionID
+	rand.Read(id[:]) // never returns an error
+	if err := n.session(ctx, kv.OpOpenSession, id); err != nil {
+		return Session{}, err
+	}
+	timeout := n.core.Load().FSM.Limits().SessionTimeout // the leader's setting applies, not this node's
+	return Session{ID: id, Timeout: time.Duration(timeout)}, nil
+}
+
+// RenewSession marks a session as used, so that it does not expire. If the session has expired, the
+// error wraps ErrSessionUnknown.
+func (n *Node) RenewSession(ctx context.Context, id SessionID) error {
+	return n.session(ctx, kv.OpRenewSession, id)
+}
+
+// CloseSession closes a session. The cluster rejects all later writes in this session.
+func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
+	return n.session(ctx, kv.OpCloseSession, id)
+}
+
+// session executes a command that opens, renews or closes a session.
+func (n *Node) session(ctx context.Context, op kv.Op, id SessionID) error {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.WriteTimeout)
+	defer cancel()
+	res, err := n.proposeOne(ctx, &kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID(id)}})
+	switch {
+	case err != nil:
+		return err
+	case res.Status == kv.StatusSessionUnknown: // for a write, the outcome would be unknown: an earlier copy may have been executed
+		return replica.NotApplied(ErrSessionUnknown)
+	}
+	_, err = n.resultOf(&res)
+	return err
+}
+
+// validate returns an error that names the first field with an invalid value.
+func (id *Identity) validate() error {
+	switch {
+	case id.Sequence != 0 && id.Session == SessionID{}:
+		return fmt.Errorf("sequence: %w: number %d was sent without a session: open a session first", ErrBadInput, id.Sequence)
+	case id.Sequence == 0 && id.Session != SessionID{}:
+		return fmt.Errorf("sequence: %w: a write in a session needs a sequence number of at least 1", ErrBadInput)
+	case len(id.Key) > MaxIdempotencyKeyBytes:
+		return fmt.Errorf("idempotency key: %w: %d bytes, at most %d", ErrBadInput, len(id.Key), MaxIdempotencyKeyBytes)
+	}
+	return nil
+}
+
+// addTo sets the identity of a command. request is what the client of an optimistic transaction has
+// asked for, since the transaction itself may differ between copies.
+func (id *Identity) addTo(c *kv.Command, request []byte) {
+	if id.Sequence == 0 && len(id.Key) == 0 {
+		return
+	}
+	var sum kv.Fingerprint
+	if c.Op == kv.OpTxn {
+		all := sha256.Sum256(kv.AppendCommand(request, c))
+		sum = kv.Fingerprint(all[:])
+		c.Txn.Checksum = max(1, binary.BigEndian.Uint32(sum[:]))
+	}
+	c.ID = kv.Identity{Session: kv.SessionID(id.Session), Sequence: id.Sequence, Key: id.Key}
+	if len(id.Key) == 0 {
+		return
+	}
+	if len(id.Scope) > 0 {
+		scope := sha256.Sum256(id.Scope)
+		c.ID.Scope = kv.Scope(scope[:])
+	}
+	if c.Op != kv.OpTxn {
+		sum = fingerprint(c)
+	}
+	c.ID.Fingerprint = sum
+}
+
+// fingerprint returns a hash of a write, by which the cluster notices that an idempotency key is used for another write. All
+// versions must compute the same hash, so it does not depend on the format of the log. It covers the operation, the
+// condition with its revisions, the key, the value and any TTL. Numbers take 8 bytes, and the length precedes the key and the value.
+func fingerprint(c *kv.Command) kv.Fingerprint {
+	h := sha256.New()
+	head := make([]byte, 0, 64)
+	for _, n := range []uint64{uint64(c.Op), uint64(c.Cond.Kind), uint64(len(c.Cond.Revs))} {
+		head = binary.BigEndian.AppendUint64(head, n)
+	}
+	for _, r := range c.Cond.Revs {
+		head = binary.BigEndian.AppendUint64(head, r)
+	}
+	h.Write(binary.BigEndian.AppendUint64(head, uint64(len(c.Key))))
+	h.Write(c.Key)
+	h.Write(binary.BigEndian.AppendUint64(head[:0], uint64(len(c.Value))))
+	h.Write(c.Value)
+	if c.TTL != 0 {
+		h.Write(binary.BigEndian.AppendUint64(head[:0], c.TTL))
+	}
+	return kv.Fingerprint(h.Sum(nil))
+}
+
+// identityLimits returns the limits that this node sets for the cluster when it leads.
+func (c Config) identityLimits() kv.Limits {
+	limits := kv.DefaultLimits()
+	limits.MaxSessions, limits.SessionTimeout = uint64(c.MaxSessions), uint64(c.SessionTimeout)
+	limits.MaxKeys, limits.KeyWindow = uint64(c.MaxIdempotencyKeys), uint64(c.IdempotencyWindow)
+	return limits
+}

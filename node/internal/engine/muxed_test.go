@@ -1,0 +1,217 @@
+package engine_test
+
+import (
+	"bufio"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// dialMux opens a connection that many writes share.
+func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
+	c.t.Helper()
+	conn, err := net.Dial("tcp", c.member(i).HTTP)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(func() { _ = conn.Close() })
+	if err := conn.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+		c.t.Fatal(err)
+	}
+	if _, err := io.WriteString(conn, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"); err != nil {
+		c.t.Fatal(err)
+	}
+	r := protocol.NewFrameReader(conn)
+	resp, err := http.ReadResponse(r, nil)
+	if err != nil || resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != "dengine-mux" {
+		c.t.Fatalf("%+v, %v", resp, err)
+	}
+	return conn, r
+}
+
+// framed returns a request as a frame with its number on the connection.
+func framed(number uint32, request string) []byte {
+	b := binary.BigEndian.AppendUint32(nil, uint32(len(request)))
+	return append(binary.BigEndian.AppendUint32(b, number), request...)
+}
+
+// readMuxed reads the next response, and returns it with the number of its request.
+func (c *cluster) readMuxed(r *bufio.Reader) (uint32, response) {
+	c.t.Helper()
+	number, block, err := protocol.ReadFrame(r)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	resp, err := http.ReadResponse(bufio.NewReader(strings.NewReader(string(block))), nil)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return number, response{status: resp.StatusCode, header: resp.Header, body: string(body)}
+}
+
+// Many writes of a session share one connection. Each response has the number of its request, and a retry over another
+// connection gets the stored response.
+func TestMuxedWrites(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, timeouts10s)
+	l := c.leader()
+	session := c.openSession(l)
+	conn, r := c.dialMux(l)
+	const writes = 100
+	put := func(n int) string {
+		return fmt.Sprintf("PUT /kv/b%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nDengine-Acked: 0\r\nContent-Length: 1\r\n\r\nx", n, session, n+1)
+	}
+	var all []byte
+	for n := range writes {
+		all = append(all, framed(uint32(n), put(n))...)
+	}
+	if _, err := conn.Write(all); err != nil {
+		t.Fatal(err)
+	}
+	seen := make(map[uint32]response)
+	for range writes {
+		at, a := c.readMuxed(r)
+		if a.status != 200 || a.header.Get("Dengine-Sequence") != fmt.Sprint(at+1) || a.header.Get("Dengine-Node") != c.configs[l].ID {
+			t.Errorf("at %d: %+v", at, a)
+		}
+		seen[at] = a
+	}
+	if len(seen) != writes {
+		t.Errorf("got responses for %d of %d writes", len(seen), writes)
+	}
+	again := c.do("PUT", c.api(l, "/kv/b7"), "x", session, "Dengine-Sequence: 8")
+	if again.status != 200 || again.header.Get("Idempotency-Replayed") != "true" || again.header.Get("Dengine-Index") != seen[7].header.Get("Dengine-Index") {
+		t.Errorf("the retry got %+v, and the first copy %+v", again, seen[7])
+	}
+	if _, err := conn.Write(framed(0, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
+		t.Fatal(err)
+	}
+	if _, a := c.readMuxed(r); a.status != protocol.StatusSendAlone {
+		t.Errorf("an upgrade within a shared connection: %+v", a)
+	}
+	f := c.others(l)[0]
+	conn, r = c.dialMux(f)
+	if _, err := conn.Write(framed(0, put(0))); err != nil {
+		t.Fatal(err)
+	}
+	if _, a := c.readMuxed(r); a.status != 503 || a.code() != "not_leader" || a.header.Get("Dengine-Outcome") != "not-applied" {
+		t.Errorf("at a follower: %+v", a)
+	}
+	if a := c.do("GET", c.api(l, "/dengine/mux"), ""); a.status != 426 || a.code() != "upgrade_required" {
+		t.Errorf("without Upgrade: %+v", a)
+	}
+}
+
+// Close sends the responses of writes in progress, and does not wait for clients that keep an idle connection open.
+func TestCloseEndsMuxedConnections(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, timeouts10s)
+	l := c.leader()
+	session := c.openSession(l)
+	conn, r := c.dialMux(l)
+	idle, _ := c.dialMux(l)
+	const writes = 64
+	for n := range writes {
+		if _, err := conn.Write(framed(uint32(n), fmt.Sprintf("PUT /kv/c%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx", n, session, n+1))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if at, a := c.readMuxed(r); a.status != 200 { // so the node has received all writes, or they are on their way
+		t.Fatalf("at %d: %+v", at, a)
+	}
+	began := time.Now()
+	c.stop(l)
+	if took := time.Since(began); took > harness.Patience/2 {
+		t.Errorf("Close took %v", took)
+	}
+	for {
+		_, block, err := protocol.ReadFrame(r)
+		if err != nil {
+			break
+		}
+		if !strings.HasPrefix(string(block), "HTTP/1.1 200 ") && !strings.Contains(string(block), "Dengine-Outcome: ") {
+			t.Errorf("got %q", block)
+		}
+	}
+	if _, err := idle.Read(make([]byte, 1)); err == nil {
+		t.Error("the idle connection received data")
+	}
+}
+
+// Each write that came over a muxed connection gets its own response, also if many share a log entry.
+func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { // the writes need several entries
+		cfg.MaxValueBytes = 1000
+		cfg.MaxEntryBytes = 20_000
+	})
+	l := c.leader()
+	session := c.openSession(l)
+	conn, r := c.dialMux(l)
+	const writes = 50
+	var all []byte
+	for n := 1; n <= writes; n++ {
+		lines := ""
+		if n%10 == 0 {
+			lines = fmt.Sprintf("Idempotency-Key: k%d\r\n", n)
+		}
+		value := fmt.Sprintf("%01000d", n)
+		all = append(all, framed(uint32(n), fmt.Sprintf("PUT /kv/f%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\n%sContent-Length: %d\r\n\r\n%s", n, session, n, lines, len(value), value))...)
+	}
+	if _, err := conn.Write(all); err != nil {
+		t.Fatal(err)
+	}
+	for range writes {
+		n, a := c.readMuxed(r)
+		if a.status != 200 || a.body != "{}" {
+			t.Errorf("%d: %+v", n, a)
+		}
+		got := c.do("GET", c.api(l, fmt.Sprintf("/kv/f%d", n)), "")
+		if got.header.Get("ETag") != a.header.Get("ETag") || got.header.Get("Dengine-Writes") != a.header.Get("Dengine-Writes") || got.body != fmt.Sprintf(`{"value":"%01000d"}`, n) {
+			t.Errorf("write %d got the response %+v, and the key is %+v", n, a, got)
+		}
+	}
+}
+
+// A mux carries reads of short values. All other reads get the status that makes the balancer send
+// them alone, and none of them breaks the mux.
+func TestMuxedReads(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, timeouts10s)
+	l := c.leader()
+	c.do("PUT", c.api(l, "/kv/short"), "x")
+	c.do("PUT", c.api(l, "/kv/long"), strings.Repeat("x", 100_000))
+	c.do("PUT", c.api(l, "/kv/escaped"), strings.Repeat("\x01", 16_000))
+	conn, r := c.dialMux(c.others(l)[0])
+	for request, want := range map[string]int{
+		"GET /kv/short HTTP/1.1":                                     200,
+		"GET /kv/none HTTP/1.1":                                      404,
+		"GET /kv/short?a HTTP/1.1":                                   400,
+		"GET /kv/long HTTP/1.1":                                      protocol.StatusSendAlone,
+		"GET /kv/escaped HTTP/1.1":                                   protocol.StatusSendAlone,
+		"GET /kv HTTP/1.1":                                           protocol.StatusSendAlone,
+		"HEAD /kv/short HTTP/1.1":                                    protocol.StatusSendAlone,
+		"GET /kv/short HTTP/1.1\r\nDengine-Min-Index: 1000000":       protocol.StatusSendAlone,
+		"GET /kv/short?" + strings.Repeat("<", 15_000) + " HTTP/1.1": protocol.StatusSendAlone,
+	} {
+		if _, err := conn.Write(framed(0, request+"\r\nHost: x\r\n\r\n")); err != nil {
+			t.Fatal(err)
+		}
+		if _, a := c.readMuxed(r); a.status != want {
+			t.Errorf("%.40q: status = %d, want %d", request, a.status, want)
+		}
+	}
+}

@@ -1,0 +1,40 @@
+package engine_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/raft"
+)
+
+// A follower that receives an entry of a newer version does not store it. The follower continues to run, and reports the
+// cause.
+func TestEntryOfNewerVersion(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, timeouts10s)
+	l := c.leader()
+	f := c.others(l)[0]
+	c.put(l, "a", "1")
+	c.sameState()
+	term, last := c.nodes[l].Report().Term, c.nodes[f].LastIndex()
+	entry := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 1), &kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest + 1})
+	harness.Eventually(t, "the follower to report that its version is too old", func() error {
+		err := c.nodes[l].Send(c.configs[f].ID, &raft.AppendEntriesRequest{
+			RPCHeader: c.nodes[l].RPCHeader(), Term: term, PrevLogEntry: last, PrevLogTerm: term,
+			Entries: []*raft.Log{{Index: last + 1, Term: term, Data: entry}},
+		}, nil)
+		if err == nil || c.nodes[f].LastIndex() != last {
+			t.Fatalf("the log ends with entry %d, not %d: %v", c.nodes[f].LastIndex(), last, err)
+		}
+		if r := c.nodes[f].Report(); r.Ready || !strings.Contains(r.Reason, "a newer version of dengine wrote this") { // until the leader's next append
+			return fmt.Errorf("%+v, %w", r, err)
+		}
+		return nil
+	})
+	c.leader()
+	c.put(l, "a", "2")
+	c.sameState()
+}

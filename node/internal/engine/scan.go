@@ -1,0 +1,127 @@
+package engine
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/dengine/dengine/node/internal/consensus/fsm"
+	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// MaxReadKeys is the maximum number of keys that one Scan or GetMany returns.
+const MaxReadKeys = 1000
+
+const (
+	defaultPageKeys = 100
+	maxPageBytes    = 4 << 20 // keys and values in one page
+)
+
+// Range selects keys in byte order.
+type Range struct {
+	Prefix []byte // the keys begin with Prefix; empty: all keys
+	Start  []byte // first key, whether it exists or not; it must begin with Prefix. Empty: the first key with Prefix
+	Limit  int    // maximum number of keys, up to MaxReadKeys; 0: 100
+}
+
+// Page is the result of Scan or GetMany. All values come from one state.
+type Page struct {
+	Items []Item
+	Next  []byte // Start of the next page of a Scan; nil if this is the last page
+	Index uint64 // log index of the state: use it as MinIndex for the next page, so that no page shows an older state than the one before
+}
+
+// Item is a key with its value. The caller must not change the bytes of the value.
+type Item struct {
+	Key    string
+	Value  []byte
+	ETag   ETag
+	Writes uint64 // writes to the key since it was created
+	Found  bool   // false only after GetMany: the key does not exist
+}
+
+func itemOf(key string, it kv.Item, found bool) Item {
+	return Item{Key: key, Value: it.Value, ETag: ETag(it.Rev), Writes: it.Writes, Found: found}
+}
+
+// Scan returns the first keys of a range with their values, in byte order. A page has at most r.Limit keys and 4 MiB, but at least one key
+// unless the range is empty. If the range is invalid, the error wraps ErrBadInput or ErrTooLarge. Other errors are those of
+// Get.
+func (n *Node) Scan(ctx context.Context, r Range, o ReadOptions) (Page, error) {
+	if err := r.Validate(); err != nil {
+		return Page{}, err
+	}
+	f, err := n.upToDate(ctx, o)
+	if err != nil {
+		return Page{}, err
+	}
+	return pageOf(f, r), nil
+}
+
+// pageOf returns the first keys of a range. The values are not copied, because the state machine never changes their bytes.
+func pageOf(f *fsm.FSM, r Range) Page {
+	items, limit := f.Items(), cmp.Or(r.Limit, defaultPageKeys)
+	p := Page{Items: make([]Item, 0, limit), Index: items.Index()}
+	next, more := items.Scan(string(r.Prefix), string(r.Start), limit, maxPageBytes, func(key string, it kv.Item) {
+		p.Items = append(p.Items, itemOf(key, it, true))
+	})
+	if more {
+		p.Next = []byte(next)
+	}
+	return p
+}
+
+// Validate returns an error that names the first invalid field.
+func (r *Range) Validate() error {
+	switch {
+	case len(r.Prefix) > MaxKeyBytes:
+		return fmt.Errorf("prefix: %w: %d bytes, and keys have at most %d", ErrTooLarge, len(r.Prefix), MaxKeyBytes)
+	case len(r.Start) > MaxKeyBytes:
+		return fmt.Errorf("start: %w: %d bytes, and keys have at most %d", ErrTooLarge, len(r.Start), MaxKeyBytes)
+	case len(r.Start) > 0 && !bytes.HasPrefix(r.Start, r.Prefix):
+		return fmt.Errorf("start: %w: %q does not begin with the prefix %q", ErrBadInput, r.Start, r.Prefix)
+	case r.Limit < 0 || r.Limit > MaxReadKeys:
+		return fmt.Errorf("limit: %w: %d must be 1 to %d", ErrBadInput, r.Limit, MaxReadKeys)
+	}
+	return nil
+}
+
+// GetMany reads up to MaxReadKeys keys. The page has an item for each element of keys, in the same order. Errors are those of Get.
+func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page, error) {
+	if err := checkKeys(keys); err != nil {
+		return Page{}, err
+	}
+	f, err := n.upToDate(ctx, o)
+	if err != nil {
+		return Page{}, err
+	}
+	return itemsOf(f, keys), nil
+}
+
+// itemsOf returns an item for each key.
+func itemsOf(f *fsm.FSM, keys [][]byte) Page {
+	items := f.Items()
+	p := Page{Items: make([]Item, len(keys)), Index: items.Index()}
+	for i, key := range keys {
+		it, ok := items.Get(key)
+		p.Items[i] = itemOf(string(key), it, ok)
+	}
+	return p
+}
+
+func checkKeys(keys [][]byte) error {
+	switch {
+	case len(keys) == 0:
+		return fmt.Errorf("keys: %w: there are none", ErrBadInput)
+	case len(keys) > MaxReadKeys:
+		return fmt.Errorf("keys: %w: %d keys, at most %d", ErrTooLarge, len(keys), MaxReadKeys)
+	}
+	for i, key := range keys {
+		if err := input.CheckKey(key); err != nil {
+			return fmt.Errorf("number %d of the keys: %w", i+1, err)
+		}
+	}
+	return nil
+}

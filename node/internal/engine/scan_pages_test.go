@@ -1,0 +1,41 @@
+package engine_test
+
+import (
+	"encoding/json"
+	"strconv"
+	"testing"
+)
+
+// A page never shows an older state than the page before it, even if they come from different nodes.
+func TestPagesNeverGoBack(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3)
+	for i := range 30 {
+		value := strconv.Itoa(i)
+		c.putAnywhere("s/a", value)
+		l := c.putAnywhere("s/b", value)
+		first := c.page(l, "prefix=s/&limit=1&consistency=eventual")
+		for _, f := range c.others(l) {
+			p := c.page(f, "prefix=s/&consistency=eventual&cursor="+first.Cursor)
+			if len(p.Items) != 1 || p.Items[0].Value != value || p.Cursor != "" {
+				t.Fatalf("the second page at %s is %+v, want b=%s as at the time of the first page", c.configs[f].ID, p, value)
+			}
+		}
+	}
+}
+
+// jsonPage is a response to GET /kv.
+type jsonPage struct {
+	Items  []struct{ Value string }
+	Cursor string
+}
+
+func (c *cluster) page(i int, query string) jsonPage {
+	c.t.Helper()
+	a := c.do("GET", c.api(i, "/kv?"+query), "")
+	var p jsonPage
+	if err := json.Unmarshal([]byte(a.body), &p); err != nil || a.status != 200 {
+		c.t.Fatalf("%s: %+v, %v", query, a, err)
+	}
+	return p
+}

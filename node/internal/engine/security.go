@@ -1,0 +1,72 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/valyala/fasthttp"
+)
+
+// Security returns the certificates of the node, and the tokens of its clients.
+func (n *Node) Security() *access.Security { return n.security }
+
+// openSecurity reads the certificates and the tokens.
+func openSecurity(n *Node) (err error) {
+	if n.security, err = access.OpenSecurity(n.cfg.security(""), clock.Now, n.log); err != nil {
+		return err
+	}
+	n.tasks.Go(func() { n.security.Watch(n.ctx) })
+	return nil
+}
+
+// CheckSecurity reads the certificates and the tokens. It returns an error if a node could not use
+// them, and otherwise the warnings of the node's Status. httpListen is the address of the HTTP API.
+func (c Config) CheckSecurity(httpListen string) (warnings []string, err error) {
+	return access.Check(c.security(httpListen))
+}
+
+// security returns the settings for package access. A running node learns httpListen later.
+func (c Config) security(httpListen string) access.Settings {
+	return access.Settings{
+		Certs: c.Certs, TLS: c.TLS, Tokens: c.Tokens, Insecure: c.Insecure, Kind: certs.Node, Name: c.ID, Others: warnOfPlain,
+		// The health port does not count: it changes nothing and shows no keys.
+		Ports: func(s *access.Security) []access.Port {
+			return []access.Port{
+				{Setting: "http-listen", Addr: cmp.Or(s.API.Listen, httpListen), IsGuarded: s.Tokens.AreRequired()},
+				{Setting: "admin-listen", Addr: c.AdminListen, IsGuarded: s.Tokens.AreRequired()},
+				{Setting: "raft-listen", Addr: c.RaftListen, IsGuarded: true},
+			}
+		},
+	}
+}
+
+// warnOfPlain returns a warning if the node accepts plain connections although it has certificates.
+func warnOfPlain(s *access.Security) []string {
+	if s.TLS != certs.Both {
+		return nil
+	}
+	plain := uint64(0)
+	if s.API.Plain != nil {
+		plain = s.API.Plain()
+	}
+	return []string{fmt.Sprintf("tls is both, which does not protect against attackers on the network. "+
+		"The number of plain connections to the HTTP API since the start is %d: change the clients that still use http://, and then set tls to on", plain)}
+}
+
+// onlyAdmins returns a handler that rejects clients without the right admin. Clients of the socket in the data directory need no
+// token, because only the owner of the directory can connect to it.
+func onlyAdmins(tokens *access.Tokens, next fasthttp.RequestHandler) fasthttp.RequestHandler {
+	return func(ctx *fasthttp.RequestCtx) {
+		if _, isSocket := ctx.LocalAddr().(*net.UnixAddr); !isSocket {
+			if p := tokens.CheckAdmin(ctx.Request.Header.Peek("Authorization")); p != nil {
+				p.Write(ctx)
+				return
+			}
+		}
+		next(ctx)
+	}
+}

@@ -1,0 +1,42 @@
+package engine
+
+import (
+	"encoding/hex"
+	"sync"
+	"time"
+)
+
+// hashPause is how many times as long as the last hash took StateHash waits before the next one.
+const hashPause = 20
+
+// lastHash is the last result of Node.StateHash.
+type lastHash struct {
+	mu    sync.Mutex
+	hash  string
+	index uint64
+	next  time.Time // before this time, no new hash is computed
+}
+
+// StateHash returns a hash of the whole state, and the log index of this state. Nodes with the same
+// index have the same hash.
+//
+// A hash reads all data, and any client of the health port can ask for it. So StateHash uses at most
+// a twentieth of one processor, and returns its previous result in the pauses.
+func (n *Node) StateHash() (hash string, index uint64) {
+	c := n.core.Load()
+	if c == nil {
+		return "", 0
+	}
+	last := &n.lastHash
+	last.mu.Lock()
+	defer last.mu.Unlock()
+	began := time.Now()
+	if began.After(last.next) {
+		v := c.FSM.View()
+		sum := v.Hash()
+		last.hash = hex.EncodeToString(sum[:])
+		last.index = v.Index()
+		last.next = time.Now().Add(hashPause * time.Since(began))
+	}
+	return last.hash, last.index
+}

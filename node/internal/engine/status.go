@@ -1,0 +1,138 @@
+package engine
+
+import (
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// Status describes a node in detail, for operators and tools.
+type Status struct {
+	healthcheck.Report
+	Keys     int            `json:"keys"`
+	Lag      uint64         `json:"lag"` // committed entries that this node has not applied yet
+	Data     DataStatus     `json:"data"`
+	Disk     DiskStatus     `json:"disk"`
+	Log      LogStatus      `json:"log"`
+	Snapshot SnapshotStatus `json:"snapshot"`
+	Kept     KeptStatus     `json:"kept"` // for the identities of writes
+	// Voters is the number of voters. It includes lost voters that are being replaced, which Members omits.
+	Voters int `json:"voters"`
+	// InitialCluster has the nodes in this node's settings. They need not be members.
+	InitialCluster []healthcheck.Member `json:"initial_cluster"`
+	// Unreachable has the nodes whose Raft ports this node cannot connect to, by name, each with its address and the cause.
+	// Only /status?connect=true sets it: see Node.Unreachable.
+	Unreachable map[string]string `json:"unreachable,omitempty"`
+	StateHash   string            `json:"state_hash,omitempty"`
+	DataDir     string            `json:"data_dir"`
+	Version     string            `json:"version"`
+	Now         time.Time         `json:"now"`                   // this node's clock
+	TimersLate  string            `json:"timers_late,omitempty"` // longest delay of a timer in the last minute: the process was stopped or not scheduled
+	// Warnings has files that cannot be used, certificates that expire soon, and unprotected ports.
+	Warnings []string `json:"warnings,omitempty"`
+	// Settings has the settings that must be the same on all members, by the names of dengine-node's flags.
+	Settings map[string]string `json:"settings"`
+}
+
+// DataStatus compares the data with its quota. All sizes are in bytes.
+type DataStatus struct {
+	Bytes uint64 `json:"bytes"` // all keys and values, as the quota counts them
+	Quota uint64 `json:"quota"` // 0 until the first leader has set it
+	Fits  uint64 `json:"fits"`  // the highest quota for which this node has enough memory
+}
+
+// DiskStatus describes the disk of the data directory, and how long writes to the log take.
+type DiskStatus struct {
+	Stuck    bool   `json:"stuck"`               // a write takes longer than the disk timeout, so the node sends no heartbeats
+	StuckFor string `json:"stuck_for,omitempty"` // how long this write has taken so far
+	Stalls   uint64 `json:"stalls"`              // completed writes that took longer than the disk timeout, since the start
+	Free     uint64 `json:"free"`                // free bytes; 0 if unknown
+	Size     uint64 `json:"size"`                // size in bytes; 0 if unknown
+	// Write is the median duration of the writes to the log in the last 5 minutes, including fsync, and WriteWorst the
+	// maximum. Both are empty if there was none.
+	Write      string `json:"write,omitempty"`
+	WriteWorst string `json:"write_worst,omitempty"`
+}
+
+// LogStatus describes the log on disk.
+type LogStatus struct {
+	Store string `json:"store"`
+	First uint64 `json:"first"`
+	Last  uint64 `json:"last"`
+	// LastTerm is the term of the last entry, or of the newest snapshot if the log is empty. Of two members, the one
+	// with the later term has the newer data; if the terms are equal, the one with the longer log.
+	LastTerm uint64 `json:"last_term"`
+	Bytes    uint64 `json:"bytes"` // size of the entries
+}
+
+// KeptStatus counts what the cluster remembers to recognise retried writes. It includes expired sessions and keys that are
+// not removed yet.
+type KeptStatus struct {
+	Sessions int    `json:"sessions"`
+	Answers  int    `json:"session_answers"`
+	Keys     int    `json:"idempotency_keys"`
+	KeyBytes uint64 `json:"idempotency_bytes"` // memory
+}
+
+// SnapshotStatus describes the newest snapshot. It is zero if there is none.
+type SnapshotStatus struct {
+	Index uint64 `json:"index"`
+	Term  uint64 `json:"term"`
+	Bytes int64  `json:"bytes"`
+	Took  string `json:"took,omitempty"` // time to write the snapshot, or to receive it from the leader; empty if that was before the start
+}
+
+// Status returns a description of the node. It reads from the disk, unless the disk hangs.
+func (n *Node) Status() Status {
+	s := Status{Report: n.Report(), DataDir: n.cfg.DataDir, Version: buildinfo.Version(), Now: clock.Now(), Settings: n.cfg.shared()}
+	s.InitialCluster, s.Warnings = n.role.InitialCluster(), n.security.Warnings()
+	if n.security.Tokens != nil {
+		s.Settings["tokens"] = n.security.Tokens.Hash()
+	}
+	c := n.core.Load()
+	if c == nil {
+		return s
+	}
+	bytes, quota := c.FSM.Data()
+	s.Data = DataStatus{Bytes: bytes, Quota: quota.MaxDataBytes, Fits: n.cfg.MemoryBytes / kv.DataDivisor}
+	s.Voters = len(c.Voters())
+	s.Keys, s.Lag, s.Kept = c.FSM.Len(), s.Report.Lag(), KeptStatus(c.FSM.Usage())
+	s.Log = LogStatus{Store: string(n.cfg.LogStore), Bytes: c.store.Bytes()}
+	s.TimersLate = text(c.elections.Late())
+	usual, worst := c.store.Disk.Recent()
+	s.Disk = DiskStatus{Stalls: c.store.Disk.Stalls(), Write: text(usual), WriteWorst: text(worst), StuckFor: text(c.store.Disk.StuckFor())}
+	if s.Disk.Stuck = s.Disk.StuckFor != ""; !s.Disk.Stuck {
+		s.Disk.Size, s.Disk.Free, _ = disk.Size(n.cfg.DataDir)
+		s.Log.First, _ = c.store.FirstIndex() // zero if the store is closed
+		s.Log.Last, _ = c.store.LastIndex()
+		if list, err := c.store.Snapshots.List(); err == nil && len(list) > 0 {
+			s.Snapshot = SnapshotStatus{Index: list[0].Index, Term: list[0].Term, Bytes: list[0].Size, Took: text(c.store.Snapshots.Took())}
+		}
+		term, _ := strconv.ParseUint(c.Raft.Stats()["last_log_term"], 10, 64) // raft formats this number itself
+		s.Log.LastTerm = max(term, s.Snapshot.Term)
+	}
+	return s
+}
+
+// shared returns the settings that must be the same on all members, by the names of dengine-node's flags.
+func (c Config) shared() map[string]string {
+	return map[string]string{
+		"heartbeat-timeout": c.HeartbeatTimeout.String(), "crash-detection": fmt.Sprint(c.CrashDetection), "disk-timeout": c.DiskTimeout.String(),
+		"max-value-bytes": fmt.Sprint(c.MaxValueBytes), "idempotency-window": c.IdempotencyWindow.String(),
+		"read-consistency": c.ReadLevel.String(), "weaker-reads": fmt.Sprint(c.WeakerReads), "max-data-bytes": fmt.Sprint(c.MaxDataBytes),
+	}
+}
+
+// text returns a duration for operators, or "" if it is 0.
+func text(d time.Duration) string {
+	if d == 0 {
+		return ""
+	}
+	return d.Round(time.Microsecond).String()
+}

@@ -1,0 +1,70 @@
+package engine
+
+import (
+	"context"
+	"maps"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+)
+
+// connections is what the last call of Node.Unreachable that tried to connect has found.
+type connections struct {
+	mu     sync.Mutex
+	tried  time.Time
+	failed map[string]string
+}
+
+// Unreachable tries to connect to the Raft ports of all other members, and returns those where that fails, by name,
+// each with its address and the cause. A node that is not a member yet tries the nodes that its settings name.
+// Unreachable takes at most 2 seconds, or twice Config.HeartbeatTimeout if that is longer. Since any client of the health
+// port can cause a call, Unreachable tries once a second at most.
+func (n *Node) Unreachable() map[string]string {
+	n.connections.mu.Lock()
+	defer n.connections.mu.Unlock()
+	if time.Since(n.connections.tried) > time.Second {
+		n.connections.failed = connectToAll(n)
+		n.connections.tried = time.Now()
+	}
+	return maps.Clone(n.connections.failed)
+}
+
+// connectToAll tries to connect to all other members, and returns what Unreachable does.
+func connectToAll(n *Node) map[string]string {
+	ctx, cancel := context.WithTimeout(n.ctx, n.cfg.RPCTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var all sync.WaitGroup
+	out := make(map[string]string)
+	for _, m := range n.role.Report().Members {
+		if m.ID == n.cfg.ID {
+			continue
+		}
+		all.Go(func() {
+			addrs, err := tryToConnect(ctx, n, m)
+			if err == nil {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			out[m.ID] = peer.DescribeFailure(addrs, err)
+		})
+	}
+	all.Wait()
+	return out
+}
+
+// tryToConnect connects to the Raft port of another node, and returns the addresses that it tried.
+func tryToConnect(ctx context.Context, n *Node, m healthcheck.Member) (addrs []string, err error) {
+	if m.Member == "" { // the cluster has not been founded yet
+		_, err = n.port.Inquire(ctx, m.Raft, peer.Inquiry{})
+		return []string{m.Raft}, err
+	}
+	conn, _, err := n.port.Connect(ctx, peer.StreamWatch, m.Member)
+	if err == nil {
+		err = conn.Close()
+	}
+	return n.port.Node.AddressesOf(m.Member), err
+}

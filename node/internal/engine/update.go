@@ -1,0 +1,240 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/forward"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// retryPause is the time between two attempts to get a recent state.
+const retryPause = 10 * time.Millisecond
+
+// Update runs f on a recent state and commits its writes, again and again until no other write has
+// changed what f has read. If id is set, request identifies what the client asks for, and a copy of
+// the request gets the stored result without a call of f. An error is that of f, or wraps
+// ErrNotApplied or ErrUnknown.
+func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*Tx) error) (Result, error) {
+	if err := id.validate(); err != nil {
+		return Result{}, replica.NotApplied(err)
+	}
+	if id.Sequence != 0 { // a balancer finds the leader faster
+		if _, err := n.leading(); err != nil {
+			return Result{}, replica.NotApplied(err)
+		}
+	}
+	u := update{node: n, f: f, command: kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}}
+	id.addTo(&u.command, request)
+	spoilIdentity(&u.command)
+	var giveUp time.Time
+	for {
+		res, err := u.run(ctx)
+		switch {
+		case errors.Is(err, ErrNotYet):
+			giveUp = time.Time{}
+			if err := n.AwaitChange(ctx, u.command.Txn.Checks); err != nil {
+				return Result{}, replica.NotApplied(err)
+			}
+			continue
+		case err != nil:
+			return Result{}, err
+		case res.Status != kv.StatusConflict:
+			return n.resultOf(&res)
+		}
+		key := u.command.Txn.Checks[res.Rev].Range.Key
+		giveUp = cmp.Or(giveUp, time.Now().Add(n.cfg.WriteTimeout))
+		left := time.Until(giveUp)
+		if left <= 0 {
+			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v, at last %.100q", ErrContended, n.cfg.WriteTimeout, key))
+		}
+		u.ticket = n.core.Load().forwarder.AwaitTurn(ctx, key, left)
+	}
+}
+
+// update is a call of Update.
+type update struct {
+	node    *Node
+	f       func(*Tx) error
+	command kv.Command
+	ticket  forward.Ticket // of the turn that the next run has
+}
+
+// run runs the function once, and commits its writes.
+func (u *update) run(ctx context.Context) (kv.Result, error) {
+	n := u.node
+	defer func() {
+		if u.ticket != 0 {
+			n.core.Load().forwarder.EndTurn(u.ticket)
+			u.ticket = 0
+		}
+	}()
+	if err := n.awaitRecent(ctx); err != nil {
+		return kv.Result{}, replica.NotApplied(err)
+	}
+	c := n.core.Load()
+	txn := u.command.Txn
+	state := c.FSM.Items() // before the search, so that f never sees the effects of a copy
+	hasIdentity := u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0
+	if hasIdentity {
+		if res, found := c.FSM.Stored(&u.command.ID, txn.Checksum); found {
+			return res, nil
+		}
+	}
+	if n.cfg.RepeatsUpdates {
+		_ = u.f(n.newTx(state))
+	}
+	tx := n.newTx(state)
+	err := u.f(tx)
+	if err != nil && !errors.Is(err, ErrNotYet) { // f may have left a goroutine behind that uses tx
+		return kv.Result{}, err
+	}
+	txn.Checks = tx.checks()
+	txn.Changes = tx.changes
+	txn.Response = tx.Response
+	if invalid := cmp.Or(tx.err, context.Cause(ctx)); invalid != nil {
+		return kv.Result{}, replica.NotApplied(invalid)
+	}
+	// With an identity, even a transaction without writes enters the log. Otherwise, this copy could
+	// answer "no funds" while an earlier one is still on its way, and commits later.
+	isRead := len(txn.Changes) == 0 && !hasIdentity
+	if err != nil || isRead {
+		return kv.Result{Index: state.Index(), Response: string(tx.Response)}, err
+	}
+	if err := checkTxn(txn, n.cfg.MaxValueBytes); err != nil {
+		return kv.Result{}, replica.NotApplied(err)
+	}
+	ticket := u.ticket
+	u.ticket = 0 // the proposal ends the turn
+	return n.commit(ctx, &u.command, ticket)
+}
+
+func (n *Node) newTx(state kv.Items) *Tx {
+	return &Tx{state: state, size: txnSize{maxValueBytes: n.cfg.MaxValueBytes}}
+}
+
+// awaitRecent waits until this node has all writes that were acknowledged before. Without a leader,
+// it waits as long as a write does.
+func (n *Node) awaitRecent(ctx context.Context) error {
+	began := time.Now()
+	for {
+		_, err := n.upToDate(ctx, ReadOptions{Level: Linearizable})
+		if !isPassing(err) || time.Since(began) > n.cfg.WriteTimeout || !clock.Sleep(ctx, retryPause) {
+			return err
+		}
+	}
+}
+
+// isPassing reports whether an error of a read may pass with the next leader.
+func isPassing(err error) bool {
+	return errors.Is(err, ErrNoLeader) || errors.Is(err, ErrLeaderUnreachable) || errors.Is(err, ErrBehind) || errors.Is(err, ErrStarting)
+}
+
+// View runs f on a state that is new enough for o, and returns what f has read. An error is that of
+// f, or wraps ErrNotApplied.
+func (n *Node) View(ctx context.Context, o ReadOptions, f func(*Tx) error) (*Tx, error) {
+	state, err := n.upToDate(ctx, o)
+	if err != nil {
+		return nil, replica.NotApplied(err)
+	}
+	return view(state.Items(), f)
+}
+
+// ViewLocal runs f on the present state of this node.
+func (n *Node) ViewLocal(f func(*Tx) error) error {
+	c := n.core.Load()
+	if c == nil || !c.reads.Fresh.Known() {
+		return replica.NotApplied(n.startingError())
+	}
+	_, err := view(c.FSM.Items(), f)
+	return err
+}
+
+// view runs f on a state.
+func view(state kv.Items, f func(*Tx) error) (*Tx, error) {
+	tx := &Tx{state: state, isReadOnly: true}
+	err := f(tx)
+	hasEnded := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still use tx
+	if hasEnded && tx.err != nil {
+		err = replica.NotApplied(tx.err)
+	}
+	return tx, err
+}
+
+// AwaitStart blocks until the node has caught up once since its start. An error wraps ErrNotApplied.
+func (n *Node) AwaitStart(ctx context.Context) error {
+	if c := n.core.Load(); c != nil && c.reads.Fresh.Known() {
+		return nil
+	}
+	if err := n.WaitReady(ctx); err != nil {
+		return replica.NotApplied(err)
+	}
+	return nil
+}
+
+// Watch runs f on a recent state, and again whenever what it has read changes. It ends when f
+// returns another error than ErrNotYet. If isOnce, it also ends when f returns nil. Otherwise, it
+// waits for a leader without a time limit.
+func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*Tx) error) error {
+	for {
+		err := n.awaitRecent(ctx)
+		if !isOnce && isPassing(err) && ctx.Err() == nil {
+			continue
+		}
+		if err != nil {
+			return replica.NotApplied(cmp.Or(context.Cause(ctx), err))
+		}
+		tx, err := view(n.core.Load().FSM.Items(), f)
+		goesOn := errors.Is(err, ErrNotYet) || (err == nil && !isOnce)
+		if !goesOn {
+			return err
+		}
+		if err := n.AwaitChange(ctx, tx.checks()); err != nil {
+			return replica.NotApplied(err)
+		}
+	}
+}
+
+// AwaitChange blocks until one of the ranges has changed on this node. The error is the cause of ctx,
+// or that of the node's end.
+func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
+	return n.core.Load().FSM.AwaitChange(ctx, checks)
+}
+
+// WhileLeading calls f each time that this node becomes the leader, with a context that ends with
+// its leadership. It returns when the node ends.
+func (n *Node) WhileLeading(f func(context.Context)) {
+	for n.ctx.Err() == nil {
+		r := n.Report()
+		if !r.Primary {
+			n.awaitReport(n.ctx, r.Epoch)
+			continue
+		}
+		ctx, cancel := context.WithCancel(n.ctx)
+		n.tasks.Go(func() {
+			for now := r; now.Primary && now.Term == r.Term && ctx.Err() == nil; now = n.Report() {
+				n.awaitReport(ctx, now.Epoch)
+			}
+			cancel()
+		})
+		f(ctx)
+		<-ctx.Done()
+		cancel()
+	}
+}
+
+// awaitReport blocks until the node's report has another epoch, or ctx ends.
+func (n *Node) awaitReport(ctx context.Context, epoch string) {
+	select {
+	case <-n.Changed(epoch):
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,183 @@
+package httpapi
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"math"
+	"net"
+	"net/http"
+	"strconv"
+	"sync"
+
+	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
+)
+
+// streamer is the http.ResponseWriter of an ordinary route. fasthttp sends a response after its
+// handler has returned, so the program's handler has a goroutine of its own. It collects a short
+// response, and passes any other one through a pipe.
+type streamer struct {
+	recorder *recorder
+	starts   chan start     // receives one value: how the response begins
+	pipe     *io.PipeWriter // nil until the response is streamed
+	isTaken  bool           // the handler has hijacked the connection
+}
+
+// start is how a response begins.
+type start struct {
+	message string          // the head, and the whole body unless there is more
+	more    *io.PipeReader  // the rest of the body
+	length  int             // of a body with more; negative if it is not known
+	hijack  chan<- net.Conn // receives the connection
+	failed  bool            // the handler has panicked
+}
+
+// servePlain answers a request to an ordinary route.
+func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) {
+	ctx, cancel := x.Conn().WhileOpen(a.node.Context())
+	body := &requestBody{from: x.Stream()}
+	req = req.WithContext(ctx)
+	req.Body = body
+	w := &streamer{recorder: newRecorder(math.MaxInt), starts: make(chan start, 1)}
+	go func() {
+		hasReturned := false
+		defer func() {
+			if !hasReturned {
+				a.logPanic(req, recover())
+			}
+			w.finish(hasReturned)
+		}()
+		a.routes.mux.ServeHTTP(w, req)
+		hasReturned = true
+	}()
+	var s start
+	select {
+	case s = <-w.starts:
+	case <-a.serving.Done(): // the node has waited long enough for its last responses
+		s.failed = true
+	}
+	body.end(x)
+	if s.hijack != nil {
+		x.Hijack(a.serving, s.hijack, func() {
+			close(s.hijack)
+			cancel()
+		})
+		return
+	}
+	p := response{status: statusOf(s.message), message: s.message, index: a.node.AppliedIndex()}
+	if s.failed {
+		p = a.refuse(errPanic)
+		p.outcome = protocol.OutcomeUnknown
+	}
+	a.respond(x, r, &p)
+	if s.more == nil {
+		cancel()
+		return
+	}
+	stop := context.AfterFunc(ctx, func() { s.more.Close() })
+	first := x.Response.SwapBody(nil)
+	x.Send(s.length, func(out io.Writer) (int64, error) {
+		n, err := out.Write(first)
+		if err != nil {
+			return int64(n), err
+		}
+		rest, err := io.Copy(out, s.more)
+		return int64(n) + rest, err
+	}, func() {
+		stop()
+		s.more.Close()
+		cancel()
+	})
+}
+
+// Header implements http.ResponseWriter.
+func (w *streamer) Header() http.Header { return w.recorder.header }
+
+// WriteHeader implements http.ResponseWriter.
+func (w *streamer) WriteHeader(status int) { w.recorder.WriteHeader(status) }
+
+// Write implements http.ResponseWriter.
+func (w *streamer) Write(p []byte) (int, error) {
+	switch {
+	case w.isTaken:
+		return 0, http.ErrHijacked
+	case w.pipe != nil && len(p) > 0:
+		return w.pipe.Write(p)
+	}
+	n, _ := w.recorder.Write(p[:min(len(p), longBody)]) // it has no limit
+	if len(w.recorder.body) < longBody || len(p) == 0 {
+		return n, nil
+	}
+	w.Flush()
+	rest, err := w.Write(p[n:])
+	return n + rest, err
+}
+
+// Flush implements http.Flusher. After the first call, each Write is sent at once.
+func (w *streamer) Flush() {
+	if w.pipe != nil || w.isTaken {
+		return
+	}
+	s := start{message: string(w.recorder.message()), length: -1}
+	if length, err := strconv.Atoi(w.Header().Get("Content-Length")); err == nil {
+		s.length = length
+	}
+	s.more, w.pipe = io.Pipe()
+	w.starts <- s
+}
+
+// Hijack implements http.Hijacker.
+func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	if w.pipe != nil || w.isTaken {
+		return nil, nil, http.ErrHijacked
+	}
+	w.isTaken = true
+	taken := make(chan net.Conn, 1)
+	w.starts <- start{hijack: taken}
+	c, ok := <-taken
+	if !ok {
+		return nil, nil, net.ErrClosed
+	}
+	return c, bufio.NewReadWriter(bufio.NewReader(c), bufio.NewWriter(c)), nil
+}
+
+// finish ends the response after the handler has returned or panicked.
+func (w *streamer) finish(hasReturned bool) {
+	switch {
+	case w.isTaken:
+	case w.pipe == nil:
+		w.starts <- start{message: string(w.recorder.message()), failed: !hasReturned}
+	case hasReturned:
+		w.pipe.Close()
+	default:
+		w.pipe.CloseWithError(io.ErrUnexpectedEOF) // the client must see that a part is missing
+	}
+}
+
+// requestBody is the body of a request until its response begins, as in package net/http.
+type requestBody struct {
+	mu   sync.Mutex
+	from io.Reader // nil after the end
+}
+
+func (b *requestBody) Read(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.from == nil {
+		return 0, http.ErrBodyReadAfterClose
+	}
+	return b.from.Read(p)
+}
+
+func (*requestBody) Close() error { return nil }
+
+// end returns the body to the server. It interrupts a Read that waits for the client.
+func (b *requestBody) end(x *httpserver.Exchange) {
+	if !b.mu.TryLock() {
+		x.AbortBody()
+		b.mu.Lock()
+	}
+	b.from = nil
+	b.mu.Unlock()
+}

@@ -1,0 +1,217 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// decodeTxn reads the body of POST /kv/txn, and checks the client's rights.
+func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
+	if err := r.needJSON("POST /kv/txn takes application/json"); err != nil {
+		return nil, err
+	}
+	if r.fields[fieldIfMatch] != nil || r.fields[fieldIfNoneMatch] != nil {
+		return nil, fmt.Errorf(`If-Match, If-None-Match: %w: a transaction has its conditions in "if"`, engine.ErrBadInput)
+	}
+	t := new(kv.Txn)
+	err := input.EachField(body, []string{"if", "then"}, func(o *input.Object, name string) error {
+		return o.Elements(name, func() (err error) {
+			if len(t.Checks)+len(t.Changes) > 2*kv.MaxTxnKeys {
+				return fmt.Errorf("%s: %w: at most %d elements", name, engine.ErrTooLarge, kv.MaxTxnKeys)
+			}
+			if name == "if" {
+				return r.decodeCheck(o, t)
+			}
+			return r.decodeChange(o, t)
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	if len(t.Checks)+len(t.Changes) == 0 {
+		return nil, fmt.Errorf(`body: %w: "if" and "then" are empty`, engine.ErrBadInput)
+	}
+	return t, checkOverlaps(t.Changes)
+}
+
+var errCheckForm = fmt.Errorf(`if: %w: each element needs one "key", and either "etag" or "exists"`, engine.ErrBadInput)
+
+func (r *request) decodeCheck(o *input.Object, t *kv.Txn) error {
+	var c kv.Check
+	keys, conditions := 0, 0
+	err := o.Fields("if", []string{"key", "key_base64", "etag", "exists"}, func(o *input.Object, name string) error {
+		if name == "exists" {
+			conditions++
+			exists, err := o.Bool(name)
+			if exists {
+				c.Summary.Count = 1
+			}
+			return err
+		}
+		text, err := o.Value(name)
+		if err != nil {
+			return err
+		}
+		if name != "etag" {
+			keys++
+			c.Range.Key = string(text)
+			return input.CheckKey(text)
+		}
+		conditions++
+		c.Summary.Count = 1
+		c.Summary.Rev, err = strconv.ParseUint(strings.Trim(string(text), `"`), 10, 64)
+		if err != nil || c.Summary.Rev == 0 {
+			return fmt.Errorf(`etag: %w: %q is not the ETag of a key, such as "\"49\""`, engine.ErrBadInput, text)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if keys != 1 || conditions != 1 {
+		return errCheckForm
+	}
+	t.Checks = append(t.Checks, c)
+	return r.token.Check(access.Read, []byte(c.Range.Key))
+}
+
+// changeForm is a kind of element in "then".
+type changeForm struct {
+	kind            kv.ChangeKind
+	needs, optional string // the other fields; "" for none
+}
+
+// changeForms has the kinds by the name of the field that has the key.
+var changeForms = map[string]changeForm{
+	"put":           {kv.ChangePut, "value", ""},
+	"delete":        {kv.ChangeDelete, "", ""},
+	"add":           {kv.ChangeAdd, "by", ""},
+	"delete_prefix": {kv.ChangeDeletePrefix, "", ""},
+}
+
+var changeFields = []string{
+	"put", "delete", "add", "delete_prefix", "value", "by",
+	"put_base64", "delete_base64", "add_base64", "delete_prefix_base64", "value_base64",
+}
+
+var errChangeForm = fmt.Errorf(`then: %w: each element is one of {"put","value"}, {"delete"}, {"add","by"} and {"delete_prefix"}`, engine.ErrBadInput)
+
+func (r *request) decodeChange(o *input.Object, t *kv.Txn) error {
+	var c kv.Change
+	var forms []changeForm
+	others := make(map[string]int)
+	err := o.Fields("then", changeFields, func(o *input.Object, name string) (err error) {
+		plain := strings.TrimSuffix(name, "_base64")
+		if form, isKey := changeForms[plain]; isKey {
+			forms = append(forms, form)
+			c.Key, err = o.Value(name)
+			return err
+		}
+		others[plain]++
+		if plain == "by" {
+			c.Delta, err = o.Int(name)
+		} else {
+			c.Value, err = o.Value(name)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if len(forms) != 1 || !forms[0].matches(others) {
+		return errChangeForm
+	}
+	c.Kind = forms[0].kind
+	t.Changes = append(t.Changes, c)
+	if c.Kind == kv.ChangeAdd { // the response shows the value
+		if err := r.token.Check(access.Read, c.Key); err != nil {
+			return err
+		}
+	}
+	return r.token.Check(access.Write, c.Key)
+}
+
+// matches reports whether an element has the right other fields, each once.
+func (f changeForm) matches(others map[string]int) bool {
+	for name, count := range others {
+		if count > 1 || (name != f.needs && name != f.optional) {
+			return false
+		}
+	}
+	return f.needs == "" || others[f.needs] == 1
+}
+
+// checkOverlaps returns an error if a key is written twice, which is usually a mistake.
+func checkOverlaps(changes []kv.Change) error {
+	isWritten := make(map[string]bool)
+	for _, c := range changes {
+		if c.Kind == kv.ChangeDeletePrefix {
+			continue
+		}
+		if isWritten[string(c.Key)] {
+			return fmt.Errorf("then: %w: the key %.100q is written twice", engine.ErrBadInput, c.Key)
+		}
+		isWritten[string(c.Key)] = true
+	}
+	return nil
+}
+
+// txnResult is the result of one write of a transaction.
+type txnResult struct {
+	ETag    string `json:"etag,omitempty"`
+	Value   string `json:"value,omitempty"`
+	Deleted *int64 `json:"deleted,omitempty"`
+}
+
+// txnResponse returns the status and the body for a transaction that the state machine has decided.
+func txnResponse(t *kv.Txn, res *engine.Result) (int, []byte) {
+	numbers := kv.Numbers(res.Response)
+	if res.Failed {
+		return http.StatusPreconditionFailed, failedChecks(t, numbers)
+	}
+	results := make([]txnResult, len(t.Changes))
+	for i, c := range t.Changes {
+		tag := res.ETag + engine.ETag(i)
+		switch c.Kind {
+		case kv.ChangePut:
+			results[i].ETag = tag.String()
+		case kv.ChangeAdd:
+			results[i] = txnResult{ETag: tag.String(), Value: strconv.FormatInt(numbers[0], 10)}
+			numbers = numbers[1:]
+		case kv.ChangeDeletePrefix:
+			results[i].Deleted = &numbers[0]
+			numbers = numbers[1:]
+		}
+	}
+	body, err := json.Marshal(struct {
+		Results []txnResult `json:"results"`
+	}{results})
+	if err != nil { // plain fields always marshal
+		panic(err)
+	}
+	return http.StatusOK, append(body, '\n')
+}
+
+// failedChecks returns the body of a 412. numbers has the position and the revision of each check.
+func failedChecks(t *kv.Txn, numbers []int64) []byte {
+	b := []byte(`{"error":"precondition_failed","message":"nothing was written, because these checks do not hold","failed":[`)
+	for i := 0; i+1 < len(numbers); i += 2 {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = input.AppendField(append(b, '{'), "key", []byte(t.Checks[numbers[i]].Range.Key))
+		if rev := numbers[i+1]; rev != 0 {
+			b = input.AppendField(append(b, ','), "etag", engine.ETag(rev).AppendTo(nil))
+		}
+		b = append(b, '}')
+	}
+	return append(b, "]}\n"...)
+}

@@ -1,0 +1,153 @@
+package httpapi
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// Limits of a route that runs in a transaction.
+const (
+	maxKeptResponse = 64 << 10
+	txTimeout       = 25 * time.Second
+)
+
+// TxHandler is the handler of a route that runs in a transaction.
+type TxHandler func(*engine.Tx, http.ResponseWriter, *http.Request)
+
+// txWriter passes the transaction through http.ServeMux.
+type txWriter struct {
+	http.ResponseWriter
+	tx *engine.Tx
+}
+
+// ServeHTTP implements http.Handler, for runHandler only.
+func (h TxHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	inner := w.(txWriter)
+	h(inner.tx, inner.ResponseWriter, r)
+}
+
+// unkept is the message of a response with a status from 500 on. The cluster does not keep it, so
+// that a retry can succeed.
+type unkept string
+
+func (unkept) Error() string { return "the handler has failed" }
+
+// serveTx answers a request to a TxHandler.
+func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request) response {
+	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
+	if err != nil {
+		return a.refuse(httpserver.ReadProblem(err, &a.limits))
+	}
+	if !isWhole {
+		_, _ = io.Copy(io.Discard, x.Stream()) // otherwise, a balancer could not tell the outcome
+		return a.refuse(httpserver.BodyTooLarge(protocol.MaxRouteRequest))
+	}
+	body := bytes.Clone(x.Body) // a handler may outlive its request
+	ctx, cancel := context.WithTimeout(a.serving, txTimeout)
+	defer cancel()
+	req = req.WithContext(ctx)
+	if r.route.class == classRead {
+		return a.viewRoute(r, req, body)
+	}
+	id, err := r.identity()
+	if err != nil {
+		return a.refuse(err)
+	}
+	res, err := a.node.Update(ctx, id, a.routes.describe(req, body), func(tx *engine.Tx) (err error) {
+		tx.Response, err = a.runHandler(tx, req, body, maxKeptResponse)
+		if err != nil {
+			return err
+		}
+		switch status := statusOf(string(tx.Response[:3])); {
+		case status >= http.StatusInternalServerError:
+			return unkept(tx.Response)
+		case status >= http.StatusBadRequest:
+			tx.Discard()
+		}
+		return nil
+	})
+	var failure unkept
+	if errors.As(err, &failure) {
+		return response{status: statusOf(string(failure)), message: string(failure), index: a.node.AppliedIndex()}
+	}
+	p := a.written(id.Sequence, nil, &res, err)
+	if err == nil {
+		p.status = statusOf(res.Response)
+		p.message = res.Response
+		p.tag = 0
+	}
+	return p
+}
+
+// viewRoute answers a read.
+func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
+	o, err := r.readOptions()
+	if err != nil {
+		return a.refuse(err)
+	}
+	var message []byte
+	tx, err := a.node.View(req.Context(), o, func(tx *engine.Tx) (err error) {
+		message, err = a.runHandler(tx, req, body, maxAnswerBytes)
+		return err
+	})
+	if err != nil {
+		return a.fail(err, false)
+	}
+	return response{status: statusOf(string(message[:3])), message: string(message), index: tx.Index()}
+}
+
+// describe returns all that two copies of a request have in common. A client whose request differs
+// never gets the kept response.
+func (s *Routes) describe(req *http.Request, body []byte) []byte {
+	b := fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
+	for _, name := range s.userHeaders {
+		b = fmt.Appendf(b, "%q\n", req.Header.Values(name))
+	}
+	return append(b, body...)
+}
+
+// runHandler runs a handler once, and returns its response. The handler has a goroutine of its own,
+// which is left behind with tx if the request's context ends first.
+func (a *api) runHandler(tx *engine.Tx, req *http.Request, body []byte, limit int) ([]byte, error) {
+	w := newRecorder(limit)
+	own := req.Clone(req.Context())
+	own.Body = io.NopCloser(bytes.NewReader(body))
+	returned := make(chan bool, 1)
+	go func() {
+		hasReturned := false
+		defer func() {
+			if !hasReturned {
+				a.logPanic(own, recover())
+			}
+			returned <- hasReturned
+		}()
+		a.routes.mux.ServeHTTP(txWriter{w, tx}, own)
+		hasReturned = true
+	}()
+	select {
+	case hasReturned := <-returned:
+		if !hasReturned {
+			return nil, errPanic
+		}
+	case <-req.Context().Done():
+		return nil, fmt.Errorf("%w: the handler has not returned: %w", engine.ErrNotApplied, context.Cause(req.Context()))
+	}
+	message := w.message()
+	if w.isTooLong || len(w.head)+len(w.body) > limit {
+		return nil, &protocol.Problem{
+			Status: http.StatusInternalServerError, Code: "response_too_large",
+			Message: fmt.Sprintf("the response of the handler has more than %d bytes, and nothing was written: "+
+				"respond with less, or use Handle for this route", limit),
+		}
+	}
+	return message, nil
+}

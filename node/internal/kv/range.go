@@ -1,0 +1,92 @@
+package kv
+
+// Range is one key, or the keys with a prefix.
+type Range struct {
+	Key      string // the key, or the prefix
+	IsPrefix bool
+	Start    string // if IsPrefix: keys that are less are left out
+	Last     string // if IsPrefix: keys that are greater are left out, unless Last is empty
+}
+
+// Summary changes exactly if a key in a range does. Revisions only grow, so a put into the range
+// raises Rev, and deletions alone lower Count. It is the same on all nodes.
+type Summary struct {
+	Count uint64 // number of keys
+	Rev   uint64 // the newest revision among them
+}
+
+func (s *Summary) add(other Summary) {
+	s.Count += other.Count
+	s.Rev = max(s.Rev, other.Rev)
+}
+
+// Summarize returns the summary of a range. Its cost does not depend on the number of keys.
+func (v version) Summarize(r Range) Summary {
+	if !r.IsPrefix {
+		it, found := v.item([]byte(r.Key))
+		return Summary{Count: uint64(boolByte(found)), Rev: it.Rev}
+	}
+	from := max(r.Key, r.Start)
+	to := prefixEnd(r.Key)
+	endsEarlier := r.Last != "" && (to == "" || r.Last < to)
+	if endsEarlier {
+		to = r.Last + "\x00"
+	}
+	isEmpty := to != "" && to <= from
+	if v.root == nil || isEmpty {
+		return Summary{}
+	}
+	return v.root.summarize(from, to)
+}
+
+// prefixEnd returns the least key after all keys with a prefix, or "" if there is none.
+func prefixEnd(prefix string) string {
+	for i := len(prefix) - 1; i >= 0; i-- {
+		if prefix[i] != 0xff {
+			return prefix[:i] + string([]byte{prefix[i] + 1})
+		}
+	}
+	return ""
+}
+
+// summarize returns the summary of the keys in or below p that are not less than from, and less
+// than to. An empty string stands for no bound.
+func (p *page) summarize(from, to string) (s Summary) {
+	switch {
+	case from == "" && to == "":
+		return p.summary
+	case p.isLeaf():
+		first, _ := p.find(from)
+		end := len(p.records)
+		if to != "" {
+			end, _ = p.find(to)
+		}
+		return summaryOf(p.records[first:end], nil)
+	}
+	first := p.childIndex(from)
+	last := len(p.children) - 1
+	if to != "" {
+		last = p.childIndex(to)
+	}
+	if first == last {
+		return p.children[first].summarize(from, to)
+	}
+	s = summaryOf(nil, p.children[first+1:last])
+	s.add(p.children[first].summarize(from, ""))
+	s.add(p.children[last].summarize("", to))
+	return s
+}
+
+// summaryOf returns the summary of children, or that of records if there are none.
+func summaryOf(records []record, children []*page) (s Summary) {
+	for _, child := range children {
+		s.add(child.summary)
+	}
+	if len(children) > 0 {
+		return s
+	}
+	for _, r := range records {
+		s.add(Summary{Count: 1, Rev: r.item().Rev})
+	}
+	return s
+}

@@ -1,0 +1,339 @@
+// Package recovery works on the data directories of nodes that are not running. Restore founds a cluster from a backup, and
+// Survivor recovers the data of a cluster that has lost its majority for good.
+package recovery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/memlimit"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// ErrBadBackup means that the input is not a backup, or that a part is missing or damaged.
+var ErrBadBackup = backup.ErrBad
+
+var errNothing = fmt.Errorf("%w: the reader is nil", ErrBadBackup)
+
+// BackupInfo describes a backup.
+type BackupInfo struct {
+	Cluster string    `json:"cluster"` // the cluster of which the backup was taken
+	Index   uint64    `json:"index"`   // log index of the state
+	Keys    int       `json:"keys"`
+	Time    time.Time `json:"time"`
+	Version string    `json:"version"` // of the node that wrote it
+}
+
+// CopyBackup copies a backup to dst and returns its description. With asJSON, it writes JSON instead: one line that
+// describes the backup, and one for each key. The error wraps ErrBadBackup if the backup is damaged or incomplete.
+//
+// If dst is a file, CopyBackup limits its rate to that of the disk, so that a log on the same disk is not delayed.
+func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
+	if src == nil {
+		return BackupInfo{}, errNothing
+	}
+	if f, ok := dst.(*os.File); ok {
+		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+			dst = disk.Paced(f, func() error { return disk.WriteOut(f) }, time.Sleep)
+		}
+	}
+	if !asJSON {
+		src = io.TeeReader(src, dst)
+	}
+	b, err := backup.Open(src)
+	if err != nil {
+		return BackupInfo{}, err
+	}
+	if asJSON {
+		err = b.WriteJSON(dst)
+	}
+	return BackupInfo{b.Cluster, b.Index, b.Keys, b.Time, b.Version}, b.Finish(err)
+}
+
+// Restore founds a new cluster of one member from a backup, in a directory that has no data, and returns the cluster's
+// id. It uses the node's name and addresses in cfg, and the settings of the directory. Other nodes join with empty
+// directories.
+//
+// The new cluster succeeds the one of which the backup was taken. Once the new member answers at an address of an old
+// member, the old members accept no more writes. Restore therefore returns ErrMemberAnswers while a node runs that has
+// this member in its settings. To try a backup beside the running cluster, use a name and an address that no member has.
+func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string, err error) {
+	if err := input.CheckName(cfg.ID); err != nil {
+		return "", err
+	}
+	attrs := attributesOf(cfg)
+	if attrs.Raft == "" {
+		return "", fmt.Errorf("initial cluster does not name this node, %s, so the other nodes could not find it", cfg.ID)
+	}
+	if from == nil {
+		return "", errNothing
+	}
+	d, err := datadir.Lock(cfg.DataDir)
+	if err != nil {
+		return "", err
+	}
+	defer d.Close()
+	if d.Used() {
+		return "", fmt.Errorf("data directory %s is in use by a node already: use another directory, or empty this one", d.Path)
+	}
+	if other, err := d.ForeignEntry(); err != nil {
+		return "", err
+	} else if other != "" { // for example the directory of dengine-up, which has a subdirectory for each node
+		return "", fmt.Errorf("data directory %s is not empty: %s is in it, which no node created: use another directory", d.Path, other)
+	}
+	memlimit.Apply()
+	m, info, err := backup.ReadState(from)
+	if err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), peer.Timeout(cfg.HeartbeatTimeout))
+	defer cancel()
+	if err := anyAnswers(ctx, cfg.InitialCluster, func(i peer.Introduction) bool { return slices.Contains(i.Names, cfg.ID) }); err != nil {
+		return "", fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; to try the backup beside them, use another name and address", err, cfg.ID)
+	}
+	return beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
+}
+
+// beginNewCluster makes a directory that of the only member of a new cluster. The cluster has the state of m, and succeeds
+// the clusters in after. beginNewCluster returns the cluster's id.
+func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string, after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
+	m.BeginNewCluster(uint64(time.Now().UnixMicro()))
+	return d.BecomeNewCluster(attrs.Name, store, after, func(next *datadir.Dir) error {
+		if _, err := peer.OpenStarts(next.File(peer.StartsFile), datadir.RandomID()); err != nil {
+			return err
+		}
+		s, err := openStopped(next, log, func(error) {})
+		if err != nil {
+			return err
+		}
+		self := membership.Server{ID: next.Identity().Member, Attributes: attrs, Voter: true}
+		return errors.Join(begin(s, m, self), s.Close())
+	})
+}
+
+// begin writes a snapshot of the state into an empty store. self is the only member in the snapshot's configuration.
+func begin(s *storage.Store, m *kv.Machine, self membership.Server) error {
+	if err := s.SetTerm(m.Term()); err != nil {
+		return err
+	}
+	members := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Address())}}}
+	_, trans := raft.NewInmemTransport("") // only encodes the members in a field that is no longer read
+	sink, err := s.Snapshots.Create(raft.SnapshotVersionMax, m.Index(), m.Term(), members, m.Index(), trans)
+	if err != nil {
+		return err
+	}
+	if _, err := m.View().WriteTo(sink); err != nil { // without a rate limit, since no node is running here
+		return errors.Join(err, sink.Cancel())
+	}
+	return sink.Close()
+}
+
+// openStopped opens the store of a node that is not running.
+func openStopped(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.Store, error) {
+	return storage.Open(storage.Config{
+		Dir: d, Logger: replica.NewRaftLogger(log), Failed: failed,
+		Timeout: time.Hour, Unstuck: func(time.Duration, string) {},
+	})
+}
+
+// attributesOf returns a node's attributes according to its settings. If the initial cluster does not list the node, the
+// Raft address is the one that it listens on.
+func attributesOf(c engine.Config) membership.Attributes {
+	m, listed := c.Member(c.ID)
+	if !listed {
+		m.Raft = c.RaftListen
+	}
+	return membership.Attributes{Name: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
+}
+
+// Survivor is the locked data directory of a stopped member whose cluster has lost its majority for good.
+type Survivor struct {
+	Name    string
+	Cluster string
+	// Index and Term are those of the last entry in the log. Later entries are lost, even if they were acknowledged.
+	Index, Term uint64
+	Time        time.Time // when the leader logged the last entry; zero if unknown
+	Keys        int
+	GivenUp     []engine.Member // the other members, which recovery gives up
+
+	cfg     engine.Config
+	log     *zap.Logger
+	dir     *datadir.Dir
+	machine *kv.Machine
+	members membership.Configuration
+	closed  bool
+}
+
+// OpenSurvivor locks and reads the data directory of a stopped member. From cfg, it uses the directory, the node's name, the
+// log store, the addresses of the initial cluster and the RPC timeout.
+//
+// It applies every entry of the log. The last entries may never have been committed, but only the lost majority knew which
+// ones were. Dropping them could lose an acknowledged write.
+func OpenSurvivor(cfg engine.Config, log *zap.Logger) (s *Survivor, err error) {
+	if _, err := os.Stat(cfg.DataDir); err != nil { // datadir.Lock would create the directory
+		return nil, fmt.Errorf("open the data directory: %w", err)
+	}
+	d, err := datadir.Lock(cfg.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	s = &Survivor{cfg: cfg, log: cmp.Or(log, zap.NewNop()), dir: d}
+	if err := s.open(); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	return s, nil
+}
+
+func (s *Survivor) open() error {
+	d := s.dir
+	if !d.Used() {
+		return fmt.Errorf("%s is not the data directory of a node", d.Path)
+	}
+	if err := d.Identify(s.cfg.ID, string(s.cfg.LogStore)); err != nil {
+		return err
+	}
+	own := d.Identity()
+	if !own.Joined {
+		return fmt.Errorf("data directory %s is of a node that never joined a cluster: there is nothing to recover", d.Path)
+	}
+	s.Name, s.Cluster = own.Name, own.Cluster
+	if err := s.read(); err != nil {
+		return err
+	}
+	for _, m := range s.members {
+		if m.ID != own.Member {
+			s.GivenUp = append(s.GivenUp, engine.Member{ID: m.Name, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health})
+		}
+	}
+	return nil
+}
+
+// read applies the newest snapshot and all log entries after it.
+func (s *Survivor) read() error {
+	memlimit.Apply()
+	var failed error
+	store, err := openStopped(s.dir, s.log, func(err error) { failed = err })
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+	state := fsm.New(func(err error) { failed = err })
+	list, err := store.Snapshots.List()
+	if err != nil {
+		return err
+	}
+	if len(list) > 0 {
+		s.Index, s.Term = list[0].Index, list[0].Term
+		s.members = replica.ServersOf(list[0].Configuration)
+	}
+	if err := store.Load(state.Restore, func(*raft.Log) {}); err != nil {
+		return err
+	}
+	last, err := store.LastIndex()
+	for index := s.Index + 1; err == nil && failed == nil && index <= last; index++ {
+		var l raft.Log
+		if err = store.GetLog(index, &l); err != nil {
+			break
+		}
+		switch l.Type {
+		case raft.LogConfiguration:
+			s.members = replica.ServersOf(raft.DecodeConfiguration(l.Data))
+		case raft.LogCommand:
+			state.Apply(&l)
+		}
+		s.Index, s.Term, s.Time = l.Index, l.Term, l.AppendedAt
+	}
+	s.machine = state.Machine
+	s.machine.Advance(s.Index, s.Term)
+	s.Keys = s.machine.Len()
+	return errors.Join(err, failed)
+}
+
+// Reachable returns an error that names the nodes with data that answer at the addresses of the old cluster's members. They are
+// members themselves, or another survivor was recovered before. It tries the addresses in the log and in the settings. The
+// error wraps ErrMemberAnswers.
+func (s *Survivor) Reachable(ctx context.Context) error {
+	if err := input.CheckContext(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, peer.Timeout(s.cfg.HeartbeatTimeout))
+	defer cancel()
+	return anyAnswers(ctx, append(slices.Clone(s.GivenUp), s.cfg.InitialCluster...), func(peer.Introduction) bool { return true })
+}
+
+// anyAnswers asks the nodes at the addresses of members which member they are. It returns an error that names those that have
+// data and for which is returns true.
+func anyAnswers(ctx context.Context, members []engine.Member, is func(peer.Introduction) bool) error {
+	addrs := make(map[string]bool)
+	for _, m := range members {
+		addrs[m.Raft] = true
+	}
+	delete(addrs, "") // the address of some members is unknown
+	var mu sync.Mutex
+	var found []error
+	var wg sync.WaitGroup
+	for addr := range addrs {
+		wg.Go(func() {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			if err != nil {
+				return
+			}
+			if i, err := peer.InquireOver(ctx, conn, peer.Inquiry{}); err == nil && i.Cluster != "" && is(i) {
+				mu.Lock()
+				defer mu.Unlock()
+				found = append(found, fmt.Errorf("%w: %s answers at %s, with data of cluster %s", ErrMemberAnswers, i.Name, addr, i.Cluster))
+			}
+		})
+	}
+	wg.Wait()
+	return errors.Join(found...)
+}
+
+// ErrMemberAnswers means that a node with data is running at the address of an old member, so a new cluster must not replace
+// the old one.
+var ErrMemberAnswers = errors.New("a member of the old cluster or of its successor still runs")
+
+// Recover founds a new cluster with the survivor's data, whose only member is this data directory. It returns the
+// cluster's id. Old members that return later cannot join the new cluster with their old data. If one of them is still
+// running, Recover returns an error that wraps ErrMemberAnswers.
+func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {
+	if s.closed { // another process may use the directory now
+		return "", fmt.Errorf("data directory %s was closed: open it again", s.dir.Path)
+	}
+	if err := s.Reachable(ctx); err != nil {
+		return "", err
+	}
+	attrs := attributesOf(s.cfg)
+	if own, listed := s.members.Find(s.dir.Identity().Member); listed {
+		attrs = own.Attributes
+	}
+	attrs.Name = s.Name
+	own := s.dir.Identity()
+	return beginNewCluster(s.dir, s.machine, attrs, own.LogStore, own.Lineage(), s.log)
+}
+
+// Close unlocks the directory.
+func (s *Survivor) Close() error {
+	s.closed = true
+	return s.dir.Close()
+}

@@ -1,0 +1,93 @@
+package node
+
+import (
+	"context"
+	"iter"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// An error of a transaction is that of its function, or wraps ErrNotApplied or ErrUnknown.
+var (
+	// ErrNotYet makes Update and View wait if their function returns it. The function runs again
+	// when something that it has read changes, for example when a job arrives.
+	ErrNotYet = engine.ErrNotYet
+	// ErrNotApplied means that nothing was written. The message gives the cause.
+	ErrNotApplied = engine.ErrNotApplied
+	// ErrUnknown means that the writes may still happen: the context has ended during the commit, or
+	// this node has stopped or lost its cluster.
+	ErrUnknown = engine.ErrUnknown
+)
+
+// Update runs f and commits its writes together and once, on any node, also if the leader changes.
+// If f returns an error, nothing is written. If others have changed what f has read, f runs again,
+// so it must change nothing but tx. All transactions are strictly serializable.
+//
+// Update waits until the node has found its cluster. Afterwards, it gives up after 10 s without a
+// leader, or after 10 s of conflicts.
+func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
+	if err := n.engine.AwaitStart(ctx); err != nil {
+		return err
+	}
+	_, err := n.engine.Update(ctx, engine.Identity{}, nil, wrap(f))
+	return err
+}
+
+// View runs f on one state that has all writes that were acknowledged before. It waits as Update does.
+func (n *Node) View(ctx context.Context, f func(*Tx) error) error {
+	if err := n.engine.AwaitStart(ctx); err != nil {
+		return err
+	}
+	return n.engine.Watch(ctx, true, wrap(f))
+}
+
+// ViewLocal runs f on this node's state, which may be old. It needs no other node, but fails until
+// the node has caught up once after its start. It does not wait after ErrNotYet.
+func (n *Node) ViewLocal(f func(*Tx) error) error { return n.engine.ViewLocal(wrap(f)) }
+
+// Watch runs f as View does, and again whenever something that f has read changes. f sees the newest
+// state, and not each one in between. Watch returns when ctx ends, the node stops, or f returns
+// another error than ErrNotYet.
+func (n *Node) Watch(ctx context.Context, f func(*Tx) error) error {
+	return n.engine.Watch(ctx, false, wrap(f))
+}
+
+func wrap(f func(*Tx) error) func(*engine.Tx) error {
+	return func(tx *engine.Tx) error { return f(&Tx{tx}) }
+}
+
+// Tx is one run of a transaction. It reads one state, and sees its own writes. One goroutine at a
+// time may use it, until the function of the transaction returns.
+//
+// A key has 1 to 4,096 bytes. An Update may read 10,000 keys or ranges, and write 10,000 keys. Its
+// keys may have 1 MiB in total, and its values max-value-bytes. If a write exceeds a limit, or is made
+// in a View, the transaction fails with ErrNotApplied.
+type Tx struct{ tx *engine.Tx }
+
+// Get returns the value of a key.
+func (tx *Tx) Get(key string) (value string, found bool) { return tx.tx.Get(key) }
+
+// Scan returns the keys that begin with prefix and are not less than start, with their values, in
+// byte order. Only the part before a break counts as read. The loop may write.
+func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] { return tx.tx.Scan(prefix, start) }
+
+// Put stores a value.
+func (tx *Tx) Put(key, value string) {
+	tx.tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte(key), Value: []byte(value)})
+}
+
+// Add adds to a decimal value without reading it, so it causes no conflict. A missing key counts as
+// 0. If the value is no number, or the sum overflows, the transaction fails with ErrNotApplied, and
+// the client of a route gets 409.
+func (tx *Tx) Add(key string, n int64) {
+	tx.tx.Change(kv.Change{Kind: kv.ChangeAdd, Key: []byte(key), Delta: n})
+}
+
+// Delete removes a key, if it exists.
+func (tx *Tx) Delete(key string) { tx.tx.Change(kv.Change{Kind: kv.ChangeDelete, Key: []byte(key)}) }
+
+// DeletePrefix removes all keys that begin with prefix. They count as written.
+func (tx *Tx) DeletePrefix(prefix string) {
+	tx.tx.Change(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(prefix)})
+}
