@@ -25,7 +25,7 @@ down: build ## stop what "make up" started in another terminal
 
 # Packages with the slowest tests. They are tested first, so that no processor is idle at the end. Most of these tests wait more
 # than they compute, so four run at the same time.
-SLOWEST := ./lb ./node ./node/httpapi ./node/internal/disk/storage
+SLOWEST := ./lb ./node/internal/engine ./node/internal/httpapi ./node/internal/disk/storage
 
 # Tests in these packages that run without the race detector. Some count memory allocations, and the detector also allocates. Others
 # process many megabytes, and the detector watches each byte, which takes ten times as long.

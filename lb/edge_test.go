@@ -155,7 +155,7 @@ func TestRequestHeaders(t *testing.T) {
 	got := raw(t, p.Addr(), "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\nConnection: close, X-Secret, content-length, Host\r\n"+
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nX-Secret: 1\r\nKeep-Alive: 1\r\nProxy-Connection: x\r\nProxy-Authorization: x\r\nTE: trailers\r\nTrailer: X\r\n"+
 		"Upgrade: x\r\nExpect: 100-continue\r\nX-Forwarded-For: 6.6.6.6\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: evil\r\nX-Real-IP: 6.6.6.6\r\nForwarded: for=6.6.6.6\r\n"+
-		"Via: 1.0 other\r\nX-Request-Id: mine\r\nDengine-Session: s\r\nDengine-Sequence: 1\r\nDengine-Acked: 1\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\nContent-Length: 3\r\n\r\nabc")
+		"Via: 1.0 other\r\nX-Request-Id: mine\r\nDengine-Session: s\r\nDengine-Sequence: 1\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\nContent-Length: 3\r\n\r\nabc")
 	if !strings.HasSuffix(got, "\r\n\r\nok") {
 		t.Fatalf("got %q", got)
 	}

@@ -172,7 +172,7 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 // improper returns what is wrong with the head of a forwarded request, or "".
 func improper(h http.Header) string {
 	for _, name := range []string{
-		"Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Expect", "Http2-Settings", "Dengine-Session", "Dengine-Sequence", "Dengine-Acked",
+		"Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Expect", "Http2-Settings", "Dengine-Session", "Dengine-Sequence",
 	} {
 		if h.Get(name) != "" {
 			return name

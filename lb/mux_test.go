@@ -280,7 +280,7 @@ func TestClientsAreNotBalancers(t *testing.T) {
 func TestClientLeavesDuringAMuxedWrite(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
-	k.window = 4
+	k.slots = 4
 	release := make(chan struct{})
 	k.fail(k.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
 		if strings.HasPrefix(string(ctx.Path()), "/kv/slow") {
@@ -291,7 +291,6 @@ func TestClientLeavesDuringAMuxedWrite(t *testing.T) {
 	cfg := config(k.nodes...)
 	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
-	k.locked(func() { k.refuse = true }) // no further session
 	eventually(t, "muxes", p.HasMuxes)
 	leavers := []net.Conn{dial(t, p.Addr()), dial(t, p.Addr()), dial(t, p.Addr())}
 	for i, c := range leavers {
@@ -314,7 +313,7 @@ func TestClientLeavesDuringAMuxedWrite(t *testing.T) {
 	close(release)
 	eventually(t, "their numbers to be free", func() bool { return p.Status().Session.InFlight == 0 })
 	c := client(t)
-	for i := range 20 { // many more than the size of the window
+	for i := range 20 { // many more than there are slots
 		if r := do(t, c, "PUT", p.url(fmt.Sprint("/kv/after", i)), "x"); r.status != 200 {
 			t.Fatalf("%+v", r)
 		}

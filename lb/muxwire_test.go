@@ -43,7 +43,7 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 			}
 			answer := fine(req)
 			if req.URL.Path == "/dengine/session" {
-				body := `{"session":"00000000000000000000000000000001","window":1024,"timeout_ms":600000}`
+				body := `{"session":"00000000000000000000000000000001","slots":1024,"timeout_ms":600000}`
 				answer = fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
 			}
 			if _, err := c.Write([]byte(answer)); err != nil {

@@ -382,7 +382,7 @@ func TestHalfClosedClientInDoubtGetsTheOutcome(t *testing.T) {
 func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
-	k.locked(func() { k.window = 4 }) // small, so that writes have to wait for numbers
+	k.locked(func() { k.slots = 4 }) // small, so that writes have to wait for numbers
 	p := k.start(t, config(k.nodes...))
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
@@ -460,7 +460,6 @@ func TestLostWriteIsSentAgain(t *testing.T) {
 	cfg := config(k.nodes...)
 	cfg.BackendTimeout, cfg.HoldTimeout = 9*time.Second, 3*time.Second // the same ratio as the defaults, 30 s and 10 s
 	p := k.start(t, cfg)
-	k.locked(func() { k.refuse = true }) // no further session: all writes share one window
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) })
 	var hung atomic.Int64

@@ -18,7 +18,7 @@ func TestWritesAreNumbered(t *testing.T) {
 	p := k.start(t, config(k.nodes...))
 	c := client(t)
 	// The balancer replaces the identity that a client sends.
-	r := do(t, c, "PUT", p.url("/kv/a"), "x", "Dengine-Session", strings.Repeat("0", 32), "Dengine-Sequence", "7", "Dengine-Acked", "3")
+	r := do(t, c, "PUT", p.url("/kv/a"), "x", "Dengine-Session", strings.Repeat("0", 32), "Dengine-Sequence", "7")
 	if r.status != 200 || r.body != "/kv/a" {
 		t.Fatalf("got %+v", r)
 	}
@@ -30,7 +30,7 @@ func TestWritesAreNumbered(t *testing.T) {
 	do(t, c, "PUT", p.url("/kv/b"), strings.Repeat("x", 100_000))
 	do(t, c, "DELETE", p.url("/kv/c"), "")
 	k.locked(func() {
-		for path, want := range map[string]string{"/kv/a": " 1", "/kv/b": " 2", "/kv/c": " 3"} {
+		for path, want := range map[string]string{"/kv/a": " 1", "/kv/b": " 1025", "/kv/c": " 2049"} {
 			if k.numbers[path][k.opened[0]+want] != 1 {
 				t.Errorf("%s arrived under %v", path, k.numbers[path])
 			}
@@ -53,8 +53,8 @@ func TestClientsHaveNoSessions(t *testing.T) {
 		}
 	}
 	k.locked(func() {
-		if len(k.closed) != 0 || len(k.opened) != 1 || len(k.renewals) != 0 {
-			t.Errorf("opened %d, closed %d, renewed %d", len(k.opened), len(k.closed), len(k.renewals))
+		if len(k.closed) != 0 || len(k.opened) != 1 || len(k.renewed) != 0 {
+			t.Errorf("opened %d, closed %d, renewed %d", len(k.opened), len(k.closed), len(k.renewed))
 		}
 	})
 }
@@ -66,7 +66,7 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	p := k.start(t, config(k.nodes...))
 	do(t, client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "renewals", func() (done bool) {
-		k.locked(func() { done = len(k.renewals) >= 3 && k.renewals[len(k.renewals)-1] == 1 })
+		k.locked(func() { done = k.renewed[k.opened[len(k.opened)-1]] >= 3 })
 		return done
 	})
 	p.stop()
@@ -236,10 +236,10 @@ func TestSessionExpires(t *testing.T) {
 }
 
 // A write waits for a free number, and is not sent meanwhile.
-func TestWindowIsFull(t *testing.T) {
+func TestSlotsAreInUse(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
-	k.locked(func() { k.window = 2 })
+	k.locked(func() { k.slots = 2 })
 	cfg := config(k.nodes...)
 	hold := func(p *proxy, d time.Duration) {
 		t.Helper()
@@ -250,8 +250,6 @@ func TestWindowIsFull(t *testing.T) {
 	}
 	cfg.ConnectTimeout = 200 * time.Millisecond // only the third write may reach its timeout
 	p := k.start(t, cfg)
-	k.locked(func() { k.refuse = true }) // no further session
-	began := time.Now()
 	release := make(chan struct{})
 	k.fail(k.nodes[0], fault{after: func(*fasthttp.RequestCtx) bool { <-release; return true }})
 	first, second := async(client(t), "PUT", p.url("/kv/1"), "x"), async(client(t), "PUT", p.url("/kv/2"), "x")
@@ -283,123 +281,13 @@ func TestWindowIsFull(t *testing.T) {
 	if s := p.Status().Session; s.InFlight != 0 {
 		t.Errorf("%d numbers are in use", s.InFlight)
 	}
-	k.locked(func() {
-		if most := 1 + int(time.Since(began)/(5*time.Second)); k.refused > most || k.refused == 0 {
-			t.Errorf("another session was refused %d times, want 1 to %d", k.refused, most)
-		}
-	})
 }
 
-// If the numbers of a session run out, the balancer opens another one. The loss of one session does not affect the others, and
-// all numbers are freed.
-func TestNumbersRunOut(t *testing.T) {
-	t.Parallel()
-	k := startKeepers(t)
-	k.locked(func() { k.window = 2 })
-	p := k.start(t, config(k.nodes...))
-	release := make(chan struct{})
-	k.fail(k.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
-		if strings.HasPrefix(string(ctx.Path()), "/kv/slow") {
-			<-release
-		}
-		return false
-	}})
-	var slow []<-chan reply
-	for i := range 7 { // the numbers of three sessions, and one of a fourth
-		slow = append(slow, async(client(t), "PUT", p.url(fmt.Sprint("/kv/slow", i)), "x"))
-	}
-	eventually(t, "all to be in flight", func() bool { return p.Status().Session.InFlight == 7 })
-	put := func(path string) {
-		t.Helper()
-		if r := do(t, client(t), "PUT", p.url(path), "x"); r.status != 200 {
-			t.Fatalf("%s: %+v", path, r)
-		}
-	}
-	put("/kv/a")
-	k.locked(func() {
-		k.refuse = true // no further session
-		for id := range k.sessions {
-			if k.numbers["/kv/a"][id+" 2"] == 1 {
-				delete(k.sessions, id)
-				return
-			}
-		}
-		t.Errorf("of %d sessions none has a second number for it: %v", len(k.opened), k.numbers["/kv/a"])
-	})
-	close(release)
-	answered := 0
-	for _, ch := range slow {
-		if r := await(t, ch); r.status == 200 {
-			answered++
-		}
-	}
-	k.locked(func() {
-		executed := 0
-		for i := range slow {
-			executed += k.executed[fmt.Sprint("/kv/slow", i)]
-		}
-		if executed != 7 || answered != 7 { // the write of the lost session continued in another one
-			t.Errorf("of 7 writes %d were answered, and %d executed", answered, executed)
-		}
-	})
-	put("/kv/b")
-	if s := p.Status().Session; s.State != "open" || s.Open != 3 || s.InFlight != 0 {
-		t.Errorf("%+v", s)
-	}
-	p.stop()
-	p.ended(t)
-	eventually(t, "the others to be closed", func() (done bool) {
-		k.locked(func() { done = len(k.closed) == 3 })
-		return done
-	})
-}
-
-// All sessions are renewed, and no more are opened than necessary. If all are lost, one new session replaces them.
-func TestSessionsAreKept(t *testing.T) {
-	t.Parallel()
-	k := startKeepers(t)
-	k.locked(func() { k.window, k.timeout = 1, 90 })
-	p := k.start(t, config(k.nodes...))
-	release := make(chan struct{})
-	k.fail(k.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool { <-release; return false }})
-	first, second := async(client(t), "PUT", p.url("/kv/1"), "x"), async(client(t), "PUT", p.url("/kv/2"), "x")
-	eventually(t, "both to be in flight", func() bool { return p.Status().Session.InFlight == 2 })
-	eventually(t, "renewals of both sessions", func() (done bool) {
-		k.locked(func() { // after a slow opening, there may be an unused session, which is not renewed
-			often := 0
-			for _, times := range k.renewed {
-				often += min(times/3, 1)
-			}
-			done = often == 2
-		})
-		return done
-	})
-	close(release)
-	for _, ch := range []<-chan reply{first, second} {
-		if r := await(t, ch); r.status != 200 {
-			t.Errorf("got %+v", r)
-		}
-	}
-	if open := p.Status().Session.Open; open != 2 {
-		t.Errorf("%d sessions for two numbers", open)
-	}
-	before := 0
-	k.locked(func() { before = len(k.opened); clear(k.sessions) })
-	eventually(t, "one session instead of two", func() (done bool) {
-		k.locked(func() { done = len(k.opened) > before })
-		s := p.Status().Session
-		return done && s.State == "open" && s.Open == 1
-	})
-	if r := do(t, client(t), "PUT", p.url("/kv/3"), "x"); r.status != 200 {
-		t.Errorf("got %+v", r)
-	}
-}
-
-// A write that is rejected for the moment waits without its number. Otherwise, it would block the window.
+// A write that is rejected for the moment waits without its number. Otherwise, such writes could use up the slots.
 func TestRefusedWriteFreesItsNumber(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
-	k.locked(func() { k.window = 8 })
+	k.locked(func() { k.slots = 1 })
 	p := k.start(t, config(k.nodes...))
 	var refused atomic.Int64
 	var open atomic.Bool

@@ -21,11 +21,10 @@ type keepers struct {
 	sessions map[string]*kept
 	opened   []string // ids, in order
 	closed   []string
-	renewals []uint64       // the acknowledged number of each renewal
 	renewed  map[string]int // number of renewals, by id
 	refuse   bool           // open no session
 	refused  int
-	window   uint64
+	slots    uint64
 	timeout  int // ms
 	executed map[string]int
 	arrived  map[string]int            // attempts that reached a node, by path
@@ -37,8 +36,8 @@ type keepers struct {
 
 // kept is a session.
 type kept struct {
-	acked   uint64
-	answers map[uint64]string
+	newest  map[uint64]uint64 // number, by slot
+	answers map[uint64]string // by number
 }
 
 // fault is what goes wrong at a leader when a write arrives. The functions return true if they have answered the write.
@@ -50,7 +49,7 @@ type fault struct {
 // startKeepers starts three nodes. The first one leads in term 2.
 func startKeepers(t testing.TB) *keepers {
 	k := &keepers{
-		nodes: cluster(t), window: 1024, timeout: 60_000,
+		nodes: cluster(t), slots: 1024, timeout: 60_000,
 		sessions: make(map[string]*kept), renewed: make(map[string]int), executed: make(map[string]int), arrived: make(map[string]int),
 		numbers: make(map[string]map[string]int), plain: make(map[string]int), faults: make(map[string]fault),
 	}
@@ -172,8 +171,8 @@ func (k *keepers) serveSession(ctx *fasthttp.RequestCtx) {
 		problem(ctx, 503, "identities_full", "not-applied")
 	case ctx.IsPost() && id == "new":
 		id = fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
-		k.opened, k.sessions[id] = append(k.opened, id), &kept{answers: make(map[uint64]string)}
-		body, err := json.Marshal(map[string]any{"session": id, "window": k.window, "timeout_ms": k.timeout})
+		k.opened, k.sessions[id] = append(k.opened, id), &kept{newest: make(map[uint64]uint64), answers: make(map[uint64]string)}
+		body, err := json.Marshal(map[string]any{"session": id, "slots": k.slots, "timeout_ms": k.timeout})
 		if err != nil {
 			panic(err)
 		}
@@ -184,28 +183,12 @@ func (k *keepers) serveSession(ctx *fasthttp.RequestCtx) {
 		problem(ctx, 409, "session_unknown", "unknown")
 	case ctx.IsPut():
 		k.renewed[id]++
-		k.renewals = append(k.renewals, k.acknowledge(ctx, k.sessions[id]))
 		ctx.SetBodyString("{}")
 	default:
 		delete(k.sessions, id)
 		k.closed = append(k.closed, id)
 		ctx.SetBodyString("{}")
 	}
-}
-
-// acknowledge forgets the responses that the balancer has acknowledged. The lock is held.
-func (k *keepers) acknowledge(ctx *fasthttp.RequestCtx, s *kept) uint64 {
-	acked, err := strconv.ParseUint(string(ctx.Request.Header.Peek("Dengine-Acked")), 10, 64)
-	if err != nil {
-		panic(err) // the balancer always sends the header
-	}
-	s.acked = max(s.acked, acked)
-	for n := range s.answers {
-		if n <= s.acked {
-			delete(s.answers, n)
-		}
-	}
-	return acked
 }
 
 // apply executes a write, like the state machine of a node.
@@ -233,15 +216,12 @@ func (k *keepers) apply(ctx *fasthttp.RequestCtx, path string) {
 	if err != nil {
 		panic(err)
 	}
-	k.acknowledge(ctx, s)
+	s.newest[n%k.slots] = max(n, s.newest[n%k.slots])
 	ctx.Response.Header.Set("Dengine-Sequence", sequence)
 	answer, repeated := s.answers[n]
 	switch {
-	case n <= s.acked:
+	case n < s.newest[n%k.slots]:
 		problem(ctx, 409, "sequence_answered", "unknown")
-		return
-	case n > s.acked+k.window:
-		problem(ctx, 409, "sequence_beyond_window", "not-applied")
 		return
 	case !repeated:
 		answer = path

@@ -6,6 +6,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/txn"
 )
 
 // An error of a transaction is that of its function, or wraps ErrNotApplied or ErrUnknown.
@@ -53,8 +54,8 @@ func (n *Node) Watch(ctx context.Context, f func(*Tx) error) error {
 	return n.engine.Watch(ctx, false, wrap(f))
 }
 
-func wrap(f func(*Tx) error) func(*engine.Tx) error {
-	return func(tx *engine.Tx) error { return f(&Tx{tx}) }
+func wrap(f func(*Tx) error) func(*txn.Tx) error {
+	return func(tx *txn.Tx) error { return f(&Tx{tx}) }
 }
 
 // Tx is one run of a transaction. It reads one state, and sees its own writes. One goroutine at a
@@ -63,7 +64,7 @@ func wrap(f func(*Tx) error) func(*engine.Tx) error {
 // A key has 1 to 4,096 bytes. An Update may read 10,000 keys or ranges, and write 10,000 keys. Its
 // keys may have 1 MiB in total, and its values max-value-bytes. If a write exceeds a limit, or is made
 // in a View, the transaction fails with ErrNotApplied.
-type Tx struct{ tx *engine.Tx }
+type Tx struct{ tx *txn.Tx }
 
 // Get returns the value of a key.
 func (tx *Tx) Get(key string) (value string, found bool) { return tx.tx.Get(key) }

@@ -139,7 +139,7 @@ func TestInvalidFiles(t *testing.T) {
 		"- - read:\n- - write:":              "line 2 has the same hash as line 1",
 		"a SECRET(a) read:\nb SECRET(a)":     "line 2 has the same hash as line 1",
 		"a/b SECRET(a) read:":                `line 1: name "a/b": want 1 to 64`,
-		"a SECRET(a) read":                   `line 1: a has the right "read": want read:PREFIX, write:PREFIX, admin or session`,
+		"a SECRET(a) read":                   `line 1: a has the right "read": want read:PREFIX, write:PREFIX, route:/PATH, admin or session`,
 		"a SECRET(a) admin:x":                `line 1: a has the right "admin:x"`,
 		"a SECRET(a) 2027-01-01 read:":       `line 1: a has the right "2027-01-01": want`,
 		"a SECRET(a) read: 2027-02-30":       `line 1: a has the right "2027-02-30": want`,

@@ -13,7 +13,6 @@ import (
 
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/noretry"
-	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -26,7 +25,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	w := startLoad(c, c.Front, 0)
 	n3 := c.Nodes[2]
 	heal := n3.Fault("clock -12h")
-	awaitStatus(c, n3, "to have the wrong time", func(s node.Status) bool { return time.Since(s.Now) > 11*time.Hour })
+	awaitStatus(c, n3, "to have the wrong time", func(s nodeStatus) bool { return time.Since(s.Now) > 11*time.Hour })
 	for _, p := range []*harness.Process{c.Nodes[0], n3} {
 		issue(c, time.Now(), p != n3)    // first with a new CA, which signs the next certificates
 		if code := p.Stop(); code != 0 { // its next connections are checked with the new files
@@ -77,7 +76,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	const lifetime = 365 * 24 * time.Hour
 	expires := time.Now().Add(6 * time.Second)
 	issue(c, expires.Add(-lifetime), false)
-	awaitStatus(c, n1, "to warn before its certificate expires", func(s node.Status) bool {
+	awaitStatus(c, n1, "to warn before its certificate expires", func(s nodeStatus) bool {
 		return strings.Contains(fmt.Sprint(s.Warnings), "node.crt is valid until "+expires.UTC().Format(time.RFC3339))
 	})
 	harness.Eventually(t, "the certificates to expire", func() error {

@@ -9,20 +9,32 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 )
 
 // patient has settings that keep the leader on a busy machine.
 var patient = []string{"--heartbeat-timeout", "2s"}
 
+// nodeStatus has the fields of a node's /status that tests read.
+type nodeStatus struct {
+	healthcheck.Report
+	Now      time.Time
+	Warnings []string
+	Disk     struct {
+		Stuck  bool
+		Stalls int
+	}
+	Log struct{ Last uint64 }
+}
+
 // awaitStatus waits until the status of a node meets a condition.
-func awaitStatus(c *harness.Cluster, p *harness.Process, what string, is func(node.Status) bool) {
+func awaitStatus(c *harness.Cluster, p *harness.Process, what string, is func(nodeStatus) bool) {
 	c.T.Helper()
 	harness.Eventually(c.T, p.Name+" "+what, func() error {
-		var s node.Status
+		var s nodeStatus
 		if err := c.Ask(p, healthcheck.PathStatus, harness.Patience, &s); err != nil || !is(s) {
 			return fmt.Errorf("%+v, %w", s, err)
 		}
@@ -39,7 +51,7 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	w.progress(200)
 	follower := c.Followers()[0]
 	follower.Fault("hang")
-	awaitStatus(c, follower, "to report that its disk hangs", func(s node.Status) bool { return s.Disk.Stuck })
+	awaitStatus(c, follower, "to report that its disk hangs", func(s nodeStatus) bool { return s.Disk.Stuck })
 	w.progress(200)
 	follower.HealFaults()
 	c.WaitReady()
@@ -51,7 +63,7 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	term := roleOf(c, old).Term
 	old.Fault("hang")
 	nextPrimary(c, old, term)
-	awaitStatus(c, old, "to report that its disk hangs", func(s node.Status) bool {
+	awaitStatus(c, old, "to report that its disk hangs", func(s nodeStatus) bool {
 		return !s.Primary && s.Disk.Stuck && strings.Contains(s.Reason, "the disk does not answer")
 	})
 	if a := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v"); a.Status != http.StatusServiceUnavailable || a.Header.Get("Dengine-Outcome") != "not-applied" {
@@ -62,7 +74,7 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	}
 	w.progress(200)
 	old.HealFaults()
-	awaitStatus(c, old, "to follow", func(s node.Status) bool {
+	awaitStatus(c, old, "to follow", func(s nodeStatus) bool {
 		return s.Role == healthcheck.RoleFollower && s.Term > term && s.Leader.ID != "" && !s.Disk.Stuck && s.Disk.Stalls > 0
 	})
 	c.WaitReady()

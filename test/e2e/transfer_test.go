@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -26,7 +25,7 @@ func TestStopWithoutMajority(t *testing.T) {
 		}
 		wrote <- a
 	}()
-	awaitStatus(c, leader, "to have the write in its log", func(s node.Status) bool { return s.Log.Last > s.Commit })
+	awaitStatus(c, leader, "to have the write in its log", func(s nodeStatus) bool { return s.Log.Last > s.Commit })
 	for _, p := range followers {
 		p.Kill()
 	}

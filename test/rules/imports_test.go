@@ -37,7 +37,8 @@ var importRules = []rule{
 	{"internal/mux", programs, "nodes and the balancer share the code for both ends of a connection, which therefore depends on neither"},
 	{"internal/load", programs, "its clients know only the HTTP API, so that dengine-up and the tests of failovers share them"},
 	{"internal/settings", []string{module, raft}, "every program uses this package, which therefore depends on none"},
-	{"node", []string{module + "lb", module + "launcher", module + "internal/settings", cliLib}, "other programs embed a node, without the balancer, the launcher or a command line"},
+	{"node/internal", []string{module + "lb", module + "launcher"}, "other programs embed a node, without the balancer or the launcher"},
+	{"node/internal/engine", []string{module + "node/internal/httpapi", module + "internal/settings", cliLib}, "the engine serves the HTTP API, Go programs and the command line alike"},
 	{"node/internal/kv", []string{module, raft, "go.uber.org/zap", "net", "os", "time", "math/rand"}, "the state machine uses no clock, no I/O and no Raft, so that all nodes get the same state from the same log"},
 	{"node/internal/disk/datadir", []string{raft, module + "node/internal/kv", "net"}, "a data directory is opened before Raft starts, and by commands without Raft"},
 	{"node/internal/disk/storage", []string{module + "node/internal/kv", module + "node/internal/consensus/membership", "net"}, "it stores log entries without knowing what they mean (the state machine) or where they come from (the transport)"},
@@ -91,24 +92,13 @@ func TestImports(t *testing.T) {
 	}
 }
 
-// The HTTP API and the examples use only what every program can use, so that other programs can do the same.
+// The examples use only what every program can use.
 func TestPublicPackagesSuffice(t *testing.T) {
 	t.Parallel()
-	shared := []string{module + "node/internal/input"} // it does not depend on a node
 	for _, p := range list(t) {
-		never := ""
-		switch path := strings.TrimPrefix(p.ImportPath, module); {
-		case path == "node/httpapi":
-			never = module + "node/internal/"
-		case strings.HasPrefix(path, "examples/"):
-			never = module + "internal/"
-		default:
-			continue
-		}
-		for _, d := range p.Imports {
-			if d == raft || strings.HasPrefix(d, never) && !slices.Contains(shared, d) {
-				t.Errorf("%s imports %s, which other programs cannot import: export the function from package node", p.ImportPath, d)
-			}
+		isInternal := func(d string) bool { return d == raft || strings.HasPrefix(d, module+"internal/") }
+		if i := slices.IndexFunc(p.Imports, isInternal); i >= 0 && strings.HasPrefix(p.ImportPath, module+"examples/") {
+			t.Errorf("%s imports %s, which other programs cannot import: export the function from package node", p.ImportPath, p.Imports[i])
 		}
 	}
 }

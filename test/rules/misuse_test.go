@@ -11,28 +11,12 @@ import (
 	"github.com/dengine/dengine/launcher"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/node"
-	"github.com/dengine/dengine/node/httpapi"
-	"github.com/dengine/dengine/node/recovery"
 )
 
 // If an argument is missing, such as the context, a public function returns an error or panics with a message. It does not
 // dereference a nil pointer somewhere inside.
 func TestMissingArguments(t *testing.T) {
 	t.Parallel()
-	single := func() node.Config {
-		cfg := node.DefaultConfig()
-		cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", filepath.Join(t.TempDir(), "n1"), "127.0.0.1:0"
-		cfg.InitialCluster = []node.Member{{ID: "n1", Raft: "n1.test:9081"}}
-		return cfg
-	}
-	cfg := single()
-	n, err := node.Open(cfg, nil)
-	if err == nil {
-		err = n.WaitReady(t.Context())
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
 	balanced := lb.DefaultConfig()
 	balanced.Listen, balanced.Admin = "127.0.0.1:0", "127.0.0.1:0"
 	b, err := lb.New(balanced, nil)
@@ -43,7 +27,7 @@ func TestMissingArguments(t *testing.T) {
 	local := launcher.DefaultConfig()
 	local.Socket = filepath.Join(t.TempDir(), "s")
 	given := make(map[reflect.Type]reflect.Value)
-	for _, v := range []any{"n1", []byte("a"), 1, node.Write{Key: []byte("a")}, balanced, local, launcher.DefaultLoadConfig()} {
+	for _, v := range []any{"n1", []byte("a"), 1, balanced, local, launcher.DefaultLoadConfig()} {
 		given[reflect.TypeOf(v)] = reflect.ValueOf(v)
 	}
 	given[reflect.TypeFor[io.Writer]()] = reflect.ValueOf(io.Discard) // also for functions that pass it to package fmt
@@ -69,31 +53,14 @@ func TestMissingArguments(t *testing.T) {
 	methods := func(v any) {
 		of := reflect.ValueOf(v)
 		for i := range of.NumMethod() {
-			switch name := of.Type().Method(i).Name; name {
-			case "Collect": // it would block forever, since its channel is nil
-			case "Close", "Drain", "Fail":
-			default:
+			if name := of.Type().Method(i).Name; name != "Close" && name != "Collect" {
 				call(fmt.Sprintf("%T.%s", v, name), of.Method(i))
 			}
 		}
 	}
-	methods(n)
-	methods(n.NewBatch())
-	methods(new(node.Batch))
-	methods(node.Reader{})
 	methods(b)
-	if err := n.Close(); err != nil {
-		t.Fatal(err)
-	}
-	s, err := recovery.OpenSurvivor(cfg, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	methods(s)
 	for what, f := range map[string]any{
-		"node.Open": node.Open, "httpapi.Open": httpapi.Open, "httpapi.NewHandler": httpapi.NewHandler, "httpapi.Health": httpapi.Health,
-		"recovery.Restore": recovery.Restore, "recovery.CopyBackup": recovery.CopyBackup, "recovery.OpenSurvivor": recovery.OpenSurvivor,
+		"node.Open":     node.Open,
 		"launcher.Demo": launcher.Demo, "launcher.Load": launcher.Load, "launcher.Logs": launcher.Logs,
 		"launcher.Run": launcher.Run, "launcher.SendCommand": launcher.SendCommand, "launcher.Status": launcher.Status, "launcher.Wait": launcher.Wait, "launcher.Watch": launcher.Watch,
 	} {

@@ -57,24 +57,21 @@ func TestAPIOfNodes(t *testing.T) {
 		{"DELETE", "/kv/%2e%2ea"}:             APIWrite,
 		{"PUT", "/kv/get"}:                    APIWrite,
 		{"POST", "/kv/get?consistency=lease"}: APIMulti,
+		{"PUT", "/kv/../incr/a"}:              APIWrite, // a program has no routes below /kv
+		{"POST", "/kv/txn"}:                   APIWrite,
 		{"POST", "/dengine/session"}:          APIInternal,
 
-		{"POST", "/"}:                   APINone,
-		{"POST", "/incr/a"}:             APINone,
-		{"PUT", "/kvs/a"}:               APINone,
-		{"PUT", "/%6bv/a"}:              APINone, // nodes do not decode the part before the key
-		{"PUT", "//kv/a"}:               APINone,
-		{"PUT", "/x?/kv/a"}:             APINone,
-		{"PUT", "/kv%2fa"}:              APINone,
-		{"PUT", "/KV/a"}:                APINone,
-		{"PATCH", "/kv/a"}:              APINone,
-		{"POST", "/kv/a"}:               APINone,
-		{"PUT", "/kv"}:                  APINone,
-		{"PUT", "/kv/../incr/a"}:        APINone, // a key for nodes, and /incr/a for some routers
-		{"PUT", "/kv/a/..%2f%2E./incr"}: APINone,
-		{"PUT", "/kv/%2e%2e/incr/a"}:    APINone,
-		{"GET", "/kv/./a"}:              APINone,
-		{"GET", "/kv/a/.."}:             APINone,
+		{"POST", "/"}:       APINone,
+		{"POST", "/incr/a"}: APINone,
+		{"PUT", "/kvs/a"}:   APINone,
+		{"PUT", "/%6bv/a"}:  APINone, // nodes do not decode the part before the key
+		{"PUT", "//kv/a"}:   APINone,
+		{"PUT", "/x?/kv/a"}: APINone,
+		{"PUT", "/kv%2fa"}:  APINone,
+		{"PUT", "/KV/a"}:    APINone,
+		{"PATCH", "/kv/a"}:  APINone,
+		{"POST", "/kv/a"}:   APINone,
+		{"PUT", "/kv"}:      APINone,
 	} {
 		if got := APIOf([]byte(request[0]), []byte(request[1])); got != want {
 			t.Errorf("%v: %d, want %d", request, got, want)

@@ -8,8 +8,8 @@ import (
 
 // readSession returns an error, or a session whose id is safe in a header and whose timeout can be used.
 func FuzzReadSession(f *testing.F) {
-	f.Add([]byte(`{"session":"00112233445566778899aabbccddeeff","window":1024,"timeout_ms":60000}`))
-	f.Add([]byte(`{"session":"00112233445566778899AABBCCDDEEFF","window":18446744073709551615,"timeout_ms":18446744073711}`))
+	f.Add([]byte(`{"session":"00112233445566778899aabbccddeeff","slots":1024,"timeout_ms":60000}`))
+	f.Add([]byte(`{"session":"00112233445566778899AABBCCDDEEFF","slots":18446744073709551615,"timeout_ms":18446744073711}`))
 	f.Add([]byte(`{"session":"x\r\n"}`))
 	f.Add([]byte(`[]`))
 	f.Fuzz(func(t *testing.T, body []byte) {
@@ -17,9 +17,9 @@ func FuzzReadSession(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if len(s.id) != 32 || strings.Trim(s.id, "0123456789abcdefABCDEF") != "" || s.size == 0 || s.size > maxWindow || s.timeout < time.Millisecond ||
+		if len(s.id) != 32 || strings.Trim(s.id, "0123456789abcdefABCDEF") != "" || s.size == 0 || s.size > maxSlots || s.timeout < time.Millisecond ||
 			s.timeout%time.Millisecond != 0 {
-			t.Errorf("%q: %q, window %d, timeout %v", body, s.id, s.size, s.timeout)
+			t.Errorf("%q: %q, %d slots, timeout %v", body, s.id, s.size, s.timeout)
 		}
 	})
 }

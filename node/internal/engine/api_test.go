@@ -24,7 +24,7 @@ func TestWriteReadDelete(t *testing.T) {
 			t.Errorf("Dengine-Node is %q", r.header.Get("Dengine-Node"))
 		}
 		h := c.do("HEAD", c.api(i, "/kv/username"), "")
-		if h.status != 200 || h.body != "" || h.header.Get("Content-Length") != "17" {
+		if h.status != 200 || h.body != "" || h.header.Get("Content-Length") != "18" {
 			t.Errorf("HEAD at %s: %+v", c.configs[i].ID, h)
 		}
 	}
@@ -42,7 +42,10 @@ func TestWriteReadDelete(t *testing.T) {
 		t.Errorf("DELETE of a key that does not exist: %+v", d)
 	}
 	f := c.others(l)[0]
-	r := c.do("PUT", c.api(f, "/kv/a"), "x")
+	if r := c.do("PUT", c.api(f, "/kv/a"), "x"); r.status != 200 {
+		t.Errorf("PUT at a follower: %+v", r)
+	}
+	r := c.do("PUT", c.api(f, "/kv/a"), "x", c.openSession(l), "Dengine-Sequence: 1")
 	if r.status != 503 || r.code() != "not_leader" || r.header.Get("Dengine-Outcome") != "not-applied" ||
 		!strings.Contains(r.body, fmt.Sprintf(`"leader":{"id":%q,"http":%q}`, c.configs[l].ID, c.member(l).HTTP)) {
 		t.Errorf("PUT at a follower: %+v", r)

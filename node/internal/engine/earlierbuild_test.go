@@ -24,7 +24,7 @@ func earlierFile(t *testing.T, name string) []byte {
 	return b
 }
 
-// A backup of an earlier build is restored with its keys and the responses that it keeps for retries.
+// A backup of an earlier build is restored with its keys and the responses that it keeps for idempotency keys.
 func TestBackupOfAnEarlierBuild(t *testing.T) {
 	t.Parallel()
 	c := restored(t, 1, earlierFile(t, "backup"))
@@ -36,7 +36,6 @@ func TestBackupOfAnEarlierBuild(t *testing.T) {
 	}{
 		{"plain", "one", nil},
 		{"keyed", "two", []string{"Idempotency-Key: once"}},
-		{"numbered", "three", []string{"Dengine-Session: 977f477b67e10d50398310f74504bd5e", "Dengine-Sequence: 1"}},
 	} {
 		url := c.api(l, "/kv/"+w.key)
 		if r := c.do("GET", url, ""); strings.TrimSpace(r.body) != fmt.Sprintf(`{"value":%q}`, w.value) {

@@ -34,6 +34,8 @@ var (
 	ErrQuotaExceeded = errors.New("the quota has no room for this write")
 	// ErrNotANumber means that a transaction adds to a value that is no decimal number, or overflows.
 	ErrNotANumber = errors.New("add needs a decimal number, and a sum that fits in 64 bits")
+	// ErrNotYet is what the function of a transaction returns to wait for a change of what it has read.
+	ErrNotYet = errors.New("the transaction waits for a change")
 	// ErrContended means that a transaction has had conflicts for too long.
 	ErrContended = errors.New("other writes have changed what the transaction read")
 	ErrBadInput  = input.ErrBadInput // an argument is invalid; the message names it

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -312,4 +313,35 @@ func (n *Node) AckedIndex(peer string) uint64 {
 func (n *Node) Quota() kv.Quota {
 	_, quota := n.core.Load().FSM.Data()
 	return quota
+}
+
+// Open returns a node that has been started.
+func Open(cfg Config, log *zap.Logger) (*Node, error) {
+	n, err := New(cfg, log)
+	if err != nil {
+		return nil, err
+	}
+	if err := n.Start(); err != nil {
+		return nil, errors.Join(err, n.Close())
+	}
+	return n, nil
+}
+
+// Put stores a value if this node leads. Unlike Do, it makes one attempt, as a balancer's write does.
+func (n *Node) Put(ctx context.Context, key, value []byte, cond Condition) (Result, error) {
+	return n.doAsLeader(ctx, Write{Key: key, Value: value, Cond: cond})
+}
+
+// Delete is Put for a deletion.
+func (n *Node) Delete(ctx context.Context, key []byte, cond Condition) (Result, error) {
+	return n.doAsLeader(ctx, Write{Key: key, Delete: true, Cond: cond})
+}
+
+func (n *Node) doAsLeader(ctx context.Context, w Write) (Result, error) {
+	b := n.NewBatch()
+	if err := b.Add(w); err != nil {
+		return Result{}, err
+	}
+	o := b.Do(ctx)[0]
+	return o.Result, o.Err
 }

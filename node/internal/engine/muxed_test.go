@@ -72,7 +72,7 @@ func TestMuxedWrites(t *testing.T) {
 	conn, r := c.dialMux(l)
 	const writes = 100
 	put := func(n int) string {
-		return fmt.Sprintf("PUT /kv/b%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nDengine-Acked: 0\r\nContent-Length: 1\r\n\r\nx", n, session, n+1)
+		return fmt.Sprintf("PUT /kv/b%d HTTP/1.1\r\nHost: x\r\n%s\r\nDengine-Sequence: %d\r\nContent-Length: 1\r\n\r\nx", n, session, n+1)
 	}
 	var all []byte
 	for n := range writes {

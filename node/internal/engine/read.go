@@ -43,11 +43,11 @@ func (n *Node) Get(ctx context.Context, key []byte, o ReadOptions) (Value, error
 	return valueOf(f, key), nil
 }
 
-// Reader reads the state of a node at the time of each call. Node.Reader makes a Reader. Get panics on a zero Reader.
+// Reader reads the state of a node at the time of each call. Node.Reader makes a Reader.
 type Reader struct{ fsm *fsm.FSM }
 
-// Reader waits until the state of this node is new enough for o, as Get does. All reads through the Reader see such a state,
-// so they share one wait.
+// Reader waits until the state of this node is new enough for o. All reads through the Reader see such a state,
+// so they share one wait. After 2 s, the error is ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrTooStale or ErrOutOfService.
 func (n *Node) Reader(ctx context.Context, o ReadOptions) (Reader, error) {
 	f, err := n.upToDate(ctx, o)
 	return Reader{f}, err
@@ -55,9 +55,6 @@ func (n *Node) Reader(ctx context.Context, o ReadOptions) (Reader, error) {
 
 // Get returns the value of a key.
 func (r Reader) Get(key []byte) Value {
-	if r.fsm == nil { // a Value without Found would claim that the key does not exist
-		panic("node: Get of a Reader that Node.Reader did not make, or made with an error")
-	}
 	return valueOf(r.fsm, key)
 }
 

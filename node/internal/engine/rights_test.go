@@ -36,7 +36,7 @@ func (c *cluster) listen(caller engine.Caller, i int) engine.Caller {
 // Each sender gets what the table in the DESIGN.md of package peer says.
 func TestRightsAtTheRaftPort(t *testing.T) {
 	t.Parallel()
-	design, err := os.ReadFile("internal/consensus/peer/DESIGN.md")
+	design, err := os.ReadFile("../consensus/peer/DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}

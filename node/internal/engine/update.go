@@ -11,6 +11,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/forward"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/txn"
 )
 
 // retryPause is the time between two attempts to get a recent state.
@@ -20,7 +21,7 @@ const retryPause = 10 * time.Millisecond
 // changed what f has read. If id is set, request identifies what the client asks for, and a copy of
 // the request gets the stored result without a call of f. An error is that of f, or wraps
 // ErrNotApplied or ErrUnknown.
-func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*Tx) error) (Result, error) {
+func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*txn.Tx) error) (Result, error) {
 	if err := id.validate(); err != nil {
 		return Result{}, replica.NotApplied(err)
 	}
@@ -60,7 +61,7 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 // update is a call of Update.
 type update struct {
 	node    *Node
-	f       func(*Tx) error
+	f       func(*txn.Tx) error
 	command kv.Command
 	ticket  forward.Ticket // of the turn that the next run has
 }
@@ -78,44 +79,40 @@ func (u *update) run(ctx context.Context) (kv.Result, error) {
 		return kv.Result{}, replica.NotApplied(err)
 	}
 	c := n.core.Load()
-	txn := u.command.Txn
+	t := u.command.Txn
 	state := c.FSM.Items() // before the search, so that f never sees the effects of a copy
 	hasIdentity := u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0
 	if hasIdentity {
-		if res, found := c.FSM.Stored(&u.command.ID, txn.Checksum); found {
+		if res, found := c.FSM.Stored(&u.command.ID, t.Checksum); found {
 			return res, nil
 		}
 	}
 	if n.cfg.RepeatsUpdates {
-		_ = u.f(n.newTx(state))
+		_ = u.f(txn.New(state, n.cfg.MaxValueBytes))
 	}
-	tx := n.newTx(state)
+	tx := txn.New(state, n.cfg.MaxValueBytes)
 	err := u.f(tx)
 	if err != nil && !errors.Is(err, ErrNotYet) { // f may have left a goroutine behind that uses tx
 		return kv.Result{}, err
 	}
-	txn.Checks = tx.checks()
-	txn.Changes = tx.changes
-	txn.Response = tx.Response
-	if invalid := cmp.Or(tx.err, context.Cause(ctx)); invalid != nil {
+	t.Checks = tx.Checks()
+	t.Changes = tx.Changes()
+	t.Response = tx.Response
+	if invalid := cmp.Or(tx.Err(), context.Cause(ctx)); invalid != nil {
 		return kv.Result{}, replica.NotApplied(invalid)
 	}
 	// With an identity, even a transaction without writes enters the log. Otherwise, this copy could
 	// answer "no funds" while an earlier one is still on its way, and commits later.
-	isRead := len(txn.Changes) == 0 && !hasIdentity
+	isRead := len(t.Changes) == 0 && !hasIdentity
 	if err != nil || isRead {
 		return kv.Result{Index: state.Index(), Response: string(tx.Response)}, err
 	}
-	if err := checkTxn(txn, n.cfg.MaxValueBytes); err != nil {
+	if err := txn.Check(t, n.cfg.MaxValueBytes); err != nil {
 		return kv.Result{}, replica.NotApplied(err)
 	}
 	ticket := u.ticket
 	u.ticket = 0 // the proposal ends the turn
 	return n.commit(ctx, &u.command, ticket)
-}
-
-func (n *Node) newTx(state kv.Items) *Tx {
-	return &Tx{state: state, size: txnSize{maxValueBytes: n.cfg.MaxValueBytes}}
 }
 
 // awaitRecent waits until this node has all writes that were acknowledged before. Without a leader,
@@ -137,7 +134,7 @@ func isPassing(err error) bool {
 
 // View runs f on a state that is new enough for o, and returns what f has read. An error is that of
 // f, or wraps ErrNotApplied.
-func (n *Node) View(ctx context.Context, o ReadOptions, f func(*Tx) error) (*Tx, error) {
+func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (*txn.Tx, error) {
 	state, err := n.upToDate(ctx, o)
 	if err != nil {
 		return nil, replica.NotApplied(err)
@@ -146,7 +143,7 @@ func (n *Node) View(ctx context.Context, o ReadOptions, f func(*Tx) error) (*Tx,
 }
 
 // ViewLocal runs f on the present state of this node.
-func (n *Node) ViewLocal(f func(*Tx) error) error {
+func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 	c := n.core.Load()
 	if c == nil || !c.reads.Fresh.Known() {
 		return replica.NotApplied(n.startingError())
@@ -156,12 +153,12 @@ func (n *Node) ViewLocal(f func(*Tx) error) error {
 }
 
 // view runs f on a state.
-func view(state kv.Items, f func(*Tx) error) (*Tx, error) {
-	tx := &Tx{state: state, isReadOnly: true}
+func view(state kv.Items, f func(*txn.Tx) error) (*txn.Tx, error) {
+	tx := txn.NewReadOnly(state)
 	err := f(tx)
 	hasEnded := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still use tx
-	if hasEnded && tx.err != nil {
-		err = replica.NotApplied(tx.err)
+	if hasEnded && tx.Err() != nil {
+		err = replica.NotApplied(tx.Err())
 	}
 	return tx, err
 }
@@ -180,7 +177,7 @@ func (n *Node) AwaitStart(ctx context.Context) error {
 // Watch runs f on a recent state, and again whenever what it has read changes. It ends when f
 // returns another error than ErrNotYet. If isOnce, it also ends when f returns nil. Otherwise, it
 // waits for a leader without a time limit.
-func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*Tx) error) error {
+func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) error {
 	for {
 		err := n.awaitRecent(ctx)
 		if !isOnce && isPassing(err) && ctx.Err() == nil {
@@ -194,7 +191,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*Tx) error) error 
 		if !goesOn {
 			return err
 		}
-		if err := n.AwaitChange(ctx, tx.checks()); err != nil {
+		if err := n.AwaitChange(ctx, tx.Checks()); err != nil {
 			return replica.NotApplied(err)
 		}
 	}

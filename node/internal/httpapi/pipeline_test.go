@@ -65,7 +65,7 @@ func TestPipelinedRequests(t *testing.T) {
 		t.Fatalf("%d requests got %d responses", len(want), len(answers))
 	}
 	for i, a := range answers {
-		if want[i] == "" && a.To.Method != "HEAD" != (a.Status >= 400) || a.Status == 200 && string(a.Body) != want[i] {
+		if want[i] == "" && a.To.Method != "HEAD" != (a.Status >= 400) || a.Status == 200 && strings.TrimSpace(string(a.Body)) != want[i] {
 			t.Errorf("response %d, to %s %s: got status %d and body %.100q, want %.100q", i, a.To.Method, a.To.Target, a.Status, a.Body, want[i])
 		}
 	}

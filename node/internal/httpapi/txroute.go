@@ -12,6 +12,7 @@ import (
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/txn"
 )
 
 // Limits of a route that runs in a transaction.
@@ -21,12 +22,12 @@ const (
 )
 
 // TxHandler is the handler of a route that runs in a transaction.
-type TxHandler func(*engine.Tx, http.ResponseWriter, *http.Request)
+type TxHandler func(*txn.Tx, http.ResponseWriter, *http.Request)
 
 // txWriter passes the transaction through http.ServeMux.
 type txWriter struct {
 	http.ResponseWriter
-	tx *engine.Tx
+	tx *txn.Tx
 }
 
 // ServeHTTP implements http.Handler, for runHandler only.
@@ -62,7 +63,7 @@ func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request) res
 	if err != nil {
 		return a.refuse(err)
 	}
-	res, err := a.node.Update(ctx, id, a.routes.describe(req, body), func(tx *engine.Tx) (err error) {
+	res, err := a.node.Update(ctx, id, a.routes.describe(req, body), func(tx *txn.Tx) (err error) {
 		tx.Response, err = a.runHandler(tx, req, body, maxKeptResponse)
 		if err != nil {
 			return err
@@ -95,7 +96,7 @@ func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
 		return a.refuse(err)
 	}
 	var message []byte
-	tx, err := a.node.View(req.Context(), o, func(tx *engine.Tx) (err error) {
+	tx, err := a.node.View(req.Context(), o, func(tx *txn.Tx) (err error) {
 		message, err = a.runHandler(tx, req, body, maxAnswerBytes)
 		return err
 	})
@@ -117,7 +118,7 @@ func (s *Routes) describe(req *http.Request, body []byte) []byte {
 
 // runHandler runs a handler once, and returns its response. The handler has a goroutine of its own,
 // which is left behind with tx if the request's context ends first.
-func (a *api) runHandler(tx *engine.Tx, req *http.Request, body []byte, limit int) ([]byte, error) {
+func (a *api) runHandler(tx *txn.Tx, req *http.Request, body []byte, limit int) ([]byte, error) {
 	w := newRecorder(limit)
 	own := req.Clone(req.Context())
 	own.Body = io.NopCloser(bytes.NewReader(body))

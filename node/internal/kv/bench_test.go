@@ -33,7 +33,7 @@ func BenchmarkApply(b *testing.B) {
 	}
 	run("plain", func(*kv.Command, int) {})
 	run("session", func(c *kv.Command, i int) {
-		c.ID.Session, c.ID.Sequence, c.ID.Acked = kv.SessionID{session}, uint64(i+1), uint64(max(0, i-64))
+		c.ID.Session, c.ID.Sequence = kv.SessionID{session}, uint64(i+1)
 	})
 	name := make([]byte, 0, 20)
 	run("key", func(c *kv.Command, i int) {

@@ -11,7 +11,7 @@ import (
 func (s *story) expired(id byte) bool {
 	s.t.Helper()
 	probe := story{t: s.t, m: restored(s.t, s.m), term: s.term}
-	return probe.session(kv.OpRenewSession, id, 0) == kv.StatusSessionUnknown
+	return probe.session(kv.OpRenewSession, id) == kv.StatusSessionUnknown
 }
 
 // Only entries move the clock, by the time that their leader measured.

@@ -10,51 +10,51 @@ import (
 )
 
 // sampleState returns a state with everything that a snapshot can contain: sessions with no, few and many
-// results, with gaps, at both ends of the window and at the greatest sequence number; a closed and an expired
+// results, with gaps, in the first and the last slot and at the greatest sequence number; a closed and an expired
 // session; results with every status that is stored; idempotency keys.
 func sampleState(t *testing.T, format uint64) *kv.Machine {
 	s := &story{t: t, m: new(kv.Machine), term: 3}
 	s.mark(func(l *kv.Limits) { l.MaxSessions = 9 })
-	write := func(id byte, from, to, step, acked uint64) {
+	write := func(id byte, from, to, step uint64) {
 		for n := from; n <= to && n >= from; n += step {
-			s.want(in(put("a", "value"), id, n, acked), kv.StatusOK, false)
+			s.want(in(put("a", "value"), id, n), kv.StatusOK, false)
 		}
 	}
 	s.open(7)
-	write(7, 1, 20, 1, 0)
+	write(7, 1, 20, 1)
 	s.pass(timeout / 2)
 	for _, id := range []byte{5, 1, 4, 2, 6, 3} {
 		s.open(id)
 	}
-	write(2, 1, 1, 1, 0)
-	write(3, 1, 900, 7, 0)
-	write(3, 902, 949, 1, 880)
+	write(2, 1, 1, 1)
+	write(3, 1, 900, 7)
+	write(3, 902, 949, 1)
 	s.m.View() // what shares with it is copied from here on
 	if format > s.m.Format() {
 		s.do(kv.Command{Op: kv.OpFormat, Format: format})
 	}
 	s.do(kv.Command{Op: kv.OpMemberName, Key: []byte("n4"), Allowed: true})
 	s.do(kv.Command{Op: kv.OpMemberName, Key: []byte("n2")})
-	write(3, 950, 1000, 2, 932)
-	write(3, 1001, 1100, 3, 940)
-	write(4, kv.Window, kv.Window, 1, 0)
-	write(4, kv.Window+1, 2*kv.Window, kv.Window-1, kv.Window)
+	write(3, 950, 1000, 2)
+	write(3, 1001, 1100, 3)
+	write(4, kv.Slots, kv.Slots, 1)
+	write(4, kv.Slots+1, 2*kv.Slots, kv.Slots-1)
 	last := ^uint64(0)
-	s.session(kv.OpRenewSession, 5, last-40)
-	write(5, last-38, last-30, 2, last-40)
-	write(5, last-3, last, 1, last-36)
-	write(6, 1, 100, 1, 0)
-	s.session(kv.OpCloseSession, 6, 0)
-	s.do(in(put("a", "x", kv.Condition{Kind: kv.CondAbsent}), 2, 2, 0))
-	s.do(in(del("none"), 2, 3, 0))
+	write(5, last-38, last-30, 2)
+	write(5, last-3, last, 1)
+	write(6, 1, 100, 1)
+	s.session(kv.OpCloseSession, 6)
+	s.do(in(put("a", "x", kv.Condition{Kind: kv.CondAbsent}), 2, 2))
+	s.do(in(del("none"), 2, 3))
 	for i, key := range []string{"k1", "k2", "k3", "k4", "no room", "k2"} {
-		s.do(under(in(put(key, "v"+key[:i%3]), 2, uint64(i+4), 1), key))
+		s.do(under(in(put(key, "v"+key[:i%3]), 2, uint64(i+4)), key))
 	}
+	s.do(in(optimistic("kept", kv.Change{Key: []byte("t"), Value: []byte("v"), TTL: 1e9}), 2, 20))
 	s.term, s.elapsed = 4, 0
 	s.pass(timeout / 2)
 	s.do(del("k1"))
 	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 1, Memory: 1 << 30}})
-	s.want(in(put("new", "v"), 1, 1, 0), kv.StatusOverQuota, false)
+	s.want(in(put("new", "v"), 1, 1), kv.StatusOverQuota, false)
 	return s.m
 }
 
@@ -89,8 +89,8 @@ func sameSnapshot(t *testing.T, format uint64) {
 	}
 }
 
-// The state in a backup of an earlier build can be read. Results that such a build has stored
-// without a checksum still answer a retry.
+// The state in a backup of an earlier build can be read. Its sessions are dropped, so that none
+// of their writes is executed again.
 func TestSnapshotOfAnOldBackup(t *testing.T) {
 	t.Parallel()
 	data, err := os.ReadFile("testdata/format4.snapshot")
@@ -102,5 +102,6 @@ func TestSnapshotOfAnOldBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &story{t: t, m: restored(t, m), term: m.Term()}
-	s.want(in(put("a", "value"), 3, 945, 0), kv.StatusOK, true)
+	s.want(in(put("a", "value"), 3, 945), kv.StatusSessionUnknown, false)
+	s.holds("a", "value")
 }

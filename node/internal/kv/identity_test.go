@@ -53,11 +53,11 @@ func (s *story) do(c kv.Command) kv.Result {
 // pass moves the clock. The state sees that with the next entry.
 func (s *story) pass(d uint64) { s.elapsed += d }
 
-func (s *story) open(id byte) kv.Status { return s.session(kv.OpOpenSession, id, 0) }
+func (s *story) open(id byte) kv.Status { return s.session(kv.OpOpenSession, id) }
 
-func (s *story) session(op kv.Op, id byte, acked uint64) kv.Status {
+func (s *story) session(op kv.Op, id byte) kv.Status {
 	s.t.Helper()
-	return s.do(kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID{id}, Acked: acked}}).Status
+	return s.do(kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID{id}}}).Status
 }
 
 // want applies a write, and checks its status and whether the result is a stored one.
@@ -79,8 +79,8 @@ func (s *story) holds(key, value string) {
 }
 
 // in gives a write a sequence number in a session.
-func in(c kv.Command, id byte, number, acked uint64) kv.Command {
-	c.ID.Session, c.ID.Sequence, c.ID.Acked = kv.SessionID{id}, number, acked
+func in(c kv.Command, id byte, number uint64) kv.Command {
+	c.ID.Session, c.ID.Sequence = kv.SessionID{id}, number
 	return c
 }
 
@@ -98,9 +98,9 @@ func TestRepeatGetsTheFirstAnswer(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
 	for name, w := range map[string]kv.Command{
-		"session": in(put("s", "old"), 1, 1, 0), "key": under(put("k", "old"), "id"),
-		"delete":           in(del("none"), 1, 2, 0),
-		"failed condition": in(put("s", "x", kv.Condition{Kind: kv.CondMatch, Revs: []uint64{99}}), 1, 3, 0),
+		"session": in(put("s", "old"), 1, 1), "key": under(put("k", "old"), "id"),
+		"delete":           in(del("none"), 1, 2),
+		"failed condition": in(put("s", "x", kv.Condition{Kind: kv.CondMatch, Revs: []uint64{99}}), 1, 3),
 	} {
 		first := s.do(w)
 		for range 3 {
@@ -133,9 +133,9 @@ func TestNumberOfAnotherWrite(t *testing.T) {
 	for range 2 {
 		for i, first := range writes {
 			number := uint64(10 + i)
-			s.do(in(first, 1, number, 0))
+			s.do(in(first, 1, number))
 			for j, w := range writes {
-				if r := s.do(in(w, 1, number, 0)); r.Replayed != (i == j) || (r.Status == kv.StatusSequenceReused) != (i != j) {
+				if r := s.do(in(w, 1, number)); r.Replayed != (i == j) || (r.Status == kv.StatusSequenceReused) != (i != j) {
 					t.Errorf("write %d with the sequence number of write %d: %+v", j, i, r)
 				}
 			}
@@ -144,9 +144,9 @@ func TestNumberOfAnotherWrite(t *testing.T) {
 	}
 	// A write whose result is stored under its idempotency key gets that result, whatever its sequence
 	// number.
-	s.want(under(in(put("k", "v"), 1, 30, 0), "id"), kv.StatusOK, false)
-	s.want(in(put("k", "w"), 1, 31, 0), kv.StatusOK, false)
-	s.want(under(in(put("k", "v"), 1, 31, 0), "id"), kv.StatusOK, true)
+	s.want(under(in(put("k", "v"), 1, 30), "id"), kv.StatusOK, false)
+	s.want(in(put("k", "w"), 1, 31), kv.StatusOK, false)
+	s.want(under(in(put("k", "v"), 1, 31), "id"), kv.StatusOK, true)
 	s.holds("k", "w")
 }
 
@@ -154,11 +154,11 @@ func TestNumberOfAnotherWrite(t *testing.T) {
 func TestRepeatsTakeNoRevision(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	w := under(in(put("a", "1"), 1, 1, 0), "id")
+	w := under(in(put("a", "1"), 1, 1), "id")
 	first := s.do(w)
 	s.do(w)
 	s.do(under(put("a", "other"), "id"))
-	s.do(in(put("a", "2"), 9, 1, 0))
+	s.do(in(put("a", "2"), 9, 1))
 	s.mark()
 	if next := s.do(put("a", "3")); next.Rev != first.Rev+1 {
 		t.Errorf("got revision %d after revision %d", next.Rev, first.Rev)
@@ -169,10 +169,10 @@ func TestRepeatsTakeNoRevision(t *testing.T) {
 func TestNumbersComeInAnyOrder(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	order := []uint64{3, 1, 3, 2, 1, 5, 4, 2, 5, kv.Window}
+	order := []uint64{3, 1, 3, 2, 1, 5, 4, 2, 5, kv.Slots}
 	seen := make(map[uint64]bool)
 	for _, n := range order {
-		s.want(in(put(fmt.Sprint(n), "v"), 1, n, 0), kv.StatusOK, seen[n])
+		s.want(in(put(fmt.Sprint(n), "v"), 1, n), kv.StatusOK, seen[n])
 		seen[n] = true
 	}
 	for n := range seen {
@@ -182,55 +182,13 @@ func TestNumbersComeInAnyOrder(t *testing.T) {
 	}
 }
 
-// Acknowledged results are dropped, and their sequence numbers rejected for ever.
-func TestAcknowledgedIsForgottenAndRefused(t *testing.T) {
-	s := newStory(t)
-	s.open(1)
-	for n := range uint64(10) {
-		s.want(in(put("a", "v"), 1, n+1, 0), kv.StatusOK, false)
-	}
-	s.want(in(put("a", "v"), 1, 11, 7), kv.StatusOK, false)
-	if u := s.m.Usage(); u.Answers != 4 {
-		t.Errorf("%d results are stored, want those of 8, 9, 10 and 11", u.Answers)
-	}
-	s.want(in(put("a", "late"), 1, 7, 0), kv.StatusSequenceAnswered, false)
-	s.want(in(put("a", "v"), 1, 8, 0), kv.StatusOK, true)
-	if got := s.session(kv.OpRenewSession, 1, 9); got != kv.StatusOK {
-		t.Errorf("renewal: status %d", got)
-	}
-	s.want(in(put("a", "late"), 1, 9, 3), kv.StatusSequenceAnswered, false) // a late copy says less
-	s.want(in(put("a", "v"), 1, 10, 3), kv.StatusOK, true)
-	s.want(in(put("a", "own"), 1, 12, 12), kv.StatusSequenceAnswered, false)
-	s.holds("a", "v")
-	if s.session(kv.OpRenewSession, 1, ^uint64(0)); s.m.Usage().Answers != 0 {
-		t.Errorf("results are stored after all were acknowledged: %+v", s.m.Usage())
-	}
-}
-
-func TestNumberBeyondTheWindow(t *testing.T) {
-	s := newStory(t)
-	s.open(1)
-	s.want(in(put("a", "v"), 1, kv.Window+1, 0), kv.StatusBeyondWindow, false)
-	s.want(in(put("a", "v"), 1, ^uint64(0), 0), kv.StatusBeyondWindow, false)
-	s.holds("a", "")
-	s.want(in(put("a", "v"), 1, kv.Window, 0), kv.StatusOK, false)
-	s.want(in(put("a", "w"), 1, kv.Window+1, 1), kv.StatusOK, false) // it was not recorded before
-	// A session has room for its whole window, whatever other sessions do.
-	for n := uint64(2); n < kv.Window; n++ {
-		s.want(in(put("b", "v"), 1, n, 1), kv.StatusOK, false)
-	}
-	if got := s.m.Usage().Answers; got != kv.Window {
-		t.Errorf("%d results are stored", got)
-	}
-}
-
 func TestSessionThatWasNeverOpened(t *testing.T) {
 	s := newStory(t)
-	s.want(in(put("a", "v"), 1, 1, 0), kv.StatusSessionUnknown, false)
-	if got := s.session(kv.OpRenewSession, 1, 0); got != kv.StatusSessionUnknown {
+	s.want(in(put("a", "v"), 1, 1), kv.StatusSessionUnknown, false)
+	if got := s.session(kv.OpRenewSession, 1); got != kv.StatusSessionUnknown {
 		t.Errorf("renewal: status %d", got)
 	}
-	if got := s.session(kv.OpCloseSession, 1, 0); got != kv.StatusOK {
+	if got := s.session(kv.OpCloseSession, 1); got != kv.StatusOK {
 		t.Errorf("close: status %d", got)
 	}
 	s.holds("a", "")
@@ -240,26 +198,26 @@ func TestSessionThatWasNeverOpened(t *testing.T) {
 func TestExpiredSessionExecutesNothing(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	s.want(in(put("a", "v"), 1, 1, 0), kv.StatusOK, false)
+	s.want(in(put("a", "v"), 1, 1), kv.StatusOK, false)
 	s.pass(timeout - 1)
-	s.want(in(put("a", "v"), 1, 1, 0), kv.StatusOK, true)
+	s.want(in(put("a", "v"), 1, 1), kv.StatusOK, true)
 	s.pass(timeout)
-	s.want(in(put("a", "late"), 1, 1, 0), kv.StatusSessionUnknown, false)
-	s.want(in(put("a", "late"), 1, 2, 0), kv.StatusSessionUnknown, false)
+	s.want(in(put("a", "late"), 1, 1), kv.StatusSessionUnknown, false)
+	s.want(in(put("a", "late"), 1, 2), kv.StatusSessionUnknown, false)
 	s.mark(func(l *kv.Limits) { l.SessionTimeout = 1e9 }) // not even by a longer timeout
-	s.want(in(put("a", "late"), 1, 1, 0), kv.StatusSessionUnknown, false)
+	s.want(in(put("a", "late"), 1, 1), kv.StatusSessionUnknown, false)
 	s.holds("a", "v")
 	if u := s.m.Usage(); u.Sessions != 0 || u.Answers != 0 {
 		t.Errorf("expired sessions are still stored: %+v", u)
 	}
 }
 
-// fill opens all sessions and fills their windows, so that it takes several entries to remove them.
+// fill opens all sessions and fills their slots, so that it takes several entries to remove them.
 func (s *story) fill() {
 	for i := range byte(maxSessions) {
 		s.open(i)
-		for n := range uint64(kv.Window) {
-			s.do(in(put("b", "v"), i, n+1, 0))
+		for n := range uint64(kv.Slots) {
+			s.do(in(put("b", "v"), i, n+1))
 		}
 	}
 }
@@ -271,7 +229,7 @@ func TestLongerTimeoutBringsNoSessionBack(t *testing.T) {
 	s.pass(timeout)
 	s.mark(func(l *kv.Limits) { l.SessionTimeout = 1e9 })
 	for i := range maxSessions {
-		s.want(in(put("a", "late"), byte(i), 1, 0), kv.StatusSessionUnknown, false)
+		s.want(in(put("a", "late"), byte(i), 1), kv.StatusSessionUnknown, false)
 	}
 	s.holds("a", "")
 }
@@ -282,12 +240,12 @@ func TestSweepOfSessionsIsBounded(t *testing.T) {
 	s := newStory(t)
 	s.fill()
 	s.pass(timeout)
-	late := in(put("a", "late"), maxSessions-1, 1, 0)
+	late := in(put("a", "late"), maxSessions-1, 1)
 	for left := maxSessions - 1; left >= 0; left-- {
 		other := story{t: t, m: restored(t, s.m), term: s.term, elapsed: s.elapsed}
 		s.want(late, kv.StatusSessionUnknown, false)
 		other.want(late, kv.StatusSessionUnknown, false)
-		if u := s.m.Usage(); u.Sessions != left || u.Answers != left*kv.Window {
+		if u := s.m.Usage(); u.Sessions != left || u.Answers != left*kv.Slots {
 			t.Errorf("%+v are left, want %d sessions", u, left)
 		}
 		if s.m.View().Hash() != other.m.View().Hash() {
@@ -302,10 +260,10 @@ func TestSweepOfSessionsIsBounded(t *testing.T) {
 func TestClosedSessionExecutesNothing(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	s.want(in(put("a", "v"), 1, 1, 0), kv.StatusOK, false)
-	s.session(kv.OpCloseSession, 1, 0)
-	s.want(in(put("a", "late"), 1, 1, 0), kv.StatusSessionUnknown, false)
-	s.want(in(put("a", "late"), 1, 2, 0), kv.StatusSessionUnknown, false)
+	s.want(in(put("a", "v"), 1, 1), kv.StatusOK, false)
+	s.session(kv.OpCloseSession, 1)
+	s.want(in(put("a", "late"), 1, 1), kv.StatusSessionUnknown, false)
+	s.want(in(put("a", "late"), 1, 2), kv.StatusSessionUnknown, false)
 	s.holds("a", "v")
 	if u := s.m.Usage(); u != (kv.Usage{}) {
 		t.Errorf("the expired session is still stored: %+v", u)
@@ -318,11 +276,11 @@ func TestUseKeepsASessionAlive(t *testing.T) {
 	s.open(1)
 	for n := range uint64(5) {
 		s.pass(timeout - 1)
-		s.want(in(put("a", "v"), 1, n+1, 0), kv.StatusOK, false)
+		s.want(in(put("a", "v"), 1, n+1), kv.StatusOK, false)
 		s.pass(timeout - 1)
-		s.want(in(put("a", "v"), 1, n+1, 0), kv.StatusOK, true)
+		s.want(in(put("a", "v"), 1, n+1), kv.StatusOK, true)
 		s.pass(timeout - 1)
-		if got := s.session(kv.OpRenewSession, 1, 0); got != kv.StatusOK {
+		if got := s.session(kv.OpRenewSession, 1); got != kv.StatusOK {
 			t.Fatalf("renewal: status %d", got)
 		}
 	}
@@ -332,11 +290,11 @@ func TestUseKeepsASessionAlive(t *testing.T) {
 func TestOpenTwice(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	s.want(in(put("a", "v"), 1, 1, 0), kv.StatusOK, false)
+	s.want(in(put("a", "v"), 1, 1), kv.StatusOK, false)
 	if got := s.open(1); got != kv.StatusOK {
 		t.Errorf("status %d", got)
 	}
-	s.want(in(put("a", "v"), 1, 1, 0), kv.StatusOK, true)
+	s.want(in(put("a", "v"), 1, 1), kv.StatusOK, true)
 }
 
 // A full table rejects new sessions. It does not drop sessions that may still get retries.
@@ -344,7 +302,7 @@ func TestFullOfSessions(t *testing.T) {
 	s := newStory(t)
 	for id := range byte(maxSessions) {
 		s.open(id)
-		s.want(in(put("a", "v"), id, 1, 0), kv.StatusOK, false)
+		s.want(in(put("a", "v"), id, 1), kv.StatusOK, false)
 	}
 	for range 3 {
 		if got := s.open(99); got != kv.StatusFull {
@@ -352,8 +310,8 @@ func TestFullOfSessions(t *testing.T) {
 		}
 	}
 	for id := range byte(maxSessions) {
-		s.want(in(put("a", "v"), id, 1, 0), kv.StatusOK, true)
-		s.want(in(put("a", "w"), id, 2, 0), kv.StatusOK, false) // and has room for more
+		s.want(in(put("a", "v"), id, 1), kv.StatusOK, true)
+		s.want(in(put("a", "w"), id, 2), kv.StatusOK, false) // and has room for more
 	}
 	s.pass(timeout)
 	if got := s.open(99); got != kv.StatusOK {
@@ -478,7 +436,7 @@ func TestEitherIdentityAnswers(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
 	s.open(2)
-	both := under(in(put("a", "v"), 1, 1, 0), "id")
+	both := under(in(put("a", "v"), 1, 1), "id")
 	first := s.want(both, kv.StatusOK, false)
 	same := func(what string, c kv.Command) {
 		t.Helper()
@@ -487,10 +445,10 @@ func TestEitherIdentityAnswers(t *testing.T) {
 			t.Errorf("%s: got %+v, the first result was %+v", what, r, first)
 		}
 	}
-	same("the session", in(put("a", "v"), 1, 1, 0))
+	same("the session", in(put("a", "v"), 1, 1))
 	same("the key", under(put("a", "v"), "id"))
-	same("the key in another session", under(in(put("a", "v"), 2, 1, 0), "id"))
-	s.session(kv.OpCloseSession, 1, 0)
+	same("the key in another session", under(in(put("a", "v"), 2, 1), "id"))
+	s.session(kv.OpCloseSession, 1)
 	same("the key, when the session is gone", both)
 }
 
@@ -500,7 +458,7 @@ func TestKeyHitIsKeptUnderTheSession(t *testing.T) {
 	s := newStory(t, func(l *kv.Limits) { l.SessionTimeout = 1e9 })
 	s.open(1)
 	first := s.want(under(put("a", "v"), "id"), kv.StatusOK, false)
-	both := under(in(put("a", "v"), 1, 1, 0), "id")
+	both := under(in(put("a", "v"), 1, 1), "id")
 	s.want(both, kv.StatusOK, true)
 	s.pass(window)
 	if r := s.want(both, kv.StatusOK, true); r.Index != first.Index {
@@ -515,7 +473,7 @@ func TestRefusalIsTheNumbersAnswer(t *testing.T) {
 	s := newStory(t, func(l *kv.Limits) { l.SessionTimeout, l.MaxKeys = 1e9, 1 })
 	s.open(1)
 	s.want(under(put("a", "v"), "id"), kv.StatusOK, false)
-	full, reused := under(in(put("a", "x"), 1, 1, 0), "other"), under(in(put("a", "y"), 1, 2, 0), "id")
+	full, reused := under(in(put("a", "x"), 1, 1), "other"), under(in(put("a", "y"), 1, 2), "id")
 	s.want(full, kv.StatusFull, false)
 	s.want(reused, kv.StatusKeyReused, false)
 	s.pass(window)
@@ -529,14 +487,13 @@ func TestRefusalIsTheNumbersAnswer(t *testing.T) {
 func TestKeyAnswersForARefusedNumber(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	s.session(kv.OpRenewSession, 1, 5)
+	s.do(in(put("c", "v"), 1, kv.Slots+5))
 	s.want(under(put("a", "v"), "id"), kv.StatusOK, false)
 	for status, number := range map[kv.Status]kv.Command{
-		kv.StatusSessionUnknown: in(kv.Command{}, 9, 1, 0), kv.StatusSequenceAnswered: in(kv.Command{}, 1, 5, 0),
-		kv.StatusBeyondWindow: in(kv.Command{}, 1, kv.Window+6, 0),
+		kv.StatusSessionUnknown: in(kv.Command{}, 9, 1), kv.StatusSequenceAnswered: in(kv.Command{}, 1, 5),
 	} {
 		as := func(c kv.Command) kv.Command {
-			return in(c, number.ID.Session[0], number.ID.Sequence, 0)
+			return in(c, number.ID.Session[0], number.ID.Sequence)
 		}
 		s.want(as(under(put("a", "v"), "id")), kv.StatusOK, true)
 		s.want(as(under(put("a", "late"), "new")), status, false)

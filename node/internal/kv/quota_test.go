@@ -41,7 +41,7 @@ func TestQuotaRefusesOnlyGrowth(t *testing.T) {
 func TestQuotaAndRetries(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	numbered, keyed := in(put("a", "v"), 1, 1, 0), under(put("b", "v"), "first")
+	numbered, keyed := in(put("a", "v"), 1, 1), under(put("b", "v"), "first")
 	s.want(numbered, kv.StatusOK, false)
 	s.want(keyed, kv.StatusOK, false)
 	s.do(del("a"))
@@ -50,7 +50,7 @@ func TestQuotaAndRetries(t *testing.T) {
 	s.want(numbered, kv.StatusOK, true)
 	s.want(keyed, kv.StatusOK, true)
 
-	numbered, keyed = in(put("c", "v"), 1, 2, 0), under(put("d", "v"), "second")
+	numbered, keyed = in(put("c", "v"), 1, 2), under(put("d", "v"), "second")
 	s.want(numbered, kv.StatusOverQuota, false)
 	s.want(keyed, kv.StatusOverQuota, false)
 	s.m = restored(t, s.m)

@@ -10,15 +10,15 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// A snapshot is rejected if its stored results are not in order, occur twice, or are outside the window.
+// A snapshot is rejected if its stored results are not in order, or share a slot.
 func TestRestoreRefusesForgedAnswers(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)
-	const acked, each = 5, 16 + 8 + 5 + 5 // a result: session, number, five small numbers, checksum
+	const first, each = 5, 16 + 8 + 6 + 5 + 1 // a result: session, number, six small numbers, checksum, time
 	for _, id := range []byte{1, 2} {
-		s := kv.Identity{Session: kv.SessionID{id}, Acked: acked}
+		s := kv.Identity{Session: kv.SessionID{id}}
 		apply(m, kv.Command{Op: kv.OpOpenSession, ID: s}, kv.Command{Op: kv.OpRenewSession, ID: s})
-		apply(m, in(put("k", "v"), id, acked+1, 0), in(put("k", "v"), id, acked+2, 0))
+		apply(m, in(put("k", "v"), id, first+1), in(put("k", "v"), id, first+2))
 	}
 	data := snapshot(t, m)
 	end := len(data) - 3 // the number of member names and the quota follow
@@ -29,16 +29,15 @@ func TestRestoreRefusesForgedAnswers(t *testing.T) {
 		number uint64 // of the last answer
 		ok     bool
 	}{
-		{what: "as it is", number: acked + 2, ok: true},
-		{what: "the last of the window", number: acked + kv.Window, ok: true},
-		{what: "beyond the window", number: acked + kv.Window + 1},
-		{what: "far beyond the window", number: ^uint64(0)},
-		{what: "acknowledged", number: acked},
-		{what: "twice", number: acked + 1},
-		{what: "out of order", number: acked + 2, forge: func(a [][]byte) { a[2], a[3] = a[3], a[2] }},
-		{what: "sessions out of order", number: acked + 2, forge: func(a [][]byte) { a[0], a[1], a[2], a[3] = a[2], a[3], a[0], a[1] }},
-		{what: "sessions mixed", number: acked + 2, forge: func(a [][]byte) { a[1], a[2] = a[2], a[1] }},
-		{what: "of no session", number: acked + 2, forge: func(a [][]byte) { a[3][1] = 1 }},
+		{what: "as it is", number: first + 2, ok: true},
+		{what: "the last slot", number: ^uint64(0), ok: true},
+		{what: "the same slot", number: first + 1 + kv.Slots},
+		{what: "no number"},
+		{what: "twice", number: first + 1},
+		{what: "out of order", number: first + 2, forge: func(a [][]byte) { a[2], a[3] = a[3], a[2] }},
+		{what: "sessions out of order", number: first + 2, forge: func(a [][]byte) { a[0], a[1], a[2], a[3] = a[2], a[3], a[0], a[1] }},
+		{what: "sessions mixed", number: first + 2, forge: func(a [][]byte) { a[1], a[2] = a[2], a[1] }},
+		{what: "of no session", number: first + 2, forge: func(a [][]byte) { a[3][1] = 1 }},
 	} {
 		answers := slices.Collect(slices.Chunk(bytes.Clone(tail), each))
 		binary.BigEndian.PutUint64(answers[3][16:], c.number)

@@ -1,7 +1,6 @@
 package kv_test
 
 import (
-	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"sync"
@@ -10,80 +9,44 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// numbering is a simple model of a session.
-type numbering struct {
-	acked  uint64
-	answer map[uint64]kv.Result
-}
-
-// want returns the expected status of a sequence number, and the stored result if there is one.
-func (n *numbering) want(number, acked uint64) (kv.Status, kv.Result, bool) {
-	n.acked = max(n.acked, acked)
-	for old := range n.answer {
-		if old <= n.acked {
-			delete(n.answer, old)
-		}
-	}
-	r, ok := n.answer[number]
-	switch {
-	case number <= n.acked:
-		return kv.StatusSequenceAnswered, r, false
-	case number-n.acked > kv.Window:
-		return kv.StatusBeyondWindow, r, false
-	}
-	return kv.StatusOK, r, ok
-}
-
-// Each sequence number is executed once, and gets its stored result until that is acknowledged. Numbers
-// outside the window are rejected. Views, restores and other sessions do not change that.
+// Each sequence number is executed once, and gets its stored result until its slot has a higher
+// number. Views, restores and other sessions do not change that.
 func TestNumbersAgainstAModel(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(12) {
-		rnd := rand.New(rand.NewPCG(seed, 5))
-		m, sessions := new(kv.Machine), make([]numbering, 3)
-		for i := range sessions {
-			sessions[i].answer = map[uint64]kv.Result{}
-			apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.Identity{Session: kv.SessionID{byte(i)}}})
+	type place struct{ session, slot uint64 }
+	rnd := rand.New(rand.NewPCG(1, 5))
+	m := new(kv.Machine)
+	newest := make(map[place]uint64)
+	results := make(map[place]kv.Result)
+	for i := range byte(3) {
+		apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.Identity{Session: kv.SessionID{i}}})
+	}
+	for step := range uint64(4_000) {
+		at := place{rnd.Uint64N(3), []uint64{0, 1, 2, 500, kv.Slots - 1}[rnd.IntN(5)]}
+		number := at.slot + kv.Slots*(1+step/100+rnd.Uint64N(3))
+		rev := apply(m, put("k", "v"))[0].Rev
+		got := apply(m, in(put("k", "v"), byte(at.session), number))[0]
+		want := kv.Result{Index: m.Index(), Status: kv.StatusSequenceAnswered}
+		if number == newest[at] {
+			want = results[at]
+			want.Replayed = true
+		} else if number > newest[at] {
+			want = kv.Result{Index: m.Index(), Rev: rev + 1, Writes: got.Writes, Found: true}
+			newest[at] = number
+			results[at] = got
 		}
-		for step := range 3000 {
-			i := rnd.IntN(len(sessions))
-			n := &sessions[i]
-			acked := n.acked - min(n.acked, rnd.Uint64N(30)) // a late copy says less
-			if rnd.IntN(100) == 0 {
-				acked = n.acked + rnd.Uint64N(1+rnd.Uint64N(kv.Window))
-			}
-			number := max(1, n.acked+rnd.Uint64N(1+rnd.Uint64N(60)))
-			if rnd.IntN(8) == 0 {
-				number = max(n.acked, acked) + []uint64{1, kv.Window / 2, kv.Window - 1, kv.Window, kv.Window + 1}[rnd.IntN(5)]
-			}
-			rev := apply(m, put("k", "v"))[0].Rev
-			status, first, replayed := n.want(number, acked)
-			got := apply(m, in(put("k", "v"), byte(i), number, acked))[0]
-			want := kv.Result{Index: m.Index(), Status: status}
-			switch {
-			case replayed:
-				want, want.Replayed = first, true
-			case status == kv.StatusOK:
-				want.Rev, want.Writes, want.Found = rev+1, got.Writes, true
-				n.answer[number] = got
-			}
-			if want.Replayed = replayed; got != want {
-				t.Fatalf("seed %d, step %d: number %d, %d acknowledged: %+v, want %+v", seed, step, number, n.acked, got, want)
-			}
-			switch rnd.IntN(60) {
-			case 0:
-				m.View()
-			case 1:
-				m = restored(t, m)
-			}
+		if got != want {
+			t.Fatalf("step %d: number %d after %d: %+v, want %+v", step, number, newest[at], got, want)
 		}
-		answers := 0
-		for _, n := range sessions {
-			answers += len(n.answer)
+		switch rnd.IntN(60) {
+		case 0:
+			m.View()
+		case 1:
+			m = restored(t, m)
 		}
-		if got := m.Usage().Answers; got != answers {
-			t.Errorf("seed %d: it counts %d results, want %d", seed, got, answers)
-		}
+	}
+	if got := m.Usage().Answers; got != len(results) {
+		t.Errorf("it counts %d results, want %d", got, len(results))
 	}
 }
 
@@ -94,14 +57,14 @@ func TestViewsOfSessionsDoNotMove(t *testing.T) {
 	defer readers.Wait()
 	m := new(kv.Machine)
 	const sessions = 5
-	command := func(op kv.Op, id int, acked uint64) {
-		apply(m, kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID{byte(id)}, Acked: acked}})
+	command := func(op kv.Op, id int) {
+		apply(m, kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID{byte(id)}}})
 	}
 	for round := range uint64(40) {
 		for i := range sessions {
-			command(kv.OpOpenSession, i, 0)
+			command(kv.OpOpenSession, i)
 			for n := range uint64(20) {
-				apply(m, in(put("k", "v"), byte(i), 10*round+n+1, 10*round))
+				apply(m, in(put("k", "v"), byte(i), 10*round+n+1))
 			}
 		}
 		v, before := m.View(), m.View().Hash()
@@ -112,12 +75,12 @@ func TestViewsOfSessionsDoNotMove(t *testing.T) {
 				}
 			}
 		})
-		command(kv.OpRenewSession, 0, 10*round+5)
-		command(kv.OpCloseSession, 1+int(round%4), 0)
+		command(kv.OpRenewSession, 0)
+		command(kv.OpCloseSession, 1+int(round%4))
 	}
 }
 
-// filled returns a machine with sessions whose windows are full.
+// filled returns a machine with sessions whose slots are all used.
 func filled(sessions int) *kv.Machine {
 	m := new(kv.Machine)
 	limits := kv.DefaultLimits()
@@ -127,7 +90,7 @@ func filled(sessions int) *kv.Machine {
 		c := put("k", "v")
 		c.ID.Session = kv.SessionID{byte(i >> 8), byte(i)}
 		apply(m, kv.Command{Op: kv.OpOpenSession, ID: c.ID})
-		for c.ID.Sequence < kv.Window {
+		for c.ID.Sequence < kv.Slots {
 			c.ID.Sequence++
 			apply(m, c)
 		}
@@ -144,10 +107,10 @@ func TestOpenBeforeTheSweep(t *testing.T) {
 	if got := s.open(last); got != kv.StatusOK {
 		t.Errorf("status %d", got)
 	}
-	if u := s.m.Usage(); u.Sessions != last || u.Answers != (last-1)*kv.Window {
+	if u := s.m.Usage(); u.Sessions != last || u.Answers != (last-1)*kv.Slots {
 		t.Errorf("%+v, want one removed, one expired and one new session", u)
 	}
-	s.want(in(put("a", "new"), last, 1, 0), kv.StatusOK, false)
+	s.want(in(put("a", "new"), last, 1), kv.StatusOK, false)
 	s.holds("a", "new")
 }
 
@@ -162,10 +125,9 @@ func TestNumberAllocatesNothing(t *testing.T) {
 	plain := testing.AllocsPerRun(1000, one)
 	next := func() {
 		c.ID = kv.Identity{Session: kv.SessionID{1}, Sequence: c.ID.Sequence + 1}
-		c.ID.Acked = c.ID.Sequence - min(64, c.ID.Sequence)
 		one()
 	}
-	for range 100 {
+	for range kv.Slots {
 		next() // the session gets the memory that it needs
 	}
 	if n := testing.AllocsPerRun(1000, next); n > plain || dst[0].Status != kv.StatusOK {
@@ -176,15 +138,15 @@ func TestNumberAllocatesNothing(t *testing.T) {
 // A view copies no results. The first use of a session after it copies only the results of that session. (No
 // other test runs at the same time.)
 func TestViewCopiesNoAnswers(t *testing.T) {
-	const sessions, one = 200, kv.Window * 40
+	const sessions, one = 200, kv.Slots * 64
 	m := filled(sessions)
 	taken := allocated(func() { m.View() })
-	used := allocated(func() { apply(m, in(put("k", "v"), 0, 1, 0)) })
-	again := allocated(func() { apply(m, in(put("k", "v"), 0, 2, 0)) })
+	used := allocated(func() { apply(m, in(put("k", "v"), 0, 1)) })
+	again := allocated(func() { apply(m, in(put("k", "v"), 0, 2)) })
 	if taken > 4<<10 || used > one+16<<10 || again > 4<<10 {
 		t.Errorf("a view takes %d bytes, the first use of a session after it %d, the second %d", taken, used, again)
 	}
-	if u := m.Usage(); u.Answers != sessions*kv.Window {
+	if u := m.Usage(); u.Answers != sessions*kv.Slots {
 		t.Errorf("%+v", u)
 	}
 }
@@ -196,41 +158,4 @@ func allocated(f func()) uint64 {
 	f()
 	runtime.ReadMemStats(&after)
 	return after.TotalAlloc - before.TotalAlloc
-}
-
-// Memory of sessions with a full window, with one result, and of idle ones that were busy before. (No other
-// test runs at the same time.)
-func TestMemoryOfSessions(t *testing.T) {
-	const few, many = 64, 4096
-	check := func(what string, most, per float64, before float64, m *kv.Machine) {
-		t.Helper()
-		if each := (live() - before) / per; each > most {
-			t.Errorf("%s: %.0f B, want at most %.0f", what, each, most)
-		}
-		runtime.KeepAlive(m)
-	}
-	before := live()
-	m := filled(few)
-	check("an answer of a full window", 48, few*kv.Window, before, m)
-	for i := range few {
-		id := kv.Identity{Session: kv.SessionID{byte(i >> 8), byte(i)}, Acked: kv.Window}
-		apply(m, kv.Command{Op: kv.OpRenewSession, ID: id})
-	}
-	check("a session that is idle now", 256, few, before, m)
-
-	before = live()
-	m = new(kv.Machine)
-	limits := kv.DefaultLimits()
-	limits.MaxSessions = many
-	apply(m, kv.Command{Op: kv.OpTermStart, Limits: limits})
-	for i := range many {
-		c := put("k", fmt.Sprint(i))
-		c.ID.Session = kv.SessionID{byte(i >> 8), byte(i)}
-		apply(m, kv.Command{Op: kv.OpOpenSession, ID: c.ID})
-		for n := range uint64(10) { // each says that the one before has come
-			c.ID.Sequence, c.ID.Acked = n+1, n
-			apply(m, c)
-		}
-	}
-	check("a session with one answer", 256, many, before, m)
 }

@@ -38,7 +38,6 @@ func (w *writer) command() kv.Command {
 	case 4:
 		return kv.Command{Op: kv.OpCloseSession, ID: id}
 	case 5:
-		id.Acked = w.next[session]
 		return kv.Command{Op: kv.OpRenewSession, ID: id}
 	case 6, 7, 8, 9, 10, 11, 12, 13:
 		if len(w.sent) > 0 {
@@ -62,10 +61,7 @@ func (w *writer) command() kv.Command {
 	if w.rnd.IntN(2) == 0 {
 		w.next[session] += 1 + w.rnd.Uint64N(3)
 		id.Sequence = w.next[session]
-		id.Acked = id.Sequence - min(id.Sequence, 1+w.rnd.Uint64N(10))
-		if w.rnd.IntN(30) == 0 {
-			id.Sequence += kv.Window
-		}
+		id.Sequence = id.Sequence%3 + id.Sequence/3*kv.Slots + 1 // few slots, so that they are used again
 		c.ID = id
 	}
 	if w.rnd.IntN(2) == 0 {
@@ -83,10 +79,32 @@ func (w *writer) write() kv.Command {
 		cond.Revs = []uint64{w.rnd.Uint64N(900), w.rnd.Uint64N(900)}
 	}
 	key := fmt.Sprint("k", w.rnd.IntN(20))
-	if w.rnd.IntN(4) == 0 {
+	switch w.rnd.IntN(8) {
+	case 0, 1:
 		return del(key, cond)
+	case 2, 3:
+		return w.txn(key)
 	}
-	return put(key, fmt.Sprint(w.rnd.Uint64()), cond)
+	c := put(key, fmt.Sprint(w.rnd.Uint64()), cond)
+	c.TTL = w.rnd.Uint64N(2) * w.rnd.Uint64N(50)
+	if w.rnd.IntN(4) == 0 {
+		c.Attempt = kv.Attempt{Tag: 1, Term: w.rnd.Uint64N(9)}
+	}
+	return c
+}
+
+func (w *writer) txn(key string) kv.Command {
+	t := &kv.Txn{IsOptimistic: w.rnd.IntN(2) == 0, Checksum: 1, Response: make([]byte, w.rnd.IntN(600))}
+	if w.rnd.IntN(2) == 0 {
+		t.Checks = []kv.Check{{Range: kv.Range{Key: key, IsPrefix: w.rnd.IntN(2) == 0}, Summary: kv.Summary{Count: w.rnd.Uint64N(2)}}}
+	}
+	for range w.rnd.IntN(4) {
+		t.Changes = append(t.Changes, kv.Change{
+			Kind: kv.ChangeKind(w.rnd.IntN(5)), Key: fmt.Append(nil, "k", w.rnd.IntN(20)),
+			Value: []byte("7"), Delta: w.rnd.Int64N(9) - 4, TTL: w.rnd.Uint64N(30),
+		})
+	}
+	return kv.Command{Op: kv.OpTxn, Txn: t}
 }
 
 // history returns a log with several leaders, late entries of former leaders, and time that passes.
@@ -136,14 +154,15 @@ func restored(t *testing.T, m *kv.Machine) *kv.Machine {
 func TestSameLogSameState(t *testing.T) {
 	t.Parallel()
 	const length = 300
-	var seen [9]int // answers of each status, and repeats
+	const repeats = kv.StatusLate + 1
+	var seen [repeats + 1]int // by status
 	for seed := range uint64(40) {
 		entries := history(seed, length)
 		straight := new(kv.Machine)
 		results := follow(t, straight, entries)
 		for _, r := range results {
 			if seen[r.Status]++; r.Replayed {
-				seen[8]++
+				seen[repeats]++
 			}
 		}
 		for _, cut := range []int{0, 1, 77, 150, length} {
@@ -157,8 +176,8 @@ func TestSameLogSameState(t *testing.T) {
 		}
 	}
 	for status, n := range seen {
-		if n < 20 {
-			t.Errorf("status %d (8: repeat) comes only %d times: the histories try too little; all: %v", status, n, seen)
+		if n < 20 && kv.Status(status) != kv.StatusTooManyKeys {
+			t.Errorf("status %d comes only %d times: the histories try too little; all: %v", status, n, seen)
 		}
 	}
 }

@@ -126,7 +126,7 @@ func TestTree(t *testing.T) {
 				growing := i/10_000%2 == 0 // and then shrinking
 				if key := next(r, i); growing || r.IntN(4) == 0 {
 					value := fmt.Sprint(i)
-					tr.set(newRecord([]byte(key), []byte(value), uint64(i), 1))
+					tr.set(newRecord([]byte(key), Item{Value: []byte(value), Rev: uint64(i + 1), Writes: 1}))
 					want[key] = value
 				}
 				if n := len(want); !growing && n > 0 {
@@ -136,6 +136,7 @@ func TestTree(t *testing.T) {
 				}
 				if i%1999 == 0 {
 					tr.holds(t, want)
+					tr.checkSummaries(t, func() string { return next(r, r.IntN(i+1)) })
 					views = append(views, seen{tr.view(), maps.Clone(want)})
 				}
 			}
@@ -192,7 +193,7 @@ func TestPagesAreFull(t *testing.T) {
 	} {
 		tr := new(tree)
 		for i := range n {
-			tr.set(newRecord(fmt.Appendf(nil, "%07d", c.number(i)), nil, 1, 1))
+			tr.set(newRecord(fmt.Appendf(nil, "%07d", c.number(i)), Item{Rev: 1, Writes: 1}))
 		}
 		if leaves := tr.root.leaves(); leaves > c.atMost {
 			t.Errorf("%s: %d keys in %d leaves, want at most %d", c.name, n, leaves, c.atMost)
@@ -216,11 +217,35 @@ func TestSeparatorsAreCopies(t *testing.T) {
 	tr := new(tree)
 	value := make([]byte, 1000)
 	for i := range 10_000 {
-		tr.set(newRecord(fmt.Appendf(nil, "%05d", i*7919%10_000), value, 1, 1))
+		tr.set(newRecord(fmt.Appendf(nil, "%05d", i*7919%10_000), Item{Value: value, Rev: 1, Writes: 1}))
 	}
 	for _, r := range tr.root.records {
 		if len(r) > 10 {
 			t.Fatalf("a separator of %d bytes", len(r))
+		}
+	}
+}
+
+// checkSummaries compares the summaries of random ranges with the keys in them.
+func (v version) checkSummaries(t *testing.T, randomKey func() string) {
+	t.Helper()
+	for i := range 12 {
+		key := randomKey()
+		r := Range{Key: key[:min(i%6, len(key))], IsPrefix: true}
+		if i%4 > 0 {
+			r.Start = randomKey()
+		}
+		if i%4 > 1 {
+			r.Last = randomKey()
+		}
+		var want Summary
+		for key, it := range (Items{version: v}).All(r.Key, r.Start) {
+			if r.Last == "" || key <= r.Last {
+				want.add(Summary{Count: 1, Rev: it.Rev})
+			}
+		}
+		if got := v.Summarize(r); got != want {
+			t.Fatalf("Summarize(%#v) = %+v, want %+v", r, got, want)
 		}
 	}
 }

@@ -125,7 +125,7 @@ func (f *follower) executes(index uint64) {
 func (f *follower) has(want map[string]bool) {
 	f.t.Helper()
 	for key, want := range want {
-		if _, found, _ := f.f.Get([]byte(key)); found != want {
+		if _, found, _, _ := f.f.Get([]byte(key)); found != want {
 			f.t.Errorf("key %q exists: %v, want %v", key, found, want)
 		}
 	}

@@ -1,4 +1,6 @@
-package engine
+// Package txn turns what a function reads and writes into a transaction for the state machine, and
+// enforces the limits of transactions.
+package txn
 
 import (
 	"cmp"
@@ -31,9 +33,23 @@ type Tx struct {
 	drafted int       // how many changes that are
 
 	isReadOnly bool
-	size       txnSize
+	size       size
 	err        error // the first invalid call: nothing is written then
 }
+
+// New returns a Tx whose values may have maxValueBytes in total.
+func New(state kv.Items, maxValueBytes int) *Tx {
+	return &Tx{state: state, size: size{maxValueBytes: maxValueBytes}}
+}
+
+// NewReadOnly returns a Tx for which each write is an error.
+func NewReadOnly(state kv.Items) *Tx { return &Tx{state: state, isReadOnly: true} }
+
+// Err returns the error of the first invalid write.
+func (tx *Tx) Err() error { return tx.err }
+
+// Changes returns the writes.
+func (tx *Tx) Changes() []kv.Change { return tx.changes }
 
 // Index returns the log index of the state that is read.
 func (tx *Tx) Index() uint64 { return tx.state.Index() }
@@ -105,7 +121,7 @@ func (tx *Tx) ChangeWithTTL(c kv.Change, ttl time.Duration) {
 // CheckTTL returns an error unless a key can have this TTL.
 func CheckTTL(ttl time.Duration) error {
 	if ttl < time.Second || ttl > kv.MaxTTL {
-		return fmt.Errorf("ttl: %w: %v: want a duration from 1s to 8760h", ErrBadInput, ttl)
+		return fmt.Errorf("ttl: %w: %v: want a duration from 1s to 8760h", input.ErrBadInput, ttl)
 	}
 	return nil
 }
@@ -117,8 +133,8 @@ func (tx *Tx) Discard() {
 	tx.drafted = 0
 }
 
-// checks returns the ranges that were read, with their summaries.
-func (tx *Tx) checks() []kv.Check {
+// Checks returns the ranges that were read, with their summaries.
+func (tx *Tx) Checks() []kv.Check {
 	checks := make([]kv.Check, len(tx.reads))
 	for i, r := range tx.reads {
 		checks[i] = kv.Check{Range: r, Summary: tx.state.Summarize(r)}
@@ -126,53 +142,51 @@ func (tx *Tx) checks() []kv.Check {
 	return checks
 }
 
-// txnSize counts the parts of a transaction, and enforces their limits.
-type txnSize struct {
+// size counts the parts of a transaction, and enforces their limits.
+type size struct {
 	maxValueBytes        int
 	changes              int
 	keyBytes, valueBytes int
 }
 
-func (s *txnSize) addChange(c *kv.Change) error {
+func (s *size) addChange(c *kv.Change) error {
 	s.changes++
 	s.keyBytes += len(c.Key)
 	s.valueBytes += len(c.Value)
 	switch {
 	case s.changes > kv.MaxTxnKeys:
-		return errTooManyKeys
+		return ErrTooManyKeys
 	case s.valueBytes > s.maxValueBytes:
-		return fmt.Errorf("transaction: %w: its values have more than %d bytes: write less at once, or raise max-value-bytes", ErrTooLarge, s.maxValueBytes)
+		return fmt.Errorf("transaction: %w: its values have more than %d bytes: write less at once, or raise max-value-bytes", input.ErrTooLarge, s.maxValueBytes)
 	case c.Kind == kv.ChangeDeletePrefix && len(c.Key) == 0: // all keys
 		return nil
 	}
 	return cmp.Or(input.CheckKey(c.Key), s.checkKeyBytes())
 }
 
-var errTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, including those of deleted prefixes: write less at once", ErrTooLarge, kv.MaxTxnKeys)
+// ErrTooManyKeys is the error for a transaction that exceeds kv.MaxTxnKeys.
+var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, including those of deleted prefixes: write less at once", input.ErrTooLarge, kv.MaxTxnKeys)
 
-func (s *txnSize) checkKeyBytes() error {
+func (s *size) checkKeyBytes() error {
 	if s.keyBytes > maxTxnKeyBytes {
-		return fmt.Errorf("transaction: %w: its keys have more than %d bytes: use fewer keys at once", ErrTooLarge, maxTxnKeyBytes)
+		return fmt.Errorf("transaction: %w: its keys have more than %d bytes: use fewer keys at once", input.ErrTooLarge, maxTxnKeyBytes)
 	}
 	return nil
 }
 
-// checkTxn returns an error if a transaction exceeds a limit.
-func checkTxn(t *kv.Txn, maxValueBytes int) error {
+// Check returns an error if a transaction exceeds a limit.
+func Check(t *kv.Txn, maxValueBytes int) error {
 	if len(t.Checks) > kv.MaxTxnKeys {
-		return fmt.Errorf("transaction: %w: it reads more than %d keys or ranges: read less at once", ErrTooLarge, kv.MaxTxnKeys)
+		return fmt.Errorf("transaction: %w: it reads more than %d keys or ranges: read less at once", input.ErrTooLarge, kv.MaxTxnKeys)
 	}
-	size := txnSize{maxValueBytes: maxValueBytes}
+	s := size{maxValueBytes: maxValueBytes}
 	for _, c := range t.Checks {
-		size.keyBytes += len(c.Range.Key) + len(c.Range.Start) + len(c.Range.Last)
+		s.keyBytes += len(c.Range.Key) + len(c.Range.Start) + len(c.Range.Last)
 	}
 	for i := range t.Changes {
-		if err := size.addChange(&t.Changes[i]); err != nil {
+		if err := s.addChange(&t.Changes[i]); err != nil {
 			return err
 		}
 	}
-	return size.checkKeyBytes()
+	return s.checkKeyBytes()
 }
-
-// ErrNotYet is what the function of a transaction returns to wait for a change of what it has read.
-var ErrNotYet = errors.New("the transaction waits for a change")

@@ -1,0 +1,298 @@
+package node_test
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// counter adds 1 to a key, and responds with the new value. The query selects what else it does.
+func counter(n *node.Node) {
+	n.IdentifyUsersBy("X-User")
+	n.HandleTx("/count", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+		text, _ := tx.Get("n")
+		count, _ := strconv.Atoi(text)
+		if r.Method == "POST" || r.URL.Query().Has("write") {
+			count++
+			tx.Put("n", strconv.Itoa(count))
+		}
+		switch r.URL.RawQuery {
+		case "panic":
+			panic(http.ErrAbortHandler)
+		case "402", "503":
+			status, _ := strconv.Atoi(r.URL.RawQuery)
+			w.WriteHeader(status)
+		case "long":
+			w.Write(make([]byte, 70_000))
+		case "values":
+			tx.Put("v", strings.Repeat("v", 2<<20))
+		case "add":
+			tx.Put("text", "x")
+			tx.Add("text", 1)
+		}
+		w.Header().Set("Dengine-Outcome", "forged")
+		fmt.Fprint(w, count)
+	})
+}
+
+func ask(t *testing.T, method, url string, headers ...string) harness.Answer {
+	t.Helper()
+	a, err := harness.Ask(http.DefaultClient, method, url, "", headers...)
+	if err != nil {
+		t.Error(err)
+	}
+	return a
+}
+
+// alone starts a cluster of one node, and returns it with its URL.
+func alone(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Node, string) {
+	t.Helper()
+	ports := harness.FreePorts(t, 2)
+	cfg.ID = "n1"
+	cfg.DataDir = filepath.Join(t.TempDir(), "n1")
+	cfg.InitialCluster = []node.Member{{ID: "n1", Raft: ports[0], HTTP: ports[1]}}
+	n, err := node.Open(cfg, setup)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { n.Close() })
+	if err := n.View(t.Context(), func(*node.Tx) error { return nil }); err != nil {
+		t.Fatal(err)
+	}
+	return n, "http://" + ports[1]
+}
+
+// Each request to a route is executed once while leaders stop, and kept responses survive that.
+func TestRoutesSurviveTheLeader(t *testing.T) {
+	t.Parallel()
+	c := nodetest.Start(t, counter)
+	kept := ask(t, "POST", c.URL+"/count", "Idempotency-Key: k")
+	var responses sync.Map
+	var total atomic.Int64
+	var wg sync.WaitGroup
+	running, stop := context.WithCancel(t.Context())
+	for range 4 {
+		wg.Go(func() {
+			for running.Err() == nil && !t.Failed() {
+				a := ask(t, "POST", c.URL+"/count")
+				if _, isRepeated := responses.LoadOrStore(a.Body, true); a.Status != 200 || isRepeated {
+					t.Errorf("got %+v, want a new number", a)
+				}
+				total.Add(1)
+			}
+		})
+	}
+	for range 3 {
+		c.RestartLeader()
+	}
+	stop()
+	wg.Wait()
+	if again := ask(t, "POST", c.URL+"/count", "Idempotency-Key: k"); again.Body != kept.Body {
+		t.Errorf("a copy of the first request got %+v, want %+v", again, kept)
+	}
+	if a := ask(t, "GET", c.URL+"/count"); a.Body != fmt.Sprint(total.Load()+1) {
+		t.Errorf("got %+v after %d requests", a, total.Load()+1)
+	}
+}
+
+// A handler that fails writes nothing, and harms only its own request.
+func TestHandlersThatFail(t *testing.T) {
+	t.Parallel()
+	c := nodetest.Start(t, counter)
+	for query, status := range map[string]int{"panic": 500, "402": 402, "503": 503, "long": 500, "values": 413, "add": 409} {
+		if a := ask(t, "POST", c.URL+"/count?"+query); a.Status != status || a.Header.Get("Dengine-Outcome") == "forged" {
+			t.Errorf("%s: got %+v, want %d", query, a, status)
+		}
+	}
+	if a := ask(t, "GET", c.URL+"/count?write"); a.Status != 500 || !strings.Contains(a.Body, "cannot write") {
+		t.Errorf("a GET that writes got %+v, want 500", a)
+	}
+	if a := ask(t, "POST", c.URL+"/count"); a.Body != "1" {
+		t.Errorf("the first request that succeeds got %+v, want 1", a)
+	}
+}
+
+func TestKeptResponsesBelongToOneUser(t *testing.T) {
+	t.Parallel()
+	_, url := alone(t, node.Config{}, counter)
+	const key = "Idempotency-Key: k"
+	first := ask(t, "POST", url+"/count", key)
+	for header, status := range map[string]int{"Authorization: Basic x": 200, "Cookie: a=b": 422, "X-User: b": 422} {
+		if a := ask(t, "POST", url+"/count", key, header); a.Status != status || a.Body == first.Body {
+			t.Errorf("%s: got %+v, want %d and another body", header, a, status)
+		}
+	}
+	if a := ask(t, "POST", url+"/count", key, "X-Other: b"); a.Body != first.Body {
+		t.Errorf("the same user got %+v, want %+v", a, first)
+	}
+	if a := ask(t, "GET", url+"/kv/n"); a.Code() != "kv_closed" {
+		t.Errorf("/kv beside routes: got %+v, want kv_closed", a)
+	}
+}
+
+func TestRightsForRoutes(t *testing.T) {
+	t.Parallel()
+	line, secret, err := access.New("staff", "route:/")
+	file := filepath.Join(t.TempDir(), "tokens")
+	if err = errors.Join(err, os.WriteFile(file, []byte(line+"\n- - route:/public/\n"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	_, url := alone(t, node.Config{Tokens: file}, func(n *node.Node) {
+		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { io.WriteString(w, r.Header.Get("Authorization")) }))
+	})
+	for _, c := range []struct {
+		path, bearer string
+		status       int
+	}{
+		{"/public/a", "own", 200}, {"/secret", secret, 200},
+		{"/secret", "own", 401}, {"/public/a", "dng_unknown", 401},
+		{"/public/%2e%2e/secret", "own", 401}, {"/public%2fa", "own", 401}, {"/kv/a", secret, 403},
+	} {
+		a := ask(t, "GET", url+c.path, "Authorization: Bearer "+c.bearer)
+		if a.Status != c.status || (a.Status == 200 && a.Body != "Bearer "+c.bearer) {
+			t.Errorf("%s with %.8s: got %+v, want %d", c.path, c.bearer, a, c.status)
+		}
+	}
+}
+
+// An ordinary route runs once, without a number, and can stream and hijack.
+func TestOrdinaryRoutes(t *testing.T) {
+	t.Parallel()
+	var calls atomic.Int64
+	left := make(chan struct{})
+	c := nodetest.Start(t, func(n *node.Node) {
+		n.Handle("POST /echo", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			calls.Add(1)
+			body, _ := io.ReadAll(r.Body)
+			w.Write(body)
+		}))
+		n.Handle("GET /events", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			fmt.Fprintln(w, "first")
+			w.(http.Flusher).Flush()
+			<-r.Context().Done()
+			close(left)
+		}))
+		n.Handle("GET /tunnel", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			conn, _, _ := w.(http.Hijacker).Hijack()
+			defer conn.Close()
+			io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
+			io.Copy(conn, conn)
+		}))
+	})
+	long := strings.Repeat("x", 100_000)
+	if a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/echo", long); a.Body != long || calls.Load() != 1 {
+		t.Errorf("got %d with %d bytes after %d calls, %v", a.Status, len(a.Body), calls.Load(), err)
+	}
+	awaitLine := func(request, want string) {
+		t.Helper()
+		conn, err := net.Dial("tcp", strings.TrimPrefix(c.URL, "http://"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		io.WriteString(conn, request)
+		for lines := bufio.NewScanner(conn); lines.Text() != want; {
+			if !lines.Scan() {
+				t.Fatalf("%q: the line %q is missing", request, want)
+			}
+		}
+	}
+	awaitLine("GET /tunnel HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\nping\n", "ping")
+	awaitLine("GET /events HTTP/1.1\r\nHost: x\r\n\r\n", "first")
+	<-left
+}
+
+func TestTxSeesItsWrites(t *testing.T) {
+	t.Parallel()
+	n, _ := alone(t, node.Config{}, nil)
+	list := func(tx *node.Tx) (all string) {
+		for key, value := range tx.Scan("", "") {
+			all += key + "=" + value + " "
+		}
+		return all
+	}
+	var inside string
+	errDropped := errors.New("dropped")
+	for _, result := range []error{errDropped, nil} {
+		err := n.Update(t.Context(), func(tx *node.Tx) error {
+			tx.Put("old/a", "1")
+			tx.Add("n", 2)
+			for key, value := range tx.Scan("old/", "") {
+				tx.Put("new/"+key, value)
+			}
+			tx.DeletePrefix("old/")
+			tx.Add("n", 3)
+			inside = list(tx)
+			return result
+		})
+		if err != result {
+			t.Errorf("Update = %v, want %v", err, result)
+		}
+	}
+	err := n.ViewLocal(func(tx *node.Tx) error {
+		if got, want := list(tx), "n=5 new/old/a=1 "; got != want || inside != want {
+			t.Errorf("keys = %q, and %q inside the Update, want %q", got, inside, want)
+		}
+		tx.Delete("n")
+		return nil
+	})
+	if !errors.Is(err, node.ErrNotApplied) {
+		t.Errorf("a View that writes = %v, want ErrNotApplied", err)
+	}
+}
+
+// Workers that wait with ErrNotYet take each job once, and a Watch ends with the final state.
+func TestWaitingTransactions(t *testing.T) {
+	t.Parallel()
+	c := nodetest.Start(t, nil)
+	const jobs = 9
+	var wg sync.WaitGroup
+	run := func(err error) {
+		if err != nil && err != io.EOF {
+			t.Error(err)
+		}
+	}
+	for i := range jobs {
+		wg.Go(func() {
+			run(c.Nodes[i%3].Update(t.Context(), func(tx *node.Tx) error {
+				for key := range tx.Scan("job/", "") {
+					tx.Delete(key)
+					tx.Add("done", 1)
+					return nil
+				}
+				return node.ErrNotYet
+			}))
+		})
+	}
+	wg.Go(func() {
+		run(c.Nodes[1].Watch(t.Context(), func(tx *node.Tx) error {
+			if done, _ := tx.Get("done"); done == strconv.Itoa(jobs) {
+				return io.EOF
+			}
+			return nil
+		}))
+	})
+	for i := range jobs {
+		run(c.Nodes[2].Update(t.Context(), func(tx *node.Tx) error {
+			tx.Put(fmt.Sprint("job/", i), "")
+			return nil
+		}))
+	}
+	wg.Wait()
+}
