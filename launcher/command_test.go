@@ -5,11 +5,13 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/noretry"
 	"github.com/dengine/dengine/launcher"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
@@ -97,4 +99,44 @@ func TestProgramsWithALeader(t *testing.T) {
 	c.do("replace", before)
 	c.do("add", "n4")
 	c.do("remove", before)
+}
+
+// A program that calls node.Main needs no placeholders, and runs as dengine-node does.
+func TestProgramsOnNodeMain(t *testing.T) {
+	t.Parallel()
+	command := serviceEnv + "=1 " + os.Args[0] + " -v --greeting hello"
+	c := up(t, func(cfg *launcher.Config) {
+		cfg.Nodes = 1
+		cfg.NodeCommand = command
+	})
+	s := c.led()
+	if n := s.Nodes[0]; n.Health == n.HTTP {
+		t.Errorf("the node is checked at its HTTP port: %+v", n)
+	}
+	client := noretry.Client{Addr: s.API(), Timeout: deadline}
+	defer client.Close()
+	if r, err := client.Do(http.MethodPost, "/greet", nil); err != nil || string(r.Body) != "hello true" {
+		t.Errorf("the program's route: %+v, %v", r, err)
+	}
+	l := launcher.DefaultLoadConfig()
+	l.For = time.Millisecond
+	if err := launcher.Load(t.Context(), c.cfg, l, io.Discard); err == nil || !strings.Contains(err.Error(), "--node-arg=--kv-api") {
+		t.Errorf("load while /kv is closed: %v", err)
+	}
+
+	backup := filepath.Join(t.TempDir(), "backup")
+	if err := os.WriteFile(backup, []byte(`{"key":"a","value":"b"}`+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c = up(t, func(cfg *launcher.Config) {
+		cfg.Nodes = 1
+		cfg.NodeCommand = command
+		cfg.NodeArgs = []string{"--kv-api"}
+		cfg.Restore = backup
+	})
+	restored := noretry.Client{Addr: c.led().API(), Timeout: deadline}
+	defer restored.Close()
+	if r, err := restored.Do(http.MethodGet, "/kv/a?raw", nil); err != nil || string(r.Body) != "b" {
+		t.Errorf("a restored key: %+v, %v", r, err)
+	}
 }

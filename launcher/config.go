@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/dengine/dengine/launcher/internal/plan"
@@ -73,9 +74,8 @@ func (c Config) options() (plan.Options, error) {
 	if c.Nodes < 0 || c.Nodes > plan.MaxNodes {
 		return o, fmt.Errorf("%d nodes: must be from 1 to %d", c.Nodes, plan.MaxNodes)
 	}
-	if c.NodeCommand != "" && (c.Restore != "" || c.TLS || c.Balancer == plan.HAProxy || len(c.NodeArgs) > 0) {
-		return o, errors.New("--node-cmd: leave out --restore, --tls, --node-arg and --lb haproxy, which need dengine nodes")
-	}
+	needsAddress := c.Faults && !strings.Contains(c.NodeCommand, "{http}") // $PORT does not name the host
+	o.IsNode = needsAddress || c.Restore != "" || c.TLS || c.Balancer == plan.HAProxy || len(c.NodeArgs) > 0
 	if c.Wait <= 0 {
 		return o, fmt.Errorf("wait %v: must be more than 0", c.Wait)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/internal/load"
@@ -27,7 +28,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 		return fmt.Errorf("%d kills: must be at least 1", kills)
 	}
 	if cfg.NodeCommand != "" {
-		return errors.New("demo writes and reads the keys of dengine nodes: leave out --node-cmd")
+		cfg.NodeArgs = append(slices.Clone(cfg.NodeArgs), "--kv-api") // the clients use /kv, and the data is temporary
 	}
 	cfg.DataDir, cfg.Restore = "", ""
 	balancers := []string{plan.Dengine}

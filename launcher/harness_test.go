@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"net/http"
 	"os"
@@ -19,6 +20,7 @@ import (
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
+	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
@@ -26,8 +28,25 @@ import (
 // deadline limits every wait in these tests.
 const deadline = time.Minute
 
+// serviceEnv is a variable that makes the test program a service on node.Main.
+const serviceEnv = "LAUNCHER_TEST_SERVICE"
+
+// runService runs a node with a route that shows the program's own flags.
+func runService() {
+	greeting := flag.String("greeting", "", "")
+	isVerbose := flag.Bool("v", false, "")
+	node.Main(func(n *node.Node) {
+		n.HandleTx("POST /greet", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprint(w, *greeting, " ", *isVerbose)
+		})
+	})
+}
+
 // With the arguments "web PORT", the test program is a web application. It answers 404 and its process id to every request.
 func TestMain(m *testing.M) {
+	if os.Getenv(serviceEnv) != "" {
+		runService()
+	}
 	if len(os.Args) == 3 && os.Args[1] == "web" {
 		fmt.Fprintln(os.Stderr, http.ListenAndServe("127.0.0.1:"+os.Args[2], http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.WriteHeader(http.StatusNotFound)

@@ -122,11 +122,11 @@ func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encr
 		if addr = s.API(); err == nil && addr == "" {
 			err = errors.New("the cluster has no balancer, and no leader at the moment: try again, or give an address with --at")
 		}
-		if err == nil && s.Command != "" && l.Path == "" {
-			err = l.checkKeys(addr, s.Command)
-		}
 		if err == nil {
 			encryption, err = clientTLS(cmp.Or(l.Certs, s.Certs), "")
+		}
+		if err == nil && s.Command != "" && l.Path == "" {
+			err = l.checkKeys(addr, encryption, s.Command)
 		}
 		return err
 	})
@@ -134,12 +134,16 @@ func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encr
 }
 
 // checkKeys returns an error unless the program that the shell command starts serves /kv at addr, like a dengine node.
-func (l LoadConfig) checkKeys(addr, command string) error {
-	client := noretry.Client{Addr: addr, Timeout: 30 * time.Second, Token: l.Token}
+func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command string) error {
+	client := noretry.Client{Addr: addr, Timeout: 30 * time.Second, TLS: encryption, Token: l.Token}
 	defer client.Close()
 	r, err := client.Do(http.MethodGet, "/kv/"+load.KeyPrefix, nil)
 	if err == nil && r.Code() == "key_not_found" {
 		return nil
+	}
+	if err == nil && r.Code() == "kv_closed" {
+		return fmt.Errorf("load writes and reads keys, and %q keeps /kv closed: name the path of one of its routes, "+
+			"or start the cluster with --node-arg=--kv-api", command)
 	}
 	return fmt.Errorf("load writes and reads keys, and %q does not serve /kv like a dengine node (%s): name a path to request, such as /", command, noretry.Reason(r, err))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
+	"slices"
 	"strings"
 	"time"
 
@@ -68,7 +69,9 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 
 // restore runs the program of a node to put a backup into its new data directory. The other nodes copy the data from that node.
 func restore(ctx context.Context, n plan.Node, backup string) error {
-	out, err := exec.CommandContext(ctx, n.Path, append(append([]string{"restore"}, n.Args...), "--", backup)...).CombinedOutput()
+	cmd := exec.CommandContext(ctx, n.Path, slices.Concat(n.Args, []string{"restore", "--", backup})...)
+	cmd.Env = append(cmd.Environ(), n.Env...)
+	out, err := cmd.CombinedOutput()
 	if err != nil && ctx.Err() == nil {
 		return fmt.Errorf("restore: %s (%w)", strings.TrimSpace(string(out)), err)
 	}

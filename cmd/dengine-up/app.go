@@ -44,7 +44,8 @@ func newApp(args []string, stdout, stderr io.Writer) *app {
 			"A node that ends stays down until the command start; the other nodes continue.\n" +
 			"--data-dir remembers which nodes there are, after add and remove too. A larger\n" +
 			"number of --nodes makes the cluster grow.\n\n" +
-			"With --node-cmd, each node runs your own program. It must serve HTTP on the port in $PORT,\n" +
+			"With --node-cmd, each node runs your own program. One that calls node.Main needs nothing\n" +
+			"else: it gets its settings as $DENGINE_ID and so on. Any other must serve HTTP on $PORT,\n" +
 			"or on the address that replaces {http} in the command. If it has a leader, it answers\n" +
 			"/primary and /replica with 200 or 503, on the address {health} if the command has that.\n" +
 			"Other placeholders are {id}, {port}, {raft} and {dir}, a directory for the node's data.\n" +
@@ -122,7 +123,11 @@ func (a *app) commands() []*cli.Command {
 		Action: wholeCluster(a.status),
 	}, a.loadCommand(), {
 		Name: "demo", Usage: "start a cluster, kill its leaders under load, and show what clients notice",
-		Flags:  []cli.Flag{&cli.IntFlag{Name: "kills", Usage: "number of leaders to kill", Value: 3}},
+		Flags: []cli.Flag{
+			&cli.IntFlag{Name: "kills", Usage: "number of leaders to kill", Value: 3},
+			// settings.Hoist passes the value to the program's flag of this name.
+			&cli.StringFlag{Name: "node-cmd", Usage: "shell command of a program on node.Main, to run instead of dengine-node"},
+		},
 		Action: wholeCluster(a.demo),
 	}, {
 		Name: "wait", Usage: "return when the cluster accepts writes, for scripts",

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -103,11 +104,7 @@ func (c *Cluster) adopt(p plan.Plan) {
 		if ch == nil {
 			ch = &child{Child: c.newChild(program.Name)}
 			if n := p.Node(program.Name); n != nil {
-				interval := checkInterval
-				if n.Health == n.HTTP { // a web application should not get many health checks
-					interval = healthcheck.DefaultChecks().Interval
-				}
-				c.monitor.Add(n.Name, n.Own.Health, interval)
+				c.watch(*n)
 				c.connect(*n)
 				delete(c.faults, n.Name) // of a removed node with this name
 			}
@@ -117,6 +114,18 @@ func (c *Cluster) adopt(p plan.Plan) {
 	}
 	c.plan, c.children = p, children
 	c.relays.Become(c.faults.links(p.Names()))
+}
+
+// watch has the monitor check a node, and gives its health port a relay if it needs one.
+func (c *Cluster) watch(n plan.Node) {
+	if n.Health == n.HTTP { // a web application should not get many health checks
+		c.monitor.Add(n.Name, n.Own.Health, healthcheck.DefaultChecks().Interval)
+		return
+	}
+	c.monitor.Add(n.Name, n.Own.Health, checkInterval)
+	if n.Own != n.Ports {
+		c.relays.Add(n.Name, relay.Probers, n.Health, n.Own.Health)
+	}
 }
 
 func (c *Cluster) newChild(name string) *process.Child {
@@ -158,13 +167,19 @@ func (c *Cluster) Start(ctx context.Context, added []string) error {
 	ctx, cancel := context.WithTimeoutCause(c.ending, c.cfg.Wait, errTooSlow)
 	defer cancel()
 
-	_, children := c.current()
+	p, children := c.current()
 	for _, ch := range children {
+		if ch.Name == plan.BalancerName {
+			continue
+		}
 		if _, err := ch.Start(); err != nil {
 			return err
 		}
 	}
-	var err error
+	err := c.recognizeNodes(ctx, p)
+	if err == nil && p.Balancer != nil { // only now are its arguments known
+		_, err = named(children, plan.BalancerName).Start()
+	}
 	for _, name := range added { // the cluster rejects the name of a removed node until the name is added again
 		err = errors.Join(err, c.admit(ctx, name))
 	}
@@ -182,6 +197,34 @@ func (c *Cluster) Start(ctx context.Context, added []string) error {
 	return err
 }
 
+// recognizeNodes waits for the first response of a program that is checked at its HTTP port. If the
+// program is a dengine node, the cluster continues with the same plan as for dengine-node.
+func (c *Cluster) recognizeNodes(ctx context.Context, p plan.Plan) error {
+	if p.HasHealthPorts() {
+		return nil
+	}
+	o := p.Options
+	_ = c.monitor.Await(ctx, func(nodes []monitor.Node) bool { // awaitReady reports a program that never responds
+		i := slices.IndexFunc(nodes, func(n monitor.Node) bool { return n.Up })
+		o.IsNode = i >= 0 && nodes[i].Report.Kind == healthcheck.KindDengine
+		return i >= 0
+	})
+	if !o.IsNode {
+		return nil
+	}
+	p, err := plan.New(o, p.Names())
+	if err != nil {
+		return err
+	}
+	c.adopt(p)
+	for _, n := range p.Nodes {
+		c.monitor.Remove(n.Name)
+		c.watch(n)
+		c.monitor.Started(n.Name)
+	}
+	return nil
+}
+
 // awaitReady returns when all nodes agree on the leader, and the balancer is ready for clients.
 func (c *Cluster) awaitReady(ctx context.Context) error {
 	var missing string
@@ -193,6 +236,9 @@ func (c *Cluster) awaitReady(ctx context.Context) error {
 		if err = c.awaitBalancer(ctx, healthcheck.PathReady); err != nil {
 			missing = err.Error()
 		}
+	}
+	if p, _ := c.current(); p.IsNode && !datadir.HasNodes(p) {
+		missing += "; the program is no dengine node, which demo, --tls, --restore, --node-arg, --lb haproxy, and --faults without {http} need"
 	}
 	if errors.Is(err, errTooSlow) {
 		err = fmt.Errorf("not ready after %v (--wait): %s; to keep the logs in DIR/logs, add --log-level debug --data-dir DIR%s", c.cfg.Wait, missing, c.unready())

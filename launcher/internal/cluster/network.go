@@ -48,9 +48,6 @@ func (c *Cluster) connect(n plan.Node) {
 	}
 	c.relays.Add(n.Name, "", n.Raft, n.Own.Raft)
 	c.relays.Add(n.Name, relay.Clients, n.HTTP, n.Own.HTTP)
-	if n.Health != n.HTTP {
-		c.relays.Add(n.Name, relay.Probers, n.Health, n.Own.Health)
-	}
 }
 
 // fault returns the network fault of a node.

@@ -98,8 +98,12 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 		row("write", curl+"-i -X PUT "+url+"/kv/username -d alice")
 		row("read", curl+url+"/kv/username")
 	} else {
-		row("use it", curl+"-i "+url+"/")
-		load += " /"
+		path := "/"
+		if s.Quorum.Voters > 0 { // a dengine node inside, whose routes only the user knows
+			path = "/YOUR-ROUTE"
+		}
+		row("use it", curl+"-i "+url+path)
+		load += " " + path
 	}
 	row("look", t.Command+" status")
 	row("put load on it", load)
