@@ -1,0 +1,39 @@
+package main
+
+import (
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/nodetest"
+)
+
+func TestLinksSurviveTheLeader(t *testing.T) {
+	c := nodetest.Start(t, routes)
+	expect := func(method, path, form string, status int, text string) {
+		t.Helper()
+		req, err := http.NewRequest(method, c.URL+path, strings.NewReader(form))
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		resp, err := http.DefaultTransport.RoundTrip(req) // follows no redirect
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		body, err := io.ReadAll(resp.Body)
+		if err != nil || resp.StatusCode != status || !strings.Contains(string(body), text) {
+			t.Fatalf("%s %s: %s %q, %v; want %d with %q", method, path, resp.Status, body, err, status, text)
+		}
+	}
+	expect("POST", "/links", "name=go&url=https://go.dev", http.StatusCreated, "/links/go")
+	expect("POST", "/links", "url=nowhere", http.StatusBadRequest, "url must be")
+	c.RestartLeader()
+	expect("POST", "/links", "name=go&url=https://example.org", http.StatusConflict, "taken")
+	expect("GET", "/links/go", "", http.StatusFound, "https://go.dev")
+	expect("GET", "/links", "", http.StatusOK, "go https://go.dev\n")
+	expect("DELETE", "/links/go", "", http.StatusNoContent, "")
+	expect("GET", "/links/go", "", http.StatusNotFound, "")
+}
