@@ -63,7 +63,8 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 			}
 		}
 		for _, name := range source.FindAllString(text, -1) {
-			if !strings.Contains(sources.String(), "/"+name+"\n") {
+			isPrinted := strings.Contains(text, "```go\n// "+name+"\n") // the document has the file itself
+			if !isPrinted && !strings.Contains(sources.String(), "/"+name+"\n") {
 				t.Errorf("%s names %s, which does not exist", file, name)
 			}
 		}

@@ -1,0 +1,54 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// The Go files of docs/embedding.md compile in a module of their own, and their test passes.
+func TestEmbedding(t *testing.T) {
+	t.Parallel()
+	root, err := filepath.Abs("../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	read := func(name string) string {
+		text, err := os.ReadFile(filepath.Join(root, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	// The project's own requirements replace "go mod tidy", which needs the network.
+	const module = "github.com/dengine/dengine"
+	requirements := strings.Replace(read("go.mod"), module, "signup", 1)
+	files := map[string]string{
+		"go.mod": requirements + fmt.Sprintf("require %s v0.0.0\nreplace %[1]s => %q\n", module, root),
+		"go.sum": read("go.sum"),
+	}
+	for _, block := range regexp.MustCompile("(?s)```go\n(// (\\S+)\n.*?)```").FindAllStringSubmatch(read("docs/embedding.md"), -1) {
+		files[block[2]] = block[1]
+	}
+	dir := t.TempDir()
+	for name, text := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-vet=off", "-v")
+	cmd.Dir = dir
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("go test: %v\n%s", err, out)
+	}
+	for _, want := range []string{"--- PASS: Test", "sending a mail to ada@example.org"} {
+		if !strings.Contains(string(out), want) {
+			t.Errorf("the output of go test lacks %q:\n%s", want, out)
+		}
+	}
+}
