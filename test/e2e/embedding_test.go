@@ -46,8 +46,9 @@ func TestEmbedding(t *testing.T) {
 	if err != nil {
 		t.Fatalf("go test: %v\n%s", err, out)
 	}
-	for _, want := range []string{"--- PASS: Test", "sending a mail to ada@example.org"} {
-		if !strings.Contains(string(out), want) {
+	// The program's message must have the usual format of package log, which a dependency changes.
+	for _, want := range []string{"--- PASS: Test", `\d/\d\d \S+ sending a mail to ada@example.org`} {
+		if !regexp.MustCompile(want).Match(out) {
 			t.Errorf("the output of go test lacks %q:\n%s", want, out)
 		}
 	}
