@@ -41,7 +41,7 @@ func Programs(t T) string {
 
 // FaultyPrograms returns the directory of the programs built with the tag faults. Their nodes read faults from a file
 // in the data directory (node/internal/disk/storage/faults.go), and have flags that only tests need
-// (cmd/dengine-node/settings_faults.go).
+// (node/internal/command/settings_faults.go).
 func FaultyPrograms(t T) string {
 	t.Helper()
 	return faulty.programs(t)

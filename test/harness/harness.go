@@ -31,7 +31,7 @@ type Options struct {
 	Keys     int      // initial number of keys, of 100 bytes each
 	Files    int      // limit of open files for each program; 0: the limit of this process
 	// Faults builds the programs with the tag faults: tests can cause faults in the nodes (see Fault), and the nodes
-	// have flags that only tests need (cmd/dengine-node/settings_faults.go).
+	// have flags that only tests need (node/internal/command/settings_faults.go).
 	Faults bool
 	// Race builds the programs with the race detector and the tag faults, even if the test runs without the race
 	// detector. A data race in one of the programs fails the test.

@@ -17,8 +17,9 @@ import (
 type client struct {
 	*Load
 	here     *place
-	id       int // changes after an unknown outcome, because the operation may still be running
-	made     int // number of values and identities created so far
+	writesAt *place // here, or the balancer
+	id       int    // changes after an unknown outcome, because the operation may still be running
+	made     int    // number of values and identities created so far
 	random   *rand.Rand
 	parts    []part
 	workload string // workload of the current operation
@@ -43,7 +44,7 @@ type part struct {
 }
 
 func (l *Load) newClient(at *place, r *rand.Rand) *client {
-	return &client{Load: l, here: at, id: l.newID(), random: r}
+	return &client{Load: l, here: at, writesAt: at, id: l.newID(), random: r}
 }
 
 // act executes one or a few operations of a random workload.
@@ -101,7 +102,7 @@ func (c *client) write(o history.Op, headers ...string) history.Op {
 	if o.Kind == history.Delete {
 		method = http.MethodDelete
 	}
-	a, err := c.send(&o, c.here, method, "/kv/"+o.Key, headers...)
+	a, err := c.send(&o, c.writesAt, method, "/kv/"+o.Key, headers...)
 	return c.ended(o, a, err)
 }
 
@@ -171,7 +172,7 @@ func (c *client) replace(seen history.Op, value string) {
 		c.write(o, unchanged(seen)...)
 		return
 	}
-	c.certain(c.here, o, unchanged(seen)...)
+	c.certain(c.writesAt, o, unchanged(seen)...)
 }
 
 // unchanged returns the header for a write that is only executed if the key has not changed since it was read: it still

@@ -48,7 +48,7 @@ func (c *holder) act() {
 		c.held = slices.Delete(c.held, due, due+1)
 	case due >= 0:
 		c.held[due].due = c.Now() + checker.SessionLife/10
-	case c.here.name != c.front.name && c.holds(checker.SessionLife) < mostHeld:
+	case c.writesAt.name != c.front.name && c.holds(checker.SessionLife) < mostHeld:
 		c.newSession()
 	default:
 		value := c.newValue()
@@ -67,12 +67,12 @@ func (c *holder) holds(life time.Duration) (n int) {
 }
 
 func (c *holder) newSession() {
-	a, err := c.here.Do(http.MethodPost, "/dengine/session", nil, "Dengine-Session", "new")
+	a, err := c.writesAt.Do(http.MethodPost, "/dengine/session", nil, "Dengine-Session", "new")
 	var opened struct{ Session string }
 	if err != nil || !a.OK() || json.Unmarshal(a.Body, &opened) != nil {
 		return // followers, which are most nodes, reject sessions
 	}
-	c.first(checker.InSession, c.newValue(), checker.SessionLife, "Dengine-Session", opened.Session, "Dengine-Sequence", "1", "Dengine-Acked", "0")
+	c.first(checker.InSession, c.newValue(), checker.SessionLife, "Dengine-Session", opened.Session, "Dengine-Sequence", "1")
 }
 
 // first sends a write. If the write is acknowledged, first repeats it at once, and keeps it for a later repeat unless
@@ -88,7 +88,7 @@ func (c *holder) first(kind, value string, life time.Duration, headers ...string
 // repeat sends the write again, to one node after the other until one accepts it, and records the result. It returns
 // false if all nodes reject it.
 func (c *holder) repeat(h held) bool {
-	for _, at := range append([]*place{c.here}, c.nodes...) {
+	for _, at := range append([]*place{c.writesAt}, c.nodes...) {
 		o := h.op
 		o.Kind, o.Result = history.Repeat, history.OK
 		a, err := c.send(&o, at, http.MethodPut, "/kv/"+o.Key, h.headers...)

@@ -65,9 +65,14 @@ func (l *Load) Start(seed uint64, targets []Target) {
 		if i > 0 {
 			l.nodes = append(l.nodes, newPlace(t))
 		}
-		for range t.Clients {
+		for j := range t.Clients {
 			n++
 			c := l.newClient(newPlace(t), rand.New(rand.NewPCG(seed, n)))
+			if i > 0 && j == 0 {
+				// A node that is cut off holds writes until it finds a leader. One of its clients must
+				// go on reading, or stale reads would not be noticed.
+				c.writesAt = l.front
+			}
 			for _, w := range l.workloads {
 				c.parts = append(c.parts, part{w.name, w.share, w.join(c)})
 			}
@@ -202,7 +207,7 @@ func (l *Load) fail(o history.Op, a noretry.Response, err error) {
 	case o.Result == history.Unknown:
 		l.unknown++
 	case a.Code() == "not_leader":
-		return // followers reject every write with this code
+		return // followers reject the writes of sessions with this code
 	}
 	if errors.Is(err, noretry.ErrNotSent) {
 		what += ", not sent"

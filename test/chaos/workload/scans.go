@@ -36,7 +36,7 @@ func (w bank) join(c *client) func() {
 }
 
 func (w bank) transfer(c *client, from, to string, amount int) {
-	if w.move(c, c.here, from, -amount) != history.OK {
+	if w.move(c, c.writesAt, from, -amount) != history.OK {
 		return // the withdrawal was not executed, or its outcome is unknown
 	}
 	for end := c.Now() + depositFor; c.Now() < end; time.Sleep(retryPause) {
@@ -79,7 +79,7 @@ func (w set) join(c *client) func() {
 			c.write(o, "If-None-Match", "*")
 			return
 		}
-		c.certain(c.here, o)
+		c.certain(c.writesAt, o)
 	}
 }
 
@@ -120,7 +120,7 @@ func (w *ladders) join(c *client) func() {
 			return
 		}
 		o := history.Op{Key: ladder + strconv.Itoa(steps%checker.Rungs), Kind: history.Put, Value: strconv.Itoa(steps/checker.Rungs + 1)}
-		switch c.certain(c.here, o).Result {
+		switch c.certain(c.writesAt, o).Result {
 		case history.OK:
 			steps++
 		case history.Unknown, history.Failed: // the state of the ladder is unknown
