@@ -16,12 +16,12 @@ import (
 // brokenNode is a defect of nodes, and the workloads that must detect it.
 type brokenNode struct {
 	name       string
-	env        string          // environment variable of all nodes that causes the defect; see node/faults_*.go
+	env        string          // environment variable of all nodes that causes the defect; see the files faults.go below node
 	faults     []nemesis.Fault // faults that make the defect visible
 	detectedBy []string
 }
 
-// brokenNodes returns all defects. The workload identities does not read data, so it detects only the last one.
+// brokenNodes returns all defects. The workload identities does not read data, so it detects only forgotten identities.
 func brokenNodes(t *testing.T) []brokenNode {
 	t.Helper()
 	all := workload.Names()
@@ -40,8 +40,18 @@ func brokenNodes(t *testing.T) []brokenNode {
 	}
 }
 
+// brokenTransactions returns the defects for which the workloads of transactions exist. To save
+// time, only "make chaos-broken" tests them.
+func brokenTransactions(t *testing.T) []brokenNode {
+	t.Helper()
+	return []brokenNode{
+		{"ranges are not checked", "DENGINE_FAULT_SKIP_RANGES=1", named(t, "slow"), []string{"routes"}},
+		{"followers resend blindly", "DENGINE_FAULT_BLIND_RESEND=1", named(t, "reset"), []string{"txns", "routes"}},
+	}
+}
+
 const (
-	brokenRounds = 3 // at least one of these rounds must detect the defect
+	brokenRounds = 5 // at least one of these rounds must detect the defect
 	brokenLasts  = 4 * time.Second
 )
 
@@ -61,7 +71,7 @@ func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
 	if os.Getenv("DENGINE_CHAOS_BROKEN") == "" {
 		t.Skip(`run by "make chaos-broken"`)
 	}
-	for _, b := range brokenNodes(t) {
+	for _, b := range slices.Concat(brokenNodes(t), brokenTransactions(t)) {
 		for _, name := range b.detectedBy {
 			t.Run(b.name+"/"+name, func(t *testing.T) { t.Log(b.caught(t, []string{name})) })
 		}
@@ -72,7 +82,7 @@ func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
 func (b brokenNode) caught(t *testing.T, workloads []string) string {
 	t.Helper()
 	for n := range brokenRounds {
-		c := harness.Start(t, harness.Options{Relays: true, Faults: true, NodeEnv: []string{b.env}, NodeArgs: linearizable.NodeArgs()})
+		c := harness.Start(t, harness.Options{Relays: true, Faults: true, Bank: true, NodeEnv: []string{b.env}, NodeArgs: linearizable.NodeArgs()})
 		s := Setup{Reads: linearizable, Faults: b.faults, Lasts: brokenLasts, Seed: seed + uint64(n), Load: workload.DefaultProfile(), Evidence: t.TempDir()}
 		s.Load.Only = workloads
 		if harness.Race {

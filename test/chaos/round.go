@@ -57,6 +57,7 @@ func (s Setup) Command() string {
 func (s Setup) Options() harness.Options {
 	s = s.complete() // so that Command describes this cluster
 	o := nemesis.Options(s.Faults, s.Nodes)
+	o.Bank = true
 	o.NodeArgs = append(s.Reads.NodeArgs(), "--log-store", s.Store, "--snapshot-threshold", "200", "--snapshot-interval", "500ms", "--trailing-logs", "100")
 	return o
 }

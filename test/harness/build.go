@@ -13,7 +13,7 @@ import (
 	"syscall"
 )
 
-// module is the module with the programs, in cmd.
+// module is the module with the programs, in cmd and test/bank.
 const module = "github.com/dengine/dengine"
 
 // builder gives a test binary or a benchmark its own copy of the programs.
@@ -92,7 +92,7 @@ func (b *builder) compile() (string, error) {
 		return "", fmt.Errorf("lock %s: %w", built, err)
 	}
 	args := append([]string{"build", "-o", built + "/", "-tags", strings.Join(b.tags, ",")}, flags...)
-	if out, err := exec.Command("go", append(args, module+"/cmd/...")...).CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", append(args, module+"/cmd/...", module+"/test/bank")...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the programs: %w\n%s", err, out)
 	}
 	dir, err := os.MkdirTemp(tempDir, "dengine-bin-")

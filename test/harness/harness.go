@@ -36,6 +36,8 @@ type Options struct {
 	// Race builds the programs with the race detector and the tag faults, even if the test runs without the race
 	// detector. A data race in one of the programs fails the test.
 	Race bool
+	// Bank runs test/bank instead of dengine-node. It has routes of its own, and /kv is open.
+	Bank bool
 	// TLS gives certificates to all programs. They accept TLS and plain connections, and use TLS between each other.
 	TLS bool
 	// Relays routes all connections to nodes, also those of the balancer, through a relay.Network, which can cut and
@@ -104,6 +106,11 @@ func Prepare(t T, o Options) *Cluster {
 	if bin == "" {
 		bin = build.programs(t)
 	}
+	program := "dengine-node"
+	if o.Bank {
+		program = "bank"
+		o.NodeArgs = append([]string{"--kv-api"}, o.NodeArgs...)
+	}
 	c := &Cluster{T: t, client: &http.Client{
 		Timeout:   Patience,
 		Transport: &http.Transport{MaxIdleConnsPerHost: 64},
@@ -113,7 +120,7 @@ func Prepare(t T, o Options) *Cluster {
 	add := func(name string, ports []string) *Process {
 		return &Process{
 			Name: name, HTTP: ports[0], Health: ports[1], Raft: ports[2], Dir: filepath.Join(dir, name),
-			t: t, path: filepath.Join(bin, "dengine-node"), env: append(os.Environ(), o.NodeEnv...), extra: o.NodeArgs,
+			t: t, path: filepath.Join(bin, program), env: append(os.Environ(), o.NodeEnv...), extra: o.NodeArgs,
 		}
 	}
 	for i := range o.Nodes {

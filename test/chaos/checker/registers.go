@@ -28,20 +28,23 @@ func Registers(h history.History, maxStaleness time.Duration) *Finding {
 	return f
 }
 
-// linearizable returns a key whose history is not linearizable (Herlihy and Wing, 1990). A history that porcupine
-// cannot decide in time is a finding too.
+// linearizable returns a key whose history is not linearizable (Herlihy and Wing, 1990).
 func linearizable(h history.History, patience time.Duration) *Finding {
 	deadline := time.Now().Add(patience)
-	return eachKey(settled(h), func(h history.History) string {
-		left := max(time.Until(deadline), time.Millisecond) // 0 would mean no limit
-		switch porcupine.CheckOperationsTimeout(register(), operations(h), left) {
-		case porcupine.Illegal:
-			return "its history is not linearizable"
-		case porcupine.Unknown:
-			return fmt.Sprintf("porcupine could not decide its %d operations within the rest of %v", len(h), patience)
-		}
-		return ""
-	})
+	return eachKey(settled(h), func(h history.History) string { return decide(register(), h, deadline, "linearizable") })
+}
+
+// decide returns a violation if a history is not linearizable in a model, or "". property is what
+// the violation calls that. A history that porcupine cannot decide in time is a violation too.
+func decide(model porcupine.Model, h history.History, deadline time.Time, property string) string {
+	left := max(time.Until(deadline), time.Millisecond) // 0 would mean no limit
+	switch porcupine.CheckOperationsTimeout(model, operations(h), left) {
+	case porcupine.Illegal:
+		return "its history is not " + property
+	case porcupine.Unknown:
+		return fmt.Sprintf("porcupine could not decide its %d operations in time", len(h))
+	}
+	return ""
 }
 
 // settled returns a history in which a write of unknown outcome ends when its value is first read: the value cannot be

@@ -20,6 +20,7 @@ const (
 	CAS    Kind = "cas"    // a put that is executed only if the key holds Expect
 	Scan   Kind = "scan"   // a read of all keys that begin with Key
 	Repeat Kind = "repeat" // an acknowledged put that is sent again with its identity
+	Txn    Kind = "txn"    // a transaction on the keys that begin with Key
 )
 
 // Result is the result of an operation as far as the client knows it.
@@ -49,8 +50,9 @@ type Op struct {
 	Tag      string   `json:"tag,omitempty"`    // ETag of the response
 	Writes   uint64   `json:"writes,omitempty"` // number of writes to the key, according to the response
 	Replayed bool     `json:"replayed,omitempty"`
-	Amount   int      `json:"amount,omitempty"` // amount that a transfer moves to the key
-	Pages    [][]Item `json:"pages,omitempty"`  // pages of a Scan, in order; each shows one state
+	Amount   int      `json:"amount,omitempty"`  // amount that a transfer moves to the key
+	Pages    [][]Item `json:"pages,omitempty"`   // pages of a Scan, in order; each shows one state
+	Effects  *Effects `json:"effects,omitempty"` // of a Txn
 }
 
 // Item is a key in the result of a scan.
@@ -65,6 +67,9 @@ const Never = time.Duration(math.MaxInt64)
 
 // IsWrite reports whether the operation has changed its key, or may have.
 func (o Op) IsWrite() bool {
+	if o.Kind == Txn {
+		return o.Effects.Receipt != "" && o.Result != Failed
+	}
 	return (o.Kind == Put || o.Kind == Delete || o.Kind == CAS) && o.Result != Failed
 }
 

@@ -48,6 +48,7 @@ func Faults() []Fault {
 		{Name: "lb-cut", What: "the balancer cut off from some nodes", Least: 500 * ms, Most: 3000 * ms, Strike: cutBalancer},
 		{Name: "slow", What: "delayed connections of a node, or of all nodes", Least: 1000 * ms, Most: 4000 * ms, Strike: slow},
 		{Name: "lossy", What: "connections of a node, or of all nodes, that sometimes stall or break", Least: 1000 * ms, Most: 4000 * ms, Strike: lossy},
+		{Name: "reset", What: "all connections of a follower reset several times a second", Least: 1000 * ms, Most: 3000 * ms, Strike: reset},
 		{Name: "disk-slow", What: "each write to a log takes up to 100 ms longer", Least: 1000 * ms, Most: 4000 * ms, Strike: diskSlow},
 		{Name: "disk-hang", What: "writes to a log hang for 0.5 to 4 s", Least: 500 * ms, Most: 4000 * ms, Strike: diskHang},
 		{Name: "disk-error", What: "writes to a log fail: the node exits", Least: 100 * ms, Most: 1500 * ms, Strike: diskFails("error")},

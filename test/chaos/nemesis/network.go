@@ -3,6 +3,8 @@ package nemesis
 import (
 	"fmt"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/dengine/dengine/internal/relay"
 	"github.com/dengine/dengine/test/harness"
@@ -115,6 +117,33 @@ func slow(c *Cluster, r *Random) (string, func()) {
 func lossy(c *Cluster, r *Random) (string, func()) {
 	some, whose := c.someLinks(r)
 	return "made " + whose + " lossy", c.Net.Lossy(some...)
+}
+
+// reset breaks all connections of a follower again and again, while the leader stays. They are also
+// delayed a little, so that writes are in flight which the follower has forwarded.
+func reset(c *Cluster, r *Random) (string, func()) {
+	leader, followers := c.sides(r)
+	victim := followers[r.IntN(len(followers))]
+	hurry := c.Net.Slow(5*ms, bothWays([]string{victim}, c.others(victim))...)
+	every := time.NewTicker(r.between(80*ms, 200*ms))
+	healed := make(chan struct{})
+	var resetting sync.WaitGroup
+	resetting.Go(func() {
+		for {
+			select {
+			case <-healed:
+				return
+			case <-every.C:
+				rejoin := c.Net.Isolate(victim)
+				rejoin() // resets the connections
+			}
+		}
+	})
+	return ledBy(leader, "reset the connections of "+victim+" again and again"), func() {
+		close(healed)
+		resetting.Wait()
+		hurry()
+	}
 }
 
 // someLinks returns the links between the other nodes and the leader, any node, or all nodes.

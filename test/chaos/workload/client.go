@@ -111,7 +111,7 @@ func (c *client) ended(o history.Op, a noretry.Response, err error) history.Op {
 	switch outcome := noretry.OutcomeOf(a, err); {
 	case outcome == noretry.Acked:
 		o.Result, o.Tag, o.Writes = history.OK, a.ETag, a.Writes
-	case outcome == noretry.NotApplied && a.Status == http.StatusPreconditionFailed:
+	case decided(a, err):
 		o.Result = history.Failed
 	case outcome == noretry.NotApplied:
 		c.fail(o, a, err)
@@ -137,21 +137,28 @@ const (
 // errInDoubt means that the outcome of a write was still unknown after many repeats.
 var errInDoubt = errors.New("outcome still unknown after many repeats")
 
-// certain writes a value with an Idempotency-Key. If the outcome is unknown or the response is lost, it repeats the
-// request at the balancer until the outcome is known. The recorded start is that of the first request.
+// certain writes a value with sendUntilDecided, and records the write.
 func (c *client) certain(at *place, o history.Op, headers ...string) history.Op {
+	a, err := c.sendUntilDecided(&o, at, http.MethodPut, "/kv/"+o.Key, headers...)
+	return c.ended(o, a, err)
+}
+
+// sendUntilDecided sends a write with an Idempotency-Key. If the outcome is unknown or the response
+// is lost, it repeats the request at the balancer until the outcome is known. The recorded start is
+// that of the first request.
+func (c *client) sendUntilDecided(o *history.Op, at *place, method, path string, headers ...string) (noretry.Response, error) {
 	headers = append(headers, "Idempotency-Key", c.prefix+"key-"+c.newValue())
 	call := c.Now()
 	for doubt := false; ; doubt = true {
-		a, err := c.send(&o, at, http.MethodPut, "/kv/"+o.Key, headers...)
+		a, err := c.send(o, at, method, path, headers...)
 		o.Call = call
 		lost := !doubt && err == nil && c.chance(lostAnswers)
 		switch refused := !doubt && noretry.OutcomeOf(a, err) == noretry.NotApplied; {
 		case lost: // repeat the request
 		case refused, decided(a, err):
-			return c.ended(o, a, err)
+			return a, err
 		case o.Return-call > certainFor:
-			return c.ended(o, noretry.Response{}, errInDoubt)
+			return noretry.Response{}, errInDoubt
 		}
 		at = c.front
 		time.Sleep(retryPause)
@@ -161,7 +168,9 @@ func (c *client) certain(at *place, o history.Op, headers ...string) history.Op 
 // decided reports whether a response has the outcome of the write in the state machine, for any of the repeated
 // requests.
 func decided(a noretry.Response, err error) bool {
-	return noretry.OutcomeOf(a, err) == noretry.Acked || err == nil && a.Status == http.StatusPreconditionFailed && a.Outcome == "not-applied"
+	checkFailed := a.Status == http.StatusPreconditionFailed && a.Outcome == "not-applied"
+	bankRefused := a.Status == http.StatusPaymentRequired
+	return err == nil && (a.OK() || checkFailed || bankRefused)
 }
 
 // replace writes a value if the key is unchanged since it was read. Half of the time, it repeats the write until the

@@ -68,6 +68,8 @@ func (l *Load) all() []entry {
 		{"lists", 8, lists{in("lists")}, checker.Lists},
 		{"ladders", 10, &ladders{keyspace: in("ladders")}, checker.Ladders},
 		{"identities", 4, identities{in("identities")}, checker.Identities},
+		{"txns", 10, txns{arena{in("txns")}}, checker.Transactions},
+		{"routes", 14, routes{arena{in("routes")}}, checker.Transactions},
 	}
 }
 
@@ -91,7 +93,7 @@ type Profile struct {
 	Reconnect int
 }
 
-// DefaultProfile returns a profile for about 300 operations per second. Writes that followers reject are not counted.
+// DefaultProfile returns a profile for about 900 operations per second.
 func DefaultProfile() Profile {
 	return Profile{Registers: 24, Balancer: 6, Direct: 3, PerSecond: 900, Reconnect: 4}
 }

@@ -1,0 +1,142 @@
+// Command bank is a dengine-node with routes of its own, for tests and measurements. The harness
+// builds it, and runs it with Options.Bank.
+//
+// A branch is a prefix of keys, and each of its keys is an account. An account without money has no
+// key, so transfers insert and delete keys. The sum of a branch is always 0.
+package main
+
+import (
+	"encoding/json"
+	"flag"
+	"io"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/dengine/dengine/node"
+)
+
+func main() {
+	delay := flag.Duration("handler-delay", 0, "how long the bank's handlers sleep between their reads and their commit")
+	node.Main(func(n *node.Node) {
+		n.HandleTx("GET /branches/{branch}", list)
+		n.HandleTx("POST /branches/{branch}/transfer", write(transfer, *delay))
+		n.HandleTx("POST /branches/{branch}/close", write(closeDebts, *delay))
+		n.HandleTx("POST /swap/{key}", swap)
+	})
+}
+
+// books is a handler's access to one branch. As the response, it shows what the handler has read
+// and written, by key. An empty value stands for a missing key.
+type books struct {
+	Saw    map[string]string `json:"saw"`
+	SawAll bool              `json:"saw_all"` // the branch had no other keys
+	Wrote  map[string]string `json:"wrote,omitempty"`
+
+	tx     *node.Tx
+	branch string
+}
+
+func openBooks(tx *node.Tx, r *http.Request) *books {
+	return &books{Saw: map[string]string{}, Wrote: map[string]string{}, tx: tx, branch: r.PathValue("branch")}
+}
+
+func (b *books) balance(key string) int {
+	b.Saw[key], _ = b.tx.Get(key)
+	return number(b.Saw[key])
+}
+
+func (b *books) readAll() {
+	b.SawAll = true
+	for key, value := range b.tx.Scan(b.branch, "") {
+		b.Saw[key] = value
+	}
+}
+
+func (b *books) set(key string, balance int) {
+	if balance == 0 {
+		b.Wrote[key] = ""
+		b.tx.Delete(key)
+		return
+	}
+	b.Wrote[key] = strconv.Itoa(balance)
+	b.tx.Put(key, b.Wrote[key])
+}
+
+func (b *books) marshal() []byte {
+	text, err := json.Marshal(b)
+	if err != nil { // strings can always be marshalled
+		panic(err)
+	}
+	return text
+}
+
+// number returns 0 for an empty text.
+func number(text string) int {
+	n, _ := strconv.Atoi(text)
+	return n
+}
+
+// list responds with all accounts of a branch.
+func list(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+	b := openBooks(tx, r)
+	b.readAll()
+	w.Write(b.marshal())
+}
+
+// write returns the handler for a change of a branch. The handler stores its response under the key
+// in the parameter "receipt", so that the writes of this key count the executions. If change
+// refuses, the status is 402, and the node must drop the receipt.
+func write(change func(*books, *http.Request) bool, delay time.Duration) func(*node.Tx, http.ResponseWriter, *http.Request) {
+	return func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+		b := openBooks(tx, r)
+		if !change(b, r) {
+			w.WriteHeader(http.StatusPaymentRequired)
+		}
+		time.Sleep(delay)
+		response := b.marshal()
+		tx.Put(r.FormValue("receipt"), string(response))
+		w.Write(response)
+	}
+}
+
+// transfer moves "amount" between the accounts "from" and "to". It refuses to exceed "credit", if
+// that is set.
+func transfer(b *books, r *http.Request) bool {
+	from := b.branch + r.FormValue("from")
+	to := b.branch + r.FormValue("to")
+	amount := number(r.FormValue("amount"))
+	left := b.balance(from) - amount
+	exceedsCredit := r.FormValue("credit") != "" && -left > number(r.FormValue("credit"))
+	if exceedsCredit || from == to {
+		return false
+	}
+	b.set(from, left)
+	b.set(to, b.balance(to)+amount)
+	return true
+}
+
+// closeDebts closes all accounts with debts, and charges the debts to the account "to". It finds
+// the accounts only by a scan, so its result depends on the check of that range.
+func closeDebts(b *books, r *http.Request) bool {
+	to := b.branch + r.FormValue("to")
+	b.readAll()
+	left := number(b.Saw[to])
+	for key, value := range b.Saw {
+		if balance := number(value); balance < 0 && key != to {
+			left += balance
+			b.set(key, 0)
+		}
+	}
+	b.set(to, left)
+	return true
+}
+
+// swap replaces the value of a key by the body, and responds with the length of the old value. It
+// is the smallest route that reads and writes.
+func swap(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+	value, _ := io.ReadAll(r.Body) // the node has read the body already
+	old, _ := tx.Get(r.PathValue("key"))
+	tx.Put(r.PathValue("key"), string(value))
+	io.WriteString(w, strconv.Itoa(len(old)))
+}
