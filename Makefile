@@ -126,7 +126,7 @@ upgrade: ## upgrade a cluster from the revision BASE under load, and return one 
 	@$(GO) build -o $(BIN)/ ./bench/revisions
 	@$(BIN)/revisions --base '$(BASE)' --upgrade
 
-# SECONDS=1 is the length of a measurement, and RUNS=2 the number of repetitions. ONLY=reads, ONLY=writes, ONLY=proxy, ONLY=scale
+# SECONDS=1 is the length of a measurement, and RUNS=2 the number of repetitions. ONLY=reads, ONLY=writes, ONLY=transactions, ONLY=proxy, ONLY=scale
 # or ONLY=get-16,node-put measures a part. KEYS=1000,1000000 are the numbers of keys for ONLY=scale.
 # REDRAW=1 measures nothing: it writes bench/README.md from the results in bench/results.
 bench: ## compare throughput with etcd and other proxies (1 hour)

@@ -33,7 +33,9 @@ type group struct {
 }
 
 // parts returns all parts in the order of measurement. sizes are the numbers of keys for the part scale.
-func parts(sizes []int) []part { return []part{readPart(), writePart(), proxyPart(), scalePart(sizes)} }
+func parts(sizes []int) []part {
+	return []part{readPart(), writePart(), transactionPart(), proxyPart(), scalePart(sizes)}
+}
 
 // choose returns the parts and groups that are named in list, separated by commas. An empty list chooses everything.
 func choose(list string, all []part) ([]part, error) {

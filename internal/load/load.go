@@ -36,6 +36,14 @@ type Profile struct {
 	Path string `json:"path,omitempty"`
 	// Token is the secret that all requests send, if the cluster requires a token.
 	Token string `json:"-"`
+	// Service sends the requests instead, if it is not nil. Its owner checks the data.
+	Service Service `json:"-"`
+}
+
+// Service has the requests for a program with routes of its own. Each call sends one request.
+type Service interface {
+	Write(*noretry.Client) (noretry.Response, error)
+	Read(*noretry.Client) (noretry.Response, error)
 }
 
 // Validate returns an error that names the first invalid field and its value.
@@ -95,7 +103,10 @@ func Start(addr string, encryption *tls.Config, p Profile) *Load {
 		l.working.Go(func() { l.pace(i, p.Writers, l.burst, func() { l.write(i, w) }) })
 	}
 	read := l.read
-	if p.Path != "" {
+	switch {
+	case p.Service != nil:
+		read = l.readService
+	case p.Path != "":
 		read = l.get
 	}
 	for i := range p.Readers {
@@ -144,24 +155,17 @@ func (l *Load) pace(client, of int, extra <-chan struct{}, request func()) {
 }
 
 func (l *Load) write(client int, w *writer) {
-	var c *noretry.Counter
-	if n := len(w.counters); n > 0 && !w.counters[n-1].Ended {
-		c = w.counters[n-1]
-	} else {
-		c = &noretry.Counter{Key: l.prefix + strconv.Itoa(client) + "-" + strconv.Itoa(n)}
-		w.counters = append(w.counters, c)
+	send := func(*noretry.Client) (noretry.Response, error) { return l.increment(client, w) }
+	if l.Service != nil {
+		send = l.Service.Write
 	}
 	began := time.Now()
-	a, err := c.Increment(&l.client, cmp.Or(l.ValueBytes, valueBytes))
+	a, err := send(&l.client)
 	took := time.Since(began)
-	c.Note(a, err)
-	if c.Outcome == noretry.Acked {
-		w.acked.Store(&acknowledgment{c.Key, c.Acked})
-	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.total.Writes++
-	switch c.Outcome {
+	switch noretry.OutcomeOf(a, err) {
 	case noretry.Acked:
 		l.succeeded(began.Add(took))
 		l.total.Acked++
@@ -169,6 +173,33 @@ func (l *Load) write(client int, w *writer) {
 		l.total.Unknown++
 	}
 	l.note(request("write", took, a, err))
+}
+
+// increment increments the counter of a writer.
+func (l *Load) increment(client int, w *writer) (noretry.Response, error) {
+	var c *noretry.Counter
+	if n := len(w.counters); n > 0 && !w.counters[n-1].Ended {
+		c = w.counters[n-1]
+	} else {
+		c = &noretry.Counter{Key: l.prefix + strconv.Itoa(client) + "-" + strconv.Itoa(n)}
+		w.counters = append(w.counters, c)
+	}
+	a, err := c.Increment(&l.client, cmp.Or(l.ValueBytes, valueBytes))
+	c.Note(a, err)
+	if c.Outcome == noretry.Acked {
+		w.acked.Store(&acknowledgment{c.Key, c.Acked})
+	}
+	return a, err
+}
+
+// readService sends a read of Profile.Service.
+func (l *Load) readService() {
+	began := time.Now()
+	a, err := l.Service.Read(&l.client)
+	took := time.Since(began)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.note(request("read", took, a, err))
 }
 
 // read reads the counter of a random writer, which must have at least its last acknowledged value.

@@ -18,7 +18,7 @@ type Fault struct {
 	Limit    Limit
 	Rivals   bool            // measure it with other proxies and with TLS too
 	Extra    bool            // measure it only if the command line names it
-	Needs    harness.Options // options of the cluster
+	Needs    harness.Options // options of the cluster; with Bank, the load uses the bank's routes
 	Lasts    time.Duration   // time between Strike and Heal
 	// FromHeal measures stalls from the start of Heal. It is for faults that leave no majority.
 	FromHeal bool
@@ -53,6 +53,11 @@ func Faults() []Fault {
 		{
 			Name: "kill-leader", What: "SIGKILL of the leader", Attempts: 50, Rivals: true, Lasts: down,
 			Limit:  Limit{P50: 40 * time.Millisecond, Max: 250 * time.Millisecond},
+			Victim: (*harness.Cluster).Leader, Strike: kill, Heal: restart,
+		},
+		{
+			Name: "kill-bank", What: "SIGKILL of the leader, routes of a bank", Attempts: 20, Rivals: true, Lasts: down,
+			Needs:  harness.Options{Bank: true},
 			Victim: (*harness.Cluster).Leader, Strike: kill, Heal: restart,
 		},
 		{

@@ -65,6 +65,12 @@ func Measure(t harness.T, s Setup) Row {
 	c := harness.Start(t, o)
 	front := s.Front.Start(t, c, s.Testdata)
 	AwaitFront(t, front, c.TLS)
+	check := func() []load.Violation { return CheckNodes(l, c) }
+	if o.Bank {
+		b := new(bank)
+		s.Load.Service = b
+		check = func() []load.Violation { return b.check(c) }
+	}
 	l = load.Start(front, c.TLS, s.Load)
 	AwaitWrites(t, l, warmUp)
 
@@ -77,7 +83,7 @@ func Measure(t harness.T, s Setup) Row {
 	}
 	stolen := benchmark.ReadMachineTime().StolenSince(cpu)
 	l.End()
-	row := newRow(s, attempts, l.Total(), CheckNodes(l, c))
+	row := newRow(s, attempts, l.Total(), check())
 	row.Stolen = math.Round(10*stolen) / 10
 	return row
 }

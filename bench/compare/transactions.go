@@ -1,0 +1,91 @@
+package main
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/harness"
+	"go.etcd.io/etcd/api/v3/version"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// txnClients is the number of requests in flight.
+const txnClients = 64
+
+// The measurements of the part, all at the leader.
+var (
+	plainPut    = writeKey("dengine, PUT", atLeader, txnClients)
+	txnOfOnePut = writeKey("dengine, transaction of one put", atLeader, txnClients)
+	swapRoute   = writeKey("dengine, route that reads and writes a key", atLeader, txnClients)
+	checkedTxn  = writeKey("dengine, one check and two puts", atLeader, txnClients)
+	etcdTxn     = writeKey("etcd, one check and two puts", atLeader, txnClients)
+)
+
+// transactionPart compares transactions and routes with PUT, and with the transactions of etcd.
+func transactionPart() part {
+	return part{
+		name: "transactions", seconds: 3, groups: []group{{"txns", measureTransactions}},
+		promises: transactionPromises, tables: writeTables,
+		look: func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
+	}
+}
+
+func transactionPromises() []benchmark.Promise {
+	return []benchmark.Promise{
+		{What: "transaction of one put / PUT", Of: txnOfOnePut, To: plainPut, Figure: benchmark.PerSecond, AtLeast: 0.75},
+		{What: "route that reads and writes a key / PUT", Of: swapRoute, To: plainPut, Figure: benchmark.PerSecond, AtLeast: 0.4},
+		{What: "one check and two puts, dengine / etcd", Of: checkedTxn, To: etcdTxn, Figure: benchmark.PerSecond, AtLeast: 2},
+	}
+}
+
+func measureTransactions(b *bench, t harness.T) {
+	e := startEtcd(t)
+	d := startDengine(t, harness.Options{Bank: true, NoLB: true, NodeArgs: []string{"--log-store", bestStore}})
+	stream := func(n int) benchmark.Stream {
+		return benchmark.Stream{Servers: []string{d.leader.HTTP}, Connections: n, InFlight: n}
+	}
+	// The requests are made in advance, so that the load needs as little time for them as for a PUT.
+	post := func(k benchmark.Key, build func(key, other string) (path, body string)) way {
+		return way{d, func(n int) request {
+			var requests [len(benchmark.Keys)][]byte
+			for i := range requests {
+				path, body := build(keyPair(i))
+				rest := "\r\nContent-Type: application/json\r\nContent-Length: " + strconv.Itoa(len(body)) + "\r\n\r\n" + body
+				requests[i] = benchmark.AppendHead([]byte("POST "+path), d.leader.HTTP, rest)
+			}
+			s := stream(n)
+			s.Next = func(_ string, out []byte) []byte { return append(out, requests[rand.IntN(len(requests))]...) }
+			return open(t, k, s)
+		}}
+	}
+	put := func(key string) string { return fmt.Sprintf(`{"put":%q,"value":%q}`, key, benchmark.Value) }
+	b.inTurn(t, txnClients,
+		way{d, func(n int) request { return open(t, plainPut, stream(n).Put(benchmark.Value, benchmark.RandomKey)) }},
+		post(txnOfOnePut, func(key, _ string) (string, string) { return "/kv/txn", `{"then":[` + put(key) + `]}` }),
+		post(swapRoute, func(key, _ string) (string, string) { return "/swap/" + key, benchmark.Value }),
+		post(checkedTxn, func(key, other string) (string, string) {
+			return "/kv/txn", fmt.Sprintf(`{"if":[{"key":%q,"exists":true}],"then":[%s,%s]}`, key, put(key), put(other))
+		}),
+		way{e, func(int) request { return e.load(t, etcdTxn, []string{e.leader}, e.checkAndPut) }},
+	)
+}
+
+// keyPair returns the key with a number, and another one.
+func keyPair(i int) (key, other string) {
+	return benchmark.Keys[i], benchmark.Keys[(i+len(benchmark.Keys)/2)%len(benchmark.Keys)]
+}
+
+// checkAndPut sends a transaction that checks that a key exists, and writes two keys.
+func (e *etcd) checkAndPut(c *clientv3.Client) error {
+	key, other := keyPair(rand.IntN(len(benchmark.Keys)))
+	r, err := c.Txn(e.ctx).
+		If(clientv3.Compare(clientv3.Version(key), ">", 0)).
+		Then(clientv3.OpPut(key, benchmark.Value), clientv3.OpPut(other, benchmark.Value)).
+		Commit()
+	if err == nil && !r.Succeeded {
+		return fmt.Errorf("etcd did not find the key %s", key)
+	}
+	return err
+}

@@ -1,0 +1,95 @@
+package failover
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"strconv"
+	"sync"
+
+	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// The keys of the load for test/bank.
+const (
+	accounts      = 200
+	accountPrefix = "account-"
+	receiptPrefix = "receipt-"
+)
+
+// bank is a load.Service for the routes of test/bank. Writers move money between random accounts.
+// Readers list all accounts, whose sum must be 0.
+type bank struct {
+	mu       sync.Mutex
+	outcomes []noretry.Outcome // by the number of the transfer's receipt
+}
+
+// Write implements load.Service.
+func (b *bank) Write(c *noretry.Client) (noretry.Response, error) {
+	b.mu.Lock()
+	n := len(b.outcomes)
+	b.outcomes = append(b.outcomes, noretry.Pending)
+	b.mu.Unlock()
+
+	from := rand.IntN(accounts)
+	to := (from + 1 + rand.IntN(accounts-1)) % accounts
+	path := fmt.Sprintf("/branches/%s/transfer?from=%d&to=%d&amount=%d&receipt=%s%d", accountPrefix, from, to, 1+rand.IntN(100), receiptPrefix, n)
+	a, err := c.Do(http.MethodPost, path, nil)
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.outcomes[n] = noretry.OutcomeOf(a, err)
+	return a, err
+}
+
+// Read implements load.Service. A wrong sum is an error.
+func (b *bank) Read(c *noretry.Client) (noretry.Response, error) {
+	a, err := c.Do(http.MethodGet, "/branches/"+accountPrefix, nil)
+	if err != nil || !a.OK() {
+		return a, err
+	}
+	var branch struct{ Saw map[string]string }
+	if err := json.Unmarshal(a.Body, &branch); err != nil {
+		return a, err
+	}
+	sum := 0
+	for _, balance := range branch.Saw {
+		n, err := strconv.Atoi(balance)
+		if err != nil {
+			return a, err
+		}
+		sum += n
+	}
+	if sum != 0 {
+		return a, fmt.Errorf("the sum of the accounts is %d, want 0", sum)
+	}
+	return a, nil
+}
+
+// check waits until all nodes have the same data, and compares the receipts with the outcomes of
+// the transfers. The load must have ended.
+func (b *bank) check(c *harness.Cluster) (found []load.Violation) {
+	c.T.Helper()
+	c.WaitSame()
+	receipts := c.Items(c.Leader(), receiptPrefix)
+	for n, outcome := range b.outcomes {
+		key := receiptPrefix + strconv.Itoa(n)
+		least, most := 0, 1
+		switch outcome {
+		case noretry.Acked:
+			least = 1
+		case noretry.NotApplied:
+			most = 0
+		}
+		if writes := receipts[key].Writes; writes < least || writes > most {
+			found = append(found, load.Violation{
+				Key: key, Acked: uint64(least), Writes: uint64(writes),
+				Lost: max(least-writes, 0), Doubled: max(writes-most, 0),
+			})
+		}
+	}
+	return found
+}
