@@ -15,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/node"
@@ -293,6 +294,35 @@ func TestWaitingTransactions(t *testing.T) {
 			tx.Put(fmt.Sprint("job/", i), "")
 			return nil
 		}))
+	}
+	wg.Wait()
+}
+
+// A read that waits through the balancer notices nothing of nodes that stop.
+func TestWaitingReadsSurviveTheLeader(t *testing.T) {
+	t.Parallel()
+	c := nodetest.Start(t, nil)
+	var wg sync.WaitGroup
+	for range 6 {
+		wg.Go(func() {
+			a := ask(t, "GET", c.URL+"/kv/late?raw&wait=25s")
+			for a.Status == 404 { // on a slow machine
+				a = ask(t, "GET", c.URL+"/kv/late?raw&wait=25s")
+			}
+			if a.Body != "v" {
+				t.Errorf("got %+v, want the value", a)
+			}
+		})
+	}
+	for range 4 {
+		c.RestartLeader()
+	}
+	err := c.Nodes[0].Update(t.Context(), func(tx *node.Tx) error {
+		tx.PutWithTTL("late", "v", time.Minute)
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
 	}
 	wg.Wait()
 }

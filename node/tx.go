@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"iter"
+	"time"
 
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
@@ -76,6 +77,21 @@ func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] { return tx.t
 // Put stores a value.
 func (tx *Tx) Put(key, value string) {
 	tx.tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte(key), Value: []byte(value)})
+}
+
+// PutWithTTL stores a value that expires after ttl, which is between a second and a year. The key is
+// never removed early, and the time without a leader does not count. Put makes the key permanent
+// again, and Add keeps its TTL.
+func (tx *Tx) PutWithTTL(key, value string, ttl time.Duration) {
+	tx.tx.ChangeWithTTL(kv.Change{Kind: kv.ChangePut, Key: []byte(key), Value: []byte(value)}, ttl)
+}
+
+// Touch gives a key a new TTL, and reports whether the key exists, which counts as a read. For other
+// transactions and for waiting reads, that is no change.
+func (tx *Tx) Touch(key string, ttl time.Duration) (found bool) {
+	_, found = tx.Get(key)
+	tx.tx.ChangeWithTTL(kv.Change{Kind: kv.ChangeTouch, Key: []byte(key)}, ttl)
+	return found
 }
 
 // Add adds to a decimal value without reading it, so it causes no conflict. A missing key counts as

@@ -28,6 +28,7 @@ const (
 	HeaderNode     = "Dengine-Node"         // name of the node
 	HeaderIndex    = "Dengine-Index"        // log index of the write, or of the state that was read
 	HeaderWrites   = "Dengine-Writes"       // writes to the key since it was created
+	HeaderTTL      = "Dengine-TTL"          // what is left of the key's TTL, such as 7.2s
 	HeaderOutcome  = "Dengine-Outcome"      // an Outcome, on errors of writes
 	HeaderReplayed = "Idempotency-Replayed" // "true": this is the response to an earlier copy
 )

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"errors"
 	"net"
 	"os"
@@ -34,7 +35,7 @@ func (x *exchange) reportAttempt(a *policy.Attempt) {
 			}
 		}
 	case policy.Broken, policy.TimedOut:
-		if errors.Is(err, errUnfit) { // the registry knows the cause
+		if errors.Is(err, errUnfit) || errors.Is(err, errHurry) { // the registry knows the cause
 			return
 		}
 		x.last.wasLost = a.Sent
@@ -124,11 +125,14 @@ func (x *exchange) Wait(waited time.Duration) (more time.Duration, err error) {
 		err = os.ErrDeadlineExceeded
 	case waited == 0:
 	case mayLeave && (x.api != policy.APINone || x.isRoute):
-		err = x.checkBackend(now)
+		err = cmp.Or(x.checkBackend(now), x.checkDrain())
 	}
-	canEndEarly := x.last.by.IsZero() || x.api == policy.APINone
+	canEndEarly := x.last.by.IsZero() || x.api == policy.APINone || x.pollTime > 0
 	if err == nil && waited > 0 && canEndEarly && x.client.Conn().HasLeft() {
 		err = errClientGone
+	}
+	if x.pollTime > 0 {
+		return min(left, pollCheckPause), err
 	}
 	return min(left, max(now.Sub(x.last.began)/8, checkPause), maxCheckPause), err
 }
@@ -148,6 +152,9 @@ func (x *exchange) checkBackend(now time.Time) error {
 		Quiet:          now.Sub(x.last.respondedAt),
 		Probed:         be.Outlier.Probing(now),
 		Patience:       x.settings.ReadAttemptTimeout,
+	}
+	if x.pollTime > 0 { // its age says nothing about the work that another node would repeat
+		wait.Age = 0
 	}
 	switch wait.Next() {
 	case policy.StepProbe:

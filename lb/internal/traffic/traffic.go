@@ -53,16 +53,17 @@ func New(log *zap.Logger) *Traffic {
 
 // Record has what is counted and logged of a request.
 type Record struct {
-	Class    policy.Class
-	Status   int
-	Bytes    int64 // of the response body
-	Start    time.Time
-	Took     time.Duration // until the response was complete
-	Held     time.Duration // how long the request waited for a backend
-	Attempts int
-	Backend  string // of the last attempt; empty: there was none
-	Streamed bool   // the duration depended on the client and the backend
-	Note     string // the code of an error from the balancer, or "broken: " and the cause if the response is incomplete
+	Class      policy.Class
+	Status     int
+	Bytes      int64 // of the response body
+	Start      time.Time
+	Took       time.Duration // until the response was complete
+	Held       time.Duration // how long the request waited for a backend
+	Attempts   int
+	Backend    string // of the last attempt; empty: there was none
+	IsLongPoll bool   // the request has waited for a change, so its duration is no latency
+	Streamed   bool   // the duration depended on the client and the backend
+	Note       string // the code of an error from the balancer, or "broken: " and the cause if the response is incomplete
 
 	// Finish sets the following fields if the request is logged, or may be the slowest one.
 	ID, Trace    string
@@ -74,7 +75,10 @@ type Record struct {
 // Finish counts a request whose response is complete, and logs it. h is the head of the request, and id its id.
 func (t *Traffic) Finish(r *Record, client net.Conn, h *http1.Head, id []byte) {
 	r.Took = time.Since(r.Start)
-	t.count(r.Class, r.Status, r.Took)
+	t.count(r.Class, r.Status)
+	if !r.IsLongPoll {
+		t.Duration[r.Class].Observe(r.Took.Seconds())
+	}
 	t.InFlight.Add(-1)
 	isLogged := t.Access.file.Load() != nil
 	isSlowest := r.Took >= slowFrom && int64(r.Took) > t.longest[r.Class].Load()
@@ -86,7 +90,7 @@ func (t *Traffic) Finish(r *Record, client net.Conn, h *http1.Head, id []byte) {
 		r.ID = string(id)
 		r.Trace = string(h.Get("traceparent")) // W3C Trace Context
 	}
-	if !r.Streamed {
+	if !r.Streamed && !r.IsLongPoll {
 		t.compare(r)
 	}
 	if isLogged {
@@ -95,13 +99,12 @@ func (t *Traffic) Finish(r *Record, client net.Conn, h *http1.Head, id []byte) {
 }
 
 // count counts a response.
-func (t *Traffic) count(c policy.Class, status int, d time.Duration) {
+func (t *Traffic) count(c policy.Class, status int) {
 	i := status / 100
 	if i < 0 || i > 5 || status == StatusClientLeft {
 		i = 0
 	}
 	t.Answers[c][i].Add(1)
-	t.Duration[c].Observe(d.Seconds())
 }
 
 // slowFrom is the shortest duration of a request that Slowest describes.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/dengine/dengine/node/internal/consensus/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/input"
 )
@@ -36,6 +37,8 @@ var (
 	ErrNotANumber = errors.New("add needs a decimal number, and a sum that fits in 64 bits")
 	// ErrNotYet is what the function of a transaction returns to wait for a change of what it has read.
 	ErrNotYet = errors.New("the transaction waits for a change")
+	// ErrInterrupted is the error of AwaitChange whose caller has interrupted it.
+	ErrInterrupted = fsm.ErrInterrupted
 	// ErrContended means that a transaction has had conflicts for too long.
 	ErrContended = errors.New("other writes have changed what the transaction read")
 	ErrBadInput  = input.ErrBadInput // an argument is invalid; the message names it

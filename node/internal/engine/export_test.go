@@ -345,3 +345,15 @@ func (n *Node) doAsLeader(ctx context.Context, w Write) (Result, error) {
 	o := b.Do(ctx)[0]
 	return o.Result, o.Err
 }
+
+// Scan reads a page of a range.
+func (n *Node) Scan(ctx context.Context, r Range, o ReadOptions) (Page, error) {
+	if err := r.Validate(); err != nil {
+		return Page{}, err
+	}
+	state, err := n.Reader(ctx, o)
+	if err != nil {
+		return Page{}, err
+	}
+	return state.Scan(r), nil
+}

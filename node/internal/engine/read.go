@@ -61,6 +61,9 @@ func (r Reader) Get(key []byte) Value {
 // valueOf returns the current value of a key.
 func valueOf(f *fsm.FSM, key []byte) Value {
 	it, ok, index, now := f.Get(key)
+	if it.Deadline != 0 {
+		now += f.SinceEntry()
+	}
 	return Value{Value: it.Value, ETag: ETag(it.Rev), Writes: it.Writes, TTL: ttlOf(it, now), Found: ok, Index: index}
 }
 

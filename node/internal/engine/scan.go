@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/fsm"
 	"github.com/dengine/dengine/node/internal/input"
@@ -28,9 +29,10 @@ type Range struct {
 
 // Page is the result of Scan or GetMany. All values come from one state.
 type Page struct {
-	Items []Item
-	Next  []byte // Start of the next page of a Scan; nil if this is the last page
-	Index uint64 // log index of the state: use it as MinIndex for the next page, so that no page shows an older state than the one before
+	Items   []Item
+	Summary kv.Summary // of the whole range of a Scan, also beyond the page
+	Next    []byte     // Start of the next page of a Scan; nil if this is the last page
+	Index   uint64     // log index of the state: use it as MinIndex for the next page, so that no page shows an older state than the one before
 }
 
 // Item is a key with its value. The caller must not change the bytes of the value.
@@ -38,39 +40,43 @@ type Item struct {
 	Key    string
 	Value  []byte
 	ETag   ETag
-	Writes uint64 // writes to the key since it was created
-	Found  bool   // false only after GetMany: the key does not exist
+	Writes uint64        // writes to the key since it was created
+	TTL    time.Duration // as in Value
+	Found  bool          // false only after GetMany: the key does not exist
 }
 
-func itemOf(key string, it kv.Item, found bool) Item {
-	return Item{Key: key, Value: it.Value, ETag: ETag(it.Rev), Writes: it.Writes, Found: found}
+func itemOf(key string, it kv.Item, found bool, now uint64) Item {
+	return Item{Key: key, Value: it.Value, ETag: ETag(it.Rev), Writes: it.Writes, TTL: ttlOf(it, now), Found: found}
 }
 
-// Scan returns the first keys of a range with their values, in byte order. A page has at most r.Limit keys and 4 MiB, but at least one key
-// unless the range is empty. If the range is invalid, the error wraps ErrBadInput or ErrTooLarge. Other errors are those of
-// Get.
-func (n *Node) Scan(ctx context.Context, r Range, o ReadOptions) (Page, error) {
-	if err := r.Validate(); err != nil {
-		return Page{}, err
-	}
-	f, err := n.upToDate(ctx, o)
-	if err != nil {
-		return Page{}, err
-	}
-	return pageOf(f, r), nil
-}
-
-// pageOf returns the first keys of a range. The values are not copied, because the state machine never changes their bytes.
-func pageOf(f *fsm.FSM, r Range) Page {
-	items, limit := f.Items(), cmp.Or(r.Limit, defaultPageKeys)
-	p := Page{Items: make([]Item, 0, limit), Index: items.Index()}
+// Scan returns the first keys of a valid range with their values, in byte order. A page has at most
+// r.Limit keys and 4 MiB, but at least one key unless the range is empty. The values are not copied,
+// because the state machine never changes their bytes.
+func (state Reader) Scan(r Range) Page {
+	items := state.fsm.Items()
+	now := items.Now() + state.fsm.SinceEntry()
+	limit := cmp.Or(r.Limit, defaultPageKeys)
+	p := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.all()), Index: items.Index()}
 	next, more := items.Scan(string(r.Prefix), string(r.Start), limit, maxPageBytes, func(key string, it kv.Item) {
-		p.Items = append(p.Items, itemOf(key, it, true))
+		p.Items = append(p.Items, itemOf(key, it, true, now))
 	})
 	if more {
 		p.Next = []byte(next)
 	}
 	return p
+}
+
+// Summarize returns a check that holds until a key in the range changes, and the state's log index.
+func (state Reader) Summarize(r Range) (kv.Check, uint64) {
+	c := kv.Check{Range: r.all()}
+	var index uint64
+	c.Summary, index = state.fsm.Summarize(c.Range)
+	return c, index
+}
+
+// all returns the range without its limit.
+func (r *Range) all() kv.Range {
+	return kv.Range{Key: string(r.Prefix), IsPrefix: true, Start: string(r.Start)}
 }
 
 // Validate returns an error that names the first invalid field.
@@ -103,10 +109,11 @@ func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page,
 // itemsOf returns an item for each key.
 func itemsOf(f *fsm.FSM, keys [][]byte) Page {
 	items := f.Items()
+	now := items.Now() + f.SinceEntry()
 	p := Page{Items: make([]Item, len(keys)), Index: items.Index()}
 	for i, key := range keys {
 		it, ok := items.Get(key)
-		p.Items[i] = itemOf(string(key), it, ok)
+		p.Items[i] = itemOf(string(key), it, ok, now)
 	}
 	return p
 }

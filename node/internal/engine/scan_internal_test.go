@@ -49,7 +49,7 @@ func TestOneState(t *testing.T) {
 	})
 	readers.Go(func() {
 		for !done.Load() && !t.Failed() {
-			if p := pageOf(f, Range{Limit: MaxReadKeys}); len(p.Items) == len(keys) {
+			if p := (Reader{f}).Scan(Range{Limit: MaxReadKeys}); len(p.Items) == len(keys) {
 				check("scan", p.Items[0].Value, p.Items[len(p.Items)-1].Value)
 			}
 		}
@@ -72,7 +72,7 @@ func number(b []byte) int {
 func TestPageIsBoundedInBytes(t *testing.T) {
 	t.Parallel()
 	f := filled(20, make([]byte, 1<<20-len("k000000")))
-	p := pageOf(f, Range{Limit: MaxReadKeys})
+	p := (Reader{f}).Scan(Range{Limit: MaxReadKeys})
 	if len(p.Items) != 4 || string(p.Next) != "k000004" {
 		t.Errorf("the page has %d items, and the next one begins at %q", len(p.Items), p.Next)
 	}
@@ -90,7 +90,7 @@ func BenchmarkScan(b *testing.B) {
 		b.ReportAllocs()
 		var p Page
 		for i := 0; b.Loop(); i++ {
-			p = pageOf(f, Range{Prefix: []byte("k"), Start: fmt.Appendf(nil, "k%06d", i*1009%99_000), Limit: MaxReadKeys})
+			p = (Reader{f}).Scan(Range{Prefix: []byte("k"), Start: fmt.Appendf(nil, "k%06d", i*1009%99_000), Limit: MaxReadKeys})
 		}
 		if len(p.Items) != MaxReadKeys {
 			b.Fatalf("%d items", len(p.Items))

@@ -39,7 +39,7 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		switch {
 		case errors.Is(err, ErrNotYet):
 			giveUp = time.Time{}
-			if err := n.AwaitChange(ctx, u.command.Txn.Checks); err != nil {
+			if err := n.AwaitChange(ctx, u.command.Txn.Checks, nil); err != nil {
 				return Result{}, replica.NotApplied(err)
 			}
 			continue
@@ -191,19 +191,19 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 		if !goesOn {
 			return err
 		}
-		if err := n.AwaitChange(ctx, tx.Checks()); err != nil {
+		if err := n.AwaitChange(ctx, tx.Checks(), nil); err != nil {
 			return replica.NotApplied(err)
 		}
 	}
 }
 
 // AwaitChange blocks until one of the ranges has changed on this node. The error is the cause of ctx,
-// or that of the node's end.
-func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check) error {
+// ErrClosed, or ErrInterrupted if interrupt is closed.
+func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
-	return n.core.Load().FSM.AwaitChange(ctx, checks)
+	return n.core.Load().FSM.AwaitChange(ctx, checks, interrupt)
 }
 
 // WhileLeading calls f each time that this node becomes the leader, with a context that ends with

@@ -91,18 +91,19 @@ type changeForm struct {
 
 // changeForms has the kinds by the name of the field that has the key.
 var changeForms = map[string]changeForm{
-	"put":           {kv.ChangePut, "value", ""},
+	"put":           {kv.ChangePut, "value", argTTL},
+	"touch":         {kv.ChangeTouch, argTTL, ""},
 	"delete":        {kv.ChangeDelete, "", ""},
 	"add":           {kv.ChangeAdd, "by", ""},
 	"delete_prefix": {kv.ChangeDeletePrefix, "", ""},
 }
 
 var changeFields = []string{
-	"put", "delete", "add", "delete_prefix", "value", "by",
-	"put_base64", "delete_base64", "add_base64", "delete_prefix_base64", "value_base64",
+	"put", "delete", "add", "delete_prefix", "touch", "value", "by", argTTL,
+	"put_base64", "delete_base64", "add_base64", "delete_prefix_base64", "touch_base64", "value_base64",
 }
 
-var errChangeForm = fmt.Errorf(`then: %w: each element is one of {"put","value"}, {"delete"}, {"add","by"} and {"delete_prefix"}`, engine.ErrBadInput)
+var errChangeForm = fmt.Errorf(`then: %w: each element is one of {"put","value"}, {"delete"}, {"add","by"}, {"touch","ttl"} and {"delete_prefix"}`, engine.ErrBadInput)
 
 func (r *request) decodeChange(o *input.Object, t *kv.Txn) error {
 	var c kv.Change
@@ -118,9 +119,15 @@ func (r *request) decodeChange(o *input.Object, t *kv.Txn) error {
 		others[plain]++
 		if plain == "by" {
 			c.Delta, err = o.Int(name)
-		} else {
-			c.Value, err = o.Value(name)
+			return err
 		}
+		text, err := o.Value(name)
+		if err != nil || plain != argTTL {
+			c.Value = text
+			return err
+		}
+		ttl, err := parseTTL(text)
+		c.TTL = uint64(ttl)
 		return err
 	})
 	if err != nil {
@@ -131,6 +138,9 @@ func (r *request) decodeChange(o *input.Object, t *kv.Txn) error {
 	}
 	c.Kind = forms[0].kind
 	t.Changes = append(t.Changes, c)
+	if c.Kind == kv.ChangeTouch { // the key must exist
+		t.Checks = append(t.Checks, kv.Check{Range: kv.Range{Key: string(c.Key)}, Summary: kv.Summary{Count: 1}})
+	}
 	if c.Kind == kv.ChangeAdd { // the response shows the value
 		if err := r.token.Check(access.Read, c.Key); err != nil {
 			return err

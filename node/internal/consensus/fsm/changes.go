@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 
@@ -24,9 +25,15 @@ type waiters struct {
 	lengths map[int]int // by length: how many prefixes in of have it
 }
 
+// ErrInterrupted means that the caller of AwaitChange has ended the wait.
+var ErrInterrupted = errors.New("the wait was interrupted")
+
+// HasWaiters reports whether a call of AwaitChange is in progress.
+func (f *FSM) HasWaiters() bool { return f.waiters.count.Load() > 0 }
+
 // AwaitChange blocks until one of the ranges has another summary than its check says. If ctx ends
-// first, AwaitChange returns its cause.
-func (f *FSM) AwaitChange(ctx context.Context, checks []kv.Check) error {
+// first, AwaitChange returns its cause. interrupt may be nil.
+func (f *FSM) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	w := &f.waiters
 	woken := make(chan struct{}, 1)
 	w.count.Add(1)
@@ -39,6 +46,8 @@ func (f *FSM) AwaitChange(ctx context.Context, checks []kv.Check) error {
 		}
 		select {
 		case <-woken:
+		case <-interrupt:
+			return ErrInterrupted
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}

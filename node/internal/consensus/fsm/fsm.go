@@ -181,6 +181,21 @@ func (f *FSM) Stored(id *kv.Identity, checksum uint32) (kv.Result, bool) {
 	return f.Machine.Stored(id, checksum)
 }
 
+// Summarize returns the summary of a range, and the log index of the state.
+func (f *FSM) Summarize(r kv.Range) (kv.Summary, uint64) {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.Summarize(r), f.Machine.Index()
+}
+
+// SinceEntry estimates by how many nanoseconds the next entry will move the cluster clock. Only what
+// clients are told about a TTL depends on it. Without a leader, the clock stands still.
+func (f *FSM) SinceEntry() uint64 {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return uint64(min(time.Since(f.applied), time.Second))
+}
+
 // NextExpiry returns the time from the last entry until the next key expires, and the time since
 // this node applied that entry. hasTTL is false if no key expires.
 func (f *FSM) NextExpiry() (untilNext, sinceEntry time.Duration, hasTTL bool) {

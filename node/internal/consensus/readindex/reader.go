@@ -116,7 +116,11 @@ func (r *Reader) NoteFresh(since time.Time) {
 // learnCommits asks the leader for its commit index if new entries are not committed within CommitTimeout. While there are
 // more writes, each append has the commit index of the writes before, so there is no need to ask. raft's own solution is to
 // send empty appends all the time, which were most of the work of an idle cluster.
+//
+// If reads wait for a change, the first entry after a pause is not worth that delay: the follower
+// asks at once, and again until CommitTimeout has passed.
 func (r *Reader) learnCommits() {
+	var previous time.Time // when the last entries were committed
 	for {
 		var last uint64
 		select {
@@ -124,9 +128,17 @@ func (r *Reader) learnCommits() {
 		case <-r.Ctx.Done():
 			return
 		}
-		for clock.Sleep(r.Ctx, r.CommitTimeout) && r.Raft.CommitIndex() < last && r.Raft.State() == raft.Follower {
+		var eagerUntil time.Time
+		if r.FSM.HasWaiters() && time.Since(previous) > r.CommitTimeout {
+			eagerUntil = time.Now().Add(r.CommitTimeout)
+		}
+		for time.Now().Before(eagerUntil) || clock.Sleep(r.Ctx, r.CommitTimeout) {
+			if r.Raft.CommitIndex() >= last || r.Raft.State() != raft.Follower {
+				break
+			}
 			_ = r.LocalRounds.Join().await(r.Ctx) // follower.ask passes the answer to raft
 		}
+		previous = time.Now()
 	}
 }
 

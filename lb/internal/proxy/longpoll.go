@@ -1,0 +1,58 @@
+package proxy
+
+import (
+	"bytes"
+	"errors"
+	"net/url"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/lb/internal/policy"
+)
+
+// A long poll is a read of the nodes' API that waits for a change. It has a connection of its own,
+// and moves to another node with the time that it has left.
+
+// pollCheckPause is the time between two checks of a long poll. There may be thousands of them.
+const pollCheckPause = 400 * time.Millisecond
+
+// errHurry ends an attempt of a long poll, so that the next one can ask for a response at once.
+var errHurry = errors.New("the balancer is draining")
+
+// pollTime returns how long a request may wait for a change, or 0 if it is no long poll.
+func pollTime(api policy.API, target []byte) time.Duration {
+	_, query, _ := bytes.Cut(target, []byte("?"))
+	isRead := api == policy.APIKey || api == policy.APIScan
+	if !isRead || !bytes.Contains(query, []byte(protocol.ArgWait)) {
+		return 0
+	}
+	values, _ := url.ParseQuery(string(query)) // the node reports errors
+	wait, _ := protocol.ParseWait(values.Get(protocol.ArgWait))
+	return wait
+}
+
+// waited returns the value of protocol.HeaderWaited for the next attempt of a long poll.
+func (x *exchange) waited() uint64 {
+	if x.isHurried {
+		return uint64(protocol.MaxWait.Milliseconds())
+	}
+	return uint64(x.last.began.Sub(x.record.Start).Milliseconds())
+}
+
+// checkDrain returns errHurry once, if the balancer drains during a long poll.
+func (x *exchange) checkDrain() error {
+	if x.pollTime == 0 || x.isHurried || !x.client.IsDraining() {
+		return nil
+	}
+	x.isHurried = true
+	return errHurry
+}
+
+// forgetFailures gives a long poll that has waited at a node the attempts of a new request. It may
+// live through many failovers.
+func (x *exchange) forgetFailures() {
+	if x.pollTime > 0 && time.Since(x.last.began) >= checkPause {
+		x.mem.tried = append(x.mem.tried[:0], x.last.backend)
+		x.wait.holds = 0
+	}
+}

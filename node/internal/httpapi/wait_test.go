@@ -1,0 +1,137 @@
+package httpapi
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// begin sends a GET in the background, and returns when it waits at the node.
+func (c *client) begin(path string, headers ...string) <-chan harness.Answer {
+	c.t.Helper()
+	before := c.api.waits.Used()
+	answer := make(chan harness.Answer, 1)
+	go func() {
+		a, err := harness.Ask(c.http, "GET", "http://"+c.Addr()+path, "", headers...)
+		if err != nil {
+			a.Body = err.Error()
+		}
+		answer <- a
+	}()
+	c.awaitWaits(before + 1)
+	return answer
+}
+
+func (c *client) awaitWaits(want int64) {
+	c.t.Helper()
+	harness.Eventually(c.t, "the waiting reads", func() error {
+		if got := c.api.waits.Used(); got != want {
+			return fmt.Errorf("%d wait, want %d", got, want)
+		}
+		return nil
+	})
+}
+
+// known returns the header with the present ETag of a path.
+func (c *client) known(path string) string {
+	return "If-None-Match: " + c.do("GET", path, "").Header.Get("Etag")
+}
+
+// A read waits through all writes that do not concern it, and ends with the first that does.
+func TestWaitingReads(t *testing.T) {
+	t.Parallel()
+	c := serving(t)
+	for name, s := range map[string]struct {
+		path         string
+		method, key  string
+		status       int
+		want         string
+		awaitsNewKey bool
+	}{
+		"new value":       {"/kv/p/a?wait=25s", "PUT", "p/a", 200, `"new"`, false},
+		"key is gone":     {"/kv/p/a?wait=1h", "DELETE", "p/a", 404, "key_not_found", false},
+		"key is created":  {"/kv/p/c?wait=25s&raw", "PUT", "p/c", 200, "new", true},
+		"list grows":      {"/kv?prefix=p/&wait=25s", "PUT", "p/d", 200, `"p/d"`, false},
+		"beyond the page": {"/kv?prefix=p/&limit=1&wait=25s", "DELETE", "p/b", 200, `"p/a"`, false},
+	} {
+		c.write("p/b", "old")
+		c.write("p/a", "old")
+		var headers []string
+		if !s.awaitsNewKey {
+			headers = []string{c.known(s.path[:strings.Index(s.path, "wait=")])}
+		}
+		first := c.begin(s.path, headers...)
+		second := c.begin(s.path, headers...)
+		c.write("p", "other")
+		c.do("POST", "/kv/txn", `{"then":[{"touch":"p/a","ttl":"1h"}]}`)
+		c.do("POST", "/kv/txn", `{"then":[{"delete_prefix":"p/"},{"add":"p","by":1}]}`) // fails
+		c.do(s.method, "/kv/"+s.key, "new")
+		for _, a := range []harness.Answer{<-first, <-second} {
+			if a.Status != s.status || !strings.Contains(a.Body, s.want) {
+				t.Errorf("%s: got %+v, want %d with %s", name, a, s.status, s.want)
+			}
+		}
+	}
+}
+
+func TestEndOfAWait(t *testing.T) {
+	t.Parallel()
+	c := serving(t)
+	c.write("a", "v")
+	for _, s := range []struct {
+		path, header string
+		status       int
+	}{
+		{"/kv/a?wait=10ms", c.known("/kv/a"), 304},
+		{"/kv?wait=10ms", c.known("/kv"), 304},
+		{"/kv?limit=1", c.known("/kv"), 304},
+		{"/kv?wait=25s", "X: y", 200},
+		{"/kv/none?wait=25s", "Dengine-Waited: 24990", 404},
+		{"/kv/a?wait=0s", "X: y", 400},
+		{"/kv/a?wait=5", "X: y", 400},
+		{"/kv?wait=1s&consistency=eventual", "X: y", 400},
+	} {
+		if a := c.do("GET", s.path, "", s.header); a.Status != s.status {
+			t.Errorf("%s with %s: got %+v, want %d", s.path, s.header, a, s.status)
+		}
+	}
+	gone := dial(t, c.Addr())
+	fmt.Fprint(gone, "GET /kv/none?wait=25s HTTP/1.1\r\nHost: x\r\n\r\n")
+	c.awaitWaits(1)
+	gone.Close()
+	c.awaitWaits(0)
+	stopped := c.begin("/kv/none?wait=25s")
+	c.Node.Drain()
+	if a := <-stopped; a.Status != 503 {
+		t.Errorf("at a node that stops: got %+v, want 503", a)
+	}
+}
+
+// An idle cluster removes a key after its TTL, and then writes nothing more.
+func TestTTL(t *testing.T) {
+	t.Parallel()
+	c := serving(t)
+	for _, target := range []string{"PUT /kv/a?ttl=999ms", "PUT /kv/a?ttl=8761h", "PUT /kv/a?ttl=10", "DELETE /kv/a?ttl=1s", "PUT /kv/a?wait=1s"} {
+		method, path, _ := strings.Cut(target, " ")
+		if a := c.do(method, path, "v"); a.Status != 400 {
+			t.Errorf("%s: got %+v, want 400", target, a)
+		}
+	}
+	if a := c.do("POST", "/kv/txn", `{"then":[{"touch":"a","ttl":"1s"}]}`); a.Status != 412 {
+		t.Errorf("a touch of a missing key got %+v, want 412", a)
+	}
+	c.do("POST", "/kv", `{"key":"long","value":"","ttl":"1h"}`)
+	ttl, _ := time.ParseDuration(c.do("GET", "/kv/long", "").Header.Get("Dengine-TTL"))
+	if list := c.do("GET", "/kv", ""); ttl < time.Hour-harness.Patience || ttl > time.Hour || !strings.Contains(list.Body, `"ttl":"3`) {
+		t.Errorf("the TTL is %v, and the list %s, want about an hour", ttl, list.Body)
+	}
+	sent := time.Now()
+	put := c.do("PUT", "/kv/a?ttl=1s", "v")
+	a := c.do("GET", "/kv/a?wait=25s", "", "If-None-Match: "+put.Header.Get("Etag"))
+	if took := time.Since(sent); a.Status != 404 || took < time.Second {
+		t.Errorf("got %+v after %v, want 404, and not before the TTL", a, took)
+	}
+}
