@@ -79,7 +79,7 @@ type benched struct {
 }
 
 func benchmarkProxy(b *testing.B, what benched) {
-	session := []byte("HTTP/1.1 200 OK\r\nContent-Length: 80\r\n\r\n" +
+	session := []byte("HTTP/1.1 200 OK\r\nContent-Length: 79\r\n\r\n" +
 		`{"session":"00000000000000000000000000000001","slots":1024,"timeout_ms":600000}`)
 	addr := rawBackend(b, func(c net.Conn, r *bufio.Reader) {
 		var number, out []byte

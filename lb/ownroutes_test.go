@@ -10,11 +10,11 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// A program can have other routes beside a node's API. These routes ignore sequence numbers. So if a response is lost, the write
+// If the nodes report no routes, other paths get no sequence number. So if a response is lost, the write
 // is not sent again, and the client gets the outcome unknown.
 func TestWritesToOtherRoutesAreNotSentAgain(t *testing.T) {
 	t.Parallel()
-	for _, request := range []string{"POST /order", "PUT /kv/../order", "PUT /kv/%2e%2e/order", "POST /kv/a/%2e%2e/..%2forder"} {
+	for _, request := range []string{"POST /order", "POST /kv/a/%2e%2e/..%2forder"} {
 		t.Run(request, func(t *testing.T) {
 			t.Parallel()
 			k := startKeepers(t)
@@ -93,4 +93,57 @@ func TestOtherRoutesWaitForTheLeader(t *testing.T) {
 	if r := await(t, order); r.body != "n2/order" {
 		t.Errorf("got %+v", r)
 	}
+}
+
+// withRoutes starts a balancer in front of nodes that report routes.
+func withRoutes(t *testing.T) (*keepers, *proxy) {
+	k := startKeepers(t)
+	for _, n := range k.nodes {
+		n.set(func(r *healthcheck.Report) { r.Routes = true })
+	}
+	return k, k.start(t, config(k.nodes...))
+}
+
+// A write to a route is repeated at the next leader, but not at a third one: it may end processes.
+func TestRouteIsRepeatedOnce(t *testing.T) {
+	t.Parallel()
+	for losses, want := range map[int]int{1: 200, 2: 502} {
+		k, p := withRoutes(t)
+		for i := range losses {
+			k.fail(k.nodes[i], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+				k.elect(k.nodes[i+1], uint64(3+i))
+				return hangUp(ctx)
+			}})
+		}
+		if r := do(t, client(t), "POST", p.url("/order"), "x"); r.status != want {
+			t.Errorf("after %d losses: got %+v, want %d", losses, r, want)
+		}
+		k.once(t, "/order", 2)
+	}
+}
+
+// A route that declines a number gets the write without one, unless an earlier copy is in doubt.
+func TestRouteDeclinesTheNumber(t *testing.T) {
+	t.Parallel()
+	k, p := withRoutes(t)
+	decline := fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		isNumbered := len(ctx.Request.Header.Peek("Dengine-Sequence")) > 0
+		if isNumbered {
+			problem(ctx, 421, "not_once", "not-applied")
+		}
+		return isNumbered
+	}}
+	k.fail(k.nodes[0], decline)
+	if r := do(t, client(t), "POST", p.url("/plain"), "x"); r.status != 200 {
+		t.Errorf("got %+v, want 200", r)
+	}
+	k.fail(k.nodes[1], decline)
+	k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
+		k.elect(k.nodes[1], 3)
+		return hangUp(ctx)
+	}})
+	if r := do(t, client(t), "POST", p.url("/order"), "x"); r.header.Get("Dengine-Outcome") != "unknown" {
+		t.Errorf("after an upgrade of the program: got %+v, want the outcome unknown", r)
+	}
+	k.once(t, "/order", 2)
 }

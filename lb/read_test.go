@@ -212,7 +212,7 @@ func TestSlowReadIsExecutedOnce(t *testing.T) {
 			for _, n := range nodes {
 				n.set(func(r *healthcheck.Report) { r.Identities = c.dengine })
 				n.answer(func(ctx *fasthttp.RequestCtx) {
-					if path := string(ctx.Path()); path == "/" || path == "/kv/dengine-lb" {
+					if path := string(ctx.Path()); path == "/" || path == "/dengine/probe" {
 						probes.Add(1)
 						return
 					}

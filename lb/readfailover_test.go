@@ -305,7 +305,7 @@ func TestReadsAvoidANodeThatRejectsThem(t *testing.T) {
 	for _, n := range k.nodes {
 		k.reads(n, func(ctx *fasthttp.RequestCtx) {
 			path := string(ctx.Path())
-			if n.id == "n2" && sick.Load() && strings.HasPrefix(path, "/kv/") {
+			if n.id == "n2" && sick.Load() && (path == "/kv/a" || path == "/dengine/probe") {
 				if path == "/kv/a" {
 					rejected.Add(1)
 				}

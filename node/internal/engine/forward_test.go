@@ -148,3 +148,15 @@ func TestHotKey(t *testing.T) {
 		t.Errorf("commits by node = %v, want %d in total, and about a third each", got, total)
 	}
 }
+
+// A transaction that is added to a second batch, because the first one was full, is the same write.
+func TestTxnIsAddedTwice(t *testing.T) {
+	t.Parallel()
+	n := startCluster(t, 1).nodes[0]
+	w := engine.Write{Txn: &kv.Txn{Changes: []kv.Change{{Key: []byte("a")}}}, Identity: engine.Identity{Key: []byte("k")}}
+	for i := range 2 {
+		if res, err := n.Do(t.Context(), w); err != nil || res.Replayed != (i == 1) {
+			t.Errorf("copy %d: %+v, %v", i, res, err)
+		}
+	}
+}

@@ -100,6 +100,7 @@ func (id *Identity) addTo(c *kv.Command, request []byte) {
 	}
 	var sum kv.Fingerprint
 	if c.Op == kv.OpTxn {
+		c.Txn.Checksum = 0 // an earlier call for the same write has set it
 		all := sha256.Sum256(kv.AppendCommand(request, c))
 		sum = kv.Fingerprint(all[:])
 		c.Txn.Checksum = max(1, binary.BigEndian.Uint32(sum[:]))

@@ -176,7 +176,7 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	}
 	for range writes {
 		n, a := c.readMuxed(r)
-		if a.status != 200 || a.body != "{}" {
+		if a.status != 200 || a.body != "{}\n" {
 			t.Errorf("%d: %+v", n, a)
 		}
 		got := c.do("GET", c.api(l, fmt.Sprintf("/kv/f%d", n)), "")

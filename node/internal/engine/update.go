@@ -121,6 +121,9 @@ func (n *Node) awaitRecent(ctx context.Context) error {
 	began := time.Now()
 	for {
 		_, err := n.upToDate(ctx, ReadOptions{Level: Linearizable})
+		if err != nil && n.ctx.Err() != nil {
+			return ErrClosed
+		}
 		if !isPassing(err) || time.Since(began) > n.cfg.WriteTimeout || !clock.Sleep(ctx, retryPause) {
 			return err
 		}

@@ -110,7 +110,7 @@ func TestEndOfAWait(t *testing.T) {
 	}
 }
 
-// An idle cluster removes a key after its TTL, and then writes nothing more.
+// An idle cluster removes a key after its TTL.
 func TestTTL(t *testing.T) {
 	t.Parallel()
 	c := serving(t)

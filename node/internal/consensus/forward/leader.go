@@ -8,10 +8,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
 )
 
 // Proposal is a write that a follower sends to the leader.
@@ -127,6 +129,10 @@ func (f *Forwarder) Serve(conn net.Conn, member string) {
 // proposals on earlier links then have a certain outcome, at or before that index.
 func (s *served) Settle(term uint64, index *uint64) error {
 	r := s.f.cfg.Replica
+	isElected := func() bool { return r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term }
+	// A new leader is about to commit its first entry. An error would cost the follower a handshake.
+	for isElected() && r.FSM.Term.Load() < term && clock.Sleep(s.conn.ctx, minPause) {
+	}
 	*index = r.Raft.CommitIndex()
 	led, isLeading := r.Leading()
 	if !isLeading || led != term || s.f.cfg.Check() != nil {
