@@ -19,7 +19,7 @@ var errUnasked = errors.New("a response on the mux was not asked for")
 // Client is a balancer's end of a mux.
 type Client struct {
 	conn net.Conn
-	out  writer
+	out  *writer
 
 	mu        sync.Mutex
 	streams   []*Call  // the call that waits on each stream; nil if the stream is free
@@ -45,7 +45,7 @@ var abandoned = new(Call)
 
 // NewClient returns a Client for a connection that the node has upgraded. Run must be called.
 func NewClient(c net.Conn) *Client {
-	return &Client{conn: c, out: writer{conn: c, timeout: clientWriteTimeout}}
+	return &Client{conn: c, out: newWriter(c, clientWriteTimeout)}
 }
 
 // Start gives a call a stream. It returns false if none is free, or the connection is ending.

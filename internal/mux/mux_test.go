@@ -193,6 +193,38 @@ func TestInvalidFramesEndTheConnection(t *testing.T) {
 	}
 }
 
+// Short requests can have long responses, which must not pile up for a client that reads slowly.
+func TestResponsesDoNotPileUp(t *testing.T) {
+	t.Parallel()
+	const requests = 64
+	long := make([]byte, protocol.MaxMessage)
+	c, served := net.Pipe() // a Read returns all that the server had collected for one Write
+	s := mux.NewServer(served, time.Minute, func(b *mux.Batch) bool {
+		for stream := range b.Requests() {
+			b.Respond(stream, long)
+		}
+		return true
+	})
+	var running sync.WaitGroup
+	running.Go(s.Run)
+	defer running.Wait()
+	defer c.Close()
+	var frames []byte
+	for stream := range uint32(requests) {
+		frames = append(frames, frame(stream, "a")...)
+	}
+	_ = c.SetDeadline(time.Now().Add(time.Minute))
+	_, _ = c.Write(frames)
+	buf := make([]byte, requests*len(frame(0, string(long))))
+	for total := 0; total < len(buf); {
+		n, err := c.Read(buf)
+		if err != nil || n > 4*len(long) {
+			t.Fatalf("the server had collected %d bytes, %v", n, err)
+		}
+		total += n
+	}
+}
+
 // Whatever the client sends, the connection responds with valid frames or ends.
 func FuzzServer(f *testing.F) {
 	f.Add(append(frame(0, "a"), frame(1, "b")...))

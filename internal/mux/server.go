@@ -14,7 +14,7 @@ import (
 type Server struct {
 	conn    net.Conn
 	client  *connlimit.Client // nil if no Listener counts the connection
-	out     writer
+	out     *writer
 	serve   func(*Batch) bool
 	serving sync.WaitGroup
 
@@ -27,7 +27,7 @@ type Server struct {
 // NewServer returns a Server for a connection. serve is called in a new goroutine for each Batch,
 // and must respond to all of its requests. If it returns false, the connection is closed.
 func NewServer(c net.Conn, writeTimeout time.Duration, serve func(*Batch) bool) *Server {
-	return &Server{conn: c, client: connlimit.ClientOf(c), out: writer{conn: c, timeout: writeTimeout}, serve: serve}
+	return &Server{conn: c, client: connlimit.ClientOf(c), out: newWriter(c, writeTimeout), serve: serve}
 }
 
 // Batch has requests that arrived together. Serving them together is much cheaper: writes share a
@@ -60,9 +60,10 @@ func (b *Batch) Requests() iter.Seq2[uint32, []byte] {
 }
 
 // Respond copies the response to a request, of at most protocol.MaxMessage bytes. The responses
-// are sent when the Batch has been served.
+// are sent when the Batch has been served, or earlier if they are long: then Respond may block.
 func (b *Batch) Respond(stream uint32, message []byte) {
 	s := b.server
+	s.out.makeRoom()
 	s.mu.Lock()
 	s.isBusy[stream] = false
 	s.mu.Unlock()
@@ -82,6 +83,7 @@ func (s *Server) Run() {
 		b.messages = append(b.messages, message...)
 		b.requests = append(b.requests, request{stream, len(b.messages)})
 		if !protocol.HasFrame(r) {
+			s.out.makeRoom()
 			s.start(b)
 			b = s.newBatch()
 		}

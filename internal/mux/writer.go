@@ -12,8 +12,12 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// maxKeptBuffer is the largest buffer that is kept for reuse.
-const maxKeptBuffer = 256 << 10
+const (
+	// maxWaiting is how many bytes may wait to be sent before makeRoom blocks.
+	maxWaiting = 128 << 10
+	// maxKeptBuffer is the largest buffer that is kept for reuse.
+	maxKeptBuffer = 256 << 10
+)
 
 // writer sends the frames of several goroutines over one connection. If that fails, it closes the
 // connection, so that the goroutine that reads it notices.
@@ -25,6 +29,26 @@ type writer struct {
 	waiting   []byte // frames that have not been sent
 	spare     []byte // memory for the next value of waiting
 	isSending bool
+	taken     sync.Cond // the goroutine that sends has emptied waiting
+}
+
+func newWriter(c net.Conn, timeout time.Duration) *writer {
+	w := &writer{conn: c, timeout: timeout}
+	w.taken.L = &w.mu
+	return w
+}
+
+// makeRoom blocks while many frames wait, so that a peer that reads nothing cannot fill the memory.
+func (w *writer) makeRoom() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for len(w.waiting) > maxWaiting {
+		if w.isSending {
+			w.taken.Wait()
+		} else {
+			w.sendAll()
+		}
+	}
 }
 
 // add adds a frame to those that flush sends.
@@ -39,9 +63,13 @@ func (w *writer) add(stream uint32, message []byte) {
 func (w *writer) flush() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.isSending {
-		return
+	if !w.isSending {
+		w.sendAll()
 	}
+}
+
+// sendAll sends frames until none waits. The lock is held, and is released meanwhile.
+func (w *writer) sendAll() {
 	w.isSending = true
 	w.mu.Unlock()
 	runtime.Gosched() // goroutines that are ready to run can add their frames to the same system call
@@ -50,6 +78,7 @@ func (w *writer) flush() {
 		frames := w.waiting
 		w.waiting = w.spare[:0]
 		w.spare = nil
+		w.taken.Broadcast()
 		w.mu.Unlock()
 		w.send(frames)
 		w.mu.Lock()
