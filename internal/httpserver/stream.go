@@ -23,7 +23,7 @@ func (x *Exchange) Send(length int, write func(io.Writer) (int64, error), done f
 		x.sendUnframed(write)
 		return
 	}
-	body := &longBody{write: write}
+	body := &longBody{exchange: x, write: write}
 	if length >= 0 {
 		body.unbuffered = x.conn
 	}
@@ -33,7 +33,8 @@ func (x *Exchange) Send(length int, write func(io.Writer) (int64, error), done f
 
 // longBody implements fasthttp.BodyWriterTo.
 type longBody struct {
-	write func(io.Writer) (int64, error)
+	exchange *Exchange
+	write    func(io.Writer) (int64, error)
 	// unbuffered replaces fasthttp's writer for a body with a length. That writer sends each chunk
 	// at once, but keeps the parts of other bodies until its buffer is full.
 	unbuffered io.Writer
@@ -48,6 +49,13 @@ func (b *longBody) WriteTo(w io.Writer) (int64, error) {
 		w = b.unbuffered
 	}
 	return b.write(w)
+}
+
+// Close ends the exchange while its Head is valid. If this is the last response, fasthttp gives the
+// request's memory to other connections before it closes this one.
+func (b *longBody) Close() error {
+	b.exchange.finish()
+	return nil
 }
 
 // sendUnframed sends a body that ends with the connection. fasthttp would send chunks, which
