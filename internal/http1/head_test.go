@@ -49,7 +49,7 @@ func TestCheck(t *testing.T) {
 		"GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n":             "GET /a , length -2, HTTP/1.0",
 		"PATCH /\xc3\xa4?b=%20'<>\" HTTP/1.1\r\nhost: [::1]:80\r\n\r\n": "PATCH /\xc3\xa4?b=%20'<>\" [::1]:80, length -2",
 		"OPTIONS * HTTP/1.1\r\nHost: a-b.c_d\r\n\r\n":                   "OPTIONS * a-b.c_d, length -2",
-		get + strings.Repeat("A:\r\n", 250) + "\r\n":                             "431",
+		get + strings.Repeat("A:\r\n", 250) + "\r\n":                    "431",
 		"GET /a HTTP/1.1\nHost: x\n\n":                                  "400",
 		get + "A: b\nC: d\r\n\r\n":                                      "400",
 		get + "A: b\r\n c\r\n\r\n":                                      "400",

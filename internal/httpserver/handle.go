@@ -114,6 +114,8 @@ func (s *Server) admit(x *Exchange) bool {
 	x.body = bodyReader{exchange: x, hasEnded: !x.Head.HasBody()}
 	switch {
 	case p != nil:
+	case c.requestLine.HasBareLF:
+		p = protocol.BadRequest("lines must end in CR LF")
 	case c.followsChunks:
 		// fasthttp ends trailers at a bare LF. A proxy that does not could take this request for
 		// trailers, and let it pass unchecked.

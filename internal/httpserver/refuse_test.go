@@ -157,3 +157,18 @@ func TestValidRequests(t *testing.T) {
 		}
 	}
 }
+
+// The first line of a request has the same rule as the others, however it arrives.
+func TestRequestLineEndsInCRLF(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	for _, line := range []string{"GET / HTTP/1.1\n", "\r\nGET / HTTP/1.1\n"} {
+		c := s.dial(t)
+		c.sendPieces("PUT /put HTTP/1.1\r", "\nHost: x\r\nContent-Length: 2\r\n\r\n\n\n")
+		c.want("served /put \n\n")
+		c.send(line + "Host: x\r\n\r\n")
+		if got, _ := c.in.ReadString('\n'); !strings.HasPrefix(got, "HTTP/1.1 400") {
+			t.Errorf("%q: got %q, want status 400", line, got)
+		}
+	}
+}
