@@ -129,7 +129,7 @@ func TestDiskFails(t *testing.T) {
 		}
 	}
 	c.WaitReady()
-	if a := c.Do(http.MethodGet, "http://"+c.Leader().HTTP+"/kv/a", ""); a.Body != `{"value":"v"}` {
+	if a := c.Do(http.MethodGet, "http://"+c.Leader().HTTP+"/kv/a", ""); strings.TrimSpace(a.Body) != `{"value":"v"}` {
 		t.Errorf("after all nodes were started again: %+v", a)
 	}
 }

@@ -114,7 +114,7 @@ func becomes(c *harness.Cluster, method, url, body string, status int, want stri
 	c.T.Helper()
 	harness.Eventually(c.T, fmt.Sprintf("%s %s to give %d %s", method, url, status, want), func() error {
 		a, err := c.Try(method, url, body)
-		if err == nil && (a.Status != status || want != "" && a.Body != want) {
+		if err == nil && (a.Status != status || want != "" && strings.TrimSpace(a.Body) != want) {
 			err = fmt.Errorf("%d %s", a.Status, a.Body)
 		}
 		return err

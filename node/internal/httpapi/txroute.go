@@ -42,6 +42,11 @@ type unkept string
 
 func (unkept) Error() string { return "the handler has failed" }
 
+var errSlowHandler = &protocol.Problem{
+	Status: http.StatusServiceUnavailable, Code: "timeout",
+	Message: "the handler has not returned within " + txTimeout.String() + ", and nothing was written",
+}
+
 // serveTx answers a request to a TxHandler.
 func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request) response {
 	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
@@ -140,6 +145,9 @@ func (a *api) runHandler(tx *txn.Tx, req *http.Request, body []byte, limit int) 
 			return nil, errPanic
 		}
 	case <-req.Context().Done():
+		if a.serving.Err() == nil {
+			return nil, errSlowHandler
+		}
 		return nil, fmt.Errorf("%w: the handler has not returned: %w", engine.ErrNotApplied, context.Cause(req.Context()))
 	}
 	message := w.message()

@@ -21,7 +21,7 @@ func TestGatherKeepsTheBounds(t *testing.T) {
 	} {
 		p := &Proposer{Config: Config{MaxBytes: 100}, queue: make(chan *proposal, len(c.counts)), stopped: make(chan struct{})}
 		for i, n := range c.counts {
-			p.queue <- &proposal{Commands: Commands{encoded: make([]byte, c.sizes[i]), count: n}}
+			p.queue <- &proposal{Commands: Commands{encoded: make([]byte, c.sizes[i]), count: n, weight: c.sizes[i]}}
 		}
 		var held *proposal
 		for i, want := range c.entries {

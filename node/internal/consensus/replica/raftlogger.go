@@ -3,9 +3,11 @@ package replica
 import (
 	"fmt"
 	"io"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )
@@ -40,6 +42,10 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 		"heartbeat timeout reached, starting election", "entering candidate state",
 		"pre-vote campaign failed, waiting for election timeout", "Election timeout reached, restarting election":
 		zapLevel = zap.DebugLevel
+	case "failed to decode incoming command":
+		if strings.Contains(fmt.Sprint(args...), raft.ErrTransportShutdown.Error()) { // this node is stopping
+			zapLevel = zap.DebugLevel
+		}
 	case "failed to make requestVote RPC", "failed to appendEntries to", "failed to pipeline appendEntries", "failed to start pipeline replication to":
 		s.failures.Warn("a request to another member failed", append(fields(args), zap.String("request", msg))...)
 		return
