@@ -1,0 +1,194 @@
+package command_test
+
+import (
+	"bufio"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// process is the test binary, running as dengine-node.
+type process struct {
+	t      *testing.T
+	cmd    *exec.Cmd
+	stdin  io.WriteCloser
+	stdout *bufio.Reader
+}
+
+func start(t *testing.T, url string, args ...string) *process {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
+	cmd.Env = append(os.Environ(), "DENGINE_NODE_TEST_AS_PROGRAM=1", "DENGINE_URL="+url, "GORACE=atexit_sleep_ms=0")
+	cmd.Stderr = t.Output()
+	stdin, _ := cmd.StdinPipe()
+	stdout, _ := cmd.StdoutPipe()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() })
+	return &process{t, cmd, stdin, bufio.NewReader(stdout)}
+}
+
+func (p *process) line() string {
+	p.t.Helper()
+	line, err := p.stdout.ReadString('\n')
+	if err != nil {
+		p.t.Fatalf("%q has printed no line: %v", p.cmd.Args[1:], err)
+	}
+	return strings.TrimSuffix(line, "\n")
+}
+
+// ends checks the rest of the output, which lasts until the children have ended too, and the status.
+func (p *process) ends(status int, output string) {
+	p.t.Helper()
+	got, _ := io.ReadAll(p.stdout)
+	_ = p.cmd.Wait()
+	if code := p.cmd.ProcessState.ExitCode(); code != status || string(got) != output {
+		p.t.Errorf("%q: status %d and output %q, want %d and %q", p.cmd.Args[1:], code, got, status, output)
+	}
+}
+
+// proxy returns a server that forwards requests, and loses the responses for which lose is true.
+func proxy(t *testing.T, to string, lose func() bool) *httptest.Server {
+	target, _ := url.Parse(to)
+	forward := httputil.NewSingleHostReverseProxy(target)
+	forward.ModifyResponse = func(r *http.Response) error {
+		if lose() {
+			r.StatusCode = http.StatusBadGateway
+		}
+		return nil
+	}
+	server := httptest.NewServer(forward)
+	t.Cleanup(server.Close)
+	return server
+}
+
+func TestKVAndLock(t *testing.T) {
+	cluster := nodetest.Start(t, nil)
+	for name, test := range map[string]func(*testing.T, *nodetest.Cluster){
+		"verbs": testVerbs, "watch": testWatch, "lost response": testLostResponse, "pages": testPages,
+		"turns": testLockTurns, "cut off": testLockCutOff, "taken away": testLockTakenAway, "signals": testLockSignals,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, cluster)
+		})
+	}
+}
+
+func testVerbs(t *testing.T, c *nodetest.Cluster) {
+	const odd = "v/../a//b c?%+\xff"
+	put := start(t, c.URL, "kv", "put", odd)
+	_, _ = io.WriteString(put.stdin, "1\n2")
+	put.stdin.Close()
+	put.ends(0, "")
+	for _, step := range []struct {
+		args   []string
+		status int
+		output string
+	}{
+		{[]string{"get", odd}, 0, "1\n2"},
+		{[]string{"put", "--ttl", "1h", "--", "v/n", "-1"}, 0, ""},
+		{[]string{"list", "v/"}, 0, `"v/../a//b c?%+\xff"` + "\t\"1\\n2\"\nv/n\t-1\n"},
+		{[]string{"put", "v/n", "2", "--if-absent"}, 3, ""},
+		{[]string{"put", "v/n", "2", "--ttl", "1ms"}, 1, ""},
+		{[]string{"delete", "v/n", "--if-match", "999999"}, 3, ""},
+		{[]string{"delete", "v/", "--prefix"}, 1, ""},
+		{[]string{"delete", odd}, 0, ""},
+		{[]string{"get", odd}, 2, ""},
+	} {
+		start(t, c.URL, append([]string{"kv"}, step.args...)...).ends(step.status, step.output)
+	}
+	etag := start(t, c.URL, "kv", "get", "--etag", "v/n").line()
+	start(t, c.URL, "kv", "delete", "--if-match", etag, "v/n").ends(0, "")
+}
+
+func testWatch(t *testing.T, c *nodetest.Cluster) {
+	key := start(t, c.URL, "kv", "watch", "w/a")
+	list := start(t, c.URL, "kv", "watch", "--prefix", "w/")
+	got := []string{key.line(), list.line()}
+	start(t, c.URL, "kv", "put", "w/a", "on").ends(0, "")
+	got = append(got, key.line(), list.line(), list.line())
+	start(t, c.URL, "kv", "delete", "w/a").ends(0, "")
+	got = append(got, key.line(), list.line())
+	if got, want := strings.Join(got, "|"), "||on|w/a\ton|||"; got != want {
+		t.Errorf("lines = %q, want %q", got, want)
+	}
+}
+
+// The second copy of a write, at the next address, gets the response to the first.
+func testLostResponse(t *testing.T, c *nodetest.Cluster) {
+	broken := proxy(t, c.URL, func() bool { return true })
+	start(t, broken.URL+","+c.URL, "kv", "put", "--if-absent", "once", "1").ends(0, "")
+}
+
+func testPages(t *testing.T, c *nodetest.Cluster) {
+	want := ""
+	for i := 1000; i < 2100; i++ {
+		want += "p/" + strconv.Itoa(i) + "\tx\n"
+	}
+	err := c.Nodes[0].Update(t.Context(), func(tx *node.Tx) error {
+		for line := range strings.Lines(want) {
+			tx.Put(line[:6], "x")
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	start(t, c.URL, "kv", "list", "p/").ends(0, want)
+}
+
+func testLockTurns(t *testing.T, c *nodetest.Cluster) {
+	first := start(t, c.URL, "lock", "--ttl", "1h", "turns", "--", "sh", "-c", "echo $DENGINE_LOCK_TOKEN; read line; exit 7")
+	token := first.line()
+	second := start(t, c.URL, "lock", "turns", "--wait", "1m", "--", "echo", "--ttl", "-h")
+	start(t, c.URL, "kv", "get", "--etag", "locks/turns").ends(0, token+"\n")
+	start(t, c.URL, "lock", "--wait", "50ms", "turns", "--", "echo", "overlap").ends(75, "")
+	first.stdin.Close()
+	first.ends(7, "")
+	second.ends(0, "--ttl -h\n")
+}
+
+// A holder renews its lock. Without responses, it ends even a command that survives SIGTERM.
+func testLockCutOff(t *testing.T, c *nodetest.Cluster) {
+	var responses atomic.Int32
+	flaky := proxy(t, c.URL, func() bool { return responses.Add(1) > 2 })
+	holder := start(t, flaky.URL, "lock", "--ttl", "2s", "cut", "--", "sh", "-c", "trap '' TERM; sleep 60; echo survived")
+	holder.ends(76, "")
+	if n := responses.Load(); n < 3 {
+		t.Errorf("the holder has sent %d requests, want at least 3", n)
+	}
+}
+
+func testLockTakenAway(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "4s", "away", "--", "sh", "-c", "trap 'echo TERM; exit' TERM; sleep 60 & echo held; wait")
+	holder.line()
+	start(t, c.URL, "kv", "put", "locks/away", "other").ends(0, "")
+	holder.ends(76, "TERM\n")
+	start(t, c.URL, "kv", "get", "locks/away").ends(0, "other")
+}
+
+// Neither the command nor its children outlive lock.
+func testLockSignals(t *testing.T, c *nodetest.Cluster) {
+	for signal, status := range map[syscall.Signal]int{syscall.SIGTERM: 143, syscall.SIGKILL: -1} {
+		holder := start(t, c.URL, "lock", signal.String(), "--", "sh", "-c", "sleep 100 & echo $!; wait")
+		child, _ := strconv.Atoi(holder.line())
+		_ = holder.cmd.Process.Signal(signal)
+		harness.Until(t, "the end of the command's child", func() bool { return !harness.Lives(child) })
+		holder.ends(status, "")
+	}
+}
