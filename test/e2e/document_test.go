@@ -22,7 +22,7 @@ var (
 	assignment = regexp.MustCompile(`^(\w+)=\$\(`)
 	foreground = regexp.MustCompile(`^(?:make up|(?:bin/)?dengine-up)( --.*)?$`) // runs until the test ends
 	diagnosis  = regexp.MustCompile(`^dengine-node doctor `)
-	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|dengine-node (members|doctor) .*|(bin/)?dengine-up status|tail .*)$`)
+	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|dengine-node (members|doctor|kv list) .*|(bin/)?dengine-up status|tail .*)$`)
 )
 
 // document is a document whose commands the test runs: on this machine with other ports, or on hosts of their own.
@@ -105,6 +105,7 @@ func (d *document) shell(host, command string) *exec.Cmd {
 func (d *document) env() []string {
 	return slices.Concat(os.Environ(), d.vars, []string{
 		"PATH=" + d.programs + ":" + os.Getenv("PATH"), "DENGINE_UP_PORT_OFFSET=" + strconv.Itoa(d.offset), "DENGINE_UP_SOCKET=" + filepath.Join(d.dir, "up.sock"), "TMPDIR=" + d.dir, "CURL_HOME=" + d.dir,
+		"DENGINE_URL=" + d.here("localhost:8080"),
 	})
 }
 
@@ -146,6 +147,8 @@ func (d *document) enter(host, command string, seen []string) {
 	case foreground.MatchString(command):
 		up := d.stay(host, strings.Fields(foreground.FindStringSubmatch(d.here(command))[1])...)
 		harness.Eventually(d.t, command, func() error { return d.shows(up.Log(), seen) })
+	case strings.HasSuffix(command, " &"):
+		harness.Foreign(d.t, d.dir, "/bin/sh", []string{"-c", "exec " + strings.TrimSuffix(command, " &")}, d.env()...)
 	case question.MatchString(command):
 		harness.Eventually(d.t, "the output of a command", func() error { _, err := run(); return err })
 	default:

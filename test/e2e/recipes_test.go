@@ -1,0 +1,71 @@
+package e2e
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+var (
+	scriptName  = regexp.MustCompile(`^(?:#|//) (\w+\.\w+)\n`)
+	interpreter = regexp.MustCompile(`(?m)^\$ (python3|node) `)
+	killedNode  = regexp.MustCompile(`(n\d).* was killed`)
+)
+
+// The recipes of docs/recipes.md work as printed, all at once. The nodes are the recipe in Go. The
+// leader is killed before the last command of each recipe, while the other recipes go on.
+func TestRecipes(t *testing.T) {
+	t.Parallel()
+	doc := openDocument(t, "docs/recipes.md")
+	for _, block := range codeBlock.FindAllStringSubmatch(doc.text, -1) {
+		name := scriptName.FindStringSubmatch(block[2])
+		if name == nil {
+			continue
+		}
+		if lines := strings.Count(block[2], "\n"); lines > 25 {
+			t.Errorf("%s has %d lines, limit is 25", name[1], lines)
+		}
+		if err := os.WriteFile(filepath.Join(doc.dir, name[1]), []byte(doc.here(block[2])), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	build := exec.Command("go", "build", "-ldflags=-s -w", "-o", filepath.Join(doc.dir, "mailer"), filepath.Join(doc.dir, "main.go"))
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build main.go: %v\n%s", err, out)
+	}
+	doc.enter("", "dengine-up --node-bin ./mailer", []string{"3 nodes are ready"})
+
+	oneFault := make(chan struct{}, 1) // the cluster survives one dead node
+	for _, text := range strings.Split(doc.text, "\n## ")[1:] {
+		title, _, _ := strings.Cut(text, "\n")
+		t.Run(title, func(t *testing.T) {
+			t.Parallel()
+			if program := interpreter.FindStringSubmatch(text); program != nil {
+				if _, err := harness.Find(program[1]); err != nil {
+					t.Skip("SKIPPED, NOT TESTED:", err)
+				}
+			}
+			recipe := *doc
+			recipe.t = t
+			last := strings.LastIndex(text, "\n$ ") + 1
+			recipe.text = text[:last] + "```\n"
+			recipe.follow()
+
+			oneFault <- struct{}{}
+			defer func() { <-oneFault }()
+			out, err := recipe.shell("", "dengine-up wait && dengine-up kill leader").CombinedOutput()
+			killed := killedNode.FindSubmatch(out)
+			if killed == nil {
+				t.Fatalf("kill the leader: %v\n%s", err, out)
+			}
+			recipe.text = "```console\n" + text[last:]
+			recipe.follow()
+			recipe.enter("", "dengine-up start "+string(killed[1]), nil)
+		})
+	}
+}
