@@ -48,13 +48,13 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		case res.Status != kv.StatusConflict:
 			return n.resultOf(&res)
 		}
-		key := u.command.Txn.Checks[res.Rev].Range.Key
+		keys := forward.TurnKeys(u.command.Txn, int(res.Rev))
 		giveUp = cmp.Or(giveUp, time.Now().Add(n.cfg.WriteTimeout))
 		left := time.Until(giveUp)
 		if left <= 0 {
-			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v, at last %.100q", ErrContended, n.cfg.WriteTimeout, key))
+			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v, at last %.100q", ErrContended, n.cfg.WriteTimeout, keys[0]))
 		}
-		u.ticket = n.core.Load().forwarder.AwaitTurn(ctx, key, left)
+		u.ticket = n.core.Load().forwarder.AwaitTurn(ctx, keys, left)
 	}
 }
 

@@ -152,9 +152,9 @@ func (s *served) Propose(p *Proposal, r *Reply) error {
 	return nil
 }
 
-// TurnRequest asks for the turn at a key.
+// TurnRequest asks for the turn at some keys.
 type TurnRequest struct {
-	Key     string
+	Keys    []string
 	Timeout time.Duration
 }
 
@@ -162,7 +162,7 @@ type TurnRequest struct {
 func (s *served) AwaitTurn(q *TurnRequest, ticket *Ticket) error {
 	ctx, cancel := context.WithTimeout(s.conn.ctx, q.Timeout)
 	defer cancel()
-	*ticket = s.f.turns.await(ctx, q.Key)
+	*ticket = s.f.turns.await(ctx, q.Keys)
 	return nil
 }
 

@@ -21,10 +21,10 @@ const (
 // Ticket identifies a turn. 0 stands for none.
 type Ticket uint64
 
-// AwaitTurn blocks after a conflict until it is the caller's turn at a key, so that transactions on
-// a hot key run one after the other, whichever node they come from. It returns 0 if the leader
+// AwaitTurn blocks after a conflict until it is the caller's turn at all of some keys, so that transactions on
+// hot keys run one after the other, whichever node they come from. It returns 0 if the leader
 // changes, or after timeout. The caller passes the ticket to Commit or EndTurn.
-func (f *Forwarder) AwaitTurn(ctx context.Context, key string, timeout time.Duration) Ticket {
+func (f *Forwarder) AwaitTurn(ctx context.Context, keys []string, timeout time.Duration) Ticket {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	r := f.cfg.Replica
@@ -36,13 +36,13 @@ func (f *Forwarder) AwaitTurn(ctx context.Context, key string, timeout time.Dura
 	})
 	leader, isOther := r.OtherLeader()
 	if !isOther {
-		return f.turns.await(ctx, key)
+		return f.turns.await(ctx, keys)
 	}
 	l, err := f.connect(ctx, leader, term)
 	if err != nil {
 		return 0
 	}
-	ticket, _ := call[Ticket](ctx, l, "Leader.AwaitTurn", &TurnRequest{key, timeout}) // no result depends on turns
+	ticket, _ := call[Ticket](ctx, l, "Leader.AwaitTurn", &TurnRequest{keys, timeout}) // no result depends on turns
 	return ticket
 }
 
@@ -62,28 +62,31 @@ func (f *Forwarder) EndTurn(ticket Ticket) {
 	}
 }
 
-// turns has the leader's queues of transactions, by the key of their conflict.
+// turns has the leader's queues of transactions, by key. A turn joins all its queues at
+// once, so all queues have the same order, and no turns wait for each other in a circle.
 type turns struct {
 	mu     sync.Mutex
-	queues map[string][]*turn // the first one has begun
-	held   map[Ticket]*turn   // all that are in the queues
+	queues map[string][]*turn
+	held   map[Ticket]*turn // all that are in the queues
 }
 
-// turn is a place in a queue.
+// turn is a place in the queues of some keys.
 type turn struct {
-	key    string
+	keys   []string
 	ticket Ticket
 	begun  chan struct{}
 	expiry *time.Timer // nil until the turn begins
 }
 
-// await joins the queue of a key, and blocks until the turn begins. It returns 0 if ctx ends first.
-func (t *turns) await(ctx context.Context, key string) Ticket {
-	own := &turn{key: key, ticket: Ticket(max(1, rand.Uint64())), begun: make(chan struct{})}
+// await joins the queues of keys, and blocks until the turn begins. It returns 0 if ctx ends first.
+func (t *turns) await(ctx context.Context, keys []string) Ticket {
+	own := &turn{keys: keys, ticket: Ticket(max(1, rand.Uint64())), begun: make(chan struct{})}
 	t.mu.Lock()
 	t.held[own.ticket] = own
-	t.queues[key] = append(t.queues[key], own)
-	t.beginNext(key)
+	for _, key := range keys {
+		t.queues[key] = append(t.queues[key], own)
+	}
+	t.tryBegin(own)
 	t.mu.Unlock()
 	select {
 	case <-own.begun:
@@ -94,19 +97,16 @@ func (t *turns) await(ctx context.Context, key string) Ticket {
 	}
 }
 
-// beginNext begins the first turn in a queue, unless it has begun. The lock is held.
-func (t *turns) beginNext(key string) {
-	if len(t.queues[key]) == 0 {
-		delete(t.queues, key)
-		return
-	}
-	if first := t.queues[key][0]; first.expiry == nil {
-		first.expiry = time.AfterFunc(longestTurn, func() { t.release(first.ticket) })
-		close(first.begun)
+// tryBegin begins a turn if it is the first in all its queues. The lock is held.
+func (t *turns) tryBegin(own *turn) {
+	isBehind := func(key string) bool { return t.queues[key][0] != own }
+	if own.expiry == nil && !slices.ContainsFunc(own.keys, isBehind) {
+		own.expiry = time.AfterFunc(longestTurn, func() { t.release(own.ticket) })
+		close(own.begun)
 	}
 }
 
-// release removes a turn from its queue, if it is still there.
+// release removes a turn from its queues, if it is still there.
 func (t *turns) release(ticket Ticket) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -118,8 +118,16 @@ func (t *turns) release(ticket Ticket) {
 		own.expiry.Stop()
 	}
 	delete(t.held, ticket)
-	t.queues[own.key] = slices.DeleteFunc(t.queues[own.key], func(other *turn) bool { return other == own })
-	t.beginNext(own.key)
+	for _, key := range own.keys {
+		t.queues[key] = slices.DeleteFunc(t.queues[key], func(other *turn) bool { return other == own })
+	}
+	for _, key := range own.keys {
+		if len(t.queues[key]) == 0 {
+			delete(t.queues, key)
+		} else {
+			t.tryBegin(t.queues[key][0])
+		}
+	}
 }
 
 // firstTaken returns the position of the first check for whose key there is a queue, or -1. A
@@ -131,4 +139,22 @@ func (t *turns) firstTaken(txn *kv.Txn) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.IndexFunc(txn.Checks, func(c kv.Check) bool { return len(t.queues[c.Range.Key]) > 0 })
+}
+
+// maxTurnKeys limits the queues that one transaction joins.
+const maxTurnKeys = 16
+
+// TurnKeys returns the keys for which a transaction waits after a check has failed: the key of that
+// check, and those that it has read and written. With the first alone, a transfer between two hot keys
+// could lose at each of them in turn. A key that it only reads may be one that all others read too.
+func TurnKeys(txn *kv.Txn, failed int) []string {
+	keys := []string{txn.Checks[failed].Range.Key}
+	for _, change := range txn.Changes[:min(len(txn.Changes), maxTurnKeys)] {
+		key := string(change.Key)
+		isRead := slices.ContainsFunc(txn.Checks, func(c kv.Check) bool { return c.Range.Key == key })
+		if isRead && !slices.Contains(keys, key) {
+			keys = append(keys, key)
+		}
+	}
+	return keys
 }
