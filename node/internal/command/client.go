@@ -5,12 +5,14 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
 	"os"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/internal/certs"
@@ -97,6 +99,7 @@ func keyPath(key string) string {
 func (cl *client) do(ctx context.Context, r request) (response, error) {
 	id := rand.Text()
 	var giveUp time.Time
+	failure := "no server accepts a connection"
 	for {
 		resp, err := cl.attempt(ctx, r, id)
 		switch resp.status {
@@ -104,11 +107,14 @@ func (cl *client) do(ctx context.Context, r request) (response, error) {
 		default:
 			return resp, err
 		}
+		if !errors.Is(err, syscall.ECONNREFUSED) {
+			failure = "the outcome is unknown"
+		}
 		if giveUp.IsZero() {
 			giveUp = time.Now().Add(cl.retryTimeout)
 		}
 		if ctx.Err() != nil || time.Now().After(giveUp) {
-			return resp, fmt.Errorf("the outcome is unknown: %w; check --url and the cluster", err)
+			return resp, fmt.Errorf("%s: %w; check --url and the cluster", failure, err)
 		}
 		cl.servers = append(cl.servers[1:], cl.servers[0])
 		time.Sleep(retryPause)

@@ -22,7 +22,7 @@ func lockCommand(stdout, stderr io.Writer) *cli.Command {
 	return &cli.Command{
 		Name: "lock", ArgsUsage: "NAME -- COMMAND …", HideHelpCommand: true,
 		Usage: "run a command while no other client holds the lock NAME, which is the key locks/NAME",
-		Description: "The command finds the ETag of the lock in DENGINE_LOCK_TOKEN, and cannot read from a terminal.\n" +
+		Description: "The command finds the ETag of the lock in DENGINE_LOCK_TOKEN and --url in DENGINE_URL. It cannot read from a terminal.\n" +
 			"If the lock is lost, the command gets SIGTERM, and SIGKILL before the TTL ends.\n" +
 			"The exit status is that of the command, 75 if another client holds the lock, or 76 if the lock was lost.",
 		Flags: clientFlags(
@@ -45,7 +45,7 @@ func lockCommand(stdout, stderr io.Writer) *cli.Command {
 				return err
 			}
 			cmd := exec.Command(args[2], args[3:]...)
-			cmd.Env = append(os.Environ(), "DENGINE_LOCK_TOKEN="+strings.Trim(l.etag, `"`))
+			cmd.Env = append(os.Environ(), "DENGINE_LOCK_TOKEN="+strings.Trim(l.etag, `"`), "DENGINE_URL="+c.String("url"))
 			cmd.Stdout = stdout
 			cmd.Stderr = stderr
 			if !isTerminal(os.Stdin) { // a terminal would stop the command's process group at a read
