@@ -125,8 +125,7 @@ func (a *app) commands() []*cli.Command {
 		Name: "demo", Usage: "start a cluster, kill its leaders under load, and show what clients notice",
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "kills", Usage: "number of leaders to kill", Value: 3},
-			// settings.Hoist passes the value to the program's flag of this name.
-			&cli.StringFlag{Name: "node-cmd", Usage: "shell command of a program on node.Main, to run instead of dengine-node"},
+			&cli.StringFlag{Name: "node-cmd", Usage: "shell command of a program on node.Main, to run instead of dengine-node", Destination: &a.config.NodeCommand, EnvVars: []string{"DENGINE_UP_NODE_CMD"}},
 		},
 		Action: wholeCluster(a.demo),
 	}, {

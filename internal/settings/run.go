@@ -34,12 +34,13 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 // Package cli stops reading flags at the first operand, but people write "logs n1 -f", "kill leader --port-offset 100" and "-f logs n1".
 //
 // A flag of the program together with a command is an error, because the command would ignore the flag.
-// Exceptions are the flags in shared, and those that the command has too.
+// Exceptions are the flags in shared. If the command has a flag with the same name, the command gets it.
 func Hoist(args []string, a *cli.App, shared ...string) ([]string, error) {
 	if len(args) == 0 {
 		return args, nil
 	}
-	var general, own, operands, unshared []string
+	var general, own, operands []string
+	var flags []typedFlag
 	var cmd *cli.Command
 	for i := 1; i < len(args); i++ {
 		arg := args[i]
@@ -58,27 +59,38 @@ func Hoist(args []string, a *cli.App, shared ...string) ([]string, error) {
 		}
 		words := []string{arg}
 		name, _, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-		flag, into := lookup(name, a.Flags), &general
+		flag := lookup(name, a.Flags)
 		if flag == nil {
-			flag, into = ofCommand(name, cmd, a.Commands), &own
-		} else if !slices.Contains(shared, name) {
-			unshared = append(unshared, name)
+			flag = ofCommand(name, cmd, a.Commands)
 		}
 		if flag != nil && !hasValue && !isBool(flag) && i+1 < len(args) {
 			i++
 			words = append(words, args[i])
 		}
-		*into = append(*into, words...)
+		flags = append(flags, typedFlag{name, words})
+	}
+	for _, f := range flags {
+		commandHasIt := cmd != nil && lookup(f.name, cmd.Flags) != nil
+		switch {
+		case commandHasIt || lookup(f.name, a.Flags) == nil:
+			own = append(own, f.words...)
+		case cmd == nil || slices.Contains(shared, f.name):
+			general = append(general, f.words...)
+		default:
+			return nil, fmt.Errorf("--%s means nothing to %q: leave it out; see %s --help", f.name, cmd.Name, a.Name)
+		}
 	}
 	out := append([]string{args[0]}, general...)
 	if cmd != nil {
-		unshared = slices.DeleteFunc(unshared, func(name string) bool { return lookup(name, cmd.Flags) != nil })
-		if len(unshared) > 0 {
-			return nil, fmt.Errorf("--%s means nothing to %q: leave it out; see %s --help", unshared[0], cmd.Name, a.Name)
-		}
 		out = append(out, cmd.Name)
 	}
 	return append(append(out, own...), operands...), nil
+}
+
+// typedFlag is a flag on the command line: one word, or two if its value follows.
+type typedFlag struct {
+	name  string
+	words []string
 }
 
 // ofCommand returns the command's flag with this name. If cmd is nil, because its name comes later on the command line, it looks in all commands.

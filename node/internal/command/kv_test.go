@@ -107,6 +107,7 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 		{[]string{"put", "v/n", "2", "--ttl", "1ms"}, 1, ""},
 		{[]string{"delete", "v/n", "--if-match", "999999"}, 3, ""},
 		{[]string{"delete", "v/", "--prefix"}, 1, ""},
+		{[]string{"delete", odd, "--certs", "missing"}, 1, ""}, // also a setting of the node
 		{[]string{"delete", odd}, 0, ""},
 		{[]string{"get", odd}, 2, ""},
 	} {
