@@ -147,6 +147,34 @@ func TestKeptResponsesBelongToOneUser(t *testing.T) {
 	}
 }
 
+// A program that serves each tenant under a name of its own can tell its users apart by Host.
+func TestKeptResponsesBelongToOneHost(t *testing.T) {
+	t.Parallel()
+	_, url := alone(t, node.Config{}, func(n *node.Node) {
+		n.IdentifyUsersBy("host")
+		counter(n)
+	})
+	for _, c := range []struct {
+		host   string
+		status int
+	}{{"a.example", 200}, {"b.example", 422}, {"a.example", 200}} {
+		req, err := http.NewRequest("POST", url+"/count", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Host = c.host
+		req.Header.Set("Idempotency-Key", "k")
+		res, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		res.Body.Close()
+		if res.StatusCode != c.status {
+			t.Errorf("%s: got %d, want %d", c.host, res.StatusCode, c.status)
+		}
+	}
+}
+
 func TestRightsForRoutes(t *testing.T) {
 	t.Parallel()
 	line, secret, err := access.New("staff", "route:/")

@@ -116,7 +116,11 @@ func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
 func (s *Routes) describe(req *http.Request, body []byte) []byte {
 	b := fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
 	for _, name := range s.userHeaders {
-		b = fmt.Appendf(b, "%q\n", req.Header.Values(name))
+		values := req.Header.Values(name)
+		if http.CanonicalHeaderKey(name) == "Host" { // it is not in Header
+			values = []string{req.Host}
+		}
+		b = fmt.Appendf(b, "%q\n", values)
 	}
 	return append(b, body...)
 }
