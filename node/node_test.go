@@ -354,3 +354,18 @@ func TestWaitingReadsSurviveTheLeader(t *testing.T) {
 	}
 	wg.Wait()
 }
+
+// Routes of different hosts share no kept responses.
+func TestPatternsWithHosts(t *testing.T) {
+	t.Parallel()
+	_, url := alone(t, node.Config{}, func(n *node.Node) {
+		for _, host := range []string{"127.0.0.1", "localhost"} {
+			n.HandleTx("POST "+host+"/x", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) { io.WriteString(w, host) })
+		}
+	})
+	first := ask(t, "POST", url+"/x", "Idempotency-Key: k")
+	other := ask(t, "POST", strings.Replace(url, "127.0.0.1", "localhost", 1)+"/x", "Idempotency-Key: k")
+	if first.Status != 200 || other.Status != 422 {
+		t.Errorf("got %+v and %+v, want 200 and 422", first, other)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -159,17 +160,22 @@ func (f changeForm) matches(others map[string]int) bool {
 	return f.needs == "" || others[f.needs] == 1
 }
 
-// checkOverlaps returns an error if a key is written twice, which is usually a mistake.
+// checkOverlaps returns an error if a key is written twice, which is usually a mistake. A prefix may be
+// deleted before its keys are written, but not afterwards.
 func checkOverlaps(changes []kv.Change) error {
 	isWritten := make(map[string]bool)
-	for _, c := range changes {
+	var prefixes []string // that are deleted later
+	for _, c := range slices.Backward(changes) {
 		if c.Kind == kv.ChangeDeletePrefix {
+			prefixes = append(prefixes, string(c.Key))
 			continue
 		}
-		if isWritten[string(c.Key)] {
+		key := string(c.Key)
+		isDeleted := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+		if isWritten[key] || isDeleted {
 			return fmt.Errorf("then: %w: the key %.100q is written twice", engine.ErrBadInput, c.Key)
 		}
-		isWritten[string(c.Key)] = true
+		isWritten[key] = true
 	}
 	return nil
 }

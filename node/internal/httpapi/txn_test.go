@@ -29,6 +29,7 @@ func TestTxn(t *testing.T) {
 		{`{"if":[{"key":"a","exists":true}]}`, 200, `{"results":[]}`},
 		{`{"then":[{"delete":"hits"},{"add":"a","by":1}]}`, 409, `"not_a_number"`},
 		{`{"then":[{"delete":"a"},{"put":"a","value":""}]}`, 400, "written twice"},
+		{`{"then":[{"put":"a/x","value":""},{"delete_prefix":"a/"}]}`, 400, "written twice"},
 		{`{"then":[{"put":"a"}]}`, 400, "each element"},
 		{`{"then":[{"put":"a","delete":"b","value":""}]}`, 400, "each element"},
 		{`{"then":[{"delete":"a","by":1}]}`, 400, "each element"},

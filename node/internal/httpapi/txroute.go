@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/dengine/dengine/internal/httpserver"
@@ -19,6 +20,8 @@ import (
 const (
 	maxKeptResponse = 64 << 10
 	txTimeout       = 25 * time.Second
+	// maxStuck is how many handlers of a route may be left behind. Each keeps an old state in memory.
+	maxStuck = 64
 )
 
 // TxHandler is the handler of a route that runs in a transaction.
@@ -45,6 +48,11 @@ func (unkept) Error() string { return "the handler has failed" }
 var errSlowHandler = &protocol.Problem{
 	Status: http.StatusServiceUnavailable, Code: "timeout",
 	Message: "the handler has not returned within " + txTimeout.String() + ", and nothing was written",
+}
+
+var errStuck = &protocol.Problem{
+	Status: http.StatusInternalServerError, Code: "handler_failed",
+	Message: "too many earlier requests to this route have not returned from its handler: correct the program, and restart the node",
 }
 
 // serveTx answers a request to a TxHandler.
@@ -115,6 +123,10 @@ func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
 // never gets the kept response.
 func (s *Routes) describe(req *http.Request, body []byte) []byte {
 	b := fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
+	words := strings.Fields(req.Pattern)
+	if hasHost := !strings.HasPrefix(words[len(words)-1], "/"); hasHost { // otherwise, copies may go to any node
+		b = fmt.Appendf(b, "%s\n", req.Host)
+	}
 	for _, name := range s.userHeaders {
 		values := req.Header.Values(name)
 		if http.CanonicalHeaderKey(name) == "Host" { // it is not in Header
@@ -128,6 +140,10 @@ func (s *Routes) describe(req *http.Request, body []byte) []byte {
 // runHandler runs a handler once, and returns its response. The handler has a goroutine of its own,
 // which is left behind with tx if the request's context ends first.
 func (a *api) runHandler(tx *txn.Tx, req *http.Request, body []byte, limit int) ([]byte, error) {
+	stuck := a.routes.stuck[req.Pattern]
+	if stuck.Load() >= maxStuck {
+		return nil, errStuck
+	}
 	w := newRecorder(limit)
 	own := req.Clone(req.Context())
 	own.Body = io.NopCloser(bytes.NewReader(body))
@@ -149,6 +165,11 @@ func (a *api) runHandler(tx *txn.Tx, req *http.Request, body []byte, limit int) 
 			return nil, errPanic
 		}
 	case <-req.Context().Done():
+		stuck.Add(1)
+		go func() {
+			<-returned
+			stuck.Add(-1)
+		}()
 		if a.serving.Err() == nil {
 			return nil, errSlowHandler
 		}

@@ -26,7 +26,10 @@ func dataBytes(keyLen, valueLen int) int64 { return int64(keyLen + valueLen + ke
 func (r record) dataBytes() int64 { return dataBytes(len(r.key()), len(r.item().Value)) }
 
 // DataBytes returns the size of all keys and values, as the quota counts it.
-func (m *Machine) DataBytes() uint64 { return uint64(m.items.bytes) }
+func (m *Machine) DataBytes() uint64 { return uint64(m.size()) }
+
+// size counts a key with a TTL twice, because both trees have it.
+func (s *keyspace) size() int64 { return s.items.bytes + s.due.bytes }
 
 // Quota returns the current quota.
 func (m *Machine) Quota() Quota { return m.quota }
@@ -38,6 +41,12 @@ func (c *Command) growth(old Item, found bool) (bytes int64) {
 	}
 	if found {
 		bytes -= dataBytes(len(c.Key), len(old.Value))
+	}
+	if c.TTL != 0 {
+		bytes += dataBytes(deadlineBytes+len(c.Key), 0)
+	}
+	if old.Deadline != 0 {
+		bytes -= dataBytes(deadlineBytes+len(c.Key), 0)
 	}
 	return bytes
 }

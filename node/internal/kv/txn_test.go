@@ -27,7 +27,7 @@ func TestTxnIsAtomic(t *testing.T) {
 		many[i] = change(kv.ChangePut, fmt.Sprint("many/", i), "", 0)
 	}
 	s.want(optimistic("", many...), kv.StatusOK, false)
-	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: s.m.DataBytes() + 200}})
+	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: s.m.DataBytes() + 300}})
 	all := kv.Range{IsPrefix: true}
 	before := s.m.Summarize(all)
 	first := kv.Change{Key: []byte("first"), Value: []byte("v"), TTL: 5}
@@ -177,4 +177,18 @@ func TestExpiry(t *testing.T) {
 	if _, hasTTL := s.m.NextExpiry(); hasTTL {
 		t.Error("a deadline is left")
 	}
+}
+
+// The deadline of a key counts for the quota, and its renewal is never refused.
+func TestQuotaWithTTL(t *testing.T) {
+	s := newStory(t)
+	c := put("a", "")
+	c.TTL = 10
+	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 200}})
+	s.want(c, kv.StatusOverQuota, false)
+	s.do(kv.Command{Op: kv.OpQuota})
+	s.want(c, kv.StatusOK, false)
+	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 1}})
+	s.want(c, kv.StatusOK, false)
+	s.want(optimistic("", kv.Change{Kind: kv.ChangeTouch, Key: c.Key, TTL: 20}), kv.StatusOK, false)
 }

@@ -75,6 +75,7 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, ticket Ticket) (k
 		switch {
 		case errors.Is(err, fsm.ErrSkipped) && hasIdentity: // the state machine recognises a copy
 			isInDoubt = true
+			ticket = max(ticket, 1) // a refusal because of turns would say nothing about that copy
 		case errors.Is(err, fsm.ErrSkipped):
 			return res, replica.Unknown(err)
 		case !errors.Is(err, fsm.ErrLost):
