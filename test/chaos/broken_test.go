@@ -24,7 +24,7 @@ type brokenNode struct {
 // brokenNodes returns all defects. The workload identities does not read data, so it detects only forgotten identities.
 func brokenNodes(t *testing.T) []brokenNode {
 	t.Helper()
-	all := workload.Names()
+	all := slices.DeleteFunc(workload.Names(), func(name string) bool { return name == "locks" }) // it writes too little
 	without := func(workload string) []string {
 		return slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == workload })
 	}
@@ -40,11 +40,12 @@ func brokenNodes(t *testing.T) []brokenNode {
 	}
 }
 
-// brokenTransactions returns the defects for which the workloads of transactions exist. To save
+// brokenTransactions returns the defects for which the workloads of transactions and locks exist. To save
 // time, only "make chaos-broken" tests them.
 func brokenTransactions(t *testing.T) []brokenNode {
 	t.Helper()
 	return []brokenNode{
+		{"keys expire by the node's clock", "DENGINE_FAULT_OWN_CLOCK=1", named(t, "clock"), []string{"locks"}},
 		{"ranges are not checked", "DENGINE_FAULT_SKIP_RANGES=1", named(t, "slow"), []string{"routes"}},
 		{"followers resend blindly", "DENGINE_FAULT_BLIND_RESEND=1", named(t, "reset"), []string{"txns", "routes"}},
 	}

@@ -19,3 +19,13 @@ func SimulateUpgrade(isUpgraded bool) {
 var SkipsRanges bool
 
 func skipsCheck(c *Check) bool { return SkipsRanges && c.Range.IsPrefix }
+
+// ClockAhead breaks expiry on purpose, unless it is nil: keys expire this many nanoseconds early.
+var ClockAhead func() uint64
+
+func expiresEarly() uint64 {
+	if ClockAhead == nil {
+		return 0
+	}
+	return ClockAhead()
+}

@@ -148,7 +148,7 @@ func (s *keyspace) firstDue() (key string, deadline uint64) {
 func (m *Machine) expireItems(budget int) {
 	for range budget {
 		key, deadline := m.firstDue()
-		if deadline == 0 || deadline > m.clock.now {
+		if deadline == 0 || deadline > m.clock.now+expiresEarly() {
 			return
 		}
 		m.remove([]byte(key))

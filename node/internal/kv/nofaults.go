@@ -6,3 +6,5 @@ package kv
 const ReadableFormat = FormatNewest
 
 func skipsCheck(*Check) bool { return false }
+
+func expiresEarly() uint64 { return 0 }
