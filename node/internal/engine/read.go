@@ -54,8 +54,8 @@ func (n *Node) Reader(ctx context.Context, o ReadOptions) (Reader, error) {
 }
 
 // Get returns the value of a key.
-func (r Reader) Get(key []byte) Value {
-	return valueOf(r.fsm, key)
+func (state Reader) Get(key []byte) Value {
+	return valueOf(state.fsm, key)
 }
 
 // valueOf returns the current value of a key.
