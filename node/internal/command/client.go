@@ -29,7 +29,7 @@ const (
 // clientFlags returns the flags that newClient reads, followed by more.
 func clientFlags(more ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
-		&cli.StringFlag{Name: "url", Usage: "addresses of balancers or nodes, separated by commas", Value: "127.0.0.1:8080", EnvVars: []string{"DENGINE_URL"}},
+		&cli.StringFlag{Name: "url", Usage: "addresses of balancers or nodes, separated by commas", Value: "127.0.0.1:8080,127.0.0.1:8081", EnvVars: []string{"DENGINE_URL"}},
 		&cli.StringFlag{Name: "certs", Usage: "directory with ca.crt, for TLS; the secret of a token is read from DENGINE_TOKEN"},
 		&cli.DurationFlag{Name: "timeout", Usage: "how long to retry a request that fails", Value: 15 * time.Second},
 	}, more...)

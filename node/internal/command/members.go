@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -28,6 +29,11 @@ const anyNode = "the HOST:PORT of any node's health port, or its data directory"
 // certsFlag is for commands that connect to a node's admin-listen.
 var certsFlag = &cli.StringFlag{Name: "certs", Usage: "directory with ca.crt, for an admin-listen with TLS; the secret of a token is read from DENGINE_TOKEN"}
 
+// atFlag returns the flag that names the node to ask.
+func atFlag(usage string) cli.Flag {
+	return &cli.StringFlag{Name: "at", Usage: usage, Value: cmp.Or(os.Getenv("DENGINE_DATA_DIR"), standardDataDir)}
+}
+
 // adminAt returns a client for the node that the flags of a command name.
 func adminAt(c *cli.Context) (*admin.Client, error) {
 	at, err := settings.ParseAddress(c.String("at"))
@@ -53,7 +59,7 @@ func memberCommands(out io.Writer) []*cli.Command {
 		return &cli.Command{
 			Name: name, Usage: usage, ArgsUsage: operands,
 			Flags: []cli.Flag{
-				&cli.StringFlag{Name: "at", Usage: at},
+				atFlag(at),
 				&cli.DurationFlag{Name: "timeout", Usage: "stop after this duration", Value: 15 * time.Second},
 				&cli.BoolFlag{Name: "json", Usage: "print JSON"}, certsFlag,
 			},
@@ -61,9 +67,6 @@ func memberCommands(out io.Writer) []*cli.Command {
 				optional, most := strings.HasPrefix(operands, "["), len(strings.Fields(operands))
 				if c.NArg() > most || c.NArg() < most && !optional {
 					return fmt.Errorf("usage: dengine-node %s", strings.Join(strings.Fields(name+" "+operands+" --at …"), " "))
-				}
-				if c.String("at") == "" {
-					return fmt.Errorf("--at is missing: it names %s", at)
 				}
 				ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
 				defer cancel()
@@ -87,9 +90,9 @@ func memberCommands(out io.Writer) []*cli.Command {
 			m, err := node.Members(ctx)
 			return m, "", err
 		}),
-		command("add", "NAME", "allow a node to join: start it with an empty data directory, this name, and the other nodes in initial-cluster", control, func(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
+		command("add", "NAME", "allow a node to join: start it with an empty data directory, this name, and the other nodes in its settings", control, func(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
 			m, err := node.Add(ctx, name)
-			return m, name + " may join now: it becomes a member when you start it with an empty data directory. Also add it to initial-cluster on all other nodes, so that a node that loses its data directory finds it", err
+			return m, name + " may join now: it becomes a member when you start it with an empty data directory. The settings of all other nodes should name it too, so that a node that loses its data directory finds it", err
 		}),
 		command("remove", "NAME", "remove a member; no node can join with its name until the name is added again", control, func(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
 			m, err := node.Remove(ctx, name)

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/election"
@@ -14,7 +15,7 @@ import (
 
 // Config has the settings of a node. Start from DefaultConfig, and set ID, DataDir and InitialCluster.
 type Config struct {
-	// ID is the name of this node. InitialCluster must contain it, and it never changes.
+	// ID is the name of this node. InitialCluster or Further must contain it, and it never changes.
 	ID string
 	// DataDir is the directory for the log, the snapshots and the node's identity. Only one process can use it at a time.
 	DataDir string
@@ -27,6 +28,8 @@ type Config struct {
 	// is a member, the log decides which nodes are members and at which addresses. The node also tries the addresses that
 	// are listed here, so that it finds a member that has moved.
 	InitialCluster []Member
+	// Further lists nodes that never found a cluster, and may join from these addresses without AddMember.
+	Further []Member
 	// InitialClusterState is what a node with an empty data directory may do: StateNew or StateExisting. Empty: StateNew.
 	InitialClusterState string
 	// Learner keeps a new node a learner, which has all data and never votes. Otherwise, the leader makes the node a voter
@@ -143,9 +146,9 @@ func (c Config) resolved() Config {
 	return c
 }
 
-// Member returns the node of InitialCluster with this ID, and whether there is one.
+// Member returns the node of InitialCluster or Further with this ID, and whether there is one.
 func (c Config) Member(id string) (Member, bool) {
-	for _, m := range c.InitialCluster {
+	for _, m := range slices.Concat(c.InitialCluster, c.Further) {
 		if m.ID == id {
 			return m, true
 		}
@@ -158,9 +161,9 @@ func (m Member) attributes() membership.Attributes {
 	return membership.Attributes{Name: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
 }
 
-// attributes returns all nodes of InitialCluster in the form that the replicated list of members has.
-func (c Config) attributes() (out []membership.Attributes) {
-	for _, m := range c.InitialCluster {
+// attributes returns nodes in the form that the replicated list of members has.
+func attributes(nodes []Member) (out []membership.Attributes) {
+	for _, m := range nodes {
 		out = append(out, m.attributes())
 	}
 	return out

@@ -61,7 +61,7 @@ func (c Caller) Send(t *testing.T, to *Node, message string) error {
 	case message == "Q":
 		_, err := c.port.Inquire(t.Context(), to.RaftAddr(), peer.Inquiry{})
 		return err
-	case message == peer.Join:
+	case message == peer.Join || message == peer.Grow:
 		i, err := c.port.Inquire(t.Context(), to.RaftAddr(), peer.Inquiry{Join: c.Address})
 		if i.Refused != "" {
 			return errors.New(i.Refused)
@@ -75,7 +75,7 @@ func (c Caller) Send(t *testing.T, to *Node, message string) error {
 		return conn.Close()
 	}
 	question := peer.Question[any, json.RawMessage]{Asks: message, Answers: message}
-	_, err := question.Ask(t.Context(), c.port, id, map[string]string{"add": "n9"})
+	_, err := question.Ask(t.Context(), c.port, id, map[string]string{"add": "n99"})
 	if errors.As(err, new(*json.SyntaxError)) { // the response is in a field with another name
 		return nil
 	}

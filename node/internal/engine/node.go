@@ -99,13 +99,19 @@ func openPort(n *Node) error {
 	}
 	listed, _ := n.cfg.Member(n.cfg.ID)
 	input.WarnIfUnreachable(n.log, "raft-listen", n.cfg.RaftListen, listed.Raft)
+	founders := attributes(n.cfg.InitialCluster)
+	shown := founders
+	if slices.Contains(n.cfg.Further, listed) {
+		shown = append(attributes(n.cfg.InitialCluster), listed.attributes())
+	}
 	n.role = role.New(role.Config{
-		Name: n.cfg.ID, Run: run, Dir: n.dir, Settings: n.cfg.attributes(), Contact: n.contact, Heartbeat: n.cfg.HeartbeatTimeout,
+		Name: n.cfg.ID, Run: run, Dir: n.dir, Settings: shown, Contact: n.contact, Heartbeat: n.cfg.HeartbeatTimeout,
 		TLS: n.security.Certs != nil, NeedsToken: n.security.Tokens.AreRequired,
 		Closing: n.closing.Load, SucceededBy: n.successor.Cluster, Log: n.log,
 	})
 	n.joiner = roster.NewJoiner(roster.JoinerConfig{
-		Dir: n.dir, Own: membership.Server{ID: n.dir.Identity().Member, Attributes: listed.attributes(), Voter: true}, Settings: n.cfg.attributes(), Run: run, Ctx: n.ctx,
+		Dir: n.dir, Own: membership.Server{ID: n.dir.Identity().Member, Attributes: listed.attributes(), Voter: true}, Run: run, Ctx: n.ctx,
+		Settings: slices.Concat(founders, attributes(n.cfg.Further)), Founders: len(founders),
 		Timeout: n.cfg.RPCTimeout, Heartbeat: n.cfg.HeartbeatTimeout, Phase: n.role.SetPhase, Log: n.log,
 		MayFound: n.cfg.InitialClusterState != StateExisting,
 	})

@@ -14,12 +14,12 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// withCertificates returns the directory with the certificates of n1 to n6, and a function that sets a node's.
+// withCertificates returns the directory with the certificates of n1 to n10, and a function that sets a node's.
 func withCertificates(t *testing.T) (dir string, tune func(*engine.Config)) {
 	t.Helper()
 	dir = t.TempDir()
 	var hosts []certs.Host
-	for i := range 6 {
+	for i := range 10 {
 		hosts = append(hosts, certs.Host{Kind: certs.Node, Name: fmt.Sprint("n", i+1)})
 	}
 	if _, err := certs.Issue(dir, time.Now(), false, hosts...); err != nil {
@@ -41,13 +41,15 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir, tune := withCertificates(t)
-	c := startCluster(t, 3, timeouts2s, tune)
+	at := harness.FreePorts(t, 4)
+	further := []engine.Member{{ID: "n7", Raft: at[0]}, {ID: "n8", Raft: at[1]}, {ID: "n9", Raft: at[2]}, {ID: "n10", Raft: at[3]}}
+	c := startCluster(t, 3, timeouts2s, tune, func(cfg *engine.Config) { cfg.Further = further })
 	l := c.leader()
 	leader, member, removed := c.nodes[l], c.others(l)[0], c.others(l)[1]
 	left := c.nodes[removed].AsCaller()
 	c.stop(removed)
 	c.remove(removed, l)
-	for _, name := range []string{"n5", "n6"} {
+	for _, name := range []string{"n5", "n6", "n7"} {
 		if err := leader.AddMember(t.Context(), name); err != nil {
 			t.Fatal(err)
 		}
@@ -58,6 +60,15 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 	senders := []engine.Caller{ // in the order of the columns
 		outsider("n4", left.Cluster, "guessed"), outsider("n5", "other", "other"), outsider("n6", "", ""), c.listen(left, l), c.nodes[member].AsCaller(),
 	}
+	if err := leader.RemoveMember(t.Context(), "n10"); err != nil {
+		t.Fatal(err)
+	}
+	atItsName := func(m engine.Member, cluster string) engine.Caller {
+		return engine.Caller{Cluster: cluster, Key: cluster, ID: "id-" + m.ID, Name: m.ID, Run: "run", Certs: filepath.Join(dir, m.ID)}.Listen(t, m.Raft, leader)
+	}
+	growers := []engine.Caller{ // the stranger has the certificate of a name that was even added, but another address
+		outsider("n7", "", ""), atItsName(further[1], "other"), atItsName(further[2], ""), atItsName(further[3], ""), c.nodes[member].AsCaller(),
+	}
 	rows := strings.Split(string(design), "\n| `")[1:]
 	if len(rows) == 0 {
 		t.Fatal("DESIGN.md has no table")
@@ -66,6 +77,9 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 		message, _, _ := strings.Cut(row, "`")
 		cells := strings.Split(row, "|")[2:]
 		for i, sender := range senders {
+			if message == "grow" {
+				sender = growers[i]
+			}
 			want := strings.TrimSpace(cells[i]) == "yes"
 			if err := sender.Send(t, leader, message); (err == nil) != want {
 				t.Errorf("%q from the sender of column %d: error = %v, want accepted = %t", message, i+1, err, want)

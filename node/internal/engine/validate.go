@@ -49,7 +49,7 @@ func (c Config) Validate() error {
 
 func (c Config) validateNames() error {
 	if c.ID == "" {
-		return errors.New("id is missing")
+		return errors.New("id is missing: set cluster, or id and initial-cluster")
 	}
 	if err := input.CheckName(c.ID); err != nil {
 		return fmt.Errorf("id: %w", err)
@@ -83,7 +83,7 @@ func (c Config) validateMembers() error {
 			return fmt.Errorf("initial cluster: %w", err)
 		}
 		if _, twice := seen["id "+m.ID]; twice {
-			return fmt.Errorf("initial cluster: id %s is given twice", m.ID)
+			return fmt.Errorf("initial cluster: id %s is given twice: each node needs its own name, which for a host is the first label", m.ID)
 		}
 		seen["id "+m.ID] = m.ID
 		for _, f := range []struct{ what, addr string }{{"raft", m.Raft}, {"http", m.HTTP}, {"health", m.Health}} {
@@ -99,7 +99,7 @@ func (c Config) validateMembers() error {
 			seen[f.addr] = m.ID
 		}
 	}
-	if !slices.ContainsFunc(c.InitialCluster, func(m Member) bool { return m.ID == c.ID }) {
+	if _, listed := c.Member(c.ID); !listed {
 		return fmt.Errorf("initial cluster does not name this node, %s", c.ID)
 	}
 	return nil

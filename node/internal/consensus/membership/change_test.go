@@ -117,6 +117,10 @@ func TestFirstStep(t *testing.T) {
 		{"all nodes answer, and another one founds the cluster", "b", []membership.Directory{directory("a", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
 		{"one node has data", "a", []membership.Directory{directory("b", "old", "b")}, membership.Join, ""},
 		{"two nodes have data of different clusters", "a", []membership.Directory{directory("b", "old", "b"), directory("c", "other", "c")}, membership.Wait, "b belongs to cluster old, and c to cluster other"},
+		{"a further node is no founder", "a", []membership.Directory{directory("b", "", names...), directory("d", "", names...)}, membership.Wait, "waiting for c"},
+		{"a further node founds nothing", "d", []membership.Directory{directory("a", "", names...), directory("b", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
+		{"only a further node has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "old", names...)}, membership.Join, ""},
+		{"a neighbour has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "other", "d", "e")}, membership.Found, ""},
 		{"the lists differ", "a", []membership.Directory{directory("b", "", "b", "a", "d"), directory("c", "", names...)}, membership.Wait, "give all the same list"},
 	} {
 		answers := map[string]membership.Directory{}

@@ -2,6 +2,7 @@ package membership
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -11,7 +12,12 @@ type Directory struct {
 	Self
 	Attributes
 	Empty bool     // the log has no entries, so the node has acknowledged nothing
-	Names []string // the members that the node's settings list
+	Names []string // the founders that the node's settings list
+}
+
+// lists reports whether the node's settings list exactly these sorted names.
+func (d Directory) lists(names []string) bool {
+	return slices.Equal(slices.Sorted(slices.Values(d.Names)), names)
 }
 
 // Step is what a node with an empty data directory does next.
@@ -29,17 +35,17 @@ const (
 //
 // The first of the listed names founds the cluster, once every listed node has answered that its log is empty. A majority
 // is not enough: "n1 lost its disk, n2 is down, n3 is new" looks like a first start at which n2 is late.
+//
+// A node whose name only continues the pattern need not answer, and never founds a cluster. Its data count if it lists the
+// same names. Otherwise it is a neighbour: n{1..3} and n{4..6} can be two clusters.
 func FirstStep(self Directory, answers map[string]Directory, mayFound bool) (Step, string) {
 	names := slices.Sorted(slices.Values(self.Names))
-	var missing []string
 	var full Directory
-	for _, name := range names {
-		a, answered := answers[name]
+	for _, name := range slices.Sorted(maps.Keys(answers)) {
+		a := answers[name]
+		isUnrelated := !slices.Contains(names, name) && !a.lists(names)
 		switch {
-		case name == self.Self.Name:
-		case !answered:
-			missing = append(missing, name)
-		case a.Empty:
+		case a.Empty || isUnrelated || name == self.Self.Name:
 		case full.Cluster != "" && full.Cluster != a.Cluster:
 			return Wait, fmt.Sprintf("%s belongs to cluster %s, and %s to cluster %s: list only members of one cluster", full.Self.Name, full.Cluster, a.Self.Name, a.Cluster)
 		default:
@@ -52,11 +58,15 @@ func FirstStep(self Directory, answers map[string]Directory, mayFound bool) (Ste
 	if !mayFound {
 		return Wait, "waiting for a node that has data: this node may not found a cluster, since initial-cluster-state is existing"
 	}
+	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		_, answered := answers[name]
+		return answered || name == self.Self.Name
+	})
 	if len(missing) > 0 {
 		return Wait, "a new cluster starts once all of " + strings.Join(names, ", ") + " are running: waiting for " + strings.Join(missing, " and ")
 	}
 	for _, name := range names {
-		if a, other := answers[name]; other && !slices.Equal(slices.Sorted(slices.Values(a.Names)), names) {
+		if a, other := answers[name]; other && !a.lists(names) {
 			return Wait, fmt.Sprintf("the initial cluster of %s is %s, and that of %s is %s: give all the same list",
 				self.Self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(a.Names)), ", "))
 		}

@@ -22,14 +22,18 @@ const (
 	Member
 )
 
-// Join is the message of an Inquiry whose field Join is set.
-const Join = "join"
+// The messages of an Inquiry whose field Join is set.
+const (
+	Join = "join"
+	Grow = "grow" // the name continues the pattern in the leader's settings, which also gives the address
+)
 
 // rights lists all messages at the Raft port, and who may send each. The port refuses a message that
 // is missing here. Streams are listed by their first byte, and questions by Question.Asks.
 var rights = map[string]Sender{
 	string(StreamInquiry): Stranger | Applicant | Removed | Member,
 	Join:                  Applicant | Member,
+	Grow:                  Applicant | Member,
 	string(streamCluster): Removed | Member,
 	"progress":            Removed | Member, // a removed node learns of its removal in this way
 	"change":              Member,

@@ -37,6 +37,7 @@ type JoinerConfig struct {
 	Dir       *datadir.Dir
 	Own       membership.Server       // this node as an entry of a configuration
 	Settings  []membership.Attributes // the nodes in the settings, including this one
+	Founders  int                     // so many of the first Settings found a cluster; the rest continue their pattern
 	MayFound  bool                    // an empty directory may found a cluster; otherwise it only joins one
 	Run       string                  // random name of this run of the process
 	Ctx       context.Context         // ends with the node
@@ -51,6 +52,14 @@ func NewJoiner(cfg JoinerConfig) *Joiner {
 	return &Joiner{JoinerConfig: cfg, admitted: make(chan struct{}, 1)}
 }
 
+// indexOf returns the position of a name in the settings, or -1.
+func (j *Joiner) indexOf(name string) int {
+	return slices.IndexFunc(j.Settings, func(a membership.Attributes) bool { return a.Name == name })
+}
+
+// continuesPattern reports whether the settings have a name, but not as that of a founder.
+func (j *Joiner) continuesPattern(name string) bool { return j.indexOf(name) >= j.Founders }
+
 // Identity implements peer.Node.
 func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
 
@@ -58,7 +67,7 @@ func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
 func (j *Joiner) Receive(q peer.Inquiry) peer.Introduction {
 	self, own := j.Self(), j.Dir.Identity()
 	out := peer.Introduction{Cluster: self.Cluster, Member: self.ID, Name: self.Name, Run: j.Run, Address: j.Own.Address(), Format: kv.ReadableFormat}
-	for _, m := range j.Settings {
+	for _, m := range j.Settings[:j.Founders] {
 		out.Names = append(out.Names, m.Name)
 	}
 	if r := j.Roster.Load(); r != nil {
@@ -111,13 +120,7 @@ func (j *Joiner) NameOf(id string) string {
 func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
 	pause, logged := 20*time.Millisecond, ""
 	for {
-		met := j.inquire(peer.Inquiry{})
-		directories := make(map[string]membership.Directory)
-		for name, i := range met {
-			directories[name] = membership.Directory{Self: membership.Self{Cluster: i.Cluster, ID: i.Member, Name: i.Name}, Empty: i.Cluster == "", Names: i.Names}
-		}
-		own := j.Receive(peer.Inquiry{})
-		step, why := membership.FirstStep(membership.Directory{Self: j.Self(), Empty: true, Names: own.Names}, directories, j.MayFound)
+		step, why, met := j.firstStep(j.MayFound)
 		switch step {
 		case membership.Found:
 			return j.found(met)
@@ -142,6 +145,18 @@ func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
 	}
 }
 
+// firstStep asks the nodes in the settings, and returns what membership.FirstStep decides, and their responses.
+func (j *Joiner) firstStep(mayFound bool) (step membership.Step, why string, met map[string]peer.Introduction) {
+	met = j.inquire(peer.Inquiry{})
+	directories := make(map[string]membership.Directory)
+	for name, i := range met {
+		directories[name] = membership.Directory{Self: membership.Self{Cluster: i.Cluster, ID: i.Member, Name: i.Name}, Empty: i.Cluster == "", Names: i.Names}
+	}
+	own := j.Receive(peer.Inquiry{})
+	step, why = membership.FirstStep(membership.Directory{Self: j.Self(), Empty: true, Names: own.Names}, directories, mayFound)
+	return step, why, met
+}
+
 // inquire sends an inquiry to all other nodes in the settings, and returns the responses by name.
 func (j *Joiner) inquire(q peer.Inquiry) map[string]peer.Introduction {
 	ctx, cancel := context.WithTimeout(j.Ctx, j.Timeout)
@@ -163,10 +178,14 @@ func (j *Joiner) inquire(q peer.Inquiry) map[string]peer.Introduction {
 	return out
 }
 
-// found founds a cluster of this node and all nodes that it has met, unless another cluster has admitted it in the meantime.
+// found founds a cluster of this node and the other founders, which it has met, unless another cluster has admitted it in the meantime.
 func (j *Joiner) found(met map[string]peer.Introduction) (membership.Configuration, error) {
 	members := membership.Configuration{j.Own}
-	for _, i := range met {
+	for _, m := range j.Settings[:j.Founders] {
+		i, isOther := met[m.Name]
+		if !isOther {
+			continue
+		}
 		attrs, err := membership.ParseAddress(i.Member, i.Address)
 		if err != nil {
 			return nil, fmt.Errorf("the address of %s: %w", i.Name, err)

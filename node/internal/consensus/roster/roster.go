@@ -145,7 +145,11 @@ func (r *Roster) noteApplicant(address string) (leads bool, refused string) {
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.Joiner.Timeout/2)
 	defer cancel()
 	sender, readable, why := r.identify(ctx, s)
-	if sender.Check(peer.Join) != nil {
+	message := peer.Join
+	if r.Joiner.continuesPattern(s.Name) {
+		message = peer.Grow
+	}
+	if sender.Check(message) != nil {
 		return true, why
 	}
 	if format := r.FSM.Format.Load(); readable < format {
@@ -272,7 +276,7 @@ func (r *Roster) nameAllowed(name string) bool {
 	if open, decided := r.FSM.NameAllowed(name); decided {
 		return open
 	}
-	return slices.ContainsFunc(r.Joiner.Settings, func(c membership.Attributes) bool { return c.Name == name })
+	return r.Joiner.indexOf(name) >= 0
 }
 
 // NamesThatMayJoin returns the names that nameAllowed allows and that no member has, sorted.
@@ -287,24 +291,23 @@ func (r *Roster) NamesThatMayJoin() []string {
 }
 
 // expected reports whether this node's settings or the configuration have the applicant's name with its address. A node
-// whose name was added, and that no member has, may join from any address.
+// whose name was added, and that no member has, may join from any address, unless the name continues the pattern.
 func (r *Roster) expected(a membership.Server) bool {
 	named := r.Members().Named(a.Name)
-	if open, _ := r.FSM.NameAllowed(a.Name); open && len(named) == 0 {
+	if open, _ := r.FSM.NameAllowed(a.Name); open && len(named) == 0 && !r.Joiner.continuesPattern(a.Name) {
 		return true
 	}
-	return slices.ContainsFunc(r.Joiner.Settings, func(c membership.Attributes) bool { return c.Name == a.Name && c.Raft == a.Raft }) ||
-		slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == a.Raft })
+	i := r.Joiner.indexOf(a.Name)
+	isAsInSettings := i >= 0 && r.Joiner.Settings[i].Raft == a.Raft
+	return isAsInSettings || slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == a.Raft })
 }
 
 // addresses returns all addresses at which a member may respond: its last known one, that of its name in this node's
 // settings, and that in the configuration. Wrong addresses are harmless, because the handshake names the intended member.
 func (r *Roster) addresses(m membership.Server) []string {
 	candidates := []string{r.Port.LastLocation(m.ID).Addr}
-	for _, c := range r.Joiner.Settings {
-		if c.Name == m.Name {
-			candidates = append(candidates, c.Raft)
-		}
+	if i := r.Joiner.indexOf(m.Name); i >= 0 {
+		candidates = append(candidates, r.Joiner.Settings[i].Raft)
 	}
 	var out []string
 	for _, addr := range append(candidates, m.Raft) {

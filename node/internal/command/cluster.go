@@ -1,0 +1,120 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/hostlist"
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// standardDataDir is the data directory of the packages.
+const standardDataDir = "/var/lib/dengine"
+
+// lookupPatience is how long a node waits for DNS to learn its name.
+const lookupPatience = 30 * time.Second
+
+// applyCluster derives the node's name, the members and the addresses to listen on from the setting cluster.
+func (c *config) applyCluster(ctx context.Context) error {
+	text := strings.Join(c.cluster, ",")
+	listed, err := hostlist.Parse(text)
+	if err != nil {
+		return err
+	}
+	hosts := listed
+	if all := hostlist.Continued(text); all != nil {
+		hosts = all[:max(len(listed), membership.MaxMembers)]
+	}
+	var members []engine.Member
+	for _, host := range hosts {
+		members = append(members, engine.Member{
+			ID: hostlist.Name(host), Raft: net.JoinHostPort(host, "9081"), HTTP: net.JoinHostPort(host, "8081"), Health: net.JoinHostPort(host, "10001"),
+		})
+	}
+	founders := members[:len(listed)]
+	if c.node.InitialCluster != nil && !slices.Equal(c.node.InitialCluster, founders) {
+		return errors.New("initial-cluster is set too: remove one of the two settings")
+	}
+	c.node.InitialCluster = founders
+	c.node.Further = members[len(listed):]
+	c.node.DataDir = cmp.Or(c.node.DataDir, standardDataDir)
+
+	host, err := findOwnHost(ctx, hosts, len(listed), c.node.ID)
+	if err != nil {
+		return err
+	}
+	c.node.ID = hostlist.Name(host)
+	own, _ := c.node.Member(c.node.ID)
+	return cmp.Or(
+		c.listenAt("raft-listen", &c.node.RaftListen, own.Raft),
+		c.listenAt("http-listen", &c.ports.Listen, own.HTTP),
+		c.listenAt("health-listen", &c.ports.HealthListen, own.Health),
+	)
+}
+
+// listenAt makes a port listen where other hosts expect it. The default is all of the host's
+// addresses, because the node's name may not be in DNS yet, or may be a loopback address in its own
+// /etc/hosts. Nodes that share a host keep to their loopback addresses.
+func (c *config) listenAt(setting string, listen *string, advertised string) error {
+	_, port, _ := net.SplitHostPort(advertised)
+	if c.set.IsDefault(setting) {
+		*listen = ":" + port
+		if access.IsLoopback(advertised) {
+			*listen = advertised
+		}
+	}
+	if !strings.HasSuffix(*listen, ":"+port) {
+		return fmt.Errorf("%s is %q, but other hosts use port %s: for other ports, use initial-cluster instead", setting, *listen, port)
+	}
+	return nil
+}
+
+// findOwnHost returns the host that id selects. Without an id, it returns the one with this
+// machine's host name, or else with one of its addresses. It waits while DNS lacks one of the first
+// listed hosts, which may be this one.
+func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (string, error) {
+	hostName, _ := os.Hostname() // without a name, the addresses decide
+	wanted := cmp.Or(id, hostlist.Name(hostName))
+	for _, host := range hosts {
+		if strings.EqualFold(wanted, hostlist.Name(host)) || wanted == host {
+			return host, nil
+		}
+	}
+	if id != "" {
+		return "", fmt.Errorf("id %s is none of %s: list this host, or remove id", id, strings.Join(hosts, ", "))
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupPatience)
+	defer cancel()
+	var own []string
+	for {
+		isResolved := true
+		for i, host := range hosts {
+			// Only an address of this machine can be bound. The systemd unit forbids listing the interfaces.
+			socket, err := new(net.ListenConfig).ListenPacket(ctx, "udp", net.JoinHostPort(host, "0"))
+			if err == nil {
+				socket.Close()
+				own = append(own, host)
+			} else if i < listed && errors.As(err, new(*net.DNSError)) {
+				isResolved = false
+			}
+		}
+		if own != nil || isResolved || !clock.Sleep(ctx, time.Second) {
+			break
+		}
+	}
+	if len(own) != 1 {
+		return "", fmt.Errorf("cannot tell which of %s is this node: none is called %q, and no single one has an address of this host: list this host, or set id to its entry",
+			strings.Join(hosts, ", "), wanted)
+	}
+	return own[0], nil
+}

@@ -1,0 +1,51 @@
+package command
+
+import (
+	"bytes"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/hostlist"
+)
+
+// The setting cluster yields the other settings, or an error that says what to change.
+func TestClusterSetting(t *testing.T) {
+	hostName, err := os.Hostname()
+	if err != nil {
+		t.Fatal(err)
+	}
+	own := hostlist.Name(strings.ToLower(hostName))
+	for args, want := range map[string][]string{
+		"--cluster a.invalid," + own + ".invalid":          {`id = "` + own + `"`, `raft_listen = ":9081"`, `data_dir = "/var/lib/dengine"`},
+		"--cluster 203.0.113.1,127.0.0.1":                  {`id = "ip-127-0-0-1"`, `http_listen = "127.0.0.1:8081"`},
+		"--cluster fd00::1,fd00::2 --id fd00::2":           {`id = "ip-fd00--2"`, "raft=[fd00::1]:9081,http=[fd00::1]:8081,health=[fd00::1]:10001"},
+		"--cluster d-{0..2}.nodes --id d-4":                {`id = "d-4"`, `health=d-2.nodes:10001"]`},
+		"--cluster=n1 --cluster=n2 --id n2":                {"id=n1,", "id=n2,"},
+		"--cluster n1 --id n1 --http-listen 10.0.0.1:8081": {`http_listen = "10.0.0.1:8081"`},
+
+		"--cluster 203.0.113.1,203.0.113.2":                     {"error", "cannot tell which of 203.0.113.1, 203.0.113.2 is this node"},
+		"--cluster 127.0.0.1,localhost":                         {"error", "set id to its entry"},
+		"--cluster n1,n2 --id n3":                               {"error", "id n3 is none of n1, n2"},
+		"--cluster d-{0..2} --id d-9":                           {"error", "id d-9 is none of"},
+		"--cluster 10.0.0.{1..3} --id 10.0.0.4":                 {"error", "is none of"},
+		"--cluster n{1..200} --id n1":                           {"error", "200 members: must be 1 to 9"},
+		"--cluster db.eu,db.us --id db":                         {"error", "id db is given twice"},
+		"--cluster n1:9081":                                     {"error", "without a port"},
+		"--cluster n1 --id n1 --raft-listen :19081":             {"error", "other hosts use port 9081"},
+		"--cluster n1 --id n1 --initial-cluster id=n1,raft=a:1": {"error", "remove one of the two"},
+	} {
+		var out bytes.Buffer
+		err := run(t.Context(), strings.Fields("dengine-node --check "+args), &out, &out, nil)
+		if (err != nil) != (want[0] == "error") {
+			t.Errorf("%s: error = %v, want %q", args, err, want)
+		} else if err != nil {
+			out.WriteString("error " + err.Error())
+		}
+		for _, part := range want {
+			if !strings.Contains(out.String(), part) {
+				t.Errorf("%s: the output lacks %q:\n%s", args, part, &out)
+			}
+		}
+	}
+}
