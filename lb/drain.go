@@ -3,6 +3,7 @@ package lb
 import (
 	"context"
 	"errors"
+	"net"
 	"time"
 
 	"go.uber.org/zap"
@@ -13,6 +14,18 @@ var ErrDrain = errors.New("requests were still in flight at the end of the drain
 
 // lastResponses is how long the responses to the remaining requests may take after the drain timeout.
 const lastResponses = time.Second
+
+// Linger prepares the end of a balancer whose clients need some time to learn of it. It makes
+// /readyz fail and closes each connection after its next response, but leaves the port open, and
+// blocks for the duration d. It returns at once if only this host can connect to the port.
+func (b *Balancer) Linger(d time.Duration) {
+	if b.server.Addr().(*net.TCPAddr).IP.IsLoopback() {
+		return
+	}
+	b.server.Drain()
+	b.log.Info("still accepting connections before the drain", zap.Duration("for", d))
+	time.Sleep(d)
+}
 
 // beginDrain makes /readyz fail, closes the port for clients, and closes each connection after its current request. This cannot
 // be reversed.

@@ -102,3 +102,49 @@ func TestRestartRefusesNoClient(t *testing.T) {
 		t.Error(resp.Status)
 	}
 }
+
+// In a pod, the balancer serves new connections after SIGTERM, unless no Service can reach its port.
+func TestPodAcceptsAfterSIGTERM(t *testing.T) {
+	t.Parallel()
+	backend := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(backend.Close)
+	for name, tc := range map[string]struct {
+		host, apiServer string
+		lingers         bool
+	}{
+		"pod":             {"", "10.96.0.1", true},
+		"loopback in pod": {"127.0.0.1", "10.96.0.1", false},
+		"no pod":          {"", "", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			addr, admin := freeAddr(t), freeAddr(t)
+			listen := tc.host + strings.TrimPrefix(addr, "127.0.0.1")
+			cmd := exec.Command(os.Args[0], "--listen", listen, "--admin", admin, backend.Listener.Addr().String())
+			cmd.Env = append(os.Environ(), "KUBERNETES_SERVICE_HOST="+tc.apiServer)
+			p := launch(t, cmd)
+			client := &http.Client{Timeout: deadline, Transport: &http.Transport{}}
+			harness.Until(t, "the balancer is ready", func() bool {
+				a, err := harness.Ask(client, http.MethodGet, "http://"+admin+"/readyz", "")
+				return err == nil && a.Status == http.StatusOK
+			})
+			p.signal(t, syscall.SIGTERM)
+			const message = "still accepting connections"
+			if !tc.lingers {
+				if code, out := p.wait(t); code != 0 || strings.Contains(out, message) {
+					t.Errorf("exit code = %d, want 0 and no delay", code)
+				}
+				return
+			}
+			harness.Until(t, "the signal has arrived", func() bool { return strings.Contains(p.out.String(), message) })
+			resp, err := client.Get("http://" + addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			resp.Body.Close()
+			if resp.StatusCode != http.StatusOK || !resp.Close {
+				t.Errorf("status = %d, Close = %t, want 200 and the end of the connection", resp.StatusCode, resp.Close)
+			}
+		})
+	}
+}

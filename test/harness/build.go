@@ -162,7 +162,9 @@ func Version(program string, args ...string) (string, error) {
 
 // QuietEnv returns this process's environment without settings of dengine, and with dir as the home directory.
 func QuietEnv(dir string) []string {
-	env := slices.DeleteFunc(os.Environ(), func(s string) bool { return strings.HasPrefix(s, "DENGINE_") })
+	env := slices.DeleteFunc(os.Environ(), func(s string) bool {
+		return strings.HasPrefix(s, "DENGINE_") || strings.HasPrefix(s, "KUBERNETES_")
+	})
 	return append(env, "HOME="+dir, "XDG_DATA_HOME="+dir, "XDG_CONFIG_HOME="+dir)
 }
 
