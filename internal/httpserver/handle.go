@@ -3,6 +3,7 @@ package httpserver
 import (
 	"bytes"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/internal/http1"
@@ -120,7 +121,7 @@ func (s *Server) admit(x *Exchange) bool {
 		// fasthttp ends trailers at a bare LF. A proxy that does not could take this request for
 		// trailers, and let it pass unchecked.
 		p = protocol.BadRequest("a request must not be pipelined behind a body in chunks: wait for the response first")
-	case s.config.TLSOnly && c.tls == nil:
+	case s.config.TLSOnly && c.tls == nil && !slices.Contains(s.config.PlainPaths, string(x.Head.Target)):
 		p = httpsOnly(x.Head.Host)
 	case x.body.hasEnded && !c.client.SetBusy():
 		p = ReadProblem(errEvicted, limits)

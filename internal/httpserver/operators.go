@@ -27,7 +27,8 @@ func NewForOperators(ln net.Listener, c OperatorConfig, log *zap.Logger) *Server
 	limits.BodyBytes = 1 << 10
 	limits.Conns = c.Conns
 	limits.Hosts = c.Hosts
-	s := New(ln, Config{Limits: limits, TLS: c.TLS, TLSOnly: c.Mode == certs.On}, log)
+	probes := []string{"/livez", "/readyz"} // so that health checks are the same with and without TLS
+	s := New(ln, Config{Limits: limits, TLS: c.TLS, TLSOnly: c.Mode == certs.On, PlainPaths: probes}, log)
 	s.fast.DisableHeaderNamesNormalizing = false // the handlers look up headers by their usual names
 	return s
 }

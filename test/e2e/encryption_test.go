@@ -24,8 +24,6 @@ func TestEncryptionRollout(t *testing.T) {
 		p.Start()
 	}
 	c.WaitReady()
-	c.LB = nil // WaitReady would use its admin port without TLS
-	defer func() { c.LB = lb }()
 	w := startLoad(c, c.Front, 0)
 	for _, mode := range []certs.Mode{certs.Both, certs.On, certs.Both, certs.Off} {
 		for _, p := range append(slices.Clone(c.Nodes), lb) {
