@@ -27,6 +27,10 @@ import (
 // idleTimeout is how long an idle connection can be used again. It is shorter than the idle timeouts of the servers.
 const idleTimeout = 3 * time.Second
 
+// connectTimeout limits the wait for a connection. The kernel repeats its attempt from the same
+// port, so address translation keeps choosing the same server, even one that no longer exists.
+const connectTimeout = 10 * time.Second
+
 // Client sends HTTP/1.1 requests to one address, and reuses idle connections. Several goroutines can use it at the same time.
 type Client struct {
 	Addr    string        // host:port
@@ -75,7 +79,7 @@ func (c *Client) get() (*conn, error) {
 		}
 		k.Close()
 	}
-	tcp, err := net.DialTimeout("tcp", c.Addr, c.Timeout)
+	tcp, err := net.DialTimeout("tcp", c.Addr, min(c.Timeout, connectTimeout))
 	if err != nil {
 		return nil, err
 	}
