@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"time"
 
+	"github.com/dengine/dengine/internal/noretry"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/report"
 )
@@ -77,6 +79,18 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 			return fmt.Errorf("not ready after %v (--timeout): %w", limit, cfg.explain(ctx, missing))
 		}
 	}
+}
+
+// Probe returns an error unless /readyz at addr responds with 200. The program there need not have
+// been started by Run.
+func Probe(addr string) error {
+	client := noretry.Client{Addr: addr, Timeout: 5 * time.Second}
+	defer client.Close()
+	r, err := client.Do(http.MethodGet, "/readyz", nil)
+	if err == nil && !r.OK() {
+		return fmt.Errorf("%s is not ready: %s", addr, r.Body)
+	}
+	return err
 }
 
 // Status writes the state of every process. If the cluster accepts no writes, the error is ErrNoWrites.

@@ -37,6 +37,7 @@ type Config struct {
 	NodeCommand string
 	Faults      bool   // put relays in front of the nodes, so that their network can be cut and slowed down
 	TLS         bool   // encrypt all connections, with certificates in the directory certs of the data directory
+	Public      bool   // let other hosts connect to the two ports of the balancer
 	JSON        bool   // write JSON instead of text
 	Program     string // how the user calls dengine-up, for the commands in the output: "bin/dengine-up"
 	TempDir     string // parent of the temporary directory; empty: os.TempDir()
@@ -64,7 +65,7 @@ func DefaultConfig() Config {
 func (c Config) options() (plan.Options, error) {
 	o := plan.Options{
 		PortOffset: c.PortOffset, LogLevel: c.LogLevel, NodeArgs: c.NodeArgs, Kind: c.Balancer, Faults: c.Faults, TLS: c.TLS, Command: c.NodeCommand,
-		ControlToken: rand.Text(),
+		Public: c.Public, ControlToken: rand.Text(),
 	}
 	if c.Nodes != 0 && c.NodeCommand == "" {
 		if err := plan.CheckCount(c.Nodes); err != nil {

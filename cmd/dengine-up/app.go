@@ -73,6 +73,7 @@ func (a *app) flags() []cli.Flag {
 		&cli.StringFlag{Name: "lb", Usage: "balancer: dengine, haproxy or none", Value: cfg.Balancer, Destination: &cfg.Balancer, EnvVars: env("LB")},
 		&cli.BoolFlag{Name: "faults", Usage: "put relays in front of the nodes, for the commands partition and slow", Destination: &cfg.Faults, EnvVars: env("FAULTS")},
 		&cli.BoolFlag{Name: "tls", Usage: "encrypt all connections, with certificates in the directory certs of --data-dir", Destination: &cfg.TLS, EnvVars: env("TLS")},
+		&cli.BoolFlag{Name: "public", Usage: "let other hosts use the balancer's two ports, as published ports of a container require", Destination: &cfg.Public},
 		&cli.StringFlag{Name: "log-level", Usage: "log level of nodes and balancer: debug, info, warn or error", Value: cfg.LogLevel, Destination: &cfg.LogLevel, EnvVars: env("LOG_LEVEL")},
 		&cli.BoolFlag{Name: "json", Usage: "print events and the results of commands as JSON", Destination: &cfg.JSON, EnvVars: env("JSON")},
 		&cli.BoolFlag{Name: "detach", Usage: "return when the cluster is ready, and leave it running until the command down", Destination: &a.detach, EnvVars: env("DETACH")},
@@ -132,6 +133,9 @@ func (a *app) commands() []*cli.Command {
 		Name: "wait", Usage: "return when the cluster accepts writes, for scripts",
 		Flags:  []cli.Flag{&cli.DurationFlag{Name: "timeout", Usage: "time limit", Value: 30 * time.Second}},
 		Action: wholeCluster(a.wait),
+	}, {
+		Name: "probe", Usage: "exit with 0 if a node's health port or a balancer's admin port reports ready, for containers", ArgsUsage: "HOST:PORT",
+		Action: func(c *cli.Context) error { return launcher.Probe(c.Args().First()) },
 	}, {
 		Name: "logs", Usage: "show the last output of a process, or of all processes", ArgsUsage: "[NAME]",
 		Flags: []cli.Flag{

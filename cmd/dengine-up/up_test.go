@@ -262,6 +262,11 @@ func TestStatusAndLogs(t *testing.T) {
 func TestResultsForScripts(t *testing.T) {
 	t.Parallel()
 	p := up(t)
+	probe := func(port int) int {
+		_, _, code := p.ask("probe", fmt.Sprintf("localhost:%d", port+p.offset))
+		return code
+	}
+	harness.Until(t, "probes of n3 and the balancer succeed", func() bool { return probe(10003) == 0 && probe(8088) == 0 })
 	for _, name := range []string{"n1", "n2"} {
 		out, errs, code := p.ask("--json", "kill", name)
 		var done struct{ Message string }
@@ -280,6 +285,7 @@ func TestResultsForScripts(t *testing.T) {
 	if _, errs, code := p.ask("wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "not ready after 2s (--timeout): ") || !strings.Contains(errs, "1 of 3 voters run") {
 		t.Errorf("wait without a majority: exit %d, %s", code, errs)
 	}
+	harness.Until(t, "probes of n3 and the balancer fail", func() bool { return probe(10003) == 1 && probe(8088) == 1 })
 	if _, errs, code := p.ask("partition", "n1"); code != 1 || !strings.Contains(errs, "start one with --faults") {
 		t.Errorf("partition without relays: exit %d, %s", code, errs)
 	}
@@ -384,6 +390,8 @@ func TestInvalidCommandLines(t *testing.T) {
 	}{
 		{[]string{"--nodes", "4"}, "4 nodes: must be 1, 3, 5 or 7"},
 		{[]string{"--lb", "nginx"}, `balancer "nginx"`},
+		{[]string{"--public", "--lb", "none"}, "leave out --public or --lb"},
+		{[]string{"probe"}, "missing address"},
 		{[]string{"--bogus"}, "bogus"},
 		{[]string{"--nodes", "x"}, `invalid value "x" for flag -nodes`},
 		{[]string{"explode"}, `unknown command "explode"`},

@@ -1,16 +1,21 @@
 # Three nodes and a balancer on one machine: docker compose --file deploy/container/compose.yaml up
 # docs/operations.md explains how to run one node on each of three hosts.
+# The health checks need Docker, or a podman-compose such as 1.6: version 1.0 runs them in a shell, and the image has none.
 name: dengine
 
-x-node: &node
+x-program: &program
   image: dengine
   restart: on-failure
   stop_grace_period: 30s # a leader transfers its leadership before it stops
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
+
+x-node: &node
+  <<: *program
+  command: [dengine-node]
   networks: [nodes]
-  ulimits: {nofile: 100000}
+  healthcheck: {test: [CMD, dengine-up, probe, "127.0.0.1:10001"], interval: 5s, start_period: 30s}
 
 x-settings: &settings
   DENGINE_HTTP_LISTEN: ":8081"
@@ -35,13 +40,14 @@ services:
     environment: {<<: *settings, DENGINE_ID: n3}
     volumes: ["n3:/data"]
   lb:
-    <<: *node
-    entrypoint: [dengine-lb]
+    <<: *program
+    command: [dengine-lb]
     environment:
       DENGINE_LB_LISTEN: ":8080"
       DENGINE_LB_BACKEND: id=n1,http=n1:8081,health=n1:10001;id=n2,http=n2:8081,health=n2:10001
     ports: ["8080:8080"]
     networks: [nodes, clients]
+    healthcheck: {test: [CMD, dengine-up, probe, "127.0.0.1:8088"], interval: 5s, start_period: 30s}
 
 networks:
   nodes: {internal: true} # only the nodes and the balancer can connect to the nodes

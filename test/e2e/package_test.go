@@ -67,7 +67,7 @@ func TestComposeFile(t *testing.T) {
 	}
 	var file struct {
 		Services map[string]struct {
-			Entrypoint  []string
+			Command     []string
 			Environment map[string]string
 		}
 	}
@@ -78,10 +78,7 @@ func TestComposeFile(t *testing.T) {
 		t.Fatalf("%d services", len(file.Services))
 	}
 	for name, s := range file.Services {
-		program := "dengine-node"
-		if len(s.Entrypoint) > 0 {
-			program = s.Entrypoint[0]
-		}
+		program := s.Command[0]
 		cmd := exec.Command(filepath.Join(harness.Programs(t), program), "--check")
 		cmd.Env = append(harness.QuietEnv(t.TempDir()), "DENGINE_DATA_DIR=/data") // as in the image
 		for key, value := range s.Environment {

@@ -55,6 +55,7 @@ func TestPlan(t *testing.T) {
 		"1-none":  func(o *Options) int { o.Kind = None; return 1 },
 		"offset":  func(o *Options) int { o.PortOffset, o.LogLevel = 100, "debug"; return 3 },
 		"faults":  func(o *Options) int { o.Faults = true; return 3 },
+		"public":  func(o *Options) int { o.Public = true; return 1 },
 		"haproxy": func(o *Options) int { o.Kind = HAProxy; return 3 },
 		"tls":     func(o *Options) int { o.TLS, o.Kind = true, HAProxy; return 1 },
 		"command": func(o *Options) int { o.Command, o.Dir = "bin/web --port {port} {dir}", "/my data"; return 2 },
