@@ -93,9 +93,8 @@ func (x *Exchange) Hijack(ctx context.Context, taker chan<- net.Conn, done func(
 	x.done = done
 	c := x.conn
 	x.hijack(nil, func(in io.Reader) {
-		var ahead bytes.Buffer // fasthttp reuses in when this function returns, perhaps during a Read
-		tunnel := c.beginTunnel(io.MultiReader(&ahead, c.stream))
-		c.socket.Poll(func() { _, _ = ahead.ReadFrom(io.LimitReader(in, int64(c.server.fast.ReadBufferSize))) })
+		// fasthttp reuses in when this function returns, perhaps during a Read.
+		tunnel := c.beginTunnel(io.MultiReader(bytes.NewReader(c.takeUnread(in)), c.stream))
 		open, closed := context.WithCancel(ctx)
 		defer closed()
 		taker <- &hijacked{Tunnel: tunnel, closed: closed}

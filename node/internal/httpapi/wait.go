@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/engine"
@@ -26,73 +28,99 @@ var errTooManyWaits = &protocol.Problem{
 // from the response, isKnown is true, and seen is what must change.
 type look func(engine.Reader) (p response, seen kv.Check, isKnown bool)
 
+// waitingRead is what a read with the parameter wait keeps while its request is suspended.
+type waitingRead struct {
+	options       engine.ReadOptions
+	authorization []byte
+	began, end    time.Time
+
+	state       engine.Reader
+	roleChanged <-chan struct{} // closed if the node's role or leader has changed since state was confirmed
+	isLast      bool            // state was confirmed after end
+	err         error           // why the read has failed
+}
+
+// comesAgain is the response to a request that is suspended. No client gets it.
+var comesAgain = sendAlone
+
 // serveWait answers a read with the parameter wait, as soon as its result is new to the client.
-// checkRight returns an error if a token may not make the read.
-func (a *api) serveWait(x *httpserver.Exchange, r *request, o engine.ReadOptions, checkRight func() error, at look) response {
+// Until then, it suspends the request, and is called again whenever the result may have changed.
+func (a *api) serveWait(x *httpserver.Exchange, r *request, o engine.ReadOptions, at look) response {
 	wait, err := r.waitTime(o)
 	switch {
 	case err != nil:
 		return a.refuse(err)
 	case x.IsInFrame():
 		return sendAlone
+	case x.Head.HasBody():
+		return a.refuse(protocol.BadRequest("a read with the parameter wait takes no body"))
 	}
+	w := &stateOf(x).wait
+	if !x.IsResumed() {
+		o.Level = engine.Linearizable
+		now := time.Now()
+		*w = waitingRead{options: o, authorization: bytes.Clone(r.fields[fieldAuthorization]), began: now, end: now.Add(wait)}
+		return a.suspend(x, func(ctx context.Context) { a.confirm(ctx, w) })
+	}
+	if w.err != nil {
+		return a.fail(w.err, false)
+	}
+	p, seen, isKnown := at(w.state)
+	if !isKnown || w.isLast {
+		return p
+	}
+	return a.suspend(x, func(ctx context.Context) {
+		w.err = a.awaitChange(ctx, w, seen)
+		if errors.Is(w.err, engine.ErrInterrupted) {
+			a.confirm(ctx, w)
+		}
+	})
+}
+
+// suspend suspends a request until wait returns, unless too many requests of its client wait.
+func (a *api) suspend(x *httpserver.Exchange, wait func(context.Context)) response {
 	client := x.Client()
 	if !a.waits.Take(client, 1, int64(a.limits.Conns-a.limits.Conns/8)) {
 		return a.refuse(errTooManyWaits)
 	}
-	defer a.waits.Give(client, 1)
-	ctx, cancel := x.Conn().WhileOpen(context.Background())
-	defer cancel()
-	o.Level = engine.Linearizable
-	end := time.Now().Add(wait)
+	x.Suspend(func(ctx context.Context) {
+		defer a.waits.Give(client, 1)
+		wait(ctx)
+	})
+	return comesAgain
+}
+
+// confirm waits until the leader has confirmed the node's state. A read does this at its beginning,
+// at its end, and whenever the node's role or leader changes. So a node that is cut off fails,
+// instead of staying silent.
+func (a *api) confirm(ctx context.Context, w *waitingRead) {
+	w.isLast = !time.Now().Before(w.end)
+	w.roleChanged = a.node.Changed(a.node.Report().Epoch)
+	w.state, w.err = a.node.Reader(ctx, w.options)
+}
+
+// awaitChange returns nil when the range has changed, or the token has lost its right. It returns
+// engine.ErrInterrupted if the state must be confirmed.
+func (a *api) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) error {
 	for {
-		// The state is confirmed at the beginning, at the end, and whenever the node's role or leader
-		// changes. So a node that is cut off fails, instead of staying silent.
-		roleChanged := a.node.Changed(a.node.Report().Epoch)
-		isLast := !time.Now().Before(end)
-		state, err := a.node.Reader(ctx, o)
-		for err == nil {
-			if err := a.recheckToken(r, checkRight); err != nil {
-				return a.refuse(err)
-			}
-			p, seen, isKnown := at(state)
-			if !isKnown || isLast {
-				return p
-			}
-			err = a.awaitChange(ctx, seen, end, roleChanged)
+		left := time.Until(w.end)
+		if left <= 0 {
+			return engine.ErrInterrupted
 		}
-		if !errors.Is(err, engine.ErrInterrupted) {
-			return a.fail(err, false)
+		if a.security.Tokens != nil {
+			left = min(left, rightsPause)
+		}
+		slice, cancel := context.WithTimeout(ctx, left)
+		err := a.node.AwaitChange(slice, []kv.Check{seen}, w.roleChanged)
+		cancel()
+		if !errors.Is(err, context.DeadlineExceeded) {
+			return err
+		}
+		token, err := a.security.Tokens.Find(w.authorization)
+		if err != nil || token.Check(access.Read, []byte(seen.Range.Key)) != nil {
+			return nil // the request is refused when it is read again
 		}
 	}
-}
-
-// awaitChange returns nil when it is time for another look, and engine.ErrInterrupted when the state
-// must be confirmed first.
-func (a *api) awaitChange(ctx context.Context, seen kv.Check, end time.Time, roleChanged <-chan struct{}) error {
-	left := time.Until(end)
-	if left <= 0 {
-		return engine.ErrInterrupted
-	}
-	if a.security.Tokens != nil {
-		left = min(left, rightsPause)
-	}
-	slice, cancel := context.WithTimeout(ctx, left)
-	defer cancel()
-	err := a.node.AwaitChange(slice, []kv.Check{seen}, roleChanged)
-	if errors.Is(err, context.DeadlineExceeded) {
-		return nil
-	}
-	return err
-}
-
-// recheckToken finds the request's token again, because the tokens file may have changed.
-func (a *api) recheckToken(r *request, checkRight func() error) (err error) {
-	r.token, err = a.security.Tokens.Find(r.fields[fieldAuthorization])
-	if err != nil {
-		return err
-	}
-	return checkRight()
 }
 
 // waitTime returns how long a read may still wait.

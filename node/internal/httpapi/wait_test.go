@@ -2,10 +2,12 @@ package httpapi
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -98,6 +100,9 @@ func TestEndOfAWait(t *testing.T) {
 			t.Errorf("%s with %s: got %+v, want %d", s.path, s.header, a, s.status)
 		}
 	}
+	if a := c.do("GET", "/kv/a?wait=1s", "body"); a.Status != 400 {
+		t.Errorf("status of a wait with a body = %d, want 400", a.Status)
+	}
 	gone := dial(t, c.Addr())
 	fmt.Fprint(gone, "GET /kv/none?wait=25s HTTP/1.1\r\nHost: x\r\n\r\n")
 	c.awaitWaits(1)
@@ -107,6 +112,38 @@ func TestEndOfAWait(t *testing.T) {
 	c.Node.Drain()
 	if a := <-stopped; a.Status != 503 {
 		t.Errorf("at a node that stops: got %+v, want 503", a)
+	}
+}
+
+// A client learns nothing about keys outside its token's prefix, and its wait ends with its right.
+func TestWaitsWithTokens(t *testing.T) {
+	t.Parallel()
+	file, secrets := tokensFile(t, "shop read:shop/", "all write:")
+	c := serving(t, func(c *engine.Config) { c.Tokens = file })
+	shop := "Authorization: Bearer " + secrets[0]
+	all := "Authorization: Bearer " + secrets[1]
+	c.do("PUT", "/kv/shop/a", "v", all)
+	tag := c.do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag")
+	waiting := c.begin("/kv?prefix=shop/&wait=25s", shop, "If-None-Match: "+tag)
+	c.do("PUT", "/kv/shop", "v", all)
+	c.do("PUT", "/kv/shop0", "v", all)
+	c.do("DELETE", "/kv/shop0", "", all)
+	if got := c.do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag"); got != tag {
+		t.Errorf("ETag after changes outside the prefix = %s, want %s", got, tag)
+	}
+	if a := c.do("GET", "/kv?prefix=sho&wait=25s", "", shop); a.Status != 403 {
+		t.Errorf("status of a wait beyond the prefix = %d, want 403", a.Status)
+	}
+	if err := os.WriteFile(file, []byte("- - read:public/\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.api.security.Tokens.Reload(); err != nil {
+		t.Fatal(err)
+	}
+	revoked := time.Now()
+	a := <-waiting
+	if waited := time.Since(revoked); a.Status != 401 || waited > 20*time.Second {
+		t.Errorf("status = %d after %v, want 401 before the end of the wait", a.Status, waited)
 	}
 }
 

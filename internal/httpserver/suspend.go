@@ -1,0 +1,68 @@
+package httpserver
+
+import (
+	"context"
+	"io"
+	"net"
+	"slices"
+)
+
+// maxResuming is how many resumed requests are handled at the same time. One event can end thousands
+// of waits, and each request would hold a read buffer while it waits for a lock.
+const maxResuming = 64
+
+// Suspend lets a request wait without the memory that a running handler needs: fasthttp's read
+// buffer and the grown stack, together 32 KiB. The handler must return at once, and its response is
+// discarded. The server then calls wait in a new goroutine, with a context that ends if the client
+// leaves. Afterwards, the handler gets the same request again, and must not block: see IsResumed.
+//
+// The request must have no body, and must not be in a frame. wait must not use x, or any bytes of
+// the request.
+func (x *Exchange) Suspend(wait func(context.Context)) {
+	c := x.conn
+	h := &x.ctx.Request.Header
+	fields := h.RawHeaders()
+	if len(fields) == 0 {
+		fields = []byte("\r\n")
+	}
+	space := []byte(" ")
+	head := slices.Concat(h.Method(), space, h.RequestURI(), space, h.Protocol(), []byte("\r\n"), fields)
+	x.ctx.HijackSetNoResponse(true)
+	x.ctx.Hijack(func(in net.Conn) {
+		c.unread = append(head, c.takeUnread(in)...)
+		c.next = func() { c.resume(wait) } // fasthttp now calls Close
+	})
+}
+
+// IsResumed reports whether the handler has suspended this request before.
+func (x *Exchange) IsResumed() bool { return x.isResumed }
+
+// takeUnread returns the bytes that have arrived behind the current request. in is fasthttp's reader
+// of a hijacked connection.
+func (c *Conn) takeUnread(in io.Reader) []byte {
+	c.phase = handedOver
+	unread, _ := io.ReadAll(in) // in this phase, Read does not fail
+	return unread
+}
+
+// resume runs the wait of a suspended request, and gives the connection back to fasthttp.
+func (c *Conn) resume(wait func(context.Context)) {
+	ctx, cancel := c.WhileOpen(context.Background())
+	wait(ctx)
+	cancel()
+	c.exchange.finish()
+	c.exchange.isResumed = true
+	c.phase = idle
+	c.server.turns <- struct{}{}
+	c.hasTurn = true
+	c.isWaiter = true
+	c.serveRequests()
+}
+
+// endTurn lets another request be resumed, if the current one counts for maxResuming.
+func (c *Conn) endTurn() {
+	if c.hasTurn {
+		c.hasTurn = false
+		<-c.server.turns
+	}
+}
