@@ -43,7 +43,8 @@ var (
 	weak   = benchmark.Key{System: "ours", What: "weak", Connections: 64}
 )
 
-// A ratio compares two figures of the same round, since a slow machine slows both down. The ratio of the medians would be different here.
+// A ratio compares two figures of the same round, since a slow machine slows both down. The ratio
+// of the medians would be different here.
 func TestRatiosAreTakenWithinRounds(t *testing.T) {
 	t.Parallel()
 	var b benchmark.Book
@@ -57,7 +58,8 @@ func TestRatiosAreTakenWithinRounds(t *testing.T) {
 	}
 }
 
-// If other processes take half of the CPU time in a round, there are half as many requests, but each needs as much CPU time as before.
+// If other processes take half of the CPU time in a round, there are half as many requests, but
+// each needs as much CPU time as before.
 func TestRatiosByCPUTime(t *testing.T) {
 	t.Parallel()
 	var b benchmark.Book

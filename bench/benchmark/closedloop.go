@@ -9,7 +9,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Stream is a closed loop over HTTP: a fixed number of requests is in flight, and each response is followed by another request.
+// Stream is a closed loop over HTTP: a fixed number of requests is in flight, and each response is
+// followed by another request.
 type Stream struct {
 	Servers     []string // HOST:PORT; the connections use them in turn
 	Connections int
@@ -20,8 +21,8 @@ type Stream struct {
 	Next func(server string, out []byte) []byte
 }
 
-// OpenStream has the connections of a Stream. One thread serves all of them, so that the load takes little CPU time from
-// the servers on the same machine.
+// OpenStream has the connections of a Stream. One thread serves all of them, so that the load takes
+// little CPU time from the servers on the same machine.
 type OpenStream struct {
 	Stream
 	conns []*conn
@@ -50,7 +51,8 @@ func (s Stream) Open() (*OpenStream, error) {
 	return o, nil
 }
 
-// Once opens the connections, sends as many requests as can be in flight, waits for the responses, and closes the connections.
+// Once opens the connections, sends as many requests as can be in flight, waits for the responses,
+// and closes the connections.
 func (s Stream) Once() error {
 	o, err := s.Open()
 	if err != nil {

@@ -11,8 +11,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Choose returns the elements of all whose names are in list, in the order of all. The names in list are separated by
-// commas. An empty list chooses all elements, and an unknown name is an error.
+// Choose returns the elements of all whose names are in list, in the order of all. The names in
+// list are separated by commas. An empty list chooses all elements, and an unknown name is an
+// error.
 func Choose[E any](list string, all []E, name func(E) string) ([]E, error) {
 	if list == "" {
 		return all, nil
@@ -46,8 +47,9 @@ func ParseFlags(f *flag.FlagSet, args []string, stderr io.Writer) error {
 	return nil
 }
 
-// Run runs a program in bench and returns its exit code. The function prepare parses the command line and returns the
-// measurement. The exit code is 2 if prepare fails, 0 after --help, and otherwise that of harness.Main.
+// Run runs a program in bench and returns its exit code. The function prepare parses the command
+// line and returns the measurement. The exit code is 2 if prepare fails, 0 after --help, and
+// otherwise that of harness.Main.
 func Run(name string, stderr io.Writer, prepare func() (work func(*harness.Program) error, err error)) int {
 	work, err := prepare()
 	switch {

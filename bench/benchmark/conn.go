@@ -15,8 +15,8 @@ import (
 	"github.com/dengine/dengine/internal/sock"
 )
 
-// conn is the client's side of an HTTP connection. Go's runtime does not know the socket, because its poller may report
-// events up to a millisecond late when there are few of them.
+// conn is the client's side of an HTTP connection. Go's runtime does not know the socket, because
+// its poller may report events up to a millisecond late when there are few of them.
 type conn struct {
 	fd     int
 	head   []byte // the beginning of the current response's head, until the head is complete
@@ -49,7 +49,8 @@ func dialConn(addr string) (*conn, error) {
 
 func (c *conn) close() { _ = syscall.Close(c.fd) }
 
-// send sends as much as the kernel takes, and keeps the rest in c.unsent. The argument may be c.unsent itself.
+// send sends as much as the kernel takes, and keeps the rest in c.unsent. The argument may be
+// c.unsent itself.
 func (c *conn) send(requests []byte) error {
 	n, err := sock.Send(uintptr(c.fd), requests)
 	if err != nil && err != syscall.EAGAIN {
@@ -73,8 +74,9 @@ func (c *conn) receive(buf []byte) ([]byte, error) {
 	return buf[:n], nil
 }
 
-// take reads b as the continuation of the current response. It reports whether the response is now complete, and returns
-// the bytes of b that follow the response. The body must have at least minBody bytes.
+// take reads b as the continuation of the current response. It reports whether the response is now
+// complete, and returns the bytes of b that follow the response. The body must have at least
+// minBody bytes.
 func (c *conn) take(b []byte, minBody int) (complete bool, following []byte, err error) {
 	if c.rest < 0 {
 		head := b
@@ -117,7 +119,8 @@ func (c *conn) keep(head []byte) error {
 	return nil
 }
 
-// bodyLength returns the Content-Length of a successful response. The argument is the head without the empty line.
+// bodyLength returns the Content-Length of a successful response. The argument is the head without
+// the empty line.
 func bodyLength(head []byte) (int, error) {
 	first, fields, _ := bytes.Cut(head, []byte("\r\n"))
 	if !bytes.HasPrefix(first, []byte("HTTP/1.1 200")) {
@@ -177,7 +180,8 @@ func (p *poller) watchWrites(c *conn, number int, watch bool) error {
 	return os.NewSyscallError("epoll_ctl", syscall.EpollCtl(p.fd, syscall.EPOLL_CTL_MOD, c.fd, &event))
 }
 
-// wait waits for events, but not longer than limit. It returns no events at the end of that time, and after a signal.
+// wait waits for events, but not longer than limit. It returns no events at the end of that time,
+// and after a signal.
 func (p *poller) wait(limit time.Duration) ([]syscall.EpollEvent, error) {
 	const epollPwait2 = 441 // since Linux 5.11, the same number on all architectures; epoll_wait counts in milliseconds
 	timeout := syscall.NsecToTimespec(int64(max(limit, 0)))

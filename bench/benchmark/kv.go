@@ -11,7 +11,8 @@ const (
 	Value  = eighth + eighth + eighth + eighth + eighth + eighth + eighth + eighth
 )
 
-// Keys has the keys of most measurements, with 8 B each. They are computed in advance, because that takes longer than to send one.
+// Keys has the keys of most measurements, with 8 B each. They are computed in advance, because that
+// takes longer than to send one.
 var Keys = func() (all [1000]string) {
 	for n := range all {
 		all[n] = fmt.Sprintf("key%05d", n)
@@ -40,7 +41,8 @@ func (s Stream) Put(value string, key func() string) Stream {
 	return s
 }
 
-// AppendHead completes a head that has a method and a path. rest begins with the end of the line "Host".
+// AppendHead completes a head that has a method and a path. rest begins with the end of the line
+// "Host".
 func AppendHead(out []byte, server, rest string) []byte {
 	return append(append(append(out, " HTTP/1.1\r\nHost: "...), server...), rest...)
 }

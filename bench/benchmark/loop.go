@@ -8,9 +8,10 @@ import (
 	"time"
 )
 
-// Load sends requests until the span is over, and returns the latency of each request that counts. The loads of this package are
-// closed loops: each client sends a request, waits for the response, and sends the next request. An error stops the measurement,
-// since a failed request says nothing about speed.
+// Load sends requests until the span is over, and returns the latency of each request that counts.
+// The loads of this package are closed loops: each client sends a request, waits for the response,
+// and sends the next request. An error stops the measurement, since a failed request says nothing
+// about speed.
 type Load func(Span) ([]time.Duration, error)
 
 // Span is the time between the start and the end of a measurement. The warm-up is before its start.
@@ -22,7 +23,8 @@ func (s Span) Counts(then time.Time) bool { return !then.Before(s.from) && then.
 // Over reports whether clients must stop sending requests.
 func (s Span) Over(now time.Time) bool { return !now.Before(s.to) }
 
-// Clients returns a load with n clients, each in a goroutine of its own. The function each returns a client's function for sending one request.
+// Clients returns a load with n clients, each in a goroutine of its own. The function each returns
+// a client's function for sending one request.
 func Clients(n int, each func(client int) func() error) Load {
 	return func(s Span) ([]time.Duration, error) {
 		took, errs := make([][]time.Duration, n), make([]error, n)

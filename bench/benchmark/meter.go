@@ -34,7 +34,8 @@ type reading struct {
 	machine MachineTime
 }
 
-// Use has what was used between two readings. CPU time is in cores: 1 is one core that was busy the whole time.
+// Use has what was used between two readings. CPU time is in cores: 1 is one core that was busy the
+// whole time.
 type Use struct {
 	Took    time.Duration // time between the readings
 	Load    float64       // CPU time of the load
@@ -104,11 +105,13 @@ func (m Meter) Over(wait func()) (Use, error) {
 	return after.since(before), nil
 }
 
-// MachineTime is the time of all cores since the machine started, in clock ticks. It is zero if /proc/stat cannot be read.
+// MachineTime is the time of all cores since the machine started, in clock ticks. It is zero if
+// /proc/stat cannot be read.
 type MachineTime struct{ all, idle, stolen uint64 }
 
-// ReadMachineTime returns the current MachineTime. It uses these fields of proc_stat(5): user, nice, system, idle, iowait,
-// irq, softirq and steal. The guest time is already part of user and nice.
+// ReadMachineTime returns the current MachineTime. It uses these fields of proc_stat(5): user,
+// nice, system, idle, iowait, irq, softirq and steal. The guest time is already part of user and
+// nice.
 func ReadMachineTime() (t MachineTime) {
 	const idle, wait, steal, fields = 3, 4, 7, 8
 	b, err := os.ReadFile("/proc/stat")
@@ -136,7 +139,8 @@ func ReadMachineTime() (t MachineTime) {
 	return t
 }
 
-// BusySince returns the share of the machine's time, from 0 to 1, in which its processes ran since the earlier reading.
+// BusySince returns the share of the machine's time, from 0 to 1, in which its processes ran since
+// the earlier reading.
 func (t MachineTime) BusySince(then MachineTime) float64 {
 	if t.all <= then.all {
 		return 0
@@ -144,8 +148,8 @@ func (t MachineTime) BusySince(then MachineTime) float64 {
 	return 1 - float64(t.idle-then.idle+t.stolen-then.stolen)/float64(t.all-then.all)
 }
 
-// StolenSince returns the share of the machine's time, in percent, that the host gave to other virtual machines since the earlier reading.
-// A high share explains most stalls.
+// StolenSince returns the share of the machine's time, in percent, that the host gave to other
+// virtual machines since the earlier reading. A high share explains most stalls.
 func (t MachineTime) StolenSince(then MachineTime) float64 {
 	if t.all <= then.all {
 		return 0
@@ -153,8 +157,8 @@ func (t MachineTime) StolenSince(then MachineTime) float64 {
 	return 100 * float64(t.stolen-then.stolen) / float64(t.all-then.all)
 }
 
-// processTime returns the CPU time of all threads of a process, in user and in system mode. Unlike /proc, the clock of a
-// process counts nanoseconds.
+// processTime returns the CPU time of all threads of a process, in user and in system mode. Unlike
+// /proc, the clock of a process counts nanoseconds.
 func processTime(pid int) (time.Duration, error) {
 	const scheduled = 2 // CPUCLOCK_SCHED in the kernel; clock_getcpuclockid(3) computes the same id
 	var t unix.Timespec
@@ -162,8 +166,9 @@ func processTime(pid int) (time.Duration, error) {
 	return time.Duration(t.Nano()), os.NewSyscallError("clock_gettime", err)
 }
 
-// processStat returns the fields of proc_pid_stat(5) from the third one on. The second field is the name of the process in
-// parentheses. The name can contain spaces and parentheses, so the fields are split after the last one.
+// processStat returns the fields of proc_pid_stat(5) from the third one on. The second field is the
+// name of the process in parentheses. The name can contain spaces and parentheses, so the fields
+// are split after the last one.
 func processStat(pid int) ([]string, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -172,7 +177,8 @@ func processStat(pid int) ([]string, error) {
 	return strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:])), nil
 }
 
-// WithChildren returns the id of a process and those of its running child processes. For example, nginx works in child processes.
+// WithChildren returns the id of a process and those of its running child processes. For example,
+// nginx works in child processes.
 func WithChildren(pid int) ([]int, error) {
 	const parent = 1
 	if _, err := processStat(pid); err != nil {
@@ -196,7 +202,8 @@ func WithChildren(pid int) ([]int, error) {
 	return out, nil
 }
 
-// Resident returns the resident memory of the processes, in bytes. Memory that several of them share is counted several times.
+// Resident returns the resident memory of the processes, in bytes. Memory that several of them
+// share is counted several times.
 func Resident(pids ...int) (sum int, err error) {
 	const resident = 1 // see proc_pid_statm(5); the unit is pages
 	for _, pid := range pids {
@@ -217,7 +224,8 @@ func Resident(pids ...int) (sum int, err error) {
 	return sum, nil
 }
 
-// Written returns how many bytes the processes have written to disks so far. Data that was overwritten in the page cache counts once.
+// Written returns how many bytes the processes have written to disks so far. Data that was
+// overwritten in the page cache counts once.
 func Written(pids ...int) (sum int64, err error) {
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
@@ -235,10 +243,12 @@ func Written(pids ...int) (sum int64, err error) {
 	return sum, nil
 }
 
-// Flushes returns how often the caches of this machine's disks have been flushed so far. Every fsync flushes the cache, but
-// several can share one flush. The result is 0 if the kernel does not count flushes.
+// Flushes returns how often the caches of this machine's disks have been flushed so far. Every
+// fsync flushes the cache, but several can share one flush. The result is 0 if the kernel does not
+// count flushes.
 func Flushes() (sum int64, err error) {
-	// Only real devices have this link. Without it, the flushes of partitions and of logical volumes would count twice.
+	// Only real devices have this link. Without it, the flushes of partitions and of logical
+	// volumes would count twice.
 	disks, err := filepath.Glob("/sys/block/*/device")
 	if err != nil {
 		return 0, err
@@ -260,7 +270,8 @@ func Flushes() (sum int64, err error) {
 	return sum, nil
 }
 
-// flushesIn returns the number of flushes in a disk's statistics (Documentation/block/stat.rst in Linux), or 0 for kernels before 5.5.
+// flushesIn returns the number of flushes in a disk's statistics (Documentation/block/stat.rst in
+// Linux), or 0 for kernels before 5.5.
 func flushesIn(stat string) (int64, error) {
 	const flushes = 15
 	words := strings.Fields(stat)

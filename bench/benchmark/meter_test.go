@@ -13,8 +13,9 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// The meter sees CPU time both of the load and of the servers. Here, this process is both, and its time is read in two ways.
-// The test does not run in parallel, since child processes of other tests would count as load, but not as servers.
+// The meter sees CPU time both of the load and of the servers. Here, this process is both, and its
+// time is read in two ways. The test does not run in parallel, since child processes of other tests
+// would count as load, but not as servers.
 func TestMeterSeesCPUTime(t *testing.T) {
 	use, err := benchmark.NewMeter(os.Getpid()).Over(func() {
 		for end := cpuTime(t) + 200*time.Millisecond; cpuTime(t) < end; { // CPU time, since other processes may be busy
@@ -113,7 +114,8 @@ func TestResident(t *testing.T) {
 	}
 }
 
-// Data that this process writes and syncs is counted in bytes and, on a disk with a cache, as a flush.
+// Data that this process writes and syncs is counted in bytes and, on a disk with a cache, as a
+// flush.
 func TestWritten(t *testing.T) {
 	const much = 4 << 20
 	before, err := benchmark.Written(os.Getpid())

@@ -40,7 +40,8 @@ type Verdict struct {
 	Met         bool    `json:"met"` // also true if there is no limit
 }
 
-// Judge compares the measurements with the promises. It skips promises about things that were not measured.
+// Judge compares the measurements with the promises. It skips promises about things that were not
+// measured.
 func (b *Book) Judge(promises []Promise) []Verdict {
 	var out []Verdict
 	for _, p := range promises {
@@ -63,8 +64,8 @@ func (b *Book) Judge(promises []Promise) []Verdict {
 	return out
 }
 
-// values returns the figure or the ratio of a promise in each round. Both figures of a ratio are from the same round:
-// if the machine was slow for some time, it was slow for both.
+// values returns the figure or the ratio of a promise in each round. Both figures of a ratio are
+// from the same round: if the machine was slow for some time, it was slow for both.
 func (b *Book) values(p Promise) []float64 {
 	of := b.find(p.Of)
 	if of == nil {

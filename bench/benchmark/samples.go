@@ -1,6 +1,7 @@
-// Package benchmark has the common parts of the programs in bench. It sends requests in a closed loop, measures the CPU time
-// of the load and of the servers, describes the machine, and turns rounds of measurements into medians, ratios, tables and files.
-// The programs in bench decide what to measure, and which limits the results must meet.
+// Package benchmark has the common parts of the programs in bench. It sends requests in a closed
+// loop, measures the CPU time of the load and of the servers, describes the machine, and turns
+// rounds of measurements into medians, ratios, tables and files. The programs in bench decide what
+// to measure, and which limits the results must meet.
 package benchmark
 
 import (
@@ -24,7 +25,8 @@ type Sample struct {
 	OtherCores  float64 `json:"other_cores,omitempty"`  // CPU time of all other processes, in cores
 	Stolen      float64 `json:"stolen_percent,omitempty"`
 
-	// CPU time and memory of the server that is compared with others. The other servers are the same for all.
+	// CPU time and memory of the server that is compared with others. The other servers are the
+	// same for all.
 	CPUMicros float64 `json:"cpu_us_per_request,omitempty"`
 	RSS       float64 `json:"rss_mib,omitempty"`
 
@@ -137,8 +139,9 @@ func median(samples []Sample) (out Sample) {
 	return out
 }
 
-// Quantile returns a quantile of the values by the nearest-rank method. q is from 0 to 1: 0.5 is the median, and 1 the maximum.
-// The median of two values is the lower one. Without values, the result is zero.
+// Quantile returns a quantile of the values by the nearest-rank method. q is from 0 to 1: 0.5 is
+// the median, and 1 the maximum. The median of two values is the lower one. Without values, the
+// result is zero.
 func Quantile[V cmp.Ordered](values []V, q float64) V {
 	if len(values) == 0 {
 		return *new(V)

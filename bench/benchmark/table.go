@@ -100,12 +100,14 @@ func short(v float64) string {
 	return fmt.Sprintf("%.2f", v)
 }
 
-// WriteSection replaces a section of a Markdown file. The section is between two lines, which for the section "reads" are
+// WriteSection replaces a section of a Markdown file. The section is between two lines, which for
+// the section "reads" are
 //
 //	<!-- make bench writes reads from here -->
 //	<!-- to here: reads -->
 //
-// The rest of the file does not change. It is an error if the file does not contain both lines exactly once.
+// The rest of the file does not change. It is an error if the file does not contain both lines
+// exactly once.
 func WriteSection(file, name, text string) error {
 	before, _, behind, err := findSection(file, name)
 	if err != nil {
@@ -114,8 +116,8 @@ func WriteSection(file, name, text string) error {
 	return os.WriteFile(file, []byte(before+frame(text)+behind), 0o644)
 }
 
-// CheckSection returns an error if the text of a section differs. Then a person has edited the section, or it has
-// the results of another run.
+// CheckSection returns an error if the text of a section differs. Then a person has edited the
+// section, or it has the results of another run.
 func CheckSection(file, name, text string) error {
 	_, now, _, err := findSection(file, name)
 	if err == nil && now != frame(text) {
@@ -132,7 +134,8 @@ func frame(text string) string {
 	return "\n" + text + "\n\n"
 }
 
-// findSection returns the text of a section, and the text before and after it with the two lines that mark the section.
+// findSection returns the text of a section, and the text before and after it with the two lines
+// that mark the section.
 func findSection(file, name string) (before, text, behind string, err error) {
 	document, err := os.ReadFile(file)
 	if err != nil {

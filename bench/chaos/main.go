@@ -1,5 +1,6 @@
-// Command chaos causes faults in clusters under load, and checks the histories of their clients. "make chaos" runs it.
-// The exit code is 1 if a promise was broken, or if a round could not be completed.
+// Command chaos causes faults in clusters under load, and checks the histories of their clients.
+// "make chaos" runs it. The exit code is 1 if a promise was broken, or if a round could not be
+// completed.
 package main
 
 import (

@@ -57,9 +57,9 @@ const pairsAtATime = 21
 // ofMembers selects all faults that change the members.
 const ofMembers = "members"
 
-// faults returns the faults of all rounds: those that the options name, repeatedly, or each alone, then some pairs, and
-// so on. With ofMembers, at least one fault of each pair changes the members. once is the number of rounds that cover
-// each selected fault.
+// faults returns the faults of all rounds: those that the options name, repeatedly, or each alone,
+// then some pairs, and so on. With ofMembers, at least one fault of each pair changes the members.
+// once is the number of rounds that cover each selected fault.
 func faults(o options, dice *rand.Rand) (out [][]nemesis.Fault, once int, err error) {
 	all := nemesis.Faults()
 	wanted := func(...nemesis.Fault) bool { return true }
@@ -117,8 +117,8 @@ func pairsOf(all []nemesis.Fault) [][]nemesis.Fault {
 	return out
 }
 
-// plan returns the rounds. Each has a seed of its own. The first seed also determines the pairs of faults, and the
-// setting of each round. All settings are used before one is repeated.
+// plan returns the rounds. Each has a seed of its own. The first seed also determines the pairs of
+// faults, and the setting of each round. All settings are used before one is repeated.
 func plan(o options) ([]chaos.Setup, error) {
 	dice := rand.New(rand.NewPCG(o.seed, 0))
 	chosen, once, err := faults(o, dice)

@@ -42,8 +42,8 @@ func planned(t *testing.T, args string) []chaos.Setup {
 	return setups
 }
 
-// Two hundred rounds include every fault alone, many pairs, and all settings equally often. Another seed selects other
-// pairs.
+// Two hundred rounds include every fault alone, many pairs, and all settings equally often. Another
+// seed selects other pairs.
 func TestPlanOfManyRounds(t *testing.T) {
 	t.Parallel()
 	alone, pairs, settings := map[string]int{}, map[string]int{}, map[string]int{}
@@ -78,8 +78,8 @@ func TestPlanOfManyRounds(t *testing.T) {
 	}
 }
 
-// With --faults members, each such fault is alone in a round, and each pair has at least one. Twenty rounds use all
-// stores and sizes equally.
+// With --faults members, each such fault is alone in a round, and each pair has at least one.
+// Twenty rounds use all stores and sizes equally.
 func TestPlanOfMembers(t *testing.T) {
 	t.Parallel()
 	alone, settings := map[string]int{}, map[string]int{}

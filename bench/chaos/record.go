@@ -13,15 +13,16 @@ import (
 	"github.com/dengine/dengine/test/chaos"
 )
 
-// record appends each finished round to a file as a line of JSON, so that an interrupted run loses no results.
+// record appends each finished round to a file as a line of JSON, so that an interrupted run loses
+// no results.
 type record struct {
 	mu     sync.Mutex
 	file   *os.File             // nil: results are not saved
 	passed map[string]chaos.Row // by command
 }
 
-// openRecord opens a file to append results, or none if name is empty. If resume is true, it reads the rounds that have
-// passed.
+// openRecord opens a file to append results, or none if name is empty. If resume is true, it reads
+// the rounds that have passed.
 func openRecord(name string, resume bool) (*record, error) {
 	r := &record{passed: map[string]chaos.Row{}}
 	if name == "" {
@@ -67,8 +68,8 @@ func (r *record) read(name string) error {
 	return lines.Err()
 }
 
-// once runs a round and saves its result, unless the round has passed before. The result of an interrupted round is not
-// saved.
+// once runs a round and saves its result, unless the round has passed before. The result of an
+// interrupted round is not saved.
 func (r *record) once(s chaos.Setup, run func() chaos.Row, interrupted func() bool) (chaos.Row, error) {
 	if row, ok := r.passed[s.Command()]; ok {
 		return row, nil

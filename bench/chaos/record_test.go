@@ -12,7 +12,8 @@ import (
 // never means that a round is not interrupted.
 func never() bool { return false }
 
-// A round that has passed is not run again, and a failed one is. The file has one line for each completed round.
+// A round that has passed is not run again, and a failed one is. The file has one line for each
+// completed round.
 func TestResume(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "new", "rounds.jsonl")

@@ -46,7 +46,8 @@ type way struct {
 	load    func(n int) request
 }
 
-// inTurn measures the ways one after the other with n requests in flight. Each round begins with another one.
+// inTurn measures the ways one after the other with n requests in flight. Each round begins with
+// another one.
 func (b *bench) inTurn(t harness.T, n int, ways ...way) {
 	t.Helper()
 	for i := range ways {

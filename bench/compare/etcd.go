@@ -129,7 +129,8 @@ func (e *etcd) fill(t harness.T) error {
 	return nil
 }
 
-// etcdClients is the number of clients that share the load over HTTP/2. Of 1, 4, 16 and 64 clients, 4 need the least CPU time.
+// etcdClients is the number of clients that share the load over HTTP/2. Of 1, 4, 16 and 64 clients,
+// 4 need the least CPU time.
 const etcdClients = 4
 
 // read returns a load of k.Connections reads in flight.
@@ -175,7 +176,8 @@ func (e *etcd) load(t harness.T, k benchmark.Key, servers []string, send func(*c
 // memberCommand makes this program one member of an etcd cluster.
 const memberCommand = "etcd-member"
 
-// runMember runs a member until SIGTERM. Except for the name, the directory and the addresses, it has etcd's default settings.
+// runMember runs a member until SIGTERM. Except for the name, the directory and the addresses, it
+// has etcd's default settings.
 func runMember(args []string, stderr io.Writer) int {
 	cfg := embed.NewConfig()
 	var client, peer string

@@ -14,8 +14,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// issueCertificate creates a certificate with a P-256 key for all proxies, from the CA in dir or a new one, and
-// returns its directory. HAProxy reads the certificate and the key from one file.
+// issueCertificate creates a certificate with a P-256 key for all proxies, from the CA in dir or a
+// new one, and returns its directory. HAProxy reads the certificate and the key from one file.
 func issueCertificate(t harness.T, dir string) string {
 	t.Helper()
 	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Balancer, Name: "lb"}); err != nil {

@@ -1,6 +1,6 @@
-// Command compare compares dengine with other systems: its reads and writes with those of etcd and rqlite, and its balancer with
-// other proxies. "make bench" runs it from the root of the repository. It is a module of its own, so that dengine does not depend
-// on etcd.
+// Command compare compares dengine with other systems: its reads and writes with those of etcd and
+// rqlite, and its balancer with other proxies. "make bench" runs it from the root of the
+// repository. It is a module of its own, so that dengine does not depend on etcd.
 package main
 
 import (
@@ -42,7 +42,8 @@ type options struct {
 	keys    string
 }
 
-// maxSeconds limits the length of a measurement: the harness stops programs that take longer than harness.Patience.
+// maxSeconds limits the length of a measurement: the harness stops programs that take longer than
+// harness.Patience.
 const maxSeconds = int(harness.Patience / time.Second / 2)
 
 func parse(args []string, stderr io.Writer) (o options, err error) {
@@ -85,7 +86,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// measureAll measures the parts one after the other. After an error in one part, it continues with the next one.
+// measureAll measures the parts one after the other. After an error in one part, it continues with
+// the next one.
 func measureAll(p *harness.Program, o options, chosen []part, stdout io.Writer) error {
 	var errs []error
 	for _, part := range chosen {
@@ -100,7 +102,8 @@ func measureAll(p *harness.Program, o options, chosen []part, stdout io.Writer) 
 	return errors.Join(errs...)
 }
 
-// verdict returns an error if something could not be measured, and with --limits also if a target is missed.
+// verdict returns an error if something could not be measured, and with --limits also if a target
+// is missed.
 func verdict(o options, r benchmark.Result) error {
 	bad := r.Problems
 	if o.limits {

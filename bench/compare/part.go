@@ -32,12 +32,14 @@ type group struct {
 	run  func(*bench, harness.T)
 }
 
-// parts returns all parts in the order of measurement. sizes are the numbers of keys for the part scale.
+// parts returns all parts in the order of measurement. sizes are the numbers of keys for the part
+// scale.
 func parts(sizes []int) []part {
 	return []part{readPart(), writePart(), transactionPart(), proxyPart(), scalePart(sizes)}
 }
 
-// choose returns the parts and groups that are named in list, separated by commas. An empty list chooses everything.
+// choose returns the parts and groups that are named in list, separated by commas. An empty list
+// chooses everything.
 func choose(list string, all []part) ([]part, error) {
 	type unit struct {
 		name string
@@ -95,8 +97,9 @@ func (part part) measure(p *harness.Program, o options) benchmark.Result {
 	return result
 }
 
-// reasons returns one line for each failed measurement, and one for the problem that ended the group, if it is another one. The
-// other lines of a problem, such as a log, have already been printed.
+// reasons returns one line for each failed measurement, and one for the problem that ended the
+// group, if it is another one. The other lines of a problem, such as a log, have already been
+// printed.
 func reasons(problem string, failures []string) (out []string) {
 	if problem != "" && (len(failures) == 0 || !strings.HasSuffix(problem, failures[0])) {
 		failures = append([]string{problem}, failures...)
@@ -129,7 +132,8 @@ func (part part) report(o options, r benchmark.Result, stdout io.Writer) error {
 	return nil
 }
 
-// redraw updates the section of bench/README.md from the stored results. Without results, the section is empty.
+// redraw updates the section of bench/README.md from the stored results. Without results, the
+// section is empty.
 func (part part) redraw(o options) error {
 	r, err := benchmark.ReadResult(part.file(o))
 	if errors.Is(err, fs.ErrNotExist) {

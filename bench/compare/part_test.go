@@ -72,7 +72,8 @@ func TestNamesOfParts(t *testing.T) {
 	}
 }
 
-// The sections of bench/README.md have the values of the stored results, and nothing was edited in them.
+// The sections of bench/README.md have the values of the stored results, and nothing was edited in
+// them.
 func TestREADMEHasTheResults(t *testing.T) {
 	t.Parallel()
 	for _, p := range parts([]int{1000}) {

@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// plainCommand makes this program a trivial HTTP server, which responds to all requests for plainPath with 16 bytes.
+// plainCommand makes this program a trivial HTTP server, which responds to all requests for
+// plainPath with 16 bytes.
 const (
 	plainCommand = "plain-server"
 	plainPath    = "/16"
@@ -33,8 +34,9 @@ func runPlain(args []string, stderr io.Writer) int {
 	return 1
 }
 
-// plainLoop serves all connections in one thread, with one read and one write for each request, so that the servers behind the
-// proxies take little CPU time from them. It knows only what proxies send: requests with a Content-Length or without a body.
+// plainLoop serves all connections in one thread, with one read and one write for each request, so
+// that the servers behind the proxies take little CPU time from them. It knows only what proxies
+// send: requests with a Content-Length or without a body.
 type plainLoop struct {
 	addr           string
 	poll, listener int
@@ -117,7 +119,8 @@ var (
 	plainNotFound = []byte("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
 )
 
-// serve responds to the complete requests that have arrived, and reports whether the connection stays open.
+// serve responds to the complete requests that have arrived, and reports whether the connection
+// stays open.
 func (c *plainConn) serve() bool {
 	n, err := unix.Read(c.fd, c.in[c.have:])
 	if err == unix.EAGAIN || err == unix.EINTR {
@@ -152,7 +155,8 @@ func (c *plainConn) serve() bool {
 	return err == nil && n == len(c.out)
 }
 
-// readPlain returns the path and the size of the request at the beginning of in. The size is 0 if the request is incomplete.
+// readPlain returns the path and the size of the request at the beginning of in. The size is 0 if
+// the request is incomplete.
 func readPlain(in []byte) (path []byte, size int, err error) {
 	end := bytes.Index(in, []byte("\r\n\r\n"))
 	if end < 0 {

@@ -96,15 +96,16 @@ func lookForProxies() (versions map[string]string, absent []string) {
 	return versions, absent
 }
 
-// noProxy is the name of the load that is sent directly to a server. It shows what the load generator and the machine can do.
+// noProxy is the name of the load that is sent directly to a server. It shows what the load
+// generator and the machine can do.
 const noProxy = "no proxy"
 
 // usualConnections is the number of connections with which everything is measured. With other
 // numbers, only the balancer and HAProxy are, so that the whole part takes less than 15 minutes.
 const usualConnections = 64
 
-// compareProxies measures a workload through all installed proxies. For each number of connections, they are measured one after the
-// other, and each round begins with another one.
+// compareProxies measures a workload through all installed proxies. For each number of connections,
+// they are measured one after the other, and each round begins with another one.
 func compareProxies(b *bench, t harness.T, w workload) {
 	t.Helper()
 	s, servers := w.start(t)
@@ -280,7 +281,8 @@ func proxyTables(r benchmark.Result) string {
 	return out
 }
 
-// targetTable returns the table of targets. Below it are the targets that could not be checked, because the other program was not measured.
+// targetTable returns the table of targets. Below it are the targets that could not be checked,
+// because the other program was not measured.
 func targetTable(r benchmark.Result) string {
 	var limited []benchmark.Promise
 	missing := ""
@@ -311,7 +313,8 @@ func findVerdicts(r benchmark.Result, promises []benchmark.Promise) (out []bench
 	return out
 }
 
-// ratioTable has a line for each workload, and a column for each number of connections. It is empty if nothing was compared.
+// ratioTable has a line for each workload, and a column for each number of connections. It is empty
+// if nothing was compared.
 func ratioTable(r benchmark.Result, rival proxy) string {
 	head := []string{"request", "from"}
 	for _, n := range proxyConnections {
@@ -337,7 +340,8 @@ func ratioTable(r benchmark.Result, rival proxy) string {
 	return benchmark.Table(head, lines)
 }
 
-// figureTable has the medians of all proxies, one below the other for each workload. It is empty if nothing was measured.
+// figureTable has the medians of all proxies, one below the other for each workload. It is empty if
+// nothing was measured.
 func figureTable(r benchmark.Result) string {
 	systems := []string{ours}
 	for _, p := range rivals() {

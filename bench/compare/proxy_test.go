@@ -11,7 +11,8 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// Each target belongs to exactly one ratio. A target for a workload that does not exist would never be checked.
+// Each target belongs to exactly one ratio. A target for a workload that does not exist would never
+// be checked.
 func TestProxyTargets(t *testing.T) {
 	t.Parallel()
 	seen, limited := map[string]bool{}, 0

@@ -63,7 +63,8 @@ func (w workload) proxies() []proxy {
 	return append([]proxy{balancer()}, rivals()...)
 }
 
-// rivals returns the proxies of other projects. Their configurations contain what they cannot find out themselves, such as the leader.
+// rivals returns the proxies of other projects. Their configurations contain what they cannot find
+// out themselves, such as the leader.
 func rivals() []proxy {
 	return []proxy{
 		{

@@ -27,8 +27,8 @@ func readPart() part {
 	}
 }
 
-// measureReads compares the consistency levels with each other and with those of etcd. Both systems run all the time, because an
-// idle one needs little CPU time.
+// measureReads compares the consistency levels with each other and with those of etcd. Both systems
+// run all the time, because an idle one needs little CPU time.
 func measureReads(b *bench, t harness.T) {
 	d := startDengine(t, harness.Options{})
 	e := startEtcd(t)

@@ -13,7 +13,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// rqlited is the program of rqlite. This program cannot contain rqlite, as it contains etcd, so rqlite is measured only if it is installed.
+// rqlited is the program of rqlite. This program cannot contain rqlite, as it contains etcd, so
+// rqlite is measured only if it is installed.
 const rqlited = "rqlited"
 
 // rqlite is a cluster of three nodes with rqlite's default settings.
@@ -45,7 +46,8 @@ func startRqlite(t harness.T, path string) *rqlite {
 		}
 		return r.execute("CREATE TABLE IF NOT EXISTS kv (k TEXT PRIMARY KEY, v TEXT) WITHOUT ROWID")
 	})
-	// The response to a statement that fails also has the status 200. The measurement checks only the status, so check the response here.
+	// The response to a statement that fails also has the status 200. The measurement checks only
+	// the status, so check the response here.
 	if err := r.execute(rqlitePut, benchmark.Keys[0], benchmark.Value); err != nil {
 		t.Fatal(err)
 	}
@@ -150,7 +152,8 @@ const (
 	rqliteAfter  = `"]]`
 )
 
-// appendRqlitePut appends a request that writes a key. JSON does not escape any character of the key and the value.
+// appendRqlitePut appends a request that writes a key. JSON does not escape any character of the
+// key and the value.
 func appendRqlitePut(out []byte, host, key string) []byte {
 	length := len(rqliteBefore) + len(key) + len(`","`) + len(benchmark.Value) + len(rqliteAfter)
 	out = benchmark.AppendHead(append(out, "POST "+rqliteExecute...), host, "\r\nContent-Type: application/json\r\nContent-Length: ")

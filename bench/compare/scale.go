@@ -15,15 +15,17 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// scaleSizes are the default numbers of keys. 10 million keys need 2 GiB of memory, and some minutes to be written.
+// scaleSizes are the default numbers of keys. 10 million keys need 2 GiB of memory, and some
+// minutes to be written.
 const scaleSizes = "1000,1000000"
 
-// oneNodeFrom is the number of keys from which a cluster has only one node, with short values, so that its memory suffices.
+// oneNodeFrom is the number of keys from which a cluster has only one node, with short values, so
+// that its memory suffices.
 const oneNodeFrom = 5_000_000
 
-// Flags of nodes that never take a snapshot, and additional flags of nodes that take a snapshot every few seconds. Only programs
-// built with the tag faults have them. The long disk timeout keeps the leader in place while a write to the disk is slow, so that
-// the figures include such writes.
+// Flags of nodes that never take a snapshot, and additional flags of nodes that take a snapshot
+// every few seconds. Only programs built with the tag faults have them. The long disk timeout keeps
+// the leader in place while a write to the disk is slow, so that the figures include such writes.
 var (
 	noSnapshots   = []string{"--disk-timeout", "30s", "--snapshot-threshold", "1000000000", "--snapshot-bytes", "1024GiB"}
 	manySnapshots = []string{"--snapshot-threshold", "64", "--snapshot-interval", "3s"}
@@ -204,7 +206,8 @@ func (s *scaled) write(done func() bool, limit time.Duration) benchmark.Sample {
 	}.With(use)
 }
 
-// snapshots returns a function that reports whether the leader has completed n snapshots since this call.
+// snapshots returns a function that reports whether the leader has completed n snapshots since this
+// call.
 func (s *scaled) snapshots(n int) func() bool {
 	last, seen := s.snapshot(s.leader), 0
 	return func() bool {
@@ -222,7 +225,8 @@ func (s *scaled) snapshot(p *harness.Process) float64 {
 	return index
 }
 
-// heap returns the size of a node's live objects. Reads of many keys create garbage until the garbage collector has run twice.
+// heap returns the size of a node's live objects. Reads of many keys create garbage until the
+// garbage collector has run twice.
 func (s *scaled) heap(p *harness.Process) float64 {
 	s.T.Helper()
 	const cycles = "go_gc_duration_seconds_count"

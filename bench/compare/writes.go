@@ -39,8 +39,9 @@ func writeKey(system, at string, n int) benchmark.Key {
 
 func storeSystem(store string) string { return "dengine, " + store }
 
-// measureWrites measures all systems one right after the other for each number of writes in flight, because a disk that others use
-// too can be three times as fast at one time as at another. All systems run all the time.
+// measureWrites measures all systems one right after the other for each number of writes in flight,
+// because a disk that others use too can be three times as fast at one time as at another. All
+// systems run all the time.
 func measureWrites(b *bench, t harness.T) {
 	e := startEtcd(t)
 	ways := []way{{e, func(n int) request { return e.write(t, writeKey("etcd", atLeader, n)) }}}
@@ -74,7 +75,8 @@ func storeWays(t harness.T, store string) []way {
 // bestStore is the faster log store, which has the targets.
 const bestStore = "wal"
 
-// Targets by the number of writes in flight: the ratio to etcd, to rqlite, and of writes through the balancer to those at the leader.
+// Targets by the number of writes in flight: the ratio to etcd, to rqlite, and of writes through
+// the balancer to those at the leader.
 var (
 	etcdTargets     = map[int]float64{1: 1.3, 256: 2.8}
 	rqliteTargets   = map[int]float64{256: 6}

@@ -160,7 +160,8 @@ func one(p *harness.Program, s failover.Setup, missing error, soFar []failover.R
 	return row
 }
 
-// judge returns what is wrong with a row: a lost write behind any proxy, and any failed request behind dengine-lb.
+// judge returns what is wrong with a row: a lost write behind any proxy, and any failed request
+// behind dengine-lb.
 func judge(s failover.Setup, r failover.Row) string {
 	if r.Lost > 0 || (!s.Front.Rival() && r.Bad()) {
 		return fmt.Sprintf("%s through %s: failed %d writes and %d reads, lost %d, doubled %d%s",

@@ -28,8 +28,8 @@ type workload struct {
 
 const eventual = "?consistency=eventual"
 
-// workloads returns all kinds of requests. By default, reads are linearizable, and wait for other nodes. Eventual reads do not
-// wait, so that the HTTP servers have a larger part in their time.
+// workloads returns all kinds of requests. By default, reads are linearizable, and wait for other
+// nodes. Eventual reads do not wait, so that the HTTP servers have a larger part in their time.
 func workloads() []workload {
 	return []workload{
 		{name: "GET", inFlight: 1},
@@ -175,7 +175,8 @@ func (f *figures) sample(s stream) {
 	micros := func(cores float64) float64 { return 1e6 * cores / perSecond }
 	balancer := use.Each[len(s.Nodes)]
 	nodes := micros(use.Servers - balancer)
-	// Other programs take time from the load and from the servers. The figure is an estimate for a machine without other programs.
+	// Other programs take time from the load and from the servers. The figure is an estimate for a
+	// machine without other programs.
 	available := 1 - use.Others/float64(runtime.NumCPU()) - use.Stolen/100
 	found = benchmark.Sample{PerSecond: perSecond / available, CPUMicros: nodes}
 	if s.at == atBalancer {
@@ -185,7 +186,8 @@ func (f *figures) sample(s stream) {
 	f.book.Record(f.turn, key(s.build, s.what, s.at), found)
 }
 
-// idle measures how much resident memory the balancer and the nodes need for idle keep-alive connections.
+// idle measures how much resident memory the balancer and the nodes need for idle keep-alive
+// connections.
 func (f *figures) idle(t harness.T, builds []program) {
 	const setting = "GOGC"                           // the environment of this process is that of the programs
 	if err := os.Setenv(setting, "10"); err != nil { // so that there is little garbage in the memory
@@ -201,7 +203,8 @@ func (f *figures) idle(t harness.T, builds []program) {
 	}
 }
 
-// idleAt opens connections to processes. Each connection has some requests, because a server may treat the first ones in another way.
+// idleAt opens connections to processes. Each connection has some requests, because a server may
+// treat the first ones in another way.
 func (f *figures) idleAt(c cluster, at string, servers ...*harness.Process) {
 	const requests, batch, first, most = 5, 100, 500, 3000 // the first connections also cause growth that does not depend on their number
 	var before int

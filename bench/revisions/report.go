@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// A figure may be worse than before by this share, or by as much as the two old builds differ if that is more. Memory
-// depends on when the garbage collector runs.
+// A figure may be worse than before by this share, or by as much as the two old builds differ if
+// that is more. Memory depends on when the garbage collector runs.
 const (
 	allowedTime   = 0.07
 	allowedMemory = 0.25
@@ -35,8 +35,8 @@ func (l line) isWorse() bool {
 	return l.ratio-1 > l.allowed
 }
 
-// lines returns all figures that have been measured. The largest difference between the two old builds applies to all figures:
-// with so many of them, a difference of this size is probably noise.
+// lines returns all figures that have been measured. The largest difference between the two old
+// builds applies to all figures: with so many of them, a difference of this size is probably noise.
 func (f *figures) lines() (out []line) {
 	medians := map[benchmark.Key]benchmark.Sample{}
 	for _, r := range f.book.Rows() {

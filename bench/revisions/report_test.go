@@ -7,7 +7,8 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-// A build is as fast as before if it is slower by no more than 7 %, or by no more than the two old builds differ.
+// A build is as fast as before if it is slower by no more than 7 %, or by no more than the two old
+// builds differ.
 func TestVerdict(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {

@@ -11,9 +11,10 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// upgrade replaces the nodes of the old build by those of the new one, one after the other. One node returns to the old build in
-// between. Each node leads before it is replaced, and is killed while it leads afterwards. Meanwhile, clients write and read through
-// a balancer of each build. All requests must succeed.
+// upgrade replaces the nodes of the old build by those of the new one, one after the other. One
+// node returns to the old build in between. Each node leads before it is replaced, and is killed
+// while it leads afterwards. Meanwhile, clients write and read through a balancer of each build.
+// All requests must succeed.
 func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	builds, err := build(p, base)
 	if err != nil {

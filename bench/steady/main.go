@@ -1,7 +1,9 @@
-// Command steady checks that healthy clusters keep their leaders on an overloaded machine. Endless loops, in a session of their
-// own, compete for CPU time with two clusters: one is idle, and the other executes writes. "make steady" runs it.
+// Command steady checks that healthy clusters keep their leaders on an overloaded machine. Endless
+// loops, in a session of their own, compete for CPU time with two clusters: one is idle, and the
+// other executes writes. "make steady" runs it.
 //
-// The exit code is 1 if a cluster had more than one election, or if an idle leader used too much CPU time.
+// The exit code is 1 if a cluster had more than one election, or if an idle leader used too much
+// CPU time.
 package main
 
 import (
@@ -50,7 +52,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// report prints a table and the causes of the elections. It returns an error if a result is over its limit.
+// report prints a table and the causes of the elections. It returns an error if a result is over
+// its limit.
 func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 	var cells [][]string
 	var causes, bad []string

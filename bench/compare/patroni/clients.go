@@ -14,7 +14,8 @@ import (
 
 const clientsEach = 3
 
-// Errors of clients by their cause. The end of a session is no error: every switchover ends the sessions with the old primary.
+// Errors of clients by their cause. The end of a session is no error: every switchover ends the
+// sessions with the old primary.
 const (
 	refused  = "refused"
 	readOnly = "read-only"
@@ -72,7 +73,8 @@ func (b *balancer) awaitInserts(since time.Time) error {
 	return nil
 }
 
-// disconnect waits until all clients insert again, and ends them. It returns the balancer's part of a table row.
+// disconnect waits until all clients insert again, and ends them. It returns the balancer's part of
+// a table row.
 func (b *balancer) disconnect(t harness.T) []string {
 	t.Helper()
 	since := time.Now().Add(time.Second)
@@ -119,7 +121,8 @@ func (c *client) session(ctx context.Context, addr string) {
 	}
 }
 
-// fail counts an error, unless the clients are ending. cause is the cause unless PostgreSQL names another one.
+// fail counts an error, unless the clients are ending. cause is the cause unless PostgreSQL names
+// another one.
 func (c *client) fail(ctx context.Context, err error, cause string) {
 	if ctx.Err() != nil {
 		return

@@ -1,9 +1,10 @@
-// Command patroni measures how long clients cannot write to PostgreSQL while Patroni switches over from one server to the other, and
-// when the host of the primary dies: through "dengine-lb --tcp", and through HAProxy with the settings that Patroni documents.
-// "make patroni" runs it.
+// Command patroni measures how long clients cannot write to PostgreSQL while Patroni switches over
+// from one server to the other, and when the host of the primary dies: through "dengine-lb --tcp",
+// and through HAProxy with the settings that Patroni documents. "make patroni" runs it.
 //
-// The exit code is 1 if a client of dengine-lb was refused or got a read-only transaction, if its wait during switchovers was not
-// shorter than half of HAProxy's, or if it was longer than HAProxy's when the host died.
+// The exit code is 1 if a client of dengine-lb was refused or got a read-only transaction, if its
+// wait during switchovers was not shorter than half of HAProxy's, or if it was longer than
+// HAProxy's when the host died.
 package main
 
 import (
@@ -36,7 +37,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// compare switches over several times, lets the primary's host die, and prints what the clients of each balancer saw.
+// compare switches over several times, lets the primary's host die, and prints what the clients of
+// each balancer saw.
 func compare(t harness.T, stdout io.Writer, program string, switchovers int) error {
 	s := startServers(t, program)
 	balancers := []*balancer{{name: "dengine-lb", addr: startDengine(t, s)}, {name: "HAProxy", addr: startHAProxy(t, s)}}

@@ -9,8 +9,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// isolate runs this program again in a network namespace with a switch, to which server.start connects the servers. Everything else
-// runs in that namespace, which ends with its last process. In the second run, isolate returns nil.
+// isolate runs this program again in a network namespace with a switch, to which server.start
+// connects the servers. Everything else runs in that namespace, which ends with its last process.
+// In the second run, isolate returns nil.
 func isolate() error {
 	const done = "PATRONI_ISOLATED=1"
 	if os.Getenv("PATRONI_ISOLATED") != "" {
@@ -47,7 +48,8 @@ exec "$@"`
 	t.Cleanup(s.host.Kill) // unshare ignores SIGTERM
 }
 
-// die ends the host as a power failure does: other hosts receive no packet from it any more, not even the end of a connection.
+// die ends the host as a power failure does: other hosts receive no packet from it any more, not
+// even the end of a connection.
 func (s *server) die(t harness.T) {
 	t.Helper()
 	if out, err := exec.Command("ip", "link", "set", s.name, "down").CombinedOutput(); err != nil {

@@ -51,7 +51,8 @@ postgresql:
     rewind: {username: rewinder, password: x}
 `))
 
-// startServers starts etcd and two PostgreSQL servers, of which the first is the primary, and creates the table t.
+// startServers starts etcd and two PostgreSQL servers, of which the first is the primary, and
+// creates the table t.
 func startServers(t harness.T, program string) [2]*server {
 	t.Helper()
 	path, err := exec.LookPath(program)
