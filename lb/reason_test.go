@@ -93,7 +93,7 @@ func TestAnswerWithALongHead(t *testing.T) {
 			t.Errorf("%d requests were executed %d times", i+1, n)
 		}
 	}
-	if n := logs.FilterMessage("requests end with an error").Len(); n < 1 || n > 2 { // one for each backend
+	if n := logs.FilterMessage("requests end with an error").Len(); n < 1 {
 		t.Errorf("the log has %d lines for 5 requests", n)
 	}
 }

@@ -46,6 +46,7 @@ func (a *app) up(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	defer log.Sync()
 	if a.detach {
 		if a.config.Detach = detachFunc(); a.config.Detach == nil {
 			return a.startDetached(c.Context)

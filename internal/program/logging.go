@@ -3,7 +3,10 @@ package program
 import (
 	"fmt"
 	"io"
+	"os"
+	"time"
 
+	"github.com/dengine/dengine/internal/logs"
 	"github.com/dengine/dengine/internal/settings"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -37,7 +40,8 @@ func (c LogConfig) Validate() error {
 	return nil
 }
 
-// NewLogger returns a logger that writes to w.
+// NewLogger returns a logger that writes to w in the background. The program must call its Sync
+// before it ends.
 func NewLogger(c LogConfig, w io.Writer) (*zap.Logger, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
@@ -52,7 +56,18 @@ func NewLogger(c LogConfig, w io.Writer) (*zap.Logger, error) {
 		ec.ConsoleSeparator, ec.NameKey = " ", zapcore.OmitKey
 		encoder = zapcore.NewConsoleEncoder(ec)
 	}
-	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(w)), level)), nil
+	queue := &logs.Queue{To: w}
+	log := zap.New(zapcore.NewCore(encoder, queue, level))
+	queue.Log, _ = logs.Summarise(log)
+	return log, nil
+}
+
+// Fail prints why the program ends, and ends the process. It does so even if stderr is not read, so
+// that a supervisor can start the program again.
+func Fail(name, message string, status int) {
+	time.AfterFunc(logs.ExitTimeout, func() { os.Exit(status) })
+	fmt.Fprintf(os.Stderr, "%s: %s\n", name, message)
+	os.Exit(status)
 }
 
 // PrintWarnings prints the warnings of --check, one in each line.

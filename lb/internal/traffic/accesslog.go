@@ -6,28 +6,33 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/logs"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )
 
 // AccessLog writes one JSON line for each request to a file, which can be replaced at any time.
 type AccessLog struct {
-	log  *zap.Logger
-	file atomic.Pointer[os.File] // nil: the log is off
+	log   *zap.Logger
+	queue logs.Queue              // between log and Write
+	file  atomic.Pointer[os.File] // nil: the log is off
 }
 
-func newAccessLog() *AccessLog {
+// newAccessLog returns a log that is off. problems is told about dropped lines.
+func newAccessLog(problems *zap.Logger) *AccessLog {
 	a := new(AccessLog)
+	a.queue = logs.Queue{To: a, Log: problems.With(zap.String("log", "access-log"))}
 	enc := zapcore.NewJSONEncoder(zapcore.EncoderConfig{
 		TimeKey: "time", EncodeTime: zapcore.RFC3339NanoTimeEncoder, EncodeDuration: zapcore.SecondsDurationEncoder,
 		LineEnding: "\n",
 	})
-	a.log = zap.New(zapcore.NewCore(enc, zapcore.AddSync(a), zapcore.InfoLevel)) // without sync: the log may lose lines if the machine fails
+	a.log = zap.New(zapcore.NewCore(enc, &a.queue, zapcore.InfoLevel))
 	return a
 }
 
 // Use makes f the file of the log, and closes the old one. If f is nil, the log is off.
 func (a *AccessLog) Use(f *os.File) {
+	_ = a.queue.Sync()
 	if old := a.file.Swap(f); old != nil && old != os.Stdout {
 		_ = old.Close()
 	}

@@ -4,7 +4,6 @@ package traffic
 import (
 	"bytes"
 	"net"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -34,13 +33,11 @@ type Traffic struct {
 	Doubts        atomic.Uint64 // writes that were sent and got no response
 	Replays       atomic.Uint64 // further attempts of such writes
 	ReadFailovers atomic.Uint64 // reads that left a backend that could not serve them any more
-
-	complaints complaints
 }
 
 // New returns a Traffic.
 func New(log *zap.Logger) *Traffic {
-	t := &Traffic{log: log, Access: newAccessLog()}
+	t := &Traffic{log: log, Access: newAccessLog(log)}
 	for c := range t.Duration {
 		t.Duration[c] = prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name: "dengine_lb_request_duration_seconds", Help: "Time from the head of a request to the end of its response, including the wait for a backend.",
@@ -130,41 +127,9 @@ func (t *Traffic) Slowest(c policy.Class) (time.Duration, *Record) {
 	return time.Duration(t.longest[c].Swap(0)), t.slow[c].Swap(nil)
 }
 
-const (
-	// complainEvery is the shortest time between two log lines about errors of the same kind.
-	complainEvery = time.Minute
-	// maxComplaints limits how many kinds are remembered.
-	maxComplaints = 256
-)
-
-// complaints limits the log lines about errors that the balancer sends to clients.
-type complaints struct {
-	mu     sync.Mutex
-	logged map[complaint]time.Time
-}
-
-// complaint is a kind of error: its code, and the backend that it concerns, if any.
-type complaint struct{ code, backend string }
-
-// isDue reports whether to log an error of this kind.
-func (c *complaints) isDue(kind complaint, now time.Time) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if last, ok := c.logged[kind]; ok && now.Sub(last) < complainEvery {
-		return false
-	}
-	if c.logged == nil || len(c.logged) >= maxComplaints {
-		c.logged = make(map[complaint]time.Time)
-	}
-	c.logged[kind] = now
-	return true
-}
-
-// Complain logs that a request got the error p from the balancer, once a minute for each kind of error. backend is that of the last
+// Complain logs that a request got the error p from the balancer. backend is that of the last
 // attempt, or "", and err its error.
 func (t *Traffic) Complain(backend string, p *protocol.Problem, err error) {
-	if t.complaints.isDue(complaint{p.Code, backend}, time.Now()) {
-		t.log.Warn("requests end with an error", zap.Int("status", p.Status), zap.String("code", p.Code), zap.String("cause", p.Message),
-			zap.String("backend", backend), zap.NamedError("last_error", err))
-	}
+	t.log.Warn("requests end with an error", zap.Int("status", p.Status), zap.String("code", p.Code), zap.String("cause", p.Message),
+		zap.String("backend", backend), zap.NamedError("last_error", err))
 }

@@ -22,7 +22,6 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 )
 
 // The kinds of connections. The kind is the first byte that the caller sends.
@@ -75,7 +74,6 @@ type Port struct {
 	ln     *connlimit.Listener // limits the connections that are not authenticated yet
 	self   Hello               // without Cluster, To and Nonce
 	secret string              // of this process, for its tickets
-	rarely *zap.Logger         // logs each message at most once a minute
 
 	Handlers atomic.Pointer[Handlers] // nil until raft runs
 	RaftOpen atomic.Bool              // accept and open connections for raft
@@ -157,7 +155,6 @@ func Listen(cfg Config) (*Port, error) {
 		ln:      connlimit.New(ln, connlimit.ForOthers(connlimit.Files()), cfg.Log),
 		self:    Hello{From: self.Name, Member: self.ID, Run: cfg.Run, startHistory: cfg.Starts.history()},
 		streams: make(chan net.Conn),
-		rarely:  cfg.Log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0) })),
 		ctx:     ctx,
 		end:     end,
 		open:    make(map[*inbound]streamsOf),
@@ -296,7 +293,7 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	asked, refused := p.challenge(first[0], h, raw)
 	if certified != nil && !certified.Include(h.From) {
 		refused = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certified, h.From)
-		p.rarely.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(refused))
+		p.Log.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(refused))
 		asked = challenge{Error: refused.Error()}
 	}
 	if err := WriteFrame(c, asked); err != nil || refused != nil {

@@ -18,19 +18,16 @@ type sink struct {
 	failures *zap.Logger // for requests to other members that failed
 }
 
-// NewRaftLogger returns a logger for raft that writes to log. Repeated messages are sampled: in every ten seconds, the first ten with the
-// same text are logged, and then every hundredth. Of the requests to other members that failed, one a minute is logged.
+// NewRaftLogger returns a logger for raft that writes to log. Of the requests to other members that
+// failed, one a minute is logged, because the node itself summarises an outage.
 func NewRaftLogger(log *zap.Logger) hclog.Logger {
 	log = log.Named("raft")
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off}) // the level does not apply to sinks
-	l.RegisterSink(&sink{log: sampled(log, 10*time.Second, 10, 100), failures: sampled(log, time.Minute, 1, 0)})
-	return l
-}
-
-func sampled(log *zap.Logger, tick time.Duration, first, thereafter int) *zap.Logger {
-	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
-		return zapcore.NewSamplerWithOptions(c, tick, first, thereafter)
+	failures := log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
+		return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0)
 	}))
+	l.RegisterSink(&sink{log: log, failures: failures})
+	return l
 }
 
 // Accept writes a message of raft. Messages that raft repeats while members cannot be reached get level debug, because the node

@@ -2,21 +2,10 @@ package transport
 
 import (
 	"io"
-	"time"
 
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 )
-
-const rejectionLogPause = 10 * time.Second
-
-// rarely returns a log that has each message at most once in rejectionLogPause.
-func rarely(log *zap.Logger) *zap.Logger {
-	return log.Named("port").WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
-		return zapcore.NewSamplerWithOptions(c, rejectionLogPause, 1, 0)
-	}))
-}
 
 // accepts reports whether an RPC may be passed to raft. Otherwise, accepts answers it with an error.
 func (t *Transport) accepts(rpc raft.RPC) bool {

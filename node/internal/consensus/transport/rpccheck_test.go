@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/internal/logs"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -95,7 +96,8 @@ func TestMessagesAreChecked(t *testing.T) {
 func TestRejectionIsLoggedOnce(t *testing.T) {
 	t.Parallel()
 	core, lines := observer.New(zap.WarnLevel)
-	tr := &Transport{Config: Config{Self: "a", MemberName: idOnly, Logger: rarely(zap.New(core))}}
+	log, _ := logs.Summarise(zap.New(core))
+	tr := &Transport{Config: Config{Self: "a", MemberName: idOnly, Logger: log}}
 	for range 50 {
 		answer := make(chan raft.RPCResponse, 1)
 		if tr.accepts(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: head("c"), Term: math.MaxUint64}, RespChan: answer}) {
@@ -105,8 +107,8 @@ func TestRejectionIsLoggedOnce(t *testing.T) {
 			t.Error("the sender got no error")
 		}
 	}
-	if lines.Len() == 0 || lines.Len() > 5 { // one in ten seconds, and the machine may be slow
-		t.Fatalf("%d log lines, want about 1", lines.Len())
+	if lines.Len() == 0 || lines.Len() > 5 {
+		t.Fatalf("%d log lines, want a few", lines.Len())
 	}
 	if f := lines.All()[0].ContextMap(); f["from"] != "c" || f["term"] != uint64(0) || f["error"] == nil {
 		t.Errorf("%v", f)

@@ -77,7 +77,7 @@ var (
 
 // New wraps a transport of raft. Close closes both.
 func New(inner *raft.NetworkTransport, cfg Config) *Transport {
-	cfg.Logger = rarely(cfg.Logger)
+	cfg.Logger = cfg.Logger.Named("port")
 	t := &Transport{
 		NetworkTransport: inner, Config: cfg, patience: statePatience,
 		RPCs: make(chan raft.RPC), hints: make(chan CommitHint, 1), Received: make(chan uint64, 1), closed: make(chan struct{}),

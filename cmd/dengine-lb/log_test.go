@@ -1,0 +1,74 @@
+package main
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// startStalled runs the program with stdout and stderr on a full pipe, and returns the pipe's other end.
+func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
+	t.Helper()
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	_ = w.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
+	_, _ = w.Write(make([]byte, 1<<20))
+	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
+	cmd.Env = append(os.Environ(), asProgram+"=1")
+	cmd.Stdout = w
+	cmd.Stderr = w
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	watchdog := time.AfterFunc(deadline, func() { _ = cmd.Process.Kill() })
+	t.Cleanup(func() {
+		watchdog.Stop()
+		_ = cmd.Wait()
+		_ = r.Close()
+	})
+	return cmd, r
+}
+
+// Logs that are not read stop no request, and their lines are written before the program ends.
+func TestStalledLogs(t *testing.T) {
+	t.Parallel()
+	app := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer app.Close()
+	listen := freeAddr(t)
+	cmd, out := startStalled(t, "--listen", listen, "--admin", "127.0.0.1:0", "--access-log", "stdout", "--health-path", "/", app.URL)
+	c := http.Client{Timeout: deadline, Transport: &http.Transport{DisableKeepAlives: true}}
+	served := 0
+	harness.Until(t, "ten responses", func() bool {
+		if resp, err := c.Get("http://" + listen + "/page"); err == nil {
+			_ = resp.Body.Close()
+			served++
+		}
+		return served == 10
+	})
+	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	log, _ := io.ReadAll(out)
+	if text := strings.Trim(string(log), "\x00"); strings.Count(text, `"/page"`) != served || !strings.Contains(text, "draining") {
+		t.Errorf("the log lacks requests or its last lines:\n%s", text)
+	}
+}
+
+func TestFatalErrorEndsTheProgramWithAStalledLog(t *testing.T) {
+	t.Parallel()
+	cmd, _ := startStalled(t, "--nonsense")
+	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != 1 {
+		t.Errorf("the program ends with %v, want exit status 1", err)
+	}
+}
