@@ -72,6 +72,37 @@ func TestStickyCookie(t *testing.T) {
 	}
 }
 
+// Browsers send the sticky cookie wherever they send the cookies of the application.
+func TestStickyCookieScope(t *testing.T) {
+	t.Parallel()
+	cfg := config()
+	cfg.Sticky = lb.StickyCookie
+	cfg.Backends = []lb.Backend{{HTTP: startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
+		if scope := ctx.Request.Header.Peek("Scope"); scope != nil {
+			ctx.Response.Header.Add("Set-Cookie", "session=secure; "+string(scope))
+		}
+	}}, nil)}}
+	p := start(t, cfg)
+	first := do(t, client(t), "GET", p.url("/"), "", "X-Forwarded-Proto", "https").header.Get("Set-Cookie")
+	cookie, scope, _ := strings.Cut(first, "; Path=/; HttpOnly")
+	if scope != "; Secure; SameSite=None" {
+		t.Errorf("with HTTPS, the cookie is %q", first)
+	}
+	stale := strings.Split(cookie, "=")[0] + "=lost; "
+	for theirs, want := range map[string]string{
+		"Secure; SameSite=Strict":                       "",
+		"secure;samesite=none; Max-Age=0":               "; secure;samesite=none",
+		"Secure; Path=/app; SameSite=None; Partitioned": "; Secure; SameSite=None; Partitioned",
+		"Domain=example.org; SameSite=Strict":           "; Domain=example.org",
+	} {
+		r := do(t, client(t), "GET", p.url("/"), "", "Scope", theirs, "Cookie", stale+cookie)
+		got := strings.Join(r.header.Values("Set-Cookie")[1:], "\n")
+		if strings.TrimPrefix(got, cookie+"; Path=/; HttpOnly") != want {
+			t.Errorf("beside a cookie with %q, the balancer sets %q, want the scope %q", theirs, got, want)
+		}
+	}
+}
+
 // A sticky request waits for a connection to its backend, although others have free ones.
 func TestStickyRequestsWait(t *testing.T) {
 	t.Parallel()

@@ -233,7 +233,6 @@ type Changes struct {
 	IsNumbered bool   // Dengine-Sequence is removed, because the number is the balancer's own
 	IsInDoubt  bool   // the outcome is unknown, whatever the backend reports for this attempt
 	ID         []byte // the id of the request
-	Cookie     string // a cookie of the balancer's own; empty: there is none
 }
 
 // Fill makes out the head for the client. fasthttp adds the headers of the client's connection.
@@ -262,8 +261,5 @@ func (r *Response) Fill(out *fasthttp.ResponseHeader, c Changes) {
 	}
 	if c.ID != nil {
 		out.AddBytesV(IDHeader, c.ID)
-	}
-	if c.Cookie != "" {
-		out.Add(fasthttp.HeaderSetCookie, c.Cookie)
 	}
 }

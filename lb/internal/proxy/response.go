@@ -26,8 +26,8 @@ func (x *exchange) deliver() (isStreamed bool) {
 		IsNumbered: x.number.identity.IsSet(),
 		IsInDoubt:  x.number.isInDoubt,
 		ID:         x.mem.request.ID,
-		Cookie:     x.newCookie(),
 	})
+	x.setCookie(&x.client.Response.Header)
 	switch {
 	case x.last.conn == nil:
 		x.record.Bytes = int64(len(x.last.body))

@@ -1,15 +1,19 @@
 package routing
 
-import "github.com/cespare/xxhash/v2"
+import (
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+)
 
 // Hash returns a hash of the backend's name and a key. All balancers return the same value, also after a restart.
 func (be *Backend) Hash(key string) uint64 { return xxhash.Sum64String(be.Name() + " " + key) }
 
-// Labelled returns the backend whose Hash without a key is label. It returns nil if there is none, if the backend cannot serve reads,
+// Labelled returns the backend whose Hash without a key is one of labels. It returns nil if there is none, if the backend cannot serve reads,
 // or if the request has tried it.
-func (v *View) Labelled(label uint64, tried []*Backend) *Backend {
+func (v *View) Labelled(labels []uint64, tried []*Backend) *Backend {
 	for _, n := range v.Nodes {
-		if n.Backend.Hash("") == label && v.canServe(n) && n.Backend.rank(tried) < rankHung {
+		if slices.Contains(labels, n.Backend.Hash("")) && v.canServe(n) && n.Backend.rank(tried) < rankHung {
 			return n.Backend
 		}
 	}
