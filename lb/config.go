@@ -107,6 +107,7 @@ type Config struct {
 	Hosts []string
 	// Certs is the directory with the balancer's certificates, as "dengine-node certs" writes them. Empty: no TLS. The CAs in its
 	// file ca.crt are also valid for backends with TLS, beside the system's CAs. If TLS is "off", no other file is needed.
+	// For HTTPS in front of backends without dengine's certificates, public.crt and public.key are enough.
 	Certs string
 	// TLS is "on", "off", or "both", which also accepts plain connections of clients. Empty: on if there are Certs. The setting has no
 	// effect on backends whose address begins with https://.
@@ -188,9 +189,12 @@ func (c *Config) settings() *proxy.Settings {
 // routingConfig returns the settings that concern backends.
 func (b *Balancer) routingConfig(c *Config) routing.Config {
 	out := routing.Config{
-		Discover: c.tuning.Discover, Checks: c.Checks, Nodes: b.security.Certs, Servers: b.security.Servers, TLSOnly: b.security.TLS == certs.On,
+		Discover: c.tuning.Discover, Checks: c.Checks, Servers: b.security.Servers, TLSOnly: b.security.TLS == certs.On,
 		Tokens: b.security.Tokens, Muxes: c.tuning.MuxFrom > 0,
 		Conns: pool.Limits{Open: c.BackendConns, Idle: c.tuning.BackendIdleConns, IdleFor: c.tuning.BackendIdleTimeout, BufferSize: c.Limits.HeaderBytes},
+	}
+	if b.security.Certs.Authorities() != nil { // otherwise, the certificate is only for clients
+		out.Nodes = b.security.Certs
 	}
 	for _, be := range c.Backends {
 		out.Backends = append(out.Backends, routing.Address{ID: be.ID, HTTP: be.HTTP, Health: c.healthOf(be)})

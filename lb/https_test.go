@@ -3,6 +3,7 @@ package lb_test
 import (
 	"crypto/tls"
 	"net"
+	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
@@ -124,6 +125,62 @@ func TestBackendsWithTLS(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A balancer with only a certificate for its clients serves HTTPS on both ports, also in front of nodes without TLS.
+func TestOnlyAPublicCertificate(t *testing.T) {
+	t.Parallel()
+	dir, _ := certify(t)
+	n := startNode(t, "n1")
+	n.lead(1)
+	cfg := config(n)
+	cfg.Certs = t.TempDir()
+	for _, ending := range []string{".crt", ".key"} {
+		if err := os.Rename(filepath.Join(dir, "n2", "node"+ending), filepath.Join(cfg.Certs, "public"+ending)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	p := start(t, cfg)
+	ca, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := client(t)
+	c.Transport.(*http.Transport).TLSClientConfig = ca.HostClient("localhost")
+	for _, addr := range []string{p.Addr() + "/kv/a", p.AdminAddr() + "/livez"} {
+		if r := do(t, c, "GET", "https://"+addr, ""); r.status != 200 {
+			t.Errorf("%s: %+v", addr, r)
+		}
+	}
+}
+
+// The name of the site is sent in the handshake, and a certificate may have it in place of the backend's address.
+func TestNameOfTheSite(t *testing.T) {
+	t.Parallel()
+	dir, of := certify(t)
+	plain := startServer(t, &fasthttp.Server{Handler: func(*fasthttp.RequestCtx) {}}, nil)
+	for _, c := range []struct{ host, site, problem string }{
+		{"127.0.0.2", "localhost", ""},
+		{"127.0.0.1", "shop.example.org", ""},
+		{"127.0.0.2", "shop.example.org", "not shop.example.org"},
+	} {
+		server := of("n1")
+		byName := &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			if hello.ServerName != c.site {
+				t.Errorf("the balancer asks for %q, want %s", hello.ServerName, c.site)
+			}
+			return server.GetConfigForClient(hello)
+		}}
+		cfg := config()
+		cfg.Certs, cfg.TLS, cfg.Checks.Host = dir, "off", c.site+":8443"
+		cfg.Backends = []lb.Backend{{HTTP: "https://" + behindTLS(t, byName, c.host, plain)}}
+		p := start(t, cfg)
+		if c.problem != "" {
+			eventually(t, c.problem, func() bool { return strings.Contains(p.Status().Backends[0].Reason, c.problem) })
+		} else if r := do(t, client(t), "GET", p.url("/"), ""); r.status != 200 {
+			t.Errorf("%+v: %+v", c, r)
+		}
 	}
 }
 

@@ -39,7 +39,7 @@ func (o *options) list() []settings.Setting {
 	return slices.Concat([]settings.Setting{
 		{Name: "listen", Usage: "address for clients", Value: settings.Address(&c.Listen)},
 		{Name: "admin", Usage: "address for operators, with a live page, /status, /metrics, /livez, /readyz and POST /drain", Value: settings.Address(&c.Admin)},
-		{Name: "certs", Usage: "directory with the balancer's certificates, as \"dengine-node certs\" writes them; empty: connections are not encrypted", Value: settings.String(&c.Certs)},
+		{Name: "certs", Usage: "directory with the balancer's certificates, as \"dengine-node certs\" writes them, or with only public.crt and public.key for HTTPS; empty: connections are not encrypted", Value: settings.String(&c.Certs)},
 		{Name: "tokens", Usage: "file with tokens, as \"dengine-node token\" prints its lines; then /drain needs the right admin; without certs, the nodes open sessions only for a balancer with their tokens file", Value: settings.String(&c.Tokens)},
 		{Name: "tls", Usage: "on: clients must use HTTPS; both: clients can use HTTP, too; off: no TLS; by default, on if certs is set", Value: settings.String(&c.TLS)},
 		{Name: "insecure", Usage: "do not warn that other hosts can use the ports without encryption or a token, for example behind a firewall", Value: settings.Bool(&c.Insecure)},
@@ -51,7 +51,7 @@ func (o *options) list() []settings.Setting {
 		{Name: "replica-path", Usage: "path that backends answer with a 2xx status if they only take reads; empty: there are none", Value: settings.String(&h.ReplicaPath)},
 		{Name: "health-path", Usage: "the service has no leader, and healthy backends answer this path with a 2xx or 3xx status; by default, they only have to accept connections", Value: settings.String(&h.HealthPath)},
 		{Name: "health-port", Usage: "health port of all backends that are given without health=, with TLS if their addresses begin with https://; 0: the port for requests", Value: settings.Int(&c.HealthPort)},
-		{Name: "health-host", Usage: "Host header of health checks; empty: the address of the backend", Value: settings.String(&h.Host)},
+		{Name: "health-host", Usage: "name of the site: the Host header of health checks, and the name that https:// backends are asked for and may have in their certificates; empty: the address of the backend", Value: settings.String(&h.Host)},
 		{Name: "health-interval", Usage: "pause between two health checks of a backend", Value: settings.Duration(&h.Interval)},
 		{Name: "health-timeout", Usage: "time limit for a health check", Value: settings.Duration(&h.Timeout)},
 		{Name: "read-path", Usage: `other requests that are reads, as "METHOD /path"; repeat the flag for each; POST /kv/get of dengine nodes is always a read`, Value: settings.Strings(&c.ReadPaths)},

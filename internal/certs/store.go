@@ -30,6 +30,10 @@ type Store struct {
 	now  func() time.Time
 	log  *zap.Logger
 
+	// A balancer with public.crt may start without its own pair, and then also without ca.crt.
+	// Files that disappear later are errors.
+	isPublicOnly, startedWithoutCA bool
+
 	current     atomic.Pointer[loaded]
 	connections sync.Map // has a key weak.Pointer[connection] for each peer with a certificate
 	warnOfMode  sync.Once
@@ -58,7 +62,8 @@ type pair struct {
 // Open reads the certificates in dir: ca.crt for every kind of program, node.crt and node.key for
 // a node, and lb.crt, lb.key and the optional public.crt and public.key for a balancer. A program's
 // own pair can also have the names tls.crt and tls.key. A command, whose kind is Other, needs only
-// ca.crt. now is the clock for all decisions about validity.
+// ca.crt, and a balancer without nodes only public.crt and public.key.
+// now is the clock for all decisions about validity.
 //
 // Open accepts certificates that have expired or are not valid yet, so that the program runs when
 // better ones arrive. Reload returns an error for them.
@@ -69,6 +74,8 @@ func Open(dir string, kind Kind, now func() time.Time, log *zap.Logger) (*Store,
 // OpenAs is like Open for a program whose certificate must be valid for this name.
 func OpenAs(dir string, kind Kind, name string, now func() time.Time, log *zap.Logger) (*Store, error) {
 	s := &Store{dir: dir, kind: kind, name: name, now: now, log: log.Named("certs")}
+	s.isPublicOnly = kind == Balancer && s.has("public.crt") && !s.has("lb.crt") && !s.has("tls.crt")
+	s.startedWithoutCA = s.isPublicOnly && !s.has("ca.crt")
 	cas, own, ownErr := s.loadOwn()
 	public, publicErr := s.loadPublic()
 	for _, err := range []error{ownErr, publicErr} {
@@ -122,7 +129,7 @@ func notValidNow(file string, c *x509.Certificate) error {
 
 // loadOwn reads ca.crt and the program's own pair, which only work together.
 func (s *Store) loadOwn() (cas *authorities, own pair, err error) {
-	if cas, err = s.loadAuthorities(); err != nil || s.kind == Other {
+	if cas, err = s.loadAuthorities(); err != nil || s.kind == Other || s.isPublicOnly {
 		return cas, own, err
 	}
 	name := string(s.kind)
@@ -159,6 +166,9 @@ func (s *Store) loadOwn() (cas *authorities, own pair, err error) {
 
 // loadAuthorities reads ca.crt.
 func (s *Store) loadAuthorities() (*authorities, error) {
+	if s.startedWithoutCA && !s.has("ca.crt") {
+		return &authorities{roots: x509.NewCertPool()}, nil
+	}
 	text, err := s.read("ca.crt")
 	if err != nil {
 		return nil, err
@@ -177,7 +187,8 @@ func (s *Store) loadAuthorities() (*authorities, error) {
 
 // loadPublic reads the pair for the clients of a balancer. The pair is empty if there is none.
 func (s *Store) loadPublic() (pair, error) {
-	if s.kind != Balancer || !s.has("public.crt") {
+	hasPublic := s.kind == Balancer && s.has("public.crt")
+	if !hasPublic && !s.isPublicOnly {
 		return pair{}, nil
 	}
 	p, chain, err := s.loadPair("public")
@@ -218,7 +229,7 @@ func (s *Store) read(name string) ([]byte, error) {
 	path := s.path(name)
 	info, err := os.Stat(path)
 	if err != nil {
-		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts", err)
+		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts; a balancer without nodes needs only public.crt and public.key", err)
 	}
 	if mode := info.Mode().Perm(); filepath.Ext(path) == ".key" && mode&^0o640 != 0 {
 		if !isReadOnly(path) {

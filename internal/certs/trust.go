@@ -33,6 +33,9 @@ func (s *Store) Server() *tls.Config {
 	}
 	return &tls.Config{Time: s.now, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		l := s.current.Load()
+		if s.isPublicOnly {
+			return s.server(l.public), nil
+		}
 		c := s.server(l.own)
 		c.ClientAuth = tls.VerifyClientCertIfGiven
 		c.ClientCAs = l.cas.roots
@@ -86,14 +89,20 @@ func (s *Store) Client(kind Kind, name string) *tls.Config {
 
 // HostClient returns the configuration for connections to any server with this host name or IP
 // address. Its certificate must be from a CA in ca.crt or from one of the system's CAs. If s is nil,
-// only the system's CAs count.
-func (s *Store) HostClient(host string) *tls.Config {
+// only the system's CAs count. The server is asked for host (SNI), but its certificate may be for
+// one of the aliases instead.
+func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 	if s == nil {
 		s = &Store{now: time.Now}
 		s.current.Store(&loaded{cas: new(authorities)})
 	}
 	c := s.client(func(chain []*x509.Certificate, opts x509.VerifyOptions) error {
 		opts.DNSName = host
+		for _, alias := range aliases {
+			if chain[0].VerifyHostname(alias) == nil {
+				opts.DNSName = alias
+			}
+		}
 		_, err := verify(chain, opts)
 		if err == nil {
 			return nil
