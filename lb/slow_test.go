@@ -7,10 +7,12 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/lb"
+	"github.com/valyala/fasthttp"
 )
 
 // A client that sends pipelined requests and then reads slowly gets all responses completely.
@@ -164,6 +166,36 @@ func TestBackendClosesItsConnection(t *testing.T) {
 			if a := readAnswer(t, r, http.MethodGet); a.body != "ok" || a.header.Get("Connection") != "" {
 				t.Fatalf("%s: %+v", path, a)
 			}
+		}
+	}
+}
+
+// A backend that fails at once is the least busy one, but gets no more than its turns.
+func TestBackendThatFailsFast(t *testing.T) {
+	t.Parallel()
+	for _, status := range []int{502, 429, 404} {
+		var busy atomic.Int64
+		release := make(chan struct{})
+		slow := startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
+			if string(ctx.Path()) == "/page" {
+				busy.Add(1)
+				<-release
+			}
+		}}, nil)
+		broken := startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) { ctx.SetStatusCode(status) }}, nil)
+		cfg := config()
+		cfg.Backends = []lb.Backend{{HTTP: slow}, {HTTP: broken}}
+		p := start(t, cfg)
+		p.settled(t, 2, "")
+		c := client(t)
+		for range 40 {
+			before := busy.Load()
+			response := async(c, "GET", p.url("/page"), "")
+			eventually(t, "a backend to get the request", func() bool { return len(response) > 0 || busy.Load() > before })
+		}
+		close(release)
+		if n := busy.Load(); n < 15 {
+			t.Errorf("beside a backend that answers %d, the working one gets %d of 40 requests, want about half", status, n)
 		}
 	}
 }

@@ -284,6 +284,62 @@ func TestTCPEnds(t *testing.T) {
 	}
 }
 
+// After a server has closed its sending half, it still receives what the client sends.
+func TestTCPServerClosesItsHalf(t *testing.T) {
+	t.Parallel()
+	received := make(chan string, 1)
+	a := newDatabase(t, "a", 200, 503)
+	a.addr = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+		_, _ = io.WriteString(c, "go\n")
+		_ = c.(*net.TCPConn).CloseWrite()
+		all, _ := io.ReadAll(r)
+		received <- string(all)
+	})
+	p := startTCP(t, nil, a)
+	s := connect(t, p.Addr())
+	if s.ask() != "go" || !s.ended() {
+		t.Fatal("the client does not get the greeting and its end")
+	}
+	seen := a.checks.Load()
+	eventually(t, "the checks of two seconds", func() bool { return a.checks.Load() >= seen+40 })
+	write(t, s, "late")
+	_ = s.Close()
+	if got := <-received; got != "?\nlate" {
+		t.Errorf("the server receives %q", got)
+	}
+}
+
+// A client that has sent its request and closed its sending half waits for a primary like any other.
+func TestTCPClientClosesItsHalf(t *testing.T) {
+	t.Parallel()
+	a := newDatabase(t, "a", 503, 200)
+	p := startTCP(t, nil, a)
+	s := connect(t, p.Addr())
+	write(t, s, "?\n")
+	_ = s.Conn.(*net.TCPConn).CloseWrite()
+	eventually(t, "the connection to wait", func() bool { return p.Status().Held.Total == 1 })
+	a.become(200, 503)
+	if got, err := io.ReadAll(s); string(got) != "a\n" {
+		t.Errorf("the client receives %q: %v", got, err)
+	}
+}
+
+// A replica that ends each connection at once has the fewest, but does not get all new ones.
+func TestTCPReplicaThatFailsFast(t *testing.T) {
+	t.Parallel()
+	a, b := newDatabase(t, "a", 503, 200), newDatabase(t, "b", 503, 200)
+	b.addr = rawBackend(t, func(c net.Conn, _ *bufio.Reader) { _, _ = io.WriteString(c, "too many clients\n") })
+	var replicas string
+	p := startTCP(t, func(cfg *lb.Config) { replicas = cfg.ListenReplicas }, a, b)
+	p.settled(t, 2, "")
+	for range 60 {
+		connect(t, replicas).ask()
+	}
+	if n := a.sessions.Load(); n < 20 {
+		t.Errorf("the working replica gets %d of 60 connections, want about half", n)
+	}
+}
+
 // The first message of a PostgreSQL client moves to another server if there is no response. Other bytes are sent once, because they
 // may have had an effect.
 func TestTCPFirstMessage(t *testing.T) {

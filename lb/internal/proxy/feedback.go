@@ -21,6 +21,9 @@ func (x *exchange) reportAttempt(a *policy.Attempt) {
 	registry := x.proxy.Registry
 	be := x.last.backend
 	err := x.last.err
+	if x.api == policy.APINone {
+		be.Outlier.NoteResult(a.End != policy.Answered || a.Status >= fasthttp.StatusBadRequest)
+	}
 	switch a.End {
 	case policy.Unreachable:
 		switch {

@@ -107,6 +107,26 @@ type outlier struct {
 	Answers atomic.Uint64 // responses of the backend since the balancer started
 	hangs   atomic.Bool   // reads avoid the backend
 	probed  atomic.Int64  // Unix time in nanoseconds when the present probe was sent; 0: there is none
+	// failures is the moving average of the share of requests that fail; allFail means all of them.
+	failures atomic.Int32
+}
+
+const allFail = 1 << 10
+
+// NoteResult counts a request or a TCP connection for the share of failures. About the last 16
+// count. Concurrent calls may lose one, which does not matter for an average.
+func (o *outlier) NoteResult(hasFailed bool) {
+	share := o.failures.Load()
+	if hasFailed {
+		share += allFail / 16
+	}
+	o.failures.Store(share * 15 / 16)
+}
+
+// FailsMoreThan reports whether clearly more requests fail at this backend than at the other one.
+// Errors are often fast, so such a backend must not be preferred for being less busy.
+func (be *Backend) FailsMoreThan(other *Backend) bool {
+	return be.Outlier.failures.Load() > other.Outlier.failures.Load()+allFail/5
 }
 
 // Answered counts a response of the backend, which therefore does not hang.

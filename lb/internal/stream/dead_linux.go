@@ -11,16 +11,21 @@ const deadRetransmits = 5
 
 // isDead reports whether the host at one end acknowledges no data. TCP_USER_TIMEOUT would also end the connection to a host that
 // is alive, but whose program reads nothing for a while, for example during a large import.
+//
+// A backend that has closed its whole connection looks like one that has closed its sending half,
+// until it resets the connection in response to a keepalive probe.
 func (l *link) isDead() bool {
-	return max(retransmits(l.client), retransmits(l.server)) >= deadRetransmits
+	server := tcpInfo(l.server)
+	isReset := l.isReleased && server.State == unix.BPF_TCP_CLOSE
+	return isReset || max(tcpInfo(l.client).Retransmits, server.Retransmits) >= deadRetransmits
 }
 
-// retransmits returns how often the oldest data were sent again; 0 if the connection is closed.
-func retransmits(c *net.TCPConn) (n uint8) {
+// tcpInfo returns the kernel's state of a connection; the zero value if it is closed.
+func tcpInfo(c *net.TCPConn) *unix.TCPInfo {
+	info := new(unix.TCPInfo)
 	raw, _ := c.SyscallConn() // fails only for a nil connection
 	_ = raw.Control(func(fd uintptr) {
-		i, _ := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) // descriptors are small
-		n = i.Retransmits
+		info, _ = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) // descriptors are small
 	})
-	return n
+	return info
 }

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/sock"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"golang.org/x/sys/unix"
 )
@@ -23,6 +24,8 @@ type link struct {
 	began          time.Time
 	greeted        atomic.Bool // greet has succeeded
 	answered       atomic.Bool // the last data came from the backend
+
+	isReleased bool // the backend sends nothing more; the Server's lock protects the field
 
 	once     sync.Once
 	reason   string // the first reason for the end
@@ -53,21 +56,29 @@ func (l *link) end(why string) {
 	}
 }
 
-// remove removes a link whose connection to the backend has ended. If it was the last old one, the backend may be shutting down. New
-// connections then wait until a health check has probably shown that. They wait longer if the backend closed one of the connections, since
-// not every health port reports a shutdown. Clients may have closed the others after an error message; otherwise, the last message of a
-// client says that it leaves.
+// remove forgets a link that has ended.
 func (s *Server) remove(l *link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.links[l]()
 	delete(s.links, l)
+}
+
+// release frees the place of a link at its backend, which sends nothing more. If it was the last old one, the backend may be shutting down. New
+// connections then wait until a health check has probably shown that. They wait longer if the backend closed one of the connections, since
+// not every health port reports a shutdown. Clients may have closed the others after an error message; otherwise, the last message of a
+// client says that it leaves.
+func (s *Server) release(l *link) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	l.isReleased = true
 	l.backend.Streams.Add(-1)
+	l.backend.Outlier.NoteResult(l.reason == ByBackend && !l.isOld())
 	if !l.isOld() || l.reason != ByBackend && (l.toReplica || !l.lastWord) {
 		return
 	}
 	for o := range s.links {
-		if o.backend == l.backend && o.isOld() {
+		if o.backend == l.backend && o.isOld() && !o.isReleased {
 			return
 		}
 	}
@@ -84,7 +95,7 @@ func (s *Server) remove(l *link) {
 // which has no effect without a response. If the client begins in another way, greet returns at once. If the backend has just closed
 // an old connection, greet waits a moment before that: a process that crashes closes its connections first, and its port last.
 func (l *link) greet() error {
-	var first [1 << 10]byte
+	var first [startupBytes]byte
 	sent := 0
 	var client sync.WaitGroup
 	client.Go(func() {
@@ -112,10 +123,24 @@ func (l *link) greet() error {
 	return err
 }
 
+// startupBytes is the length of the longest message that isStartup gets.
+const startupBytes = 1 << 10
+
 // isStartup reports whether p is the first message of a PostgreSQL client: its length, and version 3.x of the protocol or a request
 // for encryption. A request to cancel a query (0x04d2162e) is none, because it gets no response.
 func isStartup(p []byte) bool {
 	return len(p) >= 8 && int(binary.BigEndian.Uint32(p)) == len(p) && (p[4] == 0 && p[5] == 3 || p[4] == 4 && p[5] == 0xd2 && p[7] != 0x2e)
+}
+
+// hasLeft reports whether a client that waits for a backend needs none any more. A client that has
+// sent data and closed its sending half may still wait for the response.
+func hasLeft(client *net.TCPConn) bool {
+	if !sock.IsClosed(client) {
+		return false
+	}
+	first := make([]byte, startupBytes)
+	n, _ := peek(client, first)
+	return n == 0 || isStartup(first[:n])
 }
 
 // peek waits for data, and returns it without removing it from the connection.
@@ -136,10 +161,10 @@ func (s *Server) join(l *link) string {
 	var requests sync.WaitGroup
 	requests.Go(func() { l.forward(l.server, l.client, ByClient) })
 	l.forward(l.client, l.server, ByBackend)
-	s.remove(l)
-	defer time.AfterFunc(time.Second, func() { l.end(ByBackend) }).Stop() // the client may need a moment to close its connection
+	s.release(l)
 	requests.Wait()
 	l.end(ByBackend)
+	s.remove(l)
 	return l.reason
 }
 

@@ -15,7 +15,6 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/sock"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -169,6 +168,7 @@ func (s *Server) connect(client *net.TCPConn, toReplica bool) (l *link, why stri
 					return l, ""
 				}
 				l.end(ByBackend)
+				s.release(l)
 				s.remove(l)
 			}
 			be.Errors.Add(1)
@@ -195,7 +195,7 @@ func (s *Server) connect(client *net.TCPConn, toReplica bool) (l *link, why stri
 		case <-s.ctx.Done():
 			return nil, Shutdown
 		}
-		if sock.IsClosed(client) {
+		if hasLeft(client) {
 			return nil, ByClient
 		}
 	}
@@ -211,7 +211,7 @@ func (s *Server) reserve(v *routing.View, toReplica bool, client string) (best *
 		if set.ByAddress {
 			return a.Hash(client) > b.Hash(client)
 		}
-		return a.Streams.Load() < b.Streams.Load()
+		return a.Streams.Load() < b.Streams.Load() && !a.FailsMoreThan(b)
 	}
 	if toReplica {
 		turn := int(s.registry.Turn.Add(1) % routing.MaxBackends) // picks one of several replicas with equally few connections
