@@ -75,12 +75,12 @@ func startRaft(n *Node, founders membership.Configuration) error {
 // openToPeers accepts Raft connections and requests from the other members.
 func (c *core) openToPeers() {
 	questions := c.roster.Handlers()
-	questions[election.AskSupport.Asks] = election.AskSupport.HandledBy(c.elections.Opinion)
-	questions[election.AskStops.Asks] = election.AskStops.HandledBy(c.elections.Stops)
-	questions[election.AskConnected.Asks] = election.AskConnected.HandledBy(c.elections.Connected)
+	questions[election.AskSupport.Asks] = election.AskSupport.HandledBy(c.elections.HandleSupport)
+	questions[election.AskStops.Asks] = election.AskStops.HandledBy(c.elections.HandleStops)
+	questions[election.AskConnected.Asks] = election.AskConnected.HandledBy(c.elections.HandleConnected)
 	c.port.Handlers.Store(&peer.Handlers{
 		Questions: questions,
-		Probes:    map[byte]func(string) peer.Answer{peer.StreamTerm: c.reads.AnswerTerm, peer.StreamIndex: c.reads.AnswerIndex},
+		Probes:    map[byte]func(string) peer.Answer{peer.StreamTerm: c.reads.HandleTermProbe, peer.StreamIndex: c.reads.HandleIndexProbe},
 		Forward:   c.forwarder.Serve,
 		Ended:     c.elections.Wake,
 	})
@@ -137,7 +137,7 @@ func (c *core) assemble(cfg *raft.Config, founders membership.Configuration) err
 	if err != nil {
 		return errors.Join(err, trans.Close())
 	}
-	trans.Raft.Store(c.Raft)
+	trans.SetRaft(c.Raft)
 	c.store.SetRaft(c.Raft)
 	c.newParts()
 	// raft calls this function on its own goroutine at every change of its state or leader, so the function must return
@@ -190,11 +190,12 @@ func (c *core) newParts() {
 	})
 	c.reads = readindex.New(readindex.Config{
 		Replica: c.Replica, Transport: c.trans, Port: c.port, Tasks: &c.tasks, Ctx: c.ctx,
-		Timeout: c.cfg.ReadTimeout, Patience: c.cfg.HeartbeatTimeout, CommitTimeout: c.cfg.CommitTimeout,
-		CaughtUp: c.refreshRole,
+		Timeout: c.cfg.ReadTimeout, ProbeTimeout: c.cfg.HeartbeatTimeout, CommitTimeout: c.cfg.CommitTimeout,
+		Contact: c.contact, CaughtUp: c.refreshRole,
 	})
 	c.elections = election.New(election.Config{
 		Replica: c.Replica, Timeouts: times, Transport: c.trans, Port: c.port, Tasks: &c.tasks, Closing: c.closing.Load, Log: c.log,
+		Contact: c.contact, CheckDisk: (*silence)(c).Check,
 	})
 	c.roster = roster.New(roster.Config{
 		Replica: c.Replica, Timeouts: times, Joiner: c.joiner, Port: c.port, Contact: c.contact, Elections: c.elections, Proposer: c.proposer,

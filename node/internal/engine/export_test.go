@@ -36,7 +36,7 @@ func (n *Node) HoldSnapshot() (release func()) {
 // CrashCounts returns how often the node has suspected its leader, and how many elections it has called because of that.
 func (n *Node) CrashCounts() (suspicions, elections int) {
 	e := n.core.Load().elections
-	return int(e.Suspicions.Load()), int(e.Called.Load())
+	return int(e.Suspicions.Load()), int(e.CrashElections.Load())
 }
 
 // IsWatching reports whether the node is connected to its leader for crash detection.
@@ -55,7 +55,7 @@ func (n *Node) CallElection(leader string, term uint64) bool {
 
 // Opinion asks the node to support an election of another node, whose log is longer than all others.
 func (n *Node) Opinion(from string) (supports, promised bool, refused string) {
-	o, err := n.core.Load().elections.Opinion(membership.Self{ID: string(n.idOf(from)), Name: from}, election.Call{Rank: election.Rank{Term: 1 << 60}, Promise: true})
+	o, err := n.core.Load().elections.HandleSupport(membership.Self{ID: string(n.idOf(from)), Name: from}, election.SupportRequest{Rank: election.Rank{Term: 1 << 60}, Promise: true})
 	if err != nil {
 		return false, false, err.Error()
 	}
@@ -82,7 +82,12 @@ func (n *Node) Follow(leader *Node, term uint64) {
 
 // HoldTurn prevents changes of raft's state until release is called.
 func (n *Node) HoldTurn() (release func()) {
-	return harness.Hold(func(wait func() error) { n.core.Load().trans.BetweenCalls(func() { _ = wait() }) })
+	return harness.Hold(func(wait func() error) {
+		n.core.Load().trans.CallElection(0, func() bool {
+			_ = wait()
+			return false
+		})
+	})
 }
 
 // HoldApply prevents the node from applying entries until release is called.
@@ -95,7 +100,7 @@ func (n *Node) HoldApply() (release func()) {
 
 // CheckUnreachable returns an error if the last append reached this member.
 func (n *Node) CheckUnreachable(id string) error {
-	if c := n.core.Load(); !c.trans.Unreachable(n.idOf(id)) {
+	if c := n.core.Load(); !c.trans.IsUnreachable(n.idOf(id)) {
 		return fmt.Errorf("%s was reached", id)
 	}
 	return nil

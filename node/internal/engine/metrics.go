@@ -56,7 +56,7 @@ func (n *Node) Collect(out chan<- prometheus.Metric) {
 		id := raft.ServerID(m.Member)
 		heard := n.contact.LastAck(id, s.Term)
 		if heard.IsZero() {
-			heard = c.elections.Won()
+			heard = c.elections.ElectedAt()
 		}
 		emit(gauge, "peer_last_contact_seconds", "On the leader: age of the last message that this member has acknowledged, or time since the election.", time.Since(heard).Seconds(), "peer", m.ID)
 		if index, _ := n.contact.Matched(id, s.Term); index > 0 {
@@ -67,12 +67,12 @@ func (n *Node) Collect(out chan<- prometheus.Metric) {
 	c.proposer.CommitDuration.Collect(out)
 	c.FSM.ApplyDuration.Collect(out)
 	emit(gauge, "snapshot_seconds", "Time that it took to write the newest snapshot, or to receive it from the leader; 0 if that was before the start.", c.store.Snapshots.Took().Seconds())
-	emit(gauge, "timers_late_seconds", "Longest delay of a timer in the last minute. Long delays mean that the process was stopped or not scheduled.", c.elections.Late().Seconds())
+	emit(gauge, "timers_late_seconds", "Longest delay of a timer in the last minute. Long delays mean that the process was stopped or not scheduled.", c.elections.TimerDelay().Seconds())
 	emit(gauge, "watching", "1 while this node is connected to its leader for crash detection.", boolean(c.elections.Watching.Load()))
 	emit(counter, "reads_leased_total", "Reads that this node served under its lease as leader.", float64(c.reads.Leased.Load()))
 	emit(counter, "read_rounds_total", "Rounds in which this leader asked the voters whether it still leads. Reads that arrive together share a round.", float64(c.reads.Rounds.Load()))
 	emit(counter, "suspicions_total", "Times that this node suspected that its leader had crashed.", float64(c.elections.Suspicions.Load()))
-	emit(counter, "crash_elections_total", "Elections that this node called because its leader had crashed.", float64(c.elections.Called.Load()))
+	emit(counter, "crash_elections_total", "Elections that this node called because its leader had crashed.", float64(c.elections.CrashElections.Load()))
 }
 
 func boolean(b bool) float64 {

@@ -104,7 +104,7 @@ func (n *Node) Status() Status {
 	s.Voters = len(c.Voters())
 	s.Keys, s.Lag, s.Kept = c.FSM.Len(), s.Report.Lag(), KeptStatus(c.FSM.Usage())
 	s.Log = LogStatus{Store: string(n.cfg.LogStore), Bytes: c.store.Bytes()}
-	s.TimersLate = text(c.elections.Late())
+	s.TimersLate = text(c.elections.TimerDelay())
 	usual, worst := c.store.Disk.Recent()
 	s.Disk = DiskStatus{Stalls: c.store.Disk.Stalls(), Write: text(usual), WriteWorst: text(worst), StuckFor: text(c.store.Disk.StuckFor())}
 	if s.Disk.Stuck = s.Disk.StuckFor != ""; !s.Disk.Stuck {

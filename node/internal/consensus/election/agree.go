@@ -30,11 +30,11 @@ func (r Rank) before(o Rank) bool {
 	return r.ID < o.ID
 }
 
-// opinion is a voter's answer to a Call.
+// opinion is a voter's answer to a SupportRequest.
 type opinion struct {
 	Rank     Rank `json:"rank"`
 	Supports bool `json:"supports"` // the voter has no living leader
-	Promised bool `json:"promised"` // the voter leaves the election to the sender of the Call
+	Promised bool `json:"promised"` // the voter leaves the election to the sender of the SupportRequest
 }
 
 // ballot is the answer of one voter, or the error that came in its place.

@@ -26,18 +26,18 @@ const (
 	callPatience        = 50 * time.Millisecond  // for raft to take a TimeoutNow
 )
 
-// Call asks a voter to support an election that the sender wants to call.
-type Call struct {
+// SupportRequest asks a voter to support an election that the sender wants to call.
+type SupportRequest struct {
 	Rank Rank `json:"rank"` // of the sender
 	// Promise asks the voter to leave the election to the sender.
 	Promise bool `json:"promise,omitempty"`
 }
 
-// AskSupport is the question with which a voter sends a Call.
-var AskSupport = peer.Question[Call, opinion]{Asks: "election", Answers: "opinion"}
+// AskSupport is the question with which a voter sends a SupportRequest.
+var AskSupport = peer.Question[SupportRequest, opinion]{Asks: "election", Answers: "opinion"}
 
-// Opinion answers a Call. It returns an error if this node takes no part in such elections, or if the sender is not a voter.
-func (e *Elections) Opinion(from membership.Self, q Call) (o opinion, err error) {
+// HandleSupport answers a SupportRequest. It returns an error if this node takes no part in such elections, or if the sender is not a voter.
+func (e *Elections) HandleSupport(from membership.Self, q SupportRequest) (o opinion, err error) {
 	if !e.CrashDetection {
 		return o, fmt.Errorf("%s takes no part in the detection of crashes", e.Replica.NameOf(e.Self))
 	}
@@ -47,7 +47,7 @@ func (e *Elections) Opinion(from membership.Self, q Call) (o opinion, err error)
 	if voter, _ := members.Find(from.ID); !voter.Voter && !empty {
 		return o, errors.New(from.Name + " is not a voter")
 	}
-	if err := e.Transport.Disk.Check(); err != nil { // raft could not write its vote
+	if err := e.CheckDisk(); err != nil { // raft could not write its vote
 		return o, err
 	}
 	switch leader, votes := e.FollowedLeader(); {
@@ -122,14 +122,14 @@ func (e *Elections) replaceLeaders(ctx context.Context) {
 
 // tryElection asks the other voters whether they have a living leader, and calls an election if a majority has none.
 func (e *Elections) tryElection(ctx context.Context, s Suspicion) attempt {
-	if e.Closing() || e.Transport.Disk.Check() != nil { // this node could not lead
+	if e.Closing() || e.CheckDisk() != nil { // this node could not lead
 		return attempt{pause: maxRetryPause}
 	}
 	members := e.Members()
 	voters := members.Voters()
 	need := membership.Majority(voters)
 	others := slices.DeleteFunc(members, func(m membership.Server) bool { return !m.Voter || m.ID == string(e.Self) })
-	q := Call{Rank: e.rank()}
+	q := SupportRequest{Rank: e.rank()}
 	ballots := e.poll(ctx, others, q, func(b []ballot, late bool) bool { return late && supporting(b) >= need })
 	if a := mayCampaign(q.Rank, voters, ballots); a.why != "" {
 		return a
@@ -151,7 +151,7 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) attempt {
 	ballots = e.poll(ctx, supporters, q, func(b []ballot, _ bool) bool { return promised(b) >= need })
 	if promised(ballots) >= need && e.Campaign(s) {
 		if s.crashed {
-			e.Called.Add(1)
+			e.CrashElections.Add(1)
 		}
 		e.logElection(s, ballots, voters)
 		return attempt{pause: betterCandidateWait}
@@ -172,13 +172,13 @@ func (e *Elections) logElection(s Suspicion, ballots []ballot, voters int) {
 	if !s.heard.IsZero() {
 		log = log.With(zap.Duration("silence", now.Sub(s.heard)))
 	}
-	log.Info("election called", zap.Duration("late", e.Late()), zap.Duration("took", now.Sub(s.Since)),
+	log.Info("election called", zap.Duration("late", e.TimerDelay()), zap.Duration("took", now.Sub(s.Since)),
 		zap.Int("agreed", promised(ballots)), zap.Int("voters", voters))
 }
 
 // poll asks several voters at once. It returns their answers when all have answered, when enough returns true, or after an
 // election timeout. poll passes late = true to enough once lateVoterWait is over.
-func (e *Elections) poll(ctx context.Context, voters []membership.Server, q Call, enough func(b []ballot, late bool) bool) []ballot {
+func (e *Elections) poll(ctx context.Context, voters []membership.Server, q SupportRequest, enough func(b []ballot, late bool) bool) []ballot {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithTimeout(ctx, e.Election)

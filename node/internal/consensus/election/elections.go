@@ -56,14 +56,24 @@ type Elections struct {
 	suspicion *Suspicion    // the last one; see current
 	changed   chan struct{} // closed when there is a new suspicion
 
-	Suspicions, Called atomic.Uint64 // suspicions that a leader has crashed, and elections that this node called for that reason
+	Suspicions, CrashElections atomic.Uint64 // suspicions that a leader has crashed, and elections that this node called for that reason
+}
+
+// Transport is the part of transport.Transport that elections need.
+type Transport interface {
+	CallElection(timeout time.Duration, isJustified func() bool) bool
+	EndCandidacy(timeout time.Duration) bool
+	MayWin(called time.Time, voters int, timeout time.Duration) bool
+	IsUnreachable(raft.ServerID) bool
 }
 
 // Config has the dependencies and settings of Elections.
 type Config struct {
 	*replica.Replica
 	Timeouts
-	Transport *transport.Transport
+	Transport Transport
+	Contact   *transport.Contact
+	CheckDisk func() error // returns an error while the disk hangs or has failed
 	Port      *peer.Port
 	Tasks     *replica.Tasks
 	Closing   func() bool // reports whether the node is stopping
@@ -97,7 +107,7 @@ func (e *Elections) Wake() {
 
 // Observe is the function that raft calls at each change of its state or leader, on the goroutine that makes the change.
 func (e *Elections) Observe(o *raft.Observation) {
-	e.Transport.BetweenCalls(e.Wake)
+	e.Wake()
 	if now, ok := o.Data.(raft.RaftState); ok {
 		e.noteStateChange(now)
 	}
@@ -143,10 +153,10 @@ func (e *Elections) suspicionOf(leader raft.ServerID, since time.Time, cause err
 func (e *Elections) lastHeard() (leader raft.ServerID, at time.Time, votes bool) {
 	if e.Raft.State() == raft.Leader {
 		voters := e.Voters()
-		return e.Self, e.Transport.Contact.QuorumSent(voters, e.Self, e.Raft.CurrentTerm(), clock.Now()), slices.Contains(voters, e.Self)
+		return e.Self, e.Contact.QuorumSent(voters, e.Self, e.Raft.CurrentTerm(), clock.Now()), slices.Contains(voters, e.Self)
 	}
 	leader, votes = e.FollowedLeader()
-	return leader, later(e.Raft.LastContact(), e.Transport.Contact.LastAppend().At), votes
+	return leader, later(e.Raft.LastContact(), e.Contact.LastAppend().At), votes
 }
 
 // stillHolds reports whether a suspicion is still justified: this node is a voter, raft names the same leader in the same term or
@@ -200,7 +210,7 @@ func (e *Elections) awaitSuspicion() bool {
 // promiseTo promises the next election to a voter, which may be this node, and reports whether it did. An earlier promise to
 // another voter prevents that, unless the process of that voter has ended.
 func (e *Elections) promiseTo(to string) bool {
-	holder := e.promises.give(to, e.Transport.Contact.LastAppend().At, e.Election)
+	holder := e.promises.give(to, e.Contact.LastAppend().At, e.Election)
 	if holder == to || holder == string(e.Self) {
 		return holder == to
 	}

@@ -87,8 +87,8 @@ func (l *lateness) delay(now time.Time) time.Duration {
 	return max(0, now.Sub(l.last)-l.every)
 }
 
-// Late returns the longest delay of this process's timers in the last minute. The process was stopped or not scheduled then.
-func (e *Elections) Late() time.Duration { return e.late.lately(clock.Now()) }
+// TimerDelay returns the longest delay of this process's timers in the last minute. The process was stopped or not scheduled then.
+func (e *Elections) TimerDelay() time.Duration { return e.late.lately(clock.Now()) }
 
 func (l *lateness) lately(now time.Time) time.Duration {
 	l.mu.Lock()
@@ -99,8 +99,8 @@ func (l *lateness) lately(now time.Time) time.Duration {
 	return max(l.longest, l.delay(now))
 }
 
-// Won returns when this node was elected last, or the zero time if it never was.
-func (e *Elections) Won() time.Time {
+// ElectedAt returns when this node was elected last, or the zero time if it never was.
+func (e *Elections) ElectedAt() time.Time {
 	if won := e.won.Load(); won != nil {
 		return *won
 	}
@@ -118,15 +118,15 @@ func (e *Elections) noteStateChange(now raft.RaftState) {
 	if e.Closing() {
 		return
 	}
-	log := e.Log.With(zap.Uint64("term", e.Raft.CurrentTerm()), zap.Duration("late", e.Late()))
+	log := e.Log.With(zap.Uint64("term", e.Raft.CurrentTerm()), zap.Duration("late", e.TimerDelay()))
 	heard, patience := e.Raft.LastContact(), e.RaftTimeout(e.Heartbeat)
 	switch silence := time.Since(heard); {
 	case before == raft.Follower && now == raft.Candidate && silence >= patience && !heard.IsZero() && !e.isCandidate():
 		log.Warn("election called", zap.Duration("silence", silence),
 			zap.String("cause", fmt.Sprintf("raft heard of no leader for its heartbeat timeout of %v", patience)))
 	case before == raft.Leader && now == raft.Follower:
-		sent := e.Transport.Contact.QuorumSent(e.Voters(), e.Self, e.Raft.CurrentTerm(), clock.Now())
-		if silence := time.Since(later(sent, e.Won())); silence >= patience {
+		sent := e.Contact.QuorumSent(e.Voters(), e.Self, e.Raft.CurrentTerm(), clock.Now())
+		if silence := time.Since(later(sent, e.ElectedAt())); silence >= patience {
 			log.Warn("leadership given up", zap.Duration("silence", silence),
 				zap.String("cause", fmt.Sprintf("no majority has answered this leader for raft's lease timeout of %v", patience)))
 		}

@@ -35,7 +35,7 @@ func (e *Elections) TransferLeadership(settle func(limit time.Duration)) {
 	}
 	start := time.Now()
 	log := e.Log.With(zap.Uint64("term", e.Raft.CurrentTerm()))
-	if err := e.Transport.Disk.Check(); err != nil {
+	if err := e.CheckDisk(); err != nil {
 		log.Warn("leadership is not transferred: the other voters must elect a leader", zap.Error(err))
 		return
 	}
@@ -59,8 +59,8 @@ func (e *Elections) TransferLeadership(settle func(limit time.Duration)) {
 // AskStops is the question whether another voter is stopping too.
 var AskStops = peer.Question[struct{}, bool]{Asks: "stops", Answers: "stops"}
 
-// Stops answers AskStops.
-func (e *Elections) Stops(membership.Self, struct{}) (bool, error) { return e.Closing(), nil }
+// HandleStops answers AskStops.
+func (e *Elections) HandleStops(membership.Self, struct{}) (bool, error) { return e.Closing(), nil }
 
 // whileOthersRun returns a context that ends after limit, or when no other voter is left that could lead.
 func (e *Elections) whileOthersRun(limit time.Duration) (context.Context, context.CancelFunc) {
@@ -102,8 +102,8 @@ func awaitFirstCommit(ctx context.Context, e *Elections, limit time.Duration) {
 func (e *Elections) transferTarget(ctx context.Context, tried map[raft.ServerID]bool) (target raft.ServerID, ok bool) {
 	for {
 		voters := e.Voters()
-		able := e.Transport.Contact.TransferTargets(voters, e.Self, e.Raft.CurrentTerm(), clock.Now().Add(-e.Heartbeat))
-		able = slices.DeleteFunc(able, e.Transport.Unreachable) // raft would wait until the target has caught up
+		able := e.Contact.TransferTargets(voters, e.Self, e.Raft.CurrentTerm(), clock.Now().Add(-e.Heartbeat))
+		able = slices.DeleteFunc(able, e.Transport.IsUnreachable) // raft would wait until the target has caught up
 		if len(able)+1 > len(voters)/2 {
 			for _, v := range able {
 				if !tried[v] {
@@ -112,7 +112,7 @@ func (e *Elections) transferTarget(ctx context.Context, tried map[raft.ServerID]
 			}
 		}
 		won := e.won.Load()
-		reached := slices.ContainsFunc(voters, func(v raft.ServerID) bool { return v != e.Self && !tried[v] && !e.Transport.Unreachable(v) })
+		reached := slices.ContainsFunc(voters, func(v raft.ServerID) bool { return v != e.Self && !tried[v] && !e.Transport.IsUnreachable(v) })
 		if won == nil || time.Since(*won) > e.Heartbeat || e.Raft.State() != raft.Leader || !reached || !clock.Sleep(ctx, transferPause) {
 			return "", false
 		}
@@ -191,7 +191,7 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error 
 // while it sends the missing ones.
 func (e *Elections) checkSuccessor(ctx context.Context, id raft.ServerID) (net.Conn, error) {
 	term, last := e.Raft.CurrentTerm(), e.Raft.LastIndex()
-	limit, silence := e.Heartbeat, clock.Now().Sub(later(e.Transport.Contact.LastAck(id, term), e.Won()))
+	limit, silence := e.Heartbeat, clock.Now().Sub(later(e.Contact.LastAck(id, term), e.ElectedAt()))
 	if silence > e.Heartbeat {
 		limit = suspicionWait // enough to find out whether the voter's process runs
 	}
@@ -208,7 +208,7 @@ func (e *Elections) checkSuccessor(ctx context.Context, id raft.ServerID) (net.C
 		err = fmt.Errorf("it has not answered for %v", e.Heartbeat)
 	}
 	for err == nil {
-		index, sent := e.Transport.Contact.Matched(id, term)
+		index, sent := e.Contact.Matched(id, term)
 		silence = clock.Now().Sub(sent)
 		switch {
 		case index >= last && silence < e.Heartbeat:
@@ -228,8 +228,8 @@ func (e *Elections) checkSuccessor(ctx context.Context, id raft.ServerID) (net.C
 // response is an error if it cannot.
 var AskConnected = peer.Question[struct{}, struct{}]{Asks: "connected", Answers: "connected"}
 
-// Connected answers AskConnected. It opens new connections, because a leader needs more than the spare ones.
-func (e *Elections) Connected(membership.Self, struct{}) (none struct{}, err error) {
+// HandleConnected answers AskConnected. It opens new connections, because a leader needs more than the spare ones.
+func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
 	others, missing := e.OtherVoters()
 	results := make(chan error, len(others))
 	for _, id := range others {

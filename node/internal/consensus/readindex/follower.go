@@ -24,7 +24,7 @@ type follower struct {
 
 func newFollower(r *Reader) *follower {
 	a := &follower{reader: r}
-	a.probes = peer.NewProbes(r.Port, r.Tasks, r.Patience, peer.StreamIndex, a.takeAnswer)
+	a.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamIndex, a.takeAnswer)
 	return a
 }
 
@@ -78,7 +78,7 @@ func (f *follower) ask(leader raft.ServerID, now *Round) {
 		f.probes.Ask(string(leader), number)
 		select {
 		case b := <-got:
-			if b.OK && f.reader.Raft.CurrentTerm() <= b.Term { // this node has not voted for a later leader: see AnswerIndex
+			if b.OK && f.reader.Raft.CurrentTerm() <= b.Term { // this node has not voted for a later leader: see HandleIndexProbe
 				now.Index, now.Term, now.Err = b.Index, b.Term, nil
 				if f.reader.FSM.Index.Load() < b.Index {
 					f.reader.Transport.Hint(transport.CommitHint{Leader: leader, Term: b.Term, Index: b.Index})

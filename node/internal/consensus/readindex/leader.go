@@ -31,7 +31,7 @@ type leader struct {
 
 func newLeader(r *Reader) *leader {
 	f := &leader{reader: r, asked: make(map[string]bool)}
-	f.probes = peer.NewProbes(r.Port, r.Tasks, r.Patience, peer.StreamTerm, f.countAnswer)
+	f.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, f.countAnswer)
 	return f
 }
 
@@ -111,16 +111,16 @@ func (r *Reader) committed() (c committed, ok bool) {
 	return c, ok && still && term == c.term
 }
 
-// AnswerTerm returns this node's answer to a probe for its term. raft shows a new term only once it is on the disk, and
+// HandleTermProbe returns this node's answer to a probe for its term. raft shows a new term only once it is on the disk, and
 // votes after that. So a node that has voted for another leader never reports the earlier term again.
-func (r *Reader) AnswerTerm(string) peer.Answer {
+func (r *Reader) HandleTermProbe(string) peer.Answer {
 	return peer.Answer{OK: true, Term: r.Raft.CurrentTerm()}
 }
 
-// AnswerIndex returns the leader's answer to a follower's probe for the read index. If the follower is a majority together
+// HandleIndexProbe returns the leader's answer to a follower's probe for the read index. If the follower is a majority together
 // with the leader, its check of its own term in follower.ask completes the proof that leader.Run needs. So the leader answers
 // at once. Otherwise it answers after a round.
-func (r *Reader) AnswerIndex(member string) peer.Answer {
+func (r *Reader) HandleIndexProbe(member string) peer.Answer {
 	if c, ok := r.committed(); ok && c.missing <= 1 && slices.Contains(c.voters, member) {
 		return peer.Answer{OK: true, Term: c.term, Index: c.index}
 	}

@@ -29,5 +29,5 @@ func (r *Reader) AwaitLeased(ctx context.Context) bool {
 // leaseHolds reports whether this node has a lease. If so, no other node led at the time of the call.
 func (r *Reader) leaseHolds() bool {
 	term, ok := r.Leading()
-	return ok && clock.Now().Before(r.Transport.Contact.LeaseUntil(r.Voters(), r.Self, term))
+	return ok && clock.Now().Before(r.Contact.LeaseUntil(r.Voters(), r.Self, term))
 }

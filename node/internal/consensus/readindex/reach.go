@@ -11,7 +11,7 @@ import (
 )
 
 // reachChecks is how many checks in a row the leader must leave unanswered before it counts as unreachable. They take
-// as long as Config.Patience. Each costs an idle leader more than its few bytes suggest, since it wakes the process.
+// as long as Config.ProbeTimeout. Each costs an idle leader more than its few bytes suggest, since it wakes the process.
 const reachChecks = 3
 
 // reach checks whether this node can connect to its leader, without which it serves no linearizable reads. Appends do
@@ -25,14 +25,14 @@ type reach struct {
 
 func newReach(r *Reader) *reach {
 	c := &reach{reader: r}
-	c.probes = peer.NewProbes(r.Port, r.Tasks, r.Patience, peer.StreamTerm, func(string, peer.Answer) { c.answered.Store(true) })
+	c.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, func(string, peer.Answer) { c.answered.Store(true) })
 	return c
 }
 
 // run checks the leader until the node ends. An unanswered check counts only if an append has arrived since the previous check. So a leader that hangs, or that a busy machine does not schedule, is left to the elections.
 func (c *reach) run() {
 	r := c.reader
-	tick := time.NewTicker(r.Patience / reachChecks)
+	tick := time.NewTicker(r.ProbeTimeout / reachChecks)
 	defer tick.Stop()
 	var leader raft.ServerID
 	var heard time.Time // of the last append
@@ -44,7 +44,7 @@ func (c *reach) run() {
 			return
 		}
 		now, other := r.OtherLeader()
-		last := r.Transport.Contact.LastAppend().At
+		last := r.Contact.LastAppend().At
 		switch answered := c.answered.Swap(false); {
 		case answered || !other || now != leader:
 			leader, unanswered = now, 0
@@ -79,7 +79,7 @@ func (r *Reader) LeaderUnreachable() error {
 	}
 	cause := r.reach.probes.DialError(string(leader))
 	if cause == nil {
-		cause = fmt.Errorf("no answer for %v", r.Patience)
+		cause = fmt.Errorf("no answer for %v", r.ProbeTimeout)
 	}
 	return unreachable(fmt.Sprintf("node %s cannot connect to leader %s at %s",
 		r.NameOf(r.Self), r.NameOf(leader), peer.DescribeFailure(r.Port.Node.AddressesOf(string(leader)), cause)))

@@ -40,11 +40,12 @@ type Reader struct {
 type Config struct {
 	*replica.Replica
 	Transport     *transport.Transport
+	Contact       *transport.Contact
 	Port          *peer.Port
 	Tasks         *replica.Tasks
 	Ctx           context.Context // ends with the node
 	Timeout       time.Duration   // how long a read may wait for a state that is new enough
-	Patience      time.Duration   // how long a peer may take to answer, before this node opens another connection
+	ProbeTimeout  time.Duration   // how long a peer may take to answer, before this node opens another connection
 	CommitTimeout time.Duration   // how long a follower waits for the leader to commit new entries, before it asks
 	CaughtUp      func()          // called when this node has caught up for the first time since it started
 }

@@ -179,7 +179,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 			}
 			return change, err
 		})
-		if errors.Is(err, membership.ErrNoMajority) && time.Since(r.Elections.Won()) < settleTime && clock.Sleep(ctx, LeaderPause) {
+		if errors.Is(err, membership.ErrNoMajority) && time.Since(r.Elections.ElectedAt()) < settleTime && clock.Sleep(ctx, LeaderPause) {
 			continue
 		}
 		if err != nil {

@@ -165,7 +165,7 @@ func (r *Roster) moved(ctx context.Context, term uint64, m, to membership.Server
 // silentFor returns the time since a member last responded to this leader, or since this node became the leader.
 func (r *Roster) silentFor(m membership.Server, term uint64) time.Duration {
 	last := r.Contact.LastAck(raft.ServerID(m.ID), term)
-	if won := r.Elections.Won(); last.Before(won) {
+	if won := r.Elections.ElectedAt(); last.Before(won) {
 		last = won
 	}
 	return time.Since(last)

@@ -51,7 +51,7 @@ func startFollower(t *testing.T, logs ...*raft.Log) *follower {
 	if err != nil {
 		t.Fatal(err)
 	}
-	trans.Raft.Store(r)
+	trans.SetRaft(r)
 	t.Cleanup(func() {
 		if err := r.Shutdown().Error(); err != nil {
 			t.Error(err)

@@ -34,7 +34,7 @@ func (t *Transport) CallElection(patience time.Duration, holds func() bool) bool
 // won, raft v1.7.3 waits for its election timeout. An append of the next term, which names no leader, ends that.
 func (t *Transport) EndCandidacy(patience time.Duration) bool {
 	return t.sendToRaft(patience, func() any {
-		r := t.Raft.Load()
+		r := t.raft.Load()
 		if r.State() != raft.Candidate {
 			return nil
 		}
@@ -42,12 +42,21 @@ func (t *Transport) EndCandidacy(patience time.Duration) bool {
 	})
 }
 
-// BetweenCalls calls f at a moment when neither CallElection nor EndCandidacy is between its check and its message. raft's
-// observer must call it at each change of raft's state or leader, so that raft waits for them.
-func (t *Transport) BetweenCalls(f func()) {
-	t.turn.Lock()
-	defer t.turn.Unlock()
-	f()
+// SetRaft gives the transport the raft that uses it. The caller calls it once, before peers can
+// connect.
+func (t *Transport) SetRaft(r *raft.Raft) {
+	t.raft.Store(r)
+	// raft calls an observer's filter on the goroutine that has made the change. So after a change
+	// of its state or leader, raft waits here until sendToRaft has given up any message that it
+	// chose before the change.
+	r.RegisterObserver(raft.NewObserver(nil, false, func(o *raft.Observation) bool {
+		switch o.Data.(type) {
+		case raft.LeaderObservation, raft.RaftState:
+			t.turn.Lock()
+			defer t.turn.Unlock()
+		}
+		return false
+	}))
 }
 
 // localHeader is the header of the messages that this node sends to its own raft.
@@ -105,7 +114,7 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 	if err := t.Disk.Check(); err != nil {
 		return err
 	}
-	term := t.Raft.Load().CurrentTerm()
+	term := t.raft.Load().CurrentTerm()
 	t.Contact.EndLeases(term)
 	args.Addr = termOfTransfer(term)
 	answered := make(chan error, 1)

@@ -4,7 +4,7 @@ import "github.com/hashicorp/raft"
 
 // fillRequest returns the entries of a request, and as many of the next entries of this node's log as fit in it.
 func (t *Transport) fillRequest(args *raft.AppendEntriesRequest) []*raft.Log {
-	r := t.Raft.Load()
+	r := t.raft.Load()
 	if r == nil {
 		return args.Entries
 	}

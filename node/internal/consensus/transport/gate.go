@@ -27,7 +27,7 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 // position returns the present state of this node, for checks.
 func (t *Transport) position() position {
 	p := position{self: t.Self, log: t.Log, entry: &t.entry}
-	if r := t.Raft.Load(); r != nil {
+	if r := t.raft.Load(); r != nil {
 		// The term comes first, because raft clears its leader before it changes the term.
 		p.term = r.CurrentTerm()
 		_, p.leader = r.LeaderWithID()

@@ -42,7 +42,7 @@ type appended struct{ term, index uint64 }
 // node's entry has the same term before it commits. asAppend returns false if raft does not need the hint, or follows
 // another leader.
 func (t *Transport) asAppend(h CommitHint, last appended) (raft.RPC, bool) {
-	r := t.Raft.Load()
+	r := t.raft.Load()
 	if r == nil || r.State() != raft.Follower || r.CurrentTerm() != h.Term || r.CommitIndex() >= h.Index {
 		return raft.RPC{}, false
 	}

@@ -115,7 +115,7 @@ func (t *Transport) deliver(rpc raft.RPC) bool {
 
 // changesNothing reports whether raft can accept a heartbeat of this term without writing to the disk.
 func (t *Transport) changesNothing(term uint64) bool {
-	r := t.Raft.Load()
+	r := t.raft.Load()
 	now := r.CurrentTerm()
 	return term < now || (term == now && r.State() == raft.Follower)
 }

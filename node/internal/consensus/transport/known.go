@@ -13,7 +13,7 @@ import "github.com/hashicorp/raft"
 
 // answerKnown answers an RPC that has nothing but committed entries, and reports whether it did. raft does not see the RPC.
 func (t *Transport) answerKnown(rpc raft.RPC) bool {
-	r := t.Raft.Load()
+	r := t.raft.Load()
 	if r == nil || r.State() != raft.Follower {
 		return false
 	}
@@ -39,7 +39,7 @@ func (t *Transport) answerKnown(rpc raft.RPC) bool {
 // dropKnownEntries removes the entries that this node's log has from the start of an append. If two logs have an entry with
 // the same index and term, they are equal up to that entry (Raft, figure 3: Log Matching).
 func (t *Transport) dropKnownEntries(a *raft.AppendEntriesRequest) {
-	r := t.Raft.Load()
+	r := t.raft.Load()
 	if r == nil || !t.missingBeforeEnd(r, a.PrevLogEntry) {
 		return
 	}

@@ -14,7 +14,7 @@ var errWithheld = errors.New("the entry that removes the member is not committed
 
 // withhold returns the entries before the one that removes the member, which must not get that entry yet: see membership.Withhold.
 func (t *Transport) withhold(to raft.ServerID, entries []*raft.Log) ([]*raft.Log, error) {
-	r := t.Raft.Load()
+	r := t.raft.Load()
 	if r == nil || !slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration }) {
 		return entries, nil
 	}
@@ -45,7 +45,7 @@ func (t *Transport) voteByLogAlone(rpc raft.RPC) {
 	default:
 		return
 	}
-	for _, s := range t.Raft.Load().GetConfiguration().Configuration().Servers {
+	for _, s := range t.raft.Load().GetConfiguration().Configuration().Servers {
 		if s.Suffrage == raft.Voter { // raft stores header.Addr with the vote, and not the ID
 			header.ID = []byte(s.ID)
 			return

@@ -20,7 +20,7 @@ import (
 type Transport struct {
 	*raft.NetworkTransport
 	Config
-	Raft     atomic.Pointer[raft.Raft] // nil until raft runs
+	raft     atomic.Pointer[raft.Raft] // nil until raft runs
 	entry    kv.Entry                  // for checks; only the goroutine that forwards entries uses it
 	patience time.Duration             // how long a leader may pause while it sends a snapshot
 
@@ -100,7 +100,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 	if err := t.Disk.Check(); err != nil {
 		return err
 	}
-	if r := t.Raft.Load(); r != nil && r.State() == raft.Shutdown { // otherwise, raft's shutdown waits for peers that hang
+	if r := t.raft.Load(); r != nil && r.State() == raft.Shutdown { // otherwise, raft's shutdown waits for peers that hang
 		return raft.ErrRaftShutdown
 	}
 	entries, err := t.withhold(id, t.fillRequest(args))
@@ -167,15 +167,15 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 
 // leadsTo reports whether this node leads in the term, and the peer is a member.
 func (t *Transport) leadsTo(id raft.ServerID, term uint64) bool {
-	r := t.Raft.Load()
+	r := t.raft.Load()
 	if r == nil || r.State() != raft.Leader || r.CurrentTerm() != term {
 		return false
 	}
 	return slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
 }
 
-// Unreachable reports whether the last replication to a peer failed.
-func (t *Transport) Unreachable(id raft.ServerID) bool {
+// IsUnreachable reports whether the last replication to a peer failed.
+func (t *Transport) IsUnreachable(id raft.ServerID) bool {
 	_, failed := t.unreachable.Load(id)
 	return failed
 }
