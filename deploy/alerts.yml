@@ -54,6 +54,14 @@ groups:
           summary: "Node {{ $labels.peer }} of cluster {{ $labels.cluster }} does not keep up with the leader: treat it as a failed node."
           runbook: docs/operations.md#denginefollowerlags
 
+      - alert: DengineMemberGone
+        # After scaling down, Prometheus no longer looks for the node, so DengineDown is silent.
+        expr: dengine_node_peer_last_contact_seconds > 600
+        labels: { severity: warning }
+        annotations:
+          summary: "Node {{ $labels.peer }} of cluster {{ $labels.cluster }} is gone, but is still a member: start it, or run dengine-node remove {{ $labels.peer }}."
+          runbook: docs/operations.md#denginemembergone
+
       - alert: DengineDiskSlow
         expr: histogram_quantile(0.5, sum by (cluster, instance, le) (rate(dengine_node_fsync_duration_seconds_bucket[2m]))) > 0.05
         for: 2m

@@ -7,8 +7,9 @@
 //	DELETE /members/{name}   removes a member; no node can join with its name until the name is added again
 //	POST   /transfer         transfers leadership, to the member NAME with ?to=NAME
 //	GET    /backup           returns a backup of all keys at one point in time
+//	POST   /restore          makes a node that waits for its cluster found one from BackupFile
 //
-// Every node accepts these requests, and forwards them to the leader if necessary.
+// Every node accepts these requests, and forwards changes of the members to the leader if necessary.
 package admin
 
 import (
@@ -36,10 +37,14 @@ const (
 	PathMembers  = "/members"
 	PathTransfer = "/transfer"
 	PathBackup   = "/backup"
+	PathRestore  = "/restore"
 )
 
 // Socket is the file name of the admin socket in a data directory.
 const Socket = "admin.sock"
+
+// BackupFile is the file in a data directory that a request for PathRestore restores.
+const BackupFile = "restore.backup"
 
 // Error is the response to a request that the node rejects.
 type Error = protocol.Problem

@@ -21,8 +21,8 @@ var (
 	ports      = regexp.MustCompile(`:(808[0-38]|9081|1000[1-3])\b`)
 	assignment = regexp.MustCompile(`^(\w+)=\$\(`)
 	foreground = regexp.MustCompile(`^(?:make up|(?:bin/)?dengine-up)( --.*)?$`) // runs until the test ends
-	diagnosis  = regexp.MustCompile(`^dengine-node doctor `)
-	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|dengine-node (members|doctor|kv list) .*|(bin/)?dengine-up status|tail .*)$`)
+	diagnosis  = regexp.MustCompile(`^dengine-node doctor\b`)
+	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|dengine-node (members|doctor|kv list)\b.*|(bin/)?dengine-up status|tail .*)$`)
 )
 
 // document is a document whose commands the test runs: on this machine with other ports, or on hosts of their own.

@@ -18,11 +18,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-var (
-	ownID      = regexp.MustCompile(`(?m)^id .*$`)
-	memberLine = regexp.MustCompile(`^  \{ id = "\w+"`)
-	setting    = regexp.MustCompile(`(?m)^(\w+)=(.*)$`)
-)
+var setting = regexp.MustCompile(`(?m)^(\w+)=(.*)$`)
 
 // hosts are the hosts of docs/operations.md, each with its own network address and files. The files of the package are
 // installed on them.
@@ -88,25 +84,10 @@ func (h *hosts) write(host *harness.Host, path, text string) {
 	}
 }
 
-// file writes a file on every host, with the host's own id. If text has only entries of initial_cluster, they are added
-// to the existing file, or replace entries with the same id.
+// file writes a file on every host.
 func (h *hosts) file(path, text string) {
-	for name, host := range h.all {
-		now := ownID.ReplaceAllString(text, fmt.Sprintf("id = %q", name))
-		if lines := strings.SplitAfter(now, "\n"); memberLine.MatchString(lines[1]) {
-			old, err := os.ReadFile(host.Path(path))
-			if err != nil {
-				h.t.Fatal(err)
-			}
-			now = string(old)
-			for _, l := range lines[1:] {
-				if id := memberLine.FindString(l); id != "" {
-					now = regexp.MustCompile(`(?m)^`+regexp.QuoteMeta(id)+`.*\n`).ReplaceAllString(now, "")
-					now = strings.Replace(now, "\n]", "\n"+l+"]", 1)
-				}
-			}
-		}
-		h.write(host, path, now)
+	for _, host := range h.all {
+		h.write(host, path, text)
 	}
 }
 

@@ -185,7 +185,7 @@ func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 }
 
 // shortLifetime tests the alert for a certificate that is valid for 15 minutes: it fires in the last third of that time.
-// It also tests that a security warning fires an alert only if it lasts.
+// It also tests that a security warning and a silent member fire an alert only if they last.
 const shortLifetime = `
 rule_files: [%s/alerts.yml]
 evaluation_interval: 1m
@@ -203,6 +203,12 @@ tests:
     promql_expr_test:
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [] }
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: [{ labels: '{}', value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'dengine_node_peer_last_contact_seconds{peer="n4"}', values: '0+60x15' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="DengineMemberGone"})', eval_time: 9m, exp_samples: [] }
+      - { expr: 'count(ALERTS{alertname="DengineMemberGone"})', eval_time: 12m, exp_samples: [{ labels: '{}', value: 1 }] }
 `
 
 // promtool checks the rules, the queries of the dashboard, and that the alerts fire for recorded metrics of clusters

@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// Host is a network namespace with a file system of its own, in which a test runs commands as on another machine. The
+// Host is a network namespace with a host name and a file system of its own, in which a test runs commands as on another machine. The
 // file system starts as a copy-on-write view of this machine's files, or of another root directory.
 type Host struct {
 	Name string
@@ -56,18 +56,18 @@ func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host 
 	wire := &Host{Name: "switch", pid: pid, join: []string{"--net"}}
 	out := make(map[string]*Host)
 	for name, addr := range addrs {
-		h := &Host{Name: name, join: []string{"--net", "--mount", "--root"}}
+		h := &Host{Name: name, join: []string{"--net", "--mount", "--uts", "--root"}}
 		if root == "" {
-			h.pid = hold(name, "--net", "--mount", "sh", "-c", hostScript, "sh", "/")
+			h.pid = hold(name, "--net", "--mount", "--uts", "sh", "-c", hostScript, "sh", "/")
 		} else {
 			h.pid = hold(name, "--net", "--mount", "--uts", "--ipc", "sh", "-c", hostScript, "sh", root, HostGroup+name)
-			h.join = append(h.join, "--pid", "--cgroup", "--uts", "--ipc")
+			h.join = append(h.join, "--pid", "--cgroup", "--ipc")
 		}
 		out[name] = h
 		for _, step := range []*exec.Cmd{
 			wire.command("ip", "link", "add", "to-"+name, "type", "veth", "peer", "name", "eth0", "netns", strconv.Itoa(h.pid)),
 			wire.command("ip", "link", "set", "to-"+name, "master", "switch", "up"),
-			h.command("sh", "-c", "ip link set lo up && ip link set eth0 up && ip addr add "+addr+"/24 dev eth0"),
+			h.command("sh", "-c", "hostname "+name+" && ip link set lo up && ip link set eth0 up && ip addr add "+addr+"/24 dev eth0"),
 		} {
 			if output, err := step.CombinedOutput(); err != nil {
 				t.Fatalf("%v: %v\n%s", step.Args, err, output)

@@ -98,12 +98,13 @@ func (a Answer) hasData() bool {
 // members.
 func (c cluster) checkMembers() Check {
 	out := Check{Name: "members"}
-	var silent, lost []string
+	var silent, lost, removals []string
 	unreachable := 0 // silent voters that may run
 	for _, m := range c.members {
 		switch at := cmp.Or(m.Health, "its health port"); {
 		case m.Status == nil:
 			silent = append(silent, fmt.Sprintf("%s does not answer at %s: %s", m.ID, at, m.Silent))
+			removals = append(removals, `"dengine-node remove `+m.ID+`"`)
 			if m.Voter && m.Silent != syscall.ECONNREFUSED.Error() {
 				unreachable++
 			}
@@ -132,7 +133,8 @@ func (c cluster) checkMembers() Check {
 	default:
 		if len(silent) > 0 {
 			out.found(strings.Join(silent, ", and "), c.margin(), "If the connection is refused, start the node. If it exits again, the last line of its log names the reason. "+
-				"Otherwise its host is off, a firewall blocks the connection, or the process hangs.")
+				"Otherwise its host is off, a firewall blocks the connection, or the process hangs. A node that was taken away for good, as by \"kubectl scale\", "+
+				"stays a member until you run "+strings.Join(removals, " and ")+".")
 		}
 		c.checkReady(&out)
 	}

@@ -55,6 +55,12 @@ func openAdmin(n *Node) (*adminServer, error) {
 	mux.HandleFunc("POST "+admin.PathTransfer, a.serveChange(func(ctx context.Context, r *http.Request) error {
 		return n.TransferLeadership(ctx, r.URL.Query().Get("to"))
 	}))
+	mux.HandleFunc("POST "+admin.PathRestore, a.serveChange(func(context.Context, *http.Request) error {
+		if err := n.joiner.Restore(); err != nil {
+			return fmt.Errorf("%w: %w", roster.ErrNotRestored, err)
+		}
+		return nil
+	}))
 	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
 	handler := httpserver.OperatorHandler(onlyAdmins(n.security.Tokens, fasthttpadaptor.NewFastHTTPHandler(mux)))
 	for _, server := range a.servers {
@@ -144,6 +150,7 @@ var changeProblems = map[string]admin.Error{
 	"old_versions":     {Status: http.StatusConflict, Message: "nothing was changed"},
 	"cannot_lead":      {Status: http.StatusConflict, Message: "leadership was not transferred"},
 	"too_many_names":   {Status: http.StatusConflict, Message: "nothing was changed"},
+	"not_restored":     {Status: http.StatusConflict, Message: "nothing was changed"},
 	"no_leader":        {Status: http.StatusServiceUnavailable, Message: "only the leader can do that, and this node found none in time"},
 	"shutting_down":    {Status: http.StatusServiceUnavailable, Message: "this node is shutting down: ask another node"},
 	"out_of_service":   {Status: http.StatusServiceUnavailable, Message: "this node is out of service: ask another node"},

@@ -51,6 +51,9 @@ func startRaft(n *Node, founders membership.Configuration) error {
 	if err := c.honourLeases(); err != nil {
 		return err
 	}
+	if err := storage.DropUnjoined(n.dir); err != nil {
+		return err
+	}
 	c.store, err = storage.Open(storage.Config{
 		Dir: n.dir, Logger: cfg.Logger, Failed: n.Fail, CacheBytes: n.cfg.logCacheBytes(), EntryBytes: n.cfg.entryRoom(),
 		Timeout: n.cfg.DiskTimeout, Unstuck: c.diskRecovered,

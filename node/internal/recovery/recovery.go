@@ -21,7 +21,6 @@ import (
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
-	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
@@ -108,7 +107,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), peer.Timeout(cfg.HeartbeatTimeout))
 	defer cancel()
-	if err := anyAnswers(ctx, cfg.InitialCluster, func(i peer.Introduction) bool { return slices.Contains(i.Names, cfg.ID) }); err != nil {
+	if err := anyAnswers(ctx, slices.Concat(cfg.InitialCluster, cfg.Further), func(i peer.Introduction) bool { return slices.Contains(i.Names, cfg.ID) }); err != nil {
 		return "", fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; to try the backup beside them, use another name and address", err, cfg.ID)
 	}
 	return beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
@@ -117,42 +116,11 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 // beginNewCluster makes a directory that of the only member of a new cluster. The cluster has the state of m, and succeeds
 // the clusters in after. beginNewCluster returns the cluster's id.
 func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string, after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
-	m.BeginNewCluster(uint64(time.Now().UnixMicro()))
 	return d.BecomeNewCluster(attrs.Name, store, after, func(next *datadir.Dir) error {
 		if _, err := peer.OpenStarts(next.File(peer.StartsFile), datadir.RandomID()); err != nil {
 			return err
 		}
-		s, err := openStopped(next, log, func(error) {})
-		if err != nil {
-			return err
-		}
-		self := membership.Server{ID: next.Identity().Member, Attributes: attrs, Voter: true}
-		return errors.Join(begin(s, m, self), s.Close())
-	})
-}
-
-// begin writes a snapshot of the state into an empty store. self is the only member in the snapshot's configuration.
-func begin(s *storage.Store, m *kv.Machine, self membership.Server) error {
-	if err := s.SetTerm(m.Term()); err != nil {
-		return err
-	}
-	members := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Address())}}}
-	_, trans := raft.NewInmemTransport("") // only encodes the members in a field that is no longer read
-	sink, err := s.Snapshots.Create(raft.SnapshotVersionMax, m.Index(), m.Term(), members, m.Index(), trans)
-	if err != nil {
-		return err
-	}
-	if _, err := m.View().WriteTo(sink); err != nil { // without a rate limit, since no node is running here
-		return errors.Join(err, sink.Cancel())
-	}
-	return sink.Close()
-}
-
-// openStopped opens the store of a node that is not running.
-func openStopped(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.Store, error) {
-	return storage.Open(storage.Config{
-		Dir: d, Logger: replica.NewRaftLogger(log), Failed: failed,
-		Timeout: time.Hour, Unstuck: func(time.Duration, string) {},
+		return replica.WriteFirstState(next, m, attrs, log)
 	})
 }
 
@@ -232,7 +200,7 @@ func (s *Survivor) open() error {
 func (s *Survivor) read() error {
 	memlimit.Apply()
 	var failed error
-	store, err := openStopped(s.dir, s.log, func(err error) { failed = err })
+	store, err := replica.OpenStopped(s.dir, s.log, func(err error) { failed = err })
 	if err != nil {
 		return err
 	}

@@ -56,7 +56,7 @@ func FirstStep(self Directory, answers map[string]Directory, mayFound bool) (Ste
 		return Join, ""
 	}
 	if !mayFound {
-		return Wait, "waiting for a node that has data: this node may not found a cluster, since initial-cluster-state is existing"
+		return Wait, "waiting for a node that has data: this node may not found a cluster, since initial-cluster-state is existing. To found one from a backup, run restore at " + names[0]
 	}
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		_, answered := answers[name]

@@ -21,6 +21,7 @@ import (
 // Errors of changes, in addition to those of package membership.
 var (
 	ErrIsMember     = errors.New("the node is a member already")
+	ErrNotRestored  = errors.New("the backup cannot be restored")
 	ErrTooManyNames = errors.New("too many member names (limit 10,000): reuse the name of an earlier member")
 )
 
@@ -52,6 +53,7 @@ var changeCodes = []struct {
 	{membership.ErrNotSettled, "change_under_way"},
 	{ErrOldVersions, "old_versions"},
 	{ErrTooManyNames, "too_many_names"},
+	{ErrNotRestored, "not_restored"},
 	{election.ErrCannotLead, "cannot_lead"},
 	{replica.ErrNotLeader, "no_leader"},
 	{replica.ErrStarting, "starting"},

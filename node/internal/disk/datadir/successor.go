@@ -37,7 +37,7 @@ func (d *Dir) BecomeNewCluster(name, store string, after []Predecessor, fill fun
 	}
 	err = fill(next)
 	if err == nil {
-		err = next.Change(func(i *Identity) { i.Cluster, i.Key, i.Predecessors, i.Joined = RandomID(), NewKey(), after, true })
+		err = next.Change(Succeeding(after))
 	}
 	if err := errors.Join(err, next.Close()); err != nil {
 		_ = os.RemoveAll(path) // frees the space on a full disk
@@ -47,6 +47,16 @@ func (d *Dir) BecomeNewCluster(name, store string, after []Predecessor, fill fun
 		return "", err
 	}
 	return next.Identity().Cluster, errors.Join(disk.SyncDir(d.Path), d.installSuccessor())
+}
+
+// Succeeding returns the change of an identity that founds a cluster with the data of the clusters in after.
+func Succeeding(after []Predecessor) func(*Identity) {
+	return func(i *Identity) {
+		i.Cluster = RandomID()
+		i.Key = NewKey()
+		i.Predecessors = after
+		i.Joined = true
+	}
 }
 
 // installSuccessor moves a successor's files into place, and the old files aside. After an interruption, it continues with

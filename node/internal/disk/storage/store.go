@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -128,6 +129,15 @@ func (s *Store) Clear() error {
 		err = s.SetTerm(0)
 	}
 	return err
+}
+
+// DropUnjoined removes the snapshots of a directory that has never taken part in Raft. Only an
+// interrupted restore leaves them. Call it before Open.
+func DropUnjoined(d *datadir.Dir) error {
+	if d.Identity().Joined {
+		return nil
+	}
+	return os.RemoveAll(d.File(snapshotsDir))
 }
 
 // Files returns the files that must be in the data directory now.

@@ -1,0 +1,121 @@
+package engine_test
+
+import (
+	"bytes"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/engine"
+	"go.uber.org/zap"
+)
+
+// threeFounders makes all nodes after the third continue the pattern.
+func threeFounders(cfg *engine.Config) {
+	cfg.Further = cfg.InitialCluster[3:]
+	cfg.InitialCluster = cfg.InitialCluster[:3]
+}
+
+// Further nodes found nothing, join without add, can lead, and stay out after their removal.
+func TestPatternGrowsAndShrinks(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 5, threeFounders, timeouts300ms)
+	for _, i := range []int{3, 0, 1} {
+		c.start(i)
+	}
+	c.waitForReason(0, "waiting for n3")
+	c.start(2)
+	c.waitForMember(3, true)
+	c.makeLeader(3)
+	c.start(4) // finds the leader, although it is no founder
+	c.waitForMember(4, true)
+
+	c.remove(4, 0)
+	c.wipe(4)
+	c.start(4)
+	c.waitForReason(4, "add it first")
+	if err := c.nodes[0].AddMember(t.Context(), "n5"); err != nil {
+		t.Fatal(err)
+	}
+	c.waitForMember(4, true)
+}
+
+// restoreAt asks a running node to restore a backup.
+func (c *cluster) restoreAt(i int, saved []byte) error {
+	dir := c.configs[i].DataDir
+	if err := os.WriteFile(filepath.Join(dir, admin.BackupFile), saved, 0o600); err != nil {
+		c.t.Fatal(err)
+	}
+	return admin.At(dir, nil).Ask(c.t.Context(), http.MethodPost, admin.PathRestore, new(any))
+}
+
+// A running node restores a backup only if no node has data.
+func TestRestoreAtAWaitingNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, timeouts300ms)
+	c.put(c.leader(), "a", "saved")
+	saved := c.backup(0)
+	wantRefusal := func(backup []byte, want string) {
+		t.Helper()
+		if err := c.restoreAt(0, backup); err == nil || !strings.Contains(err.Error(), want) {
+			t.Fatalf("error = %v, want %q", err, want)
+		}
+	}
+	c.wipe(0)
+	for i := range c.configs {
+		c.configs[i].InitialClusterState = engine.StateExisting
+	}
+	c.start(0)
+	wantRefusal(saved, "replaces no data")
+
+	c.wipe(0)
+	c.wipe(1)
+	c.start(0)
+	c.start(1)
+	wantRefusal(saved[:len(saved)-1], "not a complete backup")
+	if err := c.restoreAt(0, saved); err != nil {
+		t.Fatal(err)
+	}
+	c.waitForMember(1, true)
+	if got := c.get(1, "a", engine.ReadOptions{Level: engine.Linearizable}); got != (result{"saved", nil}) {
+		t.Errorf("value = %+v, want the saved one", got)
+	}
+	if after := c.nodes[1].Report().After; len(after) != 1 {
+		t.Errorf("predecessors = %q, want the old cluster, so that balancers follow", after)
+	}
+}
+
+// The only member refuses a restore too, and the state of an interrupted restore does not count.
+func TestRestoreAtASingleNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.put(0, "a", "saved")
+	saved := c.backup(0)
+	if err := c.restoreAt(0, saved); err == nil || !strings.Contains(err.Error(), "replaces no data") {
+		t.Fatalf("error = %v, want a refusal", err)
+	}
+	c.wipe(0)
+	dir, err := datadir.Open(c.configs[0].DataDir, "n1", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	state, _, err := backup.ReadState(bytes.NewReader(saved))
+	if err == nil {
+		err = replica.WriteFirstState(dir, state, membership.Attributes{Name: "n1", Raft: c.member(0).Raft}, zap.NewNop())
+	}
+	dir.Close()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.start(0)
+	if keys := c.nodes[c.leader()].Status().Keys; keys != 0 {
+		t.Errorf("keys = %d, want 0", keys)
+	}
+}

@@ -1,0 +1,62 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// The same line on each empty host forms a cluster and grows it, and its nodes take a backup back.
+func TestOneLineOnEachHost(t *testing.T) {
+	t.Parallel()
+	// The host "other" must find itself by its address.
+	addrs := map[string]string{"d-0": "10.0.0.1", "d-1": "10.0.0.2", "other": "10.0.0.3", "d-3": "10.0.0.4"}
+	h := &hosts{t: t, all: harness.Hosts(t, "", addrs)}
+	h.file("/etc/hosts", "10.0.0.1 d-0.nodes\n10.0.0.2 d-1.nodes\n10.0.0.3 d-2.nodes\n10.0.0.4 d-3.nodes\n")
+	program, err := os.ReadFile(harness.Programs(t) + "/dengine-node")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, host := range h.all {
+		if err := os.WriteFile(host.Path("/usr/bin/dengine-node"), program, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	nodes := make(map[string]*harness.Process)
+	start := func(name string, env ...string) {
+		nodes[name] = h.all[name].Run(t, "root", []string{"dengine-node", "--cluster", "d-{0..2}.nodes"}, env...)
+	}
+	await := func(name, command, want string) {
+		t.Helper()
+		harness.Eventually(t, command, func() error {
+			if out, _ := h.all[name].Command("dengine-node " + command).CombinedOutput(); !strings.Contains(string(out), want) {
+				return fmt.Errorf("the output lacks %q:\n%s", want, out)
+			}
+			return nil
+		})
+	}
+	for name := range addrs {
+		start(name)
+	}
+	await("d-3", "doctor", "4 of 4 serve")
+	h.run("d-3", "dengine-node kv put colour blue")
+	h.run("d-0", "dengine-node backup >backup")
+	await("d-0", "restore <backup", "replaces no data")
+	nodes["d-3"].Stop()
+	await("d-0", "doctor", "dengine-node remove d-3")
+
+	delete(addrs, "d-3")
+	for name := range addrs {
+		nodes[name].Stop()
+	}
+	for name := range addrs {
+		h.run(name, "rm -r /var/lib/dengine")
+		start(name, "DENGINE_INITIAL_CLUSTER_STATE=existing")
+	}
+	await("d-0", "members", "run restore at d-0")
+	h.run("d-0", "dengine-node restore <backup")
+	await("other", "kv get colour", "blue")
+}
