@@ -17,7 +17,7 @@ require (
 	github.com/valyala/fasthttp v1.81.0 // indirect
 	go.uber.org/multierr v1.10.0 // indirect
 	go.uber.org/zap v1.28.0 // indirect
-	golang.org/x/sys v0.50.0 // indirect
+	golang.org/x/sys v0.51.0 // indirect
 )
 
 replace github.com/dengine/dengine => ../..
