@@ -1,0 +1,39 @@
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: write
+
+jobs:
+  release:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - name: Check that the tag names the version of the programs
+        run: test "$GITHUB_REF_NAME" = "v$(cat internal/buildinfo/VERSION)"
+      - run: make dist
+      - name: Run the tests as root, in a copy
+        run: |
+          git clone . "$RUNNER_TEMP/copy"
+          sudo --preserve-env env "PATH=$PATH" "$RUNNER_TEMP/copy/.ci/run"
+      - name: Create a draft of the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          cd dist
+          for platform in */; do
+            tar --create --gzip --file "dengine-$GITHUB_REF_NAME-${platform%/}.tar.gz" licenses.txt --directory "$platform" .
+          done
+          sha256sum -- *.tar.gz >>SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file ../CHANGELOG.md \
+            ./*.tar.gz ./*.deb ./*.rpm ./*.cdx.json licenses.txt SHA256SUMS
