@@ -1,77 +1,163 @@
 package rules
 
 import (
+	"go/scanner"
+	"go/token"
 	"io/fs"
 	"os"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
 
 var (
-	word     = regexp.MustCompile(`\w+`)
-	source   = regexp.MustCompile(`\b[\w/]+\.go\b`)
-	link     = regexp.MustCompile(`(?:\]\(|src=")([^)#:"]+)(?:#[^)]*)?[)"]`)
-	named    = regexp.MustCompile("`((?:Test|Fuzz)\\w+|(?:cmd|deploy|docs|examples|healthcheck|internal|launcher|lb|node|testdata)/[\\w./-]*)`")
-	lastCell = regexp.MustCompile("(?m)^\\| .*\\| ((?:`\\w+` ?)+) \\|$")
-	version  = regexp.MustCompile(`(?m)^## (\S+ v?\d\S*)$`)
+	word    = regexp.MustCompile(`\w+(?:-\w+)*`)
+	quoted  = regexp.MustCompile("`([^`\n]+)`")
+	block   = regexp.MustCompile("(?ms)^ *```.*?^ *```")
+	link    = regexp.MustCompile(`(?:\]\(|src=")([^)#:"]+)(?:#[^)]*)?[)"]`)
+	version = regexp.MustCompile(`(?m)^## (\S+ v?\d\S*)$`)
+
+	goFile      = regexp.MustCompile(`\b[\w/]+\.go\b`)
+	projectPath = regexp.MustCompile(`^(?:bench|cmd|deploy|docs|examples|healthcheck|internal|launcher|lb|node|test|testdata)/[\w./-]*$`)
+	// goName matches names with a capital letter, such as Open, kv.Machine and takeUnread().
+	goName     = regexp.MustCompile(`^((?:\w+\.)*[A-Za-z]*[A-Z][a-z]\w*(?:\.\w+)*)(?:\(.*\))?$`)
+	ourCommand = regexp.MustCompile(`\bdengine-(?:node|lb|up) [^|;&\n` + "`" + `]*`)
+	flagName   = regexp.MustCompile(`(?:^| )--(\w[\w-]*)`)
+	setting    = regexp.MustCompile(`^([a-z]+(?:[-_][a-z]+)+)(?: = .*)?$`)
+	variable   = regexp.MustCompile(`\bDENGINE_(\w+)`)
+	makeTarget = regexp.MustCompile("(?:`|\\$ )make ([a-z][\\w-]*)")
 )
 
-// The files, tests and functions that documents name exist.
-func TestDocumentsNameWhatExists(t *testing.T) {
-	t.Parallel()
-	root := os.DirFS("../..")
-	words, docs := make(map[string]bool), make(map[string]string)
-	var sources strings.Builder // the path of each file, between a slash and a newline
-	err := fs.WalkDir(root, ".", func(file string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() {
-			if file == ".git" || file == "bin" {
-				return fs.SkipDir
-			}
+// foreignNames are names that documents use, and that the tree does not have: those of other
+// programs and libraries, and files that only a run creates.
+var foreignNames = strings.Fields(`--data-binary EarlyHints MemoryMax dengine-nodes
+	bench/results/chaos.jsonl bench/results/reads.some.json`)
+
+// tree has the documents of the project, and what they can name.
+type tree struct {
+	root      fs.FS
+	documents map[string]string // by path
+	goFiles   string            // the path of each file, between a slash and a newline
+	makefiles string
+	words     map[string]bool // of all other files, without the comments of Go code
+}
+
+func readTree(t *testing.T) *tree {
+	r := &tree{root: os.DirFS("../.."), documents: make(map[string]string), words: make(map[string]bool)}
+	err := fs.WalkDir(r.root, ".", func(file string, entry fs.DirEntry, err error) error {
+		if err != nil {
 			return err
 		}
-		isDoc := path.Ext(file) == ".md"
-		if !isDoc && path.Ext(file) != ".go" {
+		if entry.IsDir() && slices.Contains([]string{".git", "bin", "dist", "results"}, entry.Name()) {
+			return fs.SkipDir
+		}
+		r.addWords(entry.Name())
+		if !entry.Type().IsRegular() {
 			return nil
 		}
-		text, err := fs.ReadFile(root, file)
-		if isDoc {
-			docs[file] = string(text)
-			return err
-		}
-		sources.WriteString("/" + file + "\n")
-		for _, w := range word.FindAll(text, -1) {
-			words[string(w)] = true
+		text, err := fs.ReadFile(r.root, file)
+		switch path.Ext(file) {
+		case "":
+			if entry.Name() == "Makefile" {
+				r.makefiles += string(text)
+			}
+		case ".md":
+			r.documents[file] = string(text)
+		case ".go":
+			r.goFiles += "/" + file + "\n"
+			r.addCode(text)
+		case ".yml", ".yaml", ".cfg", ".conf", ".lua", ".service", ".sh", ".js":
+			r.addWords(string(text))
 		}
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for file, text := range docs {
-		var names []string
-		for _, m := range named.FindAllStringSubmatch(text, -1) {
-			names = append(names, m[1])
+	return r
+}
+
+func (r *tree) addCode(text []byte) {
+	var s scanner.Scanner
+	s.Init(token.NewFileSet().AddFile("", -1, len(text)), text, nil, 0)
+	for {
+		_, kind, literal := s.Scan()
+		if kind == token.EOF {
+			return
 		}
-		for _, m := range link.FindAllStringSubmatch(text, -1) {
-			names = append(names, path.Join(path.Dir(file), m[1]))
-		}
-		if file == "docs/upstream.md" {
-			for _, m := range lastCell.FindAllStringSubmatch(text, -1) {
-				names = append(names, word.FindAllString(m[1], -1)...)
+		r.addWords(literal)
+	}
+}
+
+func (r *tree) addWords(text string) {
+	for _, w := range word.FindAllString(text, -1) {
+		r.words[w] = true
+	}
+}
+
+func (r *tree) hasFile(name string) bool {
+	_, err := fs.Stat(r.root, path.Clean(name))
+	return err == nil
+}
+
+// hasSetting reports whether the code has a name, or the flag for a key or a variable of this name.
+func (r *tree) hasSetting(name string) bool {
+	return r.words[name] || r.words[strings.ReplaceAll(strings.ToLower(name), "_", "-")]
+}
+
+// firstGroups returns the first group of each match.
+func firstGroups(pattern *regexp.Regexp, text string) (groups []string) {
+	for _, match := range pattern.FindAllStringSubmatch(text, -1) {
+		groups = append(groups, match[1])
+	}
+	return groups
+}
+
+// The files, packages, functions, settings and make targets that documents name exist.
+func TestDocumentsNameWhatExists(t *testing.T) {
+	t.Parallel()
+	r := readTree(t)
+	for file, text := range r.documents {
+		check := func(kind, name string, exists bool) {
+			if !exists && !slices.Contains(foreignNames, name) {
+				t.Errorf("%s names the %s %s, which does not exist", file, kind, name)
 			}
 		}
-		for _, name := range source.FindAllString(text, -1) {
+		for _, target := range firstGroups(link, text) {
+			check("file", target, r.hasFile(path.Join(path.Dir(file), target)))
+		}
+		for _, name := range goFile.FindAllString(text, -1) {
 			isPrinted := strings.Contains(text, "```go\n// "+name+"\n") // the document has the file itself
-			if !isPrinted && !strings.Contains(sources.String(), "/"+name+"\n") {
-				t.Errorf("%s names %s, which does not exist", file, name)
+			check("file", name, isPrinted || strings.Contains(r.goFiles, "/"+name+"\n"))
+		}
+		for _, name := range firstGroups(makeTarget, text) {
+			check("make target", name, strings.Contains(r.makefiles, "\n"+name+":"))
+		}
+		for _, name := range firstGroups(variable, text) {
+			check("variable", "DENGINE_"+name, r.words["DENGINE_"+name] || r.hasSetting(name))
+		}
+		commands := ourCommand.FindAllString(text, -1)
+		for _, code := range firstGroups(quoted, block.ReplaceAllString(text, "")) {
+			if strings.HasPrefix(code, "--") {
+				commands = append(commands, code)
+			}
+			if projectPath.MatchString(code) {
+				check("path", code, r.hasFile(code) || r.hasFile(path.Join(path.Dir(file), code)))
+			}
+			for _, name := range firstGroups(setting, code) {
+				metric := strings.TrimPrefix(name, "dengine_lb_") // the code adds this prefix
+				check("setting, metric or error code", name, r.hasSetting(name) || r.words[metric])
+			}
+			for _, name := range firstGroups(goName, code) {
+				for part := range strings.SplitSeq(name, ".") {
+					check("Go name", name, r.words[part])
+				}
 			}
 		}
-		for _, name := range names {
-			if _, err := fs.Stat(root, path.Clean(name)); err != nil && !words[name] {
-				t.Errorf("%s names %s, which does not exist", file, name)
-			}
+		for _, name := range firstGroups(flagName, strings.Join(commands, " ")) {
+			check("flag", "--"+name, r.words[name])
 		}
 	}
 }
