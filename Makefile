@@ -40,7 +40,8 @@ PURE := ./node/internal/kv ./node/internal/consensus/membership ./test/rules ./b
 	./internal/buildinfo ./test/chaos/checker ./test/chaos/history ./internal/settings ./launcher/internal/plan \
 	./lb/internal/message ./lb/internal/policy ./node/internal/input
 
-OTHERS = $(filter-out $(SLOWEST) $(PROGRAMS) $(PURE),$(subst github.com/dengine/dengine,.,$(shell $(GO) list ./...)))
+WITH_TESTS := {{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}
+OTHERS = $(filter-out $(SLOWEST) $(PROGRAMS) $(PURE),$(subst github.com/dengine/dengine,.,$(shell $(GO) list -f '$(WITH_TESTS)' ./...)))
 
 # Go's race detector needs cgo, and cgo needs a C compiler.
 RACE = $(if $(filter 1,$(shell $(GO) env CGO_ENABLED)),-race)
@@ -50,12 +51,17 @@ GOTEST := $(GO) test -count=1 -vet=off -timeout=30m
 # By default, every process with the race detector sleeps for a second before it exits.
 export GORACE ?= atexit_sleep_ms=0
 
+# The tests that this machine cannot run write their names into this file.
+test: export DENGINE_TEST_SKIPS := $(CURDIR)/$(BIN)/skipped-tests.txt
+
 test: ## run every test once (7 minutes)
-	@GO=$(GO) .ci/install || true
+	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
 	@$(if $(RACE),,echo "The tests run without the race detector, because cgo is off (go env CGO_ENABLED).")
-	$(if $(RACE),$(GOTEST) -run='$(UNRACED)' -benchtime=2000x $(SLOWEST))
-	$(GOTEST) $(RACE) -parallel=4 $(SLOWEST) $(OTHERS)
-	$(GOTEST) $(PROGRAMS) $(PURE)
+	@$(if $(RACE),$(GOTEST) -run='$(UNRACED)' -benchtime=2000x $(SLOWEST))
+	@$(GOTEST) $(RACE) -parallel=4 $(SLOWEST) $(OTHERS)
+	@$(GOTEST) $(PROGRAMS)
+	@sort -u "$$DENGINE_TEST_SKIPS"
+	@$(GOTEST) $(PURE)
 
 race: ## run every test, and every program, with the race detector (15 minutes)
 	$(GO) test -count=1 -race -timeout=30m ./...

@@ -16,7 +16,7 @@ func TestHAProxyInFront(t *testing.T) {
 	t.Parallel()
 	haproxy, err := harness.Find("haproxy")
 	if err != nil {
-		t.Skip("SKIPPED, NOT TESTED:", err)
+		harness.Skip(t, err)
 	}
 	c := up(t, func(cfg *launcher.Config) { cfg.Balancer = "haproxy" })
 	s := c.status()

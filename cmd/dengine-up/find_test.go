@@ -26,7 +26,7 @@ type user struct {
 func newUser(t *testing.T) user {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("SKIPPED, NOT TESTED: only root can run programs as another user")
+		harness.Skip(t, "only root can run programs as another user")
 	}
 	u := user{t: t, uid: 100_000 + freeOffset(t), dir: tempDir(t)}
 	sockets := fmt.Sprintf("/tmp/dengine-%d", u.uid)

@@ -85,7 +85,7 @@ func terminal(t *testing.T) (tty *os.File, shown *harness.Buffer) {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
-		t.Skip("SKIPPED, NOT TESTED: no pseudo terminals here: ", err)
+		harness.Skip(t, "no pseudo terminals here: ", err)
 	}
 	t.Cleanup(func() { master.Close() })
 	if err := unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0); err != nil {

@@ -72,7 +72,7 @@ func TestSignalsEndEverything(t *testing.T) {
 		t.Run(sig.String(), func(t *testing.T) {
 			t.Parallel()
 			if signal.Ignored(sig) {
-				t.Skipf("NOT TESTED: the tests were started with %v ignored, by nohup perhaps, and so are their children", sig)
+				harness.Skip(t, fmt.Sprintf("the tests were started with %v ignored, by nohup perhaps, and so are their children", sig))
 			}
 			p := up(t)
 			pids := p.pids()

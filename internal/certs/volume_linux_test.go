@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
 
@@ -30,7 +31,7 @@ func TestReadOnlyVolume(t *testing.T) {
 	}()
 	err, isMounted := <-opened
 	if !isMounted {
-		t.Skip("SKIPPED, NOT TESTED: mounting needs root")
+		harness.Skip(t, "mounting needs root")
 	}
 	if err != nil {
 		t.Error(err)

@@ -120,7 +120,7 @@ func TestHAProxySendsProxyHeader(t *testing.T) {
 	t.Parallel()
 	program, err := harness.Find("haproxy")
 	if err != nil {
-		t.Skip("SKIPPED, NOT TESTED:", err)
+		harness.Skip(t, err)
 	}
 	s := startBehindProxy(t)
 	dir, ports := t.TempDir(), harness.FreePorts(t, 2)

@@ -184,7 +184,7 @@ func checkLoad(c *harness.Cluster, token string) {
 func writeThroughHAProxy(t *testing.T, c *harness.Cluster, token string) {
 	haproxy, err := harness.Find("haproxy")
 	if err != nil {
-		t.Skip("SKIPPED, NOT TESTED:", err)
+		harness.Skip(t, err)
 	}
 	front, file := harness.FreePorts(t, 1)[0], filepath.Join(t.TempDir(), "haproxy.cfg")
 	text := "defaults\n mode http\n timeout connect 5s\n timeout client 60s\n timeout server 60s\n" +

@@ -38,7 +38,7 @@ type unit struct {
 // directory of another system with the package installed, the hosts have its files, and run its systemd.
 func openHosts(t *testing.T, programs string) *hosts {
 	if _, err := harness.Find("nft"); err != nil {
-		t.Skip("SKIPPED, NOT TESTED:", err)
+		harness.Skip(t, err)
 	}
 	h := &hosts{t: t, units: make(map[string]*unit), all: harness.Hosts(t, os.Getenv("DENGINE_ROOT"), map[string]string{
 		"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3", "n4": "10.0.0.4", "lb": "10.0.0.9", "desk": "10.0.0.99",

@@ -217,7 +217,7 @@ func TestAlerts(t *testing.T) {
 	t.Parallel()
 	promtool, err := harness.Find("promtool")
 	if err != nil {
-		t.Skip("SKIPPED, NOT TESTED: ", err)
+		harness.Skip(t, err)
 	}
 	deploy, err := filepath.Abs("../../deploy")
 	if err != nil {

@@ -42,7 +42,7 @@ func TestProxies(t *testing.T) {
 		t.Run(s.Name, func(t *testing.T) {
 			t.Parallel()
 			if _, err := harness.Find(s.Program); err != nil {
-				t.Skip("SKIPPED, NOT TESTED:", err)
+				harness.Skip(t, err)
 			}
 			t.Run("writes are sent once", func(t *testing.T) { sendsWritesOnce(t, s) })
 			c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: patient}) // the leader changes only in failsOver

@@ -47,7 +47,7 @@ func TestRecipes(t *testing.T) {
 			t.Parallel()
 			if program := interpreter.FindStringSubmatch(text); program != nil {
 				if _, err := harness.Find(program[1]); err != nil {
-					t.Skip("SKIPPED, NOT TESTED:", err)
+					harness.Skip(t, err)
 				}
 			}
 			recipe := *doc

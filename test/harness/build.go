@@ -142,7 +142,7 @@ func Find(program string) (string, error) {
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("%s is not installed: install the Debian package %s, or run .ci/install as root", program, program)
+	return "", fmt.Errorf("%s is not installed: run .ci/install as root", program)
 }
 
 // Version returns the first line that a program prints when it runs with args, on either output. The exit code does not

@@ -88,18 +88,12 @@ type SmallDisks struct {
 	paths []string
 }
 
-// Skipper is a T whose test can be skipped.
-type Skipper interface {
-	T
-	Skip(args ...any)
-}
-
 // NewSmallDisks must be called before the test starts programs that use the disks: cleanups run in reverse order, and a
 // file system can be unmounted only after these programs have ended.
 func NewSmallDisks(t Skipper) *SmallDisks {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("SKIPPED, NOT TESTED: a test with a full disk mounts a small file system, and only root may do that")
+		Skip(t, "a test with a full disk mounts a small file system, and only root may do that")
 	}
 	t.TempDir() // create it first, so that it is deleted after the disks are unmounted
 	d := &SmallDisks{t: t}
@@ -117,7 +111,7 @@ func (d *SmallDisks) Mount(path string, kib int) {
 	}
 	err := syscall.Mount("tmpfs", path, "tmpfs", 0, size(kib))
 	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES) {
-		d.t.Skip("SKIPPED, NOT TESTED: a test with a full disk mounts a small file system, which this machine does not allow:", err)
+		Skip(d.t, "a test with a full disk mounts a small file system, which this machine does not allow:", err)
 	}
 	if err != nil {
 		d.t.Fatal("mount a small file system: ", err)

@@ -31,7 +31,7 @@ const HostGroup = "dengine-test-"
 func Hosts(t testing.TB, root string, addrs map[string]string) map[string]*Host {
 	t.Helper()
 	if out, err := exec.Command("unshare", "--net", "--mount", "ip", "link").CombinedOutput(); err != nil {
-		t.Skipf("SKIPPED, NOT TESTED: the test needs network namespaces, which this machine does not allow: %v, %s", err, out)
+		Skip(t, fmt.Sprintf("the test needs network namespaces, which this machine does not allow: %v, %s", err, out))
 	}
 	up := regexp.MustCompile(`(?m)^up (\d+)$`)
 	hold := func(name string, args ...string) (pid int) {
