@@ -9,11 +9,14 @@ import (
 
 // Checks has the settings for checking backends. See DefaultChecks for the defaults.
 type Checks struct {
-	// PrimaryPath returns a 2xx status on the node that accepts writes. If it is set, the service has a leader. If neither
-	// PrimaryPath nor HealthPath is set, the watcher detects the kind of the service.
+	// PrimaryPath returns a 2xx status on the backend that accepts writes, and 503 on the others. If
+	// it is set, the service has a leader. Dengine nodes need none of the three paths.
 	PrimaryPath string
-	ReplicaPath string        // returns a 2xx status on nodes that only serve reads; if it is empty, there are none
-	HealthPath  string        // returns a 2xx or 3xx status on healthy backends. If it is set, the service has no leader.
+	// ReplicaPath returns a 2xx status on backends that only serve reads; empty: there are none. A
+	// service need not have the default path: then PrimaryPath alone decides.
+	ReplicaPath string
+	HealthPath  string        // returns a 2xx or 3xx status on healthy backends of a service without a leader
+	SkipRole    bool          // never ask whether the backend is a dengine node
 	Host        string        // Host header of the requests; empty means the backend's address
 	Interval    time.Duration // from the end of a check to the start of the next one
 	Timeout     time.Duration // for one check, including the time to connect
@@ -50,13 +53,10 @@ func (c Checks) Validate() error {
 	return nil
 }
 
-// Kind returns the kind of the service if the settings determine it, and otherwise KindUnknown.
+// Kind returns the kind of the service, unless its backends are dengine nodes.
 func (c Checks) Kind() Kind {
-	switch {
-	case c.PrimaryPath != "":
+	if c.PrimaryPath != "" {
 		return KindLeader
-	case c.HealthPath != "":
-		return KindPlain
 	}
-	return KindUnknown
+	return KindPlain
 }

@@ -16,7 +16,9 @@ func FuzzProber(f *testing.F) {
 	f.Add([]byte("HTTP/1.1 503 No\r\nDengine-Node: n1\r\nDengine-Term: 18446744073709551616\r\n\r\n"))
 	f.Add([]byte("HTTP/1.1 100 Continue\r\n\r\n"))
 	var answer atomic.Pointer[[]byte]
-	p := NewProber(scripted(f, &answer), DefaultChecks())
+	c := DefaultChecks()
+	c.PrimaryPath = PathPrimary
+	p := NewProber(scripted(f, &answer), c)
 	f.Cleanup(p.Close)
 	f.Fuzz(func(t *testing.T, in []byte) {
 		answer.Store(&in)
@@ -24,7 +26,7 @@ func FuzzProber(f *testing.F) {
 			t.Errorf("response %q becomes a report without an epoch: %+v", in, r)
 		}
 		r, err := p.Poll(t.Context())
-		if hasRole := r.Primary || r.Replica; err == nil && (hasRole != (r.Role != "") || hasRole != (r.Kind == KindLeader) || r.Ready != (r.Kind != KindUnknown)) {
+		if err == nil && (!r.Ready || r.Primary != (r.Role == RoleLeader)) {
 			t.Errorf("response %q becomes the inconsistent report %+v", in, r)
 		}
 	})

@@ -65,7 +65,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 	r := h.Source.Report()
 	switch req.URL.Path {
-	case PathRole:
+	case PathRole, PathAPIRole:
 		respond(w, r, http.StatusOK, r)
 	case PathPrimary:
 		yesNo(w, r, r.Primary, "not_primary")

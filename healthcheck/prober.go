@@ -3,6 +3,7 @@ package healthcheck
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,7 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"strconv"
+	"os"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -21,9 +22,8 @@ import (
 // maxReportBytes is the maximum size of a response.
 const maxReportBytes = 1 << 20
 
-// ErrNoRole means that a backend answered, but not with a Report. Either it is not a dengine node, or a proxy in front of
-// it does not forward /role.
-var ErrNoRole = errors.New("backend has no /role")
+// ErrNoRole means that a backend answered, but not with a Report.
+var ErrNoRole = errors.New("the backend reports no role, as a dengine node would")
 
 // errStopping means that a server still reports that it is the primary, while it shuts down.
 var errStopping = errors.New("the server is stopping")
@@ -40,7 +40,9 @@ type Prober struct {
 	scheme string // http, or https if the address begins with HTTPS
 	checks Checks
 	http   *http.Transport
-	noAPI  atomic.Bool // the port is not that of a node's API, as long as it can be reached
+
+	isNode     atomic.Bool // the backend has answered as only a dengine node does, or belongs to a cluster of nodes
+	hasAnyPath atomic.Bool // the backend answers paths that it does not know with a 2xx status
 }
 
 // NewProber returns a Prober for the health port at addr (host:port, or https://host:port if the port has TLS). Close must be called.
@@ -67,15 +69,23 @@ func (p *Prober) dial(ctx context.Context) (net.Conn, error) {
 	return Dial(ctx, p.addr)
 }
 
-// Role requests /role. With a wait, it returns when the backend's epoch differs from the given one, at the latest after
-// the wait. The API port of a node has the report at another path, does not wait, and may need TLS. If the backend has neither path,
-// the error wraps ErrNoRole.
+// Role requests the report of a dengine node. With a wait, it returns when the node's epoch differs
+// from the given one, at the latest after the wait. The API port of a node does not wait, and may
+// need TLS. A backend that is not known as a node gets only one request, and the wait is its time
+// to answer. If the response is no report, the error wraps ErrNoRole.
 func (p *Prober) Role(ctx context.Context, epoch string, wait time.Duration) (Report, error) {
-	path := PathRole
-	if wait > 0 {
-		path += "?wait=" + wait.String() + "&epoch=" + url.QueryEscape(epoch)
+	var r Report
+	err := ErrNoRole
+	if p.isNode.Load() {
+		path := PathRole
+		if wait > 0 {
+			path += "?wait=" + wait.String() + "&epoch=" + url.QueryEscape(epoch)
+		}
+		r, err = p.report(ctx, p.scheme, path, wait)
 	}
-	r, err := p.report(ctx, p.scheme, path, wait)
+	if errors.Is(err, ErrNoRole) {
+		r, err = p.report(ctx, p.scheme, PathAPIRole, wait)
+	}
 	if errors.Is(err, errHTTPSOnly) {
 		errTLS := errors.New("set certs to the directory with the balancer's certificates")
 		if p.checks.TLS != nil {
@@ -85,13 +95,6 @@ func (p *Prober) Role(ctx context.Context, epoch string, wait time.Duration) (Re
 			return r, fmt.Errorf("%w: %w", err, errTLS)
 		}
 		return r, nil
-	}
-	if errors.Is(err, ErrNoRole) && !p.noAPI.Load() {
-		ofAPI, errAPI := p.report(ctx, p.scheme, PathAPIRole, 0)
-		if errAPI == nil {
-			return ofAPI, nil
-		}
-		p.noAPI.Store(errors.Is(errAPI, ErrNoRole))
 	}
 	return r, err
 }
@@ -103,80 +106,78 @@ func (p *Prober) report(ctx context.Context, scheme, path string, wait time.Dura
 	case err != nil:
 		return r, err
 	case resp.StatusCode == http.StatusBadRequest && protocol.ParseProblem(body).Code == protocol.CodeHTTPSOnly:
-		return r, fmt.Errorf("check %s: %w", p.addr, errHTTPSOnly)
-	case resp.StatusCode != http.StatusOK:
-		return r, fmt.Errorf("%w: status %d", ErrNoRole, resp.StatusCode)
+		err = fmt.Errorf("check %s: %w", p.addr, errHTTPSOnly)
+	case resp.StatusCode != http.StatusOK || json.Unmarshal(body, &r) != nil || r.Epoch == "":
+		err = fmt.Errorf("%w: %s answers %d", ErrNoRole, PathAPIRole, resp.StatusCode)
+		if resp.Header.Get(HeaderNode) == "" {
+			p.hasAnyPath.Store(isSuccess(resp.StatusCode))
+			return r, err
+		}
 	}
-	if err := json.Unmarshal(body, &r); err != nil || r.Epoch == "" {
-		return r, fmt.Errorf("%w: the response is not a role report", ErrNoRole)
-	}
-	return r, nil
+	p.isNode.Store(true)
+	return r, err
 }
 
-// pathNone is a path that no application has. Only a single-page application answers it with a 2xx status.
-const pathNone = "/dengine-lb/none"
-
-// Poll requests the paths of a backend without /role, and returns a Report that it derives from the statuses. Reason has the
-// statuses. Kind is KindUnknown if the statuses do not show the kind of the service. If both the primary and the replica path
-// have a 2xx status, Primary and Replica are true. The error is a NoRole if the backend answers, but cannot serve requests.
-func (p *Prober) Poll(ctx context.Context) (Report, error) {
+// Poll checks a backend that is no dengine node, and returns a Report that it derives from the
+// statuses. If both the primary and the replica path have a 2xx status, Primary and Replica are
+// true. The error is a NoRole if the backend answers, but cannot serve requests.
+func (p *Prober) Poll(ctx context.Context) (r Report, err error) {
 	defer p.Close() // a server that serves one connection at a time must not wait for the next check
-	r := Report{Kind: p.checks.Kind()}
-	if r.Kind == KindPlain {
-		status, err := p.ask(ctx, p.checks.HealthPath, &r)
-		if r.Ready = status < http.StatusBadRequest; err == nil && !r.Ready {
-			err = NoRole(r.Reason)
-		}
-		return r, err
+	r.Kind = p.checks.Kind()
+	switch {
+	case r.Kind == KindLeader:
+		err = p.pollRole(ctx, &r)
+	case p.checks.HealthPath != "":
+		var status int
+		status, err = p.ask(ctx, p.checks.HealthPath, &r)
+		r.Ready = status < http.StatusBadRequest
+	default:
+		err = p.connect(ctx)
+		r.Ready = true
 	}
-	primary, err := p.ask(ctx, cmp.Or(p.checks.PrimaryPath, PathPrimary), &r)
+	if err == nil && !r.Ready {
+		err = NoRole(r.Reason)
+	}
+	return r, err
+}
+
+// pollRole requests the paths of a service with a leader, and sets the backend's role in r.
+func (p *Prober) pollRole(ctx context.Context, r *Report) error {
+	primary, err := p.ask(ctx, p.checks.PrimaryPath, r)
 	if err != nil {
-		return Report{}, err
+		return err
 	}
 	r.Primary = isSuccess(primary)
-	replica := http.StatusServiceUnavailable
 	if p.checks.ReplicaPath != "" {
-		if replica, err = p.ask(ctx, p.checks.ReplicaPath, &r); err != nil {
-			return Report{}, err
-		}
-	}
-	r.Replica = isSuccess(replica)
-	switch r.Ready = r.Primary || r.Replica; {
-	case r.Primary:
-		r.Role = RoleLeader
-	case r.Replica:
-		r.Role, r.Following = RoleFollower, true
-	}
-	switch {
-	case r.Kind == KindLeader && r.Ready:
-	case r.Primary && r.Replica:
-		none, err := p.ask(ctx, pathNone, &r)
+		replica, err := p.ask(ctx, p.checks.ReplicaPath, r)
 		if err != nil {
-			return Report{}, err
+			return err
 		}
-		if r.Kind = KindLeader; isSuccess(none) {
-			return Report{Kind: KindPlain, Ready: true, Reason: r.Reason}, nil
+		switch {
+		case isSuccess(replica):
+			r.Replica = !r.Primary || !p.hasAnyPath.Load()
+		case replica < http.StatusInternalServerError && p.checks.ReplicaPath == PathReplica:
+			r.Replica = primary == http.StatusServiceUnavailable // the service has no such path
 		}
-	case r.Ready:
-		r.Kind = KindLeader
-	case r.Kind == KindLeader, r.ID != "", primary == http.StatusServiceUnavailable, replica == http.StatusServiceUnavailable:
-		return r, NoRole(r.Reason) // it is starting, or it is a node whose reports cannot be read
-	case primary == replica && primary < http.StatusInternalServerError:
-		r.Kind, r.Ready = KindPlain, true
 	}
-	return r, nil
+	r.Ready = r.Primary || r.Replica
+	r.Role = RoleFollower
+	if r.Primary {
+		r.Role = RoleLeader
+	}
+	return nil
 }
 
 func isSuccess(status int) bool { return status/100 == 2 }
 
-// ask requests a path, and adds the response to r.
+// ask requests a path, and adds the status to r.Reason.
 func (p *Prober) ask(ctx context.Context, path string, r *Report) (status int, err error) {
 	resp, body, err := p.get(ctx, p.scheme, path, p.checks.Timeout)
 	if err != nil {
 		return 0, err
 	}
 	var patroni struct{ State string }
-	if r.Kind != KindPlain && isSuccess(resp.StatusCode) && json.Unmarshal(body, &patroni) == nil && patroni.State == "stopping" {
+	if r.Kind == KindLeader && isSuccess(resp.StatusCode) && json.Unmarshal(body, &patroni) == nil && patroni.State == "stopping" {
 		return 0, fmt.Errorf("check %s: %w", p.addr, errStopping)
 	}
 	if r.Reason != "" {
@@ -186,24 +187,35 @@ func (p *Prober) ask(ctx context.Context, path string, r *Report) (status int, e
 	if to := resp.Header.Get("Location"); to != "" {
 		r.Reason += fmt.Sprintf(" to %.100q", to)
 	}
-	r.ID = cmp.Or(resp.Header.Get(HeaderNode), r.ID)
-	r.Cluster = resp.Header.Get(HeaderCluster)
-	// A primary claims only the term of that response: in the next one, another node may lead.
-	if term, err := strconv.ParseUint(resp.Header.Get(HeaderTerm), 10, 64); err == nil && !r.Primary {
-		r.Term = max(r.Term, term)
-	}
 	return resp.StatusCode, nil
 }
 
-// Connect opens a connection to the backend, and closes it. An application that is busy with a long request accepts
-// connections, but may not answer requests in time.
-func (p *Prober) Connect(ctx context.Context) error {
+// connect opens a connection to the backend, with a handshake if it has TLS, and closes it. An
+// application that is busy with a long request accepts connections, but may send nothing in time.
+// So a late handshake is no error.
+func (p *Prober) connect(ctx context.Context) error {
 	c, err := p.dial(ctx)
 	if err != nil {
-		p.noAPI.Store(false)
+		return err
+	}
+	defer c.Close()
+	if p.scheme == "http" {
+		return nil
+	}
+	config := cmp.Or(p.checks.TLS, new(tls.Config)).Clone()
+	if config.ServerName == "" {
+		config.ServerName, _, _ = net.SplitHostPort(p.addr)
+	}
+	_ = c.SetDeadline(time.Now().Add(p.checks.Timeout))
+	session := tls.Client(c, config)
+	if err := session.HandshakeContext(ctx); err != nil && !os.IsTimeout(err) {
 		return fmt.Errorf("check %s: %w", p.addr, err)
 	}
-	return c.Close()
+	// The server still sends session tickets, and logs a failure if it cannot.
+	if session.CloseWrite() == nil {
+		_, _ = io.Copy(io.Discard, session)
+	}
+	return nil
 }
 
 // get sends a GET request, and returns the response and its body.
@@ -232,7 +244,10 @@ func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Dura
 	var op *net.OpError
 	if errors.Is(err, context.DeadlineExceeded) && timeout == p.checks.Timeout {
 		err = fmt.Errorf("no response within %v (health-timeout): %w", timeout, context.DeadlineExceeded)
-	} else if errors.As(err, &op) && op.Op != "dial" {
+	} else if errors.As(err, &op) {
+		if op.Op == "dial" {
+			return nil, nil, err // as from connect
+		}
 		err = op.Err
 	}
 	return nil, nil, fmt.Errorf("check %s://%s%s: %w", scheme, p.addr, path, err)

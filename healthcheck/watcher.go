@@ -1,17 +1,13 @@
 package healthcheck
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"io"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
-
-	"go.uber.org/zap"
 )
 
 // Watcher observes the state of one backend.
@@ -20,32 +16,27 @@ import (
 // learns of a new leader within about a millisecond, and of the end of the process at once. A node that hangs never answers this
 // request. Therefore the watcher also requests /role without waiting each interval.
 //
-// Other services with a leader answer /primary and /replica, which the watcher requests each interval. All remaining services are
-// plain: their backends are up if they accept connections.
+// Any other backend is checked each interval as the settings say: see Prober.Poll. The checks begin
+// when the backend has answered a request for its role as no node would.
 type Watcher struct {
-	prober  *Prober
-	checks  Checks
-	observe func(Observation)
-	log     *zap.Logger
-	poke    chan struct{} // has an element if a check was requested
+	prober   *Prober
+	checks   Checks
+	observe  func(Observation)
+	poke     chan struct{} // has an element if a check was requested
+	askAgain chan struct{} // has an element if the backend may have become a node: see rest
 
-	mu        sync.Mutex
-	failures  int                // successive failed checks; 1 before the first check, which therefore decides alone
-	responses uint64             // number of responses so far, so that an older one never overrides a newer one
-	epoch     string             // of the last response
-	noRole    bool               // the backend has no /role, so the watcher polls it
-	led       bool               // the last response was that of a primary
-	abandon   context.CancelFunc // ends the open long poll
+	identified chan struct{} // closed when it is known whether the backend is a node
+	identify   func()        // closes identified, once
 
-	service atomic.Uint32 // the Kind of the service: see SetKind
+	mu            sync.Mutex
+	failures      int                // successive failed checks; 1 before the first check, which therefore decides alone
+	responses     uint64             // number of responses so far, so that an older one never overrides a newer one
+	epoch         string             // of the last response
+	led           bool               // the last response was that of a primary
+	primaryStatus int                // see Observation.PrimaryStatus
+	abandon       context.CancelFunc // ends the open long poll
 
-	// Only checkEach uses the following fields.
-	promoted time.Time // since when the backend has answered as primary and as replica
-	roleAt   time.Time // when the backend was last asked for /role
-	askedAt  time.Time // when a backend of a plain service was last asked for more
-	upAt     time.Time // since when a backend of a plain service has accepted connections
-	answer   string    // the last statuses
-	answerAt time.Time // since when they have been the same
+	promoted time.Time // since when the backend has answered as primary and as replica; only for checkEach
 }
 
 // Observation is the state of a backend at one moment.
@@ -53,6 +44,9 @@ type Observation struct {
 	Up     bool   // the backend answers
 	Report Report // the last response; the zero value while the backend is down
 	Err    error  // why the backend is down; a NoRole if it answers
+	// PrimaryStatus is the last status of PathPrimary in a plain service, which may have a leader
+	// although its settings name none; 0: not known.
+	PrimaryStatus int
 }
 
 // NoRole is the error of a backend that answers, but is neither a primary nor a replica, or not healthy. The text has its statuses.
@@ -68,34 +62,47 @@ const (
 	fall = 2
 	// promotionTime is how long a backend that answers as primary and as replica counts as a replica.
 	promotionTime = 5 * time.Second
-	// oddTime is how long a backend must give the same unusual answers until its service counts as plain.
-	oddTime = 5 * time.Second
-	// askPause is the time between two attempts to find out whether a backend is of a stronger kind than it seemed.
-	askPause = 10 * time.Second
+	// silenceTime is how long a backend may accept connections without an answer until it counts as no node.
+	silenceTime = 2 * time.Second
+	// firstAskPause is the time until a backend that is no node is asked again. Each further pause is twice as long.
+	firstAskPause = 4 * time.Second
 )
 
 // NewWatcher returns a Watcher of the health port at addr (host:port, or https://host:port if the port has TLS). Run starts it.
-// observe is called for each observation, one at a time, and must not block. log may be nil.
-func NewWatcher(addr string, c Checks, log *zap.Logger, observe func(Observation)) *Watcher {
+// observe is called for each observation, one at a time, and must not block.
+func NewWatcher(addr string, c Checks, observe func(Observation)) *Watcher {
+	identified := make(chan struct{})
 	return &Watcher{
-		prober:   NewProber(addr, c),
-		checks:   c,
-		observe:  observe,
-		log:      cmp.Or(log, zap.NewNop()).With(zap.String("health", addr)),
-		poke:     make(chan struct{}, 1),
-		failures: 1,
-		noRole:   c.Kind() != KindUnknown,
-		abandon:  func() {},
+		prober:     NewProber(addr, c),
+		checks:     c,
+		observe:    observe,
+		poke:       make(chan struct{}, 1),
+		askAgain:   make(chan struct{}, 1),
+		identified: identified,
+		identify:   sync.OnceFunc(func() { close(identified) }),
+		failures:   1,
+		abandon:    func() {},
 	}
 }
 
-// SetKind tells the watcher the kind of the service, which all backends together have shown.
-func (w *Watcher) SetKind(k Kind) { w.service.Store(uint32(k)) }
+// SetKind tells the watcher the kind of the service, which other backends have shown. After
+// KindDengine, the backend is down unless it answers as a node.
+func (w *Watcher) SetKind(k Kind) {
+	if k == KindDengine {
+		w.prober.isNode.Store(true)
+		notify(w.askAgain)
+	}
+	if k != KindUnknown {
+		w.identify()
+	}
+}
 
 // Poke requests a check without delay, because a request to the backend has just failed.
-func (w *Watcher) Poke() {
+func (w *Watcher) Poke() { notify(w.poke) }
+
+func notify(ch chan struct{}) {
 	select {
-	case w.poke <- struct{}{}:
+	case ch <- struct{}{}:
 	default:
 	}
 }
@@ -104,7 +111,9 @@ func (w *Watcher) Poke() {
 func (w *Watcher) Run(ctx context.Context) {
 	defer w.prober.Close()
 	var wg sync.WaitGroup
-	if w.checks.Kind() == KindUnknown {
+	if w.checks.SkipRole {
+		w.identify()
+	} else {
 		wg.Go(func() { w.longPolls(ctx) })
 	}
 	w.checkEach(ctx)
@@ -114,8 +123,8 @@ func (w *Watcher) Run(ctx context.Context) {
 // checkEach sends a request without waiting each interval, and when Poke is called.
 func (w *Watcher) checkEach(ctx context.Context) {
 	for {
-		before, noRole := w.state()
-		r, err := w.check(ctx, noRole)
+		before := w.responseCount()
+		r, err := w.check(ctx)
 		switch {
 		case ctx.Err() != nil:
 			return
@@ -132,66 +141,51 @@ func (w *Watcher) checkEach(ctx context.Context) {
 	}
 }
 
-// check sends one check to the backend. In a plain service, the backend is up if it accepts connections: while it executes a long request,
-// it may answer nothing else. It is only asked for more while it may still be starting, and now and then afterwards. If its
-// certificate is not valid, the backend is down, and each check asks again.
-func (w *Watcher) check(ctx context.Context, noRole bool) (Report, error) {
-	if w.checks.Kind() != KindUnknown || Kind(w.service.Load()) != KindPlain {
-		return w.ask(ctx, noRole)
+// check sends one check to the backend.
+func (w *Watcher) check(ctx context.Context) (Report, error) {
+	if err := w.awaitIdentity(ctx); err != nil {
+		return Report{}, err
 	}
-	now, plain := time.Now(), Report{Kind: KindPlain, Ready: true, Reason: w.answer}
-	if err := w.prober.Connect(ctx); err != nil {
-		w.upAt, w.roleAt = time.Time{}, time.Time{} // another program may have the port next
-		return plain, err
+	if w.prober.isNode.Load() {
+		return w.prober.Role(ctx, "", 0)
 	}
-	if w.upAt.IsZero() {
-		w.upAt = now
-	}
-	if now.Sub(w.upAt) >= askPause && now.Sub(w.askedAt) < askPause {
-		return plain, nil
-	}
-	r, err := w.ask(ctx, noRole)
-	if w.askedAt = now; !isInvalid(err) && (err != nil || r.Kind == KindPlain) {
-		return plain, nil
-	}
-	w.askedAt = time.Time{} // the next check must confirm that there is a leader, or that the certificate is still not valid
-	return r, err
-}
-
-// ask finds out whether the backend leads, and which kind of service it belongs to.
-func (w *Watcher) ask(ctx context.Context, noRole bool) (Report, error) {
-	if !noRole || w.checks.Kind() == KindUnknown && time.Since(w.roleAt) >= askPause {
-		r, err := w.prober.Role(ctx, "", 0)
-		if !errors.Is(err, ErrNoRole) {
-			return r, err
-		}
-		w.roleAt = time.Now()
-		w.setNoRole(err)
-	}
-	r, err := w.poll(ctx, time.Now())
-	if err != nil && !errors.As(err, new(NoRole)) {
-		w.roleAt = time.Time{} // another program may have the port next
-	}
-	return r, err
-}
-
-// poll requests the paths of a backend without /role.
-func (w *Watcher) poll(ctx context.Context, now time.Time) (Report, error) {
 	r, err := w.prober.Poll(ctx)
-	if r.Reason != w.answer {
-		w.answer, w.answerAt = r.Reason, now
-	}
-	if err == nil && r.Kind == KindUnknown {
-		if now.Sub(w.answerAt) < oddTime {
-			err = NoRole(r.Reason)
-		} else {
-			r.Kind, r.Ready = KindPlain, true
-		}
-	}
-	if err == nil && r.Kind == KindLeader {
-		w.delayPromotion(&r, now)
+	if err == nil {
+		w.delayPromotion(&r, time.Now())
 	}
 	return r, err
+}
+
+// awaitIdentity blocks until it is known whether the backend is a node. It returns an error if the
+// backend accepts no connection. After silenceTime, a backend counts as no node, unless a node
+// would get TLS: a slow node must not receive the tokens of clients over a plain connection.
+func (w *Watcher) awaitIdentity(ctx context.Context) error {
+	if w.isIdentified() {
+		return nil
+	}
+	var silence <-chan time.Time
+	if w.checks.TLS == nil || w.prober.scheme == "https" {
+		silence = time.After(silenceTime)
+	}
+	if err := w.prober.connect(ctx); err != nil {
+		return err
+	}
+	select {
+	case <-w.identified:
+	case <-silence:
+		w.identify()
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+func (w *Watcher) isIdentified() bool {
+	select {
+	case <-w.identified:
+		return true
+	default:
+		return false
+	}
 }
 
 // delayPromotion makes a backend a replica that answers as primary and as replica: it is being promoted, and may still refuse
@@ -206,15 +200,16 @@ func (w *Watcher) delayPromotion(r *Report, now time.Time) {
 		w.promoted = now
 	}
 	if r.Replica = now.Sub(w.promoted) < promotionTime; r.Replica {
-		r.Primary, r.Role, r.Following = false, RoleFollower, true
+		r.Primary = false
+		r.Role = RoleFollower
 	}
 }
 
-// state returns the number of responses so far, and whether the backend has no /role.
-func (w *Watcher) state() (responses uint64, noRole bool) {
+// responseCount returns the number of responses so far.
+func (w *Watcher) responseCount() uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.responses, w.noRole
+	return w.responses
 }
 
 // handleCheck handles the response to a check that was sent after `before` responses. If there were others since then, it
@@ -237,21 +232,7 @@ func (w *Watcher) take(r Report) {
 	w.failures = 0
 	w.led = r.Primary && !r.Replica
 	w.epoch = r.Epoch
-	if r.Epoch != "" {
-		w.noRole = false
-	}
-	w.observe(Observation{Up: true, Report: r})
-}
-
-// setNoRole notes that the backend has no /role.
-func (w *Watcher) setNoRole(err error) {
-	w.prober.Close() // as Poll does
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if !w.noRole {
-		w.log.Debug("backend has no /role", zap.Error(err))
-	}
-	w.noRole = true
+	w.observe(Observation{Up: true, Report: r, PrimaryStatus: w.primaryStatus})
 }
 
 // fail handles the failure of a check that was sent after `before` responses. It ignores the failure if there were others
@@ -264,6 +245,9 @@ func (w *Watcher) fail(err error, before uint64) {
 	}
 	w.failures++
 	resigned := w.led && errors.As(err, new(NoRole))
+	if isHard(err) { // another program may have the port next
+		notify(w.askAgain)
+	}
 	if isHard(err) || resigned {
 		w.failures = fall
 	}
@@ -293,29 +277,27 @@ const (
 // wait for a retransmission, and show an old state.
 func (w *Watcher) longPolls(ctx context.Context) {
 	pause, unchanged := retryFloor, retryFloor
+	askPause := firstAskPause
 	epoch := ""
 	for ctx.Err() == nil {
-		if _, noRole := w.state(); noRole { // until checkEach finds one
-			epoch = ""
-			sleep(ctx, w.checks.Interval)
-			continue
-		}
 		asked := time.Now()
 		r, err := w.longPoll(ctx, epoch)
+		isNode := w.prober.isNode.Load()
+		if isNode || errors.Is(err, ErrNoRole) {
+			w.identify()
+		}
 		switch {
 		case errors.Is(err, errAbandoned):
 			epoch = ""
 			continue
-		case errors.Is(err, ErrNoRole):
-			w.setNoRole(err)
-			w.Poke()
+		case !isNode && w.isIdentified():
+			askPause = w.rest(ctx, askPause)
 			continue
-		case errors.Is(err, errHTTPSOnly), isInvalid(err): // it needs an operator, and checkEach reports it
+		case errors.Is(err, ErrNoRole), errors.Is(err, errHTTPSOnly), isInvalid(err): // it needs an operator, and checkEach reports it
 			sleep(ctx, w.checks.Interval)
 			continue
 		case err != nil:
-			before, _ := w.state()
-			w.fail(err, before)
+			w.fail(err, w.responseCount())
 			epoch = ""
 			sleep(ctx, pause)
 			pause = min(2*pause, retryCeil, w.checks.Interval)
@@ -334,6 +316,27 @@ func (w *Watcher) longPolls(ctx context.Context) {
 	}
 }
 
+// rest waits until a backend that is no node is to be asked for its role again, and returns the next
+// pause. The backend may have been a proxy whose node was still starting, or a node that hung.
+func (w *Watcher) rest(ctx context.Context, pause time.Duration) time.Duration {
+	if w.checks.Kind() == KindPlain {
+		if resp, _, err := w.prober.get(ctx, w.prober.scheme, PathPrimary, longPollTime); err == nil {
+			w.mu.Lock()
+			w.primaryStatus = resp.StatusCode
+			w.mu.Unlock()
+		}
+	}
+	w.prober.Close() // as Poll does
+	select {
+	case <-time.After(pause):
+		return 2 * pause
+	case <-w.askAgain:
+		sleep(ctx, w.checks.Interval)
+	case <-ctx.Done():
+	}
+	return firstAskPause
+}
+
 // errAbandoned is the error of a long poll that the checks have abandoned.
 var errAbandoned = errors.New("the long poll was abandoned")
 
@@ -342,9 +345,11 @@ var errAbandoned = errors.New("the long poll was abandoned")
 func (w *Watcher) longPoll(ctx context.Context, epoch string) (Report, error) {
 	polling, abandon := context.WithCancel(ctx)
 	defer abandon()
-	w.mu.Lock()
-	w.abandon = abandon
-	w.mu.Unlock()
+	if w.prober.isNode.Load() { // any other backend may take its time
+		w.mu.Lock()
+		w.abandon = abandon
+		w.mu.Unlock()
+	}
 	r, err := w.prober.Role(polling, epoch, longPollTime)
 	w.mu.Lock()
 	defer w.mu.Unlock()

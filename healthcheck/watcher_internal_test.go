@@ -1,6 +1,8 @@
 package healthcheck
 
 import (
+	"context"
+	"crypto/tls"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -17,8 +19,8 @@ func TestOlderResponseNeverOverridesANewerOne(t *testing.T) {
 	t.Parallel()
 	for range 20_000 {
 		var last Report
-		w := NewWatcher("127.0.0.1:1", DefaultChecks(), zap.NewNop(), func(o Observation) { last = o.Report })
-		before, _ := w.state()
+		w := NewWatcher("127.0.0.1:1", DefaultChecks(), func(o Observation) { last = o.Report })
+		before := w.responseCount()
 		var both sync.WaitGroup
 		both.Go(func() {
 			w.mu.Lock()
@@ -45,12 +47,12 @@ func TestPromotion(t *testing.T) {
 	defer s.Close()
 	c := DefaultChecks()
 	c.Timeout, c.PrimaryPath = time.Minute, PathPrimary
-	w := NewWatcher(strings.TrimPrefix(s.URL, "http://"), c, zap.NewNop(), nil)
-	defer w.prober.Close()
+	w := NewWatcher(strings.TrimPrefix(s.URL, "http://"), c, nil)
+	w.SetKind(KindLeader)
 	check := func(when string, status int, isPrimary bool) {
 		t.Helper()
 		replicaStatus = status
-		if r, err := w.poll(t.Context(), time.Now()); err != nil || r.Primary != isPrimary || r.Replica == isPrimary || !r.Ready {
+		if r, err := w.check(t.Context()); err != nil || r.Primary != isPrimary || r.Replica == isPrimary || !r.Ready {
 			t.Errorf("%s: got %+v and error %v", when, r, err)
 		}
 	}
@@ -61,28 +63,9 @@ func TestPromotion(t *testing.T) {
 	check("both paths for promotionTime", 200, true)
 }
 
-// A backend that answers unknown paths in an unusual way counts as one of a plain service after oddTime, unless it may be starting.
-func TestOddAnswers(t *testing.T) {
-	t.Parallel()
-	for status, want := range map[int]Kind{500: KindPlain, 503: KindUnknown} {
-		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) }))
-		defer s.Close()
-		c := DefaultChecks()
-		c.Timeout = time.Minute
-		w := NewWatcher(strings.TrimPrefix(s.URL, "http://"), c, zap.NewNop(), nil)
-		defer w.prober.Close()
-		now := time.Now()
-		if r, err := w.poll(t.Context(), now); err == nil {
-			t.Errorf("%d at first: %+v", status, r)
-		}
-		if r, err := w.poll(t.Context(), now.Add(oddTime)); r.Kind != want || r.Ready != (want == KindPlain) || r.Ready != (err == nil) {
-			t.Errorf("%d for a while: %+v and error %v", status, r, err)
-		}
-	}
-}
-
-// A backend of a plain service that executes a long request accepts connections, but answers no check. It is up.
-func TestBusyBackendOfAPlainService(t *testing.T) {
+// A backend that accepts connections, but answers nothing, counts as an application after
+// silenceTime. If a node would get TLS, the watcher goes on waiting for an answer.
+func TestSilentBackend(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -90,15 +73,24 @@ func TestBusyBackendOfAPlainService(t *testing.T) {
 	}
 	defer ln.Close()
 	c := DefaultChecks()
-	c.Timeout = time.Second
-	w := NewWatcher(ln.Addr().String(), c, zap.NewNop(), nil)
-	w.SetKind(KindPlain)
-	if r, err := w.check(t.Context(), true); err != nil || r.Kind != KindPlain || !r.Ready {
-		t.Errorf("got %+v and error %v", r, err)
+	c.Timeout = time.Minute
+	withoutCerts := NewWatcher(ln.Addr().String(), c, nil)
+	c.TLS = new(tls.Config)
+	withCerts := NewWatcher(ln.Addr().String(), c, nil)
+	ctx, cancel := context.WithTimeout(t.Context(), silenceTime+time.Second)
+	defer cancel()
+	var waiting sync.WaitGroup
+	waiting.Go(func() { _, _ = withCerts.check(ctx) })
+	if r, err := withoutCerts.check(t.Context()); err != nil || r.Kind != KindPlain || !r.Ready {
+		t.Errorf("without certificates: got %+v and error %v, want a ready application", r, err)
+	}
+	waiting.Wait()
+	if withCerts.isIdentified() {
+		t.Error("with certificates, a silent backend counts as an application")
 	}
 }
 
-// While the certificate of a backend of a plain service is not valid, each check says so, although the backend accepts connections.
+// A backend of a plain service is down while its certificate is not valid, although it accepts connections.
 func TestInvalidCertificateInAPlainService(t *testing.T) {
 	t.Parallel()
 	s := httptest.NewUnstartedServer(http.NotFoundHandler())
@@ -107,17 +99,11 @@ func TestInvalidCertificateInAPlainService(t *testing.T) {
 	defer s.Close()
 	c := DefaultChecks()
 	c.Timeout = time.Minute
-	w := NewWatcher(s.URL, c, zap.NewNop(), nil)
-	w.SetKind(KindPlain)
-	w.upAt = time.Now().Add(-askPause) // from now on, the backend is rarely asked for more
-	for range 2 {
-		if _, err := w.check(t.Context(), true); !isInvalid(err) {
-			t.Errorf("got error %v", err)
-		}
+	if _, err := NewProber(s.URL, c).Poll(t.Context()); !isInvalid(err) {
+		t.Errorf("got error %v", err)
 	}
-	w.checks.TLS = s.Client().Transport.(*http.Transport).TLSClientConfig
-	w.prober = NewProber(s.URL, w.checks)
-	if r, err := w.check(t.Context(), true); err != nil || r.Kind != KindPlain || !r.Ready {
+	c.TLS = s.Client().Transport.(*http.Transport).TLSClientConfig
+	if r, err := NewProber(s.URL, c).Poll(t.Context()); err != nil || r.Kind != KindPlain || !r.Ready {
 		t.Errorf("with a valid certificate: %+v and error %v", r, err)
 	}
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"
-	"go.uber.org/zap/zaptest"
 )
 
 const patience = time.Minute
@@ -119,7 +118,7 @@ func (b *backend) Changed(epoch string) <-chan struct{} {
 func watch(t *testing.T, addr string, c healthcheck.Checks) <-chan healthcheck.Observation {
 	t.Helper()
 	seen := make(chan healthcheck.Observation, 1024)
-	w := healthcheck.NewWatcher(addr, c, zaptest.NewLogger(t), func(o healthcheck.Observation) { seen <- o })
+	w := healthcheck.NewWatcher(addr, c, func(o healthcheck.Observation) { seen <- o })
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { w.Run(ctx); close(done) }()
@@ -204,29 +203,60 @@ func TestHungBackendIsDown(t *testing.T) {
 	defer ln.Close()
 	c := healthcheck.DefaultChecks()
 	c.Interval, c.Timeout = 10*time.Millisecond, 50*time.Millisecond
+	c.PrimaryPath = healthcheck.PathPrimary
 	seen := watch(t, ln.Addr().String(), c)
 	until(t, seen, "down", func(o healthcheck.Observation) bool { return !o.Up && errors.Is(o.Err, context.DeadlineExceeded) })
 }
 
-func TestPollsWhatHasNoRole(t *testing.T) {
+// The statuses of a service with a leader give the role of a backend. /replica is optional.
+func TestRoleByStatuses(t *testing.T) {
 	t.Parallel()
-	for _, primaryPath := range []string{healthcheck.PathPrimary, ""} {
-		t.Run("primary-path="+primaryPath, func(t *testing.T) {
-			t.Parallel()
-			b := newBackend(t)
-			b.statuses(map[string]int{"/primary": 200, "/replica": 503})
-			c := healthcheck.DefaultChecks()
-			c.PrimaryPath, c.Interval = primaryPath, 5*time.Millisecond
-			seen := watch(t, b.addr, c)
-			until(t, seen, "primary", func(o healthcheck.Observation) bool { return o.Up && o.Report.Primary && !o.Report.Replica })
-			b.statuses(map[string]int{"/primary": 503, "/replica": 200})
-			until(t, seen, "replica", func(o healthcheck.Observation) bool { return o.Up && o.Report.Replica && !o.Report.Primary })
-			b.statuses(map[string]int{"/primary": 503, "/replica": 503})
-			until(t, seen, "neither", func(o healthcheck.Observation) bool { return !o.Up && o.Err != nil })
-			b.statuses(map[string]int{"/replica": 200})
-			until(t, seen, "replica again", func(o healthcheck.Observation) bool { return o.Up && o.Report.Replica })
-		})
+	for _, tt := range []struct {
+		primary, replica, others int
+		replicaPath              string
+		want                     healthcheck.Role // empty: the backend is down
+	}{
+		{200, 503, 404, "/replica", healthcheck.RoleLeader},
+		{503, 200, 404, "/replica", healthcheck.RoleFollower},
+		{503, 503, 404, "/replica", ""},
+		{200, 404, 404, "/replica", healthcheck.RoleLeader},
+		{503, 404, 404, "/replica", healthcheck.RoleFollower},
+		{503, 302, 302, "/replica", healthcheck.RoleFollower},
+		{200, 200, 200, "/replica", healthcheck.RoleLeader},
+		{503, 200, 200, "/replica", healthcheck.RoleFollower},
+		{404, 404, 404, "/replica", ""},
+		{503, 404, 404, "/misspelt", ""},
+		{503, 200, 404, "", ""},
+	} {
+		b := newBackend(t)
+		b.statuses(map[string]int{"/primary": tt.primary, "/replica": tt.replica, healthcheck.PathAPIRole: tt.others})
+		c := healthcheck.DefaultChecks()
+		c.PrimaryPath = healthcheck.PathPrimary
+		c.ReplicaPath = tt.replicaPath
+		c.Timeout = patience
+		o := until(t, watch(t, b.addr, c), "the first check", func(healthcheck.Observation) bool { return true })
+		if o.Report.Role != tt.want || o.Report.Ready != (tt.want != "") {
+			t.Errorf("%+v: got %+v", tt, o)
+		}
 	}
+}
+
+// A node that takes the port of another program is recognised.
+func TestNodeAfterAnApplication(t *testing.T) {
+	t.Parallel()
+	b := newBackend(t)
+	b.statuses(map[string]int{})
+	c := healthcheck.DefaultChecks()
+	c.Interval = 5 * time.Millisecond
+	seen := watch(t, b.addr, c)
+	until(t, seen, "an application", func(o healthcheck.Observation) bool { return o.Report.Kind == healthcheck.KindPlain })
+	b.close()
+	until(t, seen, "down", func(o healthcheck.Observation) bool { return !o.Up })
+	b.statuses(nil)
+	b.listen(b.addr)
+	until(t, seen, "a node", func(o healthcheck.Observation) bool { return o.Report.Kind == healthcheck.KindDengine })
+	b.statuses(map[string]int{})
+	until(t, seen, "a node without a report is down", func(o healthcheck.Observation) bool { return errors.Is(o.Err, healthcheck.ErrNoRole) })
 }
 
 // The first observation of a backend that is down has the reason.

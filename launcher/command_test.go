@@ -79,6 +79,27 @@ func TestWebApplications(t *testing.T) {
 	c.refused("add", "n3", "add needs dengine nodes", "--nodes")
 }
 
+// With a primary path, launcher and balancer know the leader of a program that is no node.
+func TestPrimaryPath(t *testing.T) {
+	t.Parallel()
+	c := up(t, func(cfg *launcher.Config) {
+		cfg.Nodes = 2
+		cfg.NodeCommand = os.Args[0] + " web $PORT"
+		cfg.PrimaryPath = "/leads"
+	})
+	s := c.led()
+	if s.Leader != "n2" {
+		t.Errorf("leader = %q, want n2", s.Leader)
+	}
+	client := noretry.Client{Addr: s.Balancer.HTTP, Timeout: deadline}
+	defer client.Close()
+	for range 4 {
+		if r, err := client.Do(http.MethodPost, "/", nil); err != nil || string(r.Body) != strconv.Itoa(s.Nodes[1].PID) {
+			t.Errorf("a write got %+v, %v, want the process id of n2", r, err)
+		}
+	}
+}
+
 // The nodes can be programs with a leader, here with a dengine node inside.
 func TestProgramsWithALeader(t *testing.T) {
 	t.Parallel()

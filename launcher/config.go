@@ -35,6 +35,7 @@ type Config struct {
 	NodeArgs []string // additional arguments for every node
 	// NodeCommand is a shell command that runs instead of dengine-node, such as "node server.js"; see dengine-up --help.
 	NodeCommand string
+	PrimaryPath string // the program of NodeCommand has a leader, which answers this path with a 2xx status
 	Faults      bool   // put relays in front of the nodes, so that their network can be cut and slowed down
 	TLS         bool   // encrypt all connections, with certificates in the directory certs of the data directory
 	Public      bool   // let other hosts connect to the two ports of the balancer
@@ -65,7 +66,7 @@ func DefaultConfig() Config {
 func (c Config) options() (plan.Options, error) {
 	o := plan.Options{
 		PortOffset: c.PortOffset, LogLevel: c.LogLevel, NodeArgs: c.NodeArgs, Kind: c.Balancer, Faults: c.Faults, TLS: c.TLS, Command: c.NodeCommand,
-		Public: c.Public, ControlToken: rand.Text(),
+		Public: c.Public, PrimaryPath: c.PrimaryPath, ControlToken: rand.Text(),
 	}
 	if c.Nodes != 0 && c.NodeCommand == "" {
 		if err := plan.CheckCount(c.Nodes); err != nil {

@@ -48,8 +48,13 @@ func TestMain(m *testing.M) {
 		runService()
 	}
 	if len(os.Args) == 3 && os.Args[1] == "web" {
-		fmt.Fprintln(os.Stderr, http.ListenAndServe("127.0.0.1:"+os.Args[2], http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			w.WriteHeader(http.StatusNotFound)
+		fmt.Fprintln(os.Stderr, http.ListenAndServe("127.0.0.1:"+os.Args[2], http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Path != "/leads":
+				w.WriteHeader(http.StatusNotFound)
+			case os.Getenv("DENGINE_ID") != "n2":
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
 			fmt.Fprint(w, os.Getpid())
 		})))
 		os.Exit(1)

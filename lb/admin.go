@@ -36,8 +36,7 @@ type Status struct {
 
 // ServiceStatus is the kind of service that the backends are.
 type ServiceStatus struct {
-	Kind     string `json:"kind"`     // "dengine", "leader" or "plain"; "unknown" while no backend has shown it
-	Evidence string `json:"evidence"` // why it has this kind
+	Kind string `json:"kind"` // "dengine", "leader" or "plain"; "unknown" until a backend has shown whether it is a node
 }
 
 // BackendStatus is the state of one backend.
@@ -117,7 +116,7 @@ func (b *Balancer) Status() Status {
 	server := b.server.Stats()
 	s := Status{
 		Version: b.cfg.Load().Version, Since: b.started, Cluster: v.Cluster, Draining: b.server.IsDraining(),
-		Service:  ServiceStatus{Kind: v.Kind.String(), Evidence: v.Evidence},
+		Service:  ServiceStatus{Kind: v.Kind.String()},
 		Warnings: b.security.Warnings(),
 		Requests: RequestStatus{
 			InFlight: b.traffic.InFlight.Load(), BufferedBytes: server.Memory,

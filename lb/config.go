@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -65,7 +66,10 @@ type Config struct {
 	// receive no requests. The balancer adds and removes backends as the leader lists the members of its cluster, including members
 	// that Backends names.
 	Backends []Backend
-	Checks   healthcheck.Checks // Certs sets its field TLS
+	// Checks says how backends are checked that are no dengine nodes. They have a leader if it has a
+	// PrimaryPath, or if a backend has a health port and there is no HealthPath. The balancer sets
+	// the fields TLS and SkipRole.
+	Checks healthcheck.Checks
 	// HealthPort is the health port of the backends without Health; 0: the port of HTTP. It has TLS if HTTP has.
 	HealthPort int
 
@@ -199,10 +203,18 @@ func (b *Balancer) routingConfig(c *Config) routing.Config {
 	for _, be := range c.Backends {
 		out.Backends = append(out.Backends, routing.Address{ID: be.ID, HTTP: be.HTTP, Health: c.healthOf(be)})
 	}
-	if c.TCP {
+	out.Checks.SkipRole = c.TCP
+	if c.hasLeader() {
 		out.Checks.PrimaryPath = cmp.Or(c.Checks.PrimaryPath, healthcheck.PathPrimary)
 	}
 	return out
+}
+
+// hasLeader reports whether the settings describe a service with a leader, and not an ordinary
+// application. Dengine nodes are recognised in both cases, except with TCP.
+func (c *Config) hasLeader() bool {
+	hasHealthPort := slices.ContainsFunc(c.Backends, func(be Backend) bool { return c.healthOf(be) != be.HTTP })
+	return c.TCP || c.Checks.PrimaryPath != "" || (hasHealthPort && c.Checks.HealthPath == "")
 }
 
 // accessLog opens the file of the access log, or returns nil if the log is off.

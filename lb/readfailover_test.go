@@ -278,9 +278,10 @@ func TestMultiGetOfAForeignServiceIsAWrite(t *testing.T) {
 	nodes := cluster(t)
 	nodes[1].lead(2)
 	cfg := config(nodes...)
-	cfg.Checks.PrimaryPath = healthcheck.PathPrimary
+	cfg.Backends = cfg.Backends[1:2]
+	cfg.Backends[0].Health = alwaysPrimary(t)
 	p := start(t, cfg)
-	p.settled(t, 3, "n2")
+	p.settled(t, 1, "n2")
 	c := client(t)
 	for range 6 {
 		if r := do(t, c, "POST", p.url("/kv/get"), "x"); r.body != "n2" {

@@ -3,7 +3,6 @@ package lb_test
 import (
 	"bufio"
 	"encoding/json"
-	"fmt"
 	"io"
 	"net"
 	"strings"
@@ -33,92 +32,98 @@ func application(t *testing.T, backends int, status func(i int, path string) int
 	return cfg, posts
 }
 
-// The balancer recognises the kind of a service. Only the leader receives writes, or every backend of a service without one.
+// The settings decide whether a service has a leader, whatever its backends answer. Only the leader
+// receives writes, or every backend of a service without one.
 func TestServiceKinds(t *testing.T) {
 	t.Parallel()
 	always := func(status int) func(int, string) int { return func(int, string) int { return status } }
-	elected := func(i int, path string) int {
-		if path == "/primary" && i == 0 || path == "/replica" && i > 0 {
+	profiles := func(_ int, path string) int {
+		if strings.Count(path, "/") == 1 {
 			return 200
 		}
-		return 503
+		return 404
+	}
+	elected := func(i int, path string) int {
+		switch {
+		case path == "/up", path == "/primary" && i == 0:
+			return 200
+		case path == "/primary":
+			return 503
+		}
+		return 404
 	}
 	for name, c := range map[string]struct {
-		status func(i int, path string) int
-		kind   string
+		status                  func(i int, path string) int
+		primaryPath, healthPath string
+		hasHealthPorts          bool
+		kind                    string
+		warnings                int
 	}{
-		"no such pages":      {always(404), "plain"},
-		"one page":           {always(200), "plain"},
-		"redirects to login": {always(302), "plain"},
-		"pages with names": {func(_ int, path string) int {
-			if path == "/primary" {
-				return 200
-			}
-			return 404
-		}, "plain"},
-		"leader": {elected, "leader"},
-		"leader without /replica": {func(i int, path string) int {
-			if path == "/primary" {
-				return elected(i, path)
-			}
-			return 404
-		}, "leader"},
-		"leader that is being promoted": {func(i int, path string) int {
-			if i == 0 && path == "/replica" {
-				return 200
-			}
-			return elected(i, path)
-		}, "leader"},
+		"no such pages":             {status: always(404), kind: "plain"},
+		"one page":                  {status: always(200), kind: "plain"},
+		"errors for unknown paths":  {status: always(503), kind: "plain"},
+		"profile pages":             {status: profiles, kind: "plain"},
+		"a leader, but no settings": {status: elected, kind: "plain", warnings: 1},
+		"primary path":              {status: elected, primaryPath: "/primary", kind: "leader"},
+		"health ports":              {status: elected, hasHealthPorts: true, kind: "leader"},
+		"health ports and path":     {status: profiles, hasHealthPorts: true, healthPath: "/up", kind: "plain"},
 	} {
-		for _, first := range []int{0, 503, 404} {
-			if name == "pages with names" && first == 404 {
-				continue // it looks like a service that has just elected its first leader
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cfg, posts := application(t, 3, c.status)
+			cfg.Checks.PrimaryPath = c.primaryPath
+			cfg.Checks.HealthPath = c.healthPath
+			if c.hasHealthPorts {
+				ports, _ := application(t, 3, c.status)
+				for i, port := range ports.Backends {
+					cfg.Backends[i].Health = port.HTTP
+				}
 			}
-			t.Run(fmt.Sprintf("%s, first %d", name, first), func(t *testing.T) {
-				t.Parallel()
-				var started atomic.Bool
-				cfg, posts := application(t, 3, func(i int, path string) int {
-					if first != 0 && !started.Load() {
-						return first
-					}
-					return c.status(i, path)
-				})
-				p := start(t, cfg)
-				if first == 404 {
-					eventually(t, "the service to look plain", func() bool { return p.Status().Service.Kind == "plain" })
+			p, logs := logged(t, cfg)
+			leader := ""
+			if c.kind == "leader" {
+				leader = cfg.Backends[0].HTTP
+			}
+			p.settled(t, 3, leader)
+			if kind := p.Status().Service.Kind; kind != c.kind {
+				t.Errorf("kind = %q, want %q", kind, c.kind)
+			}
+			warnings := func() int { return logs.FilterMessageSnippet("--primary-path").Len() }
+			eventually(t, "the warning", func() bool { return warnings() >= c.warnings })
+			client := client(t)
+			for range 6 {
+				if r := do(t, client, "POST", p.url("/order"), "x"); r.status != 200 {
+					t.Errorf("got %+v", r)
 				}
-				started.Store(true)
-				eventually(t, "the kind "+c.kind, func() bool { return p.Status().Service.Kind == c.kind })
-				if evidence := p.Status().Service.Evidence; !strings.Contains(evidence, "/primary") {
-					t.Errorf("evidence %q", evidence)
+			}
+			for i := range posts {
+				if got, want := posts[i].Load() > 0, c.kind == "plain" || i == 0; got != want {
+					t.Errorf("backend %d received a write: %v", i, got)
 				}
-				ready := func() (n int) {
-					for _, be := range p.Status().Backends {
-						if be.Ready {
-							n++
-						}
-					}
-					return n
-				}
-				if c.kind == "plain" {
-					eventually(t, "all backends to be ready", func() bool { return ready() == 3 })
-					if role := p.Status().Backends[0].Role; role != "" {
-						t.Errorf("a backend of a plain service has the role %q", role)
-					}
-				}
-				client := client(t)
-				for range 6 {
-					if r := do(t, client, "POST", p.url("/order"), "x"); r.status != 200 {
-						t.Errorf("got %+v", r)
-					}
-				}
-				for i := range posts {
-					if got, want := posts[i].Load() > 0, c.kind == "plain" || i == 0; got != want {
-						t.Errorf("backend %d received a write: %v", i, got)
-					}
-				}
-			})
-		}
+			}
+			if warnings() != c.warnings {
+				t.Errorf("%d warnings, want %d", warnings(), c.warnings)
+			}
+		})
+	}
+}
+
+// Nodes are recognised whatever paths the settings name. A reload does not make them an application.
+func TestNodesStayNodes(t *testing.T) {
+	t.Parallel()
+	nodes := cluster(t)
+	nodes[1].lead(2)
+	cfg := config(nodes...)
+	cfg.Checks.HealthPath = "/livez"
+	p := start(t, cfg)
+	p.settled(t, 3, "n2")
+	web, _ := application(t, 1, func(int, string) int { return 404 })
+	if err := p.Reload(web); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the application to be down", func() bool { return p.Status().Backends[0].State == "down" })
+	if kind := p.Status().Service.Kind; kind != "dengine" {
+		t.Errorf("kind = %q, want dengine", kind)
 	}
 }
 
@@ -163,6 +168,7 @@ func TestBrokenRequestIsSentAgainOnce(t *testing.T) {
 		})
 		cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: addr, Health: startServer(t, &fasthttp.Server{Handler: func(*fasthttp.RequestCtx) {}}, nil)})
 	}
+	cfg.Checks.HealthPath = "/"
 	p := start(t, cfg)
 	p.settled(t, 3, "")
 	for method, want := range map[string]int64{"GET": 2, "POST": 1} {

@@ -16,6 +16,9 @@ import (
 // namedBackends starts three backends that answer with their names. With a leader, a leads. stop ends a backend.
 func namedBackends(t *testing.T, hasLeader bool) (cfg lb.Config, stop func(name string)) {
 	cfg = config()
+	if hasLeader {
+		cfg.Checks.PrimaryPath = "/primary"
+	}
 	servers := make(map[string]*fasthttp.Server)
 	for _, name := range []string{"a", "b", "c"} {
 		servers[name] = &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {

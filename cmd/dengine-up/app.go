@@ -46,8 +46,9 @@ func newApp(args []string, stdout, stderr io.Writer) *app {
 			"number of --nodes makes the cluster grow.\n\n" +
 			"With --node-cmd, each node runs your own program. One that calls node.Main needs nothing\n" +
 			"else: it gets its settings as $DENGINE_ID and so on. Any other must serve HTTP on $PORT,\n" +
-			"or on the address that replaces {http} in the command. If it has a leader, it answers\n" +
-			"/primary and /replica with 200 or 503, on the address {health} if the command has that.\n" +
+			"or on the address that replaces {http} in the command. The program has a leader if you give\n" +
+			"--primary-path, or if the command has {health}, the address of a health port. Its leader\n" +
+			"answers that path, by default /primary, with 200, and the other copies with 503.\n" +
 			"Other placeholders are {id}, {port}, {raft} and {dir}, a directory for the node's data.\n" +
 			"$DENGINE_INITIAL_CLUSTER has the addresses of all nodes.\n\n" +
 			"With --faults, the nodes listen on 127.0.0.2, behind relays on the same ports of\n" +
@@ -80,6 +81,7 @@ func (a *app) flags() []cli.Flag {
 		&cli.StringFlag{Name: "socket", Usage: "make a symbolic link to the control socket at this path; commands find the cluster by it", Destination: &cfg.Socket, EnvVars: env("SOCKET")},
 		&cli.StringFlag{Name: "node-bin", Usage: "path of the dengine-node program (default: beside dengine-up, then PATH)", Destination: &cfg.NodeBin, EnvVars: env("NODE_BIN")},
 		&cli.StringFlag{Name: "node-cmd", Usage: "shell command that runs instead of dengine-node, such as 'node server.js'", Destination: &cfg.NodeCommand, EnvVars: env("NODE_CMD")},
+		&cli.StringFlag{Name: "primary-path", Usage: "the program of --node-cmd has a leader, which answers this path with 200", Destination: &cfg.PrimaryPath, EnvVars: env("PRIMARY_PATH")},
 		&cli.StringFlag{Name: "lb-bin", Usage: "path of the dengine-lb program (default: beside dengine-up, then PATH)", Destination: &cfg.LBBin, EnvVars: env("LB_BIN")},
 		&cli.GenericFlag{Name: "node-arg", Usage: "additional argument for every node, such as --node-arg=--heartbeat-timeout=200ms (may be repeated)", Value: (*arguments)(&cfg.NodeArgs)},
 	}

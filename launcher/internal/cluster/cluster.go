@@ -3,6 +3,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -87,7 +88,7 @@ func New(cfg Config, p plan.Plan, dir *datadir.Dir, log *zap.Logger) *Cluster {
 		if c.ending.Err() == nil { // while the whole cluster ends, the end of each process is no event
 			cfg.Emit(e)
 		}
-	}, log)
+	})
 	c.relays = relay.New(c.killed)
 	c.adopt(p)
 	return c
@@ -104,7 +105,7 @@ func (c *Cluster) adopt(p plan.Plan) {
 		if ch == nil {
 			ch = &child{Child: c.newChild(program.Name)}
 			if n := p.Node(program.Name); n != nil {
-				c.watch(*n)
+				c.watch(*n, p.PrimaryPath)
 				c.connect(*n)
 				delete(c.faults, n.Name) // of a removed node with this name
 			}
@@ -117,13 +118,15 @@ func (c *Cluster) adopt(p plan.Plan) {
 }
 
 // watch has the monitor check a node, and gives its health port a relay if it needs one.
-func (c *Cluster) watch(n plan.Node) {
-	if n.Health == n.HTTP { // a web application should not get many health checks
-		c.monitor.Add(n.Name, n.Own.Health, healthcheck.DefaultChecks().Interval)
-		return
+func (c *Cluster) watch(n plan.Node, primaryPath string) {
+	checks := healthcheck.DefaultChecks()
+	checks.PrimaryPath = primaryPath
+	if n.Health != n.HTTP { // only a health port gets many checks
+		checks.PrimaryPath = cmp.Or(primaryPath, healthcheck.PathPrimary)
+		checks.Interval = checkInterval
 	}
-	c.monitor.Add(n.Name, n.Own.Health, checkInterval)
-	if n.Own != n.Ports {
+	c.monitor.Add(n.Name, n.Own.Health, checks)
+	if n.Health != n.HTTP && n.Own != n.Ports {
 		c.relays.Add(n.Name, relay.Probers, n.Health, n.Own.Health)
 	}
 }
@@ -219,7 +222,7 @@ func (c *Cluster) recognizeNodes(ctx context.Context, p plan.Plan) error {
 	c.adopt(p)
 	for _, n := range p.Nodes {
 		c.monitor.Remove(n.Name)
-		c.watch(n)
+		c.watch(n, p.PrimaryPath)
 		c.monitor.Started(n.Name)
 	}
 	return nil

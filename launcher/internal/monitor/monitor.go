@@ -10,7 +10,6 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
-	"go.uber.org/zap"
 )
 
 // tickInterval is how often the tracker checks whether an event has waited long enough for a related one.
@@ -19,7 +18,6 @@ const tickInterval = 50 * time.Millisecond
 // Monitor passes observations to the tracker, one at a time and with the present time, and emits the events that it returns.
 type Monitor struct {
 	emit func(report.Event)
-	log  *zap.Logger
 
 	watching sync.WaitGroup
 	ctx      context.Context // ends with Close
@@ -39,8 +37,8 @@ type watcher struct {
 }
 
 // New returns a monitor without nodes. emit must not block. Close must follow.
-func New(emit func(report.Event), log *zap.Logger) *Monitor {
-	m := &Monitor{emit: emit, log: log, tracker: newTracker(), watchers: make(map[string]*watcher), changed: make(chan struct{})}
+func New(emit func(report.Event)) *Monitor {
+	m := &Monitor{emit: emit, tracker: newTracker(), watchers: make(map[string]*watcher), changed: make(chan struct{})}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.watching.Go(func() {
 		tick := time.Tick(tickInterval)
@@ -73,11 +71,9 @@ func (m *Monitor) with(f func(t *tracker, now time.Time) []report.Event) {
 	m.changed = make(chan struct{})
 }
 
-// Add adds a node with the address of its health port, and the time between two checks. The other methods also accept processes
+// Add adds a node with the address of its health port. The other methods also accept processes
 // that are no nodes, such as the balancer.
-func (m *Monitor) Add(name, health string, interval time.Duration) {
-	checks := healthcheck.DefaultChecks()
-	checks.Interval = interval
+func (m *Monitor) Add(name, health string, checks healthcheck.Checks) {
 	m.with(func(t *tracker, _ time.Time) []report.Event {
 		m.watchers[name] = &watcher{health: health, checks: checks, cancel: func() {}}
 		t.nodes = append(t.nodes, &Node{Name: name})
@@ -110,9 +106,7 @@ func (m *Monitor) watch(name string, w *watcher) {
 	w.cancel()
 	ctx, cancel := context.WithCancel(m.ctx)
 	w.cancel = cancel
-	var role *healthcheck.Watcher
-	role = healthcheck.NewWatcher(w.health, w.checks, m.log, func(o healthcheck.Observation) {
-		role.SetKind(o.Report.Kind) // a web application then gets fewer requests
+	role := healthcheck.NewWatcher(w.health, w.checks, func(o healthcheck.Observation) {
 		m.with(func(t *tracker, now time.Time) []report.Event {
 			if ctx.Err() != nil {
 				return nil

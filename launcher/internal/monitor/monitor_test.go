@@ -11,7 +11,6 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/launcher/internal/report"
-	"go.uber.org/zap"
 )
 
 // A late response of a node's previous process does not count for the new one.
@@ -30,9 +29,12 @@ func TestLateResponseOfThePreviousProcess(t *testing.T) {
 	}))
 	defer s.Close()
 
-	m := New(func(report.Event) {}, zap.NewNop())
+	m := New(func(report.Event) {})
 	defer m.Close()
-	m.Add("n1", strings.TrimPrefix(s.URL, "http://"), time.Millisecond)
+	checks := healthcheck.DefaultChecks()
+	checks.Interval = time.Millisecond
+	checks.HealthPath = healthcheck.PathReady
+	m.Add("n1", strings.TrimPrefix(s.URL, "http://"), checks)
 	up := func() bool { return m.Nodes()[0].Up }
 	for range 2 { // the first process has not responded when the second one starts
 		m.Started("n1")

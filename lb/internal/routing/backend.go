@@ -52,7 +52,6 @@ type Backend struct {
 	watcher *healthcheck.Watcher
 	stop    context.CancelFunc
 	seen    healthcheck.Observation
-	leads   int    // successive reports that show a service with a leader
 	claim   uint64 // counts the claims to be the primary; 0: the backend reports that it is not
 	suspect error  // see Registry.Suspect; nil: the last report counts
 	drained bool   // see Registry.Drain
@@ -77,8 +76,11 @@ func (be *Backend) Name() string {
 // node returns the state of the backend for a View.
 func (be *Backend) node(served choice, kind healthcheck.Kind) Node {
 	n := Node{
-		Report: asPartOf(kind, served.filterReport(be.seen.Report)), HTTP: be.HTTP, Health: be.health,
+		Report: served.filterReport(be.seen.Report), HTTP: be.HTTP, Health: be.health,
 		Up: be.seen.Up, Suspect: be.suspect != nil, Drained: be.drained, Claim: be.claim, Backend: be,
+	}
+	if be.seen.Report.Kind != kind { // the check is older than the kind
+		n.Report = healthcheck.Report{}
 	}
 	n.ID = cmp.Or(be.ID, n.ID)
 	if err := cmp.Or(be.seen.Err, be.suspect); err != nil {
