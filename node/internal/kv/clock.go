@@ -20,9 +20,11 @@ func (c *clock) tick(term uint64, e *Entry) {
 		return
 	}
 	if term != c.term {
-		c.base, c.term = c.now, term
+		c.base = c.now
+		c.term = term
 	}
-	if now := c.base + e.Elapsed; now > c.now && now >= c.base {
-		c.now = now
+	now := c.base + e.Elapsed
+	if now >= c.base { // else the sum has overflowed
+		c.now = max(c.now, now)
 	}
 }

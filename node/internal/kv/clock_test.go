@@ -6,8 +6,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// expired reports whether a session has expired. It renews the session on a copy of the state, since a
-// renewal keeps a session alive.
+// expired reports whether a session has expired. It renews the session on a copy of the state,
+// since a renewal keeps a session alive.
 func (s *story) expired(id byte) bool {
 	s.t.Helper()
 	probe := story{t: s.t, m: restored(s.t, s.m), term: s.term}
@@ -68,8 +68,8 @@ func TestEntryOfAnotherTermMovesNoTime(t *testing.T) {
 	}
 }
 
-// Entries may enter the log in another order than they were made. The clock never goes back, and does not
-// overflow.
+// Entries may enter the log in another order than they were made. The clock never goes back, and
+// does not overflow.
 func TestTimeNeverGoesBack(t *testing.T) {
 	s := newStory(t)
 	s.open(1)

@@ -9,9 +9,9 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// sampleState returns a state with everything that a snapshot can contain: sessions with no, few and many
-// results, with gaps, in the first and the last slot and at the greatest sequence number; a closed and an expired
-// session; results with every status that is stored; idempotency keys.
+// sampleState returns a state with everything that a snapshot can contain: sessions with no, few
+// and many results, with gaps, in the first and the last slot and at the greatest sequence number;
+// a closed and an expired session; results with every status that is stored; idempotency keys.
 func sampleState(t *testing.T, format uint64) *kv.Machine {
 	s := &story{t: t, m: new(kv.Machine), term: 3}
 	s.mark(func(l *kv.Limits) { l.MaxSessions = 9 })
@@ -58,9 +58,9 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 	return s.m
 }
 
-// A snapshot of an older format has the same bytes as when the format was current, and can be read. During an
-// upgrade, nodes of two versions compare their states, and send each other snapshots. If the encoding must
-// change, add a format, and a file for it in testdata.
+// A snapshot of an older format has the same bytes as when the format was current, and can be read.
+// During an upgrade, nodes of two versions compare their states, and send each other snapshots. If
+// the encoding must change, add a format, and a file for it in testdata.
 func TestSnapshotOfEarlierVersions(t *testing.T) {
 	t.Parallel()
 	for format := uint64(5); format <= kv.FormatNewest; format++ {

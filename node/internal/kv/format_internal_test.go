@@ -23,7 +23,7 @@ func TestNewerVersionsAreRecognised(t *testing.T) {
 	unknown := append(AppendEntry(nil, 1, 0, 1), byte(opEnd), 1, 2, 3)
 	for _, data := range [][]byte{raise, unknown} {
 		if err := DecodeEntry(data, new(Entry)); !errors.Is(err, ErrNewerVersion) {
-			t.Errorf("%x: %v", data, err)
+			t.Errorf("%x: error = %v, want ErrNewerVersion", data, err)
 		}
 	}
 	var b bytes.Buffer

@@ -121,8 +121,9 @@ func TestRepeatGetsTheFirstAnswer(t *testing.T) {
 	}
 }
 
-// A sequence number belongs to the first write that used it. Another write with the same number is rejected
-// without the result of the first, also after a snapshot. Retries of the first write still get the result.
+// A sequence number belongs to the first write that used it. Another write with the same number is
+// rejected without the result of the first, also after a snapshot. Retries of the first write still
+// get the result.
 func TestNumberOfAnotherWrite(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
@@ -142,8 +143,8 @@ func TestNumberOfAnotherWrite(t *testing.T) {
 		}
 		s.m = restored(t, s.m)
 	}
-	// A write whose result is stored under its idempotency key gets that result, whatever its sequence
-	// number.
+	// A write whose result is stored under its idempotency key gets that result, whatever its
+	// sequence number.
 	s.want(under(in(put("k", "v"), 1, 30), "id"), kv.StatusOK, false)
 	s.want(in(put("k", "w"), 1, 31), kv.StatusOK, false)
 	s.want(under(in(put("k", "v"), 1, 31), "id"), kv.StatusOK, true)
@@ -234,8 +235,8 @@ func TestLongerTimeoutBringsNoSessionBack(t *testing.T) {
 	s.holds("a", "")
 }
 
-// Each entry removes some of the expired sessions, also on a node that restored a snapshot. The others count
-// as expired.
+// Each entry removes some of the expired sessions, also on a node that restored a snapshot. The
+// others count as expired.
 func TestSweepOfSessionsIsBounded(t *testing.T) {
 	s := newStory(t)
 	s.fill()
@@ -452,8 +453,8 @@ func TestEitherIdentityAnswers(t *testing.T) {
 	same("the key, when the session is gone", both)
 }
 
-// If the result of a write is found by its idempotency key, it is also stored under the sequence number, and
-// stays there when the key expires.
+// If the result of a write is found by its idempotency key, it is also stored under the sequence
+// number, and stays there when the key expires.
 func TestKeyHitIsKeptUnderTheSession(t *testing.T) {
 	s := newStory(t, func(l *kv.Limits) { l.SessionTimeout = 1e9 })
 	s.open(1)
@@ -467,8 +468,8 @@ func TestKeyHitIsKeptUnderTheSession(t *testing.T) {
 	s.want(under(put("a", "v"), "id"), kv.StatusOK, false)
 }
 
-// If a write is rejected because the table of keys is full, its sequence number keeps that result, even if
-// there is room later.
+// If a write is rejected because the table of keys is full, its sequence number keeps that result,
+// even if there is room later.
 func TestRefusalIsTheNumbersAnswer(t *testing.T) {
 	s := newStory(t, func(l *kv.Limits) { l.SessionTimeout, l.MaxKeys = 1e9, 1 })
 	s.open(1)
@@ -482,8 +483,8 @@ func TestRefusalIsTheNumbersAnswer(t *testing.T) {
 	s.holds("a", "v")
 }
 
-// The result is found by the idempotency key even if the session rejects the sequence number. If the key is
-// unknown, the write is rejected and not executed.
+// The result is found by the idempotency key even if the session rejects the sequence number. If
+// the key is unknown, the write is rejected and not executed.
 func TestKeyAnswersForARefusedNumber(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
@@ -503,8 +504,8 @@ func TestKeyAnswersForARefusedNumber(t *testing.T) {
 	s.want(under(put("b", "late"), "new"), kv.StatusOK, false) // it was not recorded
 }
 
-// The counts by which a client exceeds its share follow the records: of two clients, the one with more keys is rejected, and
-// neither is once the keys have expired.
+// The counts by which a client exceeds its share follow the records: of two clients, the one with
+// more keys is rejected, and neither is once the keys have expired.
 func TestExceedsShare(t *testing.T) {
 	t.Parallel()
 	m := new(kv.Machine)

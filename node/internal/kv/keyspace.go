@@ -30,16 +30,15 @@ type Change struct {
 
 // keyspace has the keys with their values, and the order in which they expire.
 type keyspace struct {
-	items tree
-	due   tree // has a record without a value for each key with a deadline: see dueKey
-	// OnChange, if it is not nil, is called with each key that gets a new revision or is removed.
-	// It may also be called for a change that is undone.
-	OnChange func(key string)
+	items    tree
+	due      tree             // has a record without a value for each key with a deadline: see dueKey
+	onChange func(key string) // may be nil: see Machine.OnChange
 }
 
 // dueKey returns a key that sorts by the deadline first.
 func dueKey(deadline uint64, key string) []byte {
-	return append(binary.BigEndian.AppendUint64(nil, deadline), key...)
+	b := binary.BigEndian.AppendUint64(nil, deadline)
+	return append(b, key...)
 }
 
 const deadlineBytes = 8
@@ -73,8 +72,8 @@ func (s *keyspace) remove(key []byte) {
 }
 
 func (s *keyspace) notify(key []byte) {
-	if s.OnChange != nil {
-		s.OnChange(stringOf(key))
+	if s.onChange != nil {
+		s.onChange(stringOf(key))
 	}
 }
 
@@ -127,7 +126,8 @@ func sum(value []byte, found bool, delta int64) (int64, bool) {
 
 // removePrefix removes the keys that begin with prefix, and returns how many there were.
 func (s *keyspace) removePrefix(prefix string) (removed int64) {
-	for key := range (Items{version: s.items.view()}).All(prefix, "") {
+	before := Items{version: s.items.view()} // the loop must not read the tree that it changes
+	for key := range before.All(prefix, "") {
 		s.remove([]byte(key))
 		removed++
 	}
@@ -147,17 +147,17 @@ func (s *keyspace) firstDue() (key string, deadline uint64) {
 // expireItems removes at most budget keys whose deadline has come.
 func (m *Machine) expireItems(budget int) {
 	for range budget {
-		key, deadline := m.firstDue()
+		key, deadline := m.keys.firstDue()
 		if deadline == 0 || deadline > m.clock.now+expiresEarly() {
 			return
 		}
-		m.remove([]byte(key))
+		m.keys.remove([]byte(key))
 	}
 }
 
 // NextExpiry returns the nanoseconds from the last entry until the next key expires. It returns
 // false if no key has a TTL.
 func (m *Machine) NextExpiry() (uint64, bool) {
-	_, deadline := m.firstDue()
+	_, deadline := m.keys.firstDue()
 	return deadline - min(deadline, m.clock.now), deadline != 0
 }

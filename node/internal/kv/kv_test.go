@@ -119,7 +119,7 @@ func TestDecodeRefusesDamage(t *testing.T) {
 	refused := func(what string, data []byte) {
 		t.Helper()
 		if err := kv.DecodeEntry(data, new(kv.Entry)); !errors.Is(err, kv.ErrFormat) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: error = %v, want ErrFormat", what, err)
 		}
 	}
 	c := put("key", "value", kv.Condition{Kind: kv.CondMatch, Revs: []uint64{300}})
@@ -178,7 +178,7 @@ func TestSnapshotRefusesDamage(t *testing.T) {
 	}
 	back, err := kv.ReadSnapshot(bytes.NewReader(good))
 	if err != nil || back.Index() != 7 || back.Term() != 2 || back.Len() != 2 || back.Usage() != full().Usage() {
-		t.Errorf("got %+v, %v", back, err)
+		t.Errorf("ReadSnapshot = %+v, %v; want the state at index 7 of term 2, with 2 keys", back, err)
 	}
 }
 

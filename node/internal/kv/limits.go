@@ -1,7 +1,5 @@
 package kv
 
-import "encoding/binary"
-
 // Limits bound what the state stores to recognise retries. Each leader sets its own limits with the
 // first command of its term (OpTermStart). The limits are part of the state, so nodes with different
 // settings come to the same results.
@@ -13,12 +11,16 @@ type Limits struct {
 	KeyWindow      uint64 // ns of the cluster clock for which an idempotency key is kept
 }
 
-// DefaultLimits returns the limits before the first OpTermStart. They are also the defaults of a node's settings.
+// DefaultLimits returns the limits before the first OpTermStart. They are also the defaults of a
+// node's settings.
 func DefaultLimits() Limits {
 	const second = 1e9
 	return Limits{
-		MaxSessions: 256, SessionTimeout: 60 * second,
-		MaxKeys: 1e6, MaxKeyBytes: 256 << 20, KeyWindow: 600 * second,
+		MaxSessions:    256,
+		SessionTimeout: 60 * second,
+		MaxKeys:        1e6,
+		MaxKeyBytes:    256 << 20,
+		KeyWindow:      600 * second,
 	}
 }
 
@@ -28,8 +30,8 @@ func (l *Limits) fields() [5]*uint64 {
 }
 
 func (l *Limits) appendTo(b []byte) []byte {
-	for _, p := range l.fields() {
-		b = binary.AppendUvarint(b, *p)
+	for _, field := range l.fields() {
+		b = appendNumbers(b, *field)
 	}
 	return b
 }

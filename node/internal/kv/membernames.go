@@ -1,13 +1,13 @@
 package kv
 
 import (
-	"errors"
 	"maps"
 	"slices"
 )
 
-// memberNames has the names that an operator has added (true) or removed (false). For these names, the
-// nodes' settings no longer decide which nodes may join. The map is never changed in place, since views share it.
+// memberNames has the names that an operator has added (true) or removed (false). For these names,
+// the nodes' settings no longer decide which nodes may join. The map is never changed in place,
+// since views share it.
 type memberNames map[string]bool
 
 // MaxMemberNameBytes is the greatest length of a member's name.
@@ -38,41 +38,18 @@ func (m *Machine) allowName(name string, allowed bool) Status {
 	if _, known := m.names[name]; !known && len(m.names) >= maxMemberNames {
 		return StatusFull
 	}
-	next := maps.Clone(m.names)
-	if next == nil {
-		next = make(memberNames)
-	}
+	next := memberNames{}
+	maps.Copy(next, m.names)
 	next[name] = allowed
 	m.names = next
 	return StatusOK
 }
 
 func (s memberNames) appendTo(b []byte) []byte {
+	b = appendNumbers(b, uint64(len(s)))
 	for _, name := range slices.Sorted(maps.Keys(s)) {
-		b = append(appendBytes(b, []byte(name)), boolByte(s[name]))
+		b = appendBytes(b, name)
+		b = append(b, boolByte(s[name]))
 	}
 	return b
-}
-
-func (sr *snapshotReader) readMemberName(r *reader) error {
-	name, allowed := string(r.bytes()), r.byte()
-	switch {
-	case r.bad:
-		return nil
-	case name == "" || len(name) > MaxMemberNameBytes || allowed > 1:
-		return errors.New("it is not the name of a member")
-	case name <= sr.lastName:
-		return errOrder
-	case sr.names == nil:
-		sr.names = make(memberNames)
-	}
-	sr.lastName, sr.names[name] = name, allowed == 1
-	return nil
-}
-
-func boolByte(b bool) byte {
-	if b {
-		return 1
-	}
-	return 0
 }

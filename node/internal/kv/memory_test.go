@@ -10,8 +10,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// A key takes little memory beside its own bytes and those of its value, whether it was written, in any
-// order, or restored. (No other test runs at the same time.)
+// A key takes little memory beside its own bytes and those of its value, whether it was written, in
+// any order, or restored. (No other test runs at the same time.)
 func TestMemoryPerKey(t *testing.T) {
 	const keys, most = 100_000, 64
 	own := float64(len(scaleKey(nil, 0)) + scaleValue)
@@ -36,8 +36,8 @@ func TestMemoryPerKey(t *testing.T) {
 	runtime.KeepAlive(m) // else it would count as room that was won
 }
 
-// The old value of a key is freed when the key is overwritten or deleted, even if its page was split. (No
-// other test runs at the same time.)
+// The old value of a key is freed when the key is overwritten or deleted, even if its page was
+// split. (No other test runs at the same time.)
 func TestOldValuesAreFreed(t *testing.T) {
 	const keys, most = 100_000, 64
 	for _, c := range []struct {
@@ -117,8 +117,8 @@ func TestViewCopiesNothing(t *testing.T) {
 	}
 }
 
-// A snapshot restores every key and value, whatever their sizes, and also where a buffer ends within a
-// record.
+// A snapshot restores every key and value, whatever their sizes, and also where a buffer ends
+// within a record.
 func TestRestoreKeepsEveryKey(t *testing.T) {
 	t.Parallel()
 	for _, keys := range []int{0, 1, 63, 64, 65, 4096, 4097, 20_000} {

@@ -1,6 +1,7 @@
 package kv
 
-// The least distance between the counters of a new cluster and those of the state that it begins with.
+// The least distance between the counters of a new cluster and those of the state that it begins
+// with.
 const (
 	counterStep = 1 << 32 // for revisions and log indexes
 	termStep    = 1 << 20

@@ -9,18 +9,18 @@ import (
 
 // page is a node of a tree: a leaf, or an inner page, which has one child more than records.
 //
-// Searches compare the heads of the keys, which are next to each other in the page. They fetch a record
-// only if its head equals that of the searched key: records are anywhere in memory, and fetching one
-// takes longer than the rest of the search.
+// Searches compare the heads of the keys, which are next to each other in the page. They fetch a
+// record only if its head equals that of the searched key: records are anywhere in memory, and
+// fetching one takes longer than the rest of the search.
 //
-// Example: an inner page has the separators user/0000001 and user/0000065. All keys between them begin
-// with "user/00000", so prefixLen is 10 in the child for these keys. A head is the next 8 bytes as a
-// number, padded with zeros if the key is shorter.
+// Example: an inner page has the separators user/0000001 and user/0000065. All keys between them
+// begin with "user/00000", so prefixLen is 10 in the child for these keys. A head is the next 8
+// bytes as a number, padded with zeros if the key is shorter.
 type page struct {
 	views uint64 // value of tree.views when the page was made: a later view may refer to the page
-	// records are the records of a leaf. In an inner page they are the separators of the children, and have
-	// only a key: the keys below children[i] are less than that of records[i], and the keys below
-	// children[i+1] are not.
+	// records are the records of a leaf. In an inner page they are the separators of the children,
+	// and have only a key: the keys below children[i] are less than that of records[i], and the
+	// keys below children[i+1] are not.
 	records  []record
 	children []*page
 	summary  Summary // of all keys in or below the page
@@ -29,14 +29,14 @@ type page struct {
 	heads     [pageLen + 1]uint64 // of the records
 }
 
-// A page has at most pageLen records, and takes about 1.5 KiB. A page with fewer than minLen is merged
-// with a neighbour.
+// A page has at most pageLen records, and takes about 1.5 KiB. A page with fewer than minLen is
+// merged with a neighbour.
 const (
 	pageLen = 63 // before a page is split, it has one more
 	minLen  = pageLen / 4
 )
 
-// newPage returns a page with copies of records and children. The caller sets the length of the prefix.
+// newPage returns a page with copies of records and children. The caller must call updatePrefix.
 func (t *tree) newPage(records []record, children []*page) *page {
 	return t.copyPage(&page{records: records, children: children, summary: summaryOf(records, children)})
 }
@@ -63,15 +63,15 @@ func (t *tree) writable(p *page) *page {
 
 func (p *page) isLeaf() bool { return len(p.children) == 0 }
 
-// find returns the position of a key in a page, or the position at which it would be inserted. The key
-// must begin with the prefix of the page, or be "", which is less than all others.
+// find returns the position of a key in a page, or the position at which it would be inserted. The
+// key must begin with the prefix of the page, or be "", which is less than all others.
 func (p *page) find(key string) (i int, found bool) {
 	h := head(key, p.prefixLen)
-	low, high := p.countLess(h), len(p.records)
-	if low == high || p.heads[low] != h {
+	low := p.countLess(h)
+	if low == len(p.records) || p.heads[low] != h {
 		return low, false
 	}
-	i, found = sort.Find(high-low, func(i int) int {
+	i, found = sort.Find(len(p.records)-low, func(i int) int {
 		if p.heads[low+i] != h {
 			return -1
 		}
@@ -80,8 +80,9 @@ func (p *page) find(key string) (i int, found bool) {
 	return low + i, found
 }
 
-// countLess returns how many heads are less than h. It first looks at every eighth head, and then at the
-// eight heads in question. The compiler makes no branches of these loops, which the processor would mispredict.
+// countLess returns how many heads are less than h. It first looks at every eighth head, and then
+// at the eight heads in question. The compiler makes no branches of these loops, which the
+// processor would mispredict.
 func (p *page) countLess(h uint64) (n int) {
 	for i := 7; i < len(p.records); i += 8 {
 		if p.heads[i] < h {
@@ -105,8 +106,8 @@ func (p *page) childIndex(key string) int {
 	return i
 }
 
-// head returns the 8 bytes of a key after the first prefixLen. Of two keys with the same prefix, the one
-// with the smaller head is less. If the heads are equal, the order of the keys is unknown.
+// head returns the 8 bytes of a key after the first prefixLen. Of two keys with the same prefix,
+// the one with the smaller head is less. If the heads are equal, the order of the keys is unknown.
 func head(key string, prefixLen int) uint64 {
 	var b [8]byte
 	copy(b[:], key[min(prefixLen, len(key)):])
@@ -116,7 +117,8 @@ func head(key string, prefixLen int) uint64 {
 // insert inserts a record at position i.
 func (p *page) insert(i int, r record) {
 	copy(p.heads[i+1:], p.heads[i:len(p.records)])
-	p.records, p.heads[i] = slices.Insert(p.records, i, r), head(r.key(), p.prefixLen)
+	p.heads[i] = head(r.key(), p.prefixLen)
+	p.records = slices.Insert(p.records, i, r)
 }
 
 // remove removes the record at position i.
@@ -125,24 +127,26 @@ func (p *page) remove(i int) {
 	p.records = slices.Delete(p.records, i, i+1)
 }
 
-// setPrefixLen changes the length of the common prefix, and with it all heads.
-func (p *page) setPrefixLen(n int) {
-	p.prefixLen = n
-	for i, r := range p.records {
-		p.heads[i] = head(r.key(), n)
+// updatePrefix sets the length of the common prefix in child i, and with it all heads of that child.
+func (p *page) updatePrefix(i int) {
+	child := p.children[i]
+	child.prefixLen = p.childPrefixLen(i)
+	for k, r := range child.records {
+		child.heads[k] = head(r.key(), child.prefixLen)
 	}
 }
 
-// childPrefixLen returns the length of the prefix that all keys below child i have in common. It is the
-// common prefix of the separators on both sides. The first and the last child have a separator on one
-// side only, and use the prefix of this page.
+// childPrefixLen returns the length of the prefix that all keys below child i have in common. It is
+// the common prefix of the separators on both sides. The first and the last child have a separator
+// on one side only, and use the prefix of this page.
 func (p *page) childPrefixLen(i int) int {
 	if i == 0 || i == len(p.records) {
 		return p.prefixLen
 	}
-	a, b := p.records[i-1].key(), p.records[i].key()
+	lower := p.records[i-1].key()
+	upper := p.records[i].key()
 	n := 0
-	for n < min(len(a), len(b)) && a[n] == b[n] {
+	for n < min(len(lower), len(upper)) && lower[n] == upper[n] {
 		n++
 	}
 	return n

@@ -26,7 +26,7 @@ func dataBytes(keyLen, valueLen int) int64 { return int64(keyLen + valueLen + ke
 func (r record) dataBytes() int64 { return dataBytes(len(r.key()), len(r.item().Value)) }
 
 // DataBytes returns the size of all keys and values, as the quota counts it.
-func (m *Machine) DataBytes() uint64 { return uint64(m.size()) }
+func (m *Machine) DataBytes() uint64 { return uint64(m.keys.size()) }
 
 // size counts a key with a TTL twice, because both trees have it.
 func (s *keyspace) size() int64 { return s.items.bytes + s.due.bytes }

@@ -47,7 +47,7 @@ func TestRestoreRefusesForgedAnswers(t *testing.T) {
 		forged := slices.Concat(head, bytes.Join(answers, nil), data[end:])
 		back, err := kv.ReadSnapshot(bytes.NewReader(forged))
 		if (err == nil) != c.ok || err != nil && !errors.Is(err, kv.ErrFormat) {
-			t.Errorf("%s: %v", c.what, err)
+			t.Errorf("%s: error = %v; want success: %t, else ErrFormat", c.what, err, c.ok)
 		}
 		if err == nil && !bytes.Equal(snapshot(t, back), forged) {
 			t.Errorf("%s: the restored state has another snapshot", c.what)

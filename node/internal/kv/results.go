@@ -7,9 +7,9 @@ const Slots = 1024
 
 // slot has the newest write of one slot of a session.
 type slot struct {
-	number uint64 // sequence number; 0 if the slot was never used
-	at     uint64 // cluster time of the write
-	result Result
+	number    uint64 // sequence number; 0 if the slot was never used
+	writtenAt uint64 // cluster time of the write
+	result    Result
 }
 
 // slot returns the slot of a sequence number.

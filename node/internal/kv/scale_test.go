@@ -13,8 +13,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// BenchmarkScale measures what many keys cost: memory, a view, writing and restoring a snapshot, and how long
-// one write waits while a snapshot is written. To measure one size:
+// BenchmarkScale measures what many keys cost: memory, a view, writing and restoring a snapshot,
+// and how long one write waits while a snapshot is written. To measure one size:
 //
 //	go test -run xxx -bench 'Scale/.*/1000000$' -benchtime 1x ./node/internal/kv
 func BenchmarkScale(b *testing.B) {
@@ -23,7 +23,8 @@ func BenchmarkScale(b *testing.B) {
 		number func(i, keys int) int
 	}{
 		{"ascending", func(i, _ int) int { return i }},
-		{"random", func(i, keys int) int { return int(uint64(i) * 2654435761 % uint64(keys)) }}, // a prime, so that each comes once
+		// A prime, so that each comes once.
+		{"random", func(i, keys int) int { return int(uint64(i) * 2654435761 % uint64(keys)) }},
 	} {
 		for _, keys := range []int{1e3, 1e4, 1e5, 1e6, 1e7} {
 			b.Run(fmt.Sprintf("%s/%d", o.name, keys), func(b *testing.B) {
@@ -62,8 +63,8 @@ func live() float64 {
 	return float64(m.HeapAlloc)
 }
 
-// cpu returns the CPU time of this process in milliseconds. Other programs on the machine affect it less than
-// they affect the elapsed time.
+// cpu returns the CPU time of this process in milliseconds. Other programs on the machine affect it
+// less than they affect the elapsed time.
 func cpu() float64 {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -116,8 +117,8 @@ func scale(b *testing.B, keys int, number func(int) int) {
 	runtime.KeepAlive(back)
 }
 
-// longest returns the longest time that an entry with one write took while v was written, or within 200 ms if
-// v is nil.
+// longest returns the longest time that an entry with one write took while v was written, or within
+// 200 ms if v is nil.
 func longest(m *kv.Machine, keys int, v *kv.View) float64 {
 	done := make(chan struct{})
 	go func() {

@@ -14,7 +14,7 @@ type Items struct {
 
 // Items returns the current keys and their items, in constant time. Several goroutines may call it at
 // once, but not while the Machine applies an entry.
-func (m *Machine) Items() Items { return Items{m.items.view(), m.index, m.clock.now} }
+func (m *Machine) Items() Items { return Items{m.keys.items.view(), m.index, m.clock.now} }
 
 // Index returns the log index of the items.
 func (t Items) Index() uint64 { return t.index }
@@ -34,10 +34,10 @@ func (t Items) All(prefix, start string) iter.Seq2[string, Item] {
 // Get returns the item of a key. The caller must not change the value.
 func (t Items) Get(key []byte) (Item, bool) { return t.item(key) }
 
-// Scan calls visit for the keys that begin with prefix and are not less than start, in byte order. It
-// stops before it exceeds limit keys, or maxBytes of keys and values together, but visits at least one
-// key if there is any. more reports whether keys are left, and next is the first of them. The caller
-// must not change the values.
+// Scan calls visit for the keys that begin with prefix and are not less than start, in byte order.
+// It stops before it exceeds limit keys, or maxBytes of keys and values together, but visits at
+// least one key if there is any. more reports whether keys are left, and next is the first of them.
+// The caller must not change the values.
 func (t Items) Scan(prefix, start string, limit, maxBytes int, visit func(key string, it Item)) (next string, more bool) {
 	visited := 0
 	for key, it := range t.All(prefix, start) {

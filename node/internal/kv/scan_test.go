@@ -55,7 +55,8 @@ func TestScan(t *testing.T) {
 	}
 }
 
-// Scans that continue where the previous one has stopped give every key once, whatever their limits are.
+// Scans that continue where the previous one has stopped give every key once, whatever their limits
+// are.
 func TestScanPages(t *testing.T) {
 	t.Parallel()
 	rnd := rand.New(rand.NewPCG(1, 2))

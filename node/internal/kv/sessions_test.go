@@ -135,8 +135,8 @@ func TestNumberAllocatesNothing(t *testing.T) {
 	}
 }
 
-// A view copies no results. The first use of a session after it copies only the results of that session. (No
-// other test runs at the same time.)
+// A view copies no results. The first use of a session after it copies only the results of that
+// session. (No other test runs at the same time.)
 func TestViewCopiesNoAnswers(t *testing.T) {
 	const sessions, one = 200, kv.Slots * 64
 	m := filled(sessions)
@@ -147,7 +147,7 @@ func TestViewCopiesNoAnswers(t *testing.T) {
 		t.Errorf("a view takes %d bytes, the first use of a session after it %d, the second %d", taken, used, again)
 	}
 	if u := m.Usage(); u.Answers != sessions*kv.Slots {
-		t.Errorf("%+v", u)
+		t.Errorf("%d results are stored, want %d", u.Answers, sessions*kv.Slots)
 	}
 }
 

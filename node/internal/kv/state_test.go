@@ -16,8 +16,8 @@ type logged struct {
 	data []byte
 }
 
-// writer makes random commands. It uses few keys, sessions and idempotency keys, so that conditions fail and
-// retries occur.
+// writer makes random commands. It uses few keys, sessions and idempotency keys, so that conditions
+// fail and retries occur.
 type writer struct {
 	rnd  *rand.Rand
 	next [6]uint64 // number of each session
@@ -182,8 +182,8 @@ func TestSameLogSameState(t *testing.T) {
 	}
 }
 
-// Three machines are equal after each entry, although one is restored again and again, and views of another
-// one are taken.
+// Three machines are equal after each entry, although one is restored again and again, and views of
+// another one are taken.
 func TestMachinesStayEqual(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(10) {

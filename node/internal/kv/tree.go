@@ -6,9 +6,10 @@ import (
 	"unsafe"
 )
 
-// tree is a B+ tree that has records in the byte order of their keys. It is copied on write: taking a
-// view takes constant time, and afterwards the tree copies each page, a few KiB, before it changes the
-// page for the first time. So a view can be read for a long time without delaying writes.
+// tree is a B+ tree that has records in the byte order of their keys. It is copied on write: taking
+// a view takes constant time, and afterwards the tree copies each page, a few KiB, before it
+// changes the page for the first time. So a view can be read for a long time without delaying
+// writes.
 //
 // Several goroutines may take views at once, but not while the tree is changed.
 type tree struct {
@@ -34,11 +35,11 @@ func (v version) item(key []byte) (Item, bool) {
 	if v.root == nil {
 		return Item{}, false
 	}
-	p, k := v.root, stringOf(key)
+	p := v.root
 	for !p.isLeaf() {
-		p = p.children[p.childIndex(k)]
+		p = p.children[p.childIndex(stringOf(key))]
 	}
-	if i, found := p.find(k); found {
+	if i, found := p.find(stringOf(key)); found {
 		return p.records[i].item(), true
 	}
 	return Item{}, false
@@ -47,7 +48,8 @@ func (v version) item(key []byte) (Item, bool) {
 // stringOf returns a key as a string that uses the same memory.
 func stringOf(key []byte) string { return unsafe.String(unsafe.SliceData(key), len(key)) }
 
-// ascend calls visit for the records whose key is not less than from, in order, until visit returns false.
+// ascend calls visit for the records whose key is not less than from, in order, until visit returns
+// false.
 func (v version) ascend(from string, visit func(record) bool) {
 	if v.root != nil {
 		v.root.ascend(from, visit)
@@ -57,13 +59,18 @@ func (v version) ascend(from string, visit func(record) bool) {
 func (p *page) ascend(from string, visit func(record) bool) (more bool) {
 	if p.isLeaf() {
 		i, _ := p.find(from)
-		return !slices.ContainsFunc(p.records[i:], func(r record) bool { return !visit(r) })
+		for _, r := range p.records[i:] {
+			if !visit(r) {
+				return false
+			}
+		}
+		return true
 	}
 	for _, child := range p.children[p.childIndex(from):] {
 		if !child.ascend(from, visit) {
 			return false
 		}
-		from = ""
+		from = "" // later children have only greater keys, and from may lack their prefix
 	}
 	return true
 }
@@ -81,7 +88,8 @@ func (t *tree) set(r record) {
 	}
 }
 
-// setBelow sets a record in p or below it. p must be writable, and may have one record too many afterwards.
+// setBelow sets a record in p or below it. p must be writable, and may have one record too many
+// afterwards.
 func (t *tree) setBelow(p *page, r record) {
 	before := t.count
 	if p.isLeaf() {
@@ -109,26 +117,29 @@ func (t *tree) setInLeaf(p *page, r record) {
 	t.count++
 }
 
-// split replaces child i of p, which has too many records, by two pages with half of them each. The last
-// leaf keeps as many records as fit, so keys that arrive in order fill each page.
+// split replaces child i of p, which has too many records, by two pages with half of them each. The
+// last leaf keeps as many records as fit, so keys that arrive in order fill each page.
 func (t *tree) split(p *page, i int) {
 	old := p.children[i]
 	half := len(old.records) / 2
 	if old.isLeaf() && i == len(p.children)-1 {
 		half = pageLen
 	}
-	separator, rest := old.records[half], old.records[half:]
+	separator := old.records[half]
+	rest := old.records[half:]
 	var left, right []*page
 	if old.isLeaf() {
 		separator = keyRecord([]byte(separator.key())) // a copy does not keep the value in memory
 	} else {
-		rest, left, right = rest[1:], old.children[:half+1], old.children[half+1:]
+		rest = rest[1:] // the separator moves up into p
+		left = old.children[:half+1]
+		right = old.children[half+1:]
 	}
 	p.insert(i, separator)
 	p.children = slices.Insert(p.children, i+1, t.newPage(rest, right))
 	p.children[i] = t.newPage(old.records[:half], left)
-	p.children[i].setPrefixLen(p.childPrefixLen(i))
-	p.children[i+1].setPrefixLen(p.childPrefixLen(i + 1))
+	p.updatePrefix(i)
+	p.updatePrefix(i + 1)
 }
 
 // delete removes the record of a key, if there is one.
@@ -168,19 +179,21 @@ func (t *tree) deleteBelow(p *page, key string, rev uint64) {
 
 // merge merges the children i and i+1 of p. If there are too many records for one page, it makes two.
 func (t *tree) merge(p *page, i int) {
-	left, right := p.children[i], p.children[i+1]
+	left := p.children[i]
+	right := p.children[i+1]
 	records := slices.Clone(left.records)
 	if !left.isLeaf() {
-		records = append(records, p.records[i])
+		records = append(records, p.records[i]) // the separator moves down
 	}
-	both := &page{records: append(records, right.records...), children: slices.Concat(left.children, right.children)}
+	records = append(records, right.records...)
+	children := slices.Concat(left.children, right.children)
 	p.remove(i)
 	p.children = slices.Delete(p.children, i, i+1)
-	p.children[i] = both
-	if len(both.records) > pageLen {
+	if len(records) > pageLen {
+		p.children[i] = &page{records: records, children: children}
 		t.split(p, i)
 		return
 	}
-	p.children[i] = t.newPage(both.records, both.children)
-	p.children[i].setPrefixLen(p.childPrefixLen(i))
+	p.children[i] = t.newPage(records, children)
+	p.updatePrefix(i)
 }

@@ -153,7 +153,8 @@ func TestTree(t *testing.T) {
 	}
 }
 
-// alike returns one of many keys that differ in few bytes near their end, or that are prefixes of others.
+// alike returns one of many keys that differ in few bytes near their end, or that are prefixes of
+// others.
 func alike(r *rand.Rand) string {
 	b := make([]byte, 1+r.IntN(30))
 	for i := range b {
@@ -173,7 +174,8 @@ func pickFrom(r *rand.Rand, v version) string {
 	return p.records[r.IntN(len(p.records))].key()
 }
 
-// Keys that are added in ascending order fill their pages, and in descending order at least half of them.
+// Keys that are added in ascending order fill their pages, and in descending order at least half of
+// them.
 func TestPagesAreFull(t *testing.T) {
 	t.Parallel()
 	const n = 100 * pageLen

@@ -166,7 +166,7 @@ func (f *FSM) Restore(r io.ReadCloser) error {
 // ReplaceState replaces the state.
 func (f *FSM) ReplaceState(m *kv.Machine) {
 	f.mu.Lock()
-	m.OnChange = f.waiters.changed
+	m.OnChange(f.waiters.changed)
 	f.Machine = m
 	f.mu.Unlock()
 	f.attempts.skip(m.Term())

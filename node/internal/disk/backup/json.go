@@ -28,7 +28,7 @@ func (b *Reader) WriteJSON(w io.Writer) error {
 	}
 	var line, name []byte
 	var failed error
-	err := kv.ScanSnapshot(b, func(key string, it kv.Item) {
+	_, err := kv.ScanSnapshot(b, func(key string, it kv.Item) {
 		name = append(name[:0], key...)
 		line = append(input.AppendField(append(line[:0], '{'), "key", name), ',')
 		if _, err := out.Write(append(input.AppendField(line, "value", it.Value), "}\n"...)); err != nil {
