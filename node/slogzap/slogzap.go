@@ -1,4 +1,5 @@
-// Package slogzap lets programs that log with log/slog use package node, which takes a logger of package zap.
+// Package slogzap lets programs that log with log/slog use package node, which takes a logger of
+// package zap.
 package slogzap
 
 import (
@@ -21,7 +22,8 @@ func New(log *slog.Logger) *zap.Logger {
 // core implements zapcore.Core.
 type core struct{ handler slog.Handler }
 
-// levelOf returns slog's level of the same name. Zap's levels above Error (panics, fatal errors) are also above slog's.
+// levelOf returns slog's level of the same name. Zap's levels above Error (panics, fatal errors)
+// are also above slog's.
 func levelOf(l zapcore.Level) slog.Level { return slog.Level(4 * l) }
 
 // Enabled implements zapcore.Core.
@@ -60,7 +62,7 @@ func attrs(fields []zapcore.Field) []slog.Attr {
 	for _, f := range fields {
 		values := zapcore.NewMapObjectEncoder()
 		f.AddTo(values)
-		if v, plain := values.Fields[f.Key]; plain { // an error may add a second field with details
+		if v, ok := values.Fields[f.Key]; ok { // an error may add a second field with details
 			out = append(out, slog.Any(f.Key, v))
 		}
 	}

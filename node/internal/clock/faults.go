@@ -13,8 +13,8 @@ import (
 var aheadSeconds atomic.Int64
 
 // Now returns the current time with the wall clock that Jump has set. Its monotonic reading, which
-// comparisons and differences use, is that of time.Now. Code that drops the monotonic reading sees the
-// jump.
+// comparisons and differences use, is that of time.Now. Code that drops the monotonic reading sees
+// the jump.
 //
 // Package time cannot create such a time. Now therefore changes the first word of a time.Time, which
 // holds the nanoseconds in its lower 30 bits and the seconds above them.

@@ -39,28 +39,30 @@ func CheckContext(ctx context.Context) error {
 	return nil
 }
 
-// name matches the names of nodes. Names are used in HTTP headers and paths.
-var name = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
+// namePattern matches the names of nodes. Names are used in HTTP headers and paths.
+var namePattern = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
 // CheckName returns an error if no node can have this name.
 func CheckName(id string) error {
-	if !name.MatchString(id) {
+	if !namePattern.MatchString(id) {
 		return fmt.Errorf("name %q: %w: want 1 to 64 letters, digits, dots, dashes or underscores", id, ErrBadInput)
 	}
 	return nil
 }
 
-// CheckListen returns an error unless addr is a host:port to listen on, or empty for no port. The host may be empty. what names the
-// port in the error.
+// CheckListen returns an error unless addr is a host:port to listen on, or empty for no port. The
+// host may be empty. what names the port in the error.
 func CheckListen(what, addr string) error {
-	if _, port, err := net.SplitHostPort(addr); addr != "" && (err != nil || port == "") {
+	_, port, _ := net.SplitHostPort(addr) // the port is empty if addr is invalid
+	if addr != "" && port == "" {
 		return fmt.Errorf("%s listen address %q: want host:port", what, addr)
 	}
 	return nil
 }
 
-// WarnIfUnreachable logs a warning if only this host can reach a port of a node, although other hosts are told to use it. listen is the
-// address on which the node listens, and advertised the one under which other hosts know it. setting is the name for listen.
+// WarnIfUnreachable logs a warning if only this host can reach a port of a node, although the port
+// is advertised to other hosts. listen is the address on which the node listens, and advertised the
+// one under which other hosts know it. setting is the name for listen.
 func WarnIfUnreachable(log *zap.Logger, setting, listen, advertised string) {
 	if advertised != "" && access.IsLoopback(listen) && !access.IsLoopback(advertised) {
 		log.Warn("other hosts do not reach this node: have it listen on an address of theirs, or on all (:PORT)",

@@ -11,24 +11,25 @@ import (
 	"unicode/utf8"
 )
 
-// Object reads the fields of a JSON object one by one. It is stricter than encoding/json: the names must
-// match exactly, and none may occur twice. Otherwise two programs could read the same request differently.
-// It is also faster, since it uses encoding/json only for strings with escape sequences, and for errors.
+// Object reads the fields of a JSON object one by one. It is stricter than encoding/json: the names
+// must match exactly, and none may occur twice. Otherwise two programs could read the same request
+// differently. It is also faster, since it uses encoding/json only for strings with escape
+// sequences, and for errors.
 type Object struct {
 	data  []byte
 	rest  []byte // the end of data, which has not been read yet
 	known []string
 }
 
-// EachField parses data, a JSON object, and calls read with the name of each field. read must consume the
-// value with Value or Values. A field whose name is not in known is an error.
+// EachField parses data, a JSON object, and calls read with the name of each field. read must
+// consume the value with Value or Values. A field whose name is not in known is an error.
 func EachField(data []byte, known []string, read func(o *Object, name string) error) error {
 	if !utf8.Valid(data) {
 		return fmt.Errorf("body: %w: not UTF-8; bytes go in a field whose name ends in _base64", ErrBadInput)
 	}
 	o := &Object{data: data, rest: data}
 	err := o.Fields("body", known, read)
-	if err == nil && len(o.space()) > 0 {
+	if err == nil && len(o.skipSpace()) > 0 {
 		return o.unexpected("body", wantObject)
 	}
 	return err
@@ -44,10 +45,11 @@ func (o *Object) Fields(what string, known []string, read func(o *Object, name s
 		if err != nil {
 			return err
 		}
+		if !o.take(':') {
+			return o.unexpected(what, wantObject)
+		}
 		i := slices.Index(known, string(name))
 		switch {
-		case !o.take(':'):
-			return o.unexpected(what, wantObject)
 		case i < 0:
 			return fmt.Errorf("%s: %w: unknown field %q: want %s", what, ErrBadInput, name, strings.Join(known, ", "))
 		case seen&(1<<i) != 0:
@@ -84,14 +86,14 @@ func (o *Object) Int(name string) (int64, error) {
 
 // word consumes a value that is no string, array or object.
 func (o *Object) word() string {
-	rest := o.space()
+	rest := o.skipSpace()
 	end := max(0, bytes.IndexAny(rest, ",}] \t\r\n"))
 	o.rest = rest[end:]
 	return string(rest[:end])
 }
 
-// Value consumes and returns the value of a field, which must be a string. It decodes the string if the name
-// ends in _base64. The result may refer to the data of the object.
+// Value consumes and returns the value of a field, which must be a string. It decodes the string if
+// the name ends in _base64. The result may refer to the data of the object.
 func (o *Object) Value(name string) ([]byte, error) {
 	text, err := o.text(name)
 	if err != nil || !strings.HasSuffix(name, "_base64") {
@@ -104,30 +106,36 @@ func (o *Object) Value(name string) ([]byte, error) {
 	return value, nil
 }
 
+// text consumes a value that must be a string.
 func (o *Object) text(name string) ([]byte, error) {
-	if rest := o.space(); len(rest) == 0 || rest[0] != '"' {
+	rest := o.skipSpace()
+	if !o.take('"') {
 		return nil, o.unexpected(name, "a string")
 	}
-	if n := 1 + unescapedLen(o.rest[1:], 0); n < len(o.rest) && o.rest[n] == '"' {
-		text := o.rest[1:n:n]
-		o.rest = o.rest[n+1:]
-		return text, nil
+	end := 1 + unescapedLen(o.rest, 0)
+	if end < len(rest) && rest[end] == '"' { // the string has no escape sequence
+		o.rest = rest[end+1:]
+		return rest[1:end:end], nil
 	}
 	var text string
-	dec := json.NewDecoder(bytes.NewReader(o.rest))
+	dec := json.NewDecoder(bytes.NewReader(rest))
 	if dec.Decode(&text) != nil {
 		return nil, o.unexpected(name, "a string")
 	}
-	encoded := o.rest[:dec.InputOffset()]
-	o.rest = o.rest[len(encoded):]
-	// The decoder returns U+FFFD for half of a surrogate pair, but the string may also contain that character.
-	if strings.ContainsRune(text, utf8.RuneError) && !bytes.ContainsRune(encoded, utf8.RuneError) && !bytes.Contains(bytes.ToLower(encoded), []byte(`\ufffd`)) {
+	encoded := rest[:dec.InputOffset()]
+	o.rest = rest[len(encoded):]
+	// The decoder returns U+FFFD for half of a surrogate pair, but the string may also contain that
+	// character.
+	if strings.ContainsRune(text, utf8.RuneError) &&
+		!bytes.ContainsRune(encoded, utf8.RuneError) &&
+		!bytes.Contains(bytes.ToLower(encoded), []byte(`\ufffd`)) {
 		return nil, fmt.Errorf("%s: %w: half of a surrogate pair (RFC 8259, 8.2)", name, ErrBadInput)
 	}
 	return []byte(text), nil
 }
 
-// Values consumes the value of a field, which must be an array of strings, and calls add with each, as Value returns it.
+// Values consumes the value of a field, which must be an array of strings, and calls add with each,
+// as Value returns it.
 func (o *Object) Values(name string, add func([]byte) error) error {
 	return o.each('[', ']', name, "a list of strings", func() error {
 		v, err := o.Value(name)
@@ -138,7 +146,8 @@ func (o *Object) Values(name string, add func([]byte) error) error {
 	})
 }
 
-// each calls read for each element between the characters first and last. want describes the whole value.
+// each calls read for each element between the characters first and last. want describes the whole
+// value.
 func (o *Object) each(first, last byte, name, want string, read func() error) error {
 	if !o.take(first) {
 		return o.unexpected(name, want)
@@ -157,18 +166,19 @@ func (o *Object) each(first, last byte, name, want string, read func() error) er
 	return nil
 }
 
-// space skips white space, and returns the rest of the data.
-func (o *Object) space() []byte {
+// skipSpace skips white space, and returns the rest of the data.
+func (o *Object) skipSpace() []byte {
 	o.rest = bytes.TrimLeft(o.rest, " \t\r\n")
 	return o.rest
 }
 
 // take skips white space and the character c. It reports whether c was the next character.
 func (o *Object) take(c byte) bool {
-	if rest := o.space(); len(rest) == 0 || rest[0] != c {
+	rest := o.skipSpace()
+	if len(rest) == 0 || rest[0] != c {
 		return false
 	}
-	o.rest = o.rest[1:]
+	o.rest = rest[1:]
 	return true
 }
 

@@ -12,20 +12,26 @@ var escapes = func() (all [256]string) {
 	for c := range ' ' {
 		all[c] = fmt.Sprintf(`\u%04x`, c)
 	}
-	all['"'], all['\\'], all['\n'], all['\r'], all['\t'] = `\"`, `\\`, `\n`, `\r`, `\t`
+	all['"'] = `\"`
+	all['\\'] = `\\`
+	all['\n'] = `\n`
+	all['\r'] = `\r`
+	all['\t'] = `\t`
 	return all
 }()
 
 // AppendField appends "name":"value", or "name_base64":"…" if the value is not UTF-8.
 func AppendField(b []byte, name string, value []byte) []byte {
-	b = append(append(b, '"'), name...)
+	b = append(b, '"')
+	b = append(b, name...)
 	n := unescapedLen(value, notASCII)
 	if n < len(value) && !utf8.Valid(value[n:]) {
 		b = append(b, `_base64":"`...)
 		b = base64.StdEncoding.AppendEncode(b, value)
 		return append(b, '"')
 	}
-	b = append(append(b, `":"`...), value[:n]...)
+	b = append(b, `":"`...)
+	b = append(b, value[:n]...)
 	if n == len(value) { // as in most values
 		return append(b, '"')
 	}
@@ -63,20 +69,24 @@ func appendEnd(b, s []byte) []byte {
 }
 
 const (
-	eachByte = 0x0101010101010101
-	notASCII = eachByte << 7
+	eachByte = 0x0101010101010101 // times c: a word in which each byte is c
+	notASCII = eachByte << 7      // the highest bit of each byte
 )
 
-// unescapedLen returns how many bytes at the beginning of s need no escape sequence in a JSON string. With notASCII, it stops at other
-// characters than those of ASCII too; otherwise, stop is 0. It checks 32 bytes at a time, and then eight.
+// unescapedLen returns how many bytes at the beginning of s need no escape sequence in a JSON
+// string. With notASCII, it stops at other characters than those of ASCII too; otherwise, stop is
+// 0. It checks 32 bytes at a time, and then eight.
 func unescapedLen(s []byte, stop uint64) int {
 	rest := s
-	for ; len(rest) >= 32; rest = rest[32:] {
-		if (special(rest, stop)|special(rest[8:], stop)|special(rest[16:], stop)|special(rest[24:], stop))&notASCII != 0 {
+	for len(rest) >= 32 {
+		found := special(rest, stop) | special(rest[8:], stop) | special(rest[16:], stop) | special(rest[24:], stop)
+		if found&notASCII != 0 {
 			break
 		}
+		rest = rest[32:]
 	}
-	for ; len(rest) >= 8 && special(rest, stop)&notASCII == 0; rest = rest[8:] {
+	for len(rest) >= 8 && special(rest, stop)&notASCII == 0 {
+		rest = rest[8:]
 	}
 	n := len(s) - len(rest)
 	for n < len(s) && escapes[s[n]] == "" && uint64(s[n])&stop == 0 {
@@ -85,10 +95,13 @@ func unescapedLen(s []byte, stop uint64) int {
 	return n
 }
 
-// special looks for characters that need an escape sequence in the first eight bytes of s. If there is one, the result has a bit of
-// notASCII. Quotes and control characters become less than 0x21 in low, and no others do.
+// special looks for characters that need an escape sequence in the first eight bytes of s. The
+// result has a bit of notASCII exactly if there is one, or a byte with a bit of stop.
+//
+// (x - eachByte*n) &^ x has such a bit exactly if a byte of x is less than n.
 func special(s []byte, stop uint64) uint64 {
-	w := binary.LittleEndian.Uint64(s)
-	low, slash := w^eachByte*2, w^eachByte*'\\'
-	return (low-eachByte*0x21)&^low | (slash-eachByte)&^slash | w&stop
+	word := binary.LittleEndian.Uint64(s)
+	low := word ^ eachByte*2          // only quotes and control characters become less than 0x21
+	backslash := word ^ eachByte*'\\' // only backslashes become 0
+	return (low-eachByte*0x21)&^low | (backslash-eachByte)&^backslash | word&stop
 }

@@ -15,20 +15,21 @@ import (
 // machine, or Go's memory limit if that is lower. The last tenth is for the program's code and the
 // kernel. Apply makes the result Go's memory limit, unless GOMEMLIMIT or the program has set one.
 func Apply() uint64 {
-	available := min(ofMachine(), ofCgroup(os.DirFS("/"))) / 10 * 9
-	set := debug.SetMemoryLimit(-1)
-	if set == math.MaxInt64 && os.Getenv("GOMEMLIMIT") == "" { // GOMEMLIMIT may be "off"
+	available := min(machineMemory(), cgroupLimit(os.DirFS("/"))) / 10 * 9
+	goLimit := debug.SetMemoryLimit(-1)                            // a negative value only reads the limit
+	if goLimit == math.MaxInt64 && os.Getenv("GOMEMLIMIT") == "" { // GOMEMLIMIT may be "off"
 		debug.SetMemoryLimit(int64(available))
 	}
-	return min(available, uint64(set))
+	return min(available, uint64(goLimit))
 }
 
-// ofCgroup returns the lowest memory limit of the process's cgroup and its ancestors, in version 1
+// cgroupLimit returns the lowest memory limit of the process's cgroup and its ancestors, in version 1
 // or 2 of cgroups. It returns math.MaxInt64 if there is none.
-func ofCgroup(root fs.FS) uint64 {
+func cgroupLimit(root fs.FS) uint64 {
 	limit := uint64(math.MaxInt64)
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // only Linux has this file
 	for line := range strings.Lines(string(groups)) {
+		// A line is "id:controller:group". The controller is empty in version 2.
 		_, line, _ = strings.Cut(strings.TrimSpace(line), ":")
 		controller, group, _ := strings.Cut(line, ":")
 		if controller != "" && controller != "memory" {

@@ -25,13 +25,14 @@ func TestOfCgroup(t *testing.T) {
 		for name, text := range c.files {
 			root["sys/fs/cgroup/"+name] = &fstest.MapFile{Data: []byte(text)}
 		}
-		if got := ofCgroup(root); got != c.want {
+		if got := cgroupLimit(root); got != c.want {
 			t.Errorf("%s: limit = %d, want %d", c.name, got, c.want)
 		}
 	}
 }
 
-// Apply sets Go's limit only if nothing else has, and a second node in the process gets the same result.
+// Apply sets Go's limit only if nothing else has, and a second node in the process gets the same
+// result.
 func TestApply(t *testing.T) {
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(math.MaxInt64))
 	t.Setenv("GOMEMLIMIT", "")

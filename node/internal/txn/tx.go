@@ -30,7 +30,7 @@ type Tx struct {
 	isRead  map[string]bool // the single keys in reads
 	changes []kv.Change
 	draft   *kv.Draft // state with the first changes; nil until a read follows a write
-	drafted int       // how many changes that are
+	drafted int       // number of changes that the draft has
 
 	isReadOnly bool
 	size       size
@@ -64,11 +64,11 @@ func (tx *Tx) Get(key string) (string, bool) {
 		tx.reads = append(tx.reads, kv.Range{Key: key})
 	}
 	it, found := tx.current().Get([]byte(key))
-	return valueOfItem(it), found
+	return valueString(it), found
 }
 
-// valueOfItem returns a value without a copy. The state machine never changes its bytes.
-func valueOfItem(it kv.Item) string { return unsafe.String(unsafe.SliceData(it.Value), len(it.Value)) }
+// valueString returns a value without a copy. The state machine never changes its bytes.
+func valueString(it kv.Item) string { return unsafe.String(unsafe.SliceData(it.Value), len(it.Value)) }
 
 // Scan returns the keys with a prefix from start on, as they are when the loop begins.
 func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] {
@@ -76,8 +76,8 @@ func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] {
 		i := len(tx.reads)
 		tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true, Start: start})
 		for key, it := range tx.current().All(prefix, start) {
-			if !yield(key, valueOfItem(it)) {
-				tx.reads[i].Last = key
+			if !yield(key, valueString(it)) {
+				tx.reads[i].Last = key // later keys were not read, so their changes are no conflict
 				return
 			}
 		}
@@ -157,7 +157,8 @@ func (s *size) addChange(c *kv.Change) error {
 	case s.changes > kv.MaxTxnKeys:
 		return ErrTooManyKeys
 	case s.valueBytes > s.maxValueBytes:
-		return fmt.Errorf("transaction: %w: its values have more than %d bytes: write less at once, or raise max-value-bytes", input.ErrTooLarge, s.maxValueBytes)
+		return fmt.Errorf("transaction: %w: its values have more than %d bytes: write less at once, or raise max-value-bytes",
+			input.ErrTooLarge, s.maxValueBytes)
 	case c.Kind == kv.ChangeDeletePrefix && len(c.Key) == 0: // all keys
 		return nil
 	}
@@ -165,11 +166,13 @@ func (s *size) addChange(c *kv.Change) error {
 }
 
 // ErrTooManyKeys is the error for a transaction that exceeds kv.MaxTxnKeys.
-var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, including those of deleted prefixes: write less at once", input.ErrTooLarge, kv.MaxTxnKeys)
+var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, including those of deleted prefixes: write less at once",
+	input.ErrTooLarge, kv.MaxTxnKeys)
 
 func (s *size) checkKeyBytes() error {
 	if s.keyBytes > maxTxnKeyBytes {
-		return fmt.Errorf("transaction: %w: its keys have more than %d bytes: use fewer keys at once", input.ErrTooLarge, maxTxnKeyBytes)
+		return fmt.Errorf("transaction: %w: its keys have more than %d bytes: use fewer keys at once",
+			input.ErrTooLarge, maxTxnKeyBytes)
 	}
 	return nil
 }
@@ -177,7 +180,8 @@ func (s *size) checkKeyBytes() error {
 // Check returns an error if a transaction exceeds a limit.
 func Check(t *kv.Txn, maxValueBytes int) error {
 	if len(t.Checks) > kv.MaxTxnKeys {
-		return fmt.Errorf("transaction: %w: it reads more than %d keys or ranges: read less at once", input.ErrTooLarge, kv.MaxTxnKeys)
+		return fmt.Errorf("transaction: %w: it reads more than %d keys or ranges: read less at once",
+			input.ErrTooLarge, kv.MaxTxnKeys)
 	}
 	s := size{maxValueBytes: maxValueBytes}
 	for _, c := range t.Checks {
