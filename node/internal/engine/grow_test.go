@@ -79,6 +79,9 @@ func TestRestoreAtAWaitingNode(t *testing.T) {
 	c.wipe(1)
 	c.start(0)
 	c.start(1)
+	if err := c.restoreAt(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 founds") {
+		t.Fatalf("error at n2 = %v, want one that names n1", err)
+	}
 	wantRefusal(saved[:len(saved)-1], "not a complete backup")
 	if err := c.restoreAt(0, saved); err != nil {
 		t.Fatal(err)

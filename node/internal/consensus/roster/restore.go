@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -27,10 +29,14 @@ const restorePatience = 45 * time.Second
 // only member, and the others join as usual. The rule is that for every new cluster: this node is
 // the first founder, and all founders respond that they are empty. So Restore cannot replace data.
 func (j *Joiner) Restore() error {
+	if first := slices.Min(j.Receive(peer.Inquiry{}).Names); first != j.Own.Name {
+		return fmt.Errorf("only %s founds a cluster: run restore there", first)
+	}
 	ctx, cancel := context.WithTimeout(j.Ctx, restorePatience)
 	defer cancel()
 	for {
-		switch step, why, _ := j.firstStep(true); {
+		step, why, _ := j.firstStep(true)
+		switch {
 		case step == membership.Found:
 			return j.foundFromBackup()
 		case step == membership.Join:
