@@ -5,14 +5,14 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test race e2e page-test failover hostile steady chaos chaos-broken alerts compare upgrade bench patroni lint fuzz dist dist-test clean
+.PHONY: help build up down test race e2e page-test kubernetes-test failover hostile steady chaos chaos-broken alerts compare upgrade bench patroni lint fuzz dist dist-test clean
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
 	@$(GO) build -o $(BIN)/ ./cmd/...
 
 help: ## list the targets
-	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' Makefile | expand --tabs=14
+	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' Makefile | expand --tabs=18
 
 up: build ## run three nodes and the balancer until Ctrl-C
 	@$(BIN)/dengine-up
@@ -72,6 +72,19 @@ e2e: ## run only the tests that start whole clusters (3 minutes)
 # PAGE_SHOTS=DIR saves screenshots in DIR.
 page-test: ## test the balancer's live page in Chromium (1 minute)
 	$(GO) -C test/browser test -count=1 -v -timeout=5m ./...
+
+# CONTEXT=NAME is kubectl's context, and IMAGE=NAME an image of deploy/container that this cluster can pull. The test uses only
+# namespaces that it creates. ONLY=leader,scale chooses scenarios, and KUBECTL='k3s kubectl' another command.
+# The scenario dns needs STOP_DNS and START_DNS: shell commands that stop and start the DNS of the whole cluster. KILL is a command
+# that kills the node in the pod $POD of $NAMESPACE; without it, the pod is deleted by force. Make does not expand these three.
+kubernetes-test: ## test deploy/kubernetes on the cluster CONTEXT with IMAGE, under load (20 minutes)
+	@$(GO) build -o $(BIN)/kubernetes-test ./test/kubernetes
+	@$(BIN)/kubernetes-test --context '$(CONTEXT)' --image '$(IMAGE)' --only '$(ONLY)' --kubectl '$(or $(KUBECTL),kubectl)' \
+		--stop-dns $(call verbatim,STOP_DNS) --start-dns $(call verbatim,START_DNS) --kill $(call verbatim,KILL)
+
+# $(call verbatim,KILL) is the text of the variable KILL as one word for the shell.
+verbatim = '$(subst ','\'',$(value $1))'
+unexport STOP_DNS START_DNS KILL
 
 # FUZZTIME=10m is the time for each fuzz target. FUZZ=Cursor runs only the targets whose name matches.
 FUZZTIME ?= 10s

@@ -17,27 +17,18 @@ x-node: &node
   networks: [nodes]
   healthcheck: {test: [CMD, dengine-up, probe, "127.0.0.1:10001"], interval: 5s, start_period: 30s}
 
-x-settings: &settings
-  DENGINE_HTTP_LISTEN: ":8081"
-  DENGINE_HEALTH_LISTEN: ":10001"
-  DENGINE_RAFT_LISTEN: ":9081"
-  DENGINE_INITIAL_CLUSTER: >-
-    id=n1,raft=n1:9081,http=n1:8081,health=n1:10001;
-    id=n2,raft=n2:9081,http=n2:8081,health=n2:10001;
-    id=n3,raft=n3:9081,http=n3:8081,health=n3:10001
-
 services:
   n1:
     <<: *node
-    environment: {<<: *settings, DENGINE_ID: n1}
+    environment: {DENGINE_CLUSTER: "n1,n2,n3", DENGINE_ID: n1}
     volumes: ["n1:/data"]
   n2:
     <<: *node
-    environment: {<<: *settings, DENGINE_ID: n2}
+    environment: {DENGINE_CLUSTER: "n1,n2,n3", DENGINE_ID: n2}
     volumes: ["n2:/data"]
   n3:
     <<: *node
-    environment: {<<: *settings, DENGINE_ID: n3}
+    environment: {DENGINE_CLUSTER: "n1,n2,n3", DENGINE_ID: n3}
     volumes: ["n3:/data"]
   lb:
     <<: *program

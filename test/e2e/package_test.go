@@ -93,3 +93,31 @@ func TestComposeFile(t *testing.T) {
 		}
 	}
 }
+
+// Each setting in the manifest for Kubernetes reaches one of the programs, also those for TLS and
+// tokens. "make kubernetes-test" tests the rest of the file.
+func TestManifestSettings(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../../deploy/kubernetes/dengine.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var configMap struct{ Data map[string]string } // the first object
+	if err := yaml.Unmarshal([]byte(strings.ReplaceAll(string(text), "  # DENGINE_", "  DENGINE_")), &configMap); err != nil {
+		t.Fatal(err)
+	}
+	env := append(harness.QuietEnv(t.TempDir()), "DENGINE_ID=dengine-0") // instead of the pod's host name
+	for name, value := range configMap.Data {
+		env = append(env, name+"="+value)
+	}
+	var output string
+	for _, program := range []string{"dengine-node", "dengine-lb"} {
+		cmd := exec.Command(filepath.Join(harness.Programs(t), program), "--check")
+		cmd.Env = env
+		out, _ := cmd.CombinedOutput() // fails after it has printed the settings, because the Secrets are missing
+		output += string(out)
+	}
+	if got, want := strings.Count(output, "# environment"), len(configMap.Data)+1; got != want {
+		t.Errorf("settings from the environment = %d, want %d:\n%s", got, want, output)
+	}
+}

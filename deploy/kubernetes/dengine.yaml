@@ -1,0 +1,213 @@
+# Three nodes and two balancers, which clients in the namespace reach at http://dengine:8080.
+# Change both lines "image:" to your image, and run "kubectl apply --filename" with this file.
+# docs/kubernetes.md explains growing, shrinking, backups, TLS, and programs of your own.
+
+# Settings of nodes (DENGINE_…) and balancers (DENGINE_LB_…). A pod reads them when it starts.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: dengine
+data:
+  # The nodes that found the cluster. This line stays as it is when the cluster grows.
+  DENGINE_CLUSTER: dengine-{0..2}.dengine-nodes
+  DENGINE_DATA_DIR: /data
+  DENGINE_LB_BACKEND: dengine-0.dengine-nodes:8081;dengine-1.dengine-nodes:8081;dengine-2.dengine-nodes:8081
+  DENGINE_LB_LISTEN: ":8080"
+  DENGINE_LB_ADMIN: ":8088"
+  # For TLS and tokens, create the three Secrets that the pods mount, and enable these lines.
+  # DENGINE_CERTS: /certs
+  # DENGINE_TOKENS: /tokens/tokens
+  # DENGINE_LB_CERTS: /certs
+  # DENGINE_LB_TOKENS: /tokens/tokens
+---
+# Gives each node its name in DNS.
+apiVersion: v1
+kind: Service
+metadata:
+  name: dengine-nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # a node becomes ready only after the others have reached it
+  selector: {app: dengine, component: node}
+  ports:
+    - {name: http, port: 8081}
+    - {name: health, port: 10001}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: dengine
+spec:
+  replicas: 3 # before you lower this number, run "dengine-node remove" for each node that will go
+  serviceName: dengine-nodes
+  podManagementPolicy: Parallel # the first node would wait for a majority for ever
+  minReadySeconds: 5 # in a rolling restart, the balancers find one node before the next one stops
+  selector:
+    matchLabels: {app: dengine, component: node}
+  template:
+    metadata:
+      labels: {app: dengine, component: node}
+    spec:
+      enableServiceLinks: false # their variables would also begin with DENGINE_
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      # Spreads the nodes as far as possible. DoNotSchedule would insist on separate hosts.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: dengine, component: node}
+      containers:
+        - name: node
+          image: dengine:test
+          command: [dengine-node]
+          envFrom:
+            - configMapRef: {name: dengine}
+          ports:
+            - {name: health, containerPort: 10001} # also has /metrics
+          resources:
+            # All data are in memory. The quota for them is about a quarter of the limit.
+            requests: {cpu: 100m, memory: 1Gi}
+            limits: {memory: 1Gi}
+          startupProbe: # allows ten minutes for reading the data
+            httpGet: {port: health, path: /livez}
+            periodSeconds: 1
+            failureThreshold: 600
+          readinessProbe:
+            httpGet: {port: health, path: /readyz}
+            periodSeconds: 2
+            timeoutSeconds: 5
+          livenessProbe:
+            httpGet: {port: health, path: /livez}
+            timeoutSeconds: 10
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: certs, mountPath: /certs, readOnly: true}
+            - {name: tokens, mountPath: /tokens, readOnly: true}
+      volumes:
+        - name: certs
+          secret: {secretName: dengine-node-certs, optional: true, defaultMode: 0440}
+        - name: tokens
+          secret: {secretName: dengine-tokens, optional: true, defaultMode: 0440}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
+---
+# The address for clients.
+apiVersion: v1
+kind: Service
+metadata:
+  name: dengine
+spec:
+  selector: {app: dengine, component: lb}
+  ports:
+    - {name: http, port: 8080}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: dengine-lb
+spec:
+  replicas: 2
+  selector:
+    matchLabels: {app: dengine, component: lb}
+  template:
+    metadata:
+      labels: {app: dengine, component: lb}
+    spec:
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: dengine, component: lb}
+      containers:
+        - name: lb
+          image: dengine:test
+          command: [dengine-lb]
+          envFrom:
+            - configMapRef: {name: dengine}
+          ports:
+            - {name: admin, containerPort: 8088} # also has /metrics and the live page
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+          # A balancer enters the Service once it has found the leader, and then stays. While the
+          # cluster has no leader, it holds requests, which is better than refused connections.
+          startupProbe:
+            httpGet: {port: admin, path: /readyz}
+            periodSeconds: 1
+            failureThreshold: 600
+          livenessProbe:
+            httpGet: {port: admin, path: /livez}
+            timeoutSeconds: 10
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: certs, mountPath: /certs, readOnly: true}
+            - {name: tokens, mountPath: /tokens, readOnly: true}
+      volumes:
+        - name: certs
+          secret: {secretName: dengine-lb-certs, optional: true, defaultMode: 0440}
+        - name: tokens
+          secret: {secretName: dengine-tokens, optional: true, defaultMode: 0440}
+---
+# When hosts are drained, only one node and one balancer are away at a time.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: dengine
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: dengine, component: node}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: dengine-lb
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: dengine, component: lb}
+---
+# Other pods reach only the port for clients and the nodes' health port. To scrape the balancers,
+# open port 8088 to your monitoring alone: without tokens, it lets any client stop a balancer.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: dengine
+spec:
+  podSelector:
+    matchLabels: {app: dengine}
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app: dengine}
+    - ports:
+        - port: 8080
+        - port: 10001

@@ -1,0 +1,113 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+)
+
+// loadPod runs "dengine-up load". It knows the address of the Service without DNS, like a client
+// that has looked it up before, so that the scenario dns tests the cluster and not the client.
+const loadPod = `
+apiVersion: v1
+kind: Pod
+metadata: {name: load, labels: {app: load}}
+spec:
+  restartPolicy: Never
+  terminationGracePeriodSeconds: 120 # for checking the writes
+  enableServiceLinks: false
+  hostAliases: [{ip: %q, hostnames: [dengine]}]
+  securityContext: {runAsNonRoot: true, runAsUser: 65532, seccompProfile: {type: RuntimeDefault}}
+  containers:
+    - name: load
+      image: %q
+      command: [dengine-up, --json, load, --rate=200, "--at=dengine:8080", "--certs=%s"]
+      env: [{name: DENGINE_TOKEN, value: %q}]
+      securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+      volumeMounts: [{name: ca, mountPath: /ca}]
+  volumes:
+    - name: ca
+      secret: {secretName: dengine-lb-certs, optional: true, items: [{key: ca.crt, path: ca.crt}]}
+`
+
+// figures is a line that the load prints: for one second, or at its end for the whole time.
+type figures struct {
+	Requests int
+	Errors   int
+	Reasons  map[string]int
+	Stall    float64   `json:"stall_ms"`
+	Slowest  float64   `json:"max_ms"`
+	Writes   *struct { // only in the last line
+		Acknowledged, Lost, Doubled int
+		Stale                       int `json:"stale_reads"`
+	}
+}
+
+// String describes the figures of the last line.
+func (f figures) String() string {
+	return fmt.Sprintf("%d of %d requests failed; %d of %d writes lost, %d repeated; longest time without a write %.0f ms, slowest request %.0f ms",
+		f.Errors, f.Requests, f.Writes.Lost, f.Writes.Acknowledged, f.Writes.Doubled, f.Stall, f.Slowest)
+}
+
+// startLoad returns when the load is running.
+func (c *cluster) startLoad() {
+	certs := ""
+	if c.token != "" {
+		certs = "/ca"
+	}
+	c.create(loadPod, c.get("service/dengine", ".spec.clusterIP"), c.options.image, certs, c.token)
+	c.awaitProgress()
+}
+
+// loadLines returns the latest lines of the load, at most n.
+func (c *cluster) loadLines(n int) (lines []figures, err error) {
+	out, err := c.try("", "logs", "load", "--tail", fmt.Sprint(n))
+	for line := range strings.Lines(out) {
+		var f figures
+		if json.Unmarshal([]byte(line), &f) == nil {
+			lines = append(lines, f)
+		}
+	}
+	if err == nil && lines == nil {
+		err = fmt.Errorf("the load has printed no figures: %s", out)
+	}
+	return lines, err
+}
+
+// awaitProgress waits for three seconds of the load, from now on, without an error or a stall.
+func (c *cluster) awaitProgress() {
+	const seconds = 3
+	good := 0
+	c.await("a load without errors", func() error {
+		lines, err := c.loadLines(1)
+		if err != nil {
+			return err
+		}
+		good++
+		if f := lines[0]; f.Requests == 0 || f.Errors > 0 || f.Stall > 1000 {
+			good = 0
+		}
+		if good <= seconds {
+			return fmt.Errorf("%d requests in the last second, errors: %v", lines[0].Requests, lines[0].Reasons)
+		}
+		return nil
+	})
+}
+
+// stopLoad ends the load, which then checks its writes, and returns the figures of the whole time.
+func (c *cluster) stopLoad() (total figures) {
+	c.awaitProgress()
+	// A deadline that has passed causes SIGTERM. Unlike a deletion, it keeps the pod's log.
+	c.kubectl("patch", "pod/load", "--patch", `{"spec": {"activeDeadlineSeconds": 1}}`)
+	c.await("the result of the load", func() error {
+		lines, err := c.loadLines(2) // an error message may follow the result
+		for _, f := range lines {
+			if f.Writes != nil {
+				total = f
+				return nil
+			}
+		}
+		return fmt.Errorf("the load has not checked its writes (%v)", err)
+	})
+	return total
+}

@@ -1,0 +1,99 @@
+// Command kubernetes tests deploy/kubernetes/dengine.yaml on a real Kubernetes cluster, for
+// "make kubernetes-test". It installs the manifest in a new namespace, causes faults under a load
+// that checks every write, and deletes the namespace, also after Ctrl-C. Run it in the root of the
+// repository.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// options are the flags. Commands are for the shell.
+type options struct {
+	kubectl, context, image string
+	kill, stopDNS, startDNS string
+}
+
+func main() {
+	var o options
+	flag.StringVar(&o.context, "context", "", "kubectl's context of the cluster")
+	flag.StringVar(&o.image, "image", "", "image with the three programs, which the cluster can pull")
+	flag.StringVar(&o.kubectl, "kubectl", "kubectl", "command that runs kubectl")
+	flag.StringVar(&o.stopDNS, "stop-dns", "", "command that stops the cluster's DNS; without it, the scenario dns is skipped")
+	flag.StringVar(&o.startDNS, "start-dns", "", "command that starts DNS again")
+	flag.StringVar(&o.kill, "kill", "", "command that kills the node in the pod $POD of $NAMESPACE; without it, the pod is deleted by force")
+	only := flag.String("only", "", "names of scenarios, separated by commas; default: all")
+	flag.Parse()
+	os.Exit(harness.Main(os.Stdout, func(p *harness.Program) {
+		defer harness.Cleanup()
+		if o.context == "" || o.image == "" {
+			p.Fatal("usage: make kubernetes-test CONTEXT=NAME IMAGE=NAME; the Makefile explains the variables")
+		}
+		if (o.stopDNS == "") != (o.startDNS == "") {
+			p.Fatal("give both STOP_DNS and START_DNS, or neither")
+		}
+		chosen, err := choose(*only)
+		if err != nil {
+			p.Fatal(err)
+		}
+		for _, s := range chosen {
+			if s.name == "dns" && o.stopDNS == "" {
+				p.Logf("dns: SKIPPED, NOT TESTED: give STOP_DNS and START_DNS")
+				continue
+			}
+			if problem := p.Run(s.name, func(p *harness.Program) { s.test(p, o) }); problem != "" {
+				p.Errorf("%s: FAILED", s.name)
+			}
+		}
+	}))
+}
+
+// choose returns the scenarios in a list of names, or all if the list is empty.
+func choose(list string) ([]scenario, error) {
+	if list == "" {
+		return scenarios, nil
+	}
+	var names []string
+	for _, s := range scenarios {
+		names = append(names, s.name)
+	}
+	var chosen []scenario
+	for name := range strings.SplitSeq(list, ",") {
+		i := slices.Index(names, name)
+		if i < 0 {
+			return nil, fmt.Errorf("there is no scenario %q: want %s", name, strings.Join(names, ", "))
+		}
+		chosen = append(chosen, scenarios[i])
+	}
+	return chosen, nil
+}
+
+// test runs the scenario on an installation of its own, and prints what the clients have noticed.
+func (s scenario) test(p *harness.Program, o options) {
+	began := time.Now()
+	c := install(p, o, s.isSecure)
+	p.Logf("ready after %v", time.Since(began).Round(time.Second))
+	if s.prepare != nil {
+		s.prepare(c)
+	}
+	c.startLoad()
+	began = time.Now()
+	s.run(c)
+	c.awaitReady()
+	took := time.Since(began).Round(time.Second)
+	total := c.stopLoad()
+	p.Logf("took %v; %v", took, total)
+	if total.Errors > 0 && !s.mayFail {
+		p.Errorf("requests failed: %v", total.Reasons)
+	}
+	if w := total.Writes; w.Acknowledged == 0 || w.Lost+w.Doubled+w.Stale > 0 {
+		p.Errorf("writes: %+v", *w)
+	}
+}
