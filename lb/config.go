@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,6 +22,7 @@ import (
 	"github.com/dengine/dengine/lb/internal/proxy"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"go.uber.org/zap"
+	"golang.org/x/sys/unix"
 )
 
 // Backend is a service that receives requests.
@@ -104,7 +106,7 @@ type Config struct {
 	// TrustedProxies are the addresses of proxies in front of the balancer. From them, it accepts headers about their own clients,
 	// such as X-Forwarded-For, and adds to them. From other clients, such headers never reach a backend. A connection from a trusted
 	// proxy may also begin with a PROXY header: the balancer then treats the connection like one from the client that the header
-	// names. With TCP, the setting has no effect.
+	// names. The setting is not for TCP.
 	TrustedProxies []netip.Prefix
 	// Hosts are the names that the balancer accepts in the Host header, in addition to localhost and addresses; empty for all.
 	// Reload does not change them for the admin port.
@@ -217,19 +219,20 @@ func (c *Config) hasLeader() bool {
 	return c.TCP || c.Checks.PrimaryPath != "" || (hasHealthPort && c.Checks.HealthPath == "")
 }
 
-// accessLog opens the file of the access log, or returns nil if the log is off.
-func (c *Config) accessLog() (*os.File, error) {
-	switch c.AccessLog {
-	case AccessLogOff:
-		return nil, nil
-	case AccessLogStdout:
-		return os.Stdout, nil
+// checkAccessLog returns an error if the access log could not be opened. It creates no file, because that would
+// belong to the user of the check, often root, and not to that of the balancer.
+func (c *Config) checkAccessLog() error {
+	if c.AccessLog == AccessLogOff || c.AccessLog == AccessLogStdout {
+		return nil
 	}
-	f, err := os.OpenFile(c.AccessLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o640)
+	f, err := os.OpenFile(c.AccessLog, os.O_WRONLY|unix.O_NONBLOCK, 0)
+	if os.IsNotExist(err) && unix.Access(filepath.Dir(c.AccessLog), unix.W_OK) == nil {
+		return nil
+	}
 	if err != nil {
-		return nil, fmt.Errorf("open access log: %w", err)
+		return fmt.Errorf("open access log: %w", err)
 	}
-	return f, nil
+	return f.Close()
 }
 
 // fit lowers the limits on connections if the process may not open enough files, and logs it. Backends get up to half of the files
@@ -241,34 +244,35 @@ func (c Config) fit(log *zap.Logger) Config {
 	return c
 }
 
-// Validate returns an error for the first field that is out of range, with its value.
+// Validate returns an error for the first field that is out of range, with its value, or that has no effect.
 func (c Config) Validate() error {
-	err := cmp.Or(validateAddr("listen", c.Listen), validateAddr("admin", c.Admin), validateBackends(c.Backends),
-		c.Checks.Validate(), c.validateRoutes(), c.validateTCP())
-	if err != nil {
-		return err
-	}
-	for _, f := range []struct {
-		name string
-		n    int64
-		min  int64
-	}{
-		{"max header bytes", int64(c.Limits.HeaderBytes), 1},
-		{"idle timeout", int64(c.Limits.IdleTimeout), 1},
-		{"max connections", int64(c.Limits.Conns), 1},
-		{"hold timeout", int64(c.HoldTimeout), 0},
-		{"connect timeout", int64(c.ConnectTimeout), 1},
-		{"backend timeout", int64(c.BackendTimeout), 1},
-		{"max body", int64(c.Limits.BodyBytes), 0},
-		{"backend connections", int64(c.BackendConns), 0},
-		{"drain timeout", int64(c.DrainTimeout), 1},
-	} {
-		if f.n < f.min {
-			return fmt.Errorf("%s: must be at least %d, not %d", f.name, f.min, f.n)
-		}
-	}
 	if c.AccessLog == "" {
 		return errors.New(`access log "": must be off, stdout or a path`)
+	}
+	return cmp.Or(
+		validateAddr("listen", c.Listen),
+		validateAddr("admin", c.Admin),
+		validateBackends(c.Backends),
+		c.Checks.Validate(),
+		c.validateRoutes(),
+		c.validateTCP(),
+		c.validateEffects(),
+		atLeast("max header bytes", c.Limits.HeaderBytes, 1),
+		atLeast("idle timeout", c.Limits.IdleTimeout, 1),
+		atLeast("max connections", c.Limits.Conns, 1),
+		atLeast("hold timeout", c.HoldTimeout, 0),
+		atLeast("connect timeout", c.ConnectTimeout, 1),
+		atLeast("backend timeout", c.BackendTimeout, 1),
+		atLeast("max body", c.Limits.BodyBytes, 0),
+		atLeast("backend connections", c.BackendConns, 0),
+		atLeast("drain timeout", c.DrainTimeout, 1),
+	)
+}
+
+// atLeast returns an error if the value of a setting is too low.
+func atLeast[T int | time.Duration](name string, value, lowest T) error {
+	if value < lowest {
+		return fmt.Errorf("%s: must be at least %v, not %v", name, lowest, value)
 	}
 	return nil
 }

@@ -1,7 +1,9 @@
 package lb_test
 
 import (
+	"bufio"
 	"crypto/tls"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -112,7 +114,7 @@ func TestBackendsWithTLS(t *testing.T) {
 			}
 
 			databases := startTCP(t, func(cfg *lb.Config) {
-				cfg.Certs, cfg.TLS = c.certs, c.tls
+				cfg.Certs, cfg.TLS = c.certs, "off"
 				for i := range cfg.Backends {
 					be := &cfg.Backends[i]
 					be.Health = "https://" + behindTLS(t, server, c.host, be.Health)
@@ -181,6 +183,32 @@ func TestNameOfTheSite(t *testing.T) {
 		} else if r := do(t, client(t), "GET", p.url("/"), ""); r.status != 200 {
 			t.Errorf("%+v: %+v", c, r)
 		}
+	}
+}
+
+// The checks of a backend with TLS complete their handshakes, because servers log each one that fails.
+func TestChecksCompleteTheHandshake(t *testing.T) {
+	t.Parallel()
+	dir, of := certify(t)
+	server := of("n1")
+	var completed, failed atomic.Int64
+	addr := rawBackend(t, func(c net.Conn, _ *bufio.Reader) {
+		session := tls.Server(c, server)
+		if session.Handshake() != nil {
+			failed.Add(1)
+			return
+		}
+		completed.Add(1)
+		if _, _, err := readRequest(bufio.NewReader(session)); err == nil {
+			_, _ = io.WriteString(session, "HTTP/1.0 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+		}
+	})
+	cfg := config()
+	cfg.Certs, cfg.TLS, cfg.Backends = dir, "off", []lb.Backend{{HTTP: "https://" + addr}}
+	start(t, cfg)
+	eventually(t, "ten checks", func() bool { return completed.Load()+failed.Load() >= 10 })
+	if n := failed.Load(); n > 0 {
+		t.Errorf("%d handshakes have failed", n)
 	}
 }
 

@@ -225,3 +225,17 @@ func silentPort(t testing.TB) string {
 		t.Cleanup(func() { c.Close() })
 	}
 }
+
+// Paths for checks cannot be rejected at the start, when it is not known that the backends are nodes.
+func TestPathsThatNodesDoNotUse(t *testing.T) {
+	t.Parallel()
+	for healthPath, want := range map[string]int{"": 0, "/healthz": 1} {
+		cfg := config(cluster(t)...)
+		cfg.Checks.HealthPath = healthPath
+		p, logs := logged(t, cfg)
+		eventually(t, "the nodes to be recognised", func() bool { return p.Status().Service.Kind == "dengine" })
+		if n := logs.FilterMessageSnippet("health-path have no effect").Len(); n != want {
+			t.Errorf("health path %q: %d warnings, want %d", healthPath, n, want)
+		}
+	}
+}

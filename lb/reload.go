@@ -3,6 +3,7 @@ package lb
 import (
 	"errors"
 	"fmt"
+	"os"
 )
 
 // Reload replaces the configuration without closing a connection. Requests in progress keep the old settings. The listening
@@ -13,26 +14,20 @@ func (b *Balancer) Reload(cfg Config) error {
 	switch old := b.cfg.Load(); {
 	case b.ctx.Err() != nil:
 		return errors.New("reload: the balancer has ended: make another with New")
-	case cfg.Listen != old.Listen:
-		return fmt.Errorf("reload: listen cannot change from %q to %q: start the balancer again", old.Listen, cfg.Listen)
-	case cfg.Admin != old.Admin:
-		return fmt.Errorf("reload: admin cannot change from %q to %q: start the balancer again", old.Admin, cfg.Admin)
-	case cfg.TCP != old.TCP || cfg.ListenReplicas != old.ListenReplicas:
-		return errors.New("reload: tcp and listen-replicas cannot change: start the balancer again")
+	case cfg.Listen != old.Listen || cfg.Admin != old.Admin || cfg.TCP != old.TCP || cfg.ListenReplicas != old.ListenReplicas:
+		return errors.New("reload: listen, listen-replicas, admin and tcp cannot change: start the balancer again")
 	case cfg.Certs != old.Certs || cfg.TLS != old.TLS || cfg.Tokens != old.Tokens || cfg.Insecure != old.Insecure:
 		return errors.New("reload: insecure, certs, tls and tokens cannot change: start the balancer again")
 	}
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("reload: %w", err)
 	}
-	access, err := cfg.accessLog()
-	if err != nil {
+	if err := b.openAccessLog(&cfg); err != nil {
 		return fmt.Errorf("reload: %w", err)
 	}
 	cfg = cfg.fit(b.log)
 	b.cfg.Store(&cfg)
 	b.settings.Store(cfg.settings())
-	b.traffic.Access.Use(access)
 	b.registry.Reload(b.routingConfig(&cfg))
 	b.server.SetLimits(cfg.limits())
 	b.stream.Configure(cfg.stream())
@@ -46,9 +41,22 @@ func (b *Balancer) Reload(cfg Config) error {
 func (b *Balancer) ReopenAccessLog() error {
 	b.reloading.Lock()
 	defer b.reloading.Unlock()
-	access, err := b.cfg.Load().accessLog()
-	if err == nil {
-		b.traffic.Access.Use(access)
+	return b.openAccessLog(b.cfg.Load())
+}
+
+// openAccessLog makes the access log continue where c says. After an error, nothing has changed.
+func (b *Balancer) openAccessLog(c *Config) error {
+	switch c.AccessLog {
+	case AccessLogOff:
+		b.traffic.Access.Use(nil)
+	case AccessLogStdout:
+		b.traffic.Access.Use(os.Stdout)
+	default:
+		f, err := os.OpenFile(c.AccessLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o640)
+		if err != nil {
+			return fmt.Errorf("open access log: %w", err)
+		}
+		b.traffic.Access.Use(f)
 	}
-	return err
+	return nil
 }

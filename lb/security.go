@@ -1,6 +1,7 @@
 package lb
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/dengine/dengine/healthcheck"
@@ -10,10 +11,11 @@ import (
 	"github.com/dengine/dengine/lb/internal/session"
 )
 
-// CheckSecurity reads the certificates and the tokens. It returns an error if a balancer could not
-// use them, and otherwise the warnings of the balancer's Status that do not depend on the backends.
-func (c Config) CheckSecurity() (warnings []string, err error) {
-	return access.Check(c.security(nil))
+// CheckFiles opens the certificates, the tokens and the access log. It returns an error if a balancer
+// could not use them, and the warnings of the balancer's Status that do not depend on the backends.
+func (c Config) CheckFiles() (warnings []string, err error) {
+	warnings, err = access.Check(c.security(nil))
+	return warnings, errors.Join(err, c.checkAccessLog())
 }
 
 // security returns the settings for package access. b is nil if no balancer runs.

@@ -2,7 +2,6 @@ package lb
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -51,12 +50,6 @@ func (c *Config) validateTCP() error {
 		if err := validateAddr("backend health", c.healthOf(be)); err != nil {
 			return err
 		}
-	}
-	if c.TCP && c.Sticky == StickyCookie {
-		return errors.New("sticky cookie: connections with tcp have no cookies: use sticky address")
-	}
-	if c.ListenReplicas != "" && !c.TCP {
-		return errors.New("listen replicas: needs tcp")
 	}
 	return validateAddr("listen replicas", cmp.Or(c.ListenReplicas, c.Listen))
 }

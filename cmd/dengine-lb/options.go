@@ -71,7 +71,7 @@ func (o *options) list() []settings.Setting {
 		{Name: "drain-timeout", Usage: "how long the program waits for requests in progress after SIGTERM", Value: settings.Duration(&c.DrainTimeout)},
 	}, o.logs.Settings(), []settings.Setting{
 		{Name: "access-log", Usage: "off, stdout, or a file that gets a JSON line for each request", Value: settings.String(&c.AccessLog)},
-		{Name: "check", Usage: "check the settings, certificates and tokens, print the settings with their sources, and exit", Value: settings.Bool(&o.check)},
+		{Name: "check", Usage: "check the settings and the files that they name, print the settings with their sources, and exit", Value: settings.Bool(&o.check)},
 	})
 }
 

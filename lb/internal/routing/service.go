@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"net/http"
 	"slices"
 
@@ -16,12 +17,21 @@ func (g *Registry) setKind(kind healthcheck.Kind) {
 	}
 	g.kind = kind
 	g.log.Info("service", zap.Stringer("kind", kind))
+	if kind == healthcheck.KindDengine && g.cfg.hasOwnPaths() {
+		g.log.Warn("primary-path, replica-path and health-path have no effect, because dengine nodes report their roles: remove these settings")
+	}
 	for _, be := range g.backends {
 		g.chooseTLS(be)
 		if kind == healthcheck.KindDengine && be.watcher != nil {
 			be.watcher.SetKind(kind)
 		}
 	}
+}
+
+// hasOwnPaths reports whether the checks have other paths than those that nodes answer.
+func (c *Config) hasOwnPaths() bool {
+	primary := cmp.Or(c.Checks.PrimaryPath, healthcheck.PathPrimary)
+	return primary != healthcheck.PathPrimary || c.Checks.ReplicaPath != healthcheck.PathReplica || c.Checks.HealthPath != ""
 }
 
 // warnOfLeader logs once that the backends of a plain service answer /primary as those of a service

@@ -95,10 +95,10 @@ func (t *Traffic) Finish(r *Record, client net.Conn, h *http1.Head, id []byte) {
 	}
 }
 
-// count counts a response.
+// count counts a response. Package message accepts only statuses from 100 to 599.
 func (t *Traffic) count(c policy.Class, status int) {
 	i := status / 100
-	if i < 0 || i > 5 || status == StatusClientLeft {
+	if status == StatusClientLeft {
 		i = 0
 	}
 	t.Answers[c][i].Add(1)

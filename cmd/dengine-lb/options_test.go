@@ -1,0 +1,151 @@
+package main
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// check runs the program with --check, and returns the printed settings.
+func check(t *testing.T, args ...string) (string, error) {
+	var out bytes.Buffer
+	err := run(t.Context(), append([]string{"dengine-lb", "--check"}, args...), &out, io.Discard)
+	return out.String(), err
+}
+
+// Each setting has an effect in each mode, or is rejected with its name. Dengine nodes are
+// recognised only after the start, so they have the settings of one of the first two modes.
+func TestEverySettingHasAnEffectOrIsRejected(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Balancer, Name: "lb"}); err != nil {
+		t.Fatal(err)
+	}
+	tokens := filepath.Join(dir, "tokens")
+	if err := os.WriteFile(tokens, []byte("- - admin\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	modes := map[string][]string{
+		"application":     {"a:1"},
+		"leader":          {"--primary-path", "/primary", "a:1"},
+		"nodes":           {"id=n1,http=a:8081,health=a:10001"},
+		"tcp":             {"--tcp", "--health-port", "2", "a:1"},
+		"tcp to replicas": {"--tcp", "--health-port", "2", "--listen-replicas", ":3", "a:1"},
+	}
+	onlyHTTP := []string{"tcp", "tcp to replicas"}
+	table := map[string]struct {
+		example    string   // a value and further arguments
+		effect     string   // in all modes that accept the setting
+		rejectedBy []string // modes
+	}{
+		"listen":              {":1", "opens the port", nil},
+		"admin":               {":1", "opens the port", nil},
+		"certs":               {dir + "/lb", "turns TLS on", onlyHTTP},
+		"tls":                 {"both --certs " + dir + "/lb", "decides what the ports accept", onlyHTTP},
+		"tokens":              {tokens, "protects /drain", nil},
+		"insecure":            {"true", "ends the warnings about open ports", nil},
+		"tcp":                 {"true", "chooses the mode", []string{"application", "leader"}},
+		"listen-replicas":     {":3", "opens the port", []string{"application", "leader", "nodes"}},
+		"backend":             {"b:1", "adds a backend", nil},
+		"primary-path":        {"/p", "finds the leader; nodes cause a warning", nil},
+		"replica-path":        {"/r", "finds the replicas; nodes cause a warning", []string{"application"}},
+		"health-path":         {"/h", "finds healthy backends; nodes cause a warning", []string{"leader", "tcp", "tcp to replicas"}},
+		"health-port":         {"4", "receives the checks", []string{"nodes"}},
+		"health-host":         {"shop", "is the Host of the balancer's checks, and the name in certificates", nil},
+		"health-interval":     {"3s", "paces the checks", nil},
+		"health-timeout":      {"3s", "limits a check", nil},
+		"read-path":           {"POST\t/search", "lets a request go to any backend, and be sent again", onlyHTTP},
+		"sticky":              {"address", "chooses the backend; with nodes, for the routes of a program", []string{"tcp"}},
+		"trusted-proxies":     {"10.0.0.0/8", "accepts headers about the client", onlyHTTP},
+		"hosts":               {"shop", "rejects other names, with tcp at the admin port", nil},
+		"hold-timeout":        {"3s", "limits the wait for a backend", nil},
+		"max-header":          {"3KiB", "limits a head", onlyHTTP},
+		"max-body":            {"3KiB", "limits a body", onlyHTTP},
+		"max-connections":     {"3", "limits the clients", nil},
+		"backend-connections": {"3", "limits the connections to a backend", nil},
+		"idle-timeout":        {"3s", "closes idle connections", onlyHTTP},
+		"connect-timeout":     {"3s", "limits a connection attempt", nil},
+		"backend-timeout":     {"3s", "limits the silence of a backend", onlyHTTP},
+		"drain-timeout":       {"3s", "limits the drain", nil},
+		"log-level":           {"warn", "filters the log", nil},
+		"log-format":          {"json", "formats the log", nil},
+		"access-log":          {"stdout", "logs requests", onlyHTTP},
+		"check":               {"true", "starts no balancer", nil},
+	}
+	all := newOptions().list()
+	if len(all) > 33 || len(table) != len(all) {
+		t.Errorf("there are %d settings and %d rows, want equally many, and at most 33", len(all), len(table))
+	}
+	for _, s := range all {
+		row, ok := table[s.Name]
+		if !ok {
+			t.Errorf("%s has no row: name its effect, and reject it in lb/effect.go in the modes where it has none", s.Name)
+			continue
+		}
+		args := strings.Split("--"+s.Name+"="+row.example, " ")
+		args[0] = strings.ReplaceAll(args[0], "\t", " ")
+		for mode, base := range modes {
+			_, err := check(t, slices.Concat(base, args)...)
+			if !slices.Contains(row.rejectedBy, mode) {
+				if err != nil {
+					t.Errorf("%s: %s %s, but is rejected: %v", mode, s.Name, row.effect, err)
+				}
+			} else if err == nil || !strings.Contains(strings.ReplaceAll(err.Error(), " ", "-"), s.Name) {
+				t.Errorf("%s: %s has no effect, want an error with its name, got %v", mode, s.Name, err)
+			}
+		}
+	}
+	for mode, base := range modes { // the printed defaults are no reason for an error
+		printed, _ := check(t, base...)
+		file := filepath.Join(dir, "lb.toml")
+		if err := os.WriteFile(file, []byte(printed), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := check(t, "--config", file); err != nil {
+			t.Errorf("%s: the output of --check is rejected: %v", mode, err)
+		}
+	}
+}
+
+// --check opens the files that the settings name, and creates none: they would belong to its user.
+func TestCheckOpensFiles(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	missing := filepath.Join(dir, "missing", "file")
+	for _, args := range [][]string{
+		{"--access-log", missing}, {"--access-log", dir}, {"--tokens", missing}, {"--certs", missing}, {"--certs", missing, "--tls", "off"},
+	} {
+		if _, err := check(t, args...); err == nil || !strings.Contains(err.Error(), dir) {
+			t.Errorf("%v: error %v, want one that names the file", args, err)
+		}
+	}
+	_, err := check(t, "--access-log", filepath.Join(dir, "access.log"))
+	if files, _ := os.ReadDir(dir); err != nil || len(files) > 0 {
+		t.Errorf("a new access log: error %v and files %v, want none", err, files)
+	}
+}
+
+// A reload does not pretend to apply the settings of the log.
+func TestReloadRejectsLogSettings(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "lb.toml")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	p := start(t, "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--config", file, freeAddr(t))
+	harness.Until(t, "the program to serve", func() bool { return strings.Contains(p.out.String(), "serving") })
+	if err := os.WriteFile(file, []byte(`log_level = "debug"`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	p.signal(t, syscall.SIGHUP)
+	harness.Until(t, "the refusal", func() bool { return strings.Contains(p.out.String(), "log-level and log-format cannot change") })
+}

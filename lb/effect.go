@@ -1,0 +1,48 @@
+package lb
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/dengine/dengine/internal/certs"
+)
+
+// validateEffects returns an error for a setting that the other settings leave without an effect.
+// A setting with its default value counts as not set, so that the output of --check is valid.
+func (c *Config) validateEffects() error {
+	defaults := DefaultConfig()
+	lacksHealth := func(be Backend) bool { return be.Health == "" }
+	namesReplicas := c.Checks.ReplicaPath != "" && c.Checks.ReplicaPath != defaults.Checks.ReplicaPath
+	switch {
+	case c.HealthPort != 0 && !slices.ContainsFunc(c.Backends, lacksHealth):
+		return errors.New("health-port has no effect, because each backend has health=: remove one of the two")
+	case namesReplicas && !c.hasLeader():
+		return errors.New("replica-path has no effect on a service without a leader: remove it, or set primary-path")
+	case c.ListenReplicas != "" && !c.TCP:
+		return errors.New("listen-replicas has no effect without tcp: remove it, or set tcp")
+	case !c.TCP:
+		return nil
+	case c.Certs != "" && certs.Mode(c.TLS) != certs.Off:
+		return errors.New("certs and tls do not encrypt connections with tcp: let the database do that, and set tls to off if certs is for health ports")
+	case c.Sticky == StickyCookie:
+		return errors.New("sticky cookie: connections with tcp have no cookies: use sticky address")
+	case c.Sticky != "" && c.ListenReplicas == "":
+		return errors.New("sticky has no effect with tcp, because all connections go to the primary: remove it, or set listen-replicas")
+	}
+	for name, isSet := range map[string]bool{
+		"health-path":     c.Checks.HealthPath != "",
+		"read-path":       len(c.ReadPaths) > 0,
+		"trusted-proxies": len(c.TrustedProxies) > 0,
+		"max-header":      c.Limits.HeaderBytes != defaults.Limits.HeaderBytes,
+		"max-body":        c.Limits.BodyBytes != 0,
+		"idle-timeout":    c.Limits.IdleTimeout != defaults.Limits.IdleTimeout,
+		"backend-timeout": c.BackendTimeout != defaults.BackendTimeout,
+		"access-log":      c.AccessLog != AccessLogOff,
+	} {
+		if isSet {
+			return fmt.Errorf("%s has no effect with tcp, which forwards bytes to the primary of a database and to its replicas: remove it", name)
+		}
+	}
+	return nil
+}
