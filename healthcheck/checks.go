@@ -17,6 +17,7 @@ type Checks struct {
 	ReplicaPath string
 	HealthPath  string        // returns a 2xx or 3xx status on healthy backends of a service without a leader
 	SkipRole    bool          // never ask whether the backend is a dengine node
+	Target      string        // host:port to connect to; empty means the backend's address
 	Host        string        // Host header of the requests; empty means the backend's address
 	Interval    time.Duration // from the end of a check to the start of the next one
 	Timeout     time.Duration // for one check, including the time to connect

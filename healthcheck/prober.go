@@ -66,7 +66,7 @@ func (p *Prober) Close() { p.http.CloseIdleConnections() }
 func (p *Prober) dial(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.checks.Timeout)
 	defer cancel()
-	return Dial(ctx, p.addr)
+	return Dial(ctx, cmp.Or(p.checks.Target, p.addr))
 }
 
 // Role requests the report of a dengine node. With a wait, it returns when the node's epoch differs

@@ -62,8 +62,9 @@ const (
 	fall = 2
 	// promotionTime is how long a backend that answers as primary and as replica counts as a replica.
 	promotionTime = 5 * time.Second
-	// silenceTime is how long a backend may accept connections without an answer until it counts as no node.
-	silenceTime = 2 * time.Second
+	// silenceTime is how long a backend may accept connections without an answer until it counts
+	// as no node. Together with the pause before the first connection, that is 2 s.
+	silenceTime = 1500 * time.Millisecond
 	// firstAskPause is the time until a backend that is no node is asked again. Each further pause is twice as long.
 	firstAskPause = 4 * time.Second
 )

@@ -2,6 +2,7 @@ package lb
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -66,11 +67,11 @@ type Config struct {
 
 	// Backends are the backends at the start. The balancer serves the cluster of most of them. Dengine nodes of other clusters
 	// receive no requests. The balancer adds and removes backends as the leader lists the members of its cluster, including members
-	// that Backends names.
+	// that Backends names. A host name with several addresses stands for a backend at each of them.
 	Backends []Backend
 	// Checks says how backends are checked that are no dengine nodes. They have a leader if it has a
 	// PrimaryPath, or if a backend has a health port and there is no HealthPath. The balancer sets
-	// the fields TLS and SkipRole.
+	// the fields TLS, Target and SkipRole.
 	Checks healthcheck.Checks
 	// HealthPort is the health port of the backends without Health; 0: the port of HTTP. It has TLS if HTTP has.
 	HealthPort int
@@ -135,7 +136,8 @@ type Config struct {
 // tuning has the settings that only tests change. The fields of proxy.Settings that Config has, too, are not used.
 type tuning struct {
 	proxy.Settings
-	Discover        bool          // add and remove backends as the leader lists the members
+	Discover        bool // add and remove backends as the leader lists the members
+	LookUp          func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	SessionPatience time.Duration // how long writes wait for a session; 0: the default
 }
 
@@ -164,7 +166,7 @@ func DefaultConfig() Config {
 		DrainTimeout:   10 * time.Second,
 		AccessLog:      AccessLogOff,
 		Version:        "unknown",
-		tuning: tuning{Discover: true, Settings: proxy.Settings{
+		tuning: tuning{Discover: true, LookUp: net.DefaultResolver.LookupNetIP, Settings: proxy.Settings{
 			Limits: l, Identities: true, MuxFrom: 2, BufferBody: 8 << 20, HoldRequests: 4096, HoldBytes: 64 << 20,
 			ReadAttemptTimeout: time.Second, MuxReadTimeout: 400 * time.Millisecond, BackendIdleConns: 256, BackendIdleTimeout: 30 * time.Second,
 		}},
@@ -196,7 +198,7 @@ func (c *Config) settings() *proxy.Settings {
 func (b *Balancer) routingConfig(c *Config) routing.Config {
 	out := routing.Config{
 		Discover: c.tuning.Discover, Checks: c.Checks, Servers: b.security.Servers, TLSOnly: b.security.TLS == certs.On,
-		Tokens: b.security.Tokens, Muxes: c.tuning.MuxFrom > 0,
+		Tokens: b.security.Tokens, Muxes: c.tuning.MuxFrom > 0, LookUp: c.tuning.LookUp,
 		Conns: pool.Limits{Open: c.BackendConns, Idle: c.tuning.BackendIdleConns, IdleFor: c.tuning.BackendIdleTimeout, BufferSize: c.Limits.HeaderBytes},
 	}
 	if b.security.Certs.Authorities() != nil { // otherwise, the certificate is only for clients

@@ -22,11 +22,43 @@ type Address struct {
 	ID     string // name in logs and metrics; empty: the HTTP address is the name
 	HTTP   string // host:port for requests, or https://host:port
 	Health string // the same for health checks
+
+	// The registry sets the following fields if the settings have a host name.
+	IP           netip.Addr // where connections to the host go; zero: the dialer looks the name up
+	IsShared     bool       // the name stands for several backends, which are called by their IP addresses
+	IsUnresolved bool       // the name has no address yet, so the backend is not checked
 }
 
-// sameAs reports whether two backends have an address in common, with or without TLS.
+// sameAs reports whether two backends have an address in common, with or without TLS. A backend with
+// a shared name is only the same as itself.
 func (a Address) sameAs(o Address) bool {
+	if a.IsShared || o.IsShared {
+		return a == o
+	}
 	return hostPort(a.HTTP) == hostPort(o.HTTP) || hostPort(a.Health) == hostPort(o.Health)
+}
+
+// target returns the host:port to connect to for an address of the backend.
+func (a Address) target(addr string) string {
+	host, port, _ := net.SplitHostPort(hostPort(addr)) // the dialer reports a malformed address
+	if !a.IP.IsValid() || host != hostOf(a.HTTP) {
+		return hostPort(addr)
+	}
+	return net.JoinHostPort(a.IP.String(), port)
+}
+
+// shown returns an address of the backend as operators see it.
+func (a Address) shown(addr string) string {
+	if a.IsShared {
+		return a.target(addr)
+	}
+	return addr
+}
+
+// hostOf returns the host of an address.
+func hostOf(addr string) string {
+	host, _, _ := net.SplitHostPort(hostPort(addr))
+	return host
 }
 
 // hostPort returns an address without its scheme.
@@ -70,13 +102,13 @@ func (be *Backend) Name() string {
 	case be.ID != "":
 		return be.ID
 	}
-	return be.HTTP
+	return be.shown(be.HTTP)
 }
 
 // node returns the state of the backend for a View.
 func (be *Backend) node(served choice, kind healthcheck.Kind) Node {
 	n := Node{
-		Report: served.filterReport(be.seen.Report), HTTP: be.HTTP, Health: be.health,
+		Report: served.filterReport(be.seen.Report), HTTP: be.shown(be.HTTP), Health: be.shown(be.health),
 		Up: be.seen.Up, Suspect: be.suspect != nil, Drained: be.drained, Claim: be.claim, Backend: be,
 	}
 	if be.seen.Report.Kind != kind { // the check is older than the kind

@@ -101,7 +101,7 @@ func (g *Registry) updateConditions(now time.Time) {
 			continue
 		}
 		be.logged = loggedCondition{be.condition, now}
-		about := []zap.Field{zap.String("backend", be.Name()), zap.String("http", be.HTTP), zap.String("health", be.health), zap.String("state", string(state))}
+		about := []zap.Field{zap.String("backend", be.Name()), zap.String("http", n.HTTP), zap.String("health", n.Health), zap.String("state", string(state))}
 		if state == StateUp {
 			g.log.Info("backend is up", about...)
 		} else {

@@ -50,7 +50,7 @@ func wantedBackends(given, current []Address, seen []nodeReport, aliases map[str
 		}
 	}
 	for _, g := range given {
-		if slices.Contains(members, g) || aliases[g.HTTP].member == "" {
+		if slices.Contains(members, g) || g.IsShared || aliases[g.HTTP].member == "" {
 			all = append(all, g)
 		}
 	}
@@ -63,11 +63,27 @@ func wantedBackends(given, current []Address, seen []nodeReport, aliases map[str
 // MaxBackends bounds a View; discovery ignores members beyond it.
 const MaxBackends = 200
 
-// findHealthPort makes the watcher of a backend use the health port that its node reports, if the settings name only the API port.
-// The lock is held.
+// isEntrance reports whether a backend of the settings may lead to any node: its name is shared, or it
+// has only an API port, which may be that of a virtual address. Such a backend stands for a member
+// only if the member is listed with its address.
+func (a Address) isEntrance() bool { return a.IsShared || a.Health == a.HTTP }
+
+// onlyFindsMembers reports whether a backend is an entrance whose node is known by its own address.
+// The balancer reads its reports, but it is no part of a View. The lock is held.
+func (g *Registry) onlyFindsMembers(n Node) bool {
+	be := n.Backend
+	return g.kind == healthcheck.KindDengine && be.isEntrance() && slices.ContainsFunc(g.backends, func(member *Backend) bool {
+		return member != be && member.ID != "" && (be.IsShared || member.ID == be.nodeID)
+	})
+}
+
+// findHealthPort makes the watcher of a backend use the health port that its node reports, if the settings name only the API port
+// of a member. The lock is held.
 func (g *Registry) findHealthPort(be *Backend) {
 	r := be.seen.Report
-	i := slices.IndexFunc(r.Members, func(m healthcheck.Member) bool { return m.ID == r.ID && m.Health != "" })
+	i := slices.IndexFunc(r.Members, func(m healthcheck.Member) bool {
+		return m.ID == r.ID && m.Health != "" && (m.HTTP == "" || be.sameAs(Address{HTTP: m.HTTP}))
+	})
 	if i >= 0 && be.Health == be.HTTP && be.health != r.Members[i].Health {
 		be.health = r.Members[i].Health
 		g.unwatch(be)
@@ -91,6 +107,9 @@ func backendOf(m healthcheck.Member, given []Address, seen []nodeReport, aliases
 		return given[i]
 	}
 	for _, g := range given {
+		if g.isEntrance() {
+			continue
+		}
 		t := aliases[g.HTTP]
 		// If the member was listed with an address of g before, and is not now, the member has moved away from g.
 		if !t.listed && (t.member == m.ID || slices.ContainsFunc(seen, func(s nodeReport) bool {

@@ -1,13 +1,17 @@
 package routing
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
 )
 
-// Hash returns a hash of the backend's name and a key. All balancers return the same value, also after a restart.
-func (be *Backend) Hash(key string) uint64 { return xxhash.Sum64String(be.Name() + " " + key) }
+// Hash returns a hash of a key and the backend's id or address. All balancers return the same value,
+// also after a restart, and when the backend's host name gets further addresses.
+func (be *Backend) Hash(key string) uint64 {
+	return xxhash.Sum64String(cmp.Or(be.ID, be.Pool.Addr) + " " + key)
+}
 
 // Labelled returns the backend whose Hash without a key is one of labels. It returns nil if there is none, if the backend cannot serve reads,
 // or if the request has tried it.

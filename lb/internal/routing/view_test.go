@@ -6,6 +6,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/lb/internal/policy"
+	"github.com/dengine/dengine/lb/internal/pool"
 )
 
 func TestView(t *testing.T) {
@@ -112,13 +113,15 @@ func TestElectedLeader(t *testing.T) {
 
 func TestFormerPrimary(t *testing.T) {
 	t.Parallel()
-	be := &Backend{}
+	be := &Backend{Pool: &pool.Pool{Addr: "a"}}
 	one := func(claim, term uint64, primary bool) Node {
 		return Node{Report: healthcheck.Report{Ready: primary, Primary: primary, Term: term}, Backend: be, Up: primary, Claim: claim}
 	}
 	other := func(claim, term uint64, primary bool) Node {
-		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, Backend: &Backend{}, Up: true, Claim: claim}
+		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, Backend: &Backend{Pool: &pool.Pool{Addr: "b"}}, Up: true, Claim: claim}
 	}
+	renamed := other(1, 0, true)
+	renamed.Backend.Pool.Addr = "a"
 	for name, c := range map[string]struct {
 		nodes []Node
 		want  bool
@@ -128,6 +131,7 @@ func TestFormerPrimary(t *testing.T) {
 		"it reports that it is not":      {[]Node{one(0, 0, false), other(0, 0, false)}, true},
 		"another one claims later":       {[]Node{one(1, 0, false), other(2, 0, true)}, true},
 		"an older claim, while it hangs": {[]Node{one(2, 0, false), other(1, 0, true)}, false},
+		"it leads under another name":    {[]Node{renamed}, false},
 		"removed, and no primary":        {[]Node{other(0, 0, false)}, false},
 		"removed, and another primary":   {[]Node{other(1, 0, true)}, true},
 	} {

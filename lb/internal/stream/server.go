@@ -158,7 +158,7 @@ func (s *Server) connect(client *net.TCPConn, toReplica bool) (l *link, why stri
 		v := s.registry.View()
 		if be := s.reserve(v, toReplica, from.String()); be != nil {
 			be.Requests.Add(1)
-			c, err := healthcheck.DialOnce(s.ctx, &d, be.HTTP)
+			c, err := healthcheck.DialOnce(s.ctx, &d, be.Pool.Addr)
 			if err == nil {
 				l := &link{backend: be, toReplica: toReplica, client: client, server: c.(*net.TCPConn), began: time.Now()}
 				s.mu.Lock()

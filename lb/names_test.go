@@ -1,0 +1,168 @@
+package lb_test
+
+import (
+	"context"
+	"encoding/json"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/dengine/dengine/lb"
+	"github.com/valyala/fasthttp"
+)
+
+// zone has the answer of the name server for all names.
+type zone struct {
+	mu      sync.Mutex
+	ips     []string
+	err     error
+	lookups atomic.Int64
+}
+
+func (z *zone) lookUp(context.Context, string, string) (ips []netip.Addr, err error) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	z.lookups.Add(1)
+	for _, ip := range z.ips {
+		ips = append(ips, netip.MustParseAddr(ip))
+	}
+	return ips, z.err
+}
+
+// answer sets the answer, and waits until the balancer has processed it.
+func (z *zone) answer(t *testing.T, err error, ips ...string) {
+	t.Helper()
+	z.mu.Lock()
+	z.ips, z.err = ips, err
+	seen := z.lookups.Load()
+	z.mu.Unlock()
+	eventually(t, "further lookups", func() bool { return z.lookups.Load() >= seen+2 })
+}
+
+// behindName returns the settings for the name service.test, which has no address yet. Its port
+// accepts connections to all addresses of this machine; serve gets the address with each request.
+func behindName(t *testing.T, serve func(ip string, ctx *fasthttp.RequestCtx)) (lb.Config, *zone) {
+	ln, err := net.Listen("tcp4", ":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &fasthttp.Server{Logger: nolog{}, Handler: func(ctx *fasthttp.RequestCtx) {
+		ctx.SetConnectionClose()
+		serve(ctx.LocalIP().String(), ctx)
+	}}
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(ln) })
+	t.Cleanup(func() { _ = ln.Close(); serving.Wait() })
+	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	z := &zone{err: &net.DNSError{Err: "no such host", IsNotFound: true}}
+	cfg := config()
+	cfg.Backends = []lb.Backend{{HTTP: "service.test:" + port}}
+	lb.Tune(&cfg).LookUp = z.lookUp
+	return cfg, z
+}
+
+// Each address of a name is a backend. The backends follow the name, and outlast the name server.
+func TestNameWithSeveralAddresses(t *testing.T) {
+	t.Parallel()
+	const a, b, c = "127.0.0.11", "127.0.0.12", "127.0.0.13"
+	var isBDown atomic.Bool
+	cfg, z := behindName(t, func(ip string, ctx *fasthttp.RequestCtx) {
+		ctx.SetBodyString(ip)
+		if ip == b && isBDown.Load() {
+			ctx.SetStatusCode(http.StatusServiceUnavailable)
+		}
+	})
+	cfg.Checks.HealthPath = "/up"
+	cfg.Sticky = lb.StickyCookie
+	p := start(t, cfg)
+	served := func(when string, want ...string) {
+		t.Helper()
+		p.settled(t, len(want), "")
+		if got := p.readers(t); !slices.Equal(got, want) || len(p.Status().Backends) != len(want) {
+			t.Fatalf("%s: requests went to %v, want %v; backends: %+v", when, got, want, p.Status().Backends)
+		}
+	}
+	deleted := z.err
+	eventually(t, "the reason", func() bool { return p.Status().Backends[0].Reason == deleted.Error() })
+	z.answer(t, nil, c)
+	served("one address", c)
+	z.answer(t, nil, a)
+	served("another address", a)
+	if name := p.Status().Backends[0].HTTP; name != cfg.Backends[0].HTTP {
+		t.Errorf("a single backend is called %q", name)
+	}
+	cookie := do(t, client(t), "GET", p.url("/"), "").header.Get("Set-Cookie")
+	z.answer(t, nil, c, "::1", a, b, a)
+	served("three addresses", a, b, c)
+	if r := do(t, client(t), "GET", p.url("/"), "", "Cookie", cookie); r.body != a || r.header.Get("Set-Cookie") != "" {
+		t.Errorf("the session at %s is lost: %+v", a, r)
+	}
+	z.answer(t, nil, b, a)
+	served("two addresses", a, b)
+	isBDown.Store(true)
+	p.settled(t, 1, "")
+	z.answer(t, &net.DNSError{Err: "server misbehaving"})
+	isBDown.Store(false)
+	served("the name server fails", a, b)
+	z.answer(t, deleted)
+	served("the name is deleted", a, b)
+	isBDown.Store(true)
+	eventually(t, "the address that has failed to be dropped", func() bool { return len(p.Status().Backends) == 1 })
+}
+
+// In a service with a leader, writes go to the address that has answered as the primary.
+func TestLeaderBehindASharedName(t *testing.T) {
+	t.Parallel()
+	const leader = "127.0.0.12"
+	cfg, z := behindName(t, func(ip string, ctx *fasthttp.RequestCtx) {
+		ctx.SetBodyString(ip)
+		if string(ctx.Path()) == "/primary" && ip != leader {
+			ctx.SetStatusCode(http.StatusServiceUnavailable)
+		}
+	})
+	cfg.Checks.PrimaryPath = "/primary"
+	p := start(t, cfg)
+	z.answer(t, nil, "127.0.0.11", leader, "127.0.0.13")
+	for range 6 {
+		if r := do(t, client(t), "POST", p.url("/"), "x"); r.body != leader {
+			t.Errorf("a write got %+v", r)
+		}
+	}
+}
+
+// A name that leads to any node only finds the members, also when all of them have moved.
+func TestSharedNameFindsMembers(t *testing.T) {
+	t.Parallel()
+	for name, ips := range map[string][]string{
+		"several addresses": {"127.0.0.11", "127.0.0.12"},
+		"a virtual address": {"127.0.0.11"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var entrance atomic.Pointer[node]
+			cfg, z := behindName(t, func(_ string, ctx *fasthttp.RequestCtx) {
+				if string(ctx.Path()) == "/dengine/role" {
+					_ = json.NewEncoder(ctx).Encode(entrance.Load().Report())
+				}
+			})
+			p := start(t, cfg)
+			for term := range uint64(2) {
+				nodes := cluster(t)
+				belong("x", nodes...)
+				nodes[0].lead(2 + term)
+				entrance.Store(nodes[0])
+				z.answer(t, nil, ips...)
+				eventually(t, "the members at their own addresses", func() bool {
+					return slices.EqualFunc(p.Status().Backends, nodes, func(be lb.BackendStatus, n *node) bool { return be.HTTP == n.http && be.Ready })
+				})
+				if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n1" {
+					t.Errorf("a write got %+v", r)
+				}
+			}
+		})
+	}
+}
