@@ -9,11 +9,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/settings"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -120,7 +122,7 @@ func TestBadSettings(t *testing.T) {
 		"dengine-lb: hold timeout: must be at least 0": {"--hold-timeout", "-1s"},
 		"want a duration":                    {"--drain-timeout", "soon"},
 		"flag provided but not defined":      {"--nonsense"},
-		`backend "x": must be host:port`:     {"x"},
+		`backend "x/y": must be host:port`:   {"x/y"},
 		"tcp needs a health port":            {"--tcp", "a:1"},
 		"have the same health port a:3":      {"--tcp", "--health-port", "3", "a:1", "a:2"},
 		`sticky "ip": must be cookie or add`: {"--sticky", "ip"},
@@ -129,9 +131,9 @@ func TestBadSettings(t *testing.T) {
 		"http is missing":                    {"--backend", "id=a"},
 		`unknown setting "no_such"`:          {"--config", file},
 		"is for services without a leader":   {"--primary-path", "/a", "--health-path", "/b"},
-		`backend "nowhere": must be host:po`: {"--backend", "nowhere"},
-		`"http=": http is missing`:           {"--backend", ""},
-		"want one backend":                   {"--backend", "a:1,b:2"},
+		`want one ascending range`:           {"--cluster", "n{3..1}"},
+		"has an empty entry":                 {"--backend", ""},
+		"is given twice":                     {"--backend", "a,a:8081"},
 		"https is not supported":             {"--listen", "https://a:1"},
 		"must be https://host:port":          {"https://:1"},
 		"tcp forwards all bytes unchanged":   {"--tcp", "--health-port", "2", "https://a:1"},
@@ -161,6 +163,32 @@ func TestCheckPrintsTheSettings(t *testing.T) {
 	}
 	if code, out := start(t, "--version").wait(t); code != 0 || !strings.Contains(out, "dengine-lb version") {
 		t.Errorf("--version: exit %d, %q", code, out)
+	}
+}
+
+// The balancer takes the text of the nodes' setting cluster, from any source.
+func TestListsOfHosts(t *testing.T) {
+	for text, want := range map[string][]string{
+		"Host1, 10.0.0.2,::1": {"http=host1:8081,health=host1:10001", "http=10.0.0.2:8081,health=10.0.0.2:10001", "http=[::1]:8081,health=[::1]:10001"},
+		"d-{0..1}.nodes":      {"http=d-0.nodes:8081,health=d-0.nodes:10001", "http=d-1.nodes:8081,health=d-1.nodes:10001"},
+		"web{1..2}:3000":      {"http=web1:3000", "http=web2:3000"},
+	} {
+		for _, args := range [][]string{{text}, {"--backend", text}, {"--cluster", text}, nil} {
+			t.Setenv("DENGINE_LB_BACKEND", "other")
+			if args == nil {
+				t.Setenv("DENGINE_LB_BACKEND", text)
+			}
+			var got []string
+			err := withOptions(append([]string{"dengine-lb"}, args...), io.Discard, io.Discard, func(o *options, _ *settings.Set) error {
+				for _, be := range o.cfg.Backends {
+					got = append(got, formatBackend(be))
+				}
+				return o.cfg.Validate()
+			})
+			if err != nil || !slices.Equal(got, want) {
+				t.Errorf("%q with arguments %q: got %v and error %v, want %v", text, args, got, err, want)
+			}
+		}
 	}
 }
 

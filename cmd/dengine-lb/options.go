@@ -2,12 +2,14 @@ package main
 
 import (
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
 
 	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/internal/hostlist"
 	"github.com/dengine/dengine/internal/program"
 	"github.com/dengine/dengine/internal/settings"
 	"github.com/dengine/dengine/lb"
@@ -45,8 +47,8 @@ func (o *options) list() []settings.Setting {
 		{Name: "insecure", Usage: "do not warn that other hosts can use the ports without encryption or a token, for example behind a firewall", Value: settings.Bool(&c.Insecure)},
 		{Name: "tcp", Usage: "forward connections instead of HTTP requests: those to listen go to the primary; needs health-port, or health= in each backend", Value: settings.Bool(&c.TCP)},
 		{Name: "listen-replicas", Usage: "with tcp: address for connections to replicas", Value: settings.Address(&c.ListenReplicas)},
-		{Name: "backend", Usage: `a backend as HOST:PORT, or https://HOST:PORT if it needs TLS, or "id=n1,http=HOST:PORT,health=HOST:PORT", where id and health are optional; repeat the flag for each backend, or give the backends as arguments`,
-			Value: settings.List(&c.Backends, parseBackend, formatBackend)},
+		{Name: "backend", Usage: `a backend as HOST:PORT, or https://HOST:PORT if it needs TLS, or "id=n1,http=HOST:PORT,health=HOST:PORT", where id and health are optional; repeat the flag for each backend, or give the backends as arguments; host1,host2 and node{1..3} are lists, and hosts without a port are dengine nodes with the standard ports; --cluster means the same`,
+			Value: settings.ExpandedList(&c.Backends, parseBackends, formatBackend)},
 		{Name: "primary-path", Usage: "the service has a leader, which answers this path with a 2xx status, and the other backends with 503; by default, /primary if there is a health port and no health-path; dengine nodes need no paths", Value: settings.String(&h.PrimaryPath)},
 		{Name: "replica-path", Usage: "path that backends answer with a 2xx status if they only take reads; a service need not have /replica; empty: only the leader takes reads", Value: settings.String(&h.ReplicaPath)},
 		{Name: "health-path", Usage: "the service has no leader, and healthy backends answer this path with a 2xx or 3xx status; by default, they only have to accept connections", Value: settings.String(&h.HealthPath)},
@@ -87,12 +89,30 @@ func parseNetwork(s string) (netip.Prefix, error) {
 	return p, nil
 }
 
-// parseBackend parses the value of the setting backend.
-func parseBackend(s string) (lb.Backend, error) {
+// parseBackends parses a value of the setting backend: one backend with keys, or a list of addresses.
+func parseBackends(s string) (all []lb.Backend, err error) {
+	entries := []string{s}
 	if !strings.Contains(s, "=") {
-		if strings.Contains(s, ",") {
-			return lb.Backend{}, fmt.Errorf("%q: want one backend: repeat the setting for each", s)
+		if entries, err = hostlist.Expand(s); err != nil {
+			return nil, err
 		}
+	}
+	for _, entry := range entries {
+		be, err := parseBackend(entry)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, be)
+	}
+	return all, nil
+}
+
+// parseBackend parses one backend. A host without a port is a dengine node with the standard ports.
+func parseBackend(s string) (lb.Backend, error) {
+	if hosts, err := hostlist.Parse(s); err == nil {
+		return lb.Backend{HTTP: net.JoinHostPort(hosts[0], "8081"), Health: net.JoinHostPort(hosts[0], "10001")}, nil
+	}
+	if !strings.Contains(s, "=") {
 		s = "http=" + s
 	}
 	f, err := settings.Endpoint(s, settings.ParseServer, "id", "http", "health")

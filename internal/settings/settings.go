@@ -70,8 +70,19 @@ func (e *entry) IsBoolFlag() bool {
 }
 
 // IsDefault reports whether no source has set the setting with this name.
-func (s *Set) IsDefault(name string) bool {
-	return slices.ContainsFunc(s.list, func(e *entry) bool { return e.Name == name && e.origin == "default" })
+func (s *Set) IsDefault(name string) bool { return s.named(name).origin == "default" }
+
+// Value returns the value of the flag of the setting with this name.
+func (s *Set) Value(name string) flag.Value { return s.named(name) }
+
+// named returns the setting with this name, or nil.
+func (s *Set) named(name string) *entry {
+	for _, e := range s.list {
+		if e.Name == name {
+			return e
+		}
+	}
+	return nil
 }
 
 // New returns a set of settings. The names of its environment variables start with prefix and "_".
@@ -142,7 +153,7 @@ func (s *Set) readFile() (map[string][]string, error) {
 	out := make(map[string][]string)
 	for _, k := range slices.Sorted(maps.Keys(doc)) {
 		name := strings.ReplaceAll(k, "_", "-")
-		if !slices.ContainsFunc(s.list, func(e *entry) bool { return e.Name == name }) {
+		if s.named(name) == nil {
 			return nil, fmt.Errorf("%s: unknown setting %q: --help lists the settings; in the file, write _ for -", s.file, k)
 		}
 		if _, twice := out[name]; twice {

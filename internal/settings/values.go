@@ -128,7 +128,7 @@ type resetter interface{ Reset() }
 
 type list[T any] struct {
 	p      *[]T
-	parse  func(string) (T, error)
+	parse  func(string) ([]T, error)
 	format func(T) string
 }
 
@@ -137,7 +137,7 @@ func (l list[T]) Reset() { *l.p = nil }
 func (l list[T]) Set(s string) error {
 	v, err := l.parse(strings.TrimSpace(s))
 	if err == nil {
-		*l.p = append(*l.p, v)
+		*l.p = append(*l.p, v...)
 	}
 	return err
 }
@@ -153,6 +153,14 @@ func (l list[T]) String() string {
 // List returns the value of a setting with several elements. They come from repeated flags, from an environment variable
 // with semicolons between them, or from an array in the file.
 func List[T any](p *[]T, parse func(string) (T, error), format func(T) string) flag.Value {
+	return ExpandedList(p, func(s string) ([]T, error) {
+		v, err := parse(s)
+		return []T{v}, err
+	}, format)
+}
+
+// ExpandedList is like List, but one text may stand for several elements.
+func ExpandedList[T any](p *[]T, parse func(string) ([]T, error), format func(T) string) flag.Value {
 	return list[T]{p, parse, format}
 }
 
