@@ -2,216 +2,204 @@ package election
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"slices"
-	"strconv"
 	"sync"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/membership"
-	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
 
-// Waiting times of an election.
 const (
-	suspicionWait       = 20 * time.Millisecond  // for this node's own suspicion, when another voter asks
-	lateVoterWait       = 2 * suspicionWait      // for the slowest voter, when a majority has answered
-	betterCandidateWait = 50 * time.Millisecond  // for an election that another voter calls
-	minRetryPause       = 10 * time.Millisecond  // before the voters are asked again
-	maxRetryPause       = 100 * time.Millisecond // the longest such pause; it grows with the time without a leader
-	callPatience        = 50 * time.Millisecond  // for raft to take a TimeoutNow
+	// slowVoterWait is how long a poll for support waits for all voters, although a majority would
+	// be enough. The slowest voter may have the longest log.
+	slowVoterWait = 2 * suspicionWait
+	// electionWait is the pause while this node or another one is expected to win an election.
+	electionWait = 50 * time.Millisecond
+	// raftBusyTimeout is how long raft may take to accept a message from this package.
+	raftBusyTimeout = 50 * time.Millisecond
+
+	// The pause between two attempts grows with the time without a leader, within these limits.
+	minRetryPause = 10 * time.Millisecond
+	maxRetryPause = 100 * time.Millisecond
 )
 
-// SupportRequest asks a voter to support an election that the sender wants to call.
-type SupportRequest struct {
-	Rank Rank `json:"rank"` // of the sender
-	// Promise asks the voter to leave the election to the sender.
-	Promise bool `json:"promise,omitempty"`
+// outcome is the result of one attempt to call an election.
+type outcome struct {
+	obstacle string        // why no election was called, if operators should know
+	pause    time.Duration // the shortest pause before the next attempt
 }
 
-// AskSupport is the question with which a voter sends a SupportRequest.
-var AskSupport = peer.Question[SupportRequest, opinion]{Asks: "election", Answers: "opinion"}
-
-// HandleSupport answers a SupportRequest. It returns an error if this node takes no part in such elections, or if the sender is not a voter.
-func (e *Elections) HandleSupport(from membership.Self, q SupportRequest) (o opinion, err error) {
-	if !e.CrashDetection {
-		return o, fmt.Errorf("%s takes no part in the detection of crashes", e.Replica.NameOf(e.Self))
-	}
-	// A member of a new cluster gets its first log entries, which name the members, from the first leader.
-	members := e.Members()
-	empty := len(members) == 0 && e.Leader() == ""
-	if voter, _ := members.Find(from.ID); !voter.Voter && !empty {
-		return o, errors.New(from.Name + " is not a voter")
-	}
-	if err := e.CheckDisk(); err != nil { // raft could not write its vote
-		return o, err
-	}
-	switch leader, votes := e.FollowedLeader(); {
-	case votes && leader == "":
-		e.suspect(e.suspicionOf("", clock.Now(), nil))
-	case votes && string(leader) == from.ID:
-		e.suspect(e.suspicionOf(leader, clock.Now(), errLeaderAsks))
-	}
-	o = opinion{Rank: e.rank(), Supports: empty || e.awaitSuspicion()}
-	q.Rank.ID = from.ID
-	if q.Promise && o.Supports && !o.Rank.before(q.Rank) && !e.isCandidate() {
-		o.Promised = e.promiseTo(from.ID)
-	}
-	return o, nil
-}
-
-// rank returns this node's rank. It reads the end of the log from raft's statistics, which are text.
-func (e *Elections) rank() Rank {
-	stats := e.Raft.Stats()
-	number := func(name string) uint64 {
-		v, _ := strconv.ParseUint(stats[name], 10, 64) // raft formats these itself
-		return v
-	}
-	r := Rank{ID: string(e.Self), Term: number("last_log_term"), Index: number("last_log_index"), Restarted: e.Raft.LastContact().IsZero()}
-	if at := number("last_snapshot_index"); at > r.Index { // right after a snapshot was installed
-		r.Term, r.Index = number("last_snapshot_term"), at
-	}
-	return r
-}
-
-// logFor returns a log that names the leader and the term of a suspicion.
-func (e *Elections) logFor(s Suspicion) *zap.Logger {
-	return e.Log.With(zap.String("leader", e.Replica.NameOf(raft.ServerID(s.Leader.Member))), zap.Uint64("term", s.Term))
-}
-
-// attempt is the result of one attempt to call an election: why none was called, and the pause before the next attempt.
-type attempt struct {
-	why   string
-	pause time.Duration
-}
-
-// replaceLeaders calls elections while this voter has no living leader, until ctx ends.
+// replaceLeaders tries to call an election whenever this voter has a suspicion, until ctx ends.
 func (e *Elections) replaceLeaders(ctx context.Context) {
-	for reported := false; ctx.Err() == nil; {
-		s, changed := e.current()
+	hasWarned := false // there is one warning for each time without a leader
+	for ctx.Err() == nil {
+		s, nextSuspicion := e.currentSuspicion()
+		var retry <-chan time.Time // stays nil while there is no suspicion
 		if s == nil {
-			reported = false
-			select {
-			case <-changed:
-			case <-ctx.Done():
+			hasWarned = false
+		} else {
+			result, isDone := e.awaitAttempt(ctx, *s)
+			if !isDone {
+				continue
 			}
-			continue
-		}
-		ended := make(chan attempt, 1)
-		e.Tasks.Go(func() { ended <- e.tryElection(ctx, *s) })
-		select {
-		case a := <-ended:
 			age := clock.Now().Sub(s.Since)
-			if age > e.Heartbeat && a.why != "" && !reported {
-				reported = true
-				e.logFor(*s).Warn("no leader can be elected yet", zap.NamedError("cause", s.cause), zap.String("reason", a.why))
+			if age > e.timeouts.Heartbeat && result.obstacle != "" && !hasWarned {
+				hasWarned = true
+				e.logFor(*s).Warn("no leader can be elected yet", zap.String("reason", result.obstacle))
 			}
-			select {
-			case <-changed:
-			case <-time.After(max(a.pause, min(age/10, maxRetryPause))):
-			case <-ctx.Done():
-			}
-		case <-time.After(max(maxRetryPause, e.Election/10)): // a voter that is silent does not hold up the next attempt
+			retry = time.After(max(result.pause, min(age/10, maxRetryPause)))
+		}
+		select {
+		case <-nextSuspicion:
+		case <-retry:
+		case <-ctx.Done():
 		}
 	}
 }
 
-// tryElection asks the other voters whether they have a living leader, and calls an election if a majority has none.
-func (e *Elections) tryElection(ctx context.Context, s Suspicion) attempt {
-	if e.Closing() || e.CheckDisk() != nil { // this node could not lead
-		return attempt{pause: maxRetryPause}
+// awaitAttempt runs tryElection, but waits for it only for a short time. An attempt may wait a whole
+// election timeout for a silent voter, and must not hold up the next one, which may find a majority
+// without that voter. The slow attempt goes on, because the network may just be slow.
+func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outcome, isDone bool) {
+	done := make(chan outcome, 1)
+	e.cfg.Tasks.Go(func() { done <- e.tryElection(ctx, s) })
+	select {
+	case result = <-done:
+		return result, true
+	case <-time.After(max(maxRetryPause, e.timeouts.Election/10)):
+		return result, false
 	}
-	members := e.Members()
-	voters := members.Voters()
-	need := membership.Majority(voters)
-	others := slices.DeleteFunc(members, func(m membership.Server) bool { return !m.Voter || m.ID == string(e.Self) })
-	q := SupportRequest{Rank: e.rank()}
-	ballots := e.poll(ctx, others, q, func(b []ballot, late bool) bool { return late && supporting(b) >= need })
-	if a := mayCampaign(q.Rank, voters, ballots); a.why != "" {
-		return a
+}
+
+// tryElection makes one attempt to call an election. It polls the other voters twice: first for
+// their support and their ranks, and then, if this node ranks first, for their promises.
+func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
+	if e.cfg.Closing() || e.cfg.CheckDisk() != nil { // this node could not lead
+		return outcome{pause: maxRetryPause}
 	}
-	if !e.campaigning.TryLock() { // an earlier attempt, which had to wait for a silent voter, is still running
-		return attempt{pause: betterCandidateWait}
+	others, needed := e.replica.OtherVoters()
+	voters := len(others) + 1
+	own := e.rank()
+	supporters := e.poll(ctx, others, needed, SupportRequest{Rank: own})
+	if result := checkSupport(own, supporters, voters, e.replica.NameOf); result.obstacle != "" {
+		return result
+	}
+
+	if !e.campaigning.TryLock() { // attempts may overlap: see awaitAttempt
+		return outcome{pause: electionWait}
 	}
 	defer e.campaigning.Unlock()
-	if e.isCandidate() {
-		return attempt{pause: betterCandidateWait}
+	if e.mayStillWin() { // another election would discard the votes that are on their way
+		return outcome{pause: electionWait}
 	}
-	if !e.promiseTo(string(e.Self)) {
-		return attempt{"this node has promised the election to another voter", betterCandidateWait}
+	if !e.promiseTo(own.ID) {
+		return outcome{"this node has promised the election to another voter", electionWait}
 	}
-	supporters := slices.DeleteFunc(others, func(m membership.Server) bool {
-		return !slices.ContainsFunc(ballots, func(b ballot) bool { return b.Supports && b.Rank.ID == m.ID })
-	})
-	q.Promise, q.Rank = true, e.rank()
-	ballots = e.poll(ctx, supporters, q, func(b []ballot, _ bool) bool { return promised(b) >= need })
-	if promised(ballots) >= need && e.Campaign(s) {
-		if s.crashed {
-			e.CrashElections.Add(1)
+	var supporterIDs []string
+	for _, r := range supporters {
+		supporterIDs = append(supporterIDs, r.ID)
+	}
+	promised := e.poll(ctx, supporterIDs, needed, SupportRequest{Rank: e.rank(), Promise: true})
+	if len(promised) < needed || !e.Campaign(s) {
+		e.promise.withdraw(own.ID)
+		return outcome{"too few voters promised to leave the election to this node", minRetryPause}
+	}
+	e.recordElection(s, len(promised)+1, voters)
+	return outcome{pause: electionWait}
+}
+
+// checkSupport returns an outcome with an obstacle unless this node and its supporters are a
+// majority, and this node ranks first among them. A majority without a living leader shows that no
+// leader can commit anything, so an election interrupts nothing.
+func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.ServerID) string) outcome {
+	leaderless := len(supporters) + 1
+	if majority := membership.Majority(voters); leaderless < majority {
+		const format = "%d of %d voters answer that they have no leader, and an election needs %d"
+		return outcome{fmt.Sprintf(format, leaderless, voters, majority), minRetryPause}
+	}
+	for _, r := range supporters {
+		if r.precedes(own) { // that voter has a suspicion too, so it makes its own attempts
+			return outcome{nameOf(raft.ServerID(r.ID)) + " goes first", electionWait}
 		}
-		e.logElection(s, ballots, voters)
-		return attempt{pause: betterCandidateWait}
 	}
-	e.promises.withdraw(string(e.Self))
-	return attempt{"too few voters promised to leave the election to this node", minRetryPause}
+	return outcome{}
 }
 
-// isCandidate reports whether this node may still win an election that it or its raft has called.
-func (e *Elections) isCandidate() bool {
-	return e.Raft.State() == raft.Candidate && e.Transport.MayWin(e.promises.madeTo(string(e.Self)), len(e.Voters()), e.Election)
-}
-
-// logElection logs the cause of an election, and how many voters agreed to it.
-func (e *Elections) logElection(s Suspicion, ballots []ballot, voters int) {
-	now := clock.Now()
-	log := e.logFor(s).With(zap.NamedError("cause", s.cause))
-	if !s.heard.IsZero() {
-		log = log.With(zap.Duration("silence", now.Sub(s.heard)))
-	}
-	log.Info("election called", zap.Duration("late", e.TimerDelay()), zap.Duration("took", now.Sub(s.Since)),
-		zap.Int("agreed", promised(ballots)), zap.Int("voters", voters))
-}
-
-// poll asks several voters at once. It returns their answers when all have answered, when enough returns true, or after an
-// election timeout. poll passes late = true to enough once lateVoterWait is over.
-func (e *Elections) poll(ctx context.Context, voters []membership.Server, q SupportRequest, enough func(b []ballot, late bool) bool) []ballot {
+// poll sends a request to several voters at once, and returns the ranks of those that grant it. It
+// returns when all have responded, when the needed number has granted the request, or after an
+// election timeout.
+func (e *Elections) poll(ctx context.Context, voters []string, needed int, req SupportRequest) (granted []Rank) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	ctx, cancel := context.WithTimeout(ctx, e.Election)
+	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Election)
 	defer cancel()
-	answers := make(chan ballot, len(voters))
-	for _, m := range voters {
+	responses := make(chan *Rank, len(voters)) // nil stands for a refusal or an error
+	for _, id := range voters {
 		wg.Go(func() {
-			b := ballot{voter: m.Name}
-			if b.opinion, b.err = AskSupport.Ask(ctx, e.Port, m.ID, q); b.err == nil {
-				b.Rank.ID = m.ID
+			resp, err := AskSupport.Ask(ctx, e.cfg.Port, id, req)
+			if err != nil || !resp.Supports || (req.Promise && !resp.Promised) {
+				responses <- nil
+				return
 			}
-			answers <- b
+			resp.Rank.ID = id
+			responses <- &resp.Rank
 		})
 	}
-	grace := time.After(lateVoterWait)
-	var out []ballot
-	for late := false; len(out) < len(voters) && !enough(out, late); {
+	waitsForAll := !req.Promise // see slowVoterWait
+	slowVoterTimeout := time.After(slowVoterWait)
+	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
 		select {
-		case b := <-answers:
-			out = append(out, b)
-		case <-grace:
-			late = true
+		case rank := <-responses:
+			pending--
+			if rank != nil {
+				granted = append(granted, *rank)
+			}
+		case <-slowVoterTimeout:
+			waitsForAll = false
 		case <-ctx.Done():
-			return out
+			return granted
 		}
 	}
-	return out
+	return granted
 }
 
-// Campaign makes raft hold an election, and returns false if the suspicion no longer holds or raft is busy for too long.
+// Campaign makes raft call an election at once. It returns false if the suspicion no longer holds,
+// or if raft is busy for too long. The transport checks the suspicion at the last moment, so that
+// this node does not depose a leader that was elected during the polls.
 func (e *Elections) Campaign(s Suspicion) bool {
-	if e.Transport.EndCandidacy(callPatience) {
+	// A raft that is a candidate would ignore the call, and wait for its election timeout.
+	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {
 		s.Since = clock.Now() // raft counts the end of its candidacy as contact with a leader
 	}
-	return e.Transport.CallElection(callPatience, func() bool { return e.stillHolds(s) })
+	return e.cfg.Transport.CallElection(raftBusyTimeout, func() bool { return e.stillHolds(&s) })
+}
+
+// mayStillWin reports whether this node is a candidate whose election is not lost yet. raft's state
+// alone does not show that: it stays a candidate until its election timeout.
+func (e *Elections) mayStillWin() bool {
+	if e.raft.State() != raft.Candidate {
+		return false
+	}
+	calledAt := e.promise.heldSince(string(e.self))
+	return e.cfg.Transport.MayWin(calledAt, len(e.replica.Voters()), e.timeouts.Election)
+}
+
+// recordElection counts and logs an election that this node has called.
+func (e *Elections) recordElection(s Suspicion, agreed, voters int) {
+	if s.isCrash {
+		e.CrashElections.Add(1)
+	}
+	now := clock.Now()
+	log := e.logFor(s)
+	if !s.silentSince.IsZero() {
+		log = log.With(zap.Duration("silence", now.Sub(s.silentSince)))
+	}
+	log.Info("election called",
+		zap.Duration("late", e.TimerDelay()),
+		zap.Duration("took", now.Sub(s.Since)),
+		zap.Int("agreed", agreed),
+		zap.Int("voters", voters))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"time"
 
@@ -15,112 +14,23 @@ import (
 	"go.uber.org/zap"
 )
 
+// raft rejects writes from the start of a transfer until the target leads, or until its election
+// timeout has passed. Everything in this file keeps that time short: the target is checked before
+// the transfer and watched during it, and a failed transfer is ended at once.
+
 const (
-	transferTimeout = 5 * time.Second       // for a leader that stops: enough for a target that hangs, and another one
-	transferPause   = 5 * time.Millisecond  // between two checks of a target's log, and between two requests to raft
-	othersPause     = 50 * time.Millisecond // before a stopping leader asks the other voters whether they stop too: most transfers take less
-	electionsWaited = 4                     // election timeouts that resume waits for a leader: a busy machine needs more than one
+	// transferPause is the pause between two checks of a target, and two requests to raft.
+	transferPause = 5 * time.Millisecond
+	// abortTimeouts is for how many election timeouts abortTransfer waits for a leader. A busy
+	// machine needs more than one.
+	abortTimeouts = 4
 )
 
 // ErrCannotLead means that a voter cannot become the leader now.
 var ErrCannotLead = errors.New("cannot take leadership over")
 
-// TransferLeadership makes another voter the leader before this node stops, and returns when that voter has committed an
-// entry. It does nothing if this node does not lead. settle must return once raft has committed or rejected all its entries,
-// because a transfer would leave their outcome unknown. The transfer takes at most transferTimeout, or five election
-// timeouts if that is more.
-func (e *Elections) TransferLeadership(settle func(limit time.Duration)) {
-	if e.Raft.State() != raft.Leader {
-		return
-	}
-	start := time.Now()
-	log := e.Log.With(zap.Uint64("term", e.Raft.CurrentTerm()))
-	if err := e.CheckDisk(); err != nil {
-		log.Warn("leadership is not transferred: the other voters must elect a leader", zap.Error(err))
-		return
-	}
-	settle(min(e.Heartbeat, transferTimeout))
-	if len(e.Voters()) == 1 {
-		return
-	}
-	others, cancel := e.whileOthersRun(max(transferTimeout, 5*e.Election))
-	defer cancel()
-	switch err := e.Transfer(others, ""); {
-	case err == nil:
-		awaitFirstCommit(others, e, min(e.Heartbeat, transferTimeout))
-		log.Info("leadership transferred", zap.String("to", e.Replica.NameOf(e.Leader())), zap.Duration("took", time.Since(start)))
-	case errors.Is(others.Err(), context.Canceled):
-		log.Info("leadership is not transferred: the other voters have ended, or stop too")
-	default:
-		log.Warn("leadership is not transferred: the other voters must elect a leader", zap.Error(err))
-	}
-}
-
-// AskStops is the question whether another voter is stopping too.
-var AskStops = peer.Question[struct{}, bool]{Asks: "stops", Answers: "stops"}
-
-// HandleStops answers AskStops.
-func (e *Elections) HandleStops(membership.Self, struct{}) (bool, error) { return e.Closing(), nil }
-
-// whileOthersRun returns a context that ends after limit, or when no other voter is left that could lead.
-func (e *Elections) whileOthersRun(limit time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
-	e.Tasks.Go(func() {
-		defer cancel()
-		for clock.Sleep(ctx, othersPause) && e.anyOtherRuns(ctx) {
-		}
-	})
-	return ctx, cancel
-}
-
-// anyOtherRuns reports whether another voter runs and is not stopping. A voter that cannot be reached for a heartbeat
-// timeout counts as stopped, because this node could not send it a vote either.
-func (e *Elections) anyOtherRuns(ctx context.Context) (runs bool) {
-	ctx, cancel := context.WithTimeout(ctx, e.Heartbeat)
-	defer cancel()
-	others, _ := e.OtherVoters()
-	AskStops.AskAll(ctx, e.Port, others, struct{}{}, func(_ string, stops bool, err error) {
-		var failed *net.OpError
-		gone := errors.As(err, &failed) && failed.Op == "dial"
-		runs = runs || !stops && !gone
-	})
-	return runs
-}
-
-// awaitFirstCommit returns once the new leader has committed an entry of its term, or after limit. Until then, the new leader may
-// need this node's acknowledgement, because the disk of another voter may still be busy with the vote.
-func awaitFirstCommit(ctx context.Context, e *Elections, limit time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	for term := e.Raft.CurrentTerm(); e.FSM.Term.Load() < term && clock.Sleep(ctx, time.Millisecond); {
-	}
-}
-
-// transferTarget returns the voter with the longest log, of those that have acknowledged an append recently and were not tried. ok
-// is false if there is none, or if too few voters respond to elect it. Right after its own election, a leader waits for such a
-// voter, because the first acknowledgements take some milliseconds.
-func (e *Elections) transferTarget(ctx context.Context, tried map[raft.ServerID]bool) (target raft.ServerID, ok bool) {
-	for {
-		voters := e.Voters()
-		able := e.Contact.TransferTargets(voters, e.Self, e.Raft.CurrentTerm(), clock.Now().Add(-e.Heartbeat))
-		able = slices.DeleteFunc(able, e.Transport.IsUnreachable) // raft would wait until the target has caught up
-		if len(able)+1 > len(voters)/2 {
-			for _, v := range able {
-				if !tried[v] {
-					return v, true
-				}
-			}
-		}
-		won := e.won.Load()
-		reached := slices.ContainsFunc(voters, func(v raft.ServerID) bool { return v != e.Self && !tried[v] && !e.Transport.IsUnreachable(v) })
-		if won == nil || time.Since(*won) > e.Heartbeat || e.Raft.State() != raft.Leader || !reached || !clock.Sleep(ctx, transferPause) {
-			return "", false
-		}
-	}
-}
-
-// Transfer makes a voter the leader, or the best one if to is empty, and returns when another node leads. Its error wraps
-// ErrCannotLead and says why, or membership.ErrNoMajority.
+// Transfer makes a voter the leader, and returns when another node leads. If to is empty, it tries
+// the voters one after the other. Its error wraps ErrCannotLead or membership.ErrNoMajority.
 func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 	if to != "" {
 		return e.transferTo(ctx, to)
@@ -128,157 +38,204 @@ func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 	err := fmt.Errorf("leadership cannot be transferred: %w", membership.ErrNoMajority)
 	tried := make(map[raft.ServerID]bool)
 	for {
-		target, ok := e.transferTarget(ctx, tried)
-		if _, other := e.OtherLeader(); other { // a voter that was tried, or another one that was elected
+		target := e.chooseTarget(ctx, tried)
+		// Any other leader will do, even one whose transfer seemed to have failed.
+		if _, hasOtherLeader := e.replica.OtherLeader(); hasOtherLeader {
 			return nil
-		} else if !ok {
+		}
+		if target == "" {
 			return err
 		}
 		tried[target] = true
 		if err = e.transferTo(ctx, target); err != nil {
-			e.Log.Warn("a node did not take leadership over", zap.Error(err))
+			e.cfg.Log.Warn("a node did not take leadership over", zap.Error(err))
 		}
 	}
 }
 
-// transferTo transfers leadership to one voter. raft rejects writes during a transfer, until the target leads or
-// raft's election timeout has passed. So this node first checks that the target can lead, and then watches its process.
-func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error {
-	failed := func(err error) error { return fmt.Errorf("%s %w: %w", e.Replica.NameOf(target), ErrCannotLead, err) }
-	conn, err := e.checkSuccessor(ctx, target)
-	if err != nil {
-		return failed(err)
+// chooseTarget returns the voter with the longest log, of those that were not tried and have
+// acknowledged an append recently. It returns "" if there is none, or if too few voters respond to
+// elect it.
+func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bool) raft.ServerID {
+	isUntried := func(id raft.ServerID) bool {
+		return id != e.self && !tried[id] && !e.cfg.Transport.IsUnreachable(id)
 	}
-	defer conn.Close()
-	ended := e.endOf(conn)
-	asked, began := make(chan error, 1), time.Now()
-	go func() { asked <- askRaft(ctx, e, target) }() // it may never end, because raft drops the request when it shuts down
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	limit := time.NewTimer(e.Heartbeat + e.Heartbeat/4) // Transport.TimeoutNow alone may take a heartbeat timeout
-	defer limit.Stop()
-	refusing := true // raft still rejects writes, or this node no longer leads
-	for why := errors.New("it has won no election in time"); ; {
-		switch leader, other := e.OtherLeader(); {
-		case leader == target:
+	for {
+		voters := e.replica.Voters()
+		since := clock.Now().Add(-e.timeouts.Heartbeat)
+		responsive := e.cfg.Contact.TransferTargets(voters, e.self, e.raft.CurrentTerm(), since)
+		responsive = slices.DeleteFunc(responsive, e.cfg.Transport.IsUnreachable)
+		hasMajority := len(responsive)+1 >= membership.Majority(len(voters))
+		if i := slices.IndexFunc(responsive, isUntried); i >= 0 && hasMajority {
+			return responsive[i]
+		}
+		// A new leader waits, because the first acknowledgements take some milliseconds.
+		isNewLeader := time.Since(e.ElectedAt()) <= e.timeouts.Heartbeat && e.raft.State() == raft.Leader
+		if !isNewLeader || !slices.ContainsFunc(voters, isUntried) || !clock.Sleep(ctx, transferPause) {
+			return ""
+		}
+	}
+}
+
+// transferTo transfers leadership to one voter. Its error wraps ErrCannotLead.
+func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error {
+	w, err := e.checkTarget(ctx, target)
+	if err == nil {
+		defer w.conn.Close()
+		err = e.runTransfer(ctx, target, e.notifyOnBreak(w))
+	}
+	if err != nil {
+		return fmt.Errorf("%s %w: %w", e.replica.NameOf(target), ErrCannotLead, err)
+	}
+	return nil
+}
+
+// runTransfer asks raft for the transfer, and waits until the target leads. targetEnded is closed
+// if the target's process ends. Bad news only shortens the wait, because the target may already
+// have called its election.
+func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
+	start := time.Now()
+	raftResult := make(chan error, 1)
+	// The goroutine has no owner, because raft may never respond if it shuts down.
+	go func() { raftResult <- e.requestTransfer(ctx, target) }()
+	ticker := time.NewTicker(time.Millisecond)
+	defer ticker.Stop()
+	// Transport.TimeoutNow alone may take a heartbeat timeout.
+	deadline := time.NewTimer(e.timeouts.Heartbeat * 5 / 4)
+	defer deadline.Stop()
+	failure := errors.New("it has won no election in time")
+	needsAbort := true // until raft gives the transfer up by itself, and accepts writes again
+	for {
+		leader, hasOtherLeader := e.replica.OtherLeader()
+		if leader == target {
 			return nil
-		case other:
-			return failed(fmt.Errorf("%s was elected", e.Replica.NameOf(leader)))
+		}
+		if hasOtherLeader {
+			return fmt.Errorf("%s was elected", e.replica.NameOf(leader))
 		}
 		select {
-		case <-tick.C:
-		case err := <-asked:
+		case <-ticker.C:
+		case err := <-raftResult:
 			if err != nil {
-				why, refusing = err, false
-				limit.Reset(time.Since(began) / 4) // if the network is slow, the target may still win an election
+				failure = err
+				needsAbort = false
+				deadline.Reset(time.Since(start) / 4) // the slower the network, the longer
 			}
-		case <-ended:
-			why, ended = errors.New("its process ended"), nil
-			limit.Reset(transferPause) // raft may notice the end by itself
+		case <-targetEnded:
+			failure = errors.New("its process ended")
+			targetEnded = nil
+			deadline.Reset(transferPause) // raft may notice the end by itself
 		case <-ctx.Done():
-			return failed(context.Cause(ctx))
-		case <-limit.C:
-			if refusing {
-				e.resume(ctx, why)
+			return context.Cause(ctx)
+		case <-deadline.C:
+			if needsAbort {
+				e.abortTransfer(ctx, failure)
 			}
-			return failed(why)
+			return failure
 		}
 	}
 }
 
-// checkSuccessor returns a connection to a voter, which ends with the voter's process, or an error if the voter cannot lead
-// now. The voter must have acknowledged all entries that the log had at the time of the call, because raft rejects writes
-// while it sends the missing ones.
-func (e *Elections) checkSuccessor(ctx context.Context, id raft.ServerID) (net.Conn, error) {
-	term, last := e.Raft.CurrentTerm(), e.Raft.LastIndex()
-	limit, silence := e.Heartbeat, clock.Now().Sub(later(e.Contact.LastAck(id, term), e.ElectedAt()))
-	if silence > e.Heartbeat {
-		limit = suspicionWait // enough to find out whether the voter's process runs
+// requestTransfer makes raft transfer leadership. It returns nil when this node no longer leads.
+func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) error {
+	for {
+		err := e.raft.LeadershipTransferToServer(target, raft.ServerAddress(target)).Error()
+		isBusy := errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
+		if !isBusy || !clock.Sleep(ctx, transferPause) {
+			return err
+		}
 	}
-	w, err := e.dialWatch(ctx, string(id), "", limit)
+}
+
+// abortTransfer ends a transfer whose target has failed, and waits for a leader. raft cannot cancel
+// a transfer, so if this node still leads, it calls an election, which it can win itself. Otherwise
+// the voters agree on an election, which may need this node's vote even if it is stopping.
+func (e *Elections) abortTransfer(ctx context.Context, cause error) {
+	isLeader := func() bool { return e.raft.State() == raft.Leader }
+	if !e.cfg.Transport.CallElection(raftBusyTimeout, isLeader) {
+		e.suspect(e.newSuspicion("", clock.Now(), cause))
+	}
+	waitUntil(ctx, abortTimeouts*e.timeouts.Election, func() bool { return e.replica.Leader() != "" })
+}
+
+// checkTarget returns a watch on a voter, or an error if the voter cannot lead now.
+func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*watch, error) {
+	term := e.raft.CurrentTerm()
+	lastIndex := e.raft.LastIndex()
+	lastHeard := clock.Later(e.cfg.Contact.LastAck(target, term), e.ElectedAt())
+	silence := clock.Now().Sub(lastHeard)
+	timeout := e.timeouts.Heartbeat
+	if silence > timeout {
+		timeout = suspicionWait // enough to find out whether the voter's process runs
+	}
+	w, err := e.dialWatch(ctx, string(target), "", timeout)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil, fmt.Errorf("it has not answered for %v", max(limit, silence).Round(time.Millisecond))
-	} else if err != nil {
+		return nil, fmt.Errorf("it has not answered for %v", max(timeout, silence).Round(time.Millisecond))
+	}
+	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, e.Heartbeat)
-	defer cancel()
-	_, err = AskConnected.Ask(ctx, e.Port, string(id), struct{}{})
-	if err != nil && ctx.Err() != nil {
-		err = fmt.Errorf("it has not answered for %v", e.Heartbeat)
+	if err := e.awaitReady(ctx, target, term, lastIndex); err != nil {
+		w.conn.Close()
+		return nil, err
 	}
-	for err == nil {
-		index, sent := e.Contact.Matched(id, term)
-		silence = clock.Now().Sub(sent)
-		switch {
-		case index >= last && silence < e.Heartbeat:
-			return w.conn, nil
-		case clock.Sleep(ctx, transferPause):
-		case index < last:
-			err = fmt.Errorf("its log lacks %d of %d entries", last-index, last)
-		default:
-			err = fmt.Errorf("it has acknowledged no append for %v", silence.Round(time.Millisecond))
-		}
-	}
-	w.conn.Close()
-	return nil, err
+	return w, nil
 }
 
-// AskConnected asks whether a voter can connect to a majority of the voters, without which it would win no election. The
-// response is an error if it cannot.
+// awaitReady returns an error unless a voter can connect to a majority, and acknowledges the log up
+// to lastIndex within a heartbeat timeout. raft would reject writes while it sends missing entries.
+func (e *Elections) awaitReady(ctx context.Context, target raft.ServerID, term, lastIndex uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
+	defer cancel()
+	if _, err := AskConnected.Ask(ctx, e.cfg.Port, string(target), struct{}{}); err != nil {
+		if ctx.Err() != nil {
+			return fmt.Errorf("it has not answered for %v", e.timeouts.Heartbeat)
+		}
+		return err
+	}
+	for {
+		index, sent := e.cfg.Contact.Matched(target, term)
+		silence := clock.Now().Sub(sent)
+		if index >= lastIndex && silence < e.timeouts.Heartbeat {
+			return nil
+		}
+		if clock.Sleep(ctx, transferPause) {
+			continue
+		}
+		if index < lastIndex {
+			return fmt.Errorf("its log lacks %d of %d entries", lastIndex-index, lastIndex)
+		}
+		return fmt.Errorf("it has acknowledged no append for %v", silence.Round(time.Millisecond))
+	}
+}
+
+// AskConnected asks whether a voter can connect to a majority of the voters, without which it would
+// win no election. The response is an error if it cannot.
 var AskConnected = peer.Question[struct{}, struct{}]{Asks: "connected", Answers: "connected"}
 
-// HandleConnected answers AskConnected. It opens new connections, because a leader needs more than the spare ones.
+// HandleConnected responds to AskConnected. It opens new connections, because a leader needs more
+// than the spare ones that are open already.
 func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
-	others, missing := e.OtherVoters()
+	others, needed := e.replica.OtherVoters()
 	results := make(chan error, len(others))
 	for _, id := range others {
-		go func() { // ends after its timeout
-			w, err := e.dialWatch(context.Background(), id, "", e.Heartbeat/2)
-			if err == nil {
-				w.conn.Close()
-			}
-			results <- err
-		}()
+		go func() { results <- e.probe(id, e.timeouts.Heartbeat/2) }()
 	}
 	for range others {
-		if <-results == nil {
-			missing--
+		if err := <-results; err == nil {
+			needed--
 		}
-		if missing <= 0 {
+		if needed <= 0 {
 			return none, nil
 		}
 	}
 	return none, errors.New("it cannot connect to a majority of the voters")
 }
 
-func later(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
-}
-
-// askRaft makes raft transfer leadership. It returns nil when this node no longer leads.
-func askRaft(ctx context.Context, e *Elections, target raft.ServerID) error {
-	for {
-		err := e.Raft.LeadershipTransferToServer(target, raft.ServerAddress(target)).Error()
-		busy := errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
-		if !busy || !clock.Sleep(ctx, transferPause) {
-			return err
-		}
-	}
-}
-
-// resume ends a transfer whose target has failed, and returns when there is a leader. raft would reject writes for its election
-// timeout. So if this node still leads, it calls an election, which it can win itself. Otherwise the voters agree on an election,
-// which may need this node's vote even if it is stopping.
-func (e *Elections) resume(ctx context.Context, cause error) {
-	ctx, cancel := context.WithTimeout(ctx, electionsWaited*e.Election)
+// waitUntil returns when isDone returns true, when ctx ends, or after timeout.
+func waitUntil(ctx context.Context, timeout time.Duration, isDone func() bool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if !e.Transport.CallElection(callPatience, func() bool { return e.Raft.State() == raft.Leader }) {
-		e.suspect(e.suspicionOf("", clock.Now(), cause))
-	}
-	for e.Leader() == "" && clock.Sleep(ctx, time.Millisecond) {
+	for !isDone() && clock.Sleep(ctx, time.Millisecond) {
 	}
 }

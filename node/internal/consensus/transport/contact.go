@@ -100,14 +100,13 @@ func (a ack) later(b ack) ack {
 	case a.term < b.term:
 		return b
 	}
-	return ack{a.term, latest(a.sent, b.sent), latest(a.accepted, b.accepted), latest(a.appended, b.appended), max(a.index, b.index)}
-}
-
-func latest(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
+	return ack{
+		term:     a.term,
+		sent:     clock.Later(a.sent, b.sent),
+		accepted: clock.Later(a.accepted, b.accepted),
+		appended: clock.Later(a.appended, b.appended),
+		index:    max(a.index, b.index),
 	}
-	return b
 }
 
 // TransferTargets returns the voters, except self, that have acknowledged an append of this term that was sent at since or

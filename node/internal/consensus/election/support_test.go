@@ -3,10 +3,12 @@ package election
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/hashicorp/raft"
 )
 
 func TestRankOrder(t *testing.T) {
@@ -25,48 +27,45 @@ func TestRankOrder(t *testing.T) {
 		{Rank{ID: "a", Term: 2, Index: 5, Restarted: true}, Rank{ID: "b", Term: 2, Index: 5}, false},
 		{Rank{ID: "a", Term: 2, Index: 6, Restarted: true}, Rank{ID: "b", Term: 2, Index: 5}, true},
 	} {
-		if got := c.a.before(c.b); got != c.want {
-			t.Errorf("%v before %v: %v", c.a, c.b, got)
+		if got := c.a.precedes(c.b); got != c.want {
+			t.Errorf("%v precedes %v = %v, want %v", c.a, c.b, got, c.want)
 		}
 	}
 }
 
-func TestMayCampaign(t *testing.T) {
+func idAsName(id raft.ServerID) string { return string(id) }
+
+func TestCheckSupport(t *testing.T) {
 	t.Parallel()
 	self := Rank{ID: "b", Term: 3, Index: 10}
-	ballotOf := func(id string, term, index uint64, supports bool) ballot {
-		return ballot{voter: id, opinion: opinion{Rank: Rank{ID: id, Term: term, Index: index}, Supports: supports}}
-	}
-	lost := ballot{voter: "x", opinion: opinion{Supports: true}, err: fmt.Errorf("no answer")}
+	rank := func(id string, term, index uint64) Rank { return Rank{ID: id, Term: term, Index: index} }
+	const goesOn, tooFew, outranked = 0, minRetryPause, electionWait
 	for _, c := range []struct {
 		name       string
 		voters     int
-		ballots    []ballot
-		ok, better bool
+		supporters []Rank
+		pause      time.Duration
 	}{
-		{"no answers", 3, nil, false, false},
-		{"the other voter does not answer", 3, []ballot{lost}, false, false},
-		{"the other has a leader", 3, []ballot{ballotOf("c", 3, 10, false)}, false, false},
-		{"the other has no leader, logs are equal", 3, []ballot{ballotOf("c", 3, 10, true)}, true, false},
-		{"the other has no leader and the smaller id", 3, []ballot{ballotOf("a", 3, 10, true)}, false, true},
-		{"the other has the longer log", 3, []ballot{ballotOf("c", 3, 11, true)}, false, true},
-		{"the other has the later term", 3, []ballot{ballotOf("c", 4, 1, true)}, false, true},
-		{"the other has the shorter log", 3, []ballot{ballotOf("a", 3, 9, true)}, true, false},
-		{"one supporter of four others", 5, []ballot{ballotOf("c", 3, 10, true), ballotOf("d", 3, 9, false), lost}, false, false},
-		{"two supporters of four others", 5, []ballot{ballotOf("c", 3, 10, true), ballotOf("d", 3, 9, true), lost}, true, false},
-		{"a voter with a longer log has a leader", 5, []ballot{ballotOf("c", 3, 10, true), ballotOf("d", 3, 9, true), ballotOf("e", 3, 12, false)}, true, false},
-		{"a voter with a longer log has no leader", 5, []ballot{ballotOf("c", 3, 10, true), ballotOf("d", 3, 9, true), ballotOf("e", 3, 12, true)}, false, true},
-		{"two voters, no answers", 2, nil, false, false},
+		{"no supporter", 3, nil, tooFew},
+		{"logs are equal", 3, []Rank{rank("c", 3, 10)}, goesOn},
+		{"the other has the smaller id", 3, []Rank{rank("a", 3, 10)}, outranked},
+		{"the other has the longer log", 3, []Rank{rank("c", 3, 11)}, outranked},
+		{"the other has the later term", 3, []Rank{rank("c", 4, 1)}, outranked},
+		{"the other has the shorter log", 3, []Rank{rank("a", 3, 9)}, goesOn},
+		{"one supporter of four others", 5, []Rank{rank("c", 3, 10)}, tooFew},
+		{"two supporters of four others", 5, []Rank{rank("c", 3, 10), rank("d", 3, 9)}, goesOn},
+		{"a third one has a longer log", 5, []Rank{rank("c", 3, 10), rank("d", 3, 9), rank("e", 3, 12)}, outranked},
+		{"two voters, no supporter", 2, nil, tooFew},
 	} {
-		a := mayCampaign(self, c.voters, c.ballots)
-		if (a.pause == betterCandidateWait) != c.better || (a.why == "") != c.ok {
-			t.Errorf("%s: %+v, want %v %v", c.name, a, c.ok, c.better)
+		got := checkSupport(self, c.supporters, c.voters, idAsName)
+		if got.pause != c.pause || (got.obstacle == "") != (c.pause == goesOn) {
+			t.Errorf("%s: got %+v, want a pause of %v, and an obstacle only with a pause", c.name, got, c.pause)
 		}
 	}
 }
 
-// If no voter has a leader, and all can reach each other, exactly one of them may call an election. No other voter has a
-// longer log.
+// If no voter has a leader, and all can reach each other, exactly one of them may call an election.
+// No other voter has a longer log.
 func TestExactlyOneMayCampaign(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(2000) {
@@ -78,13 +77,8 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 		}
 		var called []Rank
 		for i, self := range ranks {
-			var ballots []ballot
-			for j, other := range ranks {
-				if j != i {
-					ballots = append(ballots, ballot{voter: other.ID, opinion: opinion{Rank: other, Supports: true}})
-				}
-			}
-			if mayCampaign(self, voters, ballots) == (attempt{}) {
+			supporters := slices.Delete(slices.Clone(ranks), i, i+1)
+			if checkSupport(self, supporters, voters, idAsName) == (outcome{}) {
 				called = append(called, self)
 			}
 		}
@@ -99,14 +93,15 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 	}
 }
 
-// In any order of messages, no two voters have the promises of a majority at the same time. Each voter first promises the
-// election to itself, and promises it to another one only after it has withdrawn its own attempt.
+// In any order of messages, no two voters have the promises of a majority at the same time. Each
+// voter first promises the election to itself, and promises it to another one only after it has
+// withdrawn its own attempt.
 func TestPromisesNeverSplit(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(5000) {
 		rnd := rand.New(rand.NewPCG(seed, 7))
 		voters := 3 + 2*rnd.IntN(4)
-		nodes := make([]promises, voters-1)
+		nodes := make([]promise, voters-1)
 		got := make([]map[int]bool, len(nodes)) // by voter: the voters that have promised it the election
 		for i := range nodes {
 			got[i] = make(map[int]bool)
@@ -148,8 +143,8 @@ func TestPromise(t *testing.T) {
 		{"after a leader was heard", "a", now.Add(time.Hour), now.Add(1), true},
 		{"when it has expired", "a", now, now, true},
 	} {
-		p := promises{to: c.holder, given: now, until: c.until}
-		if holder := p.give("b", c.heard, time.Hour); (holder == "b") != c.want || !p.madeTo("b").IsZero() != c.want {
+		p := promise{holder: c.holder, givenAt: now, expiry: c.until}
+		if holder := p.give("b", c.heard, time.Hour); (holder == "b") != c.want || !p.heldSince("b").IsZero() != c.want {
 			t.Errorf("%s: %q has the promise", c.name, holder)
 		}
 	}

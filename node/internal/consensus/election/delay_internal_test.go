@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-func TestLateness(t *testing.T) {
+func TestDelayMeter(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
-	l := lateness{every: 50 * time.Millisecond}
+	l := delayMeter{interval: 50 * time.Millisecond}
 	for _, c := range []struct {
 		tick bool
 		ms   int
@@ -23,7 +23,7 @@ func TestLateness(t *testing.T) {
 		if c.tick {
 			l.tick(at(c.ms))
 		}
-		if got := l.lately(at(c.ms)); got != time.Duration(c.want)*time.Millisecond {
+		if got := l.longestRecent(at(c.ms)); got != time.Duration(c.want)*time.Millisecond {
 			t.Errorf("at %d ms: %v, want %d ms", c.ms, got, c.want)
 		}
 	}

@@ -1,0 +1,51 @@
+package election
+
+import (
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+)
+
+// TimerDelay returns the longest delay of this process's timers in the last minute. The process was
+// stopped or not scheduled for that long. No decision depends on it: it shows operators whether an
+// election was the fault of the leader or of this machine.
+func (e *Elections) TimerDelay() time.Duration { return e.delays.longestRecent(clock.Now()) }
+
+// delayMeter measures how late the ticks of watchSilence arrive.
+type delayMeter struct {
+	interval time.Duration // between two ticks that are on time
+
+	mu        sync.Mutex
+	lastTick  time.Time
+	longest   time.Duration // the longest delay in the last minute
+	longestAt time.Time
+}
+
+func (m *delayMeter) tick(now time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if delay := m.overdue(now); delay >= m.longest || now.Sub(m.longestAt) > time.Minute {
+		m.longest = delay
+		m.longestAt = now
+	}
+	m.lastTick = now
+}
+
+// longestRecent returns the longest delay in the last minute, including that of the next tick.
+func (m *delayMeter) longestRecent(now time.Time) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if now.Sub(m.longestAt) > time.Minute {
+		return m.overdue(now)
+	}
+	return max(m.longest, m.overdue(now))
+}
+
+// overdue returns how late the next tick is. The caller holds the lock.
+func (m *delayMeter) overdue(now time.Time) time.Duration {
+	if m.lastTick.IsZero() {
+		return 0
+	}
+	return max(0, now.Sub(m.lastTick)-m.interval)
+}

@@ -1,0 +1,125 @@
+// Package election replaces a leader sooner than raft's timeouts would. It only decides when an
+// election is called, and by which voter. raft's votes decide which voter wins, so a mistake here
+// can cost a needless election, but never a write.
+//
+// A failover has three steps:
+//
+//  1. Each voter notices by itself that it has no living leader, and stores a Suspicion
+//     (suspicion.go). Either the leader's process has ended (crash.go), or the leader is silent or
+//     unknown (silence.go).
+//  2. A voter with a suspicion asks the others whether they have one too (campaign.go; support.go
+//     responds). If a majority has, the voter with the longest log goes on.
+//  3. That voter collects promises that the others will not compete (promise.go), and makes its
+//     raft call an election.
+//
+// A healthy leader can also hand its leadership over: on request (transfer.go), or because it
+// stops (stop.go). DESIGN.md explains why none of this breaks a lease.
+package election
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/consensus/transport"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// Timeouts are the time limits for leaders and candidates.
+type Timeouts struct {
+	// Heartbeat is how long a leader may be silent before its followers want another one. It is
+	// also how long a leader may go without a response from a majority.
+	Heartbeat time.Duration
+	// Election is how long a candidate waits for a majority before it tries again.
+	Election time.Duration
+	// CrashDetection makes the node take part in the three steps of a failover. Without it, the
+	// node waits for raft's timeouts.
+	CrashDetection bool
+}
+
+// RaftTimeout returns the timeout that raft gets in place of Heartbeat or Election. With
+// CrashDetection it is twice as long, so that the voters agree on an election before raft calls
+// one. raft's own timeouts then matter only if too few voters have CrashDetection.
+func (t Timeouts) RaftTimeout(timeout time.Duration) time.Duration {
+	if t.CrashDetection {
+		return 2 * timeout
+	}
+	return timeout
+}
+
+// Transport is the part of transport.Transport that elections need.
+type Transport interface {
+	CallElection(timeout time.Duration, isJustified func() bool) bool
+	EndCandidacy(timeout time.Duration) bool
+	MayWin(calledAt time.Time, voters int, timeout time.Duration) bool
+	IsUnreachable(raft.ServerID) bool
+}
+
+// Config has the dependencies and settings of Elections.
+type Config struct {
+	Replica   *replica.Replica
+	Timeouts  Timeouts
+	Transport Transport
+	Contact   *transport.Contact
+	Port      *peer.Port
+	Tasks     *replica.Tasks
+	CheckDisk func() error // returns an error while the disk hangs or has failed
+	Closing   func() bool  // reports whether the node is stopping
+	Log       *zap.Logger
+}
+
+// Elections replaces leaders that crash, hang or stop. Two goroutines store suspicions
+// (watchLeader and watchSilence), and a third one acts on them (replaceLeaders).
+type Elections struct {
+	// For metrics.
+	Watching       atomic.Bool   // this node has a watch on its leader
+	Suspicions     atomic.Uint64 // how often this node suspected a crash
+	CrashElections atomic.Uint64 // elections that this node called because of a crash
+
+	cfg      Config
+	timeouts Timeouts
+	replica  *replica.Replica
+	raft     *raft.Raft
+	self     raft.ServerID
+
+	wake      chan struct{}             // see Wake
+	lastState atomic.Uint32             // raft's state at the last call of Observe
+	electedAt atomic.Pointer[time.Time] // see ElectedAt
+	delays    delayMeter
+
+	campaigning sync.Mutex // held while this node collects promises and calls an election
+	promise     promise
+
+	mu        sync.Mutex
+	suspicion *Suspicion    // the last one, which may no longer hold: see currentSuspicion
+	suspected chan struct{} // closed and replaced at each new suspicion
+}
+
+// New returns Elections that do nothing before Run.
+func New(cfg Config) *Elections {
+	e := &Elections{
+		cfg:       cfg,
+		timeouts:  cfg.Timeouts,
+		replica:   cfg.Replica,
+		raft:      cfg.Replica.Raft,
+		self:      cfg.Replica.Self,
+		wake:      make(chan struct{}, 1),
+		delays:    delayMeter{interval: cfg.Timeouts.Heartbeat / silenceTicks},
+		suspected: make(chan struct{}),
+	}
+	e.electedAt.Store(new(time.Time))
+	return e
+}
+
+// Run starts the goroutines, which end with ctx.
+func (e *Elections) Run(ctx context.Context) {
+	if e.timeouts.CrashDetection {
+		e.cfg.Tasks.Go(func() { e.watchLeader(ctx) })
+		e.cfg.Tasks.Go(func() { e.replaceLeaders(ctx) })
+	}
+	e.cfg.Tasks.Go(func() { e.watchSilence(ctx) }) // it also measures TimerDelay
+}

@@ -1,0 +1,76 @@
+package election
+
+import (
+	"errors"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+)
+
+// promise names the one voter to which this node leaves the next election. That may be the node
+// itself. A voter calls an election only with the promises of a majority, so two voters do not
+// call one at the same time and split the votes.
+//
+// A promise is not a vote. It is kept only in memory, and safety does not depend on it. It ends
+// with the next append of a leader, after an election timeout, or with the holder's process.
+type promise struct {
+	mu      sync.Mutex
+	holder  string
+	givenAt time.Time
+	expiry  time.Time
+}
+
+// promiseTo promises the next election to a voter, and reports whether it did. It does not while
+// another voter holds the promise.
+func (e *Elections) promiseTo(voter string) bool {
+	holder := e.promise.give(voter, e.cfg.Contact.LastAppend().At, e.timeouts.Election)
+	if holder == voter {
+		return true
+	}
+	if holder == string(e.self) {
+		return false
+	}
+	// If the holder has crashed too, its promise must not delay the election.
+	if err := e.probe(holder, suspicionWait); !errors.Is(err, syscall.ECONNREFUSED) {
+		return false
+	}
+	holder = e.promise.give(voter, clock.Now(), e.timeouts.Election)
+	return holder == voter
+}
+
+// give passes the promise to a voter, unless another one holds it. A promise that was given before
+// voidBefore no longer counts. give returns the holder afterwards.
+func (p *promise) give(voter string, voidBefore time.Time, lifetime time.Duration) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := clock.Now()
+	hasEnded := !now.Before(p.expiry) || p.givenAt.Before(voidBefore)
+	if p.holder == voter || hasEnded {
+		p.holder = voter
+		p.givenAt = now
+		p.expiry = now.Add(lifetime)
+	}
+	return p.holder
+}
+
+// heldSince returns when a voter got the promise. It returns the zero time if the voter does not
+// hold it, or if it has expired.
+func (p *promise) heldSince(voter string) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.holder != voter || !clock.Now().Before(p.expiry) {
+		return time.Time{}
+	}
+	return p.givenAt
+}
+
+// withdraw ends the promise if the voter holds it.
+func (p *promise) withdraw(voter string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.holder == voter {
+		p.expiry = time.Time{}
+	}
+}

@@ -1,0 +1,77 @@
+package election
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/hashicorp/raft"
+)
+
+// Silence is counted in ticks of this process, not by the clock. On a busy machine, the kernel may
+// not schedule any node for hundreds of milliseconds. By the clock, each node would then find that
+// all others were silent. A ticker drops the ticks of such a pause.
+const (
+	// silenceTicks make up one heartbeat timeout, after which a known leader is suspected.
+	silenceTicks = 20
+	// noLeaderTicks is how long a node waits after it has lost its leader. Another voter may be
+	// winning an election.
+	noLeaderTicks = 6
+	// startTicks is how long a node waits that has heard from no leader since it started. If there
+	// is a leader, it tries to reach this node every 50 ms.
+	startTicks = 2
+)
+
+// watchSilence suspects the leader if it is silent, or if raft knows none, until ctx ends. It finds
+// the leaders that watchLeader cannot: one that hangs or is cut off keeps its connections open.
+func (e *Elections) watchSilence(ctx context.Context) {
+	ticker := time.NewTicker(e.delays.interval)
+	defer ticker.Stop()
+	var lastLeader raft.ServerID
+	var silentSince time.Time
+	silentTicks := 0
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		// The time is read first, so that a heartbeat that leaderContact misses ends the suspicion.
+		now := clock.Now()
+		e.delays.tick(now)
+		leader, lastHeard, isVoter := e.leaderContact()
+		hasNewLeader := leader != "" && leader != lastLeader
+		if !isVoter || hasNewLeader || !lastHeard.Equal(silentSince) {
+			lastLeader = leader
+			silentSince = lastHeard
+			silentTicks = 0
+			continue
+		}
+		silentTicks++
+		if e.timeouts.CrashDetection {
+			e.judgeSilence(leader, silentTicks, silentSince, now)
+		}
+	}
+}
+
+// judgeSilence stores a suspicion if a silence has lasted for enough ticks.
+func (e *Elections) judgeSilence(leader raft.ServerID, ticks int, silentSince, now time.Time) {
+	if leader == "" {
+		if ticks >= noLeaderTicks || (ticks >= startTicks && silentSince.IsZero()) {
+			e.suspectNoLeader(now)
+		}
+		return
+	}
+	if ticks < silenceTicks {
+		return
+	}
+	symptom := "nothing was heard of a leader"
+	if leader == e.self {
+		symptom = "no majority has answered this leader"
+	}
+	cause := fmt.Errorf("%s for the heartbeat timeout of %v", symptom, e.timeouts.Heartbeat)
+	s := e.newSuspicion(string(leader), now, cause)
+	s.silentSince = silentSince
+	e.suspect(s)
+}

@@ -1,0 +1,126 @@
+package election
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+)
+
+// suspicionWait is how long a voter that is asked for support waits for a suspicion of its own. The
+// voters do not notice the end of a leader at the same moment.
+const suspicionWait = 20 * time.Millisecond
+
+// AskSupport is the question with which a voter prepares an election. Unlike a vote, it changes no
+// term and writes nothing to a disk, so a voter that is wrong about the leader disturbs no other.
+var AskSupport = peer.Question[SupportRequest, supportResponse]{Asks: "election", Answers: "opinion"}
+
+// SupportRequest asks a voter whether it has no living leader either.
+type SupportRequest struct {
+	Rank Rank `json:"rank"` // of the sender
+	// Promise also asks the voter to leave the election to the sender.
+	Promise bool `json:"promise,omitempty"`
+}
+
+type supportResponse struct {
+	Rank     Rank `json:"rank"`     // of the responding voter
+	Supports bool `json:"supports"` // the voter has no living leader
+	Promised bool `json:"promised"` // the voter leaves the election to the sender
+}
+
+// HandleSupport responds to AskSupport. It returns an error if this node takes no part in such
+// elections or could not vote, or if the sender is not a voter.
+func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (resp supportResponse, err error) {
+	if !e.timeouts.CrashDetection {
+		return resp, fmt.Errorf("%s takes no part in the detection of crashes", e.replica.NameOf(e.self))
+	}
+	// In a new cluster, only the founder has a log. The others learn the members from the first
+	// leader, so they must support an election without knowing the voters.
+	members := e.replica.Members()
+	isNewMember := len(members) == 0 && e.replica.Leader() == ""
+	if sender, _ := members.Find(from.ID); !sender.Voter && !isNewMember {
+		return resp, errors.New(from.Name + " is not a voter")
+	}
+	if err := e.cfg.CheckDisk(); err != nil { // raft could not write its vote
+		return resp, err
+	}
+	// In two cases, there is no reason to wait until watchSilence has counted its ticks.
+	switch e.followedLeader() {
+	case "":
+		e.suspectNoLeader(clock.Now())
+	case from.ID:
+		e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
+	}
+	resp.Rank = e.rank()
+	resp.Supports = isNewMember || e.awaitSuspicion()
+	req.Rank.ID = from.ID
+	if req.Promise && resp.Supports && !resp.Rank.precedes(req.Rank) && !e.mayStillWin() {
+		resp.Promised = e.promiseTo(from.ID)
+	}
+	return resp, nil
+}
+
+// awaitSuspicion reports whether this node has a suspicion, or gets one within suspicionWait.
+func (e *Elections) awaitSuspicion() bool {
+	timeout := time.After(suspicionWait)
+	for {
+		s, next := e.currentSuspicion()
+		if s != nil {
+			return true
+		}
+		select {
+		case <-next:
+		case <-timeout:
+			return false
+		}
+	}
+}
+
+// Rank orders the voters that could call an election, so that all of them choose the same one.
+type Rank struct {
+	ID        string `json:"id"`
+	Term      uint64 `json:"term"`                // of the last log entry
+	Index     uint64 `json:"index"`               // of the last log entry
+	Restarted bool   `json:"restarted,omitempty"` // has heard from no leader since it started
+}
+
+// precedes reports whether r should call the election rather than other. The longest log comes
+// first, because its owner would refuse its vote to the others (Raft, section 5.4.1). Among equal
+// logs, a voter that has just started comes last, because it does not serve clients yet.
+func (r Rank) precedes(other Rank) bool {
+	byLog := cmp.Or(cmp.Compare(r.Term, other.Term), cmp.Compare(r.Index, other.Index))
+	if byLog != 0 {
+		return byLog > 0
+	}
+	if r.Restarted != other.Restarted {
+		return other.Restarted
+	}
+	return r.ID < other.ID
+}
+
+// rank returns this node's rank. raft reveals the term of its last entry only in its statistics,
+// which are text.
+func (e *Elections) rank() Rank {
+	stats := e.raft.Stats()
+	number := func(name string) uint64 {
+		n, _ := strconv.ParseUint(stats[name], 10, 64) // raft formats these itself
+		return n
+	}
+	r := Rank{
+		ID:        string(e.self),
+		Term:      number("last_log_term"),
+		Index:     number("last_log_index"),
+		Restarted: e.raft.LastContact().IsZero(),
+	}
+	// Right after a snapshot was installed, the log ends before it.
+	if index := number("last_snapshot_index"); index > r.Index {
+		r.Term = number("last_snapshot_term")
+		r.Index = index
+	}
+	return r
+}
