@@ -12,7 +12,7 @@ import (
 // The bytes of a cancelled proposal are no longer counted, so they must not stay in memory.
 func TestCancelledProposalKeepsNoBytes(t *testing.T) {
 	t.Parallel()
-	p := &Proposer{Config: Config{CheckFormat: func(uint64) error { return nil }}, queue: make(chan *proposal, 1), stopped: make(chan struct{})}
+	p := &Proposer{cfg: Config{CheckFormat: func(uint64) error { return nil }}, queue: make(chan *proposal, 1), running: t.Context()}
 	p.pool.New = func() any { return &proposal{done: make(chan decision, 1)} }
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

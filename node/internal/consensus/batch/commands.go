@@ -14,8 +14,8 @@ type Commands struct {
 	format  uint64 // that introduced the newest of their operations
 }
 
-// Add encodes and adds a command. It reports whether there was room: at most MaxEntryCommands commands and maxBytes
-// bytes are allowed. The first command may be longer.
+// Add encodes and adds a command. It reports whether there was room: at most MaxEntryCommands
+// commands and maxBytes bytes are allowed. The first command may be longer.
 func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 	if c.count >= MaxEntryCommands {
 		return false

@@ -13,7 +13,7 @@ func TestUnreadableCommandsAreRejected(t *testing.T) {
 	t.Parallel()
 	unreadable := errors.New("n2 runs an older version")
 	name := kv.Command{Op: kv.OpMemberName, Key: []byte("n4")}
-	p := &Proposer{queue: make(chan *proposal, 1), Config: Config{CheckFormat: func(format uint64) error {
+	p := &Proposer{queue: make(chan *proposal, 1), cfg: Config{CheckFormat: func(format uint64) error {
 		if format >= name.Op.Introduced() {
 			return unreadable
 		}
@@ -27,7 +27,7 @@ func TestUnreadableCommandsAreRejected(t *testing.T) {
 	_, among := p.ProposeAll(t.Context(), &all)
 	for _, err := range []error{alone, among} {
 		if !errors.Is(err, unreadable) || !errors.Is(err, replica.ErrNotApplied) {
-			t.Errorf("%v", err)
+			t.Errorf("got error %v, want ErrNotApplied because of the format", err)
 		}
 	}
 	if len(p.queue) > 0 {

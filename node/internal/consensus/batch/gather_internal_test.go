@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// An entry never exceeds the limits on commands and bytes. A proposal that alone exceeds them gets its own entry.
+// An entry never exceeds the limits on commands and bytes. A proposal that alone exceeds them gets
+// its own entry.
 func TestGatherKeepsTheBounds(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -19,7 +20,7 @@ func TestGatherKeepsTheBounds(t *testing.T) {
 		"full by commands":  {[]int{MaxEntryCommands, 1}, []int{1, 1}, []int{1, 1}},
 		"first is too much": {[]int{4, 1}, []int{1000, 1}, []int{1, 1}},
 	} {
-		p := &Proposer{Config: Config{MaxBytes: 100}, queue: make(chan *proposal, len(c.counts)), stopped: make(chan struct{})}
+		p := &Proposer{cfg: Config{MaxBytes: 100}, queue: make(chan *proposal, len(c.counts)), running: t.Context()}
 		for i, n := range c.counts {
 			p.queue <- &proposal{Commands: Commands{encoded: make([]byte, c.sizes[i]), count: n, weight: c.sizes[i]}}
 		}

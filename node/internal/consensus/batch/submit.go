@@ -15,9 +15,11 @@ import (
 
 // submit passes one entry to raft, and starts a goroutine that waits for its outcome.
 func (p *Proposer) submit(batch []*proposal) {
-	size, count := kv.MaxHeaderBytes, 0
+	size := kv.MaxHeaderBytes
+	count := 0
 	for _, pr := range batch {
-		size, count = size+len(pr.encoded), count+pr.count
+		size += len(pr.encoded)
+		count += pr.count
 	}
 	entry := p.appendHeader(make([]byte, 0, size), count)
 	for _, pr := range batch {
@@ -32,15 +34,15 @@ func (p *Proposer) submit(batch []*proposal) {
 	})
 }
 
-// await returns the error of a future, or raft.ErrRaftShutdown after Abandon. In that case it leaves a goroutine behind
-// that waits for raft.
+// await returns the error of a future, or raft.ErrRaftShutdown after Abandon. In that case it
+// leaves a goroutine behind that waits for raft.
 func (p *Proposer) await(future raft.ApplyFuture) error {
-	answered := make(chan error, 1)
-	go func() { answered <- future.Error() }()
+	result := make(chan error, 1)
+	go func() { result <- future.Error() }()
 	select {
-	case err := <-answered:
+	case err := <-result:
 		return err
-	case <-p.abandoned:
+	case <-p.awaiting.Done():
 		return raft.ErrRaftShutdown
 	}
 }
@@ -54,7 +56,7 @@ func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, began time
 	}
 	if err != nil {
 		err = applyError(err)
-		p.Log.Debug("entry failed", zap.Int("proposals", len(batch)), zap.Error(err))
+		p.cfg.Log.Debug("entry failed", zap.Int("proposals", len(batch)), zap.Error(err))
 		for _, pr := range batch {
 			pr.done <- decision{err: err}
 		}
@@ -69,14 +71,15 @@ func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, began time
 	}
 }
 
-// appendHeader appends the beginning of an entry with n commands, which contains the time since the term began.
+// appendHeader appends the beginning of an entry with n commands, which contains the time since the
+// term began.
 func (p *Proposer) appendHeader(b []byte, n int) []byte {
 	term := p.raft.CurrentTerm()
 	return kv.AppendEntry(b, term, uint64(p.clock.elapsed(term, clock.Now())), n)
 }
 
-// ProposeTermStart puts the first command of a leader's term into the log. It sets the limits that hold from then on.
-// ProposeTermStart returns once the command is applied or has failed.
+// ProposeTermStart puts the first command of a leader's term into the log. It sets the limits that
+// hold from then on. ProposeTermStart returns once the command is applied or has failed.
 func (p *Proposer) ProposeTermStart(limits kv.Limits, timeout time.Duration) error {
 	entry := kv.AppendCommand(p.appendHeader(nil, 1), &kv.Command{Op: kv.OpTermStart, Limits: limits})
 	return p.await(p.raft.Apply(entry, timeout))
@@ -93,7 +96,8 @@ func (t *termClock) elapsed(term uint64, now time.Time) time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if term > t.term {
-		t.term, t.start = term, now
+		t.term = term
+		t.start = now
 	}
 	if term < t.term { // another caller has already seen a newer term
 		return 0
@@ -101,8 +105,8 @@ func (t *termClock) elapsed(term uint64, now time.Time) time.Duration {
 	return max(now.Sub(t.start), 0)
 }
 
-// applyError returns the outcome of a write for an error of raft. If raft rejected the entry before it could reach any
-// log, the write was not applied. After any other error, the outcome is unknown.
+// applyError returns the outcome of a write for an error of raft. If raft rejected the entry before
+// it could reach any log, the write was not applied. After any other error, the outcome is unknown.
 func applyError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):

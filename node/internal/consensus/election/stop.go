@@ -57,7 +57,7 @@ func (e *Elections) TransferLeadership(awaitWrites func(limit time.Duration)) {
 		// Until its first commit, the new leader may need this node's acknowledgement, because the
 		// disk of another voter may still be busy with the vote.
 		term := e.raft.CurrentTerm()
-		waitUntil(ctx, commitTimeout, func() bool { return e.replica.FSM.Term.Load() >= term })
+		clock.WaitUntil(ctx, commitTimeout, func() bool { return e.replica.FSM.Term.Load() >= term })
 		successor := e.replica.NameOf(e.replica.Leader())
 		log.Info("leadership transferred", zap.String("to", successor), zap.Duration("took", time.Since(start)))
 	case errors.Is(ctx.Err(), context.Canceled):

@@ -155,7 +155,7 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	if !e.cfg.Transport.CallElection(raftBusyTimeout, isLeader) {
 		e.suspect(e.newSuspicion("", clock.Now(), cause))
 	}
-	waitUntil(ctx, abortTimeouts*e.timeouts.Election, func() bool { return e.replica.Leader() != "" })
+	clock.WaitUntil(ctx, abortTimeouts*e.timeouts.Election, func() bool { return e.replica.Leader() != "" })
 }
 
 // checkTarget returns a watch on a voter, or an error if the voter cannot lead now.
@@ -230,12 +230,4 @@ func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, e
 		}
 	}
 	return none, errors.New("it cannot connect to a majority of the voters")
-}
-
-// waitUntil returns when isDone returns true, when ctx ends, or after timeout.
-func waitUntil(ctx context.Context, timeout time.Duration, isDone func() bool) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	for !isDone() && clock.Sleep(ctx, time.Millisecond) {
-	}
 }

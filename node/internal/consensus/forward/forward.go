@@ -82,7 +82,8 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, ticket Ticket) (k
 			return res, keepDoubt(err, isInDoubt)
 		}
 		if !clock.Sleep(ctx, pause) {
-			return res, keepDoubt(replica.NotApplied(replica.NoLeader(context.Cause(ctx))), isInDoubt)
+			err = replica.NoLeader(context.Cause(ctx))
+			return res, keepDoubt(replica.NotApplied(err), isInDoubt)
 		}
 	}
 }
@@ -145,7 +146,7 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 	}
 	r, err = l.propose(ctx, p, f.cfg.Port.Timeout)
 	if err == nil {
-		f.hint(leader, term, r.Index)
+		f.cfg.Transport.Hint(leader, term, r.Index) // raft would learn it only with the next append
 		return r
 	}
 	if f.cfg.ResendsBlindly {
@@ -154,24 +155,16 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 	for clock.Sleep(ctx, maxPause) { // the attempt ends ctx if a new leader decides it first
 		next, err := f.connect(ctx, leader, term)
 		if err == nil {
-			f.hint(leader, term, next.settled)
-			return Reply{IsLost: f.cfg.Replica.FSM.Await(ctx, next.settled) == nil}
+			f.cfg.Transport.Hint(leader, term, next.settled)
+			// If the log has the proposal up to this index, attempt prefers that outcome.
+			err = f.cfg.Replica.FSM.Await(ctx, next.settled)
+			return Reply{IsLost: err == nil}
 		}
 	}
 	return Reply{}
 }
 
-// hint tells raft that an index is committed. raft would learn that only with the next append.
-func (f *Forwarder) hint(leader raft.ServerID, term, index uint64) {
-	if index > f.cfg.Replica.FSM.Index.Load() {
-		f.cfg.Transport.Hint(transport.CommitHint{Leader: leader, Term: term, Index: index})
-	}
-}
-
 // Drain blocks until no call of Commit is in progress, or limit has passed.
 func (f *Forwarder) Drain(limit time.Duration) {
-	ctx, cancel := context.WithTimeout(f.cfg.Ctx, limit)
-	defer cancel()
-	for f.inFlight.Load() > 0 && clock.Sleep(ctx, minPause) {
-	}
+	clock.WaitUntil(f.cfg.Ctx, limit, func() bool { return f.inFlight.Load() == 0 })
 }

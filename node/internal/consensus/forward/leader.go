@@ -35,7 +35,9 @@ type Reply struct {
 }
 
 // causes are the reasons for a refusal that callers tell apart. New ones belong at the end.
-var causes = []error{replica.ErrOverloaded, replica.ErrKeyShare, storage.ErrNoRoom, context.Canceled, context.DeadlineExceeded}
+var causes = []error{
+	replica.ErrOverloaded, replica.ErrKeyShare, storage.ErrNoRoom, context.Canceled, context.DeadlineExceeded,
+}
 
 // refusal is the error of a leader that has not executed a write.
 type refusal struct {
@@ -78,7 +80,8 @@ func (f *Forwarder) propose(ctx context.Context, c *kv.Command, ticket Ticket) R
 		errors.Is(err, replica.ErrClosed), errors.Is(err, replica.ErrOutOfService):
 		return Reply{IsLost: true}
 	}
-	return Reply{Refusal: err.Error(), Cause: slices.IndexFunc(causes, func(cause error) bool { return errors.Is(err, cause) })}
+	cause := slices.IndexFunc(causes, func(c error) bool { return errors.Is(err, c) })
+	return Reply{Refusal: err.Error(), Cause: cause}
 }
 
 // served is the leader's end of a link. Package rpc calls its exported methods.

@@ -46,7 +46,7 @@ func (f *Forwarder) connect(ctx context.Context, leader raft.ServerID, term uint
 	}
 }
 
-// replaceLink closes the link, and begins to open another one. The lock is held.
+// replaceLink closes the link, and begins to open another one. The caller holds the lock.
 func (f *Forwarder) replaceLink(leader raft.ServerID, term uint64) *link {
 	if f.link != nil {
 		f.link.close(errOldTerm)

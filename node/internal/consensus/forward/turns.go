@@ -21,9 +21,9 @@ const (
 // Ticket identifies a turn. 0 stands for none.
 type Ticket uint64
 
-// AwaitTurn blocks after a conflict until it is the caller's turn at all of some keys, so that transactions on
-// hot keys run one after the other, whichever node they come from. It returns 0 if the leader
-// changes, or after timeout. The caller passes the ticket to Commit or EndTurn.
+// AwaitTurn blocks after a conflict until it is the caller's turn at all of some keys, so that
+// transactions on hot keys run one after the other, whichever node they come from. It returns 0 if
+// the leader changes, or after timeout. The caller passes the ticket to Commit or EndTurn.
 func (f *Forwarder) AwaitTurn(ctx context.Context, keys []string, timeout time.Duration) Ticket {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -97,7 +97,7 @@ func (t *turns) await(ctx context.Context, keys []string) Ticket {
 	}
 }
 
-// tryBegin begins a turn if it is the first in all its queues. The lock is held.
+// tryBegin begins a turn if it is the first in all its queues. The caller holds the lock.
 func (t *turns) tryBegin(own *turn) {
 	isBehind := func(key string) bool { return t.queues[key][0] != own }
 	if own.expiry == nil && !slices.ContainsFunc(own.keys, isBehind) {
@@ -145,8 +145,9 @@ func (t *turns) firstTaken(txn *kv.Txn) int {
 const maxTurnKeys = 16
 
 // TurnKeys returns the keys for which a transaction waits after a check has failed: the key of that
-// check, and those that it has read and written. With the first alone, a transfer between two hot keys
-// could lose at each of them in turn. A key that it only reads may be one that all others read too.
+// check, and those that it has read and written. With the first alone, a transfer between two hot
+// keys could lose at each of them in turn. A key that it only reads may be one that all others read
+// too.
 func TurnKeys(txn *kv.Txn, failed int) []string {
 	keys := []string{txn.Checks[failed].Range.Key}
 	for _, change := range txn.Changes[:min(len(txn.Changes), maxTurnKeys)] {

@@ -48,7 +48,7 @@ func (f *FSM) Forget(a kv.Attempt) {
 	delete(f.attempts.pending, a)
 }
 
-// decide delivers an outcome, if this node waits for it. The lock is held.
+// decide delivers an outcome, if this node waits for it. The caller holds the lock.
 func (t *attempts) decide(a kv.Attempt, o Outcome) {
 	if outcome := t.pending[a]; outcome != nil {
 		outcome <- o
@@ -70,11 +70,11 @@ func (t *attempts) applied(term uint64, commands []kv.Command, results []kv.Resu
 		}
 	}
 	for i := 0; i < len(commands) && len(t.pending) > 0; i++ {
-		if results[i].Status == kv.StatusLate {
-			t.decide(commands[i].Attempt, Outcome{Err: ErrLost})
-		} else {
-			t.decide(commands[i].Attempt, Outcome{Result: results[i]})
+		o := Outcome{Result: results[i]}
+		if o.Result.Status == kv.StatusLate { // logged in another term than its own
+			o = Outcome{Err: ErrLost}
 		}
+		t.decide(commands[i].Attempt, o)
 	}
 }
 

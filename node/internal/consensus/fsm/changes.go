@@ -20,9 +20,9 @@ type subject struct {
 type waiters struct {
 	count atomic.Int64 // calls in progress: without any, a write needs no lock
 
-	mu      sync.Mutex
-	of      map[subject]map[chan struct{}]bool
-	lengths map[int]int // by length: how many prefixes in of have it
+	mu        sync.Mutex
+	bySubject map[subject]map[chan struct{}]bool
+	lengths   map[int]int // by length: how many prefixes in bySubject have it
 }
 
 // ErrInterrupted means that the caller of AwaitChange has ended the wait.
@@ -70,11 +70,11 @@ func (w *waiters) add(checks []kv.Check, woken chan struct{}) {
 	defer w.mu.Unlock()
 	for _, c := range checks {
 		s := subject{c.Range.Key, c.Range.IsPrefix}
-		if w.of[s] == nil {
-			w.of[s] = make(map[chan struct{}]bool)
+		if w.bySubject[s] == nil {
+			w.bySubject[s] = make(map[chan struct{}]bool)
 			w.countLength(s, 1)
 		}
-		w.of[s][woken] = true
+		w.bySubject[s][woken] = true
 	}
 }
 
@@ -83,8 +83,8 @@ func (w *waiters) remove(checks []kv.Check, woken chan struct{}) {
 	defer w.mu.Unlock()
 	for _, c := range checks {
 		s := subject{c.Range.Key, c.Range.IsPrefix}
-		delete(w.of[s], woken)
-		if len(w.of[s]) == 0 {
+		delete(w.bySubject[s], woken)
+		if len(w.bySubject[s]) == 0 {
 			w.wake(s)
 		}
 	}
@@ -100,13 +100,13 @@ func (w *waiters) countLength(s subject, change int) {
 	}
 }
 
-// wake wakes the calls that wait for a subject, and removes it. The lock is held.
+// wake wakes the calls that wait for a subject, and removes it. The caller holds the lock.
 func (w *waiters) wake(s subject) {
-	all, found := w.of[s]
+	all, found := w.bySubject[s]
 	if !found {
 		return
 	}
-	delete(w.of, s)
+	delete(w.bySubject, s)
 	w.countLength(s, -1)
 	for woken := range all {
 		select {
@@ -135,7 +135,7 @@ func (w *waiters) changed(key string) {
 func (w *waiters) wakeAll() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for s := range w.of {
+	for s := range w.bySubject {
 		w.wake(s)
 	}
 }

@@ -1,4 +1,5 @@
-// Package fsm lets raft run the state machine of package kv, and lets callers wait until a log index is applied.
+// Package fsm lets raft run the state machine of package kv, and lets callers wait until a log
+// index is applied.
 package fsm
 
 import (
@@ -15,8 +16,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// FSM is raft's view of the state machine. raft passes lists of members to it too (raft.BatchingFSM), so
-// its index covers all committed entries except no-ops and barriers. raft's own AppliedIndex may be ahead.
+// FSM is raft's view of the state machine. raft passes lists of members to it too
+// (raft.BatchingFSM), so its index covers all committed entries except no-ops and barriers. raft's
+// own AppliedIndex may be ahead.
 type FSM struct {
 	fatal func(error)
 
@@ -28,13 +30,13 @@ type FSM struct {
 	Index, Term, Format atomic.Uint64
 	// Applying is the index of the entry that is being applied, or 0 between two batches.
 	Applying atomic.Uint64
-	// Awaited is closed when the next entries have been applied. It is nil if no call of Await has begun to wait since the
-	// last ones.
+	// Awaited is closed when the next entries have been applied. It is nil if no call of Await has
+	// begun to wait since the last ones.
 	Awaited atomic.Pointer[chan struct{}]
 
 	BeforeApply atomic.Pointer[func()] // tests use it to delay the next entries
 
-	applied time.Time // when the last entry with commands was applied
+	appliedAt time.Time // when the last entry with commands was applied
 
 	attempts attempts
 	waiters  waiters
@@ -46,14 +48,16 @@ type FSM struct {
 
 var _ raft.BatchingFSM = (*FSM)(nil)
 
-// New returns an FSM with an empty state. It calls fatal if a log entry cannot be read: the node must then end.
+// New returns an FSM with an empty state. It calls fatal if a log entry cannot be read: the node
+// must then end.
 func New(fatal func(error)) *FSM {
 	f := &FSM{fatal: fatal, ApplyDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
-		Name: "dengine_node_apply_duration_seconds", Help: "Time that log entries took to be applied; an entry has up to 1,024 writes.",
+		Name:    "dengine_node_apply_duration_seconds",
+		Help:    "Time that log entries took to be applied; an entry has up to 1,024 writes.",
 		Buckets: prometheus.ExponentialBuckets(0.000005, 4, 11), // to 5 s
 	})}
 	f.attempts.pending = make(map[kv.Attempt]chan Outcome)
-	f.waiters.of = make(map[subject]map[chan struct{}]bool)
+	f.waiters.bySubject = make(map[subject]map[chan struct{}]bool)
 	f.waiters.lengths = make(map[int]int)
 	f.ReplaceState(new(kv.Machine))
 	return f
@@ -66,8 +70,8 @@ type Applied struct {
 	Began   time.Time   // when the entry, which was committed then, began to be applied
 }
 
-// ApplyBatch implements raft.BatchingFSM. If an entry cannot be read, the node ends, and no later entry is
-// applied: the state would differ from that of the other nodes.
+// ApplyBatch implements raft.BatchingFSM. If an entry cannot be read, the node ends, and no later
+// entry is applied: the state would differ from that of the other nodes.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if before := f.BeforeApply.Load(); before != nil {
 		(*before)()
@@ -82,7 +86,8 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	return out
 }
 
-// applyLog applies one entry. It holds the lock for that entry alone, so reads do not wait for the whole batch.
+// applyLog applies one entry. It holds the lock for that entry alone, so reads do not wait for the
+// whole batch.
 func (f *FSM) applyLog(l *raft.Log) any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -94,10 +99,22 @@ func (f *FSM) applyLog(l *raft.Log) any {
 		f.attempts.applied(l.Term, nil, nil)
 		return nil
 	}
-	return f.applyEntry(l)
+	f.appliedAt = time.Now()
+	f.broken = f.decode(l)
+	if f.broken != nil {
+		f.fatal(f.broken)
+		return Applied{Err: f.broken}
+	}
+	results := make([]kv.Result, 0, len(f.entry.Commands))
+	results = f.Machine.Apply(l.Index, l.Term, &f.entry, results)
+	f.attempts.applied(l.Term, f.entry.Commands, results)
+	clear(f.entry.Commands) // they refer to the log's data
+	f.ApplyDuration.Observe(time.Since(f.appliedAt).Seconds())
+	return Applied{Results: results, Began: f.appliedAt}
 }
 
-// Check returns an error if this version cannot read a log entry. It may be called only before raft runs.
+// Check returns an error if this version cannot read a log entry. It may be called only before raft
+// runs.
 func (f *FSM) Check(l *raft.Log) error {
 	if l.Type != raft.LogCommand {
 		return nil
@@ -114,21 +131,6 @@ func (f *FSM) decode(l *raft.Log) error {
 	return nil
 }
 
-func (f *FSM) applyEntry(l *raft.Log) Applied {
-	began := time.Now()
-	f.applied = began
-	if err := f.decode(l); err != nil {
-		f.broken = err
-		f.fatal(err)
-		return Applied{Err: err}
-	}
-	results := f.Machine.Apply(l.Index, l.Term, &f.entry, make([]kv.Result, 0, len(f.entry.Commands)))
-	f.attempts.applied(l.Term, f.entry.Commands, results)
-	clear(f.entry.Commands) // they refer to the log's data
-	f.ApplyDuration.Observe(time.Since(began).Seconds())
-	return Applied{Results: results, Began: began}
-}
-
 // Apply implements raft.FSM.
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
@@ -142,14 +144,13 @@ func (f *FSM) publish() {
 	}
 }
 
-// Snapshot implements raft.FSM. It takes constant time. raft writes the view to disk while entries are applied.
+// Snapshot implements raft.FSM. It takes constant time. raft writes the view to disk while entries
+// are applied.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
-	f.mu.Lock() // View changes the machine
-	defer f.mu.Unlock()
-	if f.broken != nil {
+	if f.broken != nil { // needs no lock, because raft calls Snapshot and ApplyBatch on one goroutine
 		return nil, f.broken
 	}
-	return snapshot{f.Machine.View()}, nil
+	return snapshot{f.View()}, nil
 }
 
 // Restore implements raft.FSM. The index and the term are in the snapshot.
@@ -193,7 +194,7 @@ func (f *FSM) Summarize(r kv.Range) (kv.Summary, uint64) {
 func (f *FSM) SinceEntry() uint64 {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return uint64(min(time.Since(f.applied), time.Second))
+	return uint64(min(time.Since(f.appliedAt), time.Second))
 }
 
 // NextExpiry returns the time from the last entry until the next key expires, and the time since
@@ -202,7 +203,7 @@ func (f *FSM) NextExpiry() (untilNext, sinceEntry time.Duration, hasTTL bool) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	next, hasTTL := f.Machine.NextExpiry()
-	return time.Duration(next), time.Since(f.applied), hasTTL
+	return time.Duration(next), time.Since(f.appliedAt), hasTTL
 }
 
 // Get returns the item of a key, and the log index and the cluster time of the state.
@@ -248,12 +249,12 @@ func (f *FSM) Limits() kv.Limits {
 	return f.Machine.Limits()
 }
 
-// ExceedsShare calls kv.Machine.ExceedsShare. It accepts a write if none was applied for a second, because keys expire only
-// when an entry is applied.
+// ExceedsShare calls kv.Machine.ExceedsShare. It accepts a write if none was applied for a second,
+// because keys expire only when an entry is applied.
 func (f *FSM) ExceedsShare(id *kv.Identity) bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return time.Since(f.applied) < time.Second && f.Machine.ExceedsShare(id)
+	return time.Since(f.appliedAt) < time.Second && f.Machine.ExceedsShare(id)
 }
 
 // Usage returns how much the state stores of sessions and idempotency keys.
@@ -272,7 +273,7 @@ func (f *FSM) Data() (bytes uint64, quota kv.Quota) {
 
 // View returns the whole current state, in constant time.
 func (f *FSM) View() *kv.View {
-	f.mu.Lock()
+	f.mu.Lock() // View changes the machine
 	defer f.mu.Unlock()
 	return f.Machine.View()
 }

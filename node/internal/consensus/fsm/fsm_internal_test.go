@@ -23,11 +23,11 @@ func TestUnreadableEntryStopsTheState(t *testing.T) {
 	})
 	out = append(out, f.Apply(&raft.Log{Index: 4, Term: 1, Data: put("c")}))
 	if cause == nil || out[0].(Applied).Err != nil {
-		t.Errorf("the node ends with %v; %+v", cause, out[0])
+		t.Errorf("the node ends with %v, and the first entry has %+v; want an unreadable entry after a good one", cause, out[0])
 	}
 	for _, o := range out[1:] {
 		if o.(Applied).Err == nil {
-			t.Errorf("applied after the hole: %+v", o)
+			t.Errorf("applied after the hole: %+v, want an error", o)
 		}
 	}
 	if _, err := f.Snapshot(); err == nil || f.Len() != 1 || f.Index.Load() != 1 {

@@ -9,122 +9,128 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 )
 
-// repeatPause is the time after which a round repeats its unanswered probes, and checks whether it can still succeed.
+// repeatPause is the time after which a round repeats its unanswered probes, and checks whether it
+// can still succeed.
 const repeatPause = 20 * time.Millisecond
 
-// leader runs the leader's rounds. A round reads the commit index, and then asks each voter for its current term. If a
-// majority, this node included, is still in this leader's term, no later leader had committed anything before the round
-// began: that leader would have needed the vote of a node in this majority, and that node would be in its term. So the index
-// covers all writes that were acknowledged before the round. DESIGN.md explains why raft's VerifyLeader and its applied
-// index are not sufficient.
+// leader runs the leader's rounds. A round reads the commit index, and then asks each voter for its
+// current term. If a majority, this node included, is still in this leader's term, no later leader
+// had committed anything before the round began: that leader would have needed the vote of a node
+// in this majority, and that node would be in its term. So the index covers all writes that were
+// acknowledged before the round. DESIGN.md explains why raft's VerifyLeader and its applied index
+// are not sufficient.
 type leader struct {
 	reader *Reader
 	probes *peer.Probes
 
-	mu      sync.Mutex
-	number  uint64 // of the present round, or of the last one
-	term    uint64
-	asked   map[string]bool // voters that have not confirmed the term yet
-	missing int             // confirmations that are missing for a majority
-	won     chan struct{}   // closed once a majority has confirmed the term
-}
-
-func newLeader(r *Reader) *leader {
-	f := &leader{reader: r, asked: make(map[string]bool)}
-	f.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, f.countAnswer)
-	return f
+	mu        sync.Mutex
+	number    uint64        // of the present round, or of the last one
+	pending   commitClaim   // its voters and needed shrink with each confirmation
+	confirmed chan struct{} // closed once a majority has confirmed the term
 }
 
 // Run runs one round.
-func (l *leader) Run(now *Round) {
+func (l *leader) Run(round *Round) {
 	r := l.reader
-	c, ok := r.committed() // before the probes are sent
+	claim, ok := r.claimCommit() // before the probes are sent
 	if !ok {
-		now.Err = errNotConfirmed
+		round.Err = errNotConfirmed
 		return
 	}
 	r.Rounds.Add(1)
-	now.Term, now.Index = c.term, c.index
-	number, won := l.begin(c)
-	l.probes.Keep(c.voters...)
+	round.Term = claim.term
+	round.Index = claim.index
+	number, confirmed := l.begin(claim)
+	l.probes.Keep(claim.voters...)
 	for {
-		for _, p := range c.voters {
-			l.probes.Ask(p, number)
+		for _, voter := range claim.voters {
+			l.probes.Ask(voter, number)
 		}
 		select {
-		case <-won:
+		case <-confirmed:
 			return
 		case <-r.Ctx.Done():
-			now.Err = replica.ErrClosed
+			round.Err = replica.ErrClosed
 			return
 		case <-time.After(repeatPause):
 		}
-		if led, ok := r.Leading(); !ok || led != c.term || time.Since(now.created) > r.Timeout {
-			now.Err = errNotConfirmed
+		if term, ok := r.Replica.Leading(); !ok || term != claim.term || round.isOverdue() {
+			round.Err = errNotConfirmed
 			return
 		}
 	}
 }
 
-func (l *leader) begin(c committed) (uint64, chan struct{}) {
+// begin begins to count the confirmations of a claim. It returns the number for the probes.
+func (l *leader) begin(claim commitClaim) (number uint64, confirmed chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.number++
-	l.term, l.missing, l.won = c.term, c.missing, make(chan struct{})
-	clear(l.asked)
-	for _, p := range c.voters {
-		l.asked[p] = true
+	l.pending = claim
+	l.pending.voters = slices.Clone(claim.voters)
+	l.confirmed = make(chan struct{})
+	if claim.needed == 0 {
+		close(l.confirmed)
 	}
-	if l.missing == 0 {
-		close(l.won)
-	}
-	return l.number, l.won
+	return l.number, l.confirmed
 }
 
-// countAnswer counts a voter's answer. It ignores answers to the probes of earlier rounds, which were sent before the reads arrived.
-func (l *leader) countAnswer(peer string, b peer.Answer) {
+// handleResponse counts a voter's confirmation, once. It ignores responses to the probes of earlier
+// rounds, which were sent before the reads arrived.
+func (l *leader) handleResponse(voter string, resp peer.Answer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !b.OK || b.Number != l.number || b.Term != l.term || !l.asked[peer] {
+	i := slices.Index(l.pending.voters, voter)
+	if !resp.OK || resp.Number != l.number || resp.Term != l.pending.term || i < 0 {
 		return
 	}
-	delete(l.asked, peer)
-	if l.missing--; l.missing == 0 {
-		close(l.won)
+	l.pending.voters = slices.Delete(l.pending.voters, i, i+1)
+	l.pending.needed--
+	if l.pending.needed == 0 {
+		close(l.confirmed)
 	}
 }
 
-// committed is a leader's commit index, and what is necessary to confirm it.
-type committed struct {
+// commitClaim is a leader's commit index, and what is necessary to confirm it.
+type commitClaim struct {
 	term, index uint64
 	voters      []string // the other voters
-	missing     int      // how many of them must confirm that there is no later leader
+	needed      int      // how many of them must confirm that there is no later leader
 }
 
-// committed returns the commit index of this leader, or false if this node does not lead. It checks that the node leads before
-// and after it reads the rest, so that all values belong to one term.
-func (r *Reader) committed() (c committed, ok bool) {
-	c.term, ok = r.Leading()
-	c.index = r.Raft.CommitIndex()
-	c.voters, c.missing = r.OtherVoters()
-	term, still := r.Leading()
-	return c, ok && still && term == c.term
+// claimCommit returns the commit index of this leader, or false if this node does not lead. It
+// checks that the node leads before and after it reads the rest, so that all values belong to one
+// term.
+func (r *Reader) claimCommit() (c commitClaim, ok bool) {
+	c.term, ok = r.Replica.Leading()
+	c.index = r.Replica.Raft.CommitIndex()
+	c.voters, c.needed = r.Replica.OtherVoters()
+	term, isStillLeading := r.Replica.Leading()
+	return c, ok && isStillLeading && term == c.term
 }
 
-// HandleTermProbe returns this node's answer to a probe for its term. raft shows a new term only once it is on the disk, and
-// votes after that. So a node that has voted for another leader never reports the earlier term again.
+// confirmLeadership returns the next round of this leader, once it has a result.
+func (r *Reader) confirmLeadership() *Round {
+	round := r.LeaderRounds.Join()
+	<-round.done // also closed when the node ends
+	return round
+}
+
+// HandleTermProbe returns this node's response to a probe for its term. raft shows a new term only
+// once it is on the disk, and votes after that. So a node that has voted for another leader never
+// reports the earlier term again.
 func (r *Reader) HandleTermProbe(string) peer.Answer {
-	return peer.Answer{OK: true, Term: r.Raft.CurrentTerm()}
+	return peer.Answer{OK: true, Term: r.Replica.Raft.CurrentTerm()}
 }
 
-// HandleIndexProbe returns the leader's answer to a follower's probe for the read index. If the follower is a majority together
-// with the leader, its check of its own term in follower.ask completes the proof that leader.Run needs. So the leader answers
-// at once. Otherwise it answers after a round.
+// HandleIndexProbe returns the leader's response to a follower's probe for the read index. If the
+// follower is a majority together with the leader, its check of its own term in follower.attempt
+// completes the proof that leader.Run needs. So the leader responds at once. Otherwise it responds
+// after a round.
 func (r *Reader) HandleIndexProbe(member string) peer.Answer {
-	if c, ok := r.committed(); ok && c.missing <= 1 && slices.Contains(c.voters, member) {
+	if c, ok := r.claimCommit(); ok && c.needed <= 1 && slices.Contains(c.voters, member) {
 		return peer.Answer{OK: true, Term: c.term, Index: c.index}
 	}
-	now := r.LeaderRounds.Join()
-	<-now.known // also closed when the node ends
-	return peer.Answer{OK: now.Err == nil, Term: now.Term, Index: now.Index}
+	round := r.confirmLeadership()
+	return peer.Answer{OK: round.Err == nil, Term: round.Term, Index: round.Index}
 }

@@ -6,28 +6,24 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// Leases require a clock that continues while the process or its machine is paused. Linearizable reads require no clock. A
-// lease ends before a transfer of leadership begins (transport.Contact.EndLeases).
+// Leases require a clock that continues while the process or its machine is paused. Linearizable
+// reads require no clock. A lease ends before a transfer of leadership begins
+// (transport.Contact.EndLeases).
 
-// AwaitLeased waits until this node's state has all writes that were acknowledged before the call, if this node has a lease.
-// It returns false if the node has none.
+// AwaitLeased waits until this node's state has all writes that were acknowledged before the call,
+// if this node has a lease. It returns false if the node has none.
 //
-// The lease may end before the caller reads the state. All writes that another leader acknowledges then are concurrent with
-// the read, so the read need not see them.
+// The lease may end before the caller reads the state. All writes that another leader acknowledges
+// then are concurrent with the read, so the read need not see them.
 func (r *Reader) AwaitLeased(ctx context.Context) bool {
-	if !r.leaseHolds() {
+	term, isLeading := r.Replica.Leading()
+	if !isLeading || !clock.Now().Before(r.Contact.LeaseUntil(r.Replica.Voters(), r.Replica.Self, term)) {
 		return false
 	}
 	// Another node may already have applied a committed entry, and served reads with it.
-	if index := r.Raft.CommitIndex(); r.FSM.Index.Load() < index && r.AwaitIndex(ctx, index) != nil {
+	if err := r.AwaitIndex(ctx, r.Replica.Raft.CommitIndex()); err != nil {
 		return false
 	}
 	r.Leased.Add(1)
 	return true
-}
-
-// leaseHolds reports whether this node has a lease. If so, no other node led at the time of the call.
-func (r *Reader) leaseHolds() bool {
-	term, ok := r.Leading()
-	return ok && clock.Now().Before(r.Contact.LeaseUntil(r.Voters(), r.Self, term))
 }

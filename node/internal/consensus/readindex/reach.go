@@ -10,32 +10,31 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// reachChecks is how many checks in a row the leader must leave unanswered before it counts as unreachable. They take
-// as long as Config.ProbeTimeout. Each costs an idle leader more than its few bytes suggest, since it wakes the process.
+// reachChecks is how many checks in a row the leader must leave unanswered before it counts as
+// unreachable. They take as long as Config.ProbeTimeout. Each costs an idle leader more than its
+// few bytes suggest, since it wakes the process.
 const reachChecks = 3
 
-// reach checks whether this node can connect to its leader, without which it serves no linearizable reads. Appends do
-// not show that: they come over connections that the leader opens.
+// reach checks whether this node can connect to its leader, without which it serves no linearizable
+// reads. Appends do not show that: they come over connections that the leader opens.
 type reach struct {
-	reader   *Reader
-	probes   *peer.Probes
-	answered atomic.Bool                   // the leader has answered since the last check
-	failed   atomic.Pointer[raft.ServerID] // the leader that cannot be reached, or nil
+	reader       *Reader
+	probes       *peer.Probes
+	hasResponded atomic.Bool                   // since the last check
+	failed       atomic.Pointer[raft.ServerID] // the leader that cannot be reached, or nil
 }
 
-func newReach(r *Reader) *reach {
-	c := &reach{reader: r}
-	c.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, func(string, peer.Answer) { c.answered.Store(true) })
-	return c
-}
+func (c *reach) handleResponse(string, peer.Answer) { c.hasResponded.Store(true) }
 
-// run checks the leader until the node ends. An unanswered check counts only if an append has arrived since the previous check. So a leader that hangs, or that a busy machine does not schedule, is left to the elections.
+// run checks the leader until the node ends. An unanswered check counts only if an append has
+// arrived since the previous check. So a leader that hangs, or that a busy machine does not
+// schedule, is left to the elections.
 func (c *reach) run() {
 	r := c.reader
 	tick := time.NewTicker(r.ProbeTimeout / reachChecks)
 	defer tick.Stop()
 	var leader raft.ServerID
-	var heard time.Time // of the last append
+	var previousAppend time.Time
 	unanswered := 0
 	for number := uint64(1); ; number++ {
 		select {
@@ -43,21 +42,21 @@ func (c *reach) run() {
 		case <-r.Ctx.Done():
 			return
 		}
-		now, other := r.OtherLeader()
-		last := r.Contact.LastAppend().At
-		switch answered := c.answered.Swap(false); {
-		case answered || !other || now != leader:
-			leader, unanswered = now, 0
+		current, isFollowing := r.Replica.OtherLeader()
+		lastAppend := r.Contact.LastAppend().At
+		hasResponded := c.hasResponded.Swap(false)
+		if hasResponded || !isFollowing || current != leader {
+			leader = current
+			unanswered = 0
 			c.failed.Store(nil)
-		case last.After(heard):
+		} else if lastAppend.After(previousAppend) {
 			unanswered++
 		}
-		heard = last
+		previousAppend = lastAppend
 		if unanswered >= reachChecks {
-			failed := leader
-			c.failed.Store(&failed)
+			c.failed.Store(new(leader))
 		}
-		if other {
+		if isFollowing {
 			c.probes.Keep(string(leader))
 			c.probes.Ask(string(leader), number)
 		}
@@ -70,8 +69,8 @@ type unreachable string
 func (u unreachable) Error() string { return string(u) }
 func (unreachable) Unwrap() error   { return replica.ErrLeaderUnreachable }
 
-// LeaderUnreachable returns an error that wraps ErrLeaderUnreachable while this node cannot connect to its leader,
-// although the leader's appends reach this node. Otherwise it returns nil.
+// LeaderUnreachable returns an error that wraps ErrLeaderUnreachable while this node cannot connect
+// to its leader, although the leader's appends reach this node. Otherwise it returns nil.
 func (r *Reader) LeaderUnreachable() error {
 	leader := r.Replica.Leader()
 	if failed := r.reach.failed.Load(); failed == nil || *failed != leader {
@@ -81,6 +80,7 @@ func (r *Reader) LeaderUnreachable() error {
 	if cause == nil {
 		cause = fmt.Errorf("no answer for %v", r.ProbeTimeout)
 	}
+	failure := peer.DescribeFailure(r.Port.Node.AddressesOf(string(leader)), cause)
 	return unreachable(fmt.Sprintf("node %s cannot connect to leader %s at %s",
-		r.NameOf(r.Self), r.NameOf(leader), peer.DescribeFailure(r.Port.Node.AddressesOf(string(leader)), cause)))
+		r.Replica.NameOf(r.Replica.Self), r.Replica.NameOf(leader), failure))
 }

@@ -1,9 +1,10 @@
-// Package readindex ensures that a read on any node sees all writes that its consistency level promises. For a linearizable
-// read, the leader confirms with a majority that it still leads, and names a log index. The read waits until this node has
-// applied that index (ReadIndex in Ongaro's thesis, 6.4). Package node then reads the state.
+// Package readindex ensures that a read on any node sees all writes that its consistency level
+// promises. For a linearizable read, the leader confirms with a majority that it still leads, and
+// names a log index. The read waits until this node has applied that index (ReadIndex in Ongaro's
+// thesis, 6.4). Package engine then reads the state.
 //
-// To add a consistency level, add a method to Reader, next to AwaitReadIndex and AwaitLeased, and the name of the level
-// to node/level.go.
+// To add a consistency level, add a method to Reader, next to AwaitReadIndex and AwaitLeased, and
+// the name of the level to level.go in package engine.
 package readindex
 
 import (
@@ -22,15 +23,15 @@ import (
 
 // Reader waits until this node's state is new enough for a read.
 //
-// Its goroutines are catchUp, learnCommits and reach.run. While there are reads, there is also one for each of the two
-// rounds, and one for each connection to a peer.
+// Its goroutines are catchUp, learnCommits and reach.run. While there are reads, there is also one
+// for each of the two rounds, and one for each connection to a peer.
 type Reader struct {
 	Config
 	LeaderRounds *rounds // rounds in which this node, as the leader, asks the voters
 	LocalRounds  *rounds // rounds in which this node asks the leader, which may be this node
-	Leader       *leader
-	follower     *follower
-	reach        *reach
+	Leader       leader
+	follower     follower
+	reach        reach
 	Fresh        freshness
 
 	Rounds, Leased atomic.Uint64 // for metrics: rounds that asked the voters, and reads under a lease
@@ -38,25 +39,29 @@ type Reader struct {
 
 // Config has the dependencies and settings of a Reader.
 type Config struct {
-	*replica.Replica
+	Replica       *replica.Replica
 	Transport     *transport.Transport
 	Contact       *transport.Contact
 	Port          *peer.Port
 	Tasks         *replica.Tasks
 	Ctx           context.Context // ends with the node
 	Timeout       time.Duration   // how long a read may wait for a state that is new enough
-	ProbeTimeout  time.Duration   // how long a peer may take to answer, before this node opens another connection
-	CommitTimeout time.Duration   // how long a follower waits for the leader to commit new entries, before it asks
-	CaughtUp      func()          // called when this node has caught up for the first time since it started
+	ProbeTimeout  time.Duration   // after this time without a response, a probe gets a new connection
+	CommitTimeout time.Duration   // see learnCommits
+	CaughtUp      func()          // called when this node has first caught up
 }
 
 // New returns a Reader; Run starts its goroutines.
 func New(cfg Config) *Reader {
 	r := &Reader{Config: cfg}
-	r.Leader, r.follower, r.reach = newLeader(r), newFollower(r), newReach(r)
-	r.LeaderRounds, r.LocalRounds = &rounds{reader: r}, &rounds{reader: r}
-	r.LeaderRounds.Use(r.Leader.Run)
-	r.LocalRounds.Use(r.follower.run)
+	r.Leader.reader = r
+	r.Leader.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, r.Leader.handleResponse)
+	r.follower.reader = r
+	r.follower.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamIndex, r.follower.handleResponse)
+	r.reach.reader = r
+	r.reach.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, r.reach.handleResponse)
+	r.LeaderRounds = &rounds{reader: r, run: r.Leader.Run}
+	r.LocalRounds = &rounds{reader: r, run: r.follower.run}
 	return r
 }
 
@@ -76,31 +81,32 @@ func (r *Reader) Close() {
 
 // AwaitIndex waits until this node has applied an index. It returns ErrBehind after Config.Timeout.
 func (r *Reader) AwaitIndex(ctx context.Context, index uint64) error {
-	if r.FSM.Index.Load() >= index {
+	if r.Replica.FSM.Index.Load() >= index {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
-	defer context.AfterFunc(r.Ctx, cancel)() // Close waits for this goroutine
-	if err := r.FSM.Await(ctx, index); err != nil {
+	stop := context.AfterFunc(r.Ctx, cancel) // the node waits for its reads when it closes
+	defer stop()
+	if err := r.Replica.FSM.Await(ctx, index); err != nil {
 		if r.Ctx.Err() != nil {
 			return replica.ErrClosed
 		}
-		return fmt.Errorf("%w: index %d, applied %d: %w", replica.ErrBehind, index, r.FSM.Index.Load(), err)
+		return fmt.Errorf("%w: index %d, applied %d: %w", replica.ErrBehind, index, r.Replica.FSM.Index.Load(), err)
 	}
 	return nil
 }
 
-// AwaitReadIndex waits until this node has applied all writes that were acknowledged before the call. It returns ErrNoLeader,
-// ErrLeaderUnreachable, ErrBehind, ErrClosed or the cause of ctx.
+// AwaitReadIndex waits until this node has applied all writes that were acknowledged before the
+// call. It returns ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrClosed or the cause of ctx.
 func (r *Reader) AwaitReadIndex(ctx context.Context) error {
 	return r.LocalRounds.Join().await(ctx)
 }
 
-// catchUp runs rounds until one succeeds. A node that has just started may have an old state, and the leader's appends do
-// not show that.
+// catchUp runs rounds until one succeeds. A node that has just started may have an old state, and
+// the leader's appends do not show that.
 func (r *Reader) catchUp() {
-	for r.LocalRounds.Join().await(r.Ctx) != nil { // reads and the health port report the error
+	for r.AwaitReadIndex(r.Ctx) != nil { // reads and the health port report the error
 		if !clock.Sleep(r.Ctx, maxAskPause) {
 			return
 		}
@@ -109,14 +115,16 @@ func (r *Reader) catchUp() {
 
 // NoteFresh records that this node's state has all writes that were acknowledged before a moment.
 func (r *Reader) NoteFresh(since time.Time) {
-	if first := !r.Fresh.Known(); r.Fresh.note(since) && first {
+	isFirst := r.Fresh.advance(since)
+	if isFirst {
 		r.CaughtUp()
 	}
 }
 
-// learnCommits asks the leader for its commit index if new entries are not committed within CommitTimeout. While there are
-// more writes, each append has the commit index of the writes before, so there is no need to ask. raft's own solution is to
-// send empty appends all the time, which were most of the work of an idle cluster.
+// learnCommits asks the leader for its commit index if new entries are not committed within
+// CommitTimeout. While there are more writes, each append has the commit index of the writes
+// before, so there is no need to ask. raft's own solution is to send empty appends all the time,
+// which were most of the work of an idle cluster.
 //
 // If reads wait for a change, the first entry after a pause is not worth that delay: the follower
 // asks at once, and again until CommitTimeout has passed.
@@ -130,31 +138,33 @@ func (r *Reader) learnCommits() {
 			return
 		}
 		var eagerUntil time.Time
-		if r.FSM.HasWaiters() && time.Since(previous) > r.CommitTimeout {
+		if r.Replica.FSM.HasWaiters() && time.Since(previous) > r.CommitTimeout {
 			eagerUntil = time.Now().Add(r.CommitTimeout)
 		}
 		for time.Now().Before(eagerUntil) || clock.Sleep(r.Ctx, r.CommitTimeout) {
-			if r.Raft.CommitIndex() >= last || r.Raft.State() != raft.Follower {
+			if r.Replica.Raft.CommitIndex() >= last || r.Replica.Raft.State() != raft.Follower {
 				break
 			}
-			_ = r.LocalRounds.Join().await(r.Ctx) // follower.ask passes the answer to raft
+			_ = r.AwaitReadIndex(r.Ctx) // follower.attempt passes the index to raft
 		}
 		previous = time.Now()
 	}
 }
 
-// freshness has the latest moment for which this node's state certainly has all writes that were acknowledged before.
-// Appends do not prove that, because they may have waited in a socket, and their sender may no longer lead.
+// freshness has the latest moment for which this node's state certainly has all writes that were
+// acknowledged before. Appends do not prove that, because they may have waited in a socket, and
+// their sender may no longer lead.
 type freshness struct{ since atomic.Pointer[time.Time] } // nil if there is no such moment yet
 
-func (f *freshness) note(at time.Time) (newer bool) {
+// advance moves the moment forward, and reports whether there was none before.
+func (f *freshness) advance(to time.Time) (isFirst bool) {
 	for {
 		old := f.since.Load()
-		if old != nil && !at.After(*old) {
+		if old != nil && !to.After(*old) {
 			return false
 		}
-		if f.since.CompareAndSwap(old, &at) {
-			return true
+		if f.since.CompareAndSwap(old, &to) {
+			return old == nil
 		}
 	}
 }
@@ -168,6 +178,6 @@ func (f *freshness) Covers(t time.Time) bool {
 	return since != nil && !since.Before(t)
 }
 
-// errNotConfirmed means that no leader has confirmed that it leads: no leader is known, the leader has not applied an entry of its
-// own term yet, or too few voters responded in time.
+// errNotConfirmed means that no leader has confirmed that it leads: no leader is known, the leader
+// has not applied an entry of its own term yet, or too few voters responded in time.
 var errNotConfirmed = replica.NoLeader(errors.New("no leader has confirmed its leadership in time"))

@@ -5,13 +5,13 @@ import (
 	"fmt"
 )
 
-// What became of a write that failed: every error of one is exactly one of the two.
+// The error of a failed write wraps exactly one of these two.
 var (
 	ErrNotApplied = errors.New("the write was not applied")
 	ErrUnknown    = errors.New("the outcome of the write is unknown")
 )
 
-// Why a request was refused.
+// These errors say why a request was refused.
 var (
 	ErrNotLeader  = errors.New("this node is not the leader")
 	ErrNoLeader   = errors.New("no leader is known")
@@ -20,9 +20,10 @@ var (
 	ErrClosed     = errors.New("the node is shutting down")
 	ErrStarting   = errors.New("the node is starting")
 	ErrBehind     = errors.New("the node has not applied the wanted index in time")
-	// ErrLeaderUnreachable: the leader's appends reach the node, but the node cannot connect to the leader.
+	// ErrLeaderUnreachable means that the leader's appends reach the node, but the node cannot
+	// connect to the leader.
 	ErrLeaderUnreachable = errors.New("the node cannot connect to the leader")
-	// ErrOutOfService: the node must not serve, see role.Reporter.SetOutOfService.
+	// ErrOutOfService means that the node must not serve: see role.Reporter.SetOutOfService.
 	ErrOutOfService = errors.New("the node is out of service")
 )
 
@@ -32,6 +33,6 @@ func NotApplied(why error) error { return fmt.Errorf("%w: %w", ErrNotApplied, wh
 // Unknown wraps ErrUnknown and why.
 func Unknown(why error) error { return fmt.Errorf("%w: %w", ErrUnknown, why) }
 
-// NoLeader wraps ErrNoLeader and why. The node that says so may still believe that it leads: it cannot write, or
-// reach no majority.
+// NoLeader wraps ErrNoLeader and why. A node also returns it while its raft still leads, but
+// cannot write or reaches no majority.
 func NoLeader(why error) error { return fmt.Errorf("%w: %w", ErrNoLeader, why) }

@@ -20,8 +20,9 @@ func OpenStopped(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.
 	})
 }
 
-// WriteFirstState turns m, the state of another cluster, into the first state of a new one, and writes
-// it into a directory without data. That directory is the only member, with the given attributes.
+// WriteFirstState turns m, the state of another cluster, into the first state of a new one, and
+// writes it into a directory without data. That directory is the only member, with the given
+// attributes.
 func WriteFirstState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, log *zap.Logger) (err error) {
 	m.BeginNewCluster(uint64(time.Now().UnixMicro()))
 	s, err := OpenStopped(d, log, func(error) {})

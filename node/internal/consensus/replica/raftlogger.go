@@ -22,7 +22,8 @@ type sink struct {
 // failed, one a minute is logged, because the node itself summarises an outage.
 func NewRaftLogger(log *zap.Logger) hclog.Logger {
 	log = log.Named("raft")
-	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off}) // the level does not apply to sinks
+	// The level does not apply to sinks.
+	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
 	failures := log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 		return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0)
 	}))
@@ -30,8 +31,9 @@ func NewRaftLogger(log *zap.Logger) hclog.Logger {
 	return l
 }
 
-// Accept writes a message of raft. Messages that raft repeats while members cannot be reached get level debug, because the node
-// itself logs that state. Failed requests share one text, so that they are sampled together.
+// Accept writes a message of raft. Messages that raft repeats while members cannot be reached get
+// level debug, because the node itself logs that state. Failed requests share one text, so that
+// they are sampled together.
 func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 	zapLevel := max(zapcore.Level(level-hclog.Info), zap.DebugLevel) // zap has no level trace
 	switch msg {
@@ -43,7 +45,8 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 		if strings.Contains(fmt.Sprint(args...), raft.ErrTransportShutdown.Error()) { // this node is stopping
 			zapLevel = zap.DebugLevel
 		}
-	case "failed to make requestVote RPC", "failed to appendEntries to", "failed to pipeline appendEntries", "failed to start pipeline replication to":
+	case "failed to make requestVote RPC", "failed to appendEntries to",
+		"failed to pipeline appendEntries", "failed to start pipeline replication to":
 		s.failures.Warn("a request to another member failed", append(fields(args), zap.String("request", msg))...)
 		return
 	}
@@ -54,7 +57,8 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 func fields(args []any) []zap.Field {
 	out := make([]zap.Field, 0, len(args)/2)
 	for i := 0; i+1 < len(args); i += 2 {
-		key, value := fmt.Sprint(args[i]), args[i+1]
+		key := fmt.Sprint(args[i])
+		value := args[i+1]
 		if key == "node" { // dengine uses this key for the node that writes the message
 			key = "raft_node"
 		}

@@ -12,45 +12,48 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Replica is this node's raft and its state machine. raft answers all that is asked here from memory.
+// Replica is this node's raft and its state machine. Its methods read only from memory.
 type Replica struct {
 	Raft *raft.Raft
 	FSM  *fsm.FSM
 	Self raft.ServerID // this node's member id
 }
 
-// Leading returns the term that this node leads, once it has applied a command of it: only then does its commit index
-// cover every write that anybody acknowledged before, under whichever leader (Ongaro's thesis, 6.4).
+// Leading returns the term that this node leads, once it has applied a command of it: only then
+// does its commit index cover every write that an earlier leader has acknowledged (Ongaro's thesis,
+// 6.4).
 func (r *Replica) Leading() (term uint64, ok bool) {
-	// raft leaves the state Leader before it takes a later term: with the same term
-	// on both sides of the look, it is the term that is led.
+	// raft leaves the state Leader before it takes a later term. So if the term is the same before
+	// and after the state is read, this node leads in that term.
 	term = r.Raft.CurrentTerm()
 	ok = r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term
 	return term, ok && r.FSM.Term.Load() == term
 }
 
-// Leader is the leader that this node knows, "" for none.
+// Leader returns the leader that this node knows, or "".
 func (r *Replica) Leader() raft.ServerID {
 	_, id := r.Raft.LeaderWithID()
 	return id
 }
 
-// OtherLeader is the leader, if that is another node.
+// OtherLeader returns the leader, and whether there is one that is not this node.
 func (r *Replica) OtherLeader() (id raft.ServerID, ok bool) {
 	id = r.Leader()
 	return id, id != "" && id != r.Self
 }
 
-// FollowedLeader returns the leader that this node follows, or "" if it knows none, as a candidate does. ok is false if the node
-// leads itself or has no vote, and so does not decide about elections.
+// FollowedLeader returns the leader that this node follows, or "" if it knows none, as a candidate
+// does. ok is false if the node leads itself or has no vote, and so does not decide about
+// elections.
 func (r *Replica) FollowedLeader() (leader raft.ServerID, ok bool) {
-	if s := r.Raft.State(); s != raft.Follower && s != raft.Candidate || !slices.Contains(r.Voters(), r.Self) {
+	state := r.Raft.State()
+	if state == raft.Leader || state == raft.Shutdown || !slices.Contains(r.Voters(), r.Self) {
 		return "", false
 	}
 	return r.Leader(), true
 }
 
-// Members are the members as this node's log has them, committed or not.
+// Members returns the members as this node's log has them, committed or not.
 func (r *Replica) Members() membership.Configuration {
 	return ServersOf(r.Raft.GetConfiguration().Configuration())
 }
@@ -60,7 +63,7 @@ func (r *Replica) Lists(id raft.ServerID) bool {
 	return slices.ContainsFunc(r.Raft.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
 }
 
-// Voters lists the voters alone: it is asked for with each read under a lease.
+// Voters returns the ids of the voters. It avoids Members, because each read under a lease calls it.
 func (r *Replica) Voters() []raft.ServerID {
 	voters := make([]raft.ServerID, 0, membership.MaxMembers)
 	for _, s := range r.Raft.GetConfiguration().Configuration().Servers {
@@ -71,21 +74,22 @@ func (r *Replica) Voters() []raft.ServerID {
 	return voters
 }
 
-// OtherVoters returns the ids of the voters without this node, and how many of them form a majority together with this node.
-func (r *Replica) OtherVoters() (ids []string, majority int) {
+// OtherVoters returns the ids of the voters without this node, and how many of them form a majority
+// together with this node.
+func (r *Replica) OtherVoters() (ids []string, needed int) {
 	voters := r.Voters()
-	majority = membership.Majority(len(voters))
+	needed = membership.Majority(len(voters))
 	for _, v := range voters {
 		if v == r.Self {
-			majority--
+			needed--
 		} else {
 			ids = append(ids, string(v))
 		}
 	}
-	return ids, majority
+	return ids, needed
 }
 
-// Others are the ids of the other members.
+// Others returns the ids of the other members.
 func (r *Replica) Others() (out []string) {
 	for _, m := range r.Members() {
 		if m.ID != string(r.Self) {
@@ -95,13 +99,13 @@ func (r *Replica) Others() (out []string) {
 	return out
 }
 
-// NameOf is the name of a member, or its id where this node's log does not have it.
+// NameOf returns the name of a member, or its id if this node's log does not have it.
 func (r *Replica) NameOf(id raft.ServerID) string {
 	m, _ := r.Members().Find(string(id))
 	return cmp.Or(m.Name, string(id))
 }
 
-// ServersOf are the members as raft has them.
+// ServersOf converts raft's list of members.
 func ServersOf(members raft.Configuration) membership.Configuration {
 	out := make(membership.Configuration, 0, len(members.Servers))
 	for _, s := range members.Servers {

@@ -3,7 +3,8 @@ package replica
 import "sync"
 
 // Tasks is a sync.WaitGroup that starts no more goroutines once Wait has been called. Without that
-// rule, a read or a connection that arrives during Close could start a goroutine after Close returned.
+// rule, a read or a connection that arrives during Close could start a goroutine after Close
+// returned.
 type Tasks struct {
 	mu     sync.Mutex
 	closed bool

@@ -1,5 +1,5 @@
-// Package role determines the role that a node reports to health checks and balancers (healthcheck.Report), and notices its
-// changes. Package healthcheck serves the reports.
+// Package role determines the role that a node reports to health checks and balancers
+// (healthcheck.Report), and notices its changes. Package healthcheck serves the reports.
 package role
 
 import (
@@ -25,9 +25,10 @@ import (
 type Reporter struct {
 	HasRoutes atomic.Bool // for healthcheck.Report.Routes
 	Config
-	parts        atomic.Pointer[Parts]                 // nil until raft runs
-	phase        atomic.Pointer[string]                // see SetPhase
-	outOfService [len(refusals)]atomic.Pointer[string] // the reason for operators, by cause; nil if the cause does not apply
+	parts atomic.Pointer[Parts]  // nil until raft runs
+	phase atomic.Pointer[string] // see SetPhase
+	// outOfService has the reason for operators by Cause, or nil if the cause does not apply.
+	outOfService [len(refusals)]atomic.Pointer[string]
 
 	mu       sync.Mutex // held by Report, so that reports have the order in which they are made
 	observed time.Time  // when the last report was made
@@ -55,13 +56,19 @@ type Config struct {
 
 // Parts has what a Reporter needs once raft runs.
 type Parts struct {
-	*replica.Replica
-	CaughtUp          func() bool                        // reports whether the node has caught up with the leader since it started
-	LeaderUnreachable func() error                       // see readindex.Reader.LeaderUnreachable
-	Disk              func() error                       // returns an error while the disk hangs or has failed
-	SlowestWrite      func() time.Duration               // longest write of the log, the term or the vote in the current term
-	Incoming          func() *transport.IncomingSnapshot // the snapshot that the leader is sending, or nil
-	Changed           func()                             // called after a change of the role, the term or the leader
+	Replica *replica.Replica
+	// CaughtUp reports whether the node has caught up with the leader since it started.
+	CaughtUp func() bool
+	// LeaderUnreachable is readindex.Reader.LeaderUnreachable.
+	LeaderUnreachable func() error
+	// Disk returns an error while the disk hangs or has failed.
+	Disk func() error
+	// SlowestWrite returns the longest write of the log, the term or the vote in the current term.
+	SlowestWrite func() time.Duration
+	// Incoming returns the snapshot that the leader is sending, or nil.
+	Incoming func() *transport.IncomingSnapshot
+	// Changed is called after a change of the role, the term or the leader.
+	Changed func()
 }
 
 // New returns a Reporter for a node that is starting.
@@ -92,107 +99,136 @@ func (f *Reporter) Changed(epoch string) <-chan struct{} {
 	return f.changed
 }
 
-// Report implements healthcheck.Source. A new epoch begins when more than the log indexes has changed.
+// Report implements healthcheck.Source. A new epoch begins when more than the log indexes has
+// changed.
 func (f *Reporter) Report() healthcheck.Report {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	r, before := f.observe(clock.Now()), f.report
-	if f.count == 0 || !sameEpoch(before, r) {
+	r := f.observe(clock.Now())
+	if !sameEpoch(f.report, r) {
 		f.count++
 		close(f.changed)
 		f.changed = make(chan struct{})
-		f.logChange(before, r)
+		if !sameRole(f.report, r) {
+			f.noteRoleChange(r)
+		}
 	}
 	r.Epoch = f.Run + "-" + strconv.FormatUint(f.count, 10)
 	f.report = r
 	return r
 }
 
-func (f *Reporter) logChange(before, r healthcheck.Report) {
-	if before.Role == r.Role && before.Term == r.Term && before.Leader == r.Leader && before.Primary == r.Primary {
-		return
-	}
+func (f *Reporter) noteRoleChange(r healthcheck.Report) {
 	log := f.Log
 	if p := f.parts.Load(); p != nil {
 		p.Changed()
 		log = log.With(zap.Duration("slowest_write", p.SlowestWrite()))
 	}
 	log.Info("role changed",
-		zap.String("role", string(r.Role)), zap.Uint64("term", r.Term), zap.String("leader", r.Leader.ID), zap.Bool("primary", r.Primary))
+		zap.String("role", string(r.Role)), zap.Uint64("term", r.Term),
+		zap.String("leader", r.Leader.ID), zap.Bool("primary", r.Primary))
+}
+
+func sameRole(a, b healthcheck.Report) bool {
+	return a.Role == b.Role && a.Term == b.Term && a.Leader == b.Leader && a.Primary == b.Primary
 }
 
 func sameEpoch(a, b healthcheck.Report) bool {
-	return a.Cluster == b.Cluster && a.SucceededBy == b.SucceededBy && a.Role == b.Role && a.Term == b.Term && a.Leader == b.Leader && a.Primary == b.Primary &&
-		a.Replica == b.Replica && a.Ready == b.Ready && slices.Equal(a.Members, b.Members)
+	return sameRole(a, b) && a.Replica == b.Replica && a.Ready == b.Ready &&
+		a.Cluster == b.Cluster && a.SucceededBy == b.SucceededBy && slices.Equal(a.Members, b.Members)
 }
 
 // observe makes a report of the present state.
 func (f *Reporter) observe(now time.Time) healthcheck.Report {
-	// After a long time without a report, this process was probably paused. The appends in its sockets may then be old.
+	// After a long time without a report, this process was probably paused. The appends in its
+	// sockets may then be old.
 	if !f.observed.IsZero() && now.Sub(f.observed) >= f.Heartbeat {
 		f.resumed = now
 	}
 	f.observed = now
 	own := f.Dir.Identity()
-	out := healthcheck.Report{ID: f.Name, Member: own.Member, Cluster: own.Cluster, After: own.After(), SucceededBy: f.SucceededBy(), TLS: f.TLS, Role: healthcheck.RoleStarting}
-	out.Tokens = f.NeedsToken()
-	out.Routes = f.HasRoutes.Load()
-	p := f.parts.Load()
-	outOfService, _ := f.outOfServiceNow()
-	if p == nil {
-		if out.Reason = *f.phase.Load(); outOfService != "" {
-			out.Role, out.Reason = healthcheck.RoleStopped, outOfService
-		}
-		out.Members = f.InitialCluster()
-		return out
+	out := healthcheck.Report{
+		ID:          f.Name,
+		Member:      own.Member,
+		Cluster:     own.Cluster,
+		After:       own.After(),
+		SucceededBy: f.SucceededBy(),
+		TLS:         f.TLS,
+		Tokens:      f.NeedsToken(),
+		Routes:      f.HasRoutes.Load(),
 	}
+	stopReason, _ := f.outOfServiceNow()
+	if p := f.parts.Load(); p != nil {
+		if f.Closing() {
+			stopReason = "it is shutting down"
+		}
+		f.describeRaft(p, &out, stopReason != "", now)
+	} else {
+		out.Role = healthcheck.RoleStarting
+		out.Reason = *f.phase.Load()
+		out.Members = f.InitialCluster()
+	}
+	if stopReason != "" {
+		out.Role = healthcheck.RoleStopped
+		out.Reason = stopReason
+	}
+	return out
+}
+
+// describeRaft adds the state of a running raft to a report. It leaves out the role of a node that
+// has stopped serving.
+func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped bool, now time.Time) {
+	r := p.Replica
 	out.Identities = true
-	// The state must be read before the term. If the leader steps down in between, the report then has the new term, in
-	// which this node has applied nothing, so it is not primary.
-	state := p.Raft.State()
-	out.Term = p.Raft.CurrentTerm()
-	members, voters := p.Members(), p.Voters()
+	// The state must be read before the term. If the leader steps down in between, the report then
+	// has the new term, in which this node has applied nothing, so it is not primary.
+	state := r.Raft.State()
+	out.Term = r.Raft.CurrentTerm()
+	members := r.Members()
+	voters := r.Voters()
 	out.Members = visibleMembers(members)
-	out.Applied = p.FSM.Index.Load()
-	seen := f.Contact.LastAppend()
-	out.Commit = max(p.Raft.CommitIndex(), seen.Commit)
-	if id := p.Leader(); id != "" {
+	out.Applied = r.FSM.Index.Load()
+	lastAppend := f.Contact.LastAppend()
+	out.Commit = max(r.Raft.CommitIndex(), lastAppend.Commit)
+	if id := r.Leader(); id != "" {
 		leader, _ := members.Find(string(id))
 		out.Leader = healthcheck.Leader{ID: leader.Name, HTTP: leader.HTTP}
 	}
-	stuck := p.Disk()
-	switch {
-	case f.Closing():
-		out.Role, out.Reason = healthcheck.RoleStopped, "it is shutting down"
-	case outOfService != "":
-		out.Role, out.Reason = healthcheck.RoleStopped, outOfService
-	case state == raft.Leader:
+	if len(f.Settings) == 1 && len(members) > 1 {
+		out.Notice = "its settings name only itself: add the other members to initial-cluster. " +
+			"Otherwise this node founds a new cluster if its data directory is lost"
+	}
+	if isStopped {
+		return
+	}
+	switch state {
+	case raft.Leader:
 		out.Role = healthcheck.RoleLeader
-		if stuck == nil {
-			out.Primary, out.Reason = f.isPrimary(p, voters, out.Term, now)
-			out.Ready = out.Primary
-		}
-	case state == raft.Candidate:
-		out.Role, out.Reason = healthcheck.RoleCandidate, "it asks for votes"
-	case state == raft.Follower:
+	case raft.Candidate:
+		out.Role = healthcheck.RoleCandidate
+	case raft.Follower:
 		out.Role = healthcheck.RoleFollower
-		if !slices.Contains(voters, p.Self) {
+		if !slices.Contains(voters, r.Self) {
 			out.Role = healthcheck.RoleLearner
 		}
-		if stuck == nil {
-			f.describeFollower(p, &out, seen, now)
-			f.describeFilling(p, &out, seen, now)
-		}
 	default:
-		out.Role, out.Reason = healthcheck.RoleStopped, "raft has stopped"
+		out.Role = healthcheck.RoleStopped
+		out.Reason = "raft has stopped"
+		return
 	}
-	if len(f.Settings) == 1 && len(members) > 1 {
-		out.Notice = "its settings name only itself: add the other members to initial-cluster. Otherwise this node founds a new cluster if its data directory is lost"
+	switch err := p.Disk(); {
+	case err != nil:
+		out.Reason = err.Error()
+	case state == raft.Leader:
+		out.Reason = f.whyNotPrimary(p, voters, out.Term, now)
+		out.Primary = out.Reason == ""
+		out.Ready = out.Primary
+	case state == raft.Candidate:
+		out.Reason = "it asks for votes"
+	default:
+		f.describeFollower(p, out, lastAppend, now)
+		f.describeFilling(p, out, lastAppend, now)
 	}
-	if stuck != nil && out.Role != healthcheck.RoleStopped {
-		out.Reason = stuck.Error()
-	}
-	return out
 }
 
 // InitialCluster returns the nodes that the settings name.
@@ -203,87 +239,88 @@ func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 	return out
 }
 
-// isPrimary reports whether a leader is primary, or the reason if it is not. A primary has applied an entry of its own term,
-// and so all entries before it (Raft, section 8). And a majority has acknowledged a message that it sent within the
-// heartbeat timeout. These voters elect no other leader in that time. The time of sending counts: after a pause of the
-// process, old answers may still be in its sockets.
-func (f *Reporter) isPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) (ok bool, reason string) {
-	if p.FSM.Term.Load() != term {
-		return false, "it has not applied the entries from before its term yet"
+// whyNotPrimary returns why a leader is not primary, or "" if it is. A primary has applied an entry
+// of its own term, and so all entries before it (Raft, section 8). And a majority has acknowledged
+// a message that it sent within the heartbeat timeout. These voters elect no other leader in that
+// time. The time of sending counts: after a pause of the process, old answers may still be in its
+// sockets.
+func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) string {
+	if p.Replica.FSM.Term.Load() != term {
+		return "it has not applied the entries from before its term yet"
 	}
 	if !p.CaughtUp() { // lasts only a moment after the first entry of the term was applied
-		return false, "it has not caught up since it started"
+		return "it has not caught up since it started"
 	}
-	if sent := f.Contact.QuorumSent(voters, p.Self, term, now); now.Sub(sent) >= f.Heartbeat {
-		return false, fmt.Sprintf("no majority has responded to it for %v", f.Heartbeat)
+	if sent := f.Contact.QuorumSent(voters, p.Replica.Self, term, now); now.Sub(sent) >= f.Heartbeat {
+		return fmt.Sprintf("no majority has responded to it for %v", f.Heartbeat)
 	}
-	return true, ""
+	return ""
 }
 
 // describeFollower sets whether a follower can serve, and the reason if it cannot.
-func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, seen transport.LastAppend, now time.Time) {
+func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
 	unreachable := p.LeaderUnreachable()
 	switch {
 	case out.Leader.ID == "":
 		out.Reason = "it knows no leader"
-		return
-	case seen.Unreadable != nil:
-		out.Reason = fmt.Sprintf("it cannot read what leader %s sends: %v", out.Leader.ID, seen.Unreadable)
-		return
-	case seen.Term != out.Term || now.Sub(seen.At) >= f.Heartbeat:
+	case lastAppend.Unreadable != nil:
+		out.Reason = fmt.Sprintf("it cannot read what leader %s sends: %v", out.Leader.ID, lastAppend.Unreadable)
+	case lastAppend.Term != out.Term || now.Sub(lastAppend.At) >= f.Heartbeat:
 		out.Reason = fmt.Sprintf("no append from leader %s in term %d reaches it", out.Leader.ID, out.Term)
-		return
 	case unreachable != nil: // appends may still arrive, over connections that the leader has opened
 		out.Reason = unreachable.Error()
-		return
 	case !p.CaughtUp():
 		out.Reason = "it has not caught up with the leader since it started"
-		return
 	case now.Sub(f.resumed) < f.Heartbeat/3:
 		out.Reason = "it was paused, and has just resumed"
-		return
-	}
-	out.Following = true
-	out.Replica = out.ReplicaWithin(healthcheck.DefaultMaxLag)
-	if out.Ready = out.Replica; !out.Ready {
-		out.Reason = fmt.Sprintf("it is %d entries behind", out.Lag())
+	default:
+		out.Following = true
+		out.Replica = out.ReplicaWithin(healthcheck.DefaultMaxLag)
+		out.Ready = out.Replica
+		if !out.Ready {
+			out.Reason = fmt.Sprintf("it is %d entries behind", out.Lag())
+		}
 	}
 }
 
-// percentFilled returns the percentage of the committed entries that a node has in its state, including the received part of
-// an incoming snapshot. The maximum is 99, because a node with the whole state is not filling.
-func percentFilled(applied, commit uint64, a *transport.IncomingSnapshot) int {
-	have, all := float64(applied), float64(max(applied, commit, 1))
-	if a != nil && a.Index > applied && a.Size > 0 {
-		have = max(have, float64(a.Index)*min(1, float64(a.Got.Load())/float64(a.Size)))
-		all = max(all, float64(a.Index))
+// percentFilled returns the percentage of the committed entries that a node has in its state,
+// including the received part of an incoming snapshot. The maximum is 99, because a node with the
+// whole state is not filling.
+func percentFilled(applied, commit uint64, snapshot *transport.IncomingSnapshot) int {
+	have := float64(applied)
+	all := float64(max(applied, commit, 1))
+	if snapshot != nil && snapshot.Index > applied && snapshot.Size > 0 {
+		have = max(have, float64(snapshot.Index)*min(1, float64(snapshot.Received.Load())/float64(snapshot.Size)))
+		all = max(all, float64(snapshot.Index))
 	}
 	return min(99, int(100*have/all))
 }
 
 // describeFilling sets how much of the state a learner has, or a node that receives a snapshot.
-func (f *Reporter) describeFilling(p *Parts, out *healthcheck.Report, seen transport.LastAppend, now time.Time) {
-	a := p.Incoming()
-	learns := out.Role == healthcheck.RoleLearner && now.Sub(seen.At) < f.Heartbeat
-	if out.Ready || out.Leader.ID == "" || a == nil && !learns {
+func (f *Reporter) describeFilling(p *Parts, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
+	snapshot := p.Incoming()
+	isLearning := out.Role == healthcheck.RoleLearner && now.Sub(lastAppend.At) < f.Heartbeat
+	if out.Ready || out.Leader.ID == "" || (snapshot == nil && !isLearning) {
 		return
 	}
-	percent := percentFilled(out.Applied, out.Commit, a)
+	percent := percentFilled(out.Applied, out.Commit, snapshot)
 	out.Filled = &percent
 	if p.LeaderUnreachable() == nil {
 		out.Reason = fmt.Sprintf("filling, %d %%", percent)
 	}
 }
 
-// visibleMembers returns the members for reports. While a member is replaced, two members have the same name, and only the
-// new one is visible.
+// visibleMembers returns the members for reports. While a member is replaced, two members have the
+// same name, and only the new one is visible.
 func visibleMembers(members membership.Configuration) []healthcheck.Member {
 	var out []healthcheck.Member
-	for i, m := range members {
-		if named := members.Named(m.Name); named[len(named)-1].ID != members[i].ID {
+	for _, m := range members {
+		if named := members.Named(m.Name); named[len(named)-1].ID != m.ID {
 			continue
 		}
-		out = append(out, healthcheck.Member{ID: m.Name, Member: m.ID, HTTP: m.HTTP, Health: m.Health, Raft: m.Raft, Voter: m.Voter})
+		out = append(out, healthcheck.Member{
+			ID: m.Name, Member: m.ID, HTTP: m.HTTP, Health: m.Health, Raft: m.Raft, Voter: m.Voter,
+		})
 	}
 	slices.SortFunc(out, func(a, b healthcheck.Member) int { return cmp.Compare(a.ID, b.ID) })
 	return out

@@ -10,7 +10,7 @@ func TestPercentFilled(t *testing.T) {
 	t.Parallel()
 	snapshot := func(index uint64, got int64) *transport.IncomingSnapshot {
 		a := &transport.IncomingSnapshot{Index: index, Size: 1000}
-		a.Got.Store(got)
+		a.Received.Store(got)
 		return a
 	}
 	for _, c := range []struct {

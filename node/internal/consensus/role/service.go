@@ -22,33 +22,33 @@ var refusals = [...]error{
 	Succeeded: fmt.Errorf("%w: another cluster has succeeded its own", replica.ErrOutOfService),
 }
 
-// SetOutOfService takes the node out of service: from now on every read and every write is refused, and the node
-// reports that it is stopped. reason tells operators what happened and what to do; an empty reason withdraws the cause.
+// SetOutOfService takes the node out of service: from now on every read and every write is refused,
+// and the node reports that it is stopped. reason tells operators what happened and what to do; an
+// empty reason withdraws the cause.
 func (f *Reporter) SetOutOfService(c Cause, reason string) {
-	now := &reason
 	if reason == "" {
-		now = nil
-	}
-	if old := f.outOfService[c].Swap(now); (old == nil) == (now == nil) {
-		return
-	}
-	if now != nil {
-		f.Log.Error("this node is out of service", zap.String("reason", reason))
-	} else {
+		if old := f.outOfService[c].Swap(nil); old == nil {
+			return
+		}
 		f.Log.Info("this node is in service again")
+	} else {
+		if old := f.outOfService[c].Swap(&reason); old != nil {
+			return
+		}
+		f.Log.Error("this node is out of service", zap.String("reason", reason))
 	}
 	f.Report()
 }
 
-// OutOfService returns the error for a request while the node must not serve, and nil while it may. All requests are
-// checked here: see Node.propose and Node.Level in package node.
+// OutOfService returns the error for a request while the node must not serve, and nil while it may.
+// All requests are checked here.
 func (f *Reporter) OutOfService() error {
 	_, err := f.outOfServiceNow()
 	return err
 }
 
-// outOfServiceNow returns the reason that SetOutOfService got, and the error for requests. Both are empty while the node may
-// serve.
+// outOfServiceNow returns the reason that SetOutOfService got, and the error for requests. Both are
+// empty while the node may serve.
 func (f *Reporter) outOfServiceNow() (reason string, refusal error) {
 	for c := range f.outOfService {
 		if reason := f.outOfService[c].Load(); reason != nil {

@@ -25,7 +25,8 @@ func (l slowLog) AwaitDurable(*raft.AppendEntriesRequest, *raft.AppendEntriesRes
 	return nil
 }
 
-// raft gets the answer to an append only once this node's own disk has the entries, also without a pipeline.
+// raft gets the answer to an append only once this node's own disk has the entries, also without a
+// pipeline.
 func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
@@ -39,7 +40,7 @@ func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 		answered <- trans.AppendEntries("a", f.addr, req, new(raft.AppendEntriesResponse))
 	}()
 	harness.Eventually(t, "the follower to have the entry, and the answer to arrive", func() error {
-		if last, acked := f.raft.LastIndex(), matched(trans.Contact, "a", 2); last != 2 || acked != 2 {
+		if last, acked := f.raft.LastIndex(), matched(trans.cfg.Contact, "a", 2); last != 2 || acked != 2 {
 			return fmt.Errorf("the follower has %d entries, and has acknowledged %d", last, acked)
 		}
 		return nil

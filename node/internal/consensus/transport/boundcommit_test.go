@@ -17,7 +17,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// follower has the raft, the transport and the state machine of a node, and a transport with which the test acts as its leader.
+// follower has the raft, the transport and the state machine of a node, and a transport with which
+// the test acts as its leader.
 type follower struct {
 	t     *testing.T
 	f     *fsm.FSM
@@ -28,7 +29,8 @@ type follower struct {
 	from  *raft.NetworkTransport
 }
 
-// startFollower starts node a of a cluster with a and b. Its log has the initial configuration and then these entries.
+// startFollower starts node a of a cluster with a and b. Its log has the initial configuration and
+// then these entries.
 func startFollower(t *testing.T, logs ...*raft.Log) *follower {
 	t.Helper()
 	store := openStore(t)
@@ -98,7 +100,8 @@ func (f *follower) header() raft.RPCHeader {
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("b"), Addr: f.from.EncodePeer("b", f.from.LocalAddr())}
 }
 
-// send sends an append to the follower as the leader of term 2, with the entries after the previous one.
+// send sends an append to the follower as the leader of term 2, with the entries after the previous
+// one.
 func (f *follower) send(previous, previousTerm, commit uint64, entries ...*raft.Log) {
 	f.t.Helper()
 	req := &raft.AppendEntriesRequest{
@@ -106,7 +109,7 @@ func (f *follower) send(previous, previousTerm, commit uint64, entries ...*raft.
 	}
 	var resp raft.AppendEntriesResponse
 	if err := f.from.AppendEntries("a", f.addr, req, &resp); err != nil || !resp.Success {
-		f.t.Fatalf("%+v, %v", resp, err)
+		f.t.Fatalf("got response %+v and error %v, want success", resp, err)
 	}
 }
 
@@ -131,8 +134,9 @@ func (f *follower) has(want map[string]bool) {
 	}
 }
 
-// A node returns with an entry at the end of its log that no other node has. The leader's first append ends before that
-// entry, and has a higher commit index. The node must not execute its own entry, but the leader's entry with the same index.
+// A node returns with an entry at the end of its log that no other node has. The leader's first
+// append ends before that entry, and has a higher commit index. The node must not execute its own
+// entry, but the leader's entry with the same index.
 func TestAppendCommitsOnlyWhatItVerifies(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t, entry(2, 1, "agreed"), entry(3, 1, "only here"))
@@ -140,7 +144,7 @@ func TestAppendCommitsOnlyWhatItVerifies(t *testing.T) {
 	f.send(2, 1, 10, entry(3, 2, "the leader's"))
 	f.executes(3)
 	f.has(map[string]bool{"agreed": true, "only here": false, "the leader's": true})
-	if seen := f.trans.Contact.LastAppend(); seen.Commit != 10 {
+	if seen := f.trans.cfg.Contact.LastAppend(); seen.Commit != 10 {
 		t.Errorf("the commit index for reports is %d, want 10", seen.Commit)
 	}
 }

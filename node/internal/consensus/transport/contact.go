@@ -3,6 +3,7 @@ package transport
 import (
 	"cmp"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -13,27 +14,32 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Contact records what each peer has acknowledged to this node as leader, and the last append that this node received from a
-// leader. All times are monotonic.
+// Contact records what each peer has acknowledged to this node as leader, and the last append that
+// this node received from a leader. All times are monotonic.
 type Contact struct {
-	mu      sync.Mutex
-	acked   map[raft.ServerID]ack
-	grants  map[raft.ServerID]grant
-	append  LastAppend
-	noLease uint64 // the last term that was passed to EndLeases
+	mu         sync.Mutex
+	acked      map[raft.ServerID]ack
+	grants     map[raft.ServerID]grant
+	lastAppend LastAppend
+	noLease    uint64 // the last term that was passed to EndLeases
 }
 
-// ack is what a peer has acknowledged in a term. The times are those at which the messages were sent.
+// ack is what a peer has acknowledged in a term. The times are those at which the messages were
+// sent: a response may have waited in a socket, and says nothing about the time since then.
 type ack struct {
-	term     uint64
-	sent     time.Time // the last message that the peer answered
-	accepted time.Time // the last append or heartbeat that the peer accepted: only these renew its promise to elect no other node
-	appended time.Time // the last append that the peer accepted, without heartbeats, because a peer also answers these while its disk hangs
-	index    uint64    // the last entry up to which the peer's log is equal to this leader's
+	term uint64
+	sent time.Time // the last message to which the peer responded
+	// accepted is the last append or heartbeat that the peer accepted. Only these renew its promise
+	// to elect no other node.
+	accepted time.Time
+	// appended is the last append that the peer accepted. Heartbeats do not count, because a peer
+	// also accepts them while its disk hangs.
+	appended time.Time
+	index    uint64 // the last entry up to which the peer's log is equal to this leader's
 }
 
-// LastAppend is the last append that raft has accepted from the transport. It does not count heartbeats, which bypass raft's main
-// loop and are also answered while the disk hangs.
+// LastAppend is the last append that raft has accepted from the transport. It does not count
+// heartbeats, which bypass raft's main loop and also get a response while the disk hangs.
 type LastAppend struct {
 	Term   uint64
 	At     time.Time
@@ -47,28 +53,30 @@ func NewContact() *Contact {
 	return &Contact{acked: make(map[raft.ServerID]ack), grants: make(map[raft.ServerID]grant)}
 }
 
-// note records what a peer has acknowledged. Answers may arrive out of order.
-func (c *Contact) note(peer raft.ServerID, now ack) {
+// note records what a peer has acknowledged. Responses may arrive out of order.
+func (c *Contact) note(peer raft.ServerID, a ack) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.acked[peer] = c.acked[peer].later(now)
-}
-
-// noteInstalled records the answer to an InstallSnapshot request.
-func (c *Contact) noteInstalled(peer raft.ServerID, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, sent time.Time) {
-	now := ack{term: req.Term, sent: sent}
-	if resp.Success {
-		now.index = req.LastLogIndex
+	old := c.acked[peer]
+	if a.term < old.term {
+		return
 	}
-	c.note(peer, now)
+	if a.term == old.term {
+		a.sent = clock.Later(a.sent, old.sent)
+		a.accepted = clock.Later(a.accepted, old.accepted)
+		a.appended = clock.Later(a.appended, old.appended)
+		a.index = max(a.index, old.index)
+	}
+	c.acked[peer] = a
 }
 
-// Slowest returns the last log index of the peer that is furthest behind, of the peers that have acknowledged a message of
-// this term that was sent at since or later. It returns the largest number if there is no such peer.
+// Slowest returns the last log index of the peer that is furthest behind, of the peers that have
+// acknowledged a message of this term that was sent at since or later. It returns the largest
+// number if there is no such peer.
 func (c *Contact) Slowest(term uint64, since time.Time) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	index := ^uint64(0)
+	index := uint64(math.MaxUint64)
 	for _, a := range c.acked {
 		if a.term == term && !a.sent.Before(since) {
 			index = min(index, a.index)
@@ -77,40 +85,25 @@ func (c *Contact) Slowest(term uint64, since time.Time) uint64 {
 	return index
 }
 
-// noteAppended records the answer to an AppendEntries request.
-func (c *Contact) noteAppended(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time) {
+// noteResponse records the response to an AppendEntries request.
+func (c *Contact) noteResponse(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time) {
 	if resp.Term != req.Term {
 		return
 	}
-	now := ack{term: req.Term, sent: sent}
+	a := ack{term: req.Term, sent: sent}
 	if resp.Success {
-		now.accepted = sent
+		a.accepted = sent
 	}
 	if resp.Success && req.PrevLogEntry > 0 { // a heartbeat names no entry
-		now.appended, now.index = sent, req.PrevLogEntry+uint64(len(req.Entries))
+		a.appended = sent
+		a.index = lastIndexOf(req)
 	}
-	c.note(peer, now)
+	c.note(peer, a)
 }
 
-// later returns the ack of the later term, or the latest of each field if the terms are equal.
-func (a ack) later(b ack) ack {
-	switch {
-	case a.term > b.term:
-		return a
-	case a.term < b.term:
-		return b
-	}
-	return ack{
-		term:     a.term,
-		sent:     clock.Later(a.sent, b.sent),
-		accepted: clock.Later(a.accepted, b.accepted),
-		appended: clock.Later(a.appended, b.appended),
-		index:    max(a.index, b.index),
-	}
-}
-
-// TransferTargets returns the voters, except self, that have acknowledged an append of this term that was sent at since or
-// later. So they run, and their disks respond. The voter with the longest log comes first.
+// TransferTargets returns the voters, except self, that have acknowledged an append of this term
+// that was sent at since or later. So they run, and their disks respond. The voter with the longest
+// log comes first.
 func (c *Contact) TransferTargets(voters []raft.ServerID, self raft.ServerID, term uint64, since time.Time) []raft.ServerID {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -121,17 +114,19 @@ func (c *Contact) TransferTargets(voters []raft.ServerID, self raft.ServerID, te
 		}
 	}
 	slices.SortStableFunc(out, func(a, b raft.ServerID) int {
-		x, y := c.acked[a], c.acked[b]
+		x := c.acked[a]
+		y := c.acked[b]
 		return cmp.Or(cmp.Compare(y.index, x.index), y.appended.Compare(x.appended))
 	})
 	return out
 }
 
-func (c *Contact) noteAppend(term, commit uint64, at time.Time) {
+// noteReceived records an append that raft has accepted from the transport.
+func (c *Contact) noteReceived(term, commit uint64, at time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if term >= c.append.Term { // an append of an older leader may arrive late
-		c.append = LastAppend{Term: term, At: at, Commit: max(commit, c.append.Commit)}
+	if term >= c.lastAppend.Term { // an append of an older leader may arrive late
+		c.lastAppend = LastAppend{Term: term, At: at, Commit: max(commit, c.lastAppend.Commit)}
 	}
 }
 
@@ -142,14 +137,14 @@ func (c *Contact) noteRejected(why error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.append.Unreadable = why
+	c.lastAppend.Unreadable = why
 }
 
 // LastAppend returns the last append that raft took, from the leader of the highest term so far.
 func (c *Contact) LastAppend() LastAppend {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.append
+	return c.lastAppend
 }
 
 // ackOf returns what a peer has acknowledged in a term.
@@ -162,32 +157,35 @@ func (c *Contact) ackOf(peer raft.ServerID, term uint64) ack {
 	return ack{}
 }
 
-// LastAck returns when the last message was sent that the peer answered in this term, or the zero time if there was none.
+// LastAck returns when the last message was sent to which the peer responded in this term, or the
+// zero time if there was none.
 func (c *Contact) LastAck(peer raft.ServerID, term uint64) time.Time {
 	return c.ackOf(peer, term).sent
 }
 
-// Matched returns the last entry up to which a member's log is equal to this leader's, and when the last append was sent that the
-// member accepted.
+// Matched returns the last entry up to which a member's log is equal to this leader's, and when the
+// last append was sent that the member accepted.
 func (c *Contact) Matched(peer raft.ServerID, term uint64) (index uint64, sent time.Time) {
 	a := c.ackOf(peer, term)
 	return a.index, a.appended
 }
 
-// QuorumSent returns the latest time for which the following is true: a majority of the voters has answered a message of this term
-// that was sent at that time or later. If self is a voter, it counts as if it had answered now.
+// QuorumSent returns the latest time for which the following is true: a majority of the voters has
+// responded to a message of this term that was sent at that time or later. If self is a voter, it
+// counts as if it had responded now.
 func (c *Contact) QuorumSent(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
 	return quorum(voters, self, now, func(v raft.ServerID) time.Time { return c.LastAck(v, term) })
 }
 
-// quorum returns the latest time that is not after the times of a majority of the voters. own is the time of self.
-func quorum(voters []raft.ServerID, self raft.ServerID, own time.Time, of func(raft.ServerID) time.Time) time.Time {
+// quorum returns the latest time that is not after the times of a majority of the voters. own is
+// the time of self.
+func quorum(voters []raft.ServerID, self raft.ServerID, own time.Time, timeOf func(raft.ServerID) time.Time) time.Time {
 	times := make([]time.Time, 0, membership.MaxMembers)
 	for _, v := range voters {
 		if v == self {
 			times = append(times, own)
 		} else {
-			times = append(times, of(v))
+			times = append(times, timeOf(v))
 		}
 	}
 	if len(times) == 0 {
@@ -197,24 +195,26 @@ func quorum(voters []raft.ServerID, self raft.ServerID, own time.Time, of func(r
 	return times[len(times)/2]
 }
 
-// leaseMargin is the fraction of a promise that a lease does not use (1/10), because clocks run at different speeds.
+// leaseMargin is the fraction of a promise that a lease does not use (1/10), because clocks run at
+// different speeds.
 const leaseMargin = 10
 
 // grant has the promises from the peer.HelloReply of one run of a peer's process.
 type grant struct {
 	run      string
 	since    time.Time     // when this node first connected to the run
-	patience time.Duration // after each append that it accepts, the peer elects no other node for this long
+	duration time.Duration // after each append that it accepts, the peer elects no other node for this long
 	format   uint64        // the newest format of the state that the peer can read
 	memory   uint64        // the peer's memory limit in bytes
 }
 
-// NotePromise records the promises of a peer. The caller calls it for each new connection, before it sends anything over it.
-func (c *Contact) NotePromise(peer raft.ServerID, run string, patience time.Duration, format, memory uint64) {
+// NotePromise records the promises of a peer. The caller calls it for each new connection, before
+// it sends anything over it.
+func (c *Contact) NotePromise(peer raft.ServerID, run string, duration time.Duration, format, memory uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.grants[peer].run != run {
-		c.grants[peer] = grant{run, clock.Now(), patience, format, memory}
+		c.grants[peer] = grant{run, clock.Now(), duration, format, memory}
 	}
 }
 
@@ -225,8 +225,8 @@ func (c *Contact) EndLeases(term uint64) {
 	c.noLease = max(c.noLease, term)
 }
 
-// LeaseUntil returns when this leader's lease ends, or the zero time if it has none. Until then, a majority of the voters, self
-// included, elects no other node.
+// LeaseUntil returns when this leader's lease ends, or the zero time if it has none. Until then, a
+// majority of the voters, self included, elects no other node.
 func (c *Contact) LeaseUntil(voters []raft.ServerID, self raft.ServerID, term uint64) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -235,11 +235,13 @@ func (c *Contact) LeaseUntil(voters []raft.ServerID, self raft.ServerID, term ui
 	}
 	unlimited := clock.Now().Add(time.Hour) // the lease of an only voter
 	return quorum(voters, self, unlimited, func(v raft.ServerID) time.Time {
-		a, g := c.acked[v], c.grants[v]
-		if a.term != term || g.patience == 0 || a.accepted.Before(g.since) {
+		a := c.acked[v]
+		g := c.grants[v]
+		// An earlier process of the peer may have promised less than this one.
+		if a.term != term || g.duration == 0 || a.accepted.Before(g.since) {
 			return time.Time{}
 		}
-		return a.accepted.Add(g.patience - g.patience/leaseMargin)
+		return a.accepted.Add(g.duration - g.duration/leaseMargin)
 	})
 }
 
@@ -251,7 +253,8 @@ func (c *Contact) Forget(peer raft.ServerID) {
 	delete(c.grants, peer)
 }
 
-// ReadableFormat returns the newest format of the state that a peer can read, or 0 if that is unknown.
+// ReadableFormat returns the newest format of the state that a peer can read, or 0 if that is
+// unknown.
 func (c *Contact) ReadableFormat(peer raft.ServerID) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -16,8 +16,9 @@ const (
 	earlyQueue = 4096
 )
 
-// earlyPipeline returns a pipeline that answers each append before it sends it, if DENGINE_FAULT_EARLY_ACK is 1. The leader then
-// acknowledges writes that only its own log has. Tests must notice that such writes are lost with the leader.
+// earlyPipeline returns a pipeline that answers each append before it sends it, if
+// DENGINE_FAULT_EARLY_ACK is 1. The leader then acknowledges writes that only its own log has.
+// Tests must notice that such writes are lost with the leader.
 func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline {
 	if os.Getenv("DENGINE_FAULT_EARLY_ACK") != "1" {
 		return p
@@ -29,8 +30,8 @@ func earlyPipeline(p raft.AppendPipeline) raft.AppendPipeline {
 	return e
 }
 
-// early is a pipeline that answers appends before it sends them. If a real answer is a failure, the pipeline closes. raft
-// then continues without a pipeline, and gets the real answers.
+// early is a pipeline that answers appends before it sends them. If a real answer is a failure, the
+// pipeline closes. raft then continues without a pipeline, and gets the real answers.
 type early struct {
 	raft.AppendPipeline
 	appends chan *earlyAppend

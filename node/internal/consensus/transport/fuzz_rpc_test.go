@@ -36,7 +36,8 @@ func (g *given) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
 func (g *given) Close() error   { close(g.closed); return nil }
 func (g *given) Addr() net.Addr { return new(net.TCPAddr) }
 
-// hugeTime reports whether the input may have a MessagePack extension of type time (-1) with 16 MiB or more.
+// hugeTime reports whether the input may have a MessagePack extension of type time (-1) with 16 MiB
+// or more.
 func hugeTime(in []byte) bool {
 	for i := range max(0, len(in)-5) {
 		if in[i] == 0xc9 && in[i+1] != 0 && in[i+5] == 0xff {
@@ -56,10 +57,11 @@ func hasGap(a *raft.AppendEntriesRequest) bool {
 	return false
 }
 
-// For any input on a raft connection, the transport closes the connection or passes raft an RPC that raft can process.
+// For any input on a raft connection, the transport closes the connection or passes raft an RPC
+// that raft can process.
 func FuzzRaftRPC(f *testing.F) {
-	// Each input starts with the type of an RPC, followed by a MessagePack map. The entries are nil, [nil], [{Index: 1}],
-	// and more than the input has.
+	// Each input starts with the type of an RPC, followed by a MessagePack map. The entries are
+	// nil, [nil], [{Index: 1}], and more than the input has.
 	f.Add([]byte("\x00\x82\xa4Term\x01\xa7Entries\xc0"))
 	f.Add([]byte("\x00\x82\xa4Term\x01\xa7Entries\x91\xc0"))
 	f.Add([]byte("\x00\x83\xa4Term\x02\xa7Entries\x91\x81\xa5Index\x01\xacPrevLogEntry\xcf\xff\xff\xff\xff\xff\xff\xff\xff"))
@@ -89,7 +91,7 @@ func FuzzRaftRPC(f *testing.F) {
 					_, _ = io.Copy(io.Discard, rpc.Reader)
 				}
 				rpc.Respond(new(raft.AppendEntriesResponse), nil)
-			case <-tr.closed:
+			case <-tr.ctx.Done():
 				return
 			}
 		}

@@ -47,16 +47,16 @@ func (f *follower) install(index uint64, keys ...string) {
 	}
 	var resp raft.InstallSnapshotResponse
 	if err := f.from.InstallSnapshot("a", f.addr, req, &resp, &b); err != nil || !resp.Success {
-		f.t.Fatalf("%+v, %v", resp, err)
+		f.t.Fatalf("got response %+v and error %v, want success", resp, err)
 	}
 }
 
-// If a leader hangs while it sends a snapshot, its follower gives up the snapshot. raft reads a snapshot on its main loop,
-// and could not vote in the meantime.
+// If a leader hangs while it sends a snapshot, its follower gives up the snapshot. raft reads a
+// snapshot on its main loop, and could not vote in the meantime.
 func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)
-	f.trans.patience = 100 * time.Millisecond
+	f.trans.readTimeout = 100 * time.Millisecond
 	state, rest := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -91,8 +91,8 @@ func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 	}
 }
 
-// The answers to a snapshot and to the append after it are lost, so the leader sends both again. The follower accepts both,
-// and does not return to the older state.
+// The answers to a snapshot and to the append after it are lost, so the leader sends both again.
+// The follower accepts both, and does not return to the older state.
 func TestWhatFollowsASnapshotComesAgain(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t)

@@ -12,7 +12,7 @@ func TestLeaseUntil(t *testing.T) {
 	now := time.Now()
 	const s = time.Second
 	ago := func(d time.Duration) time.Time { return now.Add(-d) }
-	patient := func(met time.Duration) grant { return grant{run: "run", since: ago(met), patience: 10 * s} }
+	patient := func(met time.Duration) grant { return grant{run: "run", since: ago(met), duration: 10 * s} }
 	voters := []raft.ServerID{"a", "b", "c"}
 	five := append([]raft.ServerID{"d", "e"}, voters...)
 	for _, tt := range []struct {
@@ -25,7 +25,7 @@ func TestLeaseUntil(t *testing.T) {
 		{"no answer", voters, nil, nil, 0},
 		{
 			"one of two other voters", voters, map[raft.ServerID]ack{"b": {term: 7, accepted: ago(s)}},
-			map[raft.ServerID]grant{"b": patient(2 * s)}, 8 * s, // nine tenths of its patience
+			map[raft.ServerID]grant{"b": patient(2 * s)}, 8 * s, // nine tenths of its duration
 		},
 		{
 			"answer of an earlier term", voters, map[raft.ServerID]ack{"b": {term: 6, accepted: ago(s)}},
@@ -76,7 +76,7 @@ func TestRestartedPeerEndsLease(t *testing.T) {
 	t.Parallel()
 	c := NewContact()
 	c.NotePromise("b", "1", time.Hour, 0, 0)
-	c.noteAppended("b", &raft.AppendEntriesRequest{Term: 7}, &raft.AppendEntriesResponse{Term: 7, Success: true}, time.Now())
+	c.noteResponse("b", &raft.AppendEntriesRequest{Term: 7}, &raft.AppendEntriesResponse{Term: 7, Success: true}, time.Now())
 	voters := []raft.ServerID{"a", "b", "c"}
 	if c.LeaseUntil(voters, "a", 7).IsZero() {
 		t.Error("no lease")
@@ -122,7 +122,7 @@ func TestQuorumSent(t *testing.T) {
 func TestEndLeases(t *testing.T) {
 	t.Parallel()
 	c, voters, now := NewContact(), []raft.ServerID{"a", "b", "c"}, time.Now()
-	c.grants["b"] = grant{run: "run", since: now.Add(-time.Minute), patience: 10 * time.Second}
+	c.grants["b"] = grant{run: "run", since: now.Add(-time.Minute), duration: 10 * time.Second}
 	holds := func(term uint64) bool {
 		c.note("b", ack{term: term, accepted: time.Now()})
 		return c.LeaseUntil(voters, "a", term).After(time.Now())

@@ -12,10 +12,10 @@ import (
 // errWithheld ends the replication to a member that is being removed: see membership.Withhold.
 var errWithheld = errors.New("the entry that removes the member is not committed yet")
 
-// withhold returns the entries before the one that removes the member, which must not get that entry yet: see membership.Withhold.
-func (t *Transport) withhold(to raft.ServerID, entries []*raft.Log) ([]*raft.Log, error) {
-	r := t.raft.Load()
-	if r == nil || !slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration }) {
+// withhold returns the entries before the one that removes the member, which must not get that
+// entry yet: see membership.Withhold.
+func withhold(to raft.ServerID, entries []*raft.Log, commit uint64) ([]*raft.Log, error) {
+	if !slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration }) {
 		return entries, nil
 	}
 	lists := make([]membership.Configuration, len(entries))
@@ -24,27 +24,21 @@ func (t *Transport) withhold(to raft.ServerID, entries []*raft.Log) ([]*raft.Log
 			lists[i] = replica.ServersOf(raft.DecodeConfiguration(e.Data))
 		}
 	}
-	n := membership.Withhold(string(to), r.CommitIndex(), entries[0].Index, lists)
+	n := membership.Withhold(string(to), commit, entries[0].Index, lists)
 	if n == 0 {
 		return nil, errWithheld
 	}
 	return entries[:n], nil
 }
 
-// voteByLogAlone makes raft decide about a vote by the term and the log alone, as in Ongaro's thesis (4.1). raft itself
-// rejects a candidate that is not a voter by its own list of members, but that list may be outdated. Example: a leader dies
-// after it has promoted a learner, and only the learner has the entry about that. Then the learner must be elected, because
-// its log is the longest. The handshake of the connection has already shown that the candidate is a member.
-func (t *Transport) voteByLogAlone(rpc raft.RPC) {
-	var header *raft.RPCHeader
-	switch q := rpc.Command.(type) {
-	case *raft.RequestVoteRequest:
-		header = &q.RPCHeader
-	case *raft.RequestPreVoteRequest:
-		header = &q.RPCHeader
-	default:
-		return
-	}
+// voteByLogAlone makes raft decide about a vote by the term and the log alone, as in Ongaro's
+// thesis (4.1). raft itself rejects a candidate that is not a voter by its own list of members, but
+// that list may be outdated. Example: a leader dies after it has promoted a learner, and only the
+// learner has the entry about that. Then the learner must be elected, because its log is the
+// longest. The handshake of the connection has already shown that the candidate is a member.
+//
+// So voteByLogAlone replaces the candidate's ID by that of any voter that raft knows.
+func (t *Transport) voteByLogAlone(header *raft.RPCHeader) {
 	for _, s := range t.raft.Load().GetConfiguration().Configuration().Servers {
 		if s.Suffrage == raft.Voter { // raft stores header.Addr with the vote, and not the ID
 			header.ID = []byte(s.ID)

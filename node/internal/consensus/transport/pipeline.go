@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"sync"
 
 	"github.com/hashicorp/raft"
@@ -8,87 +9,95 @@ import (
 
 // AppendEntriesPipeline implements raft.Transport.
 func (t *Transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) (raft.AppendPipeline, error) {
-	if err := t.Disk.Check(); err != nil {
+	if err := t.cfg.Disk.Check(); err != nil {
 		return nil, err
 	}
 	inner, err := t.NetworkTransport.AppendEntriesPipeline(id, addr)
 	if err != nil {
 		return nil, err
 	}
-	p := &pipeline{AppendPipeline: earlyPipeline(inner), t: t, id: id, done: make(chan raft.AppendFuture), closed: make(chan struct{})}
+	p := &pipeline{inner: earlyPipeline(inner), t: t, id: id, done: make(chan raft.AppendFuture)}
+	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.wg.Go(p.watch)
 	return p, nil
 }
 
-// pipeline records the answers that pass through it, and closes after the first failure. raft stops reading answers at a
-// failure, but may continue to send. The second request after that would block, and the follower would get heartbeats but no
-// entries until the leader changes (hashicorp/raft issue 612).
+// pipeline records the responses that pass through it, and closes after the first failure. raft
+// stops reading responses at a failure, but may continue to send. The second request after that
+// would block, and the follower would get heartbeats but no entries until the leader changes
+// (hashicorp/raft issue 612).
 type pipeline struct {
-	raft.AppendPipeline
+	inner  raft.AppendPipeline
 	t      *Transport
 	id     raft.ServerID
 	done   chan raft.AppendFuture
-	closed chan struct{}
-	once   sync.Once
+	ctx    context.Context // ends with Close
+	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
 
+// watch passes the responses on to raft, up to the first failure.
 func (p *pipeline) watch() {
-	defer p.AppendPipeline.Close()
+	defer p.inner.Close()
 	for {
 		select {
-		case f := <-p.AppendPipeline.Consumer():
+		case f := <-p.inner.Consumer():
 			failed := f.Error() != nil || !f.Response().Success
 			if f.Error() == nil && p.record(f) != nil {
 				return
 			}
 			select {
 			case p.done <- f:
-			case <-p.closed:
+			case <-p.ctx.Done():
 				return
 			}
 			if failed {
 				return
 			}
-		case <-p.closed:
+		case <-p.ctx.Done():
 			return
 		}
 	}
 }
 
-// record records the answer to an append, and waits until this node's own disk has the entries.
+// record records the response to an append, and waits until this node's own disk has the entries.
 func (p *pipeline) record(f raft.AppendFuture) error {
-	if err := p.t.checkAnswer(p.id, f.Request().Term, f.Response().Term, nil); err != nil {
+	if err := p.t.checkResponse(p.id, f.Request().Term, f.Response().Term, nil); err != nil {
 		return err
 	}
-	p.t.Contact.noteAppended(p.id, f.Request(), f.Response(), f.Start())
-	return p.t.Log.AwaitDurable(f.Request(), f.Response(), p.closed)
+	p.t.cfg.Contact.noteResponse(p.id, f.Request(), f.Response(), f.Start())
+	return p.t.cfg.Log.AwaitDurable(f.Request(), f.Response(), p.ctx.Done())
 }
 
-// AppendEntries implements raft.AppendPipeline. It sends entries that do not fit in one request in further requests at once.
-// raft would send them with its next request, which comes late if there are no more writes. AppendEntries returns the future
-// of the last request, and raft gets all futures from Consumer.
+// AppendEntries implements raft.AppendPipeline. It sends entries that do not fit in one request in
+// further requests at once. raft would send them with its next request, which comes late if there
+// are no more writes. AppendEntries returns the future of the last request, and raft gets all
+// futures from Consumer.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if err := p.t.Disk.Check(); err != nil {
+	if err := p.t.cfg.Disk.Check(); err != nil {
 		return nil, err
 	}
-	entries, err := p.t.withhold(p.id, p.t.fillRequest(args))
+	entries, err := p.t.entriesFor(p.id, args)
 	if err != nil {
 		return nil, err
 	}
 	args.Entries = entries
-	fits := boundBytes(args.Entries, p.t.MaxBytes)
-	for len(fits) < len(args.Entries) {
-		first, rest := *args, *args
-		first.Entries, rest.Entries = fits, args.Entries[len(fits):]
-		last := fits[len(fits)-1]
-		rest.PrevLogEntry, rest.PrevLogTerm = last.Index, last.Term
-		if f, err := p.AppendPipeline.AppendEntries(&first, new(raft.AppendEntriesResponse)); err != nil {
+	rest := *args // raft must find all entries in args afterwards
+	for {
+		fitting := boundBytes(rest.Entries, p.t.cfg.MaxBytes)
+		if len(fitting) == len(rest.Entries) {
+			return p.inner.AppendEntries(&rest, resp)
+		}
+		part := rest
+		part.Entries = fitting
+		if f, err := p.inner.AppendEntries(&part, new(raft.AppendEntriesResponse)); err != nil {
 			return f, err
 		}
-		args, fits = &rest, boundBytes(rest.Entries, p.t.MaxBytes)
+		last := fitting[len(fitting)-1]
+		rest.PrevLogEntry = last.Index
+		rest.PrevLogTerm = last.Term
+		rest.Entries = rest.Entries[len(fitting):]
 	}
-	return p.AppendPipeline.AppendEntries(args, resp)
 }
 
 // Consumer implements raft.AppendPipeline.
@@ -96,8 +105,8 @@ func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.done }
 
 // Close implements raft.AppendPipeline.
 func (p *pipeline) Close() error {
-	err := p.AppendPipeline.Close()
-	p.once.Do(func() { close(p.closed) })
+	err := p.inner.Close()
+	p.cancel()
 	p.wg.Wait()
 	return err
 }

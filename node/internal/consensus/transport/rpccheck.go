@@ -18,19 +18,21 @@ import (
 //   - It deletes committed entries if a leader sends others.
 //   - It adopts any term, even the largest number, after which no node can be elected.
 //
-// So this file first checks each message by the rules that every correct leader and candidate follows. Package peer has
-// checked that the sender is a member.
+// So this file first checks each message by the rules that every correct leader and candidate
+// follows. Package peer has checked that the sender is a member.
 
 const (
-	// maxTermLeap is the largest difference between the term of a message and this node's term. It is enough for ten elections a
-	// second during 13 years, and so small that a few wrong messages cannot use up the terms.
+	// maxTermLeap is the largest difference between the term of a message and this node's term. It
+	// is enough for ten elections a second during 13 years, and so small that a few wrong messages
+	// cannot use up the terms.
 	maxTermLeap = 1 << 32
 	// maxLogIndex is larger than any real index, and so small that later additions cannot overflow.
 	maxLogIndex = 1 << 62
-	// maxPeerAddr is the size limit of the address that raft stores with a vote: a host name of 253 bytes, and a port.
+	// maxPeerAddr is the size limit of the address that raft stores with a vote: a host name of 253
+	// bytes, and a port.
 	maxPeerAddr = 253 + len(":65535")
-	// maxStoredEntry is the size limit of an entry. raft-wal also writes longer entries, but cannot read them. The difference of
-	// 1 KiB is for the metadata that raft-wal stores with an entry.
+	// maxStoredEntry is the size limit of an entry. raft-wal also writes longer entries, but cannot
+	// read them. The difference of 1 KiB is for the metadata that raft-wal stores with an entry.
 	maxStoredEntry = segment.MaxEntrySize - 1<<10
 )
 
@@ -53,18 +55,19 @@ func (p position) check(message any) error {
 	if err := p.checkSender(m.GetRPCHeader()); err != nil {
 		return err
 	}
-	switch q := message.(type) {
+	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
-		return errors.Join(p.checkLeader(q.ID, q.Term), p.checkAppend(q))
+		return errors.Join(p.checkLeader(req.ID, req.Term), p.checkAppend(req))
 	case *raft.InstallSnapshotRequest:
-		return errors.Join(p.checkLeader(q.ID, q.Term), p.checkSnapshot(q))
+		return errors.Join(p.checkLeader(req.ID, req.Term), p.checkSnapshot(req))
 	case *raft.RequestVoteRequest:
-		return p.checkCandidate(q.Term, q.LastLogTerm, q.LastLogIndex)
+		return p.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
 	case *raft.RequestPreVoteRequest:
-		return p.checkCandidate(q.Term, q.LastLogTerm, q.LastLogIndex)
+		return p.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
 	case *raft.TimeoutNowRequest:
-		// A leader that was paused during a transfer may send this message much later, in a term with leases.
-		if raft.ServerID(q.ID) != p.leader || !bytes.Equal(q.Addr, termOfTransfer(p.term)) {
+		// A leader that was paused during a transfer may send this message much later, in a term
+		// with leases.
+		if raft.ServerID(req.ID) != p.leader || !bytes.Equal(req.Addr, termOfTransfer(p.term)) {
 			return errors.New("a transfer of leadership from a node that does not lead in the current term")
 		}
 	}
@@ -74,7 +77,8 @@ func (p position) check(message any) error {
 func (p position) checkSender(h raft.RPCHeader) error {
 	switch {
 	case h.ProtocolVersion != raft.ProtocolVersionMax:
-		return fmt.Errorf("the message has version %d of raft's protocol, this node supports version %d", h.ProtocolVersion, raft.ProtocolVersionMax)
+		return fmt.Errorf("the message has version %d of raft's protocol, this node supports version %d",
+			h.ProtocolVersion, raft.ProtocolVersionMax)
 	case len(h.ID) == 0 || len(h.Addr) == 0 || len(h.Addr) > maxPeerAddr:
 		return errors.New("the message has no valid sender")
 	case raft.ServerID(h.ID) == p.self:
@@ -84,14 +88,15 @@ func (p position) checkSender(h raft.RPCHeader) error {
 }
 
 // checkTerm returns an error if a term is too far ahead of this node's term.
-func checkTerm(now, term uint64) error {
-	if term > now && term-now > maxTermLeap {
-		return fmt.Errorf("the message has term %d, this node has term %d: no cluster has had so many elections", term, now)
+func checkTerm(current, term uint64) error {
+	if term > current && term-current > maxTermLeap {
+		return fmt.Errorf("the message has term %d, this node has term %d: no cluster has had so many elections", term, current)
 	}
 	return nil
 }
 
-// checkLeader checks the sender of a leader's message. A term has at most one leader (Raft, figure 3: Election Safety).
+// checkLeader checks the sender of a leader's message. A term has at most one leader (Raft, figure
+// 3: Election Safety).
 func (p position) checkLeader(id []byte, term uint64) error {
 	if term == p.term && p.leader != "" && p.leader != raft.ServerID(id) {
 		return fmt.Errorf("%s leads in term %d, not %s", p.leader, term, id)
@@ -106,19 +111,20 @@ func (p position) checkCandidate(term, lastTerm, lastIndex uint64) error {
 	return checkTerm(p.term, term)
 }
 
-func (p position) checkAppend(q *raft.AppendEntriesRequest) error {
-	if q.PrevLogEntry > maxLogIndex || q.PrevLogTerm > q.Term {
-		return fmt.Errorf("no leader of term %d can have entry %d of term %d", q.Term, q.PrevLogEntry, q.PrevLogTerm)
+func (p position) checkAppend(req *raft.AppendEntriesRequest) error {
+	if req.PrevLogEntry > maxLogIndex || req.PrevLogTerm > req.Term {
+		return fmt.Errorf("no leader of term %d can have entry %d of term %d", req.Term, req.PrevLogEntry, req.PrevLogTerm)
 	}
-	last, term := q.PrevLogEntry, q.PrevLogTerm
-	for _, e := range q.Entries {
+	last := req.PrevLogEntry
+	term := req.PrevLogTerm
+	for _, e := range req.Entries {
 		switch {
 		case e == nil:
 			return errors.New("an entry is missing")
 		case e.Index != last+1:
 			return fmt.Errorf("entry %d follows entry %d", e.Index, last)
-		case e.Term < term || e.Term > q.Term || e.Term == 0:
-			return fmt.Errorf("entry %d has term %d, which is not from %d to %d", e.Index, e.Term, term, q.Term)
+		case e.Term < term || e.Term > req.Term || e.Term == 0:
+			return fmt.Errorf("entry %d has term %d, which is not from %d to %d", e.Index, e.Term, term, req.Term)
 		}
 		if err := p.checkEntry(e); err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
@@ -126,13 +132,14 @@ func (p position) checkAppend(q *raft.AppendEntriesRequest) error {
 		if err := p.checkCommitted(e); err != nil {
 			return err
 		}
-		last, term = e.Index, e.Term
+		last = e.Index
+		term = e.Term
 	}
 	return nil
 }
 
-// checkCommitted returns an error if the entry would replace a committed one. Each later leader has all committed entries
-// (Raft, figure 3: Leader Completeness).
+// checkCommitted returns an error if the entry would replace a committed one. Each later leader has
+// all committed entries (Raft, figure 3: Leader Completeness).
 func (p position) checkCommitted(e *raft.Log) error {
 	if e.Index > p.commit {
 		return nil
@@ -147,7 +154,7 @@ func (p position) checkCommitted(e *raft.Log) error {
 
 // checkEntry returns an error if this node could not store the entry, read it again or apply it.
 func (p position) checkEntry(e *raft.Log) error {
-	if size := len(e.Data) + len(e.Extensions); size > maxStoredEntry {
+	if size := entrySize(e); size > maxStoredEntry {
 		return fmt.Errorf("the entry has %d bytes, limit is %d", size, maxStoredEntry)
 	}
 	switch e.Type {
@@ -163,16 +170,20 @@ func (p position) checkEntry(e *raft.Log) error {
 	return fmt.Errorf("unknown entry type %d", e.Type)
 }
 
-func (p position) checkSnapshot(q *raft.InstallSnapshotRequest) error {
+func (p position) checkSnapshot(req *raft.InstallSnapshotRequest) error {
+	isValidEnd := req.LastLogIndex > 0 && req.LastLogIndex <= maxLogIndex && req.LastLogTerm > 0 && req.LastLogTerm <= req.Term
+	isFromLeader := req.Term == p.term && p.leader == raft.ServerID(req.ID)
 	switch {
-	case q.SnapshotVersion != raft.SnapshotVersionMax:
-		return fmt.Errorf("the snapshot has version %d, this node supports version %d", q.SnapshotVersion, raft.SnapshotVersionMax)
-	case q.LastLogIndex == 0 || q.LastLogIndex > maxLogIndex || q.LastLogTerm == 0 || q.LastLogTerm > q.Term || q.ConfigurationIndex > q.LastLogIndex:
+	case req.SnapshotVersion != raft.SnapshotVersionMax:
+		return fmt.Errorf("the snapshot has version %d, this node supports version %d",
+			req.SnapshotVersion, raft.SnapshotVersionMax)
+	case !isValidEnd || req.ConfigurationIndex > req.LastLogIndex:
 		return fmt.Errorf("no leader of term %d can have a snapshot up to entry %d of term %d with the members of entry %d",
-			q.Term, q.LastLogIndex, q.LastLogTerm, q.ConfigurationIndex)
-	case q.LastLogIndex <= p.commit && (q.Term != p.term || p.leader != raft.ServerID(q.ID)):
-		// raft would restore this old state. Once this node follows the sender, answerKnown answers such a snapshot.
-		return fmt.Errorf("the snapshot ends with entry %d, but entries up to %d are committed here", q.LastLogIndex, p.commit)
+			req.Term, req.LastLogIndex, req.LastLogTerm, req.ConfigurationIndex)
+	case req.LastLogIndex <= p.commit && !isFromLeader:
+		// raft would restore this old state. Once this node follows the sender, respondIfKnown
+		// responds to such a snapshot.
+		return fmt.Errorf("the snapshot ends with entry %d, but entries up to %d are committed here", req.LastLogIndex, p.commit)
 	}
-	return storage.CheckMembers(q.Configuration)
+	return storage.CheckMembers(req.Configuration)
 }

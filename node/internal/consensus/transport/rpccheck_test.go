@@ -12,8 +12,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// here returns the position of node a, which follows b in term 5. Its log has entries 1 to 4 of term 2 and 5 to 8 of term 5.
-// Entries up to 6 are committed.
+// here returns the position of node a, which follows b in term 5. Its log has entries 1 to 4 of
+// term 2 and 5 to 8 of term 5. Entries up to 6 are committed.
 func here(t testing.TB) position {
 	log := raft.NewInmemStore()
 	for i := uint64(1); i <= 8; i++ {
@@ -97,7 +97,7 @@ func TestRejectionIsLoggedOnce(t *testing.T) {
 	t.Parallel()
 	core, lines := observer.New(zap.WarnLevel)
 	log, _ := logs.Summarise(zap.New(core))
-	tr := &Transport{Config: Config{Self: "a", MemberName: idOnly, Logger: log}}
+	tr := &Transport{cfg: Config{Self: "a", MemberName: idOnly, Logger: log}}
 	for range 50 {
 		answer := make(chan raft.RPCResponse, 1)
 		if tr.accepts(raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: head("c"), Term: math.MaxUint64}, RespChan: answer}) {
@@ -115,8 +115,8 @@ func TestRejectionIsLoggedOnce(t *testing.T) {
 	}
 }
 
-// The log itself is the second line of defence. It accepts no entry after a gap, and deletes no committed entry that is in
-// no snapshot.
+// The log itself is the second line of defence. It accepts no entry after a gap, and deletes no
+// committed entry that is in no snapshot.
 func TestLogRefusesGapsAndKeepsWhatIsCommitted(t *testing.T) {
 	t.Parallel()
 	f := startFollower(t, entry(2, 1, "a"), entry(3, 1, "b"))

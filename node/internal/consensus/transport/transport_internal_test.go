@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,15 +14,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A node whose disk hangs sends no message of a leader or a candidate. The test has no inner transport, so a message would
-// cause a panic.
+// A node whose disk hangs sends no message of a leader or a candidate. The test has no inner
+// transport, so a message would cause a panic.
 func TestStuckDiskSilencesTransport(t *testing.T) {
 	t.Parallel()
 	disk := storage.NewDiskWatch(time.Nanosecond, func(time.Duration, string) {})
 	defer harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })()
 	for disk.StuckFor() == 0 { // until the clock has advanced
 	}
-	tr := &Transport{Config: Config{Contact: NewContact(), Disk: disk, MaxBytes: 1}}
+	tr := &Transport{cfg: Config{Contact: NewContact(), Disk: disk, MaxBytes: 1}}
 	for what, send := range map[string]func() error{
 		"append":    func() error { return tr.AppendEntries("b", "", new(raft.AppendEntriesRequest), nil) },
 		"heartbeat": func() error { return tr.AppendEntries("b", "", &raft.AppendEntriesRequest{Term: 1}, nil) },
@@ -72,15 +73,16 @@ func (refused) Start() time.Time                      { return time.Time{} }
 func (refused) Request() *raft.AppendEntriesRequest   { return &raft.AppendEntriesRequest{Term: 1} }
 func (refused) Response() *raft.AppendEntriesResponse { return &raft.AppendEntriesResponse{Term: 1} }
 
-// raft stops reading answers after the first failure, but may send another request (hashicorp/raft issue 612). That request
-// must return an error.
+// raft stops reading answers after the first failure, but may send another request (hashicorp/raft
+// issue 612). That request must return an error.
 func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	t.Parallel()
 	inner := &brokenPipe{answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
 	p := &pipeline{
-		AppendPipeline: inner, id: "b", done: make(chan raft.AppendFuture), closed: make(chan struct{}),
-		t: &Transport{Config: Config{Contact: NewContact(), Log: slowLog{}, Disk: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1}},
+		inner: inner, id: "b", done: make(chan raft.AppendFuture),
+		t: &Transport{cfg: Config{Contact: NewContact(), Log: slowLog{}, Disk: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1}},
 	}
+	p.ctx, p.cancel = context.WithCancel(t.Context())
 	p.wg.Go(p.watch)
 	defer p.Close()
 	inner.answers <- refused{}
@@ -95,7 +97,7 @@ func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	select {
 	case err := <-sent:
 		if !errors.Is(err, raft.ErrPipelineShutdown) {
-			t.Errorf("%v", err)
+			t.Errorf("got error %v, want ErrPipelineShutdown", err)
 		}
 	case <-time.After(time.Minute):
 		t.Error("the request waits for answers that raft does not read")
@@ -117,7 +119,7 @@ func (p *recorder) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.AppendEnt
 func TestPipelineSendsWhatDoesNotFitInOneRequest(t *testing.T) {
 	t.Parallel()
 	inner := new(recorder)
-	p := &pipeline{AppendPipeline: inner, id: "b", t: &Transport{Config: Config{Log: slowLog{}, Disk: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}}}
+	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: Config{Log: slowLog{}, Disk: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}}}
 	req := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 9}
 	for i, size := range []int{60, 30, 200, 50, 50, 1} {
 		req.Entries = append(req.Entries, &raft.Log{Index: uint64(11 + i), Term: 3, Data: make([]byte, size)})
@@ -140,11 +142,11 @@ func TestTransferTargets(t *testing.T) {
 	start := time.Now()
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
 	appended := func(c *Contact, id raft.ServerID, of, index uint64, ms int) {
-		c.noteAppended(id, &raft.AppendEntriesRequest{Term: of, PrevLogEntry: index - 1, Entries: []*raft.Log{{}}},
+		c.noteResponse(id, &raft.AppendEntriesRequest{Term: of, PrevLogEntry: index - 1, Entries: []*raft.Log{{}}},
 			&raft.AppendEntriesResponse{Term: of, Success: true}, at(ms))
 	}
 	beats := func(c *Contact, id raft.ServerID, ms int) {
-		c.noteAppended(id, &raft.AppendEntriesRequest{Term: term}, &raft.AppendEntriesResponse{Term: term, Success: true}, at(ms))
+		c.noteResponse(id, &raft.AppendEntriesRequest{Term: term}, &raft.AppendEntriesResponse{Term: term, Success: true}, at(ms))
 	}
 	c := NewContact()
 	appended(c, "short", term, 10, 500)
@@ -158,7 +160,7 @@ func TestTransferTargets(t *testing.T) {
 	beats(c, "has no log", 500)
 	appended(c, "learner", term, 12, 500)
 	appended(c, "self", term, 12, 500)
-	c.noteAppended("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12}, &raft.AppendEntriesResponse{Term: term}, at(500))
+	c.noteResponse("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12}, &raft.AppendEntriesResponse{Term: term}, at(500))
 	voters := []raft.ServerID{"self", "short", "earlier term", "dead", "hangs", "has no log", "rejects", "unknown", "long", "as long"}
 	got := c.TransferTargets(voters, "self", term, at(200))
 	if want := []raft.ServerID{"as long", "long", "short"}; !slices.Equal(got, want) {
@@ -166,13 +168,13 @@ func TestTransferTargets(t *testing.T) {
 	}
 }
 
-// While the disk hangs, RPCs get an error instead of waiting for raft. Their senders time out and try again over new
-// connections, so waiting RPCs would accumulate.
+// While the disk hangs, RPCs get an error instead of waiting for raft. Their senders time out and
+// try again over new connections, so waiting RPCs would accumulate.
 func TestStuckDiskRejectsRPCs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disk := storage.NewDiskWatch(time.Second, func(time.Duration, string) {})
-		tr := &Transport{Config: Config{Disk: disk}, RPCs: make(chan raft.RPC), closed: make(chan struct{})}
+		tr := &Transport{cfg: Config{Disk: disk}, RPCs: make(chan raft.RPC), ctx: t.Context()}
 		offer := func() (taken bool, err error) {
 			answer := make(chan raft.RPCResponse, 1)
 			if tr.deliver(raft.RPC{Command: new(raft.AppendEntriesRequest), RespChan: answer}) {
