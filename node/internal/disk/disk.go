@@ -53,7 +53,8 @@ func Remedy(file string, err error) string {
 }
 
 // Replace atomically replaces the file at path by one that holds b. The new file is synced before
-// Replace returns; after a crash, path is either the old file or the new one. Only the owner can read the file.
+// Replace returns; after a crash, path is either the old file or the new one. Only the owner can
+// read the file.
 func Replace(path string, b []byte) error {
 	tmp := path + ".tmp"
 	err := writeSynced(tmp, b)
@@ -84,10 +85,8 @@ func writeSynced(path string, b []byte) error {
 func SyncDir(path string) error {
 	d, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("sync %s: %w", path, err)
+		return err
 	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("sync %s: %w", path, err)
-	}
-	return nil
+	defer d.Close()
+	return d.Sync() // the errors of package os name the operation and the path
 }

@@ -15,40 +15,47 @@ const (
 	maxPause    = 25 * time.Millisecond // the pauses alone allow at least 10 MB/s
 )
 
-// PauseAfter returns how long to leave the disk to the log after a large write that took the given time.
+// PauseAfter returns how long to leave the disk to the log after a large write that took the given
+// time.
 func PauseAfter(took time.Duration) time.Duration { return min(pauseFactor*took, maxPause) }
 
 // pacedWriter implements Paced.
 type pacedWriter struct {
-	io.Writer
+	dst      io.Writer
 	flush    func() error
 	pause    func(time.Duration)
 	pieceLen int       // bytes written of the current piece
 	began    time.Time // when the current piece began
 }
 
-// Paced returns a writer to w for large amounts of data, which must not delay the log. After every 256 KiB, it calls flush,
-// which blocks until the data written so far has been sent to its destination. Then it calls pause, which blocks for the
-// given time, or for less if the data has become urgent.
+// Paced returns a writer to w for large amounts of data, which must not delay the log. After every
+// 256 KiB, it calls flush, which blocks until the data written so far has been sent to its
+// destination. Then it calls pause, which blocks for the given time, or for less if the data has
+// become urgent.
 func Paced(w io.Writer, flush func() error, pause func(time.Duration)) io.Writer {
-	return &pacedWriter{Writer: w, flush: flush, pause: pause}
+	return &pacedWriter{dst: w, flush: flush, pause: pause}
 }
 
 // Write implements io.Writer.
 func (w *pacedWriter) Write(b []byte) (written int, err error) {
-	for len(b) > 0 && err == nil {
+	for written < len(b) {
 		if w.pieceLen == 0 {
 			w.began = time.Now()
 		}
-		var n int
-		n, err = w.Writer.Write(b[:min(len(b), pieceBytes-w.pieceLen)])
-		b, written, w.pieceLen = b[n:], written+n, w.pieceLen+n
-		if err == nil && w.pieceLen == pieceBytes {
+		end := min(len(b), written+pieceBytes-w.pieceLen)
+		n, err := w.dst.Write(b[written:end])
+		written += n
+		w.pieceLen += n
+		if err != nil {
+			return written, err
+		}
+		if w.pieceLen == pieceBytes {
 			w.pieceLen = 0
-			if err = w.flush(); err == nil {
-				w.pause(PauseAfter(time.Since(w.began)))
+			if err := w.flush(); err != nil {
+				return written, err
 			}
+			w.pause(PauseAfter(time.Since(w.began)))
 		}
 	}
-	return written, err
+	return written, nil
 }

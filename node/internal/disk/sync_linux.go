@@ -1,9 +1,7 @@
 package disk
 
 import (
-	"errors"
 	"os"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -12,7 +10,7 @@ import (
 // not need, such as the modification time: overwriting a file in place costs a single disk write.
 func SyncData(f *os.File) error {
 	for {
-		if err := syscall.Fdatasync(int(f.Fd())); err != syscall.EINTR {
+		if err := unix.Fdatasync(int(f.Fd())); err != unix.EINTR {
 			return err
 		}
 	}
@@ -23,11 +21,12 @@ func SyncData(f *os.File) error {
 // fsync of the log.
 func WriteOut(f *os.File) error {
 	for {
-		err := unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE|unix.SYNC_FILE_RANGE_WAIT_AFTER)
-		switch {
-		case errors.Is(err, unix.ENOSYS), errors.Is(err, unix.EINVAL), errors.Is(err, unix.ESPIPE): // not supported by this file system
+		err := unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)
+		switch err {
+		case unix.EINTR: // try again
+		case unix.ENOSYS, unix.EINVAL, unix.ESPIPE: // not supported by this file system
 			return SyncData(f)
-		case err != unix.EINTR:
+		default:
 			return err
 		}
 	}

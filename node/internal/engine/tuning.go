@@ -14,7 +14,7 @@ type tuning struct {
 
 	SnapshotThreshold uint64        // number of log entries after which a snapshot is due
 	SnapshotInterval  time.Duration // how often to check whether a snapshot is due; randomised up to twice this
-	SnapshotBytes     int           // size of the log after which a snapshot is due; 0: see storage.Store.Bound
+	SnapshotBytes     int           // size of the log after which a snapshot is due; 0: see storage.Config
 	TrailingLogs      uint64        // maximum number of log entries to keep after a snapshot
 	MaxEntryBytes     int           // maximum size of a log entry with several writes; a larger write has its own entry
 

@@ -1,4 +1,5 @@
-// Package backup writes, reads and verifies backups: files with the whole state of a cluster at one log index.
+// Package backup writes, reads and verifies backups: files with the whole state of a cluster at one
+// log index.
 package backup
 
 import (
@@ -20,8 +21,9 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// A backup begins with a line that has magic and the Info as JSON. Then come the state, encoded as in a snapshot,
-// and the SHA-256 of everything before, in 32 bytes. So a damaged or truncated backup is always recognised.
+// A backup begins with a line that has magic and the Info as JSON. Then come the state, encoded as
+// in a snapshot, and the SHA-256 of everything before, in 32 bytes. So a damaged or truncated
+// backup is always recognised.
 const magic = "dengine backup 1 "
 
 // ErrBad says that the input is not a backup, or is incomplete or damaged.
@@ -34,13 +36,22 @@ type Info struct {
 	Keys    int       `json:"keys"`
 	Time    time.Time `json:"time"`
 	Version string    `json:"version"` // of the node that wrote it
-	// Lineage has the keys of the cluster and of its predecessors, with which a restored cluster proves that it succeeds them.
+	// Lineage has the keys of the cluster and of its predecessors, with which a restored cluster
+	// proves that it succeeds them.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
 }
 
-// Write writes the state of a cluster with this lineage, at the pace that the node's own writes leave.
+// Write writes the state of a cluster with this lineage, with pauses that leave time for the node's
+// own writes.
 func Write(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view *kv.View) error {
-	info, err := json.Marshal(Info{Cluster: lineage[0].Cluster, Index: view.Index(), Keys: view.Len(), Time: time.Now().UTC(), Version: buildinfo.Version(), Lineage: lineage})
+	info, err := json.Marshal(Info{
+		Cluster: lineage[0].Cluster,
+		Index:   view.Index(),
+		Keys:    view.Len(),
+		Time:    time.Now().UTC(),
+		Version: buildinfo.Version(),
+		Lineage: lineage,
+	})
 	if err != nil {
 		return err
 	}
@@ -81,6 +92,7 @@ func Open(r io.Reader) (*Reader, error) {
 
 // Read implements io.Reader.
 func (b *Reader) Read(p []byte) (int, error) {
+	// The last bytes of the input are the checksum, so Read always holds that many back.
 	last, err := b.br.Peek(sha256.Size + 1)
 	if len(last) <= sha256.Size {
 		switch {
@@ -96,8 +108,9 @@ func (b *Reader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Finish reads the rest of the backup, and verifies the checksum. err is the result of processing the state. If the
-// checksum does not match, Finish returns that error instead, since it is the cause of err.
+// Finish reads the rest of the backup, and verifies the checksum. err is the result of processing
+// the state. If the checksum does not match, Finish returns that error instead, since it is the
+// cause of err.
 func (b *Reader) Finish(err error) error {
 	if _, damage := io.Copy(io.Discard, b); damage != nil {
 		return damage
@@ -105,7 +118,8 @@ func (b *Reader) Finish(err error) error {
 	return err
 }
 
-// ReadState reads the state and the description in a backup, which may be in JSON (see Reader.WriteJSON).
+// ReadState reads the state and the description in a backup, which may be in JSON (see
+// Reader.WriteJSON).
 func ReadState(r io.Reader) (*kv.Machine, Info, error) {
 	br := bufio.NewReaderSize(r, 256<<10)
 	if first, err := br.Peek(1); err == nil && first[0] == '{' {

@@ -13,29 +13,30 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// jsonHeader is the first line of a backup in JSON. Files that other programs write need no such line.
+// jsonHeader is the first line of a backup in JSON. Files that other programs write need no such
+// line.
 type jsonHeader struct {
 	Format int `json:"dengine_backup"`
 	Info
 }
 
-// WriteJSON writes a backup as JSON, for people and other programs: a line that describes the backup, and one line for
-// each key. It omits the sessions and idempotency keys.
+// WriteJSON writes a backup as JSON, for people and other programs: a line that describes the
+// backup, and one line for each key. It omits the sessions and idempotency keys.
 func (b *Reader) WriteJSON(w io.Writer) error {
 	out := bufio.NewWriterSize(w, 256<<10)
 	if err := json.NewEncoder(out).Encode(jsonHeader{1, b.Info}); err != nil {
 		return err
 	}
-	var line, name []byte
-	var failed error
+	var line []byte
 	_, err := kv.ScanSnapshot(b, func(key string, it kv.Item) {
-		name = append(name[:0], key...)
-		line = append(input.AppendField(append(line[:0], '{'), "key", name), ',')
-		if _, err := out.Write(append(input.AppendField(line, "value", it.Value), "}\n"...)); err != nil {
-			failed = err
-		}
+		line = append(line[:0], '{')
+		line = input.AppendField(line, "key", []byte(key))
+		line = append(line, ',')
+		line = input.AppendField(line, "value", it.Value)
+		line = append(line, "}\n"...)
+		_, _ = out.Write(line) // Flush returns the first error
 	})
-	return errors.Join(err, failed, out.Flush())
+	return errors.Join(err, out.Flush())
 }
 
 // itemFields are the fields in the line of a key.
@@ -58,7 +59,8 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		}
 		if n == 1 && json.Unmarshal(raw, &header) == nil && header.Format != 0 {
 			if header.Format != 1 {
-				return nil, Info{}, fmt.Errorf("%w: its JSON has format %d, and this version reads only format 1", ErrBad, header.Format)
+				return nil, Info{}, fmt.Errorf("%w: its JSON has format %d, and this version reads only format 1",
+					ErrBad, header.Format)
 			}
 			continue
 		}
@@ -67,7 +69,8 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		}
 	}
 	if header.Format != 0 && header.Keys != m.Len() {
-		return nil, Info{}, fmt.Errorf("%w: it has %d keys, and its first line says %d: it is truncated, or was edited; in the second case, remove the first line", ErrBad, m.Len(), header.Keys)
+		return nil, Info{}, fmt.Errorf("%w: it has %d keys, and its first line says %d: "+
+			"it is truncated, or was edited; in the second case, remove the first line", ErrBad, m.Len(), header.Keys)
 	}
 	return m, header.Info, nil
 }
@@ -84,18 +87,20 @@ func putJSON(m *kv.Machine, raw []byte) error {
 		fields[name] = v
 		return err
 	})
-	key, value := fields["key"], fields["value"]
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case key == nil || value == nil:
+	}
+	key := fields["key"]
+	value := fields["value"]
+	if key == nil || value == nil {
 		return errors.New("want a key and a value")
 	}
 	if err := input.CheckKey(key); err != nil {
 		return err
 	}
-	put := kv.Entry{Commands: []kv.Command{{Op: kv.OpPut, Key: key, Value: value, Cond: kv.Condition{Kind: kv.CondAbsent}}}}
-	if m.Apply(m.Index(), m.Term(), &put, nil)[0].Status != kv.StatusOK {
+	put := kv.Command{Op: kv.OpPut, Key: key, Value: value}
+	results := m.Apply(m.Index(), m.Term(), &kv.Entry{Commands: []kv.Command{put}}, nil)
+	if results[0].Found {
 		return fmt.Errorf("key %q occurs twice", key)
 	}
 	return nil

@@ -1,6 +1,6 @@
-// Package datadir manages a node's data directory. It locks the directory and keeps the node's identity and other small
-// files there. It describes damaged files, and detects files that disappear. The log and the snapshots belong to packages
-// storage and raftlog.
+// Package datadir manages a node's data directory. It locks the directory and keeps the node's
+// identity and other small files there. It describes damaged files, and detects files that
+// disappear. The log and the snapshots belong to packages storage and raftlog.
 package datadir
 
 import (
@@ -27,30 +27,37 @@ const (
 	identityFile = "node.json"
 )
 
-// DefaultLogStore is the log store of a new data directory if the settings name none. raft-wal writes a seventh of the
-// bytes that raft-boltdb writes, and is faster with any number of writers.
+// DefaultLogStore is the log store of a new data directory if the settings name none. raft-wal
+// writes a seventh of the bytes that raft-boltdb writes, and is faster with any number of writers.
 const DefaultLogStore = "wal"
 
-// Identity is the content of node.json: the node, the member and the cluster that the directory belongs to.
+// Identity is the content of node.json: the node, the member and the cluster that the directory
+// belongs to.
 type Identity struct {
 	Format int `json:"format"`
-	// Cluster is the id of the cluster that the directory belongs to. It is empty until the node joins or founds one.
+	// Cluster is the id of the cluster that the directory belongs to. It is empty until the node
+	// joins or founds one.
 	Cluster string `json:"cluster"`
-	// Key is a secret that all members of Cluster share: see package peer. It has 64 hexadecimal digits.
+	// Key is a secret that all members of Cluster share: see package peer. It has 64 hexadecimal
+	// digits.
 	Key string `json:"key,omitempty"`
-	// Predecessors are the clusters that Cluster succeeds, the latest first; see healthcheck.Report.After.
+	// Predecessors are the clusters that Cluster succeeds, the latest first; see
+	// healthcheck.Report.After.
 	Predecessors []Predecessor `json:"predecessors,omitempty"`
-	// Member is the node's server id in Raft. Every empty directory gets a new random id: see package membership.
+	// Member is the node's server id in Raft. Every empty directory gets a new random id: see
+	// package membership.
 	Member   string `json:"member"`
 	Name     string `json:"id"` // the node's name in its settings
 	LogStore string `json:"log_store"`
 	// Joined reports whether the node has taken part in Raft with this directory.
 	Joined bool `json:"joined"`
-	// Patience is for how long this node has promised not to elect another leader after it has accepted an append.
+	// Patience is for how long this node has promised not to elect another leader after it has
+	// accepted an append.
 	Patience time.Duration `json:"patience,omitempty"`
 }
 
-// Predecessor is a cluster that was succeeded by another one: its data was recovered, or restored from a backup.
+// Predecessor is a cluster that was succeeded by another one: its data was recovered, or restored
+// from a backup.
 type Predecessor struct {
 	Cluster string `json:"cluster"`
 	Key     string `json:"key,omitempty"`
@@ -66,7 +73,8 @@ func (i Identity) KeyOf(cluster string) string {
 	return ""
 }
 
-// Lineage returns the node's cluster and its predecessors, the latest first. It returns nil if the node has no cluster.
+// Lineage returns the node's cluster and its predecessors, the latest first. It returns nil if the
+// node has no cluster.
 func (i Identity) Lineage() []Predecessor {
 	if i.Cluster == "" {
 		return nil
@@ -92,8 +100,9 @@ type Dir struct {
 
 // Open locks a data directory and reads its identity. It creates both for a new node.
 //
-// It returns an error if another process uses the directory. It also returns one if the directory belongs to another node
-// than name, or has another log store than store. An empty name or store matches any.
+// It returns an error if another process uses the directory. It also returns one if the directory
+// belongs to another node than name, or has another log store than store. An empty name or store
+// matches any.
 func Open(path, name, store string) (*Dir, error) {
 	d, err := Lock(path)
 	if err != nil {
@@ -105,8 +114,8 @@ func Open(path, name, store string) (*Dir, error) {
 	return d, nil
 }
 
-// Lock locks a data directory. If there is none, Lock creates one that only its owner can read. If a restore or a recovery
-// was interrupted in the directory, Lock completes it.
+// Lock locks a data directory. If there is none, Lock creates one that only its owner can read. If
+// a restore or a recovery was interrupted in the directory, Lock completes it.
 //
 // Lock refuses a directory of another format, and changes nothing in it.
 func Lock(path string) (*Dir, error) {
@@ -137,7 +146,8 @@ func (d *Dir) acquire() error {
 	err := unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		holder, _ := os.ReadFile(d.lock.Name()) // only for the error
-		return fmt.Errorf("data directory %s is in use by process %s: stop that process, or give this node another directory", d.Path, strings.TrimSpace(string(holder)))
+		return fmt.Errorf("data directory %s is in use by process %s: stop that process, or give this node another directory",
+			d.Path, strings.TrimSpace(string(holder)))
 	}
 	if err != nil {
 		return fmt.Errorf("lock data directory %s: %w", d.Path, err)
@@ -152,23 +162,31 @@ func (d *Dir) acquire() error {
 	return nil
 }
 
-// Identify reads the identity of the directory, or creates one for a new node. See Open for the arguments and errors.
+// Identify reads the identity of the directory, or creates one for a new node. See Open for the
+// arguments and errors.
 func (d *Dir) Identify(name, store string) error {
 	var id Identity
-	err := ReadJSON(d.Path, d.File(identityFile), &id)
+	path := d.File(identityFile)
+	err := ReadJSON(d.Path, path, &id)
 	if errors.Is(err, os.ErrNotExist) {
 		if d.hasLog() {
-			return Damaged(d.Path, d.File(identityFile), fmt.Errorf("the data directory has a log but no %s", identityFile))
+			return Damaged(d.Path, path, fmt.Errorf("the data directory has a log but no %s", identityFile))
 		}
 		return d.Change(func(i *Identity) {
-			*i = Identity{Format: identityFormat, Member: RandomID(), Name: name, LogStore: cmp.Or(store, DefaultLogStore)}
+			*i = Identity{
+				Format:   identityFormat,
+				Member:   RandomID(),
+				Name:     name,
+				LogStore: cmp.Or(store, DefaultLogStore),
+			}
 		})
 	}
 	switch {
 	case err != nil:
 		return err
 	case name != "" && id.Name != name:
-		return fmt.Errorf("data directory %s belongs to node %s, not to %s: give %s another directory", d.Path, id.Name, name, name)
+		return fmt.Errorf("data directory %s belongs to node %s, not to %s: give %s another directory",
+			d.Path, id.Name, name, name)
 	case store != "" && id.LogStore != store:
 		return fmt.Errorf("data directory %s has its log in %s, not in %s: remove the log store from the settings, "+
 			"or empty the directory, and the other members send it the data", d.Path, id.LogStore, store)
@@ -190,7 +208,8 @@ func (d *Dir) Change(change func(*Identity)) error {
 	d.changing.Lock()
 	defer d.changing.Unlock()
 	next := d.Identity()
-	if change(&next); reflect.DeepEqual(next, d.Identity()) {
+	change(&next)
+	if reflect.DeepEqual(next, d.Identity()) {
 		return nil
 	}
 	if err := WriteJSON(d.File(identityFile), next); err != nil {
@@ -216,14 +235,14 @@ func (d *Dir) hasLog() bool {
 	return false
 }
 
-// ForeignEntry returns the name of a file or directory that neither a node nor the file system created, or "". It is for
-// directories without data.
+// ForeignEntry returns the name of a file or directory that neither a node nor the file system
+// created, or "". It is for directories without data.
 func (d *Dir) ForeignEntry() (string, error) {
 	entries, err := os.ReadDir(d.Path)
 	for _, e := range entries {
-		switch name := e.Name(); {
-		case name == lockFile, name == successorDir+partialSuffix, name == "lost+found", name[0] == '.':
-		default:
+		name := e.Name()
+		isOurs := name == lockFile || name == successorDir+partialSuffix
+		if !isOurs && name != "lost+found" && name[0] != '.' {
 			return name, nil
 		}
 	}
@@ -246,8 +265,9 @@ func RandomID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// RoomToStart returns an error unless the disk has need bytes free, the size of the largest possible log entry. Without this
-// check, a node would start, stop at its first write, and be restarted again and again.
+// RoomToStart returns an error unless the disk has need bytes free, the size of the largest
+// possible log entry. Without this check, a node would start, stop at its first write, and be
+// restarted again and again.
 func (d *Dir) RoomToStart(need uint64) error {
 	free := disk.Free(d.Path)
 	if free >= need {

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// Only the owner may read a data directory, because it has all keys. This includes one that "dengine-node restore" creates.
+// Only the owner may read a data directory, because it has all keys. This includes one that
+// "dengine-node restore" creates.
 func TestOthersDoNotReadTheDirectory(t *testing.T) {
 	t.Parallel()
 	d, err := Lock(filepath.Join(t.TempDir(), "n1"))

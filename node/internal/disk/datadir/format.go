@@ -18,7 +18,8 @@ func checkFormat(dir string) error {
 	for _, file := range []string{identityFile, filepath.Join(successorDir, identityFile)} {
 		switch format := formatOf(dir, file); {
 		case format > identityFormat:
-			return fmt.Errorf("data directory %s has format %d, and this version reads format %d: install the newer version", dir, format, identityFormat)
+			return fmt.Errorf("data directory %s has format %d, and this version reads format %d: install the newer version",
+				dir, format, identityFormat)
 		case format > 0 && format < identityFormat:
 			return fmt.Errorf("data directory %s was written by an earlier build, and is left unchanged: start the cluster with that build, "+
 				`run its "dengine-node backup", and run "dengine-node restore" of this build with an empty data directory`, dir)

@@ -11,7 +11,8 @@ import (
 	"github.com/dengine/dengine/node/internal/disk"
 )
 
-// checksummed is the format of the small files in a data directory. Sum is the checksum of Data without white space.
+// checksummed is the format of the small files in a data directory. Sum is the checksum of Data
+// without white space.
 type checksummed struct {
 	Sum  string          `json:"crc32c"`
 	Data json.RawMessage `json:"data"`
@@ -21,22 +22,15 @@ func checksum(b []byte) string {
 	return fmt.Sprintf("%08x", crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// ReadJSON reads a file of the data directory dir, which WriteJSON wrote, into v. Its errors are those of Unreadable, or wrap
-// os.ErrNotExist.
+// ReadJSON reads a file of the data directory dir, which WriteJSON wrote, into v. Its errors are
+// those of Unreadable, or wrap os.ErrNotExist.
 func ReadJSON(dir, path string, v any) error {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	var s checksummed
-	var plain bytes.Buffer
 	if err == nil {
-		err = json.Unmarshal(b, &s)
-	}
-	if err == nil && json.Compact(&plain, s.Data) == nil && s.Sum == checksum(plain.Bytes()) {
-		err = json.Unmarshal(s.Data, v)
-	} else if err == nil {
-		err = errors.New("the file's checksum does not match or is missing")
+		err = decodeChecksummed(b, v)
 	}
 	if err != nil {
 		return Unreadable(dir, path, err)
@@ -44,15 +38,27 @@ func ReadJSON(dir, path string, v any) error {
 	return nil
 }
 
-// WriteJSON replaces a file with v and a checksum. After a crash, either the old or the new file is there.
+func decodeChecksummed(b []byte, v any) error {
+	var file checksummed
+	if err := json.Unmarshal(b, &file); err != nil {
+		return err
+	}
+	var compact bytes.Buffer
+	err := json.Compact(&compact, file.Data)
+	if err != nil || file.Sum != checksum(compact.Bytes()) {
+		return errors.New("the file's checksum does not match or is missing")
+	}
+	return json.Unmarshal(file.Data, v)
+}
+
+// WriteJSON replaces a file with v and a checksum. After a crash, either the old or the new file is
+// there.
 func WriteJSON(path string, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
-	b, err := json.MarshalIndent(checksummed{Sum: checksum(data), Data: data}, "", "  ")
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
+	file := checksummed{Sum: checksum(data), Data: data}
+	b, _ := json.MarshalIndent(file, "", "  ") // cannot fail, since data is valid JSON
 	return disk.Replace(path, append(b, '\n'))
 }

@@ -10,23 +10,26 @@ import (
 	"github.com/dengine/dengine/node/internal/disk"
 )
 
-// A restore and a recovery turn a data directory into that of a new member, the successor, in a cluster of its own. They
-// first create the successor's files in a subdirectory. Once these are complete, the subdirectory gets its final name.
-// From then on, Lock moves the files into place, and the old files into another subdirectory. So after a crash, the
-// directory is either the old member's or the new one's. This also works if the data directory is a mount point.
+// A restore and a recovery turn a data directory into that of a new member, the successor, in a
+// cluster of its own. They first create the successor's files in a subdirectory. Once these are
+// complete, the subdirectory gets its final name. From then on, Lock moves the files into place,
+// and the old files into another subdirectory. So after a crash, the directory is either the old
+// member's or the new one's. This also works if the data directory is a mount point.
 
-// The subdirectories. partialSuffix marks a successor that is not complete, and keptPrefix is followed by the first digits
-// of the new cluster's id.
+// The subdirectories. partialSuffix marks a successor that is not complete, and keptPrefix is
+// followed by the first digits of the new cluster's id.
 const (
 	successorDir  = "successor"
 	partialSuffix = ".tmp"
 	keptPrefix    = "before-"
 )
 
-// BecomeNewCluster makes the directory that of the only member of a new cluster, which succeeds the clusters in after. It
-// returns the new cluster's id. fill writes the log and the state of the new member into next. If fill fails, the old member
-// stays as it is.
-func (d *Dir) BecomeNewCluster(name, store string, after []Predecessor, fill func(next *Dir) error) (cluster string, err error) {
+// BecomeNewCluster makes the directory that of the only member of a new cluster, which succeeds the
+// clusters in after. It returns the new cluster's id. fill writes the log and the state of the new
+// member into next. If fill fails, the old member stays as it is.
+func (d *Dir) BecomeNewCluster(
+	name, store string, after []Predecessor, fill func(next *Dir) error,
+) (cluster string, err error) {
 	path := d.File(successorDir + partialSuffix)
 	if err := os.RemoveAll(path); err != nil {
 		return "", err
@@ -46,10 +49,13 @@ func (d *Dir) BecomeNewCluster(name, store string, after []Predecessor, fill fun
 	if err := os.Rename(path, d.File(successorDir)); err != nil {
 		return "", err
 	}
-	return next.Identity().Cluster, errors.Join(disk.SyncDir(d.Path), d.installSuccessor())
+	syncErr := disk.SyncDir(d.Path)
+	installErr := d.installSuccessor()
+	return next.Identity().Cluster, errors.Join(syncErr, installErr)
 }
 
-// Succeeding returns the change of an identity that founds a cluster with the data of the clusters in after.
+// Succeeding returns the change of an identity that founds a cluster with the data of the clusters
+// in after.
 func Succeeding(after []Predecessor) func(*Identity) {
 	return func(i *Identity) {
 		i.Cluster = RandomID()
@@ -59,8 +65,9 @@ func Succeeding(after []Predecessor) func(*Identity) {
 	}
 }
 
-// installSuccessor moves a successor's files into place, and the old files aside. After an interruption, it continues with
-// the files that are still in the successor's subdirectory. The identity is moved last.
+// installSuccessor moves a successor's files into place, and the old files aside. After an
+// interruption, it continues with the files that are still in the successor's subdirectory. The
+// identity is moved last.
 func (d *Dir) installSuccessor() error {
 	from := d.File(successorDir)
 	entries, err := os.ReadDir(from)
@@ -71,9 +78,11 @@ func (d *Dir) installSuccessor() error {
 		return err
 	}
 	var next Identity
-	if err := ReadJSON(d.Path, filepath.Join(from, identityFile), &next); errors.Is(err, fs.ErrNotExist) {
+	err = ReadJSON(d.Path, filepath.Join(from, identityFile), &next)
+	if errors.Is(err, fs.ErrNotExist) { // the identity has been moved, so nothing else is left to do
 		return os.RemoveAll(from)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	aside := d.File(keptPrefix + next.Cluster[:min(8, len(next.Cluster))])
@@ -84,13 +93,18 @@ func (d *Dir) installSuccessor() error {
 			}
 		}
 	}
-	if err := errors.Join(disk.SyncDir(d.Path), d.moveOne(identityFile, aside), disk.SyncDir(d.Path)); err != nil {
+	// The other files must be in place on disk before the identity says that the move is complete.
+	err = disk.SyncDir(d.Path)
+	err = errors.Join(err, d.moveOne(identityFile, aside))
+	err = errors.Join(err, disk.SyncDir(d.Path))
+	if err != nil {
 		return err
 	}
 	return os.RemoveAll(from)
 }
 
-// moveOne moves one file or directory of the successor into place, after the old one with the same name was moved aside.
+// moveOne moves one file or directory of the successor into place, after the old one with the same
+// name was moved aside.
 func (d *Dir) moveOne(name, aside string) error {
 	if _, err := os.Lstat(d.File(name)); err == nil {
 		if err := os.MkdirAll(aside, 0o700); err != nil {

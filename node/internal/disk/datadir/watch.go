@@ -13,15 +13,18 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// Writes to an open file succeed even if the file was deleted. So if the data directory is removed, moved or unmounted, the
-// node would continue to acknowledge writes that are lost when its process ends. Therefore the node checks every second
-// that its files are where the next start will look for them.
+// Writes to an open file succeed even if the file was deleted. So if the data directory is removed,
+// moved or unmounted, the node would continue to acknowledge writes that are lost when its process
+// ends. Therefore the node checks every second that its files are where the next start will look
+// for them.
 //
-// Writes that it acknowledges before the check are safe as long as a majority of the members keep their directories. If the
-// directories of a majority disappear within the same second, the writes of that second can be lost.
+// Writes that it acknowledges before the check are safe as long as a majority of the members keep
+// their directories. If the directories of a majority disappear within the same second, the writes
+// of that second can be lost.
 
-// watchPause is the time between two checks. A missing file must still be missing after lossPause: the log lists a new
-// segment before it creates the file, and a removed segment until it has deleted the file.
+// watchPause is the time between two checks. A missing file must still be missing after lossPause:
+// the log lists a new segment before it creates the file, and a removed segment until it has
+// deleted the file.
 const (
 	watchPause = time.Second
 	lossPause  = 100 * time.Millisecond
@@ -53,8 +56,9 @@ func (d *Dir) Watch() (*Watch, error) {
 	return &Watch{path: path, seen: map[string]os.FileInfo{lockFile: lock}}, nil
 }
 
-// Run blocks until a file is missing, and returns an error that names it. It returns nil when ctx ends. files returns the
-// files that must exist now, except for the lock and the identity, which Run adds.
+// Run blocks until a file is missing, and returns an error that names it. It returns nil when ctx
+// ends. files returns the files that must exist now, except for the lock and the identity, which
+// Run adds.
 func (w *Watch) Run(ctx context.Context, files func() []File) error {
 	for pause := watchPause; clock.Sleep(ctx, pause); {
 		checked := make(chan error, 1)
@@ -72,34 +76,37 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 			pause = lossPause
 		default:
 			return fmt.Errorf("the data directory %s has lost files (%w): the node stops, since its acknowledged writes would be lost; "+
-				"put back what was removed, moved or unmounted, and start the node again; if the files are lost, start it with an empty directory: the other members send it the data", w.path, err)
+				"put back what was removed, moved or unmounted, and start the node again; "+
+				"if the files are lost, start it with an empty directory: the other members send it the data", w.path, err)
 		}
 	}
 	return nil
 }
 
-// check returns an error if a file is missing or was replaced. Other errors, such as a lack of memory or permissions, do not
-// mean that a file is lost, and are ignored.
+// check returns an error if a file is missing or was replaced. Other errors, such as a lack of
+// memory or permissions, do not mean that a file is lost, and are ignored.
 func (w *Watch) check(files []File) error {
-	now := make(map[string]os.FileInfo, len(files)+2)
-	for _, f := range append([]File{{Name: lockFile, InPlace: true}, {Name: identityFile}}, files...) {
+	own := []File{{Name: lockFile, InPlace: true}, {Name: identityFile}}
+	seen := map[string]os.FileInfo{}
+	for _, f := range append(own, files...) {
 		path := filepath.Join(w.path, f.Name)
-		before, listed := w.seen[f.Name]
+		before, wasListed := w.seen[f.Name]
 		info, err := os.Stat(path)
 		switch {
-		case isLoss(err) && (listed || !f.MayBeNew):
+		case isLoss(err) && (wasListed || !f.MayBeNew):
 			return err
 		case err != nil:
 			info = before
 		case f.InPlace && before != nil && !os.SameFile(before, info):
 			return fmt.Errorf("%s was replaced by another file", path)
 		}
-		now[f.Name] = info
+		seen[f.Name] = info
 	}
-	w.seen = now
+	w.seen = seen
 	return nil
 }
 
 func isLoss(err error) bool {
-	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, syscall.ESTALE) || errors.Is(err, syscall.EIO)
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) ||
+		errors.Is(err, syscall.ESTALE) || errors.Is(err, syscall.EIO)
 }

@@ -25,10 +25,10 @@ func (boltLog) Files() []datadir.File { return []datadir.File{{InPlace: true}} }
 func openBolt(path string, joined bool, _ hclog.Logger) (backend, error) {
 	if _, err := os.Stat(path); err == nil {
 		pages, err := checkBolt(path, !joined, "conf", "logs")
-		if err == nil {
-			err = pages.compactIfLarge(path)
-		}
 		if err != nil {
+			return nil, err
+		}
+		if err := pages.compactIfLarge(path); err != nil {
 			return nil, err
 		}
 	}
@@ -52,20 +52,21 @@ func boltOptions() *bbolt.Options {
 }
 
 // compactIfLarge replaces the bbolt file at path by a copy without unused pages, if these take more
-// space than the disk has free. bbolt reuses such pages but never shrinks its file, and snapshots need
-// space too.
+// space than the disk has free. bbolt reuses such pages but never shrinks its file, and snapshots
+// need space too.
 func (p *boltPages) compactIfLarge(path string) error {
 	next := path + compactedSuffix
 	if err := os.RemoveAll(next); err != nil { // left behind by an interrupted start
 		return err
 	}
-	if unused := uint64(len(p.used))*p.bytes - p.inUse; unused <= disk.Free(path) {
+	unusedBytes := uint64(len(p.used))*p.pageBytes - p.usedBytes
+	if unusedBytes <= disk.Free(path) {
 		return nil
 	}
 	if err := p.punchHoles(path); err != nil {
 		return err
 	}
-	if p.inUse+p.inUse/4 >= disk.Free(path) { // the copy would not fit
+	if p.usedBytes+p.usedBytes/4 >= disk.Free(path) { // the copy would not fit
 		return nil
 	}
 	if err := copyBolt(next, path); err != nil {
@@ -77,20 +78,24 @@ func (p *boltPages) compactIfLarge(path string) error {
 	return disk.SyncDir(filepath.Dir(path))
 }
 
-// punchHoles returns the disk space of unused pages to the file system, which makes room for the copy.
-// It has no effect if the file system does not support holes.
+// punchHoles returns the disk space of unused pages to the file system, which makes room for the
+// copy. It has no effect if the file system does not support holes.
 func (p *boltPages) punchHoles(path string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
+	pageBytes := int64(p.pageBytes)
 	for from := 2; from < len(p.used); from++ { // pages 0 and 1 are the meta pages
 		to := from
 		for to < len(p.used) && !p.used[to] {
 			to++
 		}
-		if to > from && disk.PunchHole(f, int64(from)*int64(p.bytes), int64(to-from)*int64(p.bytes)) != nil {
-			break
+		if to > from {
+			err := disk.PunchHole(f, int64(from)*pageBytes, int64(to-from)*pageBytes)
+			if err != nil {
+				break
+			}
 		}
 		from = to
 	}
@@ -98,18 +103,18 @@ func (p *boltPages) punchHoles(path string) error {
 }
 
 // copyBolt writes the contents of the bbolt file from into the new file to.
-func copyBolt(to, from string) (err error) {
+func copyBolt(to, from string) error {
 	options := boltOptions()
 	options.ReadOnly = true
 	src, err := bbolt.Open(from, 0, options)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, src.Close()) }()
+	defer src.Close() // it is only read
 	dst, err := bbolt.Open(to, 0o600, boltOptions())
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, dst.Close()) }()
-	return bbolt.Compact(dst, src, 16<<20)
+	err = bbolt.Compact(dst, src, 16<<20)
+	return errors.Join(err, dst.Close())
 }

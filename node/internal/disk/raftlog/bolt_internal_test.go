@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// If a bbolt file with many unused pages has filled the disk, the next start compacts the file. That works
-// even if the pages in use take more space than the disk has free.
+// If a bbolt file with many unused pages has filled the disk, the next start compacts the file.
+// That works even if the pages in use take more space than the disk has free.
 func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 	const entry = 1 << 20
 	disks := harness.NewSmallDisks(t)

@@ -15,9 +15,9 @@ import (
 
 // The parts of bbolt's file format 2 that checkBolt reads (go.etcd.io/bbolt/internal/common).
 //
-// A page begins with a header: id, flags, number of elements, and number of overflow pages that continue
-// the page. The headers of the elements follow, and then their keys and values without gaps. Pages 0 and 1
-// are meta pages; the one with the higher transaction id is valid.
+// A page begins with a header: id, flags, number of elements, and number of overflow pages that
+// continue the page. The headers of the elements follow, and then their keys and values without
+// gaps. Pages 0 and 1 are meta pages; the one with the higher transaction id is valid.
 const (
 	boltHeaderBytes = 16 // of a page, of an element, and of a bucket inside a value
 	boltMetaSummed  = 56 // the bytes of a meta page that its checksum covers
@@ -38,20 +38,20 @@ type boltMeta struct {
 
 // boltPages verifies the pages of a bbolt file, and records which of them are in use.
 type boltPages struct {
-	file  []byte // contents of the file; nil after the check
-	bytes uint64 // length of a page
-	used  []bool // by page id
-	inUse uint64 // total length of the used pages
+	file      []byte // contents of the file; nil after the check
+	pageBytes uint64
+	used      []bool // by page id
+	usedBytes uint64 // total length of the used pages
 }
 
 // checkBolt verifies a bbolt file before bbolt opens it: every page in use must be well formed and
-// referenced once, and the file must have the given buckets. If isNew, the file may also be empty or have
-// no buckets, because the node may have been killed while it created the file.
+// referenced once, and the file must have the given buckets. If isNew, the file may also be empty
+// or have no buckets, because the node may have been killed while it created the file.
 //
-// bbolt trusts its pages. A damaged one can make bbolt hide entries, or end the program with a fault on
-// one of bbolt's own goroutines. If a meta page is damaged, bbolt silently uses the other one, which lacks
-// the last transaction and thus the last entry. A crash cannot damage a meta page, since the bytes that
-// matter are in one sector.
+// bbolt trusts its pages. A damaged one can make bbolt hide entries, or end the program with a
+// fault on one of bbolt's own goroutines. If a meta page is damaged, bbolt silently uses the other
+// one, which lacks the last transaction and thus the last entry. A crash cannot damage a meta page,
+// since the bytes that matter are in one sector.
 func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -69,12 +69,15 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 		}
 		return nil, errors.New("the file is empty")
 	}
-	if p.file, err = unix.Mmap(int(f.Fd()), 0, int(info.Size()), unix.PROT_READ, unix.MAP_SHARED); err != nil {
+	p.file, err = unix.Mmap(int(f.Fd()), 0, int(info.Size()), unix.PROT_READ, unix.MAP_SHARED)
+	if err != nil {
 		return nil, err
 	}
-	err = datadir.RecoverPanic(func() error { // lengths and positions outside the file or the page cause a panic
+	// Lengths and positions outside the file or the page cause a panic.
+	err = datadir.RecoverPanic(func() error {
 		found, err := p.check()
-		if err == nil && !slices.Equal(found, buckets) && (!isNew || len(found) > 0) {
+		isUnfinished := isNew && len(found) == 0
+		if err == nil && !isUnfinished && !slices.Equal(found, buckets) {
 			err = fmt.Errorf("the file has the buckets %q instead of %q", found, buckets)
 		}
 		return err
@@ -90,20 +93,22 @@ func (p *boltPages) check() (buckets []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	p.bytes = uint64(first.PageBytes)
-	meta, err := p.meta(p.bytes)
+	p.pageBytes = uint64(first.PageBytes)
+	meta, err := p.meta(p.pageBytes)
 	if err != nil {
 		return nil, err
 	}
 	if first.Transaction > meta.Transaction {
 		meta = first
 	}
-	if size := uint64(len(p.file)); meta.Pages > size/p.bytes {
-		return nil, fmt.Errorf("the file is truncated: it has %d bytes instead of %d", size, meta.Pages*p.bytes)
+	if size := uint64(len(p.file)); meta.Pages > size/p.pageBytes {
+		return nil, fmt.Errorf("the file is truncated: it has %d bytes instead of %d", size, meta.Pages*p.pageBytes)
 	}
 	p.used = make([]bool, meta.Pages)
-	if meta.Freelist != boltNoFreelist { // openBolt turns this list off, so it is empty, and from the creation of the file
-		if list, err := p.page(meta.Freelist); err != nil || list.flags != boltFreelist || list.count != 0 {
+	// openBolt turns the free list off. A file can only have the empty list that it was created with.
+	if meta.Freelist != boltNoFreelist {
+		list, err := p.page(meta.Freelist)
+		if err != nil || list.flags != boltFreelist || list.count != 0 {
 			return nil, errors.Join(errors.New("unexpected list of free pages"), err)
 		}
 	}
@@ -112,23 +117,31 @@ func (p *boltPages) check() (buckets []string, err error) {
 		return nil, err
 	}
 	elements, err := p.elements(root)
+	if err != nil {
+		return nil, err
+	}
 	for _, e := range elements {
-		if e.flags != boltBucket {
-			return nil, errors.New("a key without a bucket among the buckets")
-		}
-		buckets = append(buckets, string(e.key))
-		if id := binary.LittleEndian.Uint64(e.value); id != 0 {
-			err = p.tree(id, nil, nil)
-		} else if inline := newBoltPage(e.value[boltHeaderBytes:]); inline.flags == boltLeaf { // a small bucket
-			err = p.subtree(inline, nil, nil)
-		} else {
-			err = errors.New("invalid inline bucket")
-		}
-		if err != nil {
+		if err := p.bucket(e); err != nil {
 			return nil, err
 		}
+		buckets = append(buckets, string(e.key))
 	}
-	return buckets, err
+	return buckets, nil
+}
+
+// bucket verifies an element of the root page, which must be a bucket.
+func (p *boltPages) bucket(e boltElement) error {
+	if e.flags != boltBucket {
+		return errors.New("a key without a bucket among the buckets")
+	}
+	if id := binary.LittleEndian.Uint64(e.value); id != 0 {
+		return p.tree(id, nil, nil)
+	}
+	inline := newBoltPage(e.value[boltHeaderBytes:]) // a small bucket has its only page in the value
+	if inline.flags != boltLeaf {
+		return errors.New("invalid inline bucket")
+	}
+	return p.subtree(inline, nil, nil)
 }
 
 // meta returns the meta page at an offset.
@@ -158,7 +171,7 @@ func (p *boltPages) page(id uint64) (boltPage, error) {
 	if id < 2 || id >= uint64(len(p.used)) {
 		return boltPage{}, fmt.Errorf("invalid reference to page %d of %d", id, len(p.used))
 	}
-	b := p.file[id*p.bytes:]
+	b := p.file[id*p.pageBytes:]
 	count := uint64(binary.LittleEndian.Uint32(b[12:])) + 1
 	used := p.used[id:][:count]
 	if binary.LittleEndian.Uint64(b) != id || slices.Contains(used, true) {
@@ -167,17 +180,18 @@ func (p *boltPages) page(id uint64) (boltPage, error) {
 	for i := range used {
 		used[i] = true
 	}
-	p.inUse += count * p.bytes
-	return newBoltPage(b[:count*p.bytes]), nil
+	p.usedBytes += count * p.pageBytes
+	return newBoltPage(b[:count*p.pageBytes]), nil
 }
 
-// tree verifies the tree that begins at page id. All keys must be at least low, and less than high unless high is nil.
+// tree verifies the tree that begins at page id. All keys must be at least low, and less than high
+// unless high is nil.
 func (p *boltPages) tree(id uint64, low, high []byte) error {
 	page, err := p.page(id)
-	if err == nil {
-		err = p.subtree(page, low, high)
+	if err != nil {
+		return err
 	}
-	return err
+	return p.subtree(page, low, high)
 }
 
 // subtree verifies a page, and the trees that begin at the pages that it refers to.
@@ -213,31 +227,39 @@ type boltElement struct {
 	child      uint64 // id of the page whose first key is key
 }
 
-// elements decodes a branch or a leaf. bbolt writes keys and values in the order of the elements and without gaps, so
-// a damaged count or length is detected.
+// elements decodes a branch or a leaf. bbolt writes keys and values in the order of the elements
+// and without gaps, so a damaged count or length is detected.
 func (p *boltPages) elements(page boltPage) ([]boltElement, error) {
-	if page.flags != boltLeaf && (page.flags != boltBranch || page.count == 0) {
+	isBranch := page.flags == boltBranch && page.count > 0
+	if !isBranch && page.flags != boltLeaf {
 		return nil, errors.New("neither a valid branch nor a valid leaf")
 	}
-	le, elements := binary.LittleEndian, make([]boltElement, page.count)
+	le := binary.LittleEndian
+	elements := make([]boltElement, page.count)
 	end := boltHeaderBytes * (1 + int(page.count))
 	for i := range elements {
 		start := boltHeaderBytes * (1 + i)
 		header := page.b[start:]
 		var position, keyBytes, valueBytes uint32 // position counts from start
-		if page.flags == boltLeaf {
-			elements[i].flags, position, keyBytes, valueBytes = le.Uint32(header), le.Uint32(header[4:]), le.Uint32(header[8:]), le.Uint32(header[12:])
+		e := &elements[i]
+		if isBranch {
+			position = le.Uint32(header)
+			keyBytes = le.Uint32(header[4:])
+			e.child = le.Uint64(header[8:])
 		} else {
-			position, keyBytes, elements[i].child = le.Uint32(header), le.Uint32(header[4:]), le.Uint64(header[8:])
+			e.flags = le.Uint32(header)
+			position = le.Uint32(header[4:])
+			keyBytes = le.Uint32(header[8:])
+			valueBytes = le.Uint32(header[12:])
 		}
 		if start+int(position) != end || keyBytes == 0 {
 			return nil, fmt.Errorf("element %d has an invalid position or length", i)
 		}
-		elements[i].key = page.b[end:][:keyBytes]
-		elements[i].value = page.b[end+int(keyBytes):][:valueBytes]
+		e.key = page.b[end:][:keyBytes]
+		e.value = page.b[end+int(keyBytes):][:valueBytes]
 		end += int(keyBytes) + int(valueBytes)
 	}
-	if len(page.b)-end >= int(p.bytes) {
+	if len(page.b)-end >= int(p.pageBytes) {
 		return nil, errors.New("too many overflow pages")
 	}
 	return elements, nil

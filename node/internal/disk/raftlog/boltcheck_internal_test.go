@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// boltBytes returns a small bbolt file that has branches, leaves, a value with overflow pages, and an inline
-// bucket.
+// boltBytes returns a small bbolt file that has branches, leaves, a value with overflow pages, and
+// an inline bucket.
 func boltBytes(t testing.TB) []byte {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "raft.db")
@@ -35,8 +35,8 @@ func boltBytes(t testing.TB) []byte {
 	return b
 }
 
-// checkBolt never panics or hangs on a damaged file. If it accepts a file, bbolt can open, read and write
-// that file: otherwise bbolt would end the whole program.
+// checkBolt never panics or hangs on a damaged file. If it accepts a file, bbolt can open, read and
+// write that file: otherwise bbolt would end the whole program.
 func FuzzBoltFile(f *testing.F) {
 	intact := boltBytes(f)
 	f.Add(uint32(0), byte(0), uint32(0), byte(0), uint32(len(intact)))

@@ -20,10 +20,11 @@ const endFileName = "log.end"
 // raft-wal takes a damaged last write for one that a crash interrupted, and bbolt falls back to an
 // earlier state of its file.
 //
-// The file is overwritten in place after each append, when the entries are already on disk. That costs
-// a copy into the page cache, since the file is not synced. The file therefore survives a killed
-// process. After a power failure it may name an earlier entry than the last one, but never a later one.
-// For the same reason, the file is lowered and synced before entries are removed from the end of the log.
+// The file is overwritten in place after each append, when the entries are already on disk. That
+// costs a copy into the page cache, since the file is not synced. The file therefore survives a
+// killed process. After a power failure it may name an earlier entry than the last one, but never a
+// later one. For the same reason, the file is lowered and synced before entries are removed from
+// the end of the log.
 //
 // An endFile is not safe for concurrent use: storage.DiskWatch serialises all writes to the log.
 type endFile struct {
@@ -34,43 +35,42 @@ type endFile struct {
 // entryID identifies a log entry. The term is 0 if it is unknown.
 type entryID struct{ index, term uint64 }
 
-// line returns the contents of an endFile. They always have the same length and fit in one sector, so
-// overwriting them is atomic.
-func (e entryID) line() []byte {
+// encode returns the contents of an endFile. They always have the same length and fit in one
+// sector, so overwriting them is atomic.
+func (e entryID) encode() []byte {
 	b := fmt.Appendf(nil, "%020d %020d ", e.index, e.term)
 	return fmt.Appendf(b, "%08x\n", crc32.Checksum(b, castagnoli))
 }
 
-func parseLine(b []byte) (e entryID, err error) {
+// decode sets e from the contents of an endFile.
+func (e *entryID) decode(b []byte) error {
 	if _, err := fmt.Sscanf(string(b), "%d %d", &e.index, &e.term); err != nil {
-		return e, fmt.Errorf("read an index and a term: %w", err)
+		return fmt.Errorf("read an index and a term: %w", err)
 	}
-	if !bytes.Equal(e.line(), b) {
-		return e, errChecksum
+	if !bytes.Equal(e.encode(), b) {
+		return errChecksum
 	}
-	return e, nil
+	return nil
 }
 
 // openEnd opens the file at path; see openInPlace.
-func openEnd(path string, joined bool) (*endFile, error) {
-	e := new(endFile)
-	f, err := openInPlace(path, joined, e.last.line(), func(b []byte) (err error) {
-		e.last, err = parseLine(b)
-		return err
-	})
-	e.file = f
+func openEnd(path string, joined bool) (e *endFile, err error) {
+	e = new(endFile)
+	e.file, err = openInPlace(path, joined, e.last.encode(), e.last.decode)
 	return e, err
 }
 
-// openInPlace opens the file at path for writing, and calls parse with its contents. If the file does not exist,
-// openInPlace creates it with the contents first, unless the node has joined a cluster: then the missing file is damage.
-func openInPlace(path string, joined bool, first []byte, parse func([]byte) error) (f *os.File, err error) {
+// openInPlace opens the file at path for writing, and calls decode with its contents. If the file
+// does not exist, openInPlace creates it with the initial contents, unless the node has joined a
+// cluster: then the missing file is damage.
+func openInPlace(path string, joined bool, initial []byte, decode func([]byte) error) (f *os.File, err error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) && !joined {
-		b, err = first, disk.Replace(path, first)
+		b = initial
+		err = disk.Replace(path, initial)
 	}
 	if err == nil {
-		err = parse(b)
+		err = decode(b)
 	}
 	if err == nil {
 		f, err = os.OpenFile(path, os.O_RDWR, 0)
@@ -83,7 +83,7 @@ func openInPlace(path string, joined bool, first []byte, parse func([]byte) erro
 
 // record writes last, which must be on disk in the log already.
 func (e *endFile) record(last entryID) error {
-	if _, err := e.file.WriteAt(last.line(), 0); err != nil {
+	if _, err := e.file.WriteAt(last.encode(), 0); err != nil {
 		return fmt.Errorf("record the end of the log: %w", err)
 	}
 	e.last = last
@@ -98,10 +98,7 @@ func (e *endFile) lower(index uint64) error {
 	if err := e.record(entryID{index: index}); err != nil {
 		return err
 	}
-	if err := e.file.Sync(); err != nil {
-		return fmt.Errorf("record the end of the log: %w", err)
-	}
-	return nil
+	return e.file.Sync()
 }
 
 // close syncs and closes the file.

@@ -22,8 +22,8 @@ func (w watchedBackend) DeleteRange(lo, hi uint64) error {
 	return w.backend.DeleteRange(lo, hi)
 }
 
-// The endFile names the last entry of the log after every append. It never names an entry that the log does not
-// have, even if the node is killed while it removes entries.
+// The endFile names the last entry of the log after every append. It never names an entry that the
+// log does not have, even if the node is killed while it removes entries.
 func TestEndFileNamesTheLastEntry(t *testing.T) {
 	t.Parallel()
 	for kind := range backends {
@@ -64,7 +64,8 @@ func TestEndFileNamesTheLastEntry(t *testing.T) {
 			}{
 				{func() error { return d.StoreLogs(entries(1, 700)) }, entryID{700, 1}},
 				{func() error { return d.DeleteRange(1, 100) }, entryID{700, 1}},
-				{func() error { return d.DeleteRange(445, 700) }, entryID{444, 0}}, // package storage removes an end in chunks, the last one first
+				// Package storage removes an end in chunks, the last one first.
+				{func() error { return d.DeleteRange(445, 700) }, entryID{444, 0}},
 				{func() error { return d.DeleteRange(301, 444) }, entryID{300, 0}},
 				{func() error { return d.StoreLogs(entries(301, 302)) }, entryID{302, 1}},
 				{func() error { return d.DeleteRange(101, 302) }, entryID{100, 0}},
@@ -90,11 +91,17 @@ func TestEndFileFormat(t *testing.T) {
 		{math.MaxUint64, math.MaxUint64}: "18446744073709551615 18446744073709551615 ",
 	} {
 		want += fmt.Sprintf("%08x\n", crc32.Checksum([]byte(want), castagnoli))
-		if got := string(e.line()); got != want {
+		if got := string(e.encode()); got != want {
 			t.Errorf("%+v is written as %q, want %q", e, got, want)
 		}
-		if got, err := parseLine(e.line()); got != e || err != nil {
+		if got, err := parseLine(e.encode()); got != e || err != nil {
 			t.Errorf("%+v is read as %+v (%v)", e, got, err)
 		}
 	}
+}
+
+// parseLine decodes the contents of an endFile.
+func parseLine(b []byte) (e entryID, err error) {
+	err = e.decode(b)
+	return e, err
 }

@@ -49,7 +49,8 @@ type backend interface {
 	io.Closer
 	// IsFreeingSpace reports whether the disk space of removed entries is still being freed.
 	IsFreeingSpace() bool
-	// ReserveBytes returns how much disk space the log may need at once, in addition to that of its entries.
+	// ReserveBytes returns how much disk space the log may need at once, in addition to that of its
+	// entries.
 	ReserveBytes() uint64
 	// Files returns the files that must exist now. Their names are relative to the log's path, and ""
 	// is that path itself.
@@ -62,10 +63,10 @@ func Names() []string { return slices.Sorted(maps.Keys(backends)) }
 // Log is raft's log store and stable store in a data directory. It consists of a backend for the
 // entries, a file for the term and the vote, and a file that records where the log ends.
 //
-// Log stores a checksum with each entry and verifies the checksum when the entry is read. Neither bbolt
-// nor raft-wal does so.
+// Log stores a checksum with each entry and verifies the checksum when the entry is read. Neither
+// bbolt nor raft-wal does so.
 type Log struct {
-	backend
+	backend // Log passes on the methods that need no checksum
 	*voteFile
 	dir  string // path of the data directory
 	Path string // path of the log's file or directory
@@ -74,33 +75,34 @@ type Log struct {
 
 // Open opens the log of dir. The error wraps datadir.ErrDamaged if a file is missing or damaged.
 func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
-	own := dir.Identity()
-	kind, known := backends[own.LogStore]
+	identity := dir.Identity()
+	kind, known := backends[identity.LogStore]
 	if !known {
-		return nil, fmt.Errorf("data directory %s has the log store %q, which this version does not know: use the version that wrote the directory", dir.Path, own.LogStore)
+		return nil, fmt.Errorf("data directory %s has the log store %q, which this version does not know: use the version that wrote the directory",
+			dir.Path, identity.LogStore)
 	}
 	path := dir.File(kind.file)
 	main := filepath.Join(path, kind.main)
 	var b backend
 	err := datadir.RecoverPanic(func() (err error) {
-		if _, missing := os.Stat(main); missing != nil && own.Joined {
+		if _, missing := os.Stat(main); missing != nil && identity.Joined {
 			return datadir.Damaged(dir.Path, main, fmt.Errorf("the log of this cluster member is missing: %w", missing))
 		}
-		b, err = kind.open(path, own.Joined, log)
+		b, err = kind.open(path, identity.Joined, log)
 		return err
 	})
 	if err != nil {
 		return nil, datadir.Unreadable(dir.Path, path, err)
 	}
-	v, err := openVotes(dir.File(votesFile), own.Joined)
+	v, err := openVotes(dir.File(votesFile), identity.Joined)
 	if err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
-	end, err := openEnd(dir.File(endFileName), own.Joined)
+	end, err := openEnd(dir.File(endFileName), identity.Joined)
 	if err != nil {
 		return nil, errors.Join(err, v.close(), b.Close())
 	}
-	return &Log{b, v, dir.Path, path, end}, nil
+	return &Log{backend: b, voteFile: v, dir: dir.Path, Path: path, end: end}, nil
 }
 
 // The checksum of an entry is stored at the end of the entry's Extensions: sumMark, then CRC-32C in
@@ -130,7 +132,8 @@ func checksumOf(l *raft.Log, extensions []byte) uint32 {
 // withChecksum returns the Extensions of l, followed by the entry's checksum.
 func withChecksum(l *raft.Log) []byte {
 	b := make([]byte, 0, len(l.Extensions)+sumBytes)
-	b = append(append(b, l.Extensions...), sumMark)
+	b = append(b, l.Extensions...)
+	b = append(b, sumMark)
 	return binary.LittleEndian.AppendUint32(b, checksumOf(l, l.Extensions))
 }
 
@@ -140,7 +143,8 @@ func verifyChecksum(index uint64, l *raft.Log) error {
 	if n < 0 || l.Extensions[n] != sumMark {
 		return errors.New("checksum is missing")
 	}
-	extensions, sum := l.Extensions[:n], binary.LittleEndian.Uint32(l.Extensions[n+1:])
+	extensions := l.Extensions[:n]
+	sum := binary.LittleEndian.Uint32(l.Extensions[n+1:])
 	if l.Index != index || sum != checksumOf(l, extensions) {
 		return errChecksum
 	}
@@ -154,7 +158,8 @@ func verifyChecksum(index uint64, l *raft.Log) error {
 // GetLog implements raft.LogStore. It returns an error if the entry is damaged.
 func (d *Log) GetLog(index uint64, l *raft.Log) error {
 	*l = raft.Log{}
-	err := datadir.RecoverPanic(func() error { return d.backend.GetLog(index, l) }) // the decoder panics on some damaged entries
+	// The decoder panics on some damaged entries.
+	err := datadir.RecoverPanic(func() error { return d.backend.GetLog(index, l) })
 	if err != nil {
 		return err
 	}
@@ -170,11 +175,12 @@ func (d *Log) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
 	}
-	summed, out := make([]raft.Log, len(logs)), make([]*raft.Log, len(logs))
+	copies := make([]raft.Log, len(logs)) // one allocation for all entries
+	out := make([]*raft.Log, len(logs))
 	for i, l := range logs {
-		summed[i] = *l
-		summed[i].Extensions = withChecksum(l)
-		out[i] = &summed[i]
+		copies[i] = *l
+		copies[i].Extensions = withChecksum(l)
+		out[i] = &copies[i]
 	}
 	if err := d.backend.StoreLogs(out); err != nil {
 		return err
@@ -189,6 +195,7 @@ func (d *Log) DeleteRange(lo, hi uint64) error {
 	if err != nil {
 		return err
 	}
+	// If the node is killed during the removal, the next start must not miss these entries.
 	if hi >= last && lo > 0 {
 		if err := d.end.lower(lo - 1); err != nil {
 			return err
@@ -197,16 +204,18 @@ func (d *Log) DeleteRange(lo, hi uint64) error {
 	return d.backend.DeleteRange(lo, hi)
 }
 
-// Damaged returns the error for a damaged entry. It wraps datadir.ErrDamaged and names the log's file or directory.
+// Damaged returns the error for a damaged entry. It wraps datadir.ErrDamaged and names the log's
+// file or directory.
 func (d *Log) Damaged(index uint64, cause error) error {
 	return datadir.Damaged(d.dir, d.Path, fmt.Errorf("log entry %d: %w", index, cause))
 }
 
-// End returns the index and term of the last entry that was written, even if the log itself has lost that
-// entry. The term is 0 if it is unknown.
+// End returns the index and term of the last entry that was written, even if the log itself has
+// lost that entry. The term is 0 if it is unknown.
 func (d *Log) End() (index, term uint64) { return d.end.last.index, d.end.last.term }
 
-// Files returns the files of the log, the votes and the log's end that must be in the data directory now.
+// Files returns the files of the log, the votes and the log's end that must be in the data
+// directory now.
 func (d *Log) Files() []datadir.File {
 	out := []datadir.File{{Name: votesFile, InPlace: true}, {Name: endFileName, InPlace: true}}
 	for _, f := range d.backend.Files() {

@@ -12,8 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// After raft has replaced conflicting entries at the end of the log, a restart finds all entries. raft-wal
-// v0.4.0 could read none of the entries before the conflict (its issue 31), and the node could not start.
+// After raft has replaced conflicting entries at the end of the log, a restart finds all entries.
+// raft-wal v0.4.0 could read none of the entries before the conflict (its issue 31), and the node
+// could not start.
 func TestLogAfterItsEndWasDropped(t *testing.T) {
 	t.Parallel()
 	for kind, b := range backends {
@@ -56,7 +57,8 @@ func TestLogAfterItsEndWasDropped(t *testing.T) {
 	}
 }
 
-// If only one file of a log is left in a data directory, the node does not take the directory for a new one.
+// If only one file of a log is left in a data directory, the node does not take the directory for a
+// new one.
 func TestLogWithoutIdentity(t *testing.T) {
 	t.Parallel()
 	for kind := range backends {

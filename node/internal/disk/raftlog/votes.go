@@ -11,14 +11,13 @@ import (
 	"sync"
 
 	"github.com/dengine/dengine/node/internal/disk"
-	"github.com/hashicorp/raft"
 )
 
 // votesFile is the name of the voteFile in the data directory.
 const votesFile = "votes"
 
-// votesBytes is the length of a voteFile: one sector, which disks write atomically. A checksum mismatch
-// is therefore damage, and not the trace of a write that a power failure interrupted.
+// votesBytes is the length of a voteFile: one sector, which disks write atomically. A checksum
+// mismatch is therefore damage, and not the trace of a write that a power failure interrupted.
 const votesBytes = 512
 
 // The keys that raft uses in its stable store.
@@ -28,15 +27,17 @@ const (
 	keyVoteCandidate = "LastVoteCand"
 )
 
-// voteFile is raft's stable store. It holds the current term, the last vote, and the term of that vote.
+// voteFile is raft's stable store. It holds the current term, the last vote, and the term of that
+// vote.
 //
-// The file is overwritten in place, which takes one write and one fdatasync. The stable store of bbolt
-// takes two fdatasyncs, and that of raft-wal replaces a file. An election makes four such writes in a
-// row, and clients wait for it.
+// The file is overwritten in place, which takes one write and one fdatasync. The stable store of
+// bbolt takes two fdatasyncs, and that of raft-wal replaces a file. An election makes four such
+// writes in a row, and clients wait for it.
 //
-// raft writes a vote in two steps: first the term of the vote, then the candidate. After a crash between
-// them, the node would believe that it voted for its earlier candidate in the new term, and would repeat
-// that vote without comparing the logs. voteFile therefore writes the term and the candidate together.
+// raft writes a vote in two steps: first the term of the vote, then the candidate. After a crash
+// between them, the node would believe that it voted for its earlier candidate in the new term, and
+// would repeat that vote without comparing the logs. voteFile therefore writes the term and the
+// candidate together.
 type voteFile struct {
 	file     *os.File
 	mu       sync.Mutex
@@ -50,44 +51,34 @@ type votes struct {
 	Vote []byte `json:"vote"` // the term of the last vote, then the candidate
 }
 
-var _ raft.StableStore = (*voteFile)(nil)
-
 // encode returns the bytes of the file: a checksum, the JSON of v, and spaces up to votesBytes.
-func (v votes) encode() ([]byte, error) {
-	data, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	b := fmt.Appendf(make([]byte, 0, votesBytes), "%08x %s", crc32.Checksum(data, castagnoli), data)
-	if len(b) >= votesBytes {
-		return nil, fmt.Errorf("the term and the vote take %d bytes, limit is %d", len(b), votesBytes-1)
-	}
-	return append(append(b, bytes.Repeat([]byte{' '}, votesBytes-1-len(b))...), '\n'), nil
+func (v votes) encode() []byte {
+	data, _ := json.Marshal(v) // byte slices can always be encoded
+	line := fmt.Sprintf("%08x %s", crc32.Checksum(data, castagnoli), data)
+	return fmt.Appendf(nil, "%-*s\n", votesBytes-1, line)
 }
 
-func parseVotes(b []byte) (v votes, err error) {
-	sum, data, _ := bytes.Cut(bytes.TrimRight(b, " \n"), []byte{' '})
+// decode sets v from the bytes of the file.
+func (v *votes) decode(b []byte) error {
+	line := bytes.TrimRight(b, " \n")
+	sum, data, _ := bytes.Cut(line, []byte{' '})
 	if len(b) != votesBytes || string(sum) != fmt.Sprintf("%08x", crc32.Checksum(data, castagnoli)) {
-		return v, errChecksum
+		return errChecksum
 	}
-	err = json.Unmarshal(data, &v)
-	if err == nil && (len(v.Term) != 8 || len(v.Vote) < 8) {
-		err = errors.New("the term or the vote is too short")
+	if err := json.Unmarshal(data, v); err != nil {
+		return err
 	}
-	return v, err
+	if len(v.Term) != 8 || len(v.Vote) < 8 {
+		return errors.New("the term or the vote is too short")
+	}
+	return nil
 }
 
 // openVotes opens the file at path; see openInPlace. A new file has term 0 and no vote.
-func openVotes(path string, joined bool) (*voteFile, error) {
-	first, err := votes{make([]byte, 8), make([]byte, 8)}.encode()
-	if err != nil {
-		return nil, err
-	}
-	f := new(voteFile)
-	f.file, err = openInPlace(path, joined, first, func(b []byte) (err error) {
-		f.saved, err = parseVotes(b)
-		return err
-	})
+func openVotes(path string, joined bool) (f *voteFile, err error) {
+	initial := votes{Term: make([]byte, 8), Vote: make([]byte, 8)}
+	f = new(voteFile)
+	f.file, err = openInPlace(path, joined, initial.encode(), f.saved.decode)
 	return f, err
 }
 
@@ -99,7 +90,7 @@ func (f *voteFile) SetUint64(key []byte, value uint64) error {
 	case keyTerm:
 		return f.write(votes{binary.BigEndian.AppendUint64(nil, value), f.saved.Vote})
 	case keyVoteTerm:
-		f.voteTerm = value
+		f.voteTerm = value // Set writes it, together with the candidate
 		return nil
 	}
 	return errKey(key)
@@ -112,22 +103,25 @@ func (f *voteFile) Set(key, candidate []byte) error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.write(votes{f.saved.Term, append(binary.BigEndian.AppendUint64(nil, f.voteTerm), candidate...)})
+	vote := binary.BigEndian.AppendUint64(nil, f.voteTerm)
+	vote = append(vote, candidate...)
+	return f.write(votes{f.saved.Term, vote})
 }
 
 // write replaces the contents of the file, and syncs it.
 func (f *voteFile) write(next votes) error {
-	b, err := next.encode()
-	if err == nil {
-		_, err = f.file.WriteAt(b, 0)
+	b := next.encode()
+	if len(b) > votesBytes {
+		return fmt.Errorf("the term and the vote take %d bytes, limit is %d", len(b), votesBytes)
 	}
-	if err == nil {
-		err = disk.SyncData(f.file)
+	if _, err := f.file.WriteAt(b, 0); err != nil {
+		return err
 	}
-	if err == nil {
-		f.saved = next
+	if err := disk.SyncData(f.file); err != nil {
+		return err
 	}
-	return err
+	f.saved = next
+	return nil
 }
 
 // GetUint64 implements raft.StableStore.

@@ -55,7 +55,8 @@ func openWAL(path string, _ bool, log hclog.Logger) (backend, error) {
 func (d walLog) StoreLogs(logs []*raft.Log) error {
 	err := d.WAL.StoreLogs(logs)
 	if errors.Is(err, wal.ErrSealed) { // the last segment is full, and creating the next one failed
-		err = fmt.Errorf("the next segment of the log needs %s: %w: %w", disk.MiB(uint64(d.filer.maxSegmentBytes)), err, syscall.ENOSPC)
+		err = fmt.Errorf("the next segment of the log needs %s: %w: %w",
+			disk.MiB(uint64(d.filer.maxSegmentBytes)), err, syscall.ENOSPC)
 	}
 	return err
 }
@@ -63,8 +64,8 @@ func (d walLog) StoreLogs(logs []*raft.Log) error {
 // IsFreeingSpace implements backend.
 func (d walLog) IsFreeingSpace() bool { return d.filer.remover.pending.Load() > 0 }
 
-// ReserveBytes implements backend. A full segment needs a successor. Removing conflicting entries from the end
-// of the log creates another segment before old ones are deleted.
+// ReserveBytes implements backend. A full segment needs a successor. Removing conflicting entries
+// from the end of the log creates another segment before old ones are deleted.
 func (d walLog) ReserveBytes() uint64 { return 2 * uint64(d.filer.maxSegmentBytes) }
 
 // Files implements backend.
@@ -83,8 +84,8 @@ func (d walLog) Close() error {
 	return err
 }
 
-// raft-wal allocates a segment at its full size, and removes it only as a whole. Segments must therefore be
-// short on a small disk: at most 1/16 of it, but at least 4 MiB.
+// raft-wal allocates a segment at its full size, and removes it only as a whole. Segments must
+// therefore be short on a small disk: at most 1/16 of it, but at least 4 MiB.
 const (
 	minSegmentBytes    = 4 << 20
 	minSegmentsPerDisk = 16
@@ -92,11 +93,11 @@ const (
 
 // maxSegmentBytes returns the size of the segments for a log in dir.
 func maxSegmentBytes(dir string) uint64 {
-	most := uint64(wal.DefaultSegmentSize)
+	usual := uint64(wal.DefaultSegmentSize)
 	if size, _, known := disk.Size(dir); known {
-		return min(max(size/minSegmentsPerDisk, minSegmentBytes), most)
+		return min(max(size/minSegmentsPerDisk, minSegmentBytes), usual)
 	}
-	return most
+	return usual
 }
 
 // walMetaFile is the name of a walMeta's file, in the directory of the segments.
@@ -110,8 +111,6 @@ type walMeta struct {
 	mu    sync.Mutex
 	saved types.PersistentState
 }
-
-var _ types.MetaStore = (*walMeta)(nil)
 
 // Load implements types.MetaStore. If the file does not exist, the log is new.
 func (m *walMeta) Load(dir string) (types.PersistentState, error) {
@@ -158,17 +157,22 @@ func (m *walMeta) save(s types.PersistentState) error {
 // Close implements types.MetaStore. There is no open file to close.
 func (m *walMeta) Close() error { return nil }
 
-// recordSeal records that the last segment is full and ends with the entry at index last, and that another segment
-// follows. See walFiler.RecoverTail.
+// recordSeal records that the last segment is full and ends with the entry at index last, and that
+// another segment follows. See walFiler.RecoverTail.
 func (m *walMeta) recordSeal(last uint64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	segments := slices.Clone(m.saved.Segments)
 	tail := &segments[len(segments)-1]
-	tail.SealTime, tail.MaxIndex = time.Now(), last
+	tail.SealTime = time.Now()
+	tail.MaxIndex = last
 	next := types.SegmentInfo{
-		ID: m.saved.NextSegmentID, BaseIndex: last + 1, MinIndex: last + 1,
-		Codec: tail.Codec, CreateTime: time.Now(), SizeLimit: tail.SizeLimit,
+		ID:         m.saved.NextSegmentID,
+		BaseIndex:  last + 1,
+		MinIndex:   last + 1,
+		Codec:      tail.Codec,
+		CreateTime: time.Now(),
+		SizeLimit:  tail.SizeLimit,
 	}
 	return m.save(types.PersistentState{NextSegmentID: next.ID + 1, Segments: append(segments, next)})
 }
@@ -180,8 +184,8 @@ const (
 	truncateBytes = 4 << 20
 )
 
-// walRemover removes files in the background. It removes one file at a time, in pieces with pauses: removing
-// a whole segment at once would delay the fsync of the log.
+// walRemover removes files in the background. It removes one file at a time, in pieces with pauses:
+// removing a whole segment at once would delay the fsync of the log.
 type walRemover struct {
 	ctx     context.Context // ends with close
 	stop    context.CancelFunc
@@ -226,8 +230,8 @@ func (r *walRemover) run() {
 	}
 }
 
-// remove truncates the file at path step by step, and then removes it. Errors are ignored, because the next
-// start tries again and reports them.
+// remove truncates the file at path step by step, and then removes it. Errors are ignored, because
+// the next start tries again and reports them.
 func (r *walRemover) remove(path string) {
 	info, err := os.Stat(path)
 	if err != nil {

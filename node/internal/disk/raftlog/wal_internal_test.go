@@ -24,7 +24,8 @@ func openTestWAL(t *testing.T, dir string) walLog {
 	return d.(walLog) // openWAL returns no other type
 }
 
-// dropSegments writes several segments and then removes all entries but the last, whose index it returns.
+// dropSegments writes several segments and then removes all entries but the last, whose index it
+// returns.
 func dropSegments(t *testing.T, d walLog) (last uint64) {
 	t.Helper()
 	entry := []byte(strings.Repeat("x", 1<<20))
@@ -53,8 +54,8 @@ func files(t *testing.T, dir, pattern string) []string {
 	return found
 }
 
-// DeleteRange and later appends do not wait until the files of the removed entries are gone. The next start
-// removes files that are left.
+// DeleteRange and later appends do not wait until the files of the removed entries are gone. The
+// next start removes files that are left.
 func TestSegmentsAreRemovedInTheBackground(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")

@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// walFiler is raft-wal's SegmentFiler, with limits on the size and the mode of its files, faster reads (walReader),
-// and faster deletes (walRemover).
+// walFiler is raft-wal's SegmentFiler, with limits on the size and the mode of its files, faster
+// reads (walReader), and faster deletes (walRemover).
 type walFiler struct {
 	types.SegmentFiler
 	dir             string
@@ -24,15 +24,21 @@ type walFiler struct {
 
 func newWALFiler(dir string, maxSegmentBytes uint32) (*walFiler, error) {
 	r, err := newWALRemover(dir)
-	return &walFiler{segment.NewFiler(dir, walfs.New()), dir, new(walMeta), r, maxSegmentBytes}, err
+	return &walFiler{
+		SegmentFiler:    segment.NewFiler(dir, walfs.New()),
+		dir:             dir,
+		meta:            new(walMeta),
+		remover:         r,
+		maxSegmentBytes: maxSegmentBytes,
+	}, err
 }
 
 func (f *walFiler) path(info types.SegmentInfo) string {
 	return filepath.Join(f.dir, segment.FileName(info))
 }
 
-// Create implements types.SegmentFiler. The size in info can exceed the limit: it may have been recorded
-// by an earlier version or on a larger disk, before creating the segment failed.
+// Create implements types.SegmentFiler. The size in info can exceed the limit: it may have been
+// recorded by an earlier version or on a larger disk, before creating the segment failed.
 func (f *walFiler) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
 	info.SizeLimit = min(info.SizeLimit, f.maxSegmentBytes)
 	w, err := f.SegmentFiler.Create(info)
@@ -48,7 +54,7 @@ func (f *walFiler) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
 // Open implements types.SegmentFiler.
 func (f *walFiler) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 	if info.IndexStart == 0 { // see RecoverTail
-		return f.recover(info)
+		return f.scan(info)
 	}
 	plain, err := f.SegmentFiler.Open(info)
 	if err != nil {
@@ -58,14 +64,16 @@ func (f *walFiler) Open(info types.SegmentInfo) (types.SegmentReader, error) {
 	if err != nil {
 		return nil, errors.Join(err, plain.Close())
 	}
-	return walReader{plain, file, func(index uint64) (uint32, error) {
+	// A sealed segment ends with an index block, which has an offset of 4 bytes for each entry.
+	offset := func(index uint64) (uint32, error) {
 		if index < info.MinIndex || index > info.MaxIndex {
 			return 0, types.ErrNotFound
 		}
 		var b [4]byte
 		_, err := file.ReadAt(b[:], int64(info.IndexStart+4*(index-info.BaseIndex)))
 		return binary.LittleEndian.Uint32(b[:]), err
-	}}, nil
+	}
+	return walReader{plain, file, offset}, nil
 }
 
 // errSealRecorded is returned by RecoverTail if the log must be opened again.
@@ -73,17 +81,18 @@ var errSealRecorded = errors.New("the last segment of the log is full")
 
 // RecoverTail implements types.SegmentFiler.
 //
-// raft-wal v0.4.1 first seals a full segment and then records the seal. If the node is killed in between,
-// raft-wal accepts no more entries after a restart ("segment is sealed"). RecoverTail therefore records the seal.
-// The index block at the end of the segment may be incomplete in this case, so it is not used: IndexStart stays 0.
+// raft-wal v0.4.1 first seals a full segment and then records the seal. If the node is killed in
+// between, raft-wal accepts no more entries after a restart ("segment is sealed"). RecoverTail
+// therefore records the seal. The index block at the end of the segment may be incomplete in this
+// case, so it is not used: IndexStart stays 0.
 func (f *walFiler) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, error) {
 	info.SizeLimit = min(info.SizeLimit, f.maxSegmentBytes)
-	tail, err := f.recover(info)
+	tail, err := f.scan(info)
 	if err != nil {
 		return nil, err
 	}
-	// The entries may only be in the page cache, if the node was killed before their fsync. raft acknowledges entries that it
-	// finds in the log without storing them again.
+	// The entries may only be in the page cache, if the node was killed before their fsync. raft
+	// acknowledges entries that it finds in the log without storing them again.
 	if err := tail.reader.file.Sync(); err != nil {
 		return nil, errors.Join(fmt.Errorf("sync the end of the log: %w", err), tail.Close())
 	}
@@ -91,11 +100,13 @@ func (f *walFiler) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, err
 	if sealed, _, err := tail.Sealed(); !sealed || last == 0 {
 		return tail, err
 	}
-	return nil, errors.Join(tail.Close(), f.meta.recordSeal(last), errSealRecorded)
+	closeErr := tail.Close()
+	sealErr := f.meta.recordSeal(last)
+	return nil, errors.Join(closeErr, sealErr, errSealRecorded)
 }
 
-// recover opens a segment whose index block is missing, and finds its entries by reading all of it.
-func (f *walFiler) recover(info types.SegmentInfo) (walTail, error) {
+// scan opens a segment whose index block is missing, and finds its entries by reading all of it.
+func (f *walFiler) scan(info types.SegmentInfo) (walTail, error) {
 	plain, err := f.SegmentFiler.RecoverTail(info)
 	if err != nil {
 		return walTail{}, err
@@ -104,12 +115,14 @@ func (f *walFiler) recover(info types.SegmentInfo) (walTail, error) {
 	if err != nil {
 		return walTail{}, errors.Join(err, plain.Close())
 	}
-	return walTail{plain, walReader{plain, file, plain.(*segment.Writer).OffsetForFrame}}, nil
+	reader := walReader{plain, file, plain.(*segment.Writer).OffsetForFrame}
+	return walTail{plain, reader}, nil
 }
 
-// Delete implements types.SegmentFiler. raft-wal calls Delete while it holds the lock that appends need, and
-// freeing the space of a segment can take tens of milliseconds. Delete therefore only renames the segment,
-// and a walRemover removes it. If a crash undoes the renaming, raft-wal calls Delete again at the next start.
+// Delete implements types.SegmentFiler. raft-wal calls Delete while it holds the lock that appends
+// need, and freeing the space of a segment can take tens of milliseconds. Delete therefore only
+// renames the segment, and a walRemover removes it. If a crash undoes the renaming, raft-wal calls
+// Delete again at the next start.
 func (f *walFiler) Delete(base, id uint64) error {
 	path := f.path(types.SegmentInfo{BaseIndex: base, ID: id})
 	removed := path + removedSuffix
@@ -132,9 +145,10 @@ func (t walTail) GetLog(index uint64) (*types.PooledBuffer, error) { return t.re
 // Close implements io.Closer.
 func (t walTail) Close() error { return t.reader.Close() }
 
-// walReader reads a segment that exists when the node starts. For every entry, however short, raft-wal reads
-// 64 KiB. A start reads the whole log three times: to check it, to find the latest configuration, and to apply the
-// entries. With raft-wal alone, reading a log of short entries takes longer than applying it.
+// walReader reads a segment that exists when the node starts. For every entry, however short,
+// raft-wal reads 64 KiB. A start reads the whole log three times: to check it, to find the latest
+// configuration, and to apply the entries. With raft-wal alone, reading a log of short entries
+// takes longer than applying it.
 type walReader struct {
 	plain  types.SegmentReader // raft-wal's
 	file   *os.File

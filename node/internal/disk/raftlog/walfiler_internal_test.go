@@ -36,7 +36,8 @@ func (r countingReader) GetLog(index uint64) (*types.PooledBuffer, error) {
 	return r.SegmentReader.GetLog(index)
 }
 
-// openCounting opens the log in dir with a walFiler, and counts the entries that raft-wal reads without it.
+// openCounting opens the log in dir with a walFiler, and counts the entries that raft-wal reads
+// without it.
 func openCounting(t *testing.T, dir string) (*wal.WAL, *atomic.Int64) {
 	t.Helper()
 	f, err := newWALFiler(dir, 1<<20)
@@ -53,8 +54,8 @@ func openCounting(t *testing.T, dir string) (*wal.WAL, *atomic.Int64) {
 	return w, reads
 }
 
-// A walReader returns the entries that were written: in order, backwards and at random, with one or several
-// readers, and for entries both shorter and longer than what is read at once.
+// A walReader returns the entries that were written: in order, backwards and at random, with one or
+// several readers, and for entries both shorter and longer than what is read at once.
 func TestReadSegments(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "wal")

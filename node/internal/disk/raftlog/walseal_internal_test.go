@@ -55,8 +55,9 @@ func checkLog(t *testing.T, w raft.LogStore, first, last uint64) {
 	}
 }
 
-// After conflicting entries were removed from the end of the log, a restart can read all others. In raft-wal
-// v0.4.0, no entry of the segment with the conflict could be read (its issue 31), and raft panicked.
+// After conflicting entries were removed from the end of the log, a restart can read all others. In
+// raft-wal v0.4.0, no entry of the segment with the conflict could be read (its issue 31), and raft
+// panicked.
 func TestLogSurvivesAConflictAndARestart(t *testing.T) {
 	t.Parallel()
 	for _, removed := range []uint64{1, 20, 60, 200} { // these entries are in one segment, or in several
@@ -88,8 +89,8 @@ func TestLogSurvivesAConflictAndARestart(t *testing.T) {
 	}
 }
 
-// A node can be killed, or its disk can be full, after a segment was sealed and before the seal was recorded.
-// After a restart, the log accepts new entries.
+// A node can be killed, or its disk can be full, after a segment was sealed and before the seal was
+// recorded. After a restart, the log accepts new entries.
 func TestLogSurvivesAnUnrecordedSeal(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

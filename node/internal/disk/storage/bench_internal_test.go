@@ -19,8 +19,8 @@ func BenchmarkVote(b *testing.B) {
 	}
 }
 
-// BenchmarkCheckLog measures how long a start takes to verify the log of a node that is about to take a
-// snapshot: 18,432 entries of 1 KiB.
+// BenchmarkCheckLog measures how long a start takes to verify the log of a node that is about to
+// take a snapshot: 18,432 entries of 1 KiB.
 func BenchmarkCheckLog(b *testing.B) {
 	for _, kind := range kinds {
 		b.Run(kind, func(b *testing.B) {

@@ -31,8 +31,8 @@ func flipBit(offset int64, bit int) damage {
 	return damage{fmt.Sprintf("bit %d of byte %d flipped", bit, offset), func(path string) error { return harness.FlipBit(path, offset, bit) }}
 }
 
-// damages returns the ways in which the test damages file f: removing it, truncating it, and flipping single
-// bits. In a small file, it flips one bit of each byte.
+// damages returns the ways in which the test damages file f: removing it, truncating it, and
+// flipping single bits. In a small file, it flips one bit of each byte.
 func damages(f harness.DirFile, rnd *rand.Rand, flips int) []damage {
 	out := []damage{{"removed", os.Remove}}
 	for _, size := range []int64{0, 1, f.Size / 2, int64(len(f.Data)) / 2, int64(len(f.Data)) - 1, f.Size - 4096, f.Size - 1} {
@@ -92,8 +92,8 @@ func writeStore(t *testing.T, kind, path string) {
 	}
 }
 
-// readStore opens the store like a node whose newest snapshot ends with entry 50, and returns what raft would
-// read.
+// readStore opens the store like a node whose newest snapshot ends with entry 50, and returns what
+// raft would read.
 func readStore(kind, path string) (out persisted, err error) {
 	dir, err := datadir.Open(path, "n1", kind)
 	if err != nil {
@@ -130,8 +130,8 @@ func (s persisted) equal(o persisted) bool {
 	})
 }
 
-// If a file of the log, the term or the vote is damaged, the start either fails with an error that names the
-// file, or the damage is harmless: raft reads exactly what was written.
+// If a file of the log, the term or the vote is damaged, the start either fails with an error that
+// names the file, or the damage is harmless: raft reads exactly what was written.
 func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 	t.Parallel()
 	if harness.Race {

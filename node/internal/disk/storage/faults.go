@@ -13,9 +13,9 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// Tests inject faults into a running node through a file in the node's data directory, with one fault a line.
-// The file is only read by programs built with the tag faults. "slow" and "clock" are followed by a space and
-// a duration.
+// Tests inject faults into a running node through a file in the node's data directory, with one
+// fault a line. The file is only read by programs built with the tag faults. "slow" and "clock" are
+// followed by a space and a duration.
 const (
 	FaultFile   = "fault"  // name of the file
 	faultHang   = "hang"   // writes hang until the line is removed, and then succeed
@@ -31,8 +31,8 @@ const (
 	lateBy    = 60 * time.Millisecond // each write takes longer by this if losesWrites
 )
 
-// injectFault is called before each write to the log. It applies the faults in the data directory dir, and returns the error
-// with which the write must fail.
+// injectFault is called before each write to the log. It applies the faults in the data directory
+// dir, and returns the error with which the write must fail.
 func injectFault(dir string) error {
 	path := filepath.Join(dir, FaultFile)
 	end := time.Now().Add(maxHang)
@@ -76,7 +76,7 @@ func readFaults(path string) map[string]string {
 	return out
 }
 
-// losesWrites reports whether a test asks, through the environment, for a node that acknowledges entries before they are
-// on disk. Killing such a node loses acknowledged writes, as a power failure would if the node did not call fsync. The
-// test must detect that writes are lost.
+// losesWrites reports whether a test asks, through the environment, for a node that acknowledges
+// entries before they are on disk. Killing such a node loses acknowledged writes, as a power
+// failure would if the node did not call fsync. The test must detect that writes are lost.
 func losesWrites() bool { return os.Getenv("DENGINE_FAULT_LATE_DISK") == "1" }

@@ -10,11 +10,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// deleteChunk is how many entries one bbolt transaction removes. Appends wait for the transaction, so it must
-// be short.
+// deleteChunk is how many entries one bbolt transaction removes. Appends wait for the transaction,
+// so it must be short.
 const deleteChunk = 256
 
-// logDisk stores the log, the term and the vote. It is a raftlog.Log, which tests can wrap to inject faults.
+// logDisk stores the log, the term and the vote. It is a raftlog.Log, which tests can wrap to
+// inject faults.
 type logDisk interface {
 	raft.LogStore
 	raft.MonotonicLogStore
@@ -31,14 +32,15 @@ func (s *Store) write(what string, do func() error) error {
 		return do()
 	})
 	if err != nil {
-		s.cfg.Failed(fmt.Errorf("the log %s cannot be written (%w): the node stops, because it can no longer store what it acknowledges; %s%s, then start it again",
+		s.cfg.Failed(fmt.Errorf("the log %s cannot be written (%w): "+
+			"the node stops, because it can no longer store what it acknowledges; %s%s, then start it again",
 			s.files.Path, err, disk.Remedy(s.files.Path, err), s.Snapshots.roomHint()))
 	}
 	return err
 }
 
-// GetLog implements raft.LogStore. If the entry is damaged, GetLog stops the node and ends the calling
-// goroutine: raft would panic if it got an error for an entry that it must apply.
+// GetLog implements raft.LogStore. If the entry is damaged, GetLog stops the node and ends the
+// calling goroutine: raft would panic if it got an error for an entry that it must apply.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	for s.exceedsBacklog(index) {
 		time.Sleep(time.Millisecond)
@@ -90,8 +92,11 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	}
 	if losesWrites() || mayWriteBehind(s.raft.Load(), logs) {
 		err = s.behind.add(logs, s.append)
-	} else if err = s.behind.flush(); err == nil {
-		err = s.append(logs)
+	} else {
+		err = s.behind.flush() // queued entries must reach the disk first
+		if err == nil {
+			err = s.append(logs)
+		}
 	}
 	if err != nil {
 		return err
@@ -107,7 +112,8 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 // track adds l, the next entry of the log, to the cache and to the size of the log.
 func (s *Store) track(l *raft.Log) {
 	s.cache.add(l)
-	if s.size.add(l.Index, uint64(logBytes(l))) {
+	isNewStep := s.size.add(l.Index, uint64(logBytes(l)))
+	if isNewStep {
 		select {
 		case s.grew <- struct{}{}:
 		default:
@@ -115,19 +121,20 @@ func (s *Store) track(l *raft.Log) {
 	}
 }
 
-// bytesSince returns the size of the entries after index, and how many bytes have been written to the log in
-// total.
-func (s *Store) bytesSince(index uint64) (since, written uint64) {
+// sinceSnapshot returns the size of the entries after the newest snapshot, and how many bytes have
+// been written to the log in total.
+func (s *Store) sinceSnapshot() (since, written uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.size.after(index), s.size.total
+	return s.size.after(s.Snapshots.last().index), s.size.total
 }
 
-// append writes logs to disk and syncs them. If they do not follow the last entry and the log store allows no gaps,
-// append first removes all entries.
+// append writes logs to disk and syncs them. If they do not follow the last entry and the log store
+// allows no gaps, append first removes all entries.
 //
-// After raft has installed a snapshot from the leader, it empties such a log. A node that was killed in
-// between has the new snapshot and the old log. The next entries then follow the snapshot, but not the log.
+// After raft has installed a snapshot from the leader, it empties such a log. A node that was
+// killed in between has the new snapshot and the old log. The next entries then follow the
+// snapshot, but not the log.
 func (s *Store) append(logs []*raft.Log) error {
 	return s.write("append to the log", func() error {
 		if s.IsMonotonic() && len(logs) > 0 {
@@ -153,11 +160,11 @@ func (s *Store) Close() error {
 	return errors.Join(err, s.logDisk.Close())
 }
 
-// DeleteRange implements raft.LogStore. When raft compacts the log, DeleteRange may remove fewer entries than
-// raft asks for; see Store.removable.
+// DeleteRange implements raft.LogStore. When raft compacts the log, DeleteRange may remove fewer
+// entries than raft asks for; see Store.removable.
 //
-// The order of removal leaves no gap in the log if the node is killed meanwhile. Compaction removes the
-// oldest entries first. Conflicting entries at the end of the log are removed newest first.
+// The order of removal leaves no gap in the log if the node is killed meanwhile. Compaction removes
+// the oldest entries first. Conflicting entries at the end of the log are removed newest first.
 func (s *Store) DeleteRange(lo, hi uint64) error {
 	if err := s.checkCommitted(lo, hi); err != nil {
 		return err
@@ -169,39 +176,39 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	if err != nil {
 		return fmt.Errorf("read the log's last index: %w", err)
 	}
-	if hi = s.prepareDelete(lo, hi, last); hi < lo {
-		return nil
-	}
+	hi = s.prepareDelete(lo, hi, last)
 	chunk := uint64(deleteChunk)
 	if s.IsMonotonic() { // raft-wal removes any number of entries with one fsync
 		chunk = hi - lo + 1
 	}
-	compacts := hi < last
+	isCompaction := hi < last
 	for lo <= hi {
-		from, to := lo, hi
-		if compacts {
+		from := lo
+		to := hi
+		if isCompaction {
 			to = min(lo+chunk-1, hi)
 			lo = to + 1
 		} else {
 			from = hi - min(hi-lo, chunk-1)
 			hi = from - 1
 		}
-		if err := s.write("remove log entries", func() error { return s.logDisk.DeleteRange(from, to) }); err != nil {
+		err := s.write("remove log entries", func() error { return s.logDisk.DeleteRange(from, to) })
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// prepareDelete decides which of the entries from lo to hi are to be removed, and returns the last of them.
-// It drops these entries from memory.
+// prepareDelete decides which of the entries from lo to hi are to be removed, and returns the last
+// of them. It drops these entries from memory.
 func (s *Store) prepareDelete(lo, hi, last uint64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if hi >= last {
 		s.size.dropFrom(lo)
 	} else {
-		hi = min(hi, s.removable(&s.size, last))
+		hi = min(hi, s.removable(last))
 		s.size.dropTo(hi)
 	}
 	if hi >= lo {
@@ -215,8 +222,9 @@ func (s *Store) Path() string { return s.files.Path }
 
 // Bytes returns the size of all entries in the log.
 func (s *Store) Bytes() uint64 {
-	all, _ := s.bytesSince(0)
-	return all
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.size.after(0)
 }
 
 // Set implements raft.StableStore.
@@ -238,9 +246,9 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 // SetTerm sets raft's current term. Call it only before raft runs.
 func (s *Store) SetTerm(term uint64) error { return s.SetUint64([]byte(keyTerm), term) }
 
-// Votes returns the StableStore for a running raft. If a write fails, it ends the calling goroutine instead
-// of returning an error: raft would panic, and with it the whole program. By then, the failed write has
-// already stopped the node.
+// Votes returns the StableStore for a running raft. If a write fails, it ends the calling goroutine
+// instead of returning an error: raft would panic, and with it the whole program. By then, the
+// failed write has already stopped the node.
 func (s *Store) Votes() raft.StableStore { return votes{s} }
 
 type votes struct{ *Store }

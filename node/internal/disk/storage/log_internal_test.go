@@ -32,8 +32,8 @@ func openDir(dir *datadir.Dir, change ...func(*Config)) (*Store, error) {
 	return Open(cfg)
 }
 
-// openIn opens a Store in the directory path until the test ends. The test fails if the Store reports a
-// failure, unless change replaces Config.Failed.
+// openIn opens a Store in the directory path until the test ends. The test fails if the Store
+// reports a failure, unless change replaces Config.Failed.
 func openIn(t testing.TB, path, kind string, change ...func(*Config)) *Store {
 	t.Helper()
 	dir, err := datadir.Open(path, "n1", kind)
@@ -56,8 +56,8 @@ func entries(from, to uint64) []*raft.Log {
 	return out
 }
 
-// GetLog returns the same entries from the cache as from the disk, after appends, compactions and the removal
-// of conflicting entries.
+// GetLog returns the same entries from the cache as from the disk, after appends, compactions and
+// the removal of conflicting entries.
 func TestLogCacheAgreesWithDisk(t *testing.T) {
 	t.Parallel()
 	for _, kind := range kinds {
@@ -123,7 +123,8 @@ func TestFailedWriteEndsTheNode(t *testing.T) {
 	}
 }
 
-// If a running node reads a damaged entry, it stops with an error that names the entry. raft does not panic.
+// If a running node reads a damaged entry, it stops with an error that names the entry. raft does
+// not panic.
 func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 	t.Parallel()
 	var cause error
@@ -135,7 +136,8 @@ func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(raw.StoreLog(&raft.Log{Index: 2, Term: 1, Data: []byte("other")}), raw.Close()); err != nil { // without a checksum
+	// Without a checksum.
+	if err := errors.Join(raw.StoreLog(&raft.Log{Index: 2, Term: 1, Data: []byte("other")}), raw.Close()); err != nil {
 		t.Fatal(err)
 	}
 	s := openIn(t, path, raftlog.Bolt, func(c *Config) { c.Failed = func(err error) { cause = err } })
@@ -172,8 +174,8 @@ func FuzzMembers(f *testing.F) {
 	})
 }
 
-// An earlier version may have stored a configuration that raft cannot decode. A start then returns an error,
-// and raft does not panic.
+// An earlier version may have stored a configuration that raft cannot decode. A start then returns
+// an error, and raft does not panic.
 func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
 	t.Parallel()
 	s := openIn(t, t.TempDir(), raftlog.WAL)

@@ -19,34 +19,41 @@ func (c *logCache) add(l *raft.Log) {
 	}
 	c.logs = append(c.logs, l)
 	c.bytes += logBytes(l)
-	evict := 0
-	for c.bytes > c.max && evict < len(c.logs) {
-		c.bytes -= logBytes(c.logs[evict])
-		c.logs[evict] = nil // the backing array stays in use
-		evict++
+	for c.bytes > c.max && len(c.logs) > 0 {
+		c.evictOldest()
 	}
-	c.logs = c.logs[evict:]
 }
 
-// drop removes the entries from lo to hi. If these include the newest entry, or do not begin with the oldest
-// one, drop empties the whole cache for simplicity.
+// drop removes the entries from lo to hi. If these include the newest entry, or do not begin with
+// the oldest one, drop empties the whole cache for simplicity.
 func (c *logCache) drop(lo, hi uint64) {
-	if len(c.logs) == 0 || hi < c.logs[0].Index || lo > c.logs[len(c.logs)-1].Index {
+	if len(c.logs) == 0 {
 		return
 	}
 	first := c.logs[0].Index
-	if hi >= c.logs[len(c.logs)-1].Index || lo > first {
+	last := c.logs[len(c.logs)-1].Index
+	if hi < first || lo > last {
+		return
+	}
+	if hi >= last || lo > first {
 		c.reset()
 		return
 	}
 	for range hi - first + 1 {
-		c.bytes -= logBytes(c.logs[0])
-		c.logs[0] = nil
-		c.logs = c.logs[1:]
+		c.evictOldest()
 	}
 }
 
-func (c *logCache) reset() { c.logs, c.bytes = nil, 0 }
+func (c *logCache) evictOldest() {
+	c.bytes -= logBytes(c.logs[0])
+	c.logs[0] = nil // the backing array stays in use
+	c.logs = c.logs[1:]
+}
+
+func (c *logCache) reset() {
+	c.logs = nil
+	c.bytes = 0
+}
 
 // logBytes returns the approximate memory use of an entry.
 func logBytes(l *raft.Log) int { return len(l.Data) + len(l.Extensions) + 128 }

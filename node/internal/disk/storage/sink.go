@@ -14,11 +14,16 @@ import (
 )
 
 // Create implements raft.SnapshotStore. WriteSnapshot writes to the returned sink.
-func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, members raft.Configuration, membersIndex uint64, trans raft.Transport) (raft.SnapshotSink, error) {
+func (s *Snapshots) Create(
+	version raft.SnapshotVersion, index, term uint64,
+	members raft.Configuration, membersIndex uint64, trans raft.Transport,
+) (raft.SnapshotSink, error) {
 	files, err := s.files.Create(version, index, term, members, membersIndex, trans)
 	if err == nil { // raft creates its files with mode 0666, without the bits of the umask
 		dir := filepath.Join(s.path, files.ID()+partialSuffix)
-		err = errors.Join(os.Chmod(filepath.Join(dir, snapshotState), 0o600), os.Chmod(filepath.Join(dir, snapshotMeta), 0o600))
+		err = errors.Join(
+			os.Chmod(filepath.Join(dir, snapshotState), 0o600),
+			os.Chmod(filepath.Join(dir, snapshotMeta), 0o600))
 		if err != nil {
 			_ = files.Cancel() // removePartial removes what is left
 		}
@@ -27,16 +32,22 @@ func (s *Snapshots) Create(version raft.SnapshotVersion, index, term uint64, mem
 		return nil, errors.Join(s.explain(err), s.removePartial(fmt.Sprintf("%d-%d-*", term, index)))
 	}
 	sink := &snapshotSink{SnapshotSink: files, snapshots: s, index: index, began: time.Now()}
-	_, err = sink.Write(snapshotHeader(raft.SnapshotMeta{
-		Version: version, ID: sink.ID(), Index: index, Term: term, Configuration: members, ConfigurationIndex: membersIndex,
-	}))
-	if err != nil {
+	header := snapshotHeader(raft.SnapshotMeta{
+		Version:            version,
+		ID:                 sink.ID(),
+		Index:              index,
+		Term:               term,
+		Configuration:      members,
+		ConfigurationIndex: membersIndex,
+	})
+	if _, err := sink.Write(header); err != nil {
 		return nil, errors.Join(err, sink.Cancel())
 	}
 	return sink, nil
 }
 
-// explain wraps err, the reason why a snapshot could not be written, and adds advice for the operator.
+// explain wraps err, the reason why a snapshot could not be written, and adds advice for the
+// operator.
 func (s *Snapshots) explain(err error) error {
 	return fmt.Errorf("%w: %s; %s", err, disk.Remedy(filepath.Join(s.path, snapshotState), err), retryNote)
 }
@@ -47,7 +58,8 @@ const retryNote = "the node tries again, and the log grows until a snapshot is w
 func (s *Snapshots) removePartial(pattern string) error {
 	paths, _ := filepath.Glob(filepath.Join(s.path, pattern+partialSuffix)) // all patterns are valid
 	for _, path := range paths {
-		// A failed sink keeps the state file open, so removing the file alone would not free its space.
+		// A failed sink keeps the state file open, so removing the file alone would not free its
+		// space.
 		_ = os.Truncate(filepath.Join(path, snapshotState), 0) // the file may not exist
 		if err := os.RemoveAll(path); err != nil {
 			return fmt.Errorf("remove an incomplete snapshot: %w", err)
@@ -59,9 +71,10 @@ func (s *Snapshots) removePartial(pattern string) error {
 // errSnapshotStopped ends a snapshot that is being written when the node stops.
 var errSnapshotStopped = errors.New("the node is stopping")
 
-// errSnapshotOvertaken ends a snapshot during which the leader has sent a newer one. raft v1.7.3 would record
-// the older snapshot as its last one. If the log is empty, raft would then take the older snapshot for the
-// end of the log, and could vote for a candidate that lacks entries that this node has acknowledged.
+// errSnapshotOvertaken ends a snapshot during which the leader has sent a newer one. raft v1.7.3
+// would record the older snapshot as its last one. If the log is empty, raft would then take the
+// older snapshot for the end of the log, and could vote for a candidate that lacks entries that
+// this node has acknowledged.
 var errSnapshotOvertaken = errors.New("the leader has sent a newer snapshot: this one is no longer needed")
 
 // snapshotSink writes one snapshot.
@@ -75,12 +88,12 @@ type snapshotSink struct {
 	state     *os.File      // the state file, opened a second time by the first flush
 }
 
-// WriteSnapshot writes state to sink and closes the sink, or cancels the sink if that fails. A sink of
-// Snapshots is written in paced pieces, which leaves disk time to the log; see disk.Paced.
+// WriteSnapshot writes state to sink and closes the sink, or cancels the sink if that fails. A sink
+// of Snapshots is written in paced pieces, which leaves disk time to the log; see disk.Paced.
 func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) (err error) {
 	var w io.Writer = sink
 	if s, ok := sink.(*snapshotSink); ok {
-		err = s.checkRoom(state)
+		err = s.snapshots.checkRoom(state)
 		w = disk.Paced(s, s.flush, s.pause)
 	}
 	if err == nil {
@@ -95,26 +108,29 @@ func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) (err error) {
 	return nil
 }
 
-// checkRoom returns an error if the disk has no room for a snapshot of state, before a part of that snapshot
-// fills the disk.
-func (s *snapshotSink) checkRoom(state io.WriterTo) error {
-	s.snapshots.lacks.Store(0)
-	if since, _ := s.snapshots.store.bytesSince(s.snapshots.last().index); !s.snapshots.store.snapshotMayNotFit(since) {
+// checkRoom returns an error if the disk has no room for a snapshot of state, before a part of that
+// snapshot fills the disk.
+func (s *Snapshots) checkRoom(state io.WriterTo) error {
+	s.neededBytes.Store(0)
+	since, _ := s.store.sinceSnapshot()
+	if !s.store.snapshotMayNotFit(since) {
 		return nil
 	}
-	size, err := state.WriteTo(io.Discard)
-	s.snapshots.unwritten.Store(size)
-	free := disk.Free(s.snapshots.path)
-	if need := uint64(size) + disk.FullBelow; err == nil && need > free {
-		s.snapshots.lacks.Store(need)
-		err = fmt.Errorf("the snapshot needs %s, and %s has %s free: make room; %s", disk.MiB(need), s.snapshots.path, disk.MiB(free), retryNote)
+	size, err := state.WriteTo(io.Discard) // only measures the state
+	s.unwritten.Store(size)
+	free := disk.Free(s.path)
+	need := uint64(size) + disk.FullBelow
+	if err != nil || need <= free {
+		return err
 	}
-	return err
+	s.neededBytes.Store(need)
+	return fmt.Errorf("the snapshot needs %s, and %s has %s free: make room; %s",
+		disk.MiB(need), s.path, disk.MiB(free), retryNote)
 }
 
 // Write implements raft.SnapshotSink.
 func (s *snapshotSink) Write(b []byte) (int, error) {
-	if s.snapshots.stopped() {
+	if s.snapshots.isAbandoned() {
 		return 0, errSnapshotStopped
 	}
 	n, err := s.SnapshotSink.Write(b)
@@ -126,8 +142,8 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Close implements raft.SnapshotSink. raft calls Close a second time, right before it records the snapshot as
-// its last one.
+// Close implements raft.SnapshotSink. raft calls Close a second time, right before it records the
+// snapshot as its last one.
 func (s *snapshotSink) Close() error {
 	s.snapshots.unwritten.Store(0)
 	s.snapshots.closing.Lock()
@@ -137,22 +153,22 @@ func (s *snapshotSink) Close() error {
 		return errors.Join(errSnapshotOvertaken, s.Cancel())
 	}
 	s.release()
-	s.snapshots.newest.Store(&snapshotInfo{index: before.index, size: before.size}) // closing the sink removes older snapshots
-	err := s.SnapshotSink.Close()
-	if err == nil {
-		s.snapshots.newest.Store(&snapshotInfo{s.ID(), s.index, s.size})
-		if s.took == 0 {
-			s.took = time.Since(s.began)
-			s.snapshots.took.Store(int64(s.took))
-		}
-		return nil
+	// Closing the sink removes older snapshots, so Store.Files must not list one meanwhile.
+	s.snapshots.newest.Store(&snapshotInfo{index: before.index, size: before.size})
+	if err := s.SnapshotSink.Close(); err != nil {
+		s.snapshots.newest.Store(before)
+		return errors.Join(s.snapshots.explain(err), s.snapshots.removePartial(s.ID()))
 	}
-	s.snapshots.newest.Store(before)
-	return errors.Join(s.snapshots.explain(err), s.snapshots.removePartial(s.ID()))
+	s.snapshots.newest.Store(&snapshotInfo{s.ID(), s.index, s.size})
+	if s.took == 0 {
+		s.took = time.Since(s.began)
+		s.snapshots.took.Store(int64(s.took))
+	}
+	return nil
 }
 
-// Cancel implements raft.SnapshotSink. It removes the files itself: raft's Cancel first flushes its buffer,
-// and removes nothing if that fails because the disk is full.
+// Cancel implements raft.SnapshotSink. It removes the files itself: raft's Cancel first flushes its
+// buffer, and removes nothing if that fails because the disk is full.
 func (s *snapshotSink) Cancel() error {
 	s.snapshots.unwritten.Store(0)
 	s.release()
@@ -174,11 +190,12 @@ func (s *snapshotSink) flush() (err error) {
 	return err
 }
 
-// pause blocks for d, but not if the snapshot is urgent, because the log grows too fast or the disk may lack space.
+// pause blocks for d, but not if the snapshot is urgent, because the log grows too fast or the disk
+// may lack space.
 func (s *snapshotSink) pause(d time.Duration) {
 	store := s.snapshots.store
-	since, _ := store.bytesSince(s.snapshots.last().index)
-	if since < 2*store.Bound() && !store.snapshotMayNotFit(since) {
+	since, _ := store.sinceSnapshot()
+	if since < 2*store.maxGrowth() && !store.snapshotMayNotFit(since) {
 		clock.Sleep(s.snapshots.ctx, d)
 	}
 }

@@ -47,7 +47,8 @@ func TestSnapshotIsPaced(t *testing.T) {
 	}
 }
 
-// Abandon ends a snapshot that is being written, without waiting for its pauses. Cancel then removes its files.
+// Abandon ends a snapshot that is being written, without waiting for its pauses. Cancel then
+// removes its files.
 func TestSnapshotIsAbandoned(t *testing.T) {
 	t.Parallel()
 	store, sink := openSink(t)
@@ -70,9 +71,9 @@ func TestSnapshotIsAbandoned(t *testing.T) {
 	}
 }
 
-// If the leader sends a newer snapshot while this node writes its own, Close refuses the older one. This also
-// holds if the older one was already closed once, because raft records a snapshot as its last one only after
-// the second Close.
+// If the leader sends a newer snapshot while this node writes its own, Close refuses the older one.
+// This also holds if the older one was already closed once, because raft records a snapshot as its
+// last one only after the second Close.
 func TestSnapshotIsOvertaken(t *testing.T) {
 	t.Parallel()
 	for _, closedBefore := range []bool{false, true} {
@@ -104,8 +105,8 @@ func TestSnapshotIsOvertaken(t *testing.T) {
 	}
 }
 
-// If this node completes its own snapshot while the leader's newer one arrives, the newer one is the newest afterwards. The node
-// would stop if it looked for the files of the other.
+// If this node completes its own snapshot while the leader's newer one arrives, the newer one is
+// the newest afterwards. The node would stop if it looked for the files of the other.
 func TestSnapshotsAreClosedTogether(t *testing.T) {
 	t.Parallel()
 	for range 20 {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,23 +29,24 @@ const (
 
 // Snapshots is raft's SnapshotStore. It uses raft.FileSnapshotStore, and is stricter in three ways:
 //   - Damaged metadata is detected. The state file, which has a checksum, begins with a copy of it.
-//   - Only the newest snapshot is offered to raft. If that were damaged, raft would silently restore an older
-//     one, and the log entries after the older one may be gone.
+//   - Only the newest snapshot is offered to raft. If that were damaged, raft would silently
+//     restore an older one, and the log entries after the older one may be gone.
 //   - The files of a failed snapshot are removed, so that they do not fill the disk.
 type Snapshots struct {
 	// Abandon cancels the snapshots that are being written, and prevents new ones.
 	Abandon context.CancelFunc
 	ctx     context.Context // ends with Abandon
 
-	store   *Store
-	files   *raft.FileSnapshotStore
-	path    string
-	closing sync.Mutex                   // held while a sink is closed, which changes newest
-	newest  atomic.Pointer[snapshotInfo] // zero if there is none
-	took    atomic.Int64                 // duration of the last complete snapshot in ns; 0 if none since the start
-	lacks   atomic.Uint64                // bytes that the last snapshot needed, if they were not free; else 0
+	store       *Store
+	files       *raft.FileSnapshotStore
+	path        string
+	closing     sync.Mutex                   // held while a sink is closed, which changes newest
+	newest      atomic.Pointer[snapshotInfo] // zero if there is none
+	took        atomic.Int64                 // see Took
+	neededBytes atomic.Uint64                // of the last snapshot, if they were not free; else 0
 
-	// unwritten is how many bytes of a snapshot are still to be written, while the disk may lack space. The log must leave them free.
+	// unwritten is how many bytes of a snapshot are still to be written, while the disk may lack
+	// space. The log must leave them free.
 	unwritten atomic.Int64
 }
 
@@ -58,8 +60,6 @@ type snapshotInfo struct {
 // last returns the newest snapshot, or the zero value if there is none.
 func (s *Snapshots) last() snapshotInfo { return *s.newest.Load() }
 
-var _ raft.SnapshotStore = (*Snapshots)(nil)
-
 // openSnapshots removes incomplete snapshots, and reads the metadata of the newest complete one.
 func openSnapshots(store *Store) (*Snapshots, error) {
 	dir := store.cfg.Dir.Path
@@ -70,26 +70,24 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 		return nil, err
 	}
 	var err error
-	if s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, 1, store.cfg.Logger); err != nil {
+	s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, 1, store.cfg.Logger)
+	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.Remedy(s.path, err))
 	}
-	ids, err := s.ids()
-	if err != nil || len(ids) == 0 {
-		return s, err
+	newest, err := s.List()
+	if len(newest) > 0 {
+		meta := newest[0]
+		s.newest.Store(&snapshotInfo{meta.ID, meta.Index, uint64(meta.Size)})
 	}
-	meta, err := s.readMeta(ids[0])
-	if err != nil {
-		return nil, err
-	}
-	s.newest.Store(&snapshotInfo{ids[0], meta.Index, uint64(meta.Size)})
-	return s, nil
+	return s, err
 }
 
-// idNumbers returns the term, the index and the time of creation, of which the id of a snapshot consists. It returns
-// nil if id is not that of a snapshot.
+// idNumbers returns the term, the index and the time of creation, of which the id of a snapshot
+// consists. It returns nil if id is not that of a snapshot.
 func idNumbers(id string) []uint64 {
 	n := make([]uint64, 3)
-	if _, err := fmt.Sscanf(id, "%d-%d-%d", &n[0], &n[1], &n[2]); err != nil || fmt.Sprintf("%d-%d-%d", n[0], n[1], n[2]) != id {
+	_, err := fmt.Sscanf(id, "%d-%d-%d", &n[0], &n[1], &n[2])
+	if err != nil || fmt.Sprintf("%d-%d-%d", n[0], n[1], n[2]) != id {
 		return nil
 	}
 	return n
@@ -110,7 +108,8 @@ func (s *Snapshots) ids() (ids []string, err error) {
 	return ids, nil
 }
 
-// removeOld removes all complete snapshots but the newest. There are others if the node was killed while raft removed them.
+// removeOld removes all complete snapshots but the newest. There are others if the node was killed
+// while raft removed them.
 func (s *Snapshots) removeOld() error {
 	ids, err := s.ids()
 	for i := 1; i < len(ids) && err == nil; i++ {
@@ -127,8 +126,10 @@ func (s *Snapshots) readMeta(id string) (*raft.SnapshotMeta, error) {
 	if err == nil {
 		err = json.Unmarshal(b, &meta)
 	}
-	if err == nil && (meta.ID != id || !slices.Equal(idNumbers(id)[:2], []uint64{meta.Term, meta.Index}) || meta.Version != raft.SnapshotVersionMax) {
-		err = fmt.Errorf("the metadata belongs to another snapshot: %s at entry %d of term %d, version %d", meta.ID, meta.Index, meta.Term, meta.Version)
+	matchesID := meta.ID == id && strings.HasPrefix(id, fmt.Sprintf("%d-%d-", meta.Term, meta.Index))
+	if err == nil && (!matchesID || meta.Version != raft.SnapshotVersionMax) {
+		err = fmt.Errorf("the metadata belongs to another snapshot: %s at entry %d of term %d, version %d",
+			meta.ID, meta.Index, meta.Term, meta.Version)
 	}
 	if err != nil {
 		return nil, datadir.Unreadable(s.store.cfg.Dir.Path, path, err)
@@ -149,7 +150,8 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	return []*raft.SnapshotMeta{meta}, nil
 }
 
-// Open implements raft.SnapshotStore. It reads the whole state once to verify the checksum before it returns.
+// Open implements raft.SnapshotStore. It reads the whole state once to verify the checksum before
+// it returns.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	meta, state, err := s.files.Open(id)
 	if err == nil {
@@ -158,14 +160,14 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		}
 	}
 	if err != nil {
-		err = datadir.Unreadable(s.store.cfg.Dir.Path, filepath.Join(s.path, id, snapshotState), fmt.Errorf("this file or the snapshot's %s: %w", snapshotMeta, err))
-		return nil, nil, err
+		err = fmt.Errorf("this file or the snapshot's %s: %w", snapshotMeta, err)
+		return nil, nil, datadir.Unreadable(s.store.cfg.Dir.Path, filepath.Join(s.path, id, snapshotState), err)
 	}
 	return meta, state, nil
 }
 
-// readHeader reads the header at the start of state and compares it with meta. It then sets meta.Size to the
-// size of what follows the header.
+// readHeader reads the header at the start of state and compares it with meta. It then sets
+// meta.Size to the size of what follows the header.
 func (s *Snapshots) readHeader(meta *raft.SnapshotMeta, state io.Reader) error {
 	want := snapshotHeader(*meta)
 	got := make([]byte, len(want))
@@ -183,14 +185,12 @@ func (s *Snapshots) readHeader(meta *raft.SnapshotMeta, state io.Reader) error {
 	return nil
 }
 
-// snapshotHeader returns the line with which a state file begins. It holds the metadata, except for the size,
-// which is unknown at that time, and Peers, which raft no longer uses.
+// snapshotHeader returns the line with which a state file begins. It holds the metadata, except for
+// the size, which is unknown at that time, and Peers, which raft no longer uses.
 func snapshotHeader(meta raft.SnapshotMeta) []byte {
-	meta.Size, meta.Peers = 0, nil
-	b, err := json.Marshal(meta)
-	if err != nil { // impossible: all fields are plain values
-		panic(err)
-	}
+	meta.Size = 0
+	meta.Peers = nil
+	b, _ := json.Marshal(meta) // all fields are plain values, which can always be encoded
 	return fmt.Appendf(nil, "dengine snapshot 1 %s\n", b)
 }
 
@@ -204,7 +204,8 @@ func (s *Snapshots) load(restore func(io.ReadCloser) error) error {
 	if err != nil {
 		return err
 	}
-	if err := restore(state); err != nil { // the state is what was written: another version wrote it
+	// The checksum matches, so an error here is not damage: another version has written the state.
+	if err := restore(state); err != nil {
 		return fmt.Errorf("restore snapshot %s in %s: %w", id, s.store.cfg.Dir.Path, err)
 	}
 	return nil
@@ -213,16 +214,17 @@ func (s *Snapshots) load(restore func(io.ReadCloser) error) error {
 // Took returns how long the last complete snapshot took, or 0 if none was taken since the start.
 func (s *Snapshots) Took() time.Duration { return time.Duration(s.took.Load()) }
 
-func (s *Snapshots) stopped() bool { return s.ctx.Err() != nil }
+func (s *Snapshots) isAbandoned() bool { return s.ctx.Err() != nil }
 
-// lackRoom reports whether the last snapshot failed for lack of space, and the disk still has too little.
-func (s *Snapshots) lackRoom() bool { return disk.Free(s.path) < s.lacks.Load() }
+// lacksRoom reports whether the last snapshot failed for lack of space, and the disk still has too
+// little.
+func (s *Snapshots) lacksRoom() bool { return disk.Free(s.path) < s.neededBytes.Load() }
 
-// roomHint returns an addition to the error of a failed write to the log. It says how much space a snapshot
-// needs, if the log could not be shortened because that space is missing.
+// roomHint returns an addition to the error of a failed write to the log. It says how much space a
+// snapshot needs, if the log could not be shortened because that space is missing.
 func (s *Snapshots) roomHint() string {
-	if !s.lackRoom() {
+	if !s.lacksRoom() {
 		return ""
 	}
-	return fmt.Sprintf(" (a snapshot, after which the log can be shortened, needs %s)", disk.MiB(s.lacks.Load()))
+	return fmt.Sprintf(" (a snapshot, after which the log can be shortened, needs %s)", disk.MiB(s.neededBytes.Load()))
 }

@@ -36,7 +36,8 @@ func TestHalfRemovedSnapshot(t *testing.T) {
 		}
 		var ids []string
 		for index := range uint64(2) {
-			sink, err := s.Create(raft.SnapshotVersionMax, index+9, 1, raft.Configuration{}, 1, nil) // 10 is newer than 9
+			// 10 is newer than 9.
+			sink, err := s.Create(raft.SnapshotVersionMax, index+9, 1, raft.Configuration{}, 1, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"errors"
+	"math"
 	"math/rand/v2"
 	"time"
 
@@ -11,151 +12,164 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file decides when to take a snapshot, and which log entries to keep after one. raft itself would count
-// entries, but the disk has room for a number of bytes: a key of 1 MiB that is overwritten again and again
-// fills a disk after few entries.
+// This file decides when to take a snapshot, and which log entries to keep after one. raft itself
+// would count entries, but the disk has room for a number of bytes: a key of 1 MiB that is
+// overwritten again and again fills a disk after few entries.
 //
-//   - A snapshot is due when the log since the last snapshot is as large as that snapshot. It is due earlier
-//     if the disk would otherwise lack the space for the next snapshot.
+//   - A snapshot is due when the log since the last snapshot is as large as that snapshot. It is
+//     due earlier if the disk would otherwise lack the space for the next snapshot.
 //   - The log that is kept after a snapshot, for followers that lag, is limited in the same way.
-//   - While a snapshot needs the last free space, the log waits: the leader holds writes, and a follower
-//     rejects appends.
+//   - While a snapshot needs the last free space, the log waits: the leader holds writes, and a
+//     follower rejects appends.
 const (
-	// minLogBytes is the minimum of Bound. Without it, the snapshot of a small state would be written again
-	// and again.
+	// minLogBytes is the minimum of maxGrowth. Without it, the snapshot of a small state would be
+	// written again and again.
 	minLogBytes = 256 << 20
 	// minGrowth is how much the log must grow between two snapshots even if the disk lacks space.
 	minGrowth = 1 << 20
 	// removalPoll is how often MakeRoom checks whether removed segments have freed enough space.
 	removalPoll = 5 * time.Millisecond
-	// applyPoll is how often a node that has just started checks whether it has applied enough entries for an
-	// overdue snapshot.
+	// applyPoll is how often a node that has just started checks whether it has applied enough
+	// entries for an overdue snapshot.
 	applyPoll = 100 * time.Millisecond
 )
 
 // ErrNoRoom is returned for entries that the log cannot take until a snapshot has been written.
 var ErrNoRoom = errors.New("the disk is nearly full: the log cannot grow until a snapshot is written")
 
-// Bound returns how many bytes the log may grow after a snapshot before the next snapshot is due.
-func (s *Store) Bound() uint64 {
+// maxGrowth returns how many bytes the log may grow after a snapshot before the next snapshot is due.
+func (s *Store) maxGrowth() uint64 {
 	if s.cfg.SnapshotBytes > 0 {
 		return s.cfg.SnapshotBytes
 	}
 	return max(minLogBytes, s.Snapshots.last().size)
 }
 
-// snapshotMayNotFit reports whether the disk may soon lack the space for the next snapshot, given the log
-// size since the last one. The next snapshot is at most as large as the last one plus that log. While it is
-// being written, the log may grow by twice as much.
+// snapshotMayNotFit reports whether the disk may soon lack the space for the next snapshot, given
+// the log size since the last one. The next snapshot is at most as large as the last one plus that
+// log. While it is being written, the log may grow by twice as much.
 func (s *Store) snapshotMayNotFit(since uint64) bool {
 	return s.Snapshots.last().size+3*since+s.reserve > disk.Free(s.cfg.Dir.Path)
 }
 
-// snapshotDue reports whether the log has grown enough for another snapshot. attemptedAt is the number of
-// bytes that had been written to the log in total when the last snapshot was attempted.
+// snapshotDue reports whether the log has grown enough for another snapshot. attemptedAt is the
+// number of bytes that had been written to the log in total when the last snapshot was attempted.
 func (s *Store) snapshotDue(attemptedAt uint64) bool {
-	last := s.Snapshots.last()
-	since, written := s.bytesSince(last.index)
-	if growth := max(minGrowth, last.size/8); since < growth || written < attemptedAt+growth {
+	since, written := s.sinceSnapshot()
+	growth := max(minGrowth, s.Snapshots.last().size/8)
+	if since < growth || written < attemptedAt+growth {
 		return false
 	}
-	return since >= s.Bound() || s.snapshotMayNotFit(since)
+	return since >= s.maxGrowth() || s.snapshotMayNotFit(since)
 }
 
-// removable returns the last entry that may be removed after a snapshot. The entries after it exceed neither
-// TrailingLogs nor Bound, nor a quarter of the free space. For a reachable follower that lacks earlier
-// entries, removable keeps up to four times Bound, but at most half of the free space. Otherwise, under many
-// writes, this follower would need one snapshot after another. If a snapshot has failed for lack of space,
-// removable keeps nothing.
-func (s *Store) removable(size *logSize, last uint64) uint64 {
-	if s.Snapshots.lackRoom() {
+// removable returns the last entry that may be removed after a snapshot. The entries after it
+// exceed neither TrailingLogs nor maxGrowth, nor a quarter of the free space. For a reachable
+// follower that lacks earlier entries, removable keeps up to four times maxGrowth, but at most half
+// of the free space. Otherwise, under many writes, this follower would need one snapshot after
+// another. If a snapshot has failed for lack of space, removable keeps nothing. The caller must
+// hold s.mu.
+func (s *Store) removable(last uint64) uint64 {
+	if s.Snapshots.lacksRoom() {
 		return last
 	}
 	free := disk.Free(s.cfg.Dir.Path)
-	usual, most := min(s.Bound(), free/4), min(4*s.Bound(), free/2)
-	index := max(last-min(last, s.cfg.TrailingLogs), size.cutoff(usual))
+	usualBytes := min(s.maxGrowth(), free/4)
+	maxBytes := min(4*s.maxGrowth(), free/2)
+	index := max(last-min(last, s.cfg.TrailingLogs), s.size.cutoff(usualBytes))
 	if slowest := s.slowest(); slowest < index {
-		index = max(slowest, size.cutoff(most))
+		index = max(slowest, s.size.cutoff(maxBytes))
 	}
 	return index
 }
 
-// slowest returns the last index that all reachable followers have, or the maximum if this node is not leader.
+// slowest returns the last index that all reachable followers have, or the maximum if this node is
+// not leader.
 func (s *Store) slowest() uint64 {
-	if l := s.raft.Load(); l != nil && l.State() == raft.Leader {
-		return s.cfg.Slowest(l.CurrentTerm(), clock.Now().Add(-s.cfg.Silence))
+	if r := s.raft.Load(); r != nil && r.State() == raft.Leader {
+		return s.cfg.Slowest(r.CurrentTerm(), clock.Now().Add(-s.cfg.Silence))
 	}
-	return ^uint64(0)
+	return math.MaxUint64
 }
 
-// compact removes the entries that need not be kept after the newest snapshot. raft does the same after each
-// snapshot.
+// compact removes the entries that need not be kept after the newest snapshot. raft does the same
+// after each snapshot.
 func (s *Store) compact() error {
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()
 	if err := errors.Join(err1, err2); err != nil || first == 0 {
 		return err
 	}
+	// The last entry stays: DeleteRange would take its removal for that of conflicting entries.
 	return s.DeleteRange(first, min(s.Snapshots.last().index, last-1))
 }
 
-// belowReserve reports whether the disk has less free space than the next append may need, together with the rest of a snapshot that is
-// being written.
+// belowReserve reports whether the disk has less free space than the next append may need, together
+// with the rest of a snapshot that is being written.
 func (s *Store) belowReserve() bool {
-	return disk.Free(s.cfg.Dir.Path) < s.reserve+uint64(max(0, s.Snapshots.unwritten.Load())) && !s.Snapshots.stopped()
+	unwritten := uint64(max(0, s.Snapshots.unwritten.Load()))
+	return disk.Free(s.cfg.Dir.Path) < s.reserve+unwritten && !s.Snapshots.isAbandoned()
 }
 
-// LacksRoom reports whether the log must not grow until disk space is freed, by a snapshot or by the removal
-// of segments. If neither is under way, LacksRoom is false, and the log may use all of the disk.
+// LacksRoom reports whether the log must not grow until disk space is freed, by a snapshot or by
+// the removal of segments. If neither is under way, LacksRoom is false, and the log may use all of
+// the disk.
 func (s *Store) LacksRoom() bool {
 	return (s.snapshotting.Load() > 0 || s.files.IsFreeingSpace()) && s.belowReserve()
 }
 
-// HoldsWrites reports whether a leader must hold its writes. That is the case if LacksRoom, and after a start
-// if a snapshot of the earlier log is overdue. Followers accept entries in the latter case: they may need
-// them to learn what is committed.
+// HoldsWrites reports whether a leader must hold its writes. That is the case if LacksRoom, and
+// after a start if a snapshot of the earlier log is overdue. Followers accept entries in the latter
+// case: they may need them to learn what is committed.
 func (s *Store) HoldsWrites() bool {
-	return s.LacksRoom() || s.overdue.Load() && s.snapshotDue(0) && s.belowReserve()
+	needsSnapshotFirst := s.isOverdue.Load() && s.snapshotDue(0) && s.belowReserve()
+	return needsSnapshotFirst || s.LacksRoom()
 }
 
-// TakeSnapshots takes a snapshot whenever one is due, until ctx ends. raft's own schedule is turned off.
-// applied returns the index of the last entry that the state machine has applied.
+// TakeSnapshots takes a snapshot whenever one is due, until ctx ends. raft's own schedule is turned
+// off. applied returns the index of the last entry that the state machine has applied.
 func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 	lastAtStart, _ := s.LastIndex() // 0 if the store is closed already
-	s.overdue.Store(s.snapshotDue(0))
-	interval := func() <-chan time.Time { // randomised, so that the nodes take their snapshots at different times
+	s.isOverdue.Store(s.snapshotDue(0))
+	// The interval is randomised, so that the nodes take their snapshots at different times.
+	interval := func() <-chan time.Time {
 		return time.After(s.cfg.SnapshotInterval + rand.N(s.cfg.SnapshotInterval))
 	}
-	timer, attemptedAt := interval(), uint64(0)
+	timer := interval()
+	var attemptedAt uint64
 	for {
-		due := false
+		isDue := false
 		select {
 		case <-s.grew:
-			due = !s.Snapshots.lackRoom() && s.snapshotDue(attemptedAt)
+			isDue = !s.Snapshots.lacksRoom() && s.snapshotDue(attemptedAt)
 		case <-timer:
 			timer = interval()
 			last, err := s.LastIndex()
-			due = err == nil && last >= s.Snapshots.last().index+s.cfg.SnapshotThreshold || s.snapshotDue(0)
-			if !due {
+			hasManyEntries := err == nil && last >= s.Snapshots.last().index+s.cfg.SnapshotThreshold
+			isDue = hasManyEntries || s.snapshotDue(0)
+			if !isDue {
 				_ = s.compact() // a follower for which entries were kept may have become unreachable
 			}
 		case <-ctx.Done():
 			return
 		}
-		switch index := applied(); {
-		case !due:
-		case index <= s.Snapshots.last().index, index < lastAtStart && s.overdue.Load():
-			timer = time.After(applyPoll) // the state machine has not applied enough entries yet
-		default:
-			_, attemptedAt = s.bytesSince(0)
-			s.Snapshot(ctx, func() error { return s.raft.Load().Snapshot().Error() })
-			s.overdue.Store(false)
+		if !isDue {
+			continue
 		}
+		index := applied()
+		isReplaying := index < lastAtStart && s.isOverdue.Load()
+		if isReplaying || index <= s.Snapshots.last().index {
+			timer = time.After(applyPoll) // the state machine has not applied enough entries yet
+			continue
+		}
+		_, attemptedAt = s.sinceSnapshot()
+		s.Snapshot(ctx, func() error { return s.raft.Load().Snapshot().Error() })
+		s.isOverdue.Store(false)
 	}
 }
 
-// Snapshot calls take, which must take a snapshot, and blocks until take returns or ctx ends. raft logs the
-// errors of take. If ctx ends first, a goroutine keeps waiting for take.
+// Snapshot calls take, which must take a snapshot, and blocks until take returns or ctx ends. raft
+// logs the errors of take. If ctx ends first, a goroutine keeps waiting for take.
 func (s *Store) Snapshot(ctx context.Context, take func() error) {
 	s.snapshotting.Add(1)
 	defer s.snapshotting.Add(-1)
@@ -169,7 +183,7 @@ func (s *Store) Snapshot(ctx context.Context, take func() error) {
 	case <-ctx.Done():
 		return
 	}
-	if s.Snapshots.lackRoom() {
+	if s.Snapshots.lacksRoom() {
 		_ = s.compact() // a failed write to the log has already stopped the node
 	}
 }

@@ -1,11 +1,13 @@
-// Package storage is raft's persistent state: the log, the term, the vote and the snapshots. It decides when
-// to write, when to take a snapshot, and which log entries to keep after one. It also detects a disk that
-// hangs or is full.
+// Package storage is raft's persistent state: the log, the term, the vote and the snapshots. It
+// decides when to write, when to take a snapshot, and which log entries to keep after one. It also
+// detects a disk that hangs or is full.
 //
-// Package raftlog, below it, implements the file formats of the log. DESIGN.md explains the decisions.
+// Package raftlog, below it, implements the file formats of the log. DESIGN.md explains the
+// decisions.
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,28 +29,38 @@ import (
 type Config struct {
 	Dir        *datadir.Dir // its Identity names the log store
 	Logger     hclog.Logger
-	Failed     func(error)                            // called if the log cannot be written or read: the node must stop
-	CacheBytes int                                    // size of the newest entries that stay in memory
-	EntryBytes uint64                                 // size of the largest entry on disk
-	Timeout    time.Duration                          // a write that takes longer counts as stuck
-	Unstuck    func(took time.Duration, write string) // called when a stuck write has completed or failed
+	Failed     func(error)   // called if the log cannot be written or read: the node must stop
+	CacheBytes int           // size of the newest entries that stay in memory
+	EntryBytes uint64        // size of the largest entry on disk
+	Timeout    time.Duration // a write that takes longer counts as stuck
+	// Unstuck is called when a stuck write has completed or failed.
+	Unstuck func(took time.Duration, write string)
 
-	SnapshotInterval  time.Duration // how often to check whether a snapshot is due; randomised up to twice this
-	SnapshotThreshold uint64        // entries since the last snapshot that make another one due
-	SnapshotBytes     uint64        // log size since the last snapshot that makes another one due; 0: see Store.Bound
-	TrailingLogs      uint64        // maximum number of entries to keep after a snapshot
+	// SnapshotInterval is how often to check whether a snapshot is due. It is randomised up to
+	// twice this.
+	SnapshotInterval time.Duration
+	// SnapshotThreshold is the number of entries since the last snapshot that makes another one due.
+	SnapshotThreshold uint64
+	// SnapshotBytes is the size of the log since the last snapshot that makes another one due. For
+	// 0, see Store.maxGrowth.
+	SnapshotBytes uint64
+	// TrailingLogs is the maximum number of entries to keep after a snapshot.
+	TrailingLogs uint64
 
-	// Slowest returns the last log index of the follower that lags most, among those that have acknowledged an
-	// append in the given term since the given time. It returns math.MaxUint64 if there is no such follower.
+	// Slowest returns the last log index of the follower that lags most, among those that have
+	// acknowledged an append in the given term since the given time. It returns math.MaxUint64 if
+	// there is no such follower.
 	Slowest func(term uint64, since time.Time) uint64
-	Silence time.Duration // a follower without acknowledgements for longer than this counts as unreachable
+	// Silence is the time without acknowledgements after which a follower counts as unreachable.
+	Silence time.Duration
 
 	Applying     *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
 	BacklogBytes uint64         // how far GetLog may be ahead of that entry
 }
 
-// Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method Votes returns raft's
-// StableStore. The first write that fails stops the node: a node that cannot write must not win any more elections.
+// Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method Votes
+// returns raft's StableStore. The first write that fails stops the node: a node that cannot write
+// must not win any more elections.
 type Store struct {
 	logDisk
 	Snapshots *Snapshots
@@ -60,9 +72,12 @@ type Store struct {
 	raft    atomic.Pointer[raft.Raft] // nil until SetRaft
 	behind  writeBehind
 
-	snapshotting atomic.Int32  // number of snapshots being taken, including the compaction of the log that follows
-	overdue      atomic.Bool   // a snapshot has been due since the start of the node, and has not been tried yet
-	grew         chan struct{} // receives a value when the log has grown by another logSizeStep; holds one
+	// snapshotting is the number of snapshots being taken, including the compaction that follows.
+	snapshotting atomic.Int32
+	// isOverdue means that a snapshot has been due since the start, and has not been tried yet.
+	isOverdue atomic.Bool
+	// grew receives a value when the log has grown by another logSizeStep.
+	grew chan struct{}
 
 	mu    sync.RWMutex // guards what follows
 	cache logCache     // the newest entries
@@ -76,33 +91,37 @@ func Open(cfg Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		logDisk: files, Disk: NewDiskWatch(cfg.Timeout, cfg.Unstuck),
-		cfg: cfg, files: files, reserve: 2*cfg.EntryBytes + files.ReserveBytes(),
-		grew: make(chan struct{}, 1), cache: logCache{max: cfg.CacheBytes},
+		logDisk: files,
+		Disk:    NewDiskWatch(cfg.Timeout, cfg.Unstuck),
+		cfg:     cfg,
+		files:   files,
+		reserve: 2*cfg.EntryBytes + files.ReserveBytes(),
+		grew:    make(chan struct{}, 1),
+		cache:   logCache{max: cfg.CacheBytes},
 	}
-	if s.Snapshots, err = openSnapshots(s); err != nil {
+	s.Snapshots, err = openSnapshots(s)
+	if err != nil {
 		return nil, errors.Join(err, files.Close())
 	}
 	return s, nil
 }
 
-// Load verifies the log and the newest snapshot, and calls restore with the state in that snapshot, if there
-// is one, and visit with each log entry. If Load returns an error, the caller must discard the restored state.
+// Load verifies the log and the newest snapshot, and calls restore with the state in that snapshot,
+// if there is one, and visit with each log entry. If Load returns an error, the caller must discard
+// the restored state.
 //
-// Load reads the log and the snapshot in parallel. raft would read them one after another, and is configured not to
-// restore snapshots itself (NoSnapshotRestoreOnStart).
+// Load reads the log and the snapshot in parallel. raft would read them one after another, and is
+// configured not to restore snapshots itself (NoSnapshotRestoreOnStart).
 func (s *Store) Load(restore func(io.ReadCloser) error, visit func(*raft.Log)) error {
 	restored := make(chan error, 1)
 	go func() { restored <- s.Snapshots.load(restore) }()
 	err := s.check(s.Snapshots.last().index, visit)
-	if damage := <-restored; err == nil {
-		err = damage
-	}
-	return err
+	restoreErr := <-restored
+	return cmp.Or(err, restoreErr)
 }
 
-// MakeRoom removes log entries and snapshots that need not be kept, and returns an error if the disk still
-// lacks the space to start. Call it after Load and before raft starts.
+// MakeRoom removes log entries and snapshots that need not be kept, and returns an error if the
+// disk still lacks the space to start. Call it after Load and before raft starts.
 func (s *Store) MakeRoom(ctx context.Context) error {
 	if err := s.Snapshots.removeOld(); err != nil {
 		return fmt.Errorf("remove old snapshots: %w", err)
@@ -110,25 +129,35 @@ func (s *Store) MakeRoom(ctx context.Context) error {
 	if err := s.compact(); err != nil {
 		return err
 	}
-	for s.files.IsFreeingSpace() && s.cfg.Dir.RoomToStart(s.cfg.EntryBytes) != nil && clock.Sleep(ctx, removalPoll) {
+	for {
+		// The order matters: once the removal has ended, the check sees all the space that it has
+		// freed.
+		isFreeing := s.files.IsFreeingSpace()
+		err := s.cfg.Dir.RoomToStart(s.cfg.EntryBytes)
+		if err == nil || !isFreeing {
+			return err
+		}
+		if !clock.Sleep(ctx, removalPoll) {
+			return err
+		}
 	}
-	return s.cfg.Dir.RoomToStart(s.cfg.EntryBytes)
 }
 
-// SetRaft sets the raft instance that uses the Store. Until then, StoreLogs syncs all entries before it returns.
+// SetRaft sets the raft instance that uses the Store. Until then, StoreLogs syncs all entries
+// before it returns.
 func (s *Store) SetRaft(r *raft.Raft) { s.raft.Store(r) }
 
-// Clear removes all log entries and resets the term. It is for a node that was stopped while it founded a
-// cluster, before raft ran for the first time.
+// Clear removes all log entries and resets the term. It is for a node that was stopped while it
+// founded a cluster, before raft ran for the first time.
 func (s *Store) Clear() error {
 	last, err := s.LastIndex()
 	if err == nil && last > 0 {
 		err = s.DeleteRange(1, last)
 	}
-	if err == nil {
-		err = s.SetTerm(0)
+	if err != nil {
+		return err
 	}
-	return err
+	return s.SetTerm(0)
 }
 
 // DropUnjoined removes the snapshots of a directory that has never taken part in Raft. Only an
@@ -144,7 +173,9 @@ func DropUnjoined(d *datadir.Dir) error {
 func (s *Store) Files() []datadir.File {
 	out := s.files.Files()
 	if id := s.Snapshots.last().id; id != "" {
-		out = append(out, datadir.File{Name: filepath.Join(snapshotsDir, id, snapshotState)}, datadir.File{Name: filepath.Join(snapshotsDir, id, snapshotMeta)})
+		out = append(out,
+			datadir.File{Name: filepath.Join(snapshotsDir, id, snapshotState)},
+			datadir.File{Name: filepath.Join(snapshotsDir, id, snapshotMeta)})
 	}
 	return out
 }

@@ -45,9 +45,9 @@ func (f *voteFailer) SetUint64(k []byte, v uint64) error {
 	return f.logDisk.SetUint64(k, v)
 }
 
-// raft writes a vote in two steps. If the node fails between them, it must not believe after a restart that
-// it has voted for its earlier candidate in the new term: it would grant that vote again, even if the
-// candidate's log lacks acknowledged entries.
+// raft writes a vote in two steps. If the node fails between them, it must not believe after a
+// restart that it has voted for its earlier candidate in the new term: it would grant that vote
+// again, even if the candidate's log lacks acknowledged entries.
 func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -79,7 +79,8 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 			if err := s.StoreLog(&raft.Log{Index: 2, Term: 1, Type: raft.LogNoop}); err != nil {
 				t.Fatal(err)
 			}
-			// requestVote reports whether c votes for candidate in term, if the candidate's log ends with index.
+			// requestVote reports whether c votes for candidate in term, if the candidate's log
+			// ends with index.
 			requestVote := func(tr *raft.InmemTransport, candidate raft.ServerAddress, term, index uint64) bool {
 				_, from := raft.NewInmemTransport(candidate)
 				from.Connect("c", tr)

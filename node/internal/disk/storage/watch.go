@@ -17,17 +17,17 @@ var ErrDiskStuck = errors.New("the disk does not answer")
 
 // DiskWatch runs all writes to the log, and detects writes that hang or fail.
 //
-// raft sends heartbeats and empty appends from other goroutines than the one that writes. A leader whose disk
-// hangs would therefore stay leader forever. To prevent that, the transport calls Check and sends no such
-// messages while the disk is stuck.
+// raft sends heartbeats and empty appends from other goroutines than the one that writes. A leader
+// whose disk hangs would therefore stay leader forever. To prevent that, the transport calls Check
+// and sends no such messages while the disk is stuck.
 //
-// DiskWatch never abandons a write that hangs. The write may still complete, and then the log would hold
-// entries that raft does not know of.
+// DiskWatch never abandons a write that hangs. The write may still complete, and then the log would
+// hold entries that raft does not know of.
 type DiskWatch struct {
 	timeout time.Duration
 	unstuck func(took time.Duration, write string)
 
-	turn    sync.Mutex                // serialises the writes, so that current is the write that hangs
+	writing sync.Mutex                // serialises the writes, so that current is the write that hangs
 	current atomic.Pointer[diskWrite] // nil if there is none
 	stalls  atomic.Uint64
 	failed  atomic.Pointer[error] // the first failure
@@ -46,16 +46,19 @@ type diskWrite struct {
 
 // NewDiskWatch returns a DiskWatch that calls unstuck after each write that took longer than timeout.
 func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write string)) *DiskWatch {
-	return &DiskWatch{timeout: timeout, unstuck: unstuck, Took: prometheus.NewHistogram(prometheus.HistogramOpts{
-		Name: "dengine_node_fsync_duration_seconds", Help: "Duration of writes of log entries, the term and votes, including their fsync.",
+	took := prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name:    "dengine_node_fsync_duration_seconds",
+		Help:    "Duration of writes of log entries, the term and votes, including their fsync.",
 		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // to 6.5 s
-	})}
+	})
+	return &DiskWatch{timeout: timeout, unstuck: unstuck, Took: took}
 }
 
-// Do calls write as soon as all earlier writes have ended, and returns its error. what describes the write in
-// messages, such as "append to the log". After a failure, Do returns that failure and no longer calls write.
+// Do calls write as soon as all earlier writes have ended, and returns its error. what describes
+// the write in messages, such as "append to the log". After a failure, Do returns that failure and
+// no longer calls write.
 func (w *DiskWatch) Do(what string, write func() error) error {
-	w.turn.Lock()
+	w.writing.Lock()
 	began := clock.Now()
 	w.current.Store(&diskWrite{what, began})
 	err := w.Failure()
@@ -68,7 +71,7 @@ func (w *DiskWatch) Do(what string, write func() error) error {
 	took := time.Since(began)
 	w.slowestInTerm.Store(max(w.slowestInTerm.Load(), int64(took)))
 	w.current.Store(nil)
-	w.turn.Unlock()
+	w.writing.Unlock()
 	w.Took.Observe(took.Seconds())
 	w.recent.add(took)
 	if took >= w.timeout {
@@ -78,9 +81,9 @@ func (w *DiskWatch) Do(what string, write func() error) error {
 	return err
 }
 
-// Fail records a failure: from now on, the node writes, sends and accepts nothing. While the node stops, raft
-// may believe that entries are in the log although writing the entries before them has failed. raft must not
-// acknowledge such entries.
+// Fail records a failure: from now on, the node writes, sends and accepts nothing. While the node
+// stops, raft may believe that entries are in the log although writing the entries before them has
+// failed. raft must not acknowledge such entries.
 func (w *DiskWatch) Fail(err error) { w.failed.CompareAndSwap(nil, &err) }
 
 // Failure returns the first failure, or nil.
@@ -91,7 +94,8 @@ func (w *DiskWatch) Failure() error {
 	return nil
 }
 
-// Check returns Failure, or an error that wraps ErrDiskStuck while a write takes longer than the timeout.
+// Check returns Failure, or an error that wraps ErrDiskStuck while a write takes longer than the
+// timeout.
 func (w *DiskWatch) Check() error {
 	if err := w.Failure(); err != nil {
 		return err
@@ -102,7 +106,8 @@ func (w *DiskWatch) Check() error {
 	return nil
 }
 
-// StuckFor returns how long the current write has taken so far if that exceeds the timeout, or else 0.
+// StuckFor returns how long the current write has taken so far if that exceeds the timeout, or else
+// 0.
 func (w *DiskWatch) StuckFor() time.Duration {
 	d, _ := w.stuck()
 	return d
@@ -128,9 +133,9 @@ func (w *DiskWatch) BeginTerm() { w.slowestInTerm.Store(0) }
 // SlowestInTerm returns the duration of the slowest write since BeginTerm.
 func (w *DiskWatch) SlowestInTerm() time.Duration { return time.Duration(w.slowestInTerm.Load()) }
 
-// Recent returns the median and the maximum duration of recent writes: the last 128, if they ended within the
-// last 5 minutes. Both are 0 if there was none.
-func (w *DiskWatch) Recent() (median, longest time.Duration) { return w.recent.summary(time.Now()) }
+// Recent returns the median and the maximum duration of recent writes: the last 128, if they ended
+// within the last 5 minutes. Both are 0 if there was none.
+func (w *DiskWatch) Recent() (median, longest time.Duration) { return w.recent.summary() }
 
 // Which writes count as recent.
 const (
@@ -141,27 +146,29 @@ const (
 // recentWrites is a ring buffer of the last writes.
 type recentWrites struct {
 	mu     sync.Mutex
-	writes [recentCount]struct {
-		ended time.Time
-		took  time.Duration
-	}
-	next int
+	writes [recentCount]endedWrite
+	next   int
+}
+
+type endedWrite struct {
+	ended time.Time
+	took  time.Duration
 }
 
 func (r *recentWrites) add(took time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.writes[r.next].ended, r.writes[r.next].took = time.Now(), took
+	r.writes[r.next] = endedWrite{time.Now(), took}
 	r.next = (r.next + 1) % recentCount
 }
 
-func (r *recentWrites) summary(now time.Time) (median, longest time.Duration) {
+func (r *recentWrites) summary() (median, longest time.Duration) {
 	r.mu.Lock()
 	writes := r.writes
 	r.mu.Unlock()
 	var took []time.Duration
 	for _, w := range writes {
-		if !w.ended.IsZero() && now.Sub(w.ended) < recentAge {
+		if time.Since(w.ended) < recentAge { // false for an unused place, whose time is zero
 			took = append(took, w.took)
 		}
 	}

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// DiskWatch reports a write as stuck once it takes longer than the timeout, and measures the recent writes.
+// DiskWatch reports a write as stuck once it takes longer than the timeout, and measures the recent
+// writes.
 func TestDiskWatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

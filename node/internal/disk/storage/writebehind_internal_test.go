@@ -7,8 +7,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Entries that are added during a write share the next one. Until they are on disk, get returns them and
-// await blocks. After a failed write, nothing more is written.
+// Entries that are added during a write share the next one. Until they are on disk, get returns
+// them and await blocks. After a failed write, nothing more is written.
 func TestWriteBehind(t *testing.T) {
 	t.Parallel()
 	var b writeBehind
@@ -74,8 +74,8 @@ func TestWriteBehind(t *testing.T) {
 	}
 }
 
-// AwaitDurable blocks for a response that acknowledges entries, until these are on this node's disk. It lets
-// refusals and heartbeats pass.
+// AwaitDurable blocks for a response that acknowledges entries, until these are on this node's
+// disk. It lets refusals and heartbeats pass.
 func TestResponsesWaitForTheDisk(t *testing.T) {
 	t.Parallel()
 	var s Store
