@@ -1,5 +1,5 @@
-// Package access decides what a client may do. A file lists tokens and their rights. Clients send the secret of a token, and the
-// file has only its SHA-256.
+// Package access decides what a client may do. A file lists tokens and their rights. Clients send
+// the secret of a token, and the file has only its SHA-256.
 package access
 
 import (
@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/http1"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -26,7 +27,7 @@ import (
 
 // unauthorized returns the error for a request that needs a token, or a different one.
 func unauthorized(format string, args ...any) error {
-	return &protocol.Problem{Status: http.StatusUnauthorized, Code: "unauthorized", Message: fmt.Sprintf(format, args...)}
+	return protocol.NewProblem(http.StatusUnauthorized, "unauthorized", fmt.Sprintf(format, args...))
 }
 
 // Right is a kind of operation that tokens allow.
@@ -45,7 +46,8 @@ func (r Right) hasPrefix() bool { return r == Read || r == Write || r == Route }
 
 // Token has the rights of one line of the file.
 type Token struct {
-	// Name is the same for the old and the new token during a rotation. It is Anonymous for requests without a token.
+	// Name is the same for the old and the new token during a rotation. It is Anonymous for
+	// requests without a token.
 	Name    string
 	rights  map[Right][]string // prefixes of keys; only "" for the rights that are not for keys
 	expires time.Time          // zero: never
@@ -58,13 +60,14 @@ const Anonymous = "-"
 // unrestricted is the token of every request if no file is configured.
 var unrestricted = &Token{Name: Anonymous}
 
-// Allows reports whether the token has a right. For Read and Write, key is the key, or the prefix of a list of keys; for the
-// other rights, key is ignored.
+// Allows reports whether the token has a right. For Read and Write, key is the key, or the prefix
+// of a list of keys; for the other rights, key is ignored.
 func (t *Token) Allows(right Right, key []byte) bool {
 	if t == unrestricted {
 		return true
 	}
 	for _, prefix := range t.rights[right] {
+		// This is bytes.HasPrefix without a copy of the prefix.
 		if len(key) >= len(prefix) && string(key[:len(prefix)]) == prefix {
 			return true
 		}
@@ -72,7 +75,8 @@ func (t *Token) Allows(right Right, key []byte) bool {
 	return false
 }
 
-// Check returns an error, which is a protocol.Problem, unless the token has a right. The parameters are those of Allows.
+// Check returns an error, which is a protocol.Problem, unless the token has a right. The parameters
+// are those of Allows.
 func (t *Token) Check(right Right, key []byte) error {
 	if t.Allows(right, key) {
 		return nil
@@ -82,23 +86,23 @@ func (t *Token) Check(right Right, key []byte) error {
 		missing = fmt.Sprintf("%s for %.100q", right, key)
 	}
 	if t.Name == Anonymous {
-		return unauthorized("the request has no token, and needs the right %s: send Authorization: Bearer dng_…", missing)
+		return unauthorized("the request has no token, and needs the right %s: send Authorization: Bearer dng_…",
+			missing)
 	}
-	return &protocol.Problem{
-		Status: http.StatusForbidden, Code: "forbidden",
-		Message: fmt.Sprintf("the token %s lacks the right %s: add it to the line of %[1]s in the tokens file", t.Name, missing),
-	}
+	return protocol.NewProblem(http.StatusForbidden, "forbidden",
+		fmt.Sprintf("the token %s lacks the right %s: add it to the line of %[1]s in the tokens file", t.Name, missing))
 }
 
-// Find returns the token for a request with this Authorization header, which may be nil. Other schemes than Bearer count as no
-// token. Find allocates no memory unless it returns an error. A nil *Tokens allows everything.
+// Find returns the token for a request with this Authorization header, which may be nil. Other
+// schemes than Bearer count as no token. Find allocates no memory unless it returns an error. A nil
+// *Tokens allows everything.
 func (t *Tokens) Find(authorization []byte) (*Token, error) {
 	if t == nil {
 		return unrestricted, nil
 	}
 	const scheme = "bearer "
 	sum := noSecret
-	if len(authorization) >= len(scheme) && bytes.EqualFold(authorization[:len(scheme)], []byte(scheme)) {
+	if http1.HasPrefixFold(authorization, scheme) {
 		sum = sha256.Sum256(bytes.TrimSpace(authorization[len(scheme):]))
 	}
 	token := t.table.Load().tokens[sum]
@@ -106,7 +110,9 @@ func (t *Tokens) Find(authorization []byte) (*Token, error) {
 	case token == nil:
 		return nil, unauthorized("the token is unknown: the tokens file of this host has no line with its SHA-256")
 	case !token.expires.IsZero() && !t.now().Before(token.expires):
-		return nil, unauthorized("the token %s was valid until %s: create a new one with dengine-node token", token.Name, token.expires.AddDate(0, 0, -1).Format(time.DateOnly))
+		lastDay := token.expires.AddDate(0, 0, -1).Format(time.DateOnly)
+		return nil, unauthorized("the token %s was valid until %s: create a new one with dengine-node token",
+			token.Name, lastDay)
 	}
 	token.found.Inc()
 	return token, nil
@@ -122,20 +128,22 @@ func (t *Tokens) FindForRoute(authorization []byte) (*Token, error) {
 	return t.Find(authorization)
 }
 
-// CheckAdmin returns the error for a request with this Authorization header, unless its token has the right Admin.
-func (t *Tokens) CheckAdmin(authorization []byte) (p *protocol.Problem) {
+// CheckAdmin returns the error for a request with this Authorization header, unless its token has
+// the right Admin.
+func (t *Tokens) CheckAdmin(authorization []byte) *protocol.Problem {
 	token, err := t.Find(authorization)
 	if err == nil {
 		err = token.Check(Admin, nil)
 	}
-	errors.As(err, &p)
-	return p
+	problem, _ := errors.AsType[*protocol.Problem](err) // nil if err is nil
+	return problem
 }
 
-// Tokens has the tokens of a file, and replaces them while the program runs. Its methods may be called concurrently.
+// Tokens has the tokens of a file, and replaces them while the program runs. Its methods may be
+// called concurrently.
 //
-// Each line of the file has a name, the SHA-256 of the secret, the rights, and optionally the last day (UTC) on which the token is
-// valid. The line "-  -  RIGHTS" is for requests without a token.
+// Each line of the file has a name, the SHA-256 of the secret, the rights, and optionally the last
+// day (UTC) on which the token is valid. The line "-  -  RIGHTS" is for requests without a token.
 type Tokens struct {
 	path  string
 	now   func() time.Time
@@ -164,7 +172,8 @@ type table struct {
 func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 	t := &Tokens{path: path, now: now, log: log.Named("access")}
 	t.found = prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "dengine_token_checks_total", Help: "How often requests had a token with this name; - is for requests without a token.",
+		Name: "dengine_token_checks_total",
+		Help: "How often requests had a token with this name; - is for requests without a token.",
 	}, []string{"token"})
 	if err := t.Reload(); err != nil {
 		return nil, err
@@ -172,7 +181,8 @@ func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 	return t, nil
 }
 
-// Reload reads the file again. If it cannot be used, Reload returns an error, and the old tokens stay in use.
+// Reload reads the file again. If it cannot be used, Reload returns an error, and the old tokens
+// stay in use.
 func (t *Tokens) Reload() error {
 	text, err := os.ReadFile(t.path)
 	if err != nil {
@@ -187,7 +197,8 @@ func (t *Tokens) Reload() error {
 			token.found = t.found.WithLabelValues(token.Name)
 		}
 		t.table.Store(parsed)
-		t.log.Info("tokens loaded", zap.String("file", t.path), zap.Int("tokens", len(parsed.tokens)), zap.String("hash", parsed.hash))
+		t.log.Info("tokens loaded", zap.String("file", t.path),
+			zap.Int("tokens", len(parsed.tokens)), zap.String("hash", parsed.hash))
 	}
 	return nil
 }
@@ -223,9 +234,13 @@ func (t *Tokens) IsProof(authorization []byte) bool {
 func (t *Tokens) Hash() string { return t.table.Load().hash }
 
 func parse(text string) (*table, error) {
-	whole := sha256.Sum256([]byte(text))
-	out := &table{tokens: map[hash]*Token{noSecret: {Name: Anonymous}}, hash: hex.EncodeToString(whole[:8]), proofs: make(map[hash]bool)}
-	lines := make(map[hash]int) // numbers of the lines
+	fileHash := sha256.Sum256([]byte(text))
+	out := &table{
+		tokens: map[hash]*Token{noSecret: {Name: Anonymous}},
+		hash:   hex.EncodeToString(fileHash[:8]),
+		proofs: make(map[hash]bool),
+	}
+	lineOf := make(map[hash]int) // the number of the line that has a hash
 	number := 0
 	for line := range strings.Lines(text) {
 		number++
@@ -237,17 +252,19 @@ func parse(text string) (*table, error) {
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", number, err)
 		}
-		if lines[sum] != 0 {
-			return nil, fmt.Errorf("line %d has the same hash as line %d: delete one of the two lines", number, lines[sum])
+		if lineOf[sum] != 0 {
+			return nil, fmt.Errorf("line %d has the same hash as line %d: delete one of the two lines",
+				number, lineOf[sum])
 		}
-		lines[sum], out.tokens[sum] = number, token
+		lineOf[sum] = number
+		out.tokens[sum] = token
 		if token.Name != Anonymous {
 			proof := fmt.Sprintf("Balancer %x", sha256.Sum256(sum[:]))
 			out.proof = cmp.Or(out.proof, proof)
 			out.proofs[sha256.Sum256([]byte(proof))] = true
 		}
 	}
-	if len(lines) == 0 { // perhaps an editor is writing the file
+	if len(lineOf) == 0 { // perhaps an editor is writing the file
 		return nil, errors.New("no line has a token: add one that dengine-node token prints")
 	}
 	return out, nil
@@ -257,46 +274,74 @@ var nameForm = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
 // parseLine parses the fields of a line: the name, the hash, the rights, and optionally a date.
 func parseLine(fields []string) (t *Token, sum hash, err error) {
+	// This check comes first, because the other errors quote the line, and are logged.
+	if slices.ContainsFunc(fields, isSecret) {
+		return nil, sum, errors.New("the line has a secret, and only the SHA-256 belongs there: " +
+			"dengine-node token prints a new line")
+	}
 	t = &Token{Name: fields[0], rights: make(map[Right][]string)}
-	text, isHash := strings.CutPrefix(strings.Join(fields[1:min(2, len(fields))], ""), "sha256:")
-	decoded, err := hex.DecodeString(text)
-	if copy(sum[:], decoded); t.Name == Anonymous {
-		sum = noSecret
-	}
-	switch {
-	case slices.ContainsFunc(fields, func(f string) bool { return strings.HasPrefix(f, secretPrefix) }): // must not be in the log
-		return nil, sum, errors.New("the line has a secret, and only the SHA-256 belongs there: dengine-node token prints a new line")
-	case !nameForm.MatchString(t.Name):
+	if !nameForm.MatchString(t.Name) {
 		return nil, sum, fmt.Errorf("name %q: want 1 to 64 letters, digits, dots, dashes or underscores", t.Name)
-	case t.Name == Anonymous && text != "-":
-		return nil, sum, errors.New(`the name "-" is for requests without a token: want "-" instead of a hash too`)
-	case t.Name != Anonymous && (!isHash || err != nil || len(decoded) != len(sum) || sum == noSecret):
-		return nil, sum, fmt.Errorf("%s has no hash: want sha256: and 64 hexadecimal digits, as dengine-node token prints them", t.Name)
 	}
-	for i, field := range fields[2:] {
-		day, notDate := time.Parse(time.DateOnly, field)
+	var hashField string
+	if len(fields) > 1 {
+		hashField = fields[1]
+	}
+	sum, err = parseHash(t.Name, hashField)
+	if err != nil {
+		return nil, sum, err
+	}
+	err = t.parseRights(fields[2:])
+	return t, sum, err
+}
+
+func isSecret(text string) bool { return strings.HasPrefix(text, secretPrefix) }
+
+// parseHash parses the hash of the token with a name.
+func parseHash(name, field string) (hash, error) {
+	text, hasPrefix := strings.CutPrefix(field, "sha256:")
+	if name == Anonymous {
+		if text != "-" {
+			return noSecret, errors.New(`the name "-" is for requests without a token: want "-" instead of a hash too`)
+		}
+		return noSecret, nil
+	}
+	sum, err := hex.DecodeString(text)
+	if !hasPrefix || err != nil || len(sum) != sha256.Size || hash(sum) == noSecret {
+		return noSecret, fmt.Errorf(
+			"%s has no hash: want sha256: and 64 hexadecimal digits, as dengine-node token prints them", name)
+	}
+	return hash(sum), nil
+}
+
+// parseRights parses the rights of a token. The last field may be a date instead.
+func (t *Token) parseRights(fields []string) error {
+	for i, field := range fields {
+		lastDay, dateErr := time.Parse(time.DateOnly, field)
 		name, prefix, hasPrefix := strings.Cut(field, ":")
 		right := Right(name)
 		switch {
-		case hasPrefix && right.hasPrefix(), !hasPrefix && (right == Admin || right == Session):
+		case hasPrefix && right.hasPrefix(), Right(field) == Admin, Right(field) == Session:
 			t.rights[right] = append(t.rights[right], prefix)
-		case notDate == nil && i == len(fields[2:])-1:
-			t.expires = day.AddDate(0, 0, 1)
+		case dateErr == nil && i == len(fields)-1:
+			t.expires = lastDay.AddDate(0, 0, 1)
 		default:
-			return nil, sum, fmt.Errorf("%s has the right %q: want read:PREFIX, write:PREFIX, route:/PATH, admin or session, or at the end a date such as 2027-12-31", t.Name, field)
+			return fmt.Errorf("%s has the right %q: want read:PREFIX, write:PREFIX, route:/PATH, admin or session, "+
+				"or at the end a date such as 2027-12-31", t.Name, field)
 		}
 	}
-	return t, sum, nil
+	return nil
 }
 
-// New creates a token. It returns the line for the file, and the secret, which is stored nowhere. rights are as in the file, and may
-// end with a date.
+// New creates a token. It returns the line for the file, and the secret, which is stored nowhere.
+// rights are as in the file, and may end with a date.
 func New(name string, rights ...string) (line, secret string, err error) {
 	var random [32]byte
 	_, _ = rand.Read(random[:]) // never returns an error
 	secret = secretPrefix + base64.RawURLEncoding.EncodeToString(random[:])
 	sum := sha256.Sum256([]byte(secret))
-	line = strings.Join(append([]string{name, "sha256:" + hex.EncodeToString(sum[:])}, rights...), "  ")
+	fields := append([]string{name, fmt.Sprintf("sha256:%x", sum)}, rights...)
+	line = strings.Join(fields, "  ")
 	if _, err := parse(line); err != nil {
 		return "", "", err
 	}

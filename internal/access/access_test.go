@@ -61,7 +61,8 @@ func TestRights(t *testing.T) {
 	}{
 		{"Bearer s1", access.Read, "shop/a", "shop"},
 		{"bearer  s2 ", access.Write, "shop/", "shop"},
-		{"Bearer s1", access.Read, "shop", `forbidden: the token shop lacks the right read for "shop"`}, // also the list of all keys with this prefix
+		// The same goes for the list of all keys with this prefix.
+		{"Bearer s1", access.Read, "shop", `forbidden: the token shop lacks the right read for "shop"`},
 		{"Bearer s1", access.Read, "stock/a", `forbidden: the token shop lacks the right read for "stock/a"`},
 		{"Bearer s1", access.Write, "", `forbidden: the token shop lacks the right write for ""`},
 		{"Bearer s1", access.Admin, "", "forbidden: the token shop lacks the right admin"},

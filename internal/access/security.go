@@ -29,8 +29,10 @@ type Settings struct {
 
 // Security has the certificates of a program, and the tokens of its clients.
 type Security struct {
-	Certs   *certs.Store // nil without TLS
-	Servers *certs.Store // for certs.Store.HostClient; a balancer has one without TLS, too, if there is a directory with certificates
+	Certs *certs.Store // nil without TLS
+	// Servers is for certs.Store.HostClient. A balancer without TLS has it too, if there is a
+	// directory with certificates.
+	Servers *certs.Store
 	TLS     certs.Mode
 	Tokens  *Tokens // nil: clients need no token
 	API     API     // of a node; package httpapi sets it before the node opens its other ports
@@ -48,20 +50,21 @@ type API struct {
 }
 
 // OpenSecurity reads the certificates and the tokens. now is the clock that decides what has expired.
-func OpenSecurity(set Settings, now func() time.Time, log *zap.Logger) (s *Security, err error) {
-	s = &Security{settings: set, log: log.Named("access")}
-	if s.TLS, err = certs.Mode(set.TLS).Resolve(set.Certs); err != nil {
+func OpenSecurity(settings Settings, now func() time.Time, log *zap.Logger) (s *Security, err error) {
+	s = &Security{settings: settings, log: log.Named("access")}
+	s.TLS, err = certs.Mode(settings.TLS).Resolve(settings.Certs)
+	if err != nil {
 		return nil, err
 	}
 	switch {
 	case s.TLS != certs.Off:
-		s.Certs, err = certs.OpenAs(set.Certs, set.Kind, set.Name, now, log)
+		s.Certs, err = certs.OpenAs(settings.Certs, settings.Kind, settings.Name, now, log)
 		s.Servers = s.Certs
-	case set.Certs != "" && set.Kind == certs.Balancer:
-		s.Servers, err = certs.Open(set.Certs, certs.Other, now, log)
+	case settings.Certs != "" && settings.Kind == certs.Balancer:
+		s.Servers, err = certs.Open(settings.Certs, certs.Other, now, log)
 	}
-	if err == nil && set.Tokens != "" {
-		s.Tokens, err = Open(set.Tokens, now, log)
+	if err == nil && settings.Tokens != "" {
+		s.Tokens, err = Open(settings.Tokens, now, log)
 	}
 	if err != nil {
 		return nil, err
@@ -72,8 +75,8 @@ func OpenSecurity(set Settings, now func() time.Time, log *zap.Logger) (s *Secur
 
 // Check returns the warnings that a program with these settings would have, or an error if it could
 // not use its files.
-func Check(set Settings) (warnings []string, err error) {
-	s, err := OpenSecurity(set, time.Now, zap.NewNop())
+func Check(settings Settings) (warnings []string, err error) {
+	s, err := OpenSecurity(settings, time.Now, zap.NewNop())
 	if err == nil {
 		err = *s.unusable.Load()
 	}
@@ -97,21 +100,23 @@ func (s *Security) reload() error {
 	return errors.Join(err, s.Servers.Expiring())
 }
 
-// Watch reads the files again when they change, until ctx ends. It logs once a day which files must be replaced.
+// Watch reads the files again when they change, until ctx ends. It logs once a day which files must
+// be replaced.
 func (s *Security) Watch(ctx context.Context) {
 	watch(ctx, s.log, s.reload)
 }
 
 const (
-	interval = 4 * time.Second
-	remind   = 24 * time.Hour
+	reloadInterval   = 4 * time.Second
+	reminderInterval = 24 * time.Hour
 )
 
 // watch calls check every 4 s until ctx ends, and logs each error once a day.
 //
-// An error is logged only if the next call returns it too: while files are being copied, they may not match for a moment.
+// An error is logged only if the next call returns it too: while files are being copied, they may
+// not match for a moment.
 func watch(ctx context.Context, log *zap.Logger, check func() error) {
-	ticker := time.NewTicker(interval)
+	ticker := time.NewTicker(reloadInterval)
 	defer ticker.Stop()
 	var previous, logged string
 	var loggedAt time.Time
@@ -125,21 +130,29 @@ func watch(ctx context.Context, log *zap.Logger, check func() error) {
 		if err := check(); err != nil {
 			current = err.Error()
 		}
-		if current != "" && current == previous && (current != logged || time.Since(loggedAt) >= remind) {
+		isLasting := current != "" && current == previous
+		isDue := current != logged || time.Since(loggedAt) >= reminderInterval
+		if isLasting && isDue {
 			log.Warn("certificates or tokens must be replaced", zap.String("error", current))
-			logged, loggedAt = current, time.Now()
+			logged = current
+			loggedAt = time.Now()
 		}
 		previous = current
 	}
 }
 
 var (
-	warningsDesc = prometheus.NewDesc("dengine_security_warnings", "number of warnings in /status about unusable files and unprotected ports; expiry has its own metrics", nil, nil)
-	expiresDesc  = prometheus.NewDesc("dengine_tls_expires_timestamp_seconds", "time at which the certificate in a file expires, in seconds since 1970", []string{"file"}, nil)
-	renewDesc    = prometheus.NewDesc("dengine_tls_renew_timestamp_seconds", "time from which the certificate in a file should be renewed, in seconds since 1970", []string{"file"}, nil)
+	warningsDesc = prometheus.NewDesc("dengine_security_warnings",
+		"number of warnings in /status about unusable files and unprotected ports; expiry has its own metrics",
+		nil, nil)
+	expiresDesc = prometheus.NewDesc("dengine_tls_expires_timestamp_seconds",
+		"time at which the certificate in a file expires, in seconds since 1970", []string{"file"}, nil)
+	renewDesc = prometheus.NewDesc("dengine_tls_renew_timestamp_seconds",
+		"time from which the certificate in a file should be renewed, in seconds since 1970", []string{"file"}, nil)
 )
 
-// Describe implements prometheus.Collector. It sends nothing, because the metrics depend on the settings.
+// Describe implements prometheus.Collector. It sends nothing, because the metrics depend on the
+// settings.
 func (s *Security) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.

@@ -12,7 +12,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// An error is logged within 10 s, and then once a day. An error that only one check returns is not logged.
+// An error is logged within 10 s, and then once a day. An error that only one check returns is not
+// logged.
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.DebugLevel)

@@ -32,13 +32,13 @@ func (s *Security) Problems() (out []string) {
 		}
 	}
 	var exposed, unguarded []string
-	for _, p := range s.settings.Ports(s) {
-		if s.settings.Insecure || p.Addr == "" || IsLoopback(p.Addr) {
+	for _, port := range s.settings.Ports(s) {
+		if s.settings.Insecure || port.Addr == "" || IsLoopback(port.Addr) {
 			continue
 		}
-		exposed = append(exposed, p.Setting)
-		if !p.IsGuarded {
-			unguarded = append(unguarded, p.Setting)
+		exposed = append(exposed, port.Setting)
+		if !port.IsGuarded {
+			unguarded = append(unguarded, port.Setting)
 		}
 	}
 	const orFirewall = ", or let a firewall protect the ports and set insecure"
@@ -48,7 +48,8 @@ func (s *Security) Problems() (out []string) {
 	}
 	if len(unguarded) > 0 {
 		out = append(out, "clients on other hosts need no token at "+strings.Join(unguarded, " and ")+
-			": set tokens on nodes and balancers, with no line that lets requests without a token be admin or write all keys"+orFirewall)
+			": set tokens on nodes and balancers, "+
+			"with no line that lets requests without a token be admin or write all keys"+orFirewall)
 	}
 	return append(out, s.settings.Others(s)...)
 }

@@ -1,6 +1,7 @@
-// Package admin has the client and the socket for a node's admin requests, which change or back up its cluster.
-// A node accepts them at a Unix socket in its data directory, which only the owner of the directory can open. With the
-// setting admin-listen, it also accepts them at a TCP address. The health port is open to load balancers, so it has no such requests.
+// Package admin has the client and the socket for a node's admin requests, which change or back up
+// its cluster. A node accepts them at a Unix socket in its data directory, which only the owner of
+// the directory can open. With the setting admin-listen, it also accepts them at a TCP address. The
+// health port is open to load balancers, so it has no such requests.
 //
 //	GET    /members          returns a healthcheck.Membership
 //	POST   /members/{name}   allows a node with an empty data directory to join with this name
@@ -56,71 +57,89 @@ const CodeNotAMember = "not_a_member"
 type Client struct {
 	Token string // secret for a node's admin-listen; empty: none
 
-	at     string
+	target string // see At
 	scheme string
 	http   http.Client
 }
 
-// At returns a client for a node. The parameter is the node's data directory on this host, or the HOST:PORT of its admin-listen. For
-// requests that change nothing, its health port is enough.
-// encryption is for an admin-listen with TLS, and nil otherwise.
-func At(at string, encryption *tls.Config) *Client {
-	c := &Client{at: at, scheme: "http"}
-	dial := func(ctx context.Context) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", at) }
-	if isDir(at) {
-		dial = func(ctx context.Context) (net.Conn, error) { return dialDir(ctx, at) }
-	} else if encryption != nil {
+// At returns a client for a node. target is the node's data directory on this host, or the
+// HOST:PORT of its admin-listen. For requests that change nothing, its health port is enough.
+// tlsConfig is for an admin-listen with TLS, and nil otherwise.
+func At(target string, tlsConfig *tls.Config) *Client {
+	c := &Client{target: target, scheme: "http"}
+	isLocal := isDir(target)
+	if !isLocal && tlsConfig != nil {
 		c.scheme = "https"
 	}
-	c.http.Transport = &http.Transport{DisableKeepAlives: true, TLSClientConfig: encryption, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) }}
+	c.http.Transport = &http.Transport{
+		DisableKeepAlives: true,
+		TLSClientConfig:   tlsConfig,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			if isLocal {
+				return dialDir(ctx, target)
+			}
+			return new(net.Dialer).DialContext(ctx, "tcp", target)
+		},
+	}
 	return c
 }
 
-// isDir reports whether at is a directory and not HOST:PORT. The directory need not exist.
-func isDir(at string) bool {
-	_, _, notAddress := net.SplitHostPort(at)
-	info, err := os.Stat(at)
-	return notAddress != nil || err == nil && info.IsDir()
+// isDir reports whether target is a directory and not HOST:PORT. The directory need not exist.
+func isDir(target string) bool {
+	if _, _, err := net.SplitHostPort(target); err != nil {
+		return true
+	}
+	info, err := os.Stat(target)
+	return err == nil && info.IsDir()
 }
 
 // Members returns the members of the cluster.
-func (c *Client) Members(ctx context.Context) (m healthcheck.Membership, err error) {
-	return m, c.Ask(ctx, http.MethodGet, PathMembers, &m)
+func (c *Client) Members(ctx context.Context) (healthcheck.Membership, error) {
+	return c.requestMembers(ctx, http.MethodGet, PathMembers)
 }
 
-// leaderPatience is how long FromLeader waits for a leader, which may hang.
-const leaderPatience = 2 * time.Second
+// leaderTimeout is how long FromLeader waits for a leader, which may hang.
+const leaderTimeout = 2 * time.Second
 
-// FromLeader returns the members according to the leader that m names, from its health port. It returns m itself if the leader does
-// not answer in time.
+// FromLeader returns the members according to the leader that m names, from its health port. It
+// returns m itself if the leader does not answer in time.
 func FromLeader(ctx context.Context, m healthcheck.Membership) healthcheck.Membership {
 	if m.Leader.ID == m.Node || m.Leader.Health == "" {
 		return m
 	}
-	ctx, cancel := context.WithTimeout(ctx, leaderPatience)
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
-	if led, err := At(m.Leader.Health, nil).Members(ctx); err == nil && led.Cluster == m.Cluster {
-		return led
+	fromLeader, err := At(m.Leader.Health, nil).Members(ctx)
+	if err != nil || fromLeader.Cluster != m.Cluster {
+		return m
 	}
-	return m
+	return fromLeader
 }
 
 // Add allows a node with an empty data directory to join with this name.
-func (c *Client) Add(ctx context.Context, name string) (m healthcheck.Membership, err error) {
-	return m, c.Ask(ctx, http.MethodPost, PathMembers+"/"+url.PathEscape(name), &m)
+func (c *Client) Add(ctx context.Context, name string) (healthcheck.Membership, error) {
+	return c.requestMembers(ctx, http.MethodPost, PathMembers+"/"+url.PathEscape(name))
 }
 
 // Remove removes the member with this name.
-func (c *Client) Remove(ctx context.Context, name string) (m healthcheck.Membership, err error) {
-	return m, c.Ask(ctx, http.MethodDelete, PathMembers+"/"+url.PathEscape(name), &m)
+func (c *Client) Remove(ctx context.Context, name string) (healthcheck.Membership, error) {
+	return c.requestMembers(ctx, http.MethodDelete, PathMembers+"/"+url.PathEscape(name))
 }
 
-// Transfer transfers leadership to the member with this name. If the name is empty, the leader chooses the most up-to-date member.
-func (c *Client) Transfer(ctx context.Context, to string) (m healthcheck.Membership, err error) {
-	return m, c.Ask(ctx, http.MethodPost, PathTransfer+"?to="+url.QueryEscape(to), &m)
+// Transfer transfers leadership to the member with this name. If the name is empty, the leader
+// chooses the most up-to-date member.
+func (c *Client) Transfer(ctx context.Context, to string) (healthcheck.Membership, error) {
+	return c.requestMembers(ctx, http.MethodPost, PathTransfer+"?to="+url.QueryEscape(to))
 }
 
-// Backup returns a backup, which the caller reads and closes. If the backup is incomplete, Read returns an error.
+// requestMembers sends a request whose response has the members of the cluster.
+func (c *Client) requestMembers(ctx context.Context, method, path string) (m healthcheck.Membership, err error) {
+	err = c.Ask(ctx, method, path, &m)
+	return m, err
+}
+
+// Backup returns a backup, which the caller reads and closes. If the backup is incomplete, Read
+// returns an error.
 func (c *Client) Backup(ctx context.Context) (io.ReadCloser, error) {
 	resp, err := c.send(ctx, http.MethodGet, PathBackup)
 	if err != nil {
@@ -129,22 +148,30 @@ func (c *Client) Backup(ctx context.Context) (io.ReadCloser, error) {
 	return resp.Body, nil
 }
 
-// maxAnswer is the maximum size of a response in JSON.
-const maxAnswer = 1 << 20
+// maxResponseBytes is the maximum size of a response in JSON.
+const maxResponseBytes = 1 << 20
 
-// Ask sends a request, and stores the JSON of the response in answer.
-func (c *Client) Ask(ctx context.Context, method, path string, answer any) error {
+// Ask sends a request, and stores the JSON of the response in result.
+func (c *Client) Ask(ctx context.Context, method, path string, result any) error {
 	resp, err := c.send(ctx, method, path)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAnswer)).Decode(answer); err != nil {
-		return fmt.Errorf("%s does not respond like a node: %v", c.at, err)
+	if err := decode(resp, result); err != nil {
+		return fmt.Errorf("%s does not respond like a node: %v", c.target, err)
 	}
 	return nil
 }
 
+func decode(resp *http.Response, result any) error {
+	return json.NewDecoder(io.LimitReader(resp.Body, maxResponseBytes)).Decode(result)
+}
+
+// targetHint is the advice in errors for a target that is not the admin port of a running node.
+const targetHint = "name the data directory of a node that runs on this host, or the HOST:PORT of its admin-listen"
+
+// send sends a request. It returns an error unless the status is 200.
 func (c *Client) send(ctx context.Context, method, path string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, c.scheme+"://localhost"+path, nil)
 	if err != nil {
@@ -155,31 +182,34 @@ func (c *Client) send(ctx context.Context, method, path string) (*http.Response,
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("ask the node at %s: %w: name the data directory of a node that runs on this host, or the HOST:PORT of its admin-listen", c.at, errors.Unwrap(err))
+		return nil, fmt.Errorf("ask the node at %s: %w: %s", c.target, errors.Unwrap(err), targetHint)
 	}
 	if resp.StatusCode == http.StatusOK {
 		return resp, nil
 	}
 	defer resp.Body.Close()
 	rejection := &Error{Status: resp.StatusCode}
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxAnswer)).Decode(rejection); err != nil || rejection.Code == "" {
-		return nil, fmt.Errorf("%s is not the admin port of a node: its response is %s", c.at, resp.Status)
+	if err := decode(resp, rejection); err != nil || rejection.Code == "" {
+		return nil, fmt.Errorf("%s is not the admin port of a node: its response is %s", c.target, resp.Status)
 	}
-	if resp.StatusCode == http.StatusMethodNotAllowed || rejection.Code == "not_found" { // from a health port, or from the HTTP API
-		return nil, fmt.Errorf("%s is not the admin port of a node: name the data directory of a node that runs on this host, or the HOST:PORT of its admin-listen", c.at)
+	// A health port rejects the method, and the HTTP API rejects the path.
+	if resp.StatusCode == http.StatusMethodNotAllowed || rejection.Code == "not_found" {
+		return nil, fmt.Errorf("%s is not the admin port of a node: %s", c.target, targetHint)
 	}
 	return nil, rejection
 }
 
-// Listen opens the admin socket in a data directory. Only the owner of the directory can connect to the socket.
+// Listen opens the admin socket in a data directory. Only the owner of the directory can connect to
+// the socket.
 func Listen(directory string) (net.Listener, error) {
 	dir, err := os.Open(directory)
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
+	path := filepath.Join(directory, Socket)
 	// The previous run has left its socket.
-	if err := os.Remove(filepath.Join(directory, Socket)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
 	ln, err := net.Listen("unix", socketPath(dir))
@@ -187,7 +217,7 @@ func Listen(directory string) (net.Listener, error) {
 		return nil, fmt.Errorf("open the admin socket in %s: %w", directory, err)
 	}
 	ln.(*net.UnixListener).SetUnlinkOnClose(false) // the name below /proc no longer works then
-	if err := os.Chmod(filepath.Join(directory, Socket), 0o600); err != nil {
+	if err := os.Chmod(path, 0o600); err != nil {
 		return nil, errors.Join(err, ln.Close())
 	}
 	return ln, nil
@@ -209,8 +239,8 @@ func dialDir(ctx context.Context, directory string) (net.Conn, error) {
 
 var errNotRunning = errors.New("no node runs with this data directory")
 
-// socketPath returns a path for the admin socket in an open directory. Linux allows only 107 bytes for the path of a socket, and
-// macOS 103. On Linux, the path is short for every directory.
+// socketPath returns a path for the admin socket in an open directory. Linux allows only 107 bytes
+// for the path of a socket, and macOS 103. On Linux, the path is short for every directory.
 func socketPath(dir *os.File) string {
 	if runtime.GOOS != "linux" {
 		return filepath.Join(dir.Name(), Socket)

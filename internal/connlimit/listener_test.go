@@ -17,7 +17,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// faulty is a listener whose Accept returns the errors in errs, one after the other, and then connections.
+// faulty is a listener whose Accept returns the errors in errs, one after the other, and then
+// connections.
 type faulty struct {
 	errs  []error // a nil error means success
 	ended chan struct{}
@@ -151,8 +152,8 @@ func TestNoDescriptorEvicts(t *testing.T) {
 	})
 }
 
-// Connections that have been idle for longest are evicted first, whatever order they were accepted in. Busy ones are not
-// evicted.
+// Connections that have been idle for longest are evicted first, whatever order they were accepted
+// in. Busy ones are not evicted.
 func TestLongestIdleLeaveFirst(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -192,7 +193,8 @@ func TestLongestIdleLeaveFirst(t *testing.T) {
 	})
 }
 
-// A new connection has time to send a request before it can be evicted, however many others are waiting.
+// A new connection has time to send a request before it can be evicted, however many others are
+// waiting.
 func TestNewConnectionsAreNotEvicted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -208,8 +210,9 @@ func TestNewConnectionsAreNotEvicted(t *testing.T) {
 	})
 }
 
-// Above three quarters of the limit, the address with the most connections can only replace its own, however long those of others
-// have been idle. Its new connections delay others for a moment at most.
+// Above three quarters of the limit, the address with the most connections can only replace its
+// own, however long those of others have been idle. Its new connections delay others for a moment
+// at most.
 func TestShareOfConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -250,7 +253,8 @@ func TestShareOfConnections(t *testing.T) {
 	})
 }
 
-// Some files are reserved for purposes other than client connections, and Fit always leaves at least one connection.
+// Some files are reserved for purposes other than client connections, and Fit always leaves at
+// least one connection.
 func TestForClients(t *testing.T) {
 	t.Parallel()
 	for files, want := range map[int]int{300: 164, 1024: 555, 65536: 56320, 1 << 30: 1<<30 - 1024 - 1<<27} {

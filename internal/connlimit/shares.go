@@ -6,13 +6,14 @@ import (
 	"sync/atomic"
 )
 
-// Shares divides a limited resource between clients, so that one of them cannot exclude all others. Up to three quarters of the
-// limit, a client may use any part, because many clients behind a proxy have the same address. Above that, a client gets no more if no
-// other client uses more than it does. IPv6 clients with the same /64 prefix count as one. The zero value is ready for use.
+// Shares divides a limited resource between clients, so that one of them cannot exclude all others.
+// Up to three quarters of the limit, a client may use any part, because many clients behind a proxy
+// have the same address. Above that, a client gets no more if no other client uses more than it
+// does. IPv6 clients with the same /64 prefix count as one. The zero value is ready for use.
 type Shares struct {
-	mu   sync.Mutex
-	used atomic.Int64 // changes only while mu is locked
-	by   map[netip.Addr]int64
+	mu       sync.Mutex
+	used     atomic.Int64 // changes only while mu is locked
+	byClient map[netip.Addr]int64
 }
 
 // Take takes n units for a client, and reports whether they were available. Give must follow.
@@ -21,14 +22,15 @@ func (s *Shares) Take(client netip.Addr, n, limit int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	total := s.used.Load() + n
-	if total > limit || total > limit-limit/4 && s.hasMostLocked(client) {
+	isScarce := total > limit-limit/4
+	if total > limit || (isScarce && s.hasMostLocked(client)) {
 		return false
 	}
-	if s.by == nil {
-		s.by = make(map[netip.Addr]int64)
+	if s.byClient == nil {
+		s.byClient = make(map[netip.Addr]int64)
 	}
 	s.used.Store(total)
-	s.by[client] += n
+	s.byClient[client] += n
 	return true
 }
 
@@ -36,7 +38,7 @@ func (s *Shares) Take(client netip.Addr, n, limit int64) bool {
 func (s *Shares) Of(client netip.Addr) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.by[network(client)]
+	return s.byClient[network(client)]
 }
 
 // hasMost reports whether no other client uses more. client must be a result of network.
@@ -48,8 +50,8 @@ func (s *Shares) hasMost(client netip.Addr) bool {
 
 // hasMostLocked is hasMost for a caller that holds the lock.
 func (s *Shares) hasMostLocked(client netip.Addr) bool {
-	own := s.by[client]
-	for _, n := range s.by {
+	own := s.byClient[client]
+	for _, n := range s.byClient {
 		if n > own {
 			return false
 		}
@@ -63,8 +65,9 @@ func (s *Shares) Give(client netip.Addr, n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.used.Add(-n)
-	if s.by[client] -= n; s.by[client] == 0 {
-		delete(s.by, client)
+	s.byClient[client] -= n
+	if s.byClient[client] == 0 {
+		delete(s.byClient, client)
 	}
 }
 
@@ -73,7 +76,8 @@ func (s *Shares) Used() int64 { return s.used.Load() }
 
 // network returns the address by which a client is counted.
 func network(a netip.Addr) netip.Addr {
-	if a = a.Unmap(); a.Is6() {
+	a = a.Unmap()
+	if a.Is6() {
 		p, _ := a.WithZone("").Prefix(64) // valid for each IPv6 address
 		return p.Addr()
 	}

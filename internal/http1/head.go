@@ -37,14 +37,14 @@ const maxFields = 200
 func (h *Head) Check(parsed *fasthttp.RequestHeader) *protocol.Problem {
 	*h = Head{Method: parsed.Method(), Target: parsed.RequestURI(), Fields: h.Fields[:0], Length: Unframed}
 	h.Size = len(h.Method) + len(h.Target) + len("  HTTP/1.1\r\n") + len(parsed.RawHeaders())
-	if p := h.checkVersion(parsed.Protocol()); p != nil {
-		return p
+	if problem := h.checkVersion(parsed.Protocol()); problem != nil {
+		return problem
 	}
-	if p := checkMethod(h.Method); p != nil {
-		return p
+	if problem := checkMethod(h.Method); problem != nil {
+		return problem
 	}
-	if p := h.checkFields(parsed); p != nil {
-		return p
+	if problem := h.checkFields(parsed); problem != nil {
+		return problem
 	}
 	return h.checkTarget()
 }
@@ -71,26 +71,22 @@ func (h *Head) checkVersion(version []byte) *protocol.Problem {
 }
 
 func unsupportedVersion() *protocol.Problem {
-	return &protocol.Problem{
-		Status: fasthttp.StatusHTTPVersionNotSupported, Code: "version_not_supported",
-		Message: "this port accepts only HTTP/1.1 and HTTP/1.0",
-	}
+	return protocol.NewProblem(fasthttp.StatusHTTPVersionNotSupported, "version_not_supported",
+		"this port accepts only HTTP/1.1 and HTTP/1.0")
 }
 
 func checkMethod(method []byte) *protocol.Problem {
 	for _, c := range method {
 		isUpper := c >= 'A' && c <= 'Z'
 		if !isUpper && c != '-' && c != '_' {
-			return &protocol.Problem{
-				Status: fasthttp.StatusNotImplemented, Code: "method_not_implemented",
-				Message: "a method has upper-case letters only, such as GET",
-			}
+			return protocol.NewProblem(fasthttp.StatusNotImplemented, "method_not_implemented",
+				"a method has upper-case letters only, such as GET")
 		}
 	}
 	if string(method) == fasthttp.MethodConnect || string(method) == fasthttp.MethodTrace {
-		p := protocol.MethodNotAllowed("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
-		p.Message = "CONNECT and TRACE are not supported"
-		return p
+		problem := protocol.MethodNotAllowed("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")
+		problem.Message = "CONNECT and TRACE are not supported"
+		return problem
 	}
 	return nil
 }
@@ -105,20 +101,18 @@ func (h *Head) checkFields(parsed *fasthttp.RequestHeader) *protocol.Problem {
 		return protocol.BadRequest("lines must end in CR LF")
 	}
 	if lines > maxFields+1 {
-		return &protocol.Problem{
-			Status: fasthttp.StatusRequestHeaderFieldsTooLarge, Code: "header_too_large",
-			Message: "a request may have at most 200 header lines",
-		}
+		return protocol.NewProblem(fasthttp.StatusRequestHeaderFieldsTooLarge, "header_too_large",
+			"a request may have at most 200 header lines")
 	}
 	for name, value := range parsed.AllInOrder() {
 		h.Fields = append(h.Fields, Field{name, value})
 	}
-	if lines > len(h.Fields)+1 {
+	if lines > len(h.Fields)+1 { // the empty line at the end is not a field
 		return protocol.BadRequest("a header is folded over two lines (obs-fold), which RFC 9112 forbids")
 	}
 	for i := range h.Fields {
-		if p := h.checkField(&h.Fields[i]); p != nil {
-			return p
+		if problem := h.checkField(&h.Fields[i]); problem != nil {
+			return problem
 		}
 	}
 	return nil
@@ -142,10 +136,8 @@ func (h *Head) checkField(f *Field) *protocol.Problem {
 		}
 		return h.setLength(Chunked)
 	case f.Is(fasthttp.HeaderExpect) && !EqualFold(f.Value, "100-continue"):
-		return &protocol.Problem{
-			Status: fasthttp.StatusExpectationFailed, Code: "expectation_failed",
-			Message: "the only supported expectation is 100-continue",
-		}
+		return protocol.NewProblem(fasthttp.StatusExpectationFailed, "expectation_failed",
+			"the only supported expectation is 100-continue")
 	case f.Is(fasthttp.HeaderUpgrade):
 		h.Upgrade = f.Value
 	}
@@ -193,20 +185,23 @@ const TLSRecord = 0x16
 // CheckProtocol returns an error if the first bytes of a connection show that its client speaks
 // another protocol. fasthttp would wait for the end of a line, or give a general error.
 func CheckProtocol(start []byte) *protocol.Problem {
-	var p *protocol.Problem
+	const noMethod = "this is not valid HTTP/1.1: a request must begin with a method"
+	var problem *protocol.Problem
 	switch {
 	case bytes.HasPrefix(start, []byte{TLSRecord}):
-		p = protocol.BadRequest("this is not valid HTTP/1.1: a request must begin with a method")
-		p.Warning = "a client speaks TLS, but this port accepts only HTTP/1.1: use http:// instead of https:// in the client's URL"
+		problem = protocol.BadRequest(noMethod)
+		problem.Warning = "a client speaks TLS, but this port accepts only HTTP/1.1: " +
+			"use http:// instead of https:// in the client's URL"
 	case bytes.HasPrefix(start, []byte("PRI * HTTP/2.0")):
-		p = unsupportedVersion()
-		p.Warning = "a client speaks HTTP/2, but this port accepts only HTTP/1.1: gRPC needs HTTP/2, and cannot be used here"
+		problem = unsupportedVersion()
+		problem.Warning = "a client speaks HTTP/2, but this port accepts only HTTP/1.1: " +
+			"gRPC needs HTTP/2, and cannot be used here"
 	case bytes.HasPrefix(start, []byte("PROXY ")), bytes.HasPrefix(start, []byte("\r\n\r\n\x00")):
-		p = BadProxyHeader()
+		problem = BadProxyHeader()
 	case bytes.ContainsFunc(start[:min(len(start), len("GET"))], isBinary):
-		p = protocol.BadRequest("this is not valid HTTP/1.1: a request must begin with a method")
+		problem = protocol.BadRequest(noMethod)
 	}
-	return p
+	return problem
 }
 
 // isBinary reports whether c can be neither in a method nor in the empty lines before it.
@@ -214,7 +209,7 @@ func isBinary(c rune) bool { return (c < ' ' && c != '\r' && c != '\n') || c > '
 
 // BadProxyHeader returns the error for a PROXY header that a server does not accept.
 func BadProxyHeader() *protocol.Problem {
-	p := protocol.BadRequest("a PROXY header must be valid, and come from a trusted proxy")
-	p.Warning = "rejected a PROXY header: only dengine-lb accepts them, from the addresses in trusted-proxies"
-	return p
+	problem := protocol.BadRequest("a PROXY header must be valid, and come from a trusted proxy")
+	problem.Warning = "rejected a PROXY header: only dengine-lb accepts them, from the addresses in trusted-proxies"
+	return problem
 }

@@ -17,7 +17,8 @@ import (
 
 const limit = 4 << 10
 
-// read lets fasthttp parse a head, and checks it. closes reports whether the connection ends after it.
+// read lets fasthttp parse a head, and checks it. closes reports whether the connection ends after
+// it.
 func read(in string) (h http1.Head, closes bool, p *protocol.Problem) {
 	if p := http1.CheckProtocol([]byte(in)); p != nil {
 		return h, true, p
@@ -31,8 +32,8 @@ func read(in string) (h http1.Head, closes bool, p *protocol.Problem) {
 	return h, parsed.ConnectionClose(), p
 }
 
-// The golden cases: what Check makes of a head, or the status of its Problem. Most invalid heads are in package httpserver,
-// whose tests send them to real ports.
+// The golden cases: what Check makes of a head, or the status of its Problem. Most invalid heads
+// are in package httpserver, whose tests send them to real ports.
 func TestCheck(t *testing.T) {
 	t.Parallel()
 	const get = "GET /a HTTP/1.1\r\nHost: x\r\n"

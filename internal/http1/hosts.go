@@ -18,7 +18,7 @@ import (
 // site's name in Host.
 type Hosts []string
 
-// Check returns the error for a request with another Host.
+// Check returns the error for a request whose Host is not accepted.
 func (h Hosts) Check(host []byte) *protocol.Problem {
 	if len(h) == 0 || len(host) == 0 { // only HTTP/1.0 clients send none, and no browser is one
 		return nil
@@ -32,10 +32,9 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 	if _, err := netip.ParseAddr(name); err == nil {
 		return nil
 	}
-	return &protocol.Problem{
-		Status: fasthttp.StatusForbidden, Code: "foreign_host",
-		Message: "requests for the host " + name + " are not accepted here: use localhost or an address, or add the name to the setting hosts",
-	}
+	return protocol.NewProblem(fasthttp.StatusForbidden, "foreign_host",
+		"requests for the host "+name+" are not accepted here: "+
+			"use localhost or an address, or add the name to the setting hosts")
 }
 
 // splitPort splits the value of a Host header. The port is empty if there is none.
@@ -52,7 +51,7 @@ func splitPort(value []byte) (host, port []byte) {
 // dangerous in applications that build links from Host.
 func isHost(value []byte) bool {
 	host, port := splitPort(value)
-	if len(host) == 0 || slices.ContainsFunc(port, isNoDigit) {
+	if len(host) == 0 || slices.ContainsFunc(port, isNonDigit) {
 		return false
 	}
 	if inner, isIPv6 := bytes.CutPrefix(host, []byte("[")); isIPv6 {
@@ -62,11 +61,11 @@ func isHost(value []byte) bool {
 	}
 	for _, c := range host {
 		isLetter := lower(c) >= 'a' && lower(c) <= 'z'
-		if !isLetter && isNoDigit(c) && c != '.' && c != '-' && c != '_' && c != '~' {
+		if !isLetter && isNonDigit(c) && c != '.' && c != '-' && c != '_' && c != '~' {
 			return false
 		}
 	}
 	return true
 }
 
-func isNoDigit(c byte) bool { return c < '0' || c > '9' }
+func isNonDigit(c byte) bool { return c < '0' || c > '9' }

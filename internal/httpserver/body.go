@@ -9,8 +9,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// uncounted is the size up to which a body does not count for Limits.MemoryBytes.
-const uncounted = 16 << 10
+// maxUncounted is the size up to which a body does not count for Limits.MemoryBytes.
+const maxUncounted = 16 << 10
 
 // firstBuffer is the memory with which Buffer begins. It is enough for most bodies.
 type firstBuffer [4 << 10]byte
@@ -78,21 +78,22 @@ func (x *Exchange) Buffer(limit int) (isWhole bool, err error) {
 	if x.body.hasEnded || x.Head.Length > limit {
 		return x.body.hasEnded, nil
 	}
-	most := x.Head.Length
-	if most == http1.Chunked {
-		most = limit + 1 // one more byte shows that the body is too long
+	maxSize := x.Head.Length
+	if maxSize == http1.Chunked {
+		maxSize = limit + 1 // one more byte shows that the body is too long
 	}
 	x.body.buffer = firstBuffers.Get().(*firstBuffer)
 	x.Body = x.body.buffer[:0]
 	for !x.body.hasEnded && len(x.Body) <= limit {
-		if len(x.Body) == cap(x.Body) && len(x.Body) < most {
-			size := min(2*cap(x.Body), most)
-			if size > uncounted && !x.Reserve(size-x.reserved) {
+		if len(x.Body) == cap(x.Body) && len(x.Body) < maxSize {
+			size := min(2*cap(x.Body), maxSize)
+			if size > maxUncounted && !x.Reserve(size-x.reserved) {
 				return false, ErrNoMemory
 			}
 			x.Body = append(make([]byte, 0, size), x.Body...)
 		}
-		n, err := x.body.Read(x.Body[len(x.Body):min(cap(x.Body), most)])
+		free := x.Body[len(x.Body):min(cap(x.Body), maxSize)]
+		n, err := x.body.Read(free)
 		x.Body = x.Body[:len(x.Body)+n]
 		if err != nil && err != io.EOF {
 			return false, err

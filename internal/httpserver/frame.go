@@ -46,11 +46,11 @@ func (f *Frames) Exchange() *Exchange { return &f.exchange }
 // Read parses the message of a frame, which must be exactly one request. If it returns false, it
 // has filled the response.
 func (f *Frames) Read(message []byte) bool {
-	p := f.parse(message)
-	if p != nil {
-		f.exchange.refuse(p, false)
+	problem := f.parse(message)
+	if problem != nil {
+		f.exchange.refuse(problem, false)
 	}
-	return p == nil
+	return problem == nil
 }
 
 func (f *Frames) parse(message []byte) *protocol.Problem {
@@ -62,11 +62,12 @@ func (f *Frames) parse(message []byte) *protocol.Problem {
 		x.Head.Method = nil
 		return ReadProblem(err, limits)
 	}
-	if p := limits.check(&x.Head, &f.header); p != nil {
-		return p
+	if problem := limits.check(&x.Head, &f.header); problem != nil {
+		return problem
 	}
 	x.Body = message[len(message)-f.reader.Buffered():]
-	if x.Head.Length == http1.Chunked || max(x.Head.Length, 0) != len(x.Body) {
+	length := max(x.Head.Length, 0) // 0 for http1.Unframed
+	if x.Head.Length == http1.Chunked || length != len(x.Body) {
 		return protocol.BadRequest("a frame must have exactly one request, whose body has a length")
 	}
 	return nil

@@ -11,8 +11,8 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-// Whatever bytes arrive, the server responds or closes the connection. A request that it accepts is the one that the parser of
-// the standard library reads at the same place.
+// Whatever bytes arrive, the server responds or closes the connection. A request that it accepts is
+// the one that the parser of the standard library reads at the same place.
 func FuzzServer(f *testing.F) {
 	for _, in := range []string{
 		"GET /kv/a?b=c HTTP/1.1\r\nHost: x\r\n\r\n",

@@ -38,11 +38,11 @@ func (c *Conn) greet() bool {
 		}
 		s.plain.Add(1)
 	}
-	p := http1.CheckProtocol(start)
-	if p != nil {
-		c.reject(p)
+	problem := http1.CheckProtocol(start)
+	if problem != nil {
+		c.reject(problem)
 	}
-	return p == nil
+	return problem == nil
 }
 
 // readProxyHeader reads the PROXY header with which a trusted proxy may name its client. From then
@@ -62,7 +62,7 @@ func (c *Conn) readProxyHeader(r *bufio.Reader) bool {
 		c.setPeer(client)
 		if !c.server.ln.Attribute(&c.client, c.Client()) {
 			c.server.refused.Add(1)
-			c.reject(tooManyConns())
+			c.reject(errTooManyConns)
 			return false
 		}
 	}
@@ -96,11 +96,11 @@ func (c *Conn) handshake() bool {
 }
 
 // reject sends an error response over a connection that fasthttp does not get.
-func (c *Conn) reject(p *protocol.Problem) {
+func (c *Conn) reject(problem *protocol.Problem) {
 	x := &c.exchange
 	x.Response = new(fasthttp.Response)
-	x.refuse(p, false)
-	if p.Status == fasthttp.StatusServiceUnavailable {
+	x.refuse(problem, false)
+	if problem.Status == fasthttp.StatusServiceUnavailable {
 		x.Response.Header.Set(fasthttp.HeaderRetryAfter, "1")
 	}
 	_, _ = x.Response.WriteTo(c) // fails if the client has left
@@ -109,11 +109,11 @@ func (c *Conn) reject(p *protocol.Problem) {
 // maxRefusing is how many refused connections may linger, in addition to the limit on connections.
 const maxRefusing = 16
 
-// turnAway refuses a connection because there are too many. It does not block.
-func (c *Conn) turnAway() {
+// rejectOverLimit refuses a connection because there are too many. It does not block.
+func (c *Conn) rejectOverLimit() {
 	s := c.server
 	s.refused.Add(1)
-	c.reject(tooManyConns()) // the buffer of a new socket has room for it
+	c.reject(errTooManyConns) // the buffer of a new socket has room for it
 	if s.refusing.Load() >= maxRefusing {
 		c.mustLinger = false
 		_ = c.Close()
@@ -122,8 +122,8 @@ func (c *Conn) turnAway() {
 	s.refusing.Add(1)
 	go func() {
 		defer s.refusing.Add(-1)
-		limit := time.AfterFunc(time.Second, c.CloseSoon)
-		defer limit.Stop()
+		timeout := time.AfterFunc(time.Second, c.CloseSoon)
+		defer timeout.Stop()
 		_ = c.Close()
 	}()
 }

@@ -14,8 +14,8 @@ import (
 
 // This file has the functions that fasthttp calls for a request, in the order of the calls.
 
-// noteState is called when a request begins to arrive, and when its response has been sent.
-func noteState(nc net.Conn, state fasthttp.ConnState) {
+// trackState is called when a request begins to arrive, and when its response has been sent.
+func trackState(nc net.Conn, state fasthttp.ConnState) {
 	c := nc.(*Conn)
 	switch state {
 	case fasthttp.StateActive:
@@ -89,7 +89,9 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx) {
 	s.serve(x)
 	if x.reserved == 0 && !ctx.Response.IsBodyStream() {
 		length := len(ctx.Response.Body())
-		x.conn.lacksMemory = length > uncounted && !x.Reserve(length)
+		if length > maxUncounted && !x.Reserve(length) {
+			x.conn.isOverMemoryLimit = true
+		}
 	}
 	isLong := x.Head.Length == http1.Chunked || x.Head.Length > maxDiscarded
 	hasLongRest := isLong && !x.body.hasEnded
@@ -108,38 +110,39 @@ func exchangeOf(ctx *fasthttp.RequestCtx) *Exchange {
 // admit validates a request. If it returns false, it has filled the response.
 func (s *Server) admit(x *Exchange) bool {
 	c := x.conn
-	c.phase = inBody
-	c.lacksMemory = false
+	c.phase = phaseBody
+	c.isOverMemoryLimit = false
 	limits := s.limits.Load()
-	p := limits.check(&x.Head, &x.ctx.Request.Header)
+	problem := limits.check(&x.Head, &x.ctx.Request.Header)
 	x.body = bodyReader{exchange: x, hasEnded: !x.Head.HasBody()}
 	switch {
-	case p != nil:
+	case problem != nil: // the first problem counts
 	case c.requestLine.HasBareLF:
-		p = protocol.BadRequest("lines must end in CR LF")
+		problem = protocol.BadRequest("lines must end in CR LF")
 	case c.followsChunks:
 		// fasthttp ends trailers at a bare LF. A proxy that does not could take this request for
 		// trailers, and let it pass unchecked.
-		p = protocol.BadRequest("a request must not be pipelined behind a body in chunks: wait for the response first")
+		problem = protocol.BadRequest("a request must not be pipelined behind a body in chunks: " +
+			"wait for the response first")
 	case s.config.TLSOnly && c.tls == nil && !slices.Contains(s.config.PlainPaths, string(x.Head.Target)):
-		p = httpsOnly(x.Head.Host)
-	case x.body.hasEnded && !c.client.SetBusy():
-		p = ReadProblem(errEvicted, limits)
+		problem = httpsOnly(x.Head.Host)
+	case x.body.hasEnded && !c.client.SetBusy(): // otherwise, bodyReader.Read calls SetBusy
+		problem = ReadProblem(errEvicted, limits)
 	}
-	if p != nil {
-		x.refuse(p, false)
+	if problem != nil {
+		x.refuse(problem, false)
 	}
-	return p == nil
+	return problem == nil
 }
+
+var errPanic = protocol.NewProblem(fasthttp.StatusInternalServerError, "internal",
+	"the server has a bug; its log has the details")
 
 // serve calls the handler. A panic would otherwise end the process.
 func (s *Server) serve(x *Exchange) {
 	defer func() {
 		if s.logPanic(recover()) {
-			x.refuse(&protocol.Problem{
-				Status: fasthttp.StatusInternalServerError, Code: "internal",
-				Message: "the server has a bug; its log has the details",
-			}, true)
+			x.refuse(errPanic, true)
 		}
 	}()
 	s.handler.Serve(x)

@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// If all connections are in use, the one that has been idle for longest is closed for a new one. That includes connections
-// that never send a complete request.
+// If all connections are in use, the one that has been idle for longest is closed for a new one.
+// That includes connections that never send a complete request.
 func TestIdleConnectionsMakeRoom(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
@@ -54,7 +54,8 @@ func (s *testServer) wantOpen(n int) {
 	})
 }
 
-// A connection whose request waits for its response is not closed. A new connection is refused instead.
+// A connection whose request waits for its response is not closed. A new connection is refused
+// instead.
 func TestBusyConnectionsStay(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
@@ -67,7 +68,7 @@ func TestBusyConnectionsStay(t *testing.T) {
 	<-s.waits
 	more := s.dial(t)
 	if got, err := io.ReadAll(more); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 503") || !strings.Contains(string(got), `"too_many_connections"`) {
-		t.Errorf("a third connection got %q, %v", got, err)
+		t.Errorf("a third connection got %q, %v, want 503 with too_many_connections", got, err)
 	}
 	s.let <- "at last"
 	s.let <- "at last"
@@ -101,7 +102,8 @@ func TestConnectionsAreCounted(t *testing.T) {
 	}
 }
 
-// An active connection stays open, an idle one is closed, and a part of a request has the time for headers.
+// An active connection stays open, an idle one is closed, and a part of a request has the time for
+// headers.
 func TestTimeouts(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
@@ -122,7 +124,7 @@ func TestTimeouts(t *testing.T) {
 	}
 	unused.wantEnd()
 	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != fasthttp.StatusRequestTimeout {
-		t.Errorf("a part of a request got %+v, %v", a, err)
+		t.Errorf("a part of a request got %+v, %v, want 408", a, err)
 	}
 	used.send(quickGet)
 	used.want("quick")
@@ -177,7 +179,8 @@ func TestBusyClientDelaysNoOther(t *testing.T) {
 	all.Wait()
 }
 
-// Long request bodies and responses of all clients together have one limit, and short requests are still served.
+// Long request bodies and responses of all clients together have one limit, and short requests are
+// still served.
 func TestMemoryIsLimited(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()
@@ -201,7 +204,7 @@ func TestMemoryIsLimited(t *testing.T) {
 	c := s.dial(t)
 	c.send(put)
 	if a, err := fuzzing.ReadAnswer(c.in, "PUT"); err != nil || a.Status != fasthttp.StatusServiceUnavailable || !strings.Contains(string(a.Body), `"overloaded"`) {
-		t.Errorf("another long body got %+v, %v", a, err)
+		t.Errorf("another long body got %+v, %v, want 503 with overloaded", a, err)
 	}
 	c = s.dial(t)
 	c.send(putAbc)
@@ -221,7 +224,8 @@ func TestMemoryIsLimited(t *testing.T) {
 	})
 }
 
-// Many connections whose clients neither finish a short request nor read their responses do not take all memory.
+// Many connections whose clients neither finish a short request nor read their responses do not
+// take all memory.
 func TestWaitingConnectionsAreLimited(t *testing.T) {
 	t.Parallel()
 	l := httpserver.DefaultLimits()

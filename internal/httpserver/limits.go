@@ -16,9 +16,10 @@ import (
 
 // Limits limit what clients can cost. All numbers must be positive.
 type Limits struct {
-	HeaderBytes   int           // request line and headers, in bytes
-	BodyBytes     int           // request body, in bytes
-	MemoryBytes   int           // long request bodies and responses that are in memory at the same time, of all clients
+	HeaderBytes int // request line and headers, in bytes
+	BodyBytes   int // request body, in bytes
+	// MemoryBytes is for the long request bodies and responses of all clients together.
+	MemoryBytes   int
 	HeaderTimeout time.Duration // from the first byte of a request to the end of its headers
 	BodyTimeout   time.Duration // without any data, while a request body arrives
 	IdleTimeout   time.Duration // without a request on an open connection
@@ -49,15 +50,16 @@ func DefaultLimits() Limits {
 }
 
 var (
-	// ErrNoMemory is returned by Exchange.Buffer if a long body exceeds the client's share of Limits.MemoryBytes.
+	// ErrNoMemory is returned by Exchange.Buffer if a long body exceeds the client's share of
+	// Limits.MemoryBytes.
 	ErrNoMemory = errors.New("no memory for another long request body")
 	errEvicted  = errors.New("the connection is being closed to make room for others")
 )
 
 // check makes head the view of a parsed request, and returns an error if it must be rejected.
 func (l *Limits) check(head *http1.Head, parsed *fasthttp.RequestHeader) *protocol.Problem {
-	if p := head.Check(parsed); p != nil {
-		return p
+	if problem := head.Check(parsed); problem != nil {
+		return problem
 	}
 	if head.Size > l.HeaderBytes {
 		return headerTooLarge(l.HeaderBytes)
@@ -77,21 +79,16 @@ func ReadProblem(err error, l *Limits) *protocol.Problem {
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
 		return BodyTooLarge(l.BodyBytes)
 	case errors.Is(err, ErrNoMemory):
-		return &protocol.Problem{
-			Status: fasthttp.StatusServiceUnavailable, Code: protocol.CodeOverloaded, Close: true,
-			Message: fmt.Sprintf("there is no memory for another long request body or response of this client; "+
-				"the limit for all clients is %d bytes: send the request again later", l.MemoryBytes),
-		}
+		return closingProblem(fasthttp.StatusServiceUnavailable, protocol.CodeOverloaded,
+			fmt.Sprintf("there is no memory for another long request body or response of this client; "+
+				"the limit for all clients is %d bytes: send the request again later", l.MemoryBytes))
 	case errors.Is(err, errEvicted):
-		p := tooManyConns()
-		p.Message = "this connection is closed to make room for others: send the request again"
-		return p
+		return closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
+			"this connection is closed to make room for others: send the request again")
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, fasthttp.ErrTimeout):
-		return &protocol.Problem{
-			Status: fasthttp.StatusRequestTimeout, Code: "request_timeout", Close: true,
-			Message: fmt.Sprintf("the request did not arrive in time: its headers within %v (header timeout), "+
-				"then its body without a pause of %v (body timeout)", l.HeaderTimeout, l.BodyTimeout),
-		}
+		return closingProblem(fasthttp.StatusRequestTimeout, "request_timeout",
+			fmt.Sprintf("the request did not arrive in time: its headers within %v (header timeout), "+
+				"then its body without a pause of %v (body timeout)", l.HeaderTimeout, l.BodyTimeout))
 	}
 	return protocol.BadRequest("the request is not valid HTTP/1.1: check the request line, the headers " +
 		"(one Host, at most one Content-Length) and the framing of the body; lines must end in CR LF")
@@ -99,30 +96,27 @@ func ReadProblem(err error, l *Limits) *protocol.Problem {
 
 // BodyTooLarge returns the error for a body of more than limit bytes.
 func BodyTooLarge(limit int) *protocol.Problem {
-	return &protocol.Problem{
-		Status: fasthttp.StatusRequestEntityTooLarge, Code: "body_too_large", Close: true,
-		Message: fmt.Sprintf("the request body must not exceed %d bytes (max body bytes)", limit),
-	}
+	return closingProblem(fasthttp.StatusRequestEntityTooLarge, "body_too_large",
+		fmt.Sprintf("the request body must not exceed %d bytes (max body bytes)", limit))
 }
 
 func headerTooLarge(limit int) *protocol.Problem {
-	return &protocol.Problem{
-		Status: fasthttp.StatusRequestHeaderFieldsTooLarge, Code: "header_too_large", Close: true,
-		Message: fmt.Sprintf("request line and headers must fit in %d bytes (max header bytes)", limit),
-	}
+	return closingProblem(fasthttp.StatusRequestHeaderFieldsTooLarge, "header_too_large",
+		fmt.Sprintf("request line and headers must fit in %d bytes (max header bytes)", limit))
 }
 
-func tooManyConns() *protocol.Problem {
-	return &protocol.Problem{
-		Status: fasthttp.StatusServiceUnavailable, Code: "too_many_connections", Close: true,
-		Message: "all connections are in use: close some, or try again later",
-	}
+const codeTooManyConns = "too_many_connections"
+
+var errTooManyConns = closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
+	"all connections are in use: close some, or try again later")
+
+// closingProblem returns an error response after which the server closes the connection.
+func closingProblem(status int, code, message string) *protocol.Problem {
+	return &protocol.Problem{Status: status, Code: code, Message: message, Close: true}
 }
 
 // httpsOnly returns the error for a plain request to a port that requires TLS. host may be empty.
 func httpsOnly(host []byte) *protocol.Problem {
-	return &protocol.Problem{
-		Status: fasthttp.StatusBadRequest, Code: protocol.CodeHTTPSOnly,
-		Message: "this port accepts only HTTPS: use https://" + cmp.Or(string(host), " instead of http://"),
-	}
+	return protocol.NewProblem(fasthttp.StatusBadRequest, protocol.CodeHTTPSOnly,
+		"this port accepts only HTTPS: use https://"+cmp.Or(string(host), " instead of http://"))
 }

@@ -10,13 +10,19 @@ import (
 	"go.uber.org/zap"
 )
 
-// Metrics returns the handler of /metrics, with the metrics of these collectors, of the process and of Go. It logs why metrics are
-// missing in a response.
-func Metrics(log *zap.Logger, of ...prometheus.Collector) http.Handler {
-	reg := prometheus.NewRegistry()
-	reg.MustRegister(of...)
-	reg.MustRegister(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
-		collectors.NewGoCollector(collectors.WithGoCollectorRuntimeMetrics(
-			collectors.GoRuntimeMetricsRule{Matcher: regexp.MustCompile(`^/gc/heap/live:bytes$`)})))
-	return promhttp.HandlerFor(reg, promhttp.HandlerOpts{DisableCompression: true, ErrorHandling: promhttp.ContinueOnError, ErrorLog: zap.NewStdLog(log)})
+// Metrics returns the handler of /metrics, with the metrics of the sources, of the process and of
+// Go. If metrics are missing in a response, the handler logs the reason.
+func Metrics(log *zap.Logger, sources ...prometheus.Collector) http.Handler {
+	liveHeap := collectors.GoRuntimeMetricsRule{Matcher: regexp.MustCompile(`^/gc/heap/live:bytes$`)}
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(sources...)
+	registry.MustRegister(
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
+		collectors.NewGoCollector(collectors.WithGoCollectorRuntimeMetrics(liveHeap)),
+	)
+	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+		DisableCompression: true,
+		ErrorHandling:      promhttp.ContinueOnError,
+		ErrorLog:           zap.NewStdLog(log),
+	})
 }

@@ -38,8 +38,9 @@ type OperatorHandler fasthttp.RequestHandler
 
 // Serve implements Handler.
 func (h OperatorHandler) Serve(x *Exchange) {
-	if p, failed := errors.AsType[*protocol.Problem](x.BufferAll()); failed {
-		x.Refuse(p)
+	err := x.BufferAll()
+	if problem, ok := errors.AsType[*protocol.Problem](err); ok {
+		x.Refuse(problem)
 		return
 	}
 	x.ctx.Request.SetBody(x.Body)

@@ -10,7 +10,8 @@ import (
 	"github.com/dengine/dengine/internal/httpserver"
 )
 
-// Pipelined requests get their responses in order, whichever way each of them is answered, and however the data is cut.
+// Pipelined requests get their responses in order, whichever way each of them is answered, and
+// however the data is cut.
 func TestResponsesAreInOrder(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
@@ -39,7 +40,8 @@ func TestResponsesAreInOrder(t *testing.T) {
 	}
 }
 
-// All data is read, also if it is more than one read returns, and if the end of the stream comes with it.
+// All data is read, also if it is more than one read returns, and if the end of the stream comes
+// with it.
 func TestManyPipelinedRequests(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits())
@@ -79,7 +81,8 @@ func TestBodiesAreNotRequests(t *testing.T) {
 	}
 }
 
-// No request is lost or answered twice if requests arrive at any time while others get their responses.
+// No request is lost or answered twice if requests arrive at any time while others get their
+// responses.
 func TestNoRequestIsLostInAHurry(t *testing.T) {
 	t.Parallel()
 	s := start(t, httpserver.DefaultLimits(), func(s *testServer) { s.let = nil })

@@ -17,14 +17,16 @@ import (
 )
 
 const (
-	header1      = "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\n"
-	version2     = "\r\n\r\n\x00\r\nQUIT\n"
-	header2      = version2 + "\x21\x11\x00\x0f" + "\xc0\x00\x02\x01\x0a\x00\x00\x01\x9c\x40\x00\x50" + "\x04\x00\x00" // with an empty extension
+	header1  = "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\n"
+	version2 = "\r\n\r\n\x00\r\nQUIT\n"
+	// This header has an empty extension.
+	header2      = version2 + "\x21\x11\x00\x0f" + "\xc0\x00\x02\x01\x0a\x00\x00\x01\x9c\x40\x00\x50" + "\x04\x00\x00"
 	named        = "192.0.2.1:40000"
 	addressBytes = 36 // of IPv6
 )
 
-// startBehindProxy starts a server that trusts the proxies on this host, and responds with the address of the client.
+// startBehindProxy starts a server that trusts the proxies on this host, and responds with the
+// address of the client.
 func startBehindProxy(t *testing.T, change ...func(*testServer)) *testServer {
 	t.Helper()
 	l := httpserver.DefaultLimits()
@@ -34,7 +36,8 @@ func startBehindProxy(t *testing.T, change ...func(*testServer)) *testServer {
 	})...)
 }
 
-// The client that a PROXY header names takes the place of the proxy, however the header arrives, and with and without TLS.
+// The client that a PROXY header names takes the place of the proxy, however the header arrives,
+// and with and without TLS.
 func TestProxyHeader(t *testing.T) {
 	t.Parallel()
 	cert, pool := certificate(t)
@@ -85,7 +88,8 @@ func TestProxyHeader(t *testing.T) {
 	together.want(named, named)
 }
 
-// A PROXY header is refused if it is invalid, if it is the second one, and if the proxy is not trusted.
+// A PROXY header is refused if it is invalid, if it is the second one, and if the proxy is not
+// trusted.
 func TestInvalidProxyHeader(t *testing.T) {
 	t.Parallel()
 	trusting, other := startBehindProxy(t), start(t, small())
@@ -146,7 +150,8 @@ func TestShareBehindProxy(t *testing.T) {
 	t.Parallel()
 	s := startBehindProxy(t)
 	l := httpserver.DefaultLimits()
-	l.Conns, l.TrustedProxies = 8, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")} // one address may have 6 connections
+	// One address may have 6 connections.
+	l.Conns, l.TrustedProxies = 8, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	s.SetLimits(l)
 	from := func(host int, request string) *client {
 		c := s.dial(t)

@@ -16,7 +16,8 @@ import (
 func small() httpserver.Limits {
 	l := httpserver.DefaultLimits()
 	l.HeaderBytes, l.BodyBytes = 4096, 1024
-	l.HeaderTimeout, l.BodyTimeout = 2*time.Second, 2*time.Second // with less, complete requests would be too slow on a busy machine
+	// With less, complete requests would be too slow on a busy machine.
+	l.HeaderTimeout, l.BodyTimeout = 2*time.Second, 2*time.Second
 	return l
 }
 
@@ -42,7 +43,8 @@ func startForOperators(t *testing.T, l httpserver.Limits) string {
 	return ln.Addr().String()
 }
 
-// exchange sends a request in the pieces between "\x00", with pauses, and returns all that comes back.
+// exchange sends a request in the pieces between "\x00", with pauses, and returns all that comes
+// back.
 func exchange(t *testing.T, addr, raw string) string {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
@@ -67,7 +69,8 @@ func exchange(t *testing.T, addr, raw string) string {
 	return string(got)
 }
 
-// Requests that two readers could understand differently, and those that exceed a limit, get an error response at once.
+// Requests that two readers could understand differently, and those that exceed a limit, get an
+// error response at once.
 func TestInvalidRequests(t *testing.T) {
 	t.Parallel()
 	addrs := map[string]string{"clients": start(t, small()).addr, "operators": startForOperators(t, small())}

@@ -26,7 +26,8 @@ func TestShutdownClosesIdleConnections(t *testing.T) {
 	}
 }
 
-// Clients that connected before the port is closed get responses, although the server has not accepted their connections yet.
+// Clients that connected before the port is closed get responses, although the server has not
+// accepted their connections yet.
 func TestShutdownServesWaitingConnections(t *testing.T) {
 	t.Parallel()
 	for range 20 {
@@ -74,7 +75,7 @@ func TestDrainAnnouncesTheEnd(t *testing.T) {
 			s.answer("at last")
 		}
 		if got, err := io.ReadAll(all[i].in); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 200") || !strings.Contains(string(got), "Connection: close") {
-			t.Errorf("%q: got %q, %v", request, got, err)
+			t.Errorf("%q: got %q, %v, want 200 with Connection: close", request, got, err)
 		}
 	}
 }
@@ -116,7 +117,7 @@ func TestCloseDisconnectsClients(t *testing.T) {
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close() }()
 	if b, err := c.in.ReadByte(); err == nil {
-		t.Errorf("got %q", b)
+		t.Errorf("got %q, want the end of the connection", b)
 	}
 	select {
 	case err := <-closed:

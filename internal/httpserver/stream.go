@@ -75,29 +75,32 @@ func (x *Exchange) sendUnframed(write func(io.Writer) (int64, error)) {
 func (x *Exchange) Tunnel(serve func(*Tunnel), done func()) {
 	x.done = done
 	c := x.conn
-	x.hijack(x.Response.Header.AppendBytes(nil), func(in io.Reader) { serve(c.beginTunnel(in)) })
+	x.hijack(x.Response.Header.AppendBytes(nil), func(in io.Reader) {
+		serve(c.beginTunnel(in))
+	})
 }
 
 func (c *Conn) beginTunnel(in io.Reader) *Tunnel {
 	c.isTunnel.Store(true)
-	c.phase = inTunnel
+	c.phase = phaseTunnel
 	c.mustLinger = false
 	c.socket.ClearDeadlines()
 	return &Tunnel{Conn: c.stream, conn: c, in: in}
 }
 
 // Hijack is Tunnel for code that expects a connection of package net/http. It sends no head, and
-// passes the connection to taker, which must have room, after the handler has returned. The connection ends when it is
-// closed, or ctx ends.
-func (x *Exchange) Hijack(ctx context.Context, taker chan<- net.Conn, done func()) {
+// passes the connection to result, which must have room, after the handler has returned. The
+// connection ends when it is closed, or ctx ends.
+func (x *Exchange) Hijack(ctx context.Context, result chan<- net.Conn, done func()) {
 	x.done = done
 	c := x.conn
 	x.hijack(nil, func(in io.Reader) {
 		// fasthttp reuses in when this function returns, perhaps during a Read.
-		tunnel := c.beginTunnel(io.MultiReader(bytes.NewReader(c.takeUnread(in)), c.stream))
-		open, closed := context.WithCancel(ctx)
-		defer closed()
-		taker <- &hijacked{Tunnel: tunnel, closed: closed}
+		unread := bytes.NewReader(c.takeUnread(in))
+		tunnel := c.beginTunnel(io.MultiReader(unread, c.stream))
+		open, cancel := context.WithCancel(ctx)
+		defer cancel()
+		result <- &hijacked{Tunnel: tunnel, cancel: cancel}
 		<-open.Done()
 	})
 }
@@ -105,7 +108,7 @@ func (x *Exchange) Hijack(ctx context.Context, taker chan<- net.Conn, done func(
 // hijacked is a Tunnel whose deadlines any goroutine may set.
 type hijacked struct {
 	*Tunnel
-	closed func()
+	cancel func() // lets Hijack return the connection to fasthttp, which closes it
 }
 
 func (h *hijacked) SetDeadline(t time.Time) error      { return h.conn.socket.Conn.SetDeadline(t) }
@@ -113,7 +116,7 @@ func (h *hijacked) SetReadDeadline(t time.Time) error  { return h.conn.socket.Co
 func (h *hijacked) SetWriteDeadline(t time.Time) error { return h.conn.socket.Conn.SetWriteDeadline(t) }
 
 func (h *hijacked) Close() error {
-	h.closed()
+	h.cancel()
 	return nil
 }
 

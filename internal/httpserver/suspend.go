@@ -29,8 +29,9 @@ func (x *Exchange) Suspend(wait func(context.Context)) {
 	head := slices.Concat(h.Method(), space, h.RequestURI(), space, h.Protocol(), []byte("\r\n"), fields)
 	x.ctx.HijackSetNoResponse(true)
 	x.ctx.Hijack(func(in net.Conn) {
-		c.unread = append(head, c.takeUnread(in)...)
-		c.next = func() { c.resume(wait) } // fasthttp now calls Close
+		pipelined := c.takeUnread(in)
+		c.unread = append(head, pipelined...)
+		c.afterClose = func() { c.resume(wait) } // fasthttp now calls Close
 	})
 }
 
@@ -40,7 +41,7 @@ func (x *Exchange) IsResumed() bool { return x.isResumed }
 // takeUnread returns the bytes that have arrived behind the current request. in is fasthttp's reader
 // of a hijacked connection.
 func (c *Conn) takeUnread(in io.Reader) []byte {
-	c.phase = handedOver
+	c.phase = phaseHandover
 	unread, _ := io.ReadAll(in) // in this phase, Read does not fail
 	return unread
 }
@@ -52,17 +53,17 @@ func (c *Conn) resume(wait func(context.Context)) {
 	cancel()
 	c.exchange.finish()
 	c.exchange.isResumed = true
-	c.phase = idle
-	c.server.turns <- struct{}{}
-	c.hasTurn = true
-	c.isWaiter = true
+	c.phase = phaseIdle
+	c.server.resumeSlots <- struct{}{}
+	c.hasResumeSlot = true
+	c.wasSuspended = true
 	c.serveRequests()
 }
 
-// endTurn lets another request be resumed, if the current one counts for maxResuming.
-func (c *Conn) endTurn() {
-	if c.hasTurn {
-		c.hasTurn = false
-		<-c.server.turns
+// releaseResumeSlot lets another request be resumed, if the current one counts for maxResuming.
+func (c *Conn) releaseResumeSlot() {
+	if c.hasResumeSlot {
+		c.hasResumeSlot = false
+		<-c.server.resumeSlots
 	}
 }

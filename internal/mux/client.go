@@ -13,8 +13,8 @@ import (
 // clientWriteTimeout is how long a node may take to accept frames.
 const clientWriteTimeout = time.Second
 
-// errUnasked means that a node sent a response on a stream without a request.
-var errUnasked = errors.New("a response on the mux was not asked for")
+// errUnexpectedResponse means that a node sent a response on a stream without a request.
+var errUnexpectedResponse = errors.New("a response on the mux was not asked for")
 
 // Client is a balancer's end of a mux.
 type Client struct {
@@ -29,13 +29,14 @@ type Client struct {
 	isClosing bool     // Start accepts no more calls
 }
 
-// Call is a request on a mux. The zero value is ready for use, and can be used again after Do or Cancel.
+// Call is a request on a mux. The zero value is ready for use, and can be used again after Do or
+// Cancel.
 type Call struct {
 	client    *Client
 	stream    uint32
 	responses uint64 // Client.responses when the call started
 	response  []byte
-	ended     chan error
+	ended     chan error // receives exactly one value for each Start
 	timer     *time.Timer
 }
 
@@ -83,7 +84,7 @@ func (call *Call) Cancel() {
 	c := call.client
 	c.mu.Lock()
 	if c.streams[call.stream] == call {
-		c.end(call.stream, nil)
+		c.freeStream(call.stream, nil)
 	}
 	c.mu.Unlock()
 	<-call.ended
@@ -120,11 +121,11 @@ func (c *Client) abandon(call *Call) {
 		c.isClosing = true
 	}
 	c.streams[call.stream] = abandoned
-	c.finish(call, os.ErrDeadlineExceeded)
+	c.endCall(call, os.ErrDeadlineExceeded)
 }
 
-// end frees a stream, and ends its call with err. The lock is held.
-func (c *Client) end(stream uint32, err error) {
+// freeStream frees a stream, and ends its call with err. The caller holds the lock.
+func (c *Client) freeStream(stream uint32, err error) {
 	call := c.streams[stream]
 	if call == nil {
 		return
@@ -132,12 +133,12 @@ func (c *Client) end(stream uint32, err error) {
 	c.streams[stream] = nil
 	c.free = append(c.free, stream)
 	if call != abandoned {
-		c.finish(call, err)
+		c.endCall(call, err)
 	}
 }
 
-// finish wakes the caller. The lock is held.
-func (c *Client) finish(call *Call, err error) {
+// endCall wakes the goroutine that waits for a call. The caller holds the lock.
+func (c *Client) endCall(call *Call, err error) {
 	call.ended <- err
 	c.waiting--
 	if c.isClosing && c.waiting == 0 {
@@ -165,13 +166,13 @@ func (c *Client) deliver(stream uint32, message []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if int(stream) >= len(c.streams) || c.streams[stream] == nil {
-		return errUnasked
+		return errUnexpectedResponse
 	}
 	c.responses++
 	if call := c.streams[stream]; call != abandoned {
 		call.response = append(call.response[:0], message...)
 	}
-	c.end(stream, nil)
+	c.freeStream(stream, nil)
 	return nil
 }
 
@@ -181,7 +182,7 @@ func (c *Client) Abort(err error) {
 	defer c.mu.Unlock()
 	c.isClosing = true
 	for stream := range c.streams {
-		c.end(uint32(stream), err)
+		c.freeStream(uint32(stream), err)
 	}
 	_ = c.conn.Close()
 }

@@ -77,12 +77,12 @@ func (s *Server) Run() {
 	b := s.newBatch()
 	for {
 		stream, message, err := protocol.ReadFrame(r)
-		if err != nil || !s.open(stream) {
+		if err != nil || !s.markBusy(stream) {
 			break
 		}
 		b.messages = append(b.messages, message...)
 		b.requests = append(b.requests, request{stream, len(b.messages)})
-		if !protocol.HasFrame(r) {
+		if !protocol.HasFrame(r) { // the batch must not wait for requests that have not arrived
 			s.out.makeRoom()
 			s.start(b)
 			b = s.newBatch()
@@ -98,8 +98,8 @@ func (s *Server) newBatch() *Batch {
 	return b
 }
 
-// open marks a stream as busy. It returns false if the stream's previous request has no response.
-func (s *Server) open(stream uint32) bool {
+// markBusy marks a stream as busy. It returns false if the stream's previous request has no response.
+func (s *Server) markBusy(stream uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	wasBusy := s.isBusy[stream]

@@ -68,11 +68,13 @@ func (w *writer) flush() {
 	}
 }
 
-// sendAll sends frames until none waits. The lock is held, and is released meanwhile.
+// sendAll sends frames until none waits. The caller holds the lock, which sendAll releases during
+// each write.
 func (w *writer) sendAll() {
 	w.isSending = true
 	w.mu.Unlock()
-	runtime.Gosched() // goroutines that are ready to run can add their frames to the same system call
+	// Goroutines that are ready to run can add their frames to the same system call.
+	runtime.Gosched()
 	w.mu.Lock()
 	for len(w.waiting) > 0 {
 		frames := w.waiting

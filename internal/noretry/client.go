@@ -1,13 +1,11 @@
-// Package noretry has an HTTP client that never retries a request. Load generators and the checkers of histories need to see every
-// failure, but net/http retries some requests by itself.
+// Package noretry has an HTTP client that never retries a request. Load generators and the checkers
+// of histories need to see every failure, but net/http retries some requests by itself.
 package noretry
 
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -24,14 +22,16 @@ import (
 	"github.com/dengine/dengine/internal/sock"
 )
 
-// idleTimeout is how long an idle connection can be used again. It is shorter than the idle timeouts of the servers.
+// idleTimeout is how long an idle connection can be used again. It is shorter than the idle
+// timeouts of the servers.
 const idleTimeout = 3 * time.Second
 
 // connectTimeout limits the wait for a connection. The kernel repeats its attempt from the same
 // port, so address translation keeps choosing the same server, even one that no longer exists.
 const connectTimeout = 10 * time.Second
 
-// Client sends HTTP/1.1 requests to one address, and reuses idle connections. Several goroutines can use it at the same time.
+// Client sends HTTP/1.1 requests to one address, and reuses idle connections. Several goroutines
+// can use it at the same time.
 type Client struct {
 	Addr    string        // host:port
 	Timeout time.Duration // for connecting, and for a request with its response
@@ -52,48 +52,50 @@ type conn struct {
 // ErrNotSent means that no byte of the request was sent, since there was no connection.
 var ErrNotSent = errors.New("no connection")
 
-// Do sends a request once, and returns the response. The headers are name, value, name, value and so on.
-// After any error except ErrNotSent, the server may have executed the request.
+// Do sends a request once, and returns the response. The headers are name, value, name, value and
+// so on. After any error except ErrNotSent, the server may have executed the request.
 func (c *Client) Do(method, path string, body []byte, headers ...string) (Response, error) {
-	k, err := c.get()
+	cn, err := c.get()
 	if err != nil {
 		return Response{}, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
-	a, keep, err := k.exchange(c, method, path, body, headers)
-	if err != nil || !keep {
-		k.Close()
-		return a, err
+	resp, isReusable, err := cn.exchange(c, method, path, body, headers)
+	if err != nil || !isReusable {
+		cn.Close()
+		return resp, err
 	}
-	k.used = time.Now()
+	cn.used = time.Now()
 	c.mu.Lock()
-	c.idle = append(c.idle, k)
+	c.idle = append(c.idle, cn)
 	c.mu.Unlock()
-	return a, nil
+	return resp, nil
 }
 
 // get returns an idle connection that is still open, or a new one.
 func (c *Client) get() (*conn, error) {
-	for k := c.pop(); k != nil; k = c.pop() {
-		if time.Since(k.used) < idleTimeout && k.isOpen() {
-			return k, nil
+	for cn := c.pop(); cn != nil; cn = c.pop() {
+		// A request on a connection that the server has closed would look like a failure.
+		if time.Since(cn.used) < idleTimeout && !sock.IsClosed(cn.tcp) {
+			return cn, nil
 		}
-		k.Close()
+		cn.Close()
 	}
 	tcp, err := net.DialTimeout("tcp", c.Addr, min(c.Timeout, connectTimeout))
 	if err != nil {
 		return nil, err
 	}
-	k := &conn{Conn: tcp, tcp: tcp}
+	cn := &conn{Conn: tcp, tcp: tcp}
 	if c.TLS != nil {
 		t := tls.Client(tcp, c.TLS)
-		if err := errors.Join(t.SetDeadline(time.Now().Add(c.Timeout)), t.Handshake()); err != nil {
+		_ = t.SetDeadline(time.Now().Add(c.Timeout)) // if this fails, so does the handshake
+		if err := t.Handshake(); err != nil {
 			tcp.Close()
 			return nil, err
 		}
-		k.Conn = t
+		cn.Conn = t
 	}
-	k.in = bufio.NewReader(k)
-	return k, nil
+	cn.in = bufio.NewReader(cn)
+	return cn, nil
 }
 
 // pop removes and returns the most recently used idle connection, or returns nil.
@@ -103,47 +105,53 @@ func (c *Client) pop() *conn {
 	if len(c.idle) == 0 {
 		return nil
 	}
-	k := c.idle[len(c.idle)-1]
+	cn := c.idle[len(c.idle)-1]
 	c.idle = c.idle[:len(c.idle)-1]
-	return k
+	return cn
 }
 
 // Close closes the idle connections. Call it after the last request.
 func (c *Client) Close() {
-	for k := c.pop(); k != nil; k = c.pop() {
-		k.Close()
+	for cn := c.pop(); cn != nil; cn = c.pop() {
+		cn.Close()
 	}
 }
 
-// isOpen reports whether the server has not closed the idle connection. Sending a request on a connection that the server has
-// closed would look like a failed request.
-func (k *conn) isOpen() bool { return !sock.IsClosed(k.tcp) }
-
-// exchange sends a request and reads the response. keep reports whether the connection can be used again.
-func (k *conn) exchange(c *Client, method, path string, body []byte, headers []string) (r Response, keep bool, err error) {
-	q, err := http.NewRequestWithContext(context.Background(), method, "http://"+c.Addr+path, bytes.NewReader(body))
+// exchange sends a request and reads the response. isReusable reports whether the connection can be
+// used again, unless there is an error.
+func (cn *conn) exchange(
+	c *Client, method, path string, body []byte, headers []string,
+) (r Response, isReusable bool, err error) {
+	req, err := http.NewRequest(method, "http://"+c.Addr+path, bytes.NewReader(body))
 	if err != nil {
 		return r, false, err
 	}
 	for i := 0; i+1 < len(headers); i += 2 {
-		q.Header.Set(headers[i], headers[i+1])
+		req.Header.Set(headers[i], headers[i+1])
 	}
 	if c.Token != "" {
-		q.Header.Set("Authorization", "Bearer "+c.Token)
+		req.Header.Set("Authorization", "Bearer "+c.Token)
 	}
-	if err := errors.Join(k.SetDeadline(time.Now().Add(c.Timeout)), q.Write(k)); err != nil {
+	_ = cn.SetDeadline(time.Now().Add(c.Timeout)) // if this fails, so does Write
+	if err := req.Write(cn); err != nil {
 		return r, false, err
 	}
-	resp, err := http.ReadResponse(k.in, q)
+	resp, err := http.ReadResponse(cn.in, req)
 	if err != nil {
 		return r, false, err
 	}
 	defer resp.Body.Close()
-	r = Response{Status: resp.StatusCode, Type: resp.Header.Get("Content-Type"), Outcome: resp.Header.Get(protocol.HeaderOutcome), ETag: resp.Header.Get("Etag"), ID: resp.Header.Get("X-Request-Id")}
-	r.Replayed = resp.Header.Get(protocol.HeaderReplayed) == "true"
+	r = Response{
+		Status:   resp.StatusCode,
+		Type:     resp.Header.Get("Content-Type"),
+		Outcome:  resp.Header.Get(protocol.HeaderOutcome),
+		ETag:     resp.Header.Get("Etag"),
+		ID:       resp.Header.Get("X-Request-Id"),
+		Replayed: resp.Header.Get(protocol.HeaderReplayed) == "true",
+	}
 	r.Writes, _ = strconv.ParseUint(resp.Header.Get(protocol.HeaderWrites), 10, 64) // 0 without the header
 	r.Body, err = io.ReadAll(resp.Body)
-	return r, err == nil && !resp.Close, err
+	return r, !resp.Close, err
 }
 
 // Response has the parts of an HTTP response that load generators need.
@@ -163,11 +171,11 @@ func (r Response) OK() bool { return r.Status >= 200 && r.Status < 300 }
 
 // Code returns the error code in the JSON body of an error response, or "no code".
 func (r Response) Code() string {
-	var body struct{ Error string }
-	if r.Type != "application/json" || json.Unmarshal(r.Body, &body) != nil || body.Error == "" {
+	code := protocol.ParseProblem(r.Body).Code
+	if r.Type != "application/json" || code == "" {
 		return "no code"
 	}
-	return body.Error
+	return code
 }
 
 // Outcome is what a client knows about a write.
@@ -178,7 +186,7 @@ const (
 	Pending    Outcome = iota // there is no response yet
 	Acked                     // acknowledged with 2xx: the write was executed once
 	Unknown                   // the write was executed, or will be, at most once
-	NotApplied                // the write was not executed and will not be, as Dengine-Outcome says, or since it was not sent
+	NotApplied                // the write was not sent, or Dengine-Outcome says that it failed
 )
 
 // OutcomeOf returns the outcome of a write for which Do has returned r and err.
@@ -193,7 +201,8 @@ func OutcomeOf(r Response, err error) Outcome {
 	}
 }
 
-// Reason returns why a request failed. The text is short and has no addresses, so that equal reasons can be counted.
+// Reason returns why a request failed. The text is short and has no addresses, so that equal
+// reasons can be counted.
 func Reason(r Response, err error) string {
 	switch {
 	case err == nil:
@@ -203,9 +212,8 @@ func Reason(r Response, err error) string {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return "connection closed without a response"
 	}
-	var number syscall.Errno
-	if errors.As(err, &number) {
-		return number.Error()
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
+		return errno.Error()
 	}
 	return err.Error()
 }

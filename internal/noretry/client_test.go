@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/sock"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -33,7 +34,8 @@ func TestOutcomeOf(t *testing.T) {
 	}
 }
 
-// Before a request, the client checks whether the server has closed the idle connection. So no request fails because of that.
+// Before a request, the client checks whether the server has closed the idle connection. So no
+// request fails because of that.
 func TestClosedIdleConnection(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*httptest.Server){"plain": (*httptest.Server).Start, "tls": (*httptest.Server).StartTLS} {
@@ -56,15 +58,15 @@ func TestClosedIdleConnection(t *testing.T) {
 			}
 			for range 20 {
 				if a, err := c.Do(http.MethodPut, "/", nil); err != nil || a.Status != 200 {
-					t.Fatalf("%+v, %v", a, err)
+					t.Fatalf("%+v, %v, want status 200", a, err)
 				}
 				if len(c.idle) != 1 {
 					t.Fatalf("%d idle connections, want 1", len(c.idle))
 				}
 				(<-conns).Close()
 				harness.Eventually(t, "the end of the connection", func() error {
-					if c.idle[0].isOpen() {
-						return errors.New("isOpen is still true")
+					if !sock.IsClosed(c.idle[0].tcp) {
+						return errors.New("the connection is still open")
 					}
 					return nil
 				})

@@ -32,7 +32,8 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// After a failed condition, the final value shows whether the previous increment was lost or applied twice.
+// After a failed condition, the final value shows whether the previous increment was lost or
+// applied twice.
 func TestFailedCondition(t *testing.T) {
 	t.Parallel()
 	for value, want := range map[string]string{"1": "0 lost, 0 doubled", "2": "0 lost, 1 doubled", "0": "1 lost, 0 doubled"} {

@@ -32,6 +32,11 @@ type Problem struct {
 	Warning string `json:"-"`       // for the server's log, if the client speaks another protocol
 }
 
+// NewProblem returns an error response after which the connection stays open.
+func NewProblem(status int, code, message string) *Problem {
+	return &Problem{Status: status, Code: code, Message: message}
+}
+
 // BadRequest returns the error for a request that the server cannot understand. The connection ends
 // after it, because it is not known where the next request begins.
 func BadRequest(message string) *Problem {
@@ -78,7 +83,7 @@ func (p *Problem) Body() []byte {
 	return append(body, '\n')
 }
 
-// Fill makes p the response r. Headers that r has already stay.
+// Fill makes p the response r. It keeps the headers that r already has.
 func (p *Problem) Fill(r *fasthttp.Response) {
 	r.SetStatusCode(p.Status)
 	r.Header.SetContentType("application/json")

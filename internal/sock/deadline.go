@@ -50,6 +50,12 @@ func (d *lazyDeadline) arm() error {
 	return err
 }
 
+// clear removes the deadline at once.
+func (d *lazyDeadline) clear() {
+	d.want = time.Time{}
+	_ = d.arm() // fails only if the connection is closed
+}
+
 // abort makes the current operation and all later ones time out.
 func (d *lazyDeadline) abort() {
 	d.isAborted.Store(true)

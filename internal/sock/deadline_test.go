@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// Reads and writes end at the last deadline that was requested, not at an earlier one that is still set.
+// Reads and writes end at the last deadline that was requested, not at an earlier one that is still
+// set.
 func TestDeadlines(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -66,7 +67,7 @@ func TestRemovedDeadline(t *testing.T) {
 			_, _ = theirs.Write([]byte("x"))
 		}()
 		if n, err := p.Read(make([]byte, 1)); n != 1 || err != nil {
-			t.Errorf("got %d bytes and error %v", n, err)
+			t.Errorf("got %d bytes and error %v, want 1 byte", n, err)
 		}
 	})
 }
@@ -94,12 +95,13 @@ func TestEarlierDeadlineAfterRearm(t *testing.T) {
 					_, _ = theirs.Write([]byte("x"))
 				}()
 				if n, err := p.Read(make([]byte, 1)); n != 1 || err != nil {
-					t.Fatalf("got %d bytes and error %v", n, err)
+					t.Fatalf("got %d bytes and error %v, want 1 byte", n, err)
 				}
 				if err := p.SetReadDeadline(start.Add(3 * time.Second)); err != nil {
 					t.Fatal(err)
 				}
-				time.AfterFunc(time.Minute, func() { _ = theirs.Close() }) // so that the test ends even without a timeout
+				// This ends the test even without a timeout.
+				time.AfterFunc(time.Minute, func() { _ = theirs.Close() })
 				if _, err := p.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 					t.Errorf("got error %v, want a timeout", err)
 				}

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// A send happens before the receive of its data, also for the race detector. This holds if both ends use this package,
-// and if one end is a connection of package net.
+// A send happens before the receive of its data, also for the race detector. This holds if both
+// ends use this package, and if one end is a connection of package net.
 func TestSendHappensBeforeReceive(t *testing.T) {
 	t.Parallel()
 	for name, ends := range map[string]func(ours *Conn, theirs net.Conn) (from, to net.Conn){

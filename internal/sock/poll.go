@@ -12,18 +12,18 @@ import (
 func IsClosed(c net.Conn) bool {
 	// endOfStream is POLLRDHUP on Linux. Other systems ignore it, and report POLLHUP instead.
 	const endOfStream = 0x2000
-	has, err := hasEvent(c, unix.POLLHUP|endOfStream)
-	return has || err != nil
+	isSet, err := hasEvent(c, unix.POLLHUP|endOfStream)
+	return isSet || err != nil
 }
 
 // IsReadable reports whether a connection waits in the accept queue of a listener.
 func IsReadable(ln net.Listener) bool {
-	has, _ := hasEvent(ln, unix.POLLIN)
-	return has
+	isSet, _ := hasEvent(ln, unix.POLLIN)
+	return isSet
 }
 
 // hasEvent reports whether one of the events of poll(2) holds for a socket now.
-func hasEvent(socket any, events int16) (has bool, err error) {
+func hasEvent(socket any, events int16) (isSet bool, err error) {
 	conn, ok := socket.(syscall.Conn)
 	if !ok {
 		return false, syscall.ENOTSOCK
@@ -38,7 +38,7 @@ func hasEvent(socket any, events int16) (has bool, err error) {
 		for err == syscall.EINTR {
 			n, err = unix.Poll(fds, 0)
 		}
-		has = n > 0
+		isSet = n > 0
 	})
-	return has, err
+	return isSet, err
 }

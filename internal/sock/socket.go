@@ -1,6 +1,7 @@
 package sock
 
 import (
+	"cmp"
 	"io"
 	"net"
 	"syscall"
@@ -8,25 +9,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxSend is the maximum number of bytes in one system call. Until the call returns, the runtime cannot take the
-// processor away from the goroutine.
+// maxSend is the maximum number of bytes in one system call. Until the call returns, the runtime
+// cannot take the processor away from the goroutine.
 const maxSend = 128 << 10
 
-// socket reads and writes a TCP connection. Its system calls never block, so it does not inform Go's scheduler about
-// them. That saves a good part of their cost, and keeps the runtime from moving goroutines between threads. A goroutine
-// that has to wait does so in Go's poller as usual, with the connection's deadlines. Only one goroutine at a time may
-// read, and only one may write.
+// socket reads and writes a TCP connection. Its system calls never block, so it does not inform
+// Go's scheduler about them. That saves a good part of their cost, and keeps the runtime from
+// moving goroutines between threads. A goroutine that has to wait does so in Go's poller as usual,
+// with the connection's deadlines. Only one goroutine at a time may read, and only one may write.
 type socket struct {
 	raw syscall.RawConn
 
-	receive, send func(fd uintptr) (done bool) // called by raw.Read and raw.Write until they return true
+	// These functions are made once, because a closure for each call would allocate. raw.Read and
+	// raw.Write call the first two until they return true.
+	receive, send func(fd uintptr) (done bool)
 	receiveOnce   func(fd uintptr)
 	in, out       []byte // buffers of the current Read and Write
 	nIn, nOut     int    // number of bytes that were received into in, and sent from out
 	errIn, errOut error
 }
 
-// newSocket returns nil unless c is a *net.TCPConn. Other types, such as wrappers, may do more than read and write.
+// newSocket returns nil unless c is a *net.TCPConn. Other types, such as wrappers, may do more than
+// read and write.
 func newSocket(c net.Conn) *socket {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
@@ -84,17 +88,16 @@ func (s *socket) readNow(p []byte) (int, error) {
 
 // Write implements io.Writer.
 func (s *socket) Write(p []byte) (int, error) {
-	s.out, s.nOut, s.errOut = p, 0, nil
+	s.out = p
+	s.nOut = 0
+	s.errOut = nil
 	err := s.raw.Write(s.send)
 	s.out = nil
-	if err == nil {
-		err = s.errOut
-	}
-	return s.nOut, err
+	return s.nOut, cmp.Or(err, s.errOut)
 }
 
-// Receive reads the data that is available now. It returns EAGAIN if there is none, and io.EOF at the end of the stream.
-// p must not be empty.
+// Receive reads the data that is available now. It returns EAGAIN if there is none, and io.EOF at
+// the end of the stream. p must not be empty.
 func Receive(fd uintptr, p []byte) (int, error) {
 	n, err := rawCall(unix.SYS_RECVFROM, fd, p, unix.MSG_DONTWAIT)
 	received()
@@ -104,21 +107,22 @@ func Receive(fd uintptr, p []byte) (int, error) {
 	return n, err
 }
 
-// Send writes as much of p as the socket accepts now, but at most maxSend bytes. If the socket accepts nothing, Send returns
-// EAGAIN. p must not be empty.
+// Send writes as much of p as the socket accepts now, but at most maxSend bytes. If the socket
+// accepts nothing, Send returns EAGAIN. p must not be empty.
 func Send(fd uintptr, p []byte) (int, error) {
 	sending()
 	return rawCall(unix.SYS_SENDTO, fd, p[:min(len(p), maxSend)], unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 }
 
-// rawCall makes a system call without informing Go's scheduler, and repeats it after interrupts by signals.
+// rawCall makes a system call without informing Go's scheduler, and repeats it after interrupts by
+// signals.
 func rawCall(trap, fd uintptr, p []byte, flags uintptr) (int, error) {
 	for {
 		n, errno := call(trap, fd, p, flags)
 		switch errno {
 		case 0:
 			return int(n), nil
-		case unix.EINTR:
+		case unix.EINTR: // try again
 		default:
 			return 0, errno
 		}

@@ -40,7 +40,8 @@ func pair(t *testing.T) (*Conn, net.Conn) {
 	return p, theirs
 }
 
-// Data that is larger than the kernel's buffers arrives complete, in both directions at the same time.
+// Data that is larger than the kernel's buffers arrives complete, in both directions at the same
+// time.
 func TestSocketTransfersLargeData(t *testing.T) {
 	t.Parallel()
 	ours, theirs := pair(t)

@@ -8,8 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// call receives or sends data. Only Linux guarantees that programs can make system calls without the C library. The flags have no
-// effect, because all sockets are non-blocking, and Go ignores SIGPIPE for them.
+// call receives or sends data. Only Linux guarantees that programs can make system calls without
+// the C library. The flags have no effect, because all sockets are non-blocking, and Go ignores
+// SIGPIPE for them.
 func call(trap, fd uintptr, p []byte, _ uintptr) (uintptr, syscall.Errno) {
 	do := syscall.Read
 	if trap == unix.SYS_SENDTO {
