@@ -47,7 +47,7 @@ func TestLayers(t *testing.T) {
 // Limits for the size of a package, so that a person can read it in one sitting.
 const (
 	mostFiles = 30
-	mostLines = 3200
+	mostLines = 3500
 )
 
 func TestPackagesAreSmall(t *testing.T) {

@@ -18,24 +18,23 @@ func (a *api) serveMux(x *httpserver.Exchange, _ *request) response {
 	h := &x.Response.Header
 	h.Set("Upgrade", protocol.Mux)
 	if x.Conn() == nil || !http1.EqualFold(x.Head.Upgrade, protocol.Mux) {
-		return a.refuse(&protocol.Problem{
-			Status: http.StatusUpgradeRequired, Code: "upgrade_required",
-			Message: "balancers send many requests at once here: GET with Upgrade: " + protocol.Mux,
-		})
+		return a.refuse(protocol.NewProblem(http.StatusUpgradeRequired, "upgrade_required",
+			"balancers send many requests at once here: GET with Upgrade: "+protocol.Mux))
 	}
 	h.SetStatusCode(http.StatusSwitchingProtocols)
 	h.Set("Connection", "Upgrade")
 	h.Set(protocol.HeaderNode, a.id)
 	x.Tunnel(func(c *httpserver.Tunnel) {
 		m := mux.NewServer(c, a.limits.WriteTimeout, a.serveBatch)
-		defer context.AfterFunc(a.serving, m.Close)()
+		stop := context.AfterFunc(a.serving, m.Close)
+		defer stop()
 		m.Run()
 	}, nil)
 	return response{status: http.StatusSwitchingProtocols} // the head above is sent instead
 }
 
 // batch serves requests that arrived together on a mux. Its reads share the leader's confirmation
-// (see api.state), and its writes go into the log together.
+// (see api.awaitState), and its writes go into the log together.
 type batch struct {
 	api      *api
 	requests *mux.Batch
@@ -81,29 +80,30 @@ func (b *batch) serve(stream uint32) {
 	a := b.api
 	x := b.frames.Exchange()
 	r := &stateOf(x).request
-	var p response
-	switch err := a.read(r, &x.Head); {
+	err := a.read(r, &x.Head)
+	var resp response
+	switch {
 	case err != nil:
-		p = a.refuse(err)
+		resp = a.refuse(err)
 	case r.route.class == classWrite && len(x.Body) > maxMuxedTxn && string(r.key) == "txn":
-		p = sendAlone
+		resp = sendAlone
 	case r.route.class == classWrite:
 		w, err := r.write(x.Body)
 		if err != nil {
-			p = a.refuse(err)
+			resp = a.refuse(err)
 			break
 		}
 		err = b.add(stream, w)
 		if err == nil {
-			return
+			return // executeWrites responds
 		}
-		p = a.written(w.Identity.Sequence, nil, &engine.Result{}, err)
+		resp = a.fail(err, true)
 	case r.route.isKeyed && !r.isHead() && r.fields[fieldMinIndex] == nil:
-		p = a.serveGet(x, r)
+		resp = a.serveGet(x, r)
 	default: // the request could delay the others
-		p = sendAlone
+		resp = sendAlone
 	}
-	a.respond(x, r, &p)
+	a.respond(x, r, &resp)
 	b.send(stream)
 }
 
@@ -128,10 +128,11 @@ func (b *batch) add(stream uint32, w engine.Write) error {
 
 // executeWrites executes the writes that were added, and responds to them.
 func (b *batch) executeWrites() {
-	for i, outcome := range b.writes.Do(context.Background()) {
+	outcomes := b.writes.Do(context.Background())
+	for i, outcome := range outcomes {
 		write := b.waiting[i]
-		p := b.api.written(write.sequence, write.txn, &outcome.Result, outcome.Err)
-		b.api.respond(b.frames.Exchange(), anyWrite, &p)
+		resp := b.api.writeResponse(write.sequence, write.txn, &outcome.Result, outcome.Err)
+		b.api.respond(b.frames.Exchange(), anyWrite, &resp)
 		b.send(write.stream)
 	}
 	b.waiting = b.waiting[:0]

@@ -35,7 +35,8 @@ func TestOpenWithAPortInUse(t *testing.T) {
 	}
 }
 
-// With the setting hosts, both ports reject other names in the Host header, which are those of web sites after DNS rebinding.
+// With the setting hosts, both ports reject other names in the Host header, which are those of web
+// sites after DNS rebinding.
 func TestForeignHost(t *testing.T) {
 	t.Parallel()
 	cfg, ports := engine.DefaultConfig(), DefaultConfig()

@@ -36,7 +36,8 @@ func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because o
 	}
 }
 
-// Pipelined requests of all kinds get their responses in order. Reads that arrive together share a round.
+// Pipelined requests of all kinds get their responses in order. Reads that arrive together share a
+// round.
 func TestPipelinedRequests(t *testing.T) {
 	t.Parallel()
 	s := alone(t)

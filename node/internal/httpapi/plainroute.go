@@ -18,19 +18,19 @@ import (
 // handler has returned, so the program's handler has a goroutine of its own. It collects a short
 // response, and passes any other one through a pipe.
 type streamer struct {
-	recorder *recorder
-	starts   chan start     // receives one value: how the response begins
-	pipe     *io.PipeWriter // nil until the response is streamed
-	isTaken  bool           // the handler has hijacked the connection
+	recorder   *recorder
+	started    chan responseStart // receives one value: how the response begins
+	pipe       *io.PipeWriter     // nil until the response is streamed
+	isHijacked bool               // the handler has hijacked the connection
 }
 
-// start is how a response begins.
-type start struct {
-	message string          // the head, and the whole body unless there is more
-	more    *io.PipeReader  // the rest of the body
-	length  int             // of a body with more; negative if it is not known
-	hijack  chan<- net.Conn // receives the connection
-	failed  bool            // the handler has panicked
+// responseStart is how a response begins.
+type responseStart struct {
+	message   string          // the head, and the whole body unless rest is set
+	rest      *io.PipeReader  // the rest of the body
+	length    int             // of a body with a rest; negative if it is not known
+	hijack    chan<- net.Conn // receives the connection
+	hasFailed bool            // the handler has panicked
 }
 
 // servePlain answers a request to an ordinary route.
@@ -39,54 +39,47 @@ func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) 
 	body := &requestBody{from: x.Stream()}
 	req = req.WithContext(ctx)
 	req.Body = body
-	w := &streamer{recorder: newRecorder(math.MaxInt), starts: make(chan start, 1)}
+	w := &streamer{recorder: newRecorder(math.MaxInt), started: make(chan responseStart, 1)}
 	go func() {
-		hasReturned := false
-		defer func() {
-			if !hasReturned {
-				a.logPanic(req, recover())
-			}
-			w.finish(hasReturned)
-		}()
-		a.routes.mux.ServeHTTP(w, req)
-		hasReturned = true
+		a.callHandler(w, req, w.finish)
 	}()
-	var s start
+	var start responseStart
 	select {
-	case s = <-w.starts:
+	case start = <-w.started:
 	case <-a.serving.Done(): // the node has waited long enough for its last responses
-		s.failed = true
+		start.hasFailed = true
 	}
 	body.end(x)
-	if s.hijack != nil {
-		x.Hijack(a.serving, s.hijack, func() {
-			close(s.hijack)
+	if start.hijack != nil {
+		x.Hijack(a.serving, start.hijack, func() {
+			close(start.hijack)
 			cancel()
 		})
 		return
 	}
-	p := response{status: statusOf(s.message), message: s.message, index: a.node.AppliedIndex()}
-	if s.failed {
-		p = a.refuse(errPanic)
-		p.outcome = protocol.OutcomeUnknown
+	resp := messageResponse(start.message, a.node.AppliedIndex())
+	if start.hasFailed {
+		resp = a.refuse(errPanic)
+		resp.outcome = protocol.OutcomeUnknown
 	}
-	a.respond(x, r, &p)
-	if s.more == nil {
+	a.respond(x, r, &resp)
+	if start.rest == nil {
 		cancel()
 		return
 	}
-	stop := context.AfterFunc(ctx, func() { s.more.Close() })
+	stop := context.AfterFunc(ctx, func() { start.rest.Close() })
 	first := x.Response.SwapBody(nil)
-	x.Send(s.length, func(out io.Writer) (int64, error) {
+	write := func(out io.Writer) (int64, error) {
 		n, err := out.Write(first)
 		if err != nil {
 			return int64(n), err
 		}
-		rest, err := io.Copy(out, s.more)
-		return int64(n) + rest, err
-	}, func() {
+		copied, err := io.Copy(out, start.rest)
+		return int64(n) + copied, err
+	}
+	x.Send(start.length, write, func() {
 		stop()
-		s.more.Close()
+		start.rest.Close()
 		cancel()
 	})
 }
@@ -100,7 +93,7 @@ func (w *streamer) WriteHeader(status int) { w.recorder.WriteHeader(status) }
 // Write implements http.ResponseWriter.
 func (w *streamer) Write(p []byte) (int, error) {
 	switch {
-	case w.isTaken:
+	case w.isHijacked:
 		return 0, http.ErrHijacked
 	case w.pipe != nil && len(p) > 0:
 		return w.pipe.Write(p)
@@ -116,26 +109,26 @@ func (w *streamer) Write(p []byte) (int, error) {
 
 // Flush implements http.Flusher. After the first call, each Write is sent at once.
 func (w *streamer) Flush() {
-	if w.pipe != nil || w.isTaken {
+	if w.pipe != nil || w.isHijacked {
 		return
 	}
-	s := start{message: string(w.recorder.message()), length: -1}
+	start := responseStart{message: string(w.recorder.message()), length: -1}
 	if length, err := strconv.Atoi(w.Header().Get("Content-Length")); err == nil {
-		s.length = length
+		start.length = length
 	}
-	s.more, w.pipe = io.Pipe()
-	w.starts <- s
+	start.rest, w.pipe = io.Pipe()
+	w.started <- start
 }
 
 // Hijack implements http.Hijacker.
 func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
-	if w.pipe != nil || w.isTaken {
+	if w.pipe != nil || w.isHijacked {
 		return nil, nil, http.ErrHijacked
 	}
-	w.isTaken = true
-	taken := make(chan net.Conn, 1)
-	w.starts <- start{hijack: taken}
-	c, ok := <-taken
+	w.isHijacked = true
+	result := make(chan net.Conn, 1)
+	w.started <- responseStart{hijack: result}
+	c, ok := <-result
 	if !ok {
 		return nil, nil, net.ErrClosed
 	}
@@ -145,9 +138,9 @@ func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 // finish ends the response after the handler has returned or panicked.
 func (w *streamer) finish(hasReturned bool) {
 	switch {
-	case w.isTaken:
+	case w.isHijacked:
 	case w.pipe == nil:
-		w.starts <- start{message: string(w.recorder.message()), failed: !hasReturned}
+		w.started <- responseStart{message: string(w.recorder.message()), hasFailed: !hasReturned}
 	case hasReturned:
 		w.pipe.Close()
 	default:

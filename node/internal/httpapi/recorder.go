@@ -28,8 +28,8 @@ var errLongResponse = errors.New("the response is too long")
 
 func newRecorder(limit int) *recorder { return &recorder{header: make(http.Header), limit: limit} }
 
-// ofServer has the headers that a handler cannot set.
-var ofServer = map[string]bool{
+// serverHeaders has the headers that a handler cannot set.
+var serverHeaders = map[string]bool{
 	"Content-Length": true, "Connection": true, "Transfer-Encoding": true, "Trailer": true, "Date": true,
 }
 
@@ -46,7 +46,7 @@ func (w *recorder) WriteHeader(status int) {
 	}
 	w.status = status
 	var head bytes.Buffer
-	_ = w.header.WriteSubset(&head, ofServer) // a Buffer accepts everything
+	_ = w.header.WriteSubset(&head, serverHeaders) // a Buffer accepts everything
 	w.head = head.Bytes()
 }
 
@@ -81,8 +81,14 @@ func statusOf(message string) int {
 	return cmp.Or(status, http.StatusInternalServerError)
 }
 
-// fill makes a message the response. It leaves out dengine's headers, on which balancers rely.
-func fill(out *fasthttp.Response, message string) {
+// messageResponse returns the response for a message. index is that of the state that it is from.
+func messageResponse(message string, index uint64) response {
+	return response{status: statusOf(message), message: message, index: index}
+}
+
+// fillFromMessage makes a message the response. It leaves out dengine's headers, on which balancers
+// rely.
+func fillFromMessage(out *fasthttp.Response, message string) {
 	out.SetStatusCode(statusOf(message))
 	rest := message[min(3, len(message)):]
 	for {

@@ -10,10 +10,8 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-var errKVClosed = &protocol.Problem{
-	Status: http.StatusForbidden, Code: "kv_closed",
-	Message: "/kv is closed, because this program has routes of its own: start its nodes with the setting tokens, or with kv-api",
-}
+var errKVClosed = protocol.NewProblem(http.StatusForbidden, "kv_closed",
+	"/kv is closed, because this program has routes of its own: start its nodes with the setting tokens, or with kv-api")
 
 // read reads what a request asks for, and finds its token. It checks the right for a key in the
 // path. All other rights are checked when the body is decoded, since it may have the keys.
@@ -34,10 +32,10 @@ func (a *api) read(r *request, h *http1.Head) (err error) {
 	return r.token.Check(access.Read, r.key)
 }
 
-// needBalancer returns an error unless the client may send writes for other clients: it has the certificate of a balancer or the
-// right session. Without TLS and tokens, every client may. If balancers need no certificate, the
-// proof that a client has the tokens file is enough.
-func (a *api) needBalancer(x *httpserver.Exchange, r *request) error {
+// requireBalancer returns an error unless the client may send writes for other clients: it has the
+// certificate of a balancer or the right session. Without TLS and tokens, every client may. If
+// balancers need no certificate, the proof that a client has the tokens file is enough.
+func (a *api) requireBalancer(x *httpserver.Exchange, r *request) error {
 	if c := x.Conn(); c != nil {
 		if kind, _ := certs.Identify(c.TLS()); kind == certs.Balancer {
 			return nil
@@ -47,15 +45,17 @@ func (a *api) needBalancer(x *httpserver.Exchange, r *request) error {
 		return nil
 	}
 	if a.security.Tokens == nil && a.security.TLS == certs.On {
-		return &protocol.Problem{Status: http.StatusForbidden, Code: "forbidden", Message: "only balancers may do this: connect with the certificate of a balancer"}
+		return protocol.NewProblem(http.StatusForbidden, "forbidden",
+			"only balancers may do this: connect with the certificate of a balancer")
 	}
 	return r.token.Check(access.Session, nil)
 }
 
-// onlyBalancers returns a function that serves a route for the clients that needBalancer accepts, and refuses all others.
-func onlyBalancers(serve func(*api, *httpserver.Exchange, *request) response) func(*api, *httpserver.Exchange, *request) response {
+// onlyBalancers returns a function that serves a route for the clients that requireBalancer
+// accepts, and refuses all others.
+func onlyBalancers(serve serveFunc) serveFunc {
 	return func(a *api, x *httpserver.Exchange, r *request) response {
-		if err := a.needBalancer(x, r); err != nil {
+		if err := a.requireBalancer(x, r); err != nil {
 			return a.refuse(err)
 		}
 		return serve(a, x, r)

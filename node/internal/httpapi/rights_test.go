@@ -24,7 +24,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// withTokens returns a node's client and the secrets of its tokens, which are named in lines such as "shop read:shop/".
+// withTokens returns a node's client and the secrets of its tokens, which are named in lines such
+// as "shop read:shop/".
 func withTokens(t *testing.T, lines ...string) (*client, []string) {
 	t.Helper()
 	file, secrets := tokensFile(t, lines...)
@@ -52,8 +53,8 @@ func tokensFile(t *testing.T, lines ...string) (file string, secrets []string) {
 	return file, secrets
 }
 
-// The port of admin-listen needs the right admin for every request, because a backup has all data. Clients without it cannot hold more
-// connections than the port's limit.
+// The port of admin-listen needs the right admin for every request, because a backup has all data.
+// Clients without it cannot hold more connections than the port's limit.
 func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 	t.Parallel()
 	file, secrets := tokensFile(t, "ops admin", "shop read: write:")
@@ -118,8 +119,9 @@ func TestAdminPortWithTLS(t *testing.T) {
 	}
 }
 
-// A node with a port that other hosts can use without TLS starts, and warns. The warning names both remedies. The health port is open
-// to all hosts in any case. All ports reject the same Host headers.
+// A node with a port that other hosts can use without TLS starts, and warns. The warning names both
+// remedies. The health port is open to all hosts in any case. All ports reject the same Host
+// headers.
 func TestOpenPorts(t *testing.T) {
 	t.Parallel()
 	const local, open = "127.0.0.1:0", ":0"

@@ -9,17 +9,18 @@ import (
 
 var roleRoutes = []route{{http.MethodGet, classOther, false, (*api).serveRole, nil, nil}}
 
-// serveRole returns the node's report. A balancer that only knows the address of the API learns the health port from it.
+// serveRole returns the node's report. A balancer that only knows the address of the API learns the
+// health port from it.
 func (a *api) serveRole(*httpserver.Exchange, *request) response {
-	return response{status: http.StatusOK, mediaType: jsonType, body: indented(a.node.Report()), index: a.node.AppliedIndex()}
+	return a.succeed(indentedJSON(a.node.Report()))
 }
 
 var probeRoutes = []route{{http.MethodGet, classOther, false, (*api).serveProbe, nil, nil}}
 
 // serveProbe waits as a read does. A balancer learns from it whether the node hangs.
 func (a *api) serveProbe(x *httpserver.Exchange, _ *request) response {
-	if _, err := a.state(x, engine.ReadOptions{}); err != nil {
+	if _, err := a.awaitState(x, engine.ReadOptions{}); err != nil {
 		return a.fail(err, false)
 	}
-	return response{status: http.StatusOK, mediaType: jsonType, body: emptyObject, index: a.node.AppliedIndex()}
+	return a.succeed(emptyObject)
 }

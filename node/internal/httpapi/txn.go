@@ -16,11 +16,11 @@ import (
 
 // decodeTxn reads the body of POST /kv/txn, and checks the client's rights.
 func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
-	if err := r.needJSON("POST /kv/txn takes application/json"); err != nil {
+	if err := r.requireJSON("POST /kv/txn takes application/json"); err != nil {
 		return nil, err
 	}
 	if r.fields[fieldIfMatch] != nil || r.fields[fieldIfNoneMatch] != nil {
-		return nil, fmt.Errorf(`If-Match, If-None-Match: %w: a transaction has its conditions in "if"`, engine.ErrBadInput)
+		return nil, badInput("If-Match, If-None-Match", `a transaction has its conditions in "if"`)
 	}
 	t := new(kv.Txn)
 	err := input.EachField(body, []string{"if", "then"}, func(o *input.Object, name string) error {
@@ -38,16 +38,16 @@ func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 		return nil, err
 	}
 	if len(t.Checks)+len(t.Changes) == 0 {
-		return nil, fmt.Errorf(`body: %w: "if" and "then" are empty`, engine.ErrBadInput)
+		return nil, badInput("body", `"if" and "then" are empty`)
 	}
 	return t, checkOverlaps(t.Changes)
 }
 
-var errCheckForm = fmt.Errorf(`if: %w: each element needs one "key", and either "etag" or "exists"`, engine.ErrBadInput)
+var errCheckForm = badInput("if", `each element needs one "key", and either "etag" or "exists"`)
 
 func (r *request) decodeCheck(o *input.Object, t *kv.Txn) error {
 	var c kv.Check
-	keys, conditions := 0, 0
+	var keys, conditions int
 	err := o.Fields("if", []string{"key", "key_base64", "etag", "exists"}, func(o *input.Object, name string) error {
 		if name == "exists" {
 			conditions++
@@ -70,7 +70,7 @@ func (r *request) decodeCheck(o *input.Object, t *kv.Txn) error {
 		c.Summary.Count = 1
 		c.Summary.Rev, err = strconv.ParseUint(strings.Trim(string(text), `"`), 10, 64)
 		if err != nil || c.Summary.Rev == 0 {
-			return fmt.Errorf(`etag: %w: %q is not the ETag of a key, such as "\"49\""`, engine.ErrBadInput, text)
+			return badInput("etag", `%q is not the ETag of a key, such as "\"49\""`, text)
 		}
 		return nil
 	})
@@ -86,8 +86,8 @@ func (r *request) decodeCheck(o *input.Object, t *kv.Txn) error {
 
 // changeForm is a kind of element in "then".
 type changeForm struct {
-	kind            kv.ChangeKind
-	needs, optional string // the other fields; "" for none
+	kind               kv.ChangeKind
+	required, optional string // the other fields; "" for none
 }
 
 // changeForms has the kinds by the name of the field that has the key.
@@ -104,28 +104,32 @@ var changeFields = []string{
 	"put_base64", "delete_base64", "add_base64", "delete_prefix_base64", "touch_base64", "value_base64",
 }
 
-var errChangeForm = fmt.Errorf(`then: %w: each element is one of {"put","value"}, {"delete"}, {"add","by"}, {"touch","ttl"} and {"delete_prefix"}`, engine.ErrBadInput)
+var errChangeForm = badInput("then",
+	`each element is one of {"put","value"}, {"delete"}, {"add","by"}, {"touch","ttl"} and {"delete_prefix"}`)
 
 func (r *request) decodeChange(o *input.Object, t *kv.Txn) error {
 	var c kv.Change
 	var forms []changeForm
-	others := make(map[string]int)
+	otherFields := make(map[string]int)
 	err := o.Fields("then", changeFields, func(o *input.Object, name string) (err error) {
-		plain := strings.TrimSuffix(name, "_base64")
-		if form, isKey := changeForms[plain]; isKey {
+		baseName := strings.TrimSuffix(name, "_base64")
+		if form, isKey := changeForms[baseName]; isKey {
 			forms = append(forms, form)
 			c.Key, err = o.Value(name)
 			return err
 		}
-		others[plain]++
-		if plain == "by" {
+		otherFields[baseName]++
+		if baseName == "by" {
 			c.Delta, err = o.Int(name)
 			return err
 		}
 		text, err := o.Value(name)
-		if err != nil || plain != argTTL {
-			c.Value = text
+		if err != nil {
 			return err
+		}
+		if baseName == "value" {
+			c.Value = text
+			return nil
 		}
 		ttl, err := parseTTL(text)
 		c.TTL = uint64(ttl)
@@ -134,7 +138,7 @@ func (r *request) decodeChange(o *input.Object, t *kv.Txn) error {
 	if err != nil {
 		return err
 	}
-	if len(forms) != 1 || !forms[0].matches(others) {
+	if len(forms) != 1 || !forms[0].matches(otherFields) {
 		return errChangeForm
 	}
 	c.Kind = forms[0].kind
@@ -153,15 +157,15 @@ func (r *request) decodeChange(o *input.Object, t *kv.Txn) error {
 // matches reports whether an element has the right other fields, each once.
 func (f changeForm) matches(others map[string]int) bool {
 	for name, count := range others {
-		if count > 1 || (name != f.needs && name != f.optional) {
+		if count > 1 || (name != f.required && name != f.optional) {
 			return false
 		}
 	}
-	return f.needs == "" || others[f.needs] == 1
+	return f.required == "" || others[f.required] == 1
 }
 
-// checkOverlaps returns an error if a key is written twice, which is usually a mistake. A prefix may be
-// deleted before its keys are written, but not afterwards.
+// checkOverlaps returns an error if a key is written twice, which is usually a mistake. A prefix
+// may be deleted before its keys are written, but not afterwards.
 func checkOverlaps(changes []kv.Change) error {
 	isWritten := make(map[string]bool)
 	var prefixes []string // that are deleted later
@@ -173,7 +177,7 @@ func checkOverlaps(changes []kv.Change) error {
 		key := string(c.Key)
 		isDeleted := slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 		if isWritten[key] || isDeleted {
-			return fmt.Errorf("then: %w: the key %.100q is written twice", engine.ErrBadInput, c.Key)
+			return badInput("then", "the key %.100q is written twice", c.Key)
 		}
 		isWritten[key] = true
 	}
@@ -188,14 +192,15 @@ type txnResult struct {
 }
 
 // txnResponse returns the status and the body for a transaction that the state machine has decided.
-func txnResponse(t *kv.Txn, res *engine.Result) (int, []byte) {
-	numbers := kv.Numbers(res.Response)
-	if res.Failed {
+func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
+	numbers := kv.Numbers(result.Response)
+	if result.Failed {
 		return http.StatusPreconditionFailed, failedChecks(t, numbers)
 	}
 	results := make([]txnResult, len(t.Changes))
 	for i, c := range t.Changes {
-		tag := res.ETag + engine.ETag(i)
+		// The changes of a transaction have consecutive revisions.
+		tag := result.ETag + engine.ETag(i)
 		switch c.Kind {
 		case kv.ChangePut:
 			results[i].ETag = tag.String()
@@ -207,25 +212,25 @@ func txnResponse(t *kv.Txn, res *engine.Result) (int, []byte) {
 			numbers = numbers[1:]
 		}
 	}
-	body, err := json.Marshal(struct {
+	body := struct {
 		Results []txnResult `json:"results"`
-	}{results})
-	if err != nil { // plain fields always marshal
-		panic(err)
-	}
-	return http.StatusOK, append(body, '\n')
+	}{results}
+	return http.StatusOK, mustJSON(json.Marshal(body))
 }
 
 // failedChecks returns the body of a 412. numbers has the position and the revision of each check.
 func failedChecks(t *kv.Txn, numbers []int64) []byte {
-	b := []byte(`{"error":"precondition_failed","message":"nothing was written, because these checks do not hold","failed":[`)
+	b := []byte(`{"error":"precondition_failed",` +
+		`"message":"nothing was written, because these checks do not hold","failed":[`)
 	for i := 0; i+1 < len(numbers); i += 2 {
 		if i > 0 {
 			b = append(b, ',')
 		}
-		b = input.AppendField(append(b, '{'), "key", []byte(t.Checks[numbers[i]].Range.Key))
+		check := t.Checks[numbers[i]]
+		b = append(b, '{')
+		b = input.AppendField(b, "key", []byte(check.Range.Key))
 		if rev := numbers[i+1]; rev != 0 {
-			b = input.AppendField(append(b, ','), "etag", engine.ETag(rev).AppendTo(nil))
+			b = appendNextField(b, "etag", engine.ETag(rev).AppendTo(nil))
 		}
 		b = append(b, '}')
 	}

@@ -20,7 +20,7 @@ import (
 const (
 	maxKeptResponse = 64 << 10
 	txTimeout       = 25 * time.Second
-	// maxStuck is how many handlers of a route may be left behind. Each keeps an old state in memory.
+	// maxStuck is how many handlers of a route may be abandoned. Each keeps an old state in memory.
 	maxStuck = 64
 )
 
@@ -39,21 +39,18 @@ func (h TxHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h(inner.tx, inner.ResponseWriter, r)
 }
 
-// unkept is the message of a response with a status from 500 on. The cluster does not keep it, so
-// that a retry can succeed.
-type unkept string
+// serverError is the message of a response with a status from 500 on. The cluster does not keep it,
+// so that a retry can succeed.
+type serverError string
 
-func (unkept) Error() string { return "the handler has failed" }
+func (serverError) Error() string { return "the handler has failed" }
 
-var errSlowHandler = &protocol.Problem{
-	Status: http.StatusServiceUnavailable, Code: "timeout",
-	Message: "the handler has not returned within " + txTimeout.String() + ", and nothing was written",
-}
+var errSlowHandler = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
+	"the handler has not returned within "+txTimeout.String()+", and nothing was written")
 
-var errStuck = &protocol.Problem{
-	Status: http.StatusInternalServerError, Code: "handler_failed",
-	Message: "too many earlier requests to this route have not returned from its handler: correct the program, and restart the node",
-}
+var errStuck = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
+	"too many earlier requests to this route have not returned from its handler: "+
+		"correct the program, and restart the node")
 
 // serveTx answers a request to a TxHandler.
 func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request) response {
@@ -76,47 +73,46 @@ func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request) res
 	if err != nil {
 		return a.refuse(err)
 	}
-	res, err := a.node.Update(ctx, id, a.routes.describe(req, body), func(tx *txn.Tx) (err error) {
+	result, err := a.node.Update(ctx, id, a.routes.describe(req, body), func(tx *txn.Tx) (err error) {
 		tx.Response, err = a.runHandler(tx, req, body, maxKeptResponse)
 		if err != nil {
 			return err
 		}
 		switch status := statusOf(string(tx.Response[:3])); {
 		case status >= http.StatusInternalServerError:
-			return unkept(tx.Response)
+			return serverError(tx.Response)
 		case status >= http.StatusBadRequest:
 			tx.Discard()
 		}
 		return nil
 	})
-	var failure unkept
-	if errors.As(err, &failure) {
-		return response{status: statusOf(string(failure)), message: string(failure), index: a.node.AppliedIndex()}
+	if failure, ok := errors.AsType[serverError](err); ok {
+		return messageResponse(string(failure), a.node.AppliedIndex())
 	}
-	p := a.written(id.Sequence, nil, &res, err)
+	resp := a.writeResponse(id.Sequence, nil, &result, err)
 	if err == nil {
-		p.status = statusOf(res.Response)
-		p.message = res.Response
-		p.tag = 0
+		resp.status = statusOf(result.Response)
+		resp.message = result.Response
+		resp.tag = 0
 	}
-	return p
+	return resp
 }
 
 // viewRoute answers a read.
 func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
-	o, err := r.readOptions()
+	opts, err := r.readOptions()
 	if err != nil {
 		return a.refuse(err)
 	}
 	var message []byte
-	tx, err := a.node.View(req.Context(), o, func(tx *txn.Tx) (err error) {
-		message, err = a.runHandler(tx, req, body, maxAnswerBytes)
+	tx, err := a.node.View(req.Context(), opts, func(tx *txn.Tx) (err error) {
+		message, err = a.runHandler(tx, req, body, maxResponseBytes)
 		return err
 	})
 	if err != nil {
 		return a.fail(err, false)
 	}
-	return response{status: statusOf(string(message[:3])), message: string(message), index: tx.Index()}
+	return messageResponse(string(message), tx.Index())
 }
 
 // describe returns all that two copies of a request have in common. A client whose request differs
@@ -124,7 +120,9 @@ func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
 func (s *Routes) describe(req *http.Request, body []byte) []byte {
 	b := fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
 	words := strings.Fields(req.Pattern)
-	if hasHost := !strings.HasPrefix(words[len(words)-1], "/"); hasHost { // otherwise, copies may go to any node
+	// The host counts only if the pattern has one, because copies may go to different nodes.
+	hasHost := !strings.HasPrefix(words[len(words)-1], "/")
+	if hasHost {
 		b = fmt.Appendf(b, "%s\n", req.Host)
 	}
 	for _, name := range s.userHeaders {
@@ -138,26 +136,18 @@ func (s *Routes) describe(req *http.Request, body []byte) []byte {
 }
 
 // runHandler runs a handler once, and returns its response. The handler has a goroutine of its own,
-// which is left behind with tx if the request's context ends first.
+// which is abandoned with tx if the request's context ends first.
 func (a *api) runHandler(tx *txn.Tx, req *http.Request, body []byte, limit int) ([]byte, error) {
 	stuck := a.routes.stuck[req.Pattern]
 	if stuck.Load() >= maxStuck {
 		return nil, errStuck
 	}
 	w := newRecorder(limit)
-	own := req.Clone(req.Context())
-	own.Body = io.NopCloser(bytes.NewReader(body))
+	clone := req.Clone(req.Context())
+	clone.Body = io.NopCloser(bytes.NewReader(body))
 	returned := make(chan bool, 1)
 	go func() {
-		hasReturned := false
-		defer func() {
-			if !hasReturned {
-				a.logPanic(own, recover())
-			}
-			returned <- hasReturned
-		}()
-		a.routes.mux.ServeHTTP(txWriter{w, tx}, own)
-		hasReturned = true
+		a.callHandler(txWriter{w, tx}, clone, func(hasReturned bool) { returned <- hasReturned })
 	}()
 	select {
 	case hasReturned := <-returned:
@@ -173,15 +163,14 @@ func (a *api) runHandler(tx *txn.Tx, req *http.Request, body []byte, limit int) 
 		if a.serving.Err() == nil {
 			return nil, errSlowHandler
 		}
-		return nil, fmt.Errorf("%w: the handler has not returned: %w", engine.ErrNotApplied, context.Cause(req.Context()))
+		return nil, fmt.Errorf("%w: the handler has not returned: %w",
+			engine.ErrNotApplied, context.Cause(req.Context()))
 	}
 	message := w.message()
 	if w.isTooLong || len(w.head)+len(w.body) > limit {
-		return nil, &protocol.Problem{
-			Status: http.StatusInternalServerError, Code: "response_too_large",
-			Message: fmt.Sprintf("the response of the handler has more than %d bytes, and nothing was written: "+
-				"respond with less, or use Handle for this route", limit),
-		}
+		return nil, protocol.NewProblem(http.StatusInternalServerError, "response_too_large",
+			fmt.Sprintf("the response of the handler has more than %d bytes, and nothing was written: "+
+				"respond with less, or use Handle for this route", limit))
 	}
 	return message, nil
 }

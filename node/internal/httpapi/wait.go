@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"sync"
 	"time"
@@ -16,37 +15,36 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// rightsPause is how often a waiting read checks that its token still has the right.
-const rightsPause = 2 * time.Second
+// rightsCheckInterval is how often a waiting read checks that its token still has the right.
+const rightsCheckInterval = 2 * time.Second
 
-var errTooManyWaits = &protocol.Problem{
-	Status: http.StatusServiceUnavailable, Code: protocol.CodeOverloaded,
-	Message: "too many reads of this client wait at this node: wait for a prefix instead of many keys, or raise max-connections",
-}
+var errTooManyWaits = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
+	"too many reads of this client wait at this node: "+
+		"wait for a prefix instead of many keys, or raise max-connections")
 
-// look reads the present state of this node for a waiting read. If the client would learn nothing
-// from the response, isKnown is true, and seen is what must change.
-type look func(engine.Reader) (p response, seen kv.Check, isKnown bool)
+// readFunc reads the present state of this node for a waiting read. If the client would learn nothing
+// from the response, isUnchanged is true, and seen is what must change.
+type readFunc func(engine.Reader) (resp response, seen kv.Check, isUnchanged bool)
 
 // waitingRead is what a read with the parameter wait keeps while its request is suspended.
 type waitingRead struct {
-	options       engine.ReadOptions
-	authorization []byte
-	began, end    time.Time
+	options         engine.ReadOptions
+	authorization   []byte
+	began, deadline time.Time
 
 	state       engine.Reader
 	roleChanged <-chan struct{} // closed if the node's role or leader has changed since state was confirmed
-	isLast      bool            // state was confirmed after end
+	isLast      bool            // state was confirmed after the deadline
 	err         error           // why the read has failed
 }
 
-// comesAgain is the response to a request that is suspended. No client gets it.
-var comesAgain = sendAlone
+// suspended is the response to a request that is suspended. No client gets it.
+var suspended = sendAlone
 
 // serveWait answers a read with the parameter wait, as soon as its result is new to the client.
 // Until then, it suspends the request, and is called again whenever the result may have changed.
-func (a *api) serveWait(x *httpserver.Exchange, r *request, o engine.ReadOptions, at look) response {
-	wait, err := r.waitTime(o)
+func (a *api) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOptions, read readFunc) response {
+	wait, err := r.waitTime(opts)
 	switch {
 	case err != nil:
 		return a.refuse(err)
@@ -57,17 +55,22 @@ func (a *api) serveWait(x *httpserver.Exchange, r *request, o engine.ReadOptions
 	}
 	w := &stateOf(x).wait
 	if !x.IsResumed() {
-		o.Level = engine.Linearizable
+		opts.Level = engine.Linearizable
 		now := time.Now()
-		*w = waitingRead{options: o, authorization: bytes.Clone(r.fields[fieldAuthorization]), began: now, end: now.Add(wait)}
+		*w = waitingRead{
+			options:       opts,
+			authorization: bytes.Clone(r.fields[fieldAuthorization]),
+			began:         now,
+			deadline:      now.Add(wait),
+		}
 		return a.suspend(x, func(ctx context.Context) { a.confirm(ctx, w) })
 	}
 	if w.err != nil {
 		return a.fail(w.err, false)
 	}
-	p, seen, isKnown := at(w.state)
-	if !isKnown || w.isLast {
-		return p
+	resp, seen, isUnchanged := read(w.state)
+	if !isUnchanged || w.isLast {
+		return resp
 	}
 	return a.suspend(x, func(ctx context.Context) {
 		w.err = a.awaitChange(ctx, w, seen)
@@ -80,21 +83,23 @@ func (a *api) serveWait(x *httpserver.Exchange, r *request, o engine.ReadOptions
 // suspend suspends a request until wait returns, unless too many requests of its client wait.
 func (a *api) suspend(x *httpserver.Exchange, wait func(context.Context)) response {
 	client := x.Client()
-	if !a.waits.Take(client, 1, int64(a.limits.Conns-a.limits.Conns/8)) {
+	limit := a.limits.Conns - a.limits.Conns/8 // leaves connections for other requests
+	if !a.waits.Take(client, 1, int64(limit)) {
 		return a.refuse(errTooManyWaits)
 	}
 	x.Suspend(func(ctx context.Context) {
 		defer a.waits.Give(client, 1)
 		wait(ctx)
 	})
-	return comesAgain
+	return suspended
 }
 
 // confirm waits until the leader has confirmed the node's state. A read does this at its beginning,
 // at its end, and whenever the node's role or leader changes. So a node that is cut off fails,
 // instead of staying silent.
 func (a *api) confirm(ctx context.Context, w *waitingRead) {
-	w.isLast = !time.Now().Before(w.end)
+	w.isLast = !time.Now().Before(w.deadline)
+	// The channel comes first, so that a change of leaders during the confirmation is not missed.
 	w.roleChanged = a.node.Changed(a.node.Report().Epoch)
 	w.state, w.err = a.node.Reader(ctx, w.options)
 }
@@ -103,15 +108,15 @@ func (a *api) confirm(ctx context.Context, w *waitingRead) {
 // engine.ErrInterrupted if the state must be confirmed.
 func (a *api) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) error {
 	for {
-		left := time.Until(w.end)
-		if left <= 0 {
+		remaining := time.Until(w.deadline)
+		if remaining <= 0 {
 			return engine.ErrInterrupted
 		}
 		if a.security.Tokens != nil {
-			left = min(left, rightsPause)
+			remaining = min(remaining, rightsCheckInterval)
 		}
-		slice, cancel := context.WithTimeout(ctx, left)
-		err := a.node.AwaitChange(slice, []kv.Check{seen}, w.roleChanged)
+		waitCtx, cancel := context.WithTimeout(ctx, remaining)
+		err := a.node.AwaitChange(waitCtx, []kv.Check{seen}, w.roleChanged)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) {
 			return err
@@ -124,25 +129,27 @@ func (a *api) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) er
 }
 
 // waitTime returns how long a read may still wait.
-func (r *request) waitTime(o engine.ReadOptions) (time.Duration, error) {
+func (r *request) waitTime(opts engine.ReadOptions) (time.Duration, error) {
 	text := r.query.value(protocol.ArgWait)
 	wait, ok := protocol.ParseWait(string(text))
 	switch {
 	case !ok:
-		return 0, fmt.Errorf("%s: %w: %q: want a duration from 1ms to %v", protocol.ArgWait, engine.ErrBadInput, text, protocol.MaxWait)
-	case o.Level == engine.Eventual:
-		return 0, fmt.Errorf("%s: %w: a node that lags would answer with an older value: leave out consistency=eventual", protocol.ArgWait, engine.ErrBadInput)
+		return 0, badInput(protocol.ArgWait, "%q: want a duration from 1ms to %v", text, protocol.MaxWait)
+	case opts.Level == engine.Eventual:
+		return 0, badInput(protocol.ArgWait,
+			"a node that lags would answer with an older value: leave out consistency=eventual")
 	case r.fields[fieldWaited] == nil:
 		return wait, nil
 	}
 	waited, err := parseNumber(protocol.HeaderWaited, r.fields[fieldWaited], 0)
-	return wait - time.Duration(min(waited, uint64(wait.Milliseconds()+1)))*time.Millisecond, err
+	waited = min(waited, uint64(wait.Milliseconds()+1)) // avoids an overflow
+	return wait - time.Duration(waited)*time.Millisecond, err
 }
 
 // sharedLists lets the reads that wait for the same list share one response.
 type sharedLists struct {
-	mu sync.Mutex
-	of map[listQuery]*sharedList
+	mu      sync.Mutex
+	byQuery map[listQuery]*sharedList
 }
 
 type listQuery struct {
@@ -155,7 +162,7 @@ type sharedList struct {
 
 	mu       sync.Mutex
 	response response
-	madeAt   time.Time
+	builtAt  time.Time
 }
 
 // join returns the list for a query. The caller must call leave when its read ends.
@@ -163,17 +170,17 @@ func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
 	q := listQuery{string(r.Prefix), string(r.Start), r.Limit}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.of[q] == nil {
-		s.of[q] = new(sharedList)
+	if s.byQuery[q] == nil {
+		s.byQuery[q] = new(sharedList)
 	}
-	l = s.of[q]
+	l = s.byQuery[q]
 	l.readers++
 	return l, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		l.readers--
 		if l.readers == 0 {
-			delete(s.of, q)
+			delete(s.byQuery, q)
 		}
 	}
 }
@@ -183,8 +190,8 @@ func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
 func (l *sharedList) get(tag string, since time.Time, build func() response) response {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.response.listTag != tag || !l.madeAt.After(since) {
-		l.madeAt = time.Now()
+	if l.response.listTag != tag || !l.builtAt.After(since) {
+		l.builtAt = time.Now()
 		l.response = build()
 	}
 	return l.response

@@ -9,7 +9,7 @@ import (
 )
 
 // Each response is counted once, whether it is sent over a mux or over a connection of its own.
-func TestAnswersAreCounted(t *testing.T) {
+func TestResponsesAreCounted(t *testing.T) {
 	t.Parallel()
 	s := alone(t)
 	for _, c := range []struct {
@@ -30,7 +30,7 @@ func TestAnswersAreCounted(t *testing.T) {
 		{"POST /dengine/session", "", "Dengine-Session: new", classOther, 200},
 		{"GET /nothing", "", "", classOther, 404},
 	} {
-		before := snapshot(&s.api.answered)
+		before := snapshot(&s.api.responseCounts)
 		method, path, _ := strings.Cut(c.request, " ")
 		var headers []string
 		if c.header != "" {
@@ -38,16 +38,16 @@ func TestAnswersAreCounted(t *testing.T) {
 		}
 		a, err := harness.Ask(http.DefaultClient, method, "http://"+s.Addr()+path, c.body, headers...)
 		if err != nil || a.Status != c.status {
-			t.Errorf("%s: %+v, %v", c.request, a, err)
+			t.Errorf("%s: %+v, %v, want status %d", c.request, a, err, c.status)
 		}
 		before[c.of][c.status/100]++
-		if now := snapshot(&s.api.answered); now != before {
+		if now := snapshot(&s.api.responseCounts); now != before {
 			t.Errorf("%s %s: counted %v, want %v", c.request, c.header, now, before)
 		}
 	}
 }
 
-func snapshot(a *answered) (out [classWrite + 1][6]uint64) {
+func snapshot(a *responseCounts) (out [classWrite + 1][6]uint64) {
 	for of := range a {
 		for i := range a[of] {
 			out[of][i] = a[of][i].Load()

@@ -1,0 +1,142 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// nodeError is the response to an error of the node.
+type nodeError struct {
+	err     error
+	status  int
+	code    string
+	message string
+}
+
+const unavailable = http.StatusServiceUnavailable
+
+// nodeErrors has the responses to the errors of the node. If an error wraps several, the first
+// counts.
+var nodeErrors = []nodeError{
+	{engine.ErrSessionUnknown, http.StatusConflict, protocol.CodeSessionUnknown,
+		"the cluster does not know this session: open another one; " +
+			"writes of the old session without a response may have been applied"},
+	{engine.ErrSequenceAnswered, http.StatusConflict, "sequence_answered",
+		"the response to this number is forgotten, since its slot has a higher number: read the key before writing again"},
+	{engine.ErrNotANumber, http.StatusConflict, "not_a_number",
+		"nothing was written"},
+	{engine.ErrContended, unavailable, "contended",
+		"too many requests write the same keys: try again"},
+	{engine.ErrSequenceReused, http.StatusUnprocessableEntity, "sequence_reused",
+		"this number was used for another write: use a new number for each write, and the same number only for a retry"},
+	{engine.ErrIdentitiesFull, unavailable, protocol.CodeIdentitiesFull,
+		"the table of identities is full: try again when some have expired"},
+	{engine.ErrKeyShare, unavailable, "client_share",
+		"the remaining room for idempotency keys is for other clients: try again when some have expired"},
+	{engine.ErrKeyReused, http.StatusUnprocessableEntity, "idempotency_key_reused",
+		"this Idempotency-Key was used for another request: take a new key for each"},
+	{engine.ErrQuotaExceeded, http.StatusInsufficientStorage, "quota_exceeded",
+		"delete keys, or give the nodes more memory and raise max-data-bytes"},
+	{engine.ErrTooStale, unavailable, "too_stale",
+		"this node's state may be older than max_staleness: try another node, or a longer one"},
+	{engine.ErrWeakerRead, http.StatusForbidden, "consistency_forbidden",
+		"leave consistency out, or ask for a stronger one"},
+	{engine.ErrUnknown, http.StatusGatewayTimeout, protocol.CodeOutcomeUnknown,
+		"the write may or may not have happened: read the key before writing again"},
+	{engine.ErrOutOfService, unavailable, protocol.CodeOutOfService,
+		"this node no longer serves requests: use another node"},
+	{engine.ErrLeaderUnreachable, unavailable, protocol.CodeLeaderUnreachable,
+		"this node cannot connect to the leader: use another node"},
+	{engine.ErrNotLeader, unavailable, protocol.CodeNotLeader,
+		"send writes to the leader"},
+	{engine.ErrNoLeader, unavailable, protocol.CodeNoLeader,
+		"no leader is known at the moment: try again shortly"},
+	{engine.ErrNoRoom, unavailable, "no_room",
+		"the leader's disk is nearly full, and has room again once a snapshot is written: try again shortly"},
+	{engine.ErrOverloaded, unavailable, protocol.CodeOverloaded,
+		"too many writes are waiting: slow down and try again"},
+	{errNoMemory, unavailable, protocol.CodeOverloaded,
+		"this client has used its share of the memory for long responses and request bodies, " +
+			"or all of it is in use: read fewer keys, or try again later"},
+	{engine.ErrClosed, unavailable, protocol.CodeShuttingDown,
+		"this node is shutting down: use another one"},
+	{engine.ErrStarting, unavailable, protocol.CodeStarting,
+		"this node does not serve yet: try again shortly, or another node"},
+	{engine.ErrBehind, unavailable, "behind",
+		"this node has not caught up to the wanted index: try again, or another node"},
+	{context.Canceled, unavailable, "timeout",
+		"the request was not executed in time, and will not be executed later: try again"},
+	{context.DeadlineExceeded, unavailable, "timeout",
+		"the request was not executed in time, and will not be executed later: try again"},
+}
+
+// errNoMemory means that the response would exceed the memory for long responses.
+var errNoMemory = errors.New("no memory for a long response")
+
+// refuse returns the response to a request that is the client's mistake. The request has changed
+// nothing.
+func (a *api) refuse(err error) response {
+	var problem *protocol.Problem
+	switch {
+	case errors.As(err, &problem):
+	case errors.Is(err, engine.ErrTooLarge):
+		problem = protocol.NewProblem(http.StatusRequestEntityTooLarge, "too_large", err.Error())
+	default:
+		problem = protocol.NewProblem(http.StatusBadRequest, protocol.CodeBadRequest, err.Error())
+	}
+	return response{status: problem.Status, index: a.node.AppliedIndex(), problem: problem}
+}
+
+// fail returns the response to a request that the node could not serve. isWrite reports whether it
+// was a write.
+func (a *api) fail(err error, isWrite bool) response {
+	_, isProblem := errors.AsType[*protocol.Problem](err)
+	if isProblem || errors.Is(err, engine.ErrBadInput) || errors.Is(err, engine.ErrTooLarge) {
+		return a.refuse(err)
+	}
+	known := classify(err)
+	var body struct {
+		protocol.Problem
+		Leader healthcheck.Leader `json:"leader,omitzero"`
+	}
+	if known.err == engine.ErrNotLeader {
+		body.Leader = a.node.Report().Leader
+		if body.Leader.ID == "" || body.Leader.ID == a.id { // the leader has just changed
+			return a.fail(fmt.Errorf("%w: %w", engine.ErrNotApplied, engine.ErrNoLeader), isWrite)
+		}
+	}
+	body.Code = known.code
+	body.Message = a.node.Explain(known.message, err)
+	resp := response{
+		status:    known.status,
+		index:     a.node.AppliedIndex(),
+		mediaType: jsonType,
+		body:      mustJSON(json.Marshal(body)),
+	}
+	// A write may be in the log, and be committed later, unless the engine has ruled that out.
+	if isWrite && !errors.Is(err, engine.ErrNotApplied) {
+		resp.outcome = protocol.OutcomeUnknown
+	}
+	needsOtherNode := errors.Is(err, engine.ErrOutOfService) ||
+		errors.Is(err, engine.ErrNotLeader) ||
+		errors.Is(err, engine.ErrClosed)
+	resp.canRetry = resp.status == unavailable && !needsOtherNode
+	return resp
+}
+
+// classify returns the element of nodeErrors for an error.
+func classify(err error) nodeError {
+	for _, known := range nodeErrors {
+		if errors.Is(err, known.err) {
+			return known
+		}
+	}
+	return nodeError{nil, http.StatusInternalServerError, "internal", "the node met an error"}
+}
