@@ -106,7 +106,7 @@ lint: ## check formatting, code, texts and the build for macOS
 option = $(if $($1),$2 $($1))
 
 # FAULT=kill-leader,rolling and FRONT=dengine,caddy choose rows of the table. KILLS=5 is the number of attempts for each.
-failover: ## measure what clients see when something breaks (30 minutes)
+failover: ## measure what clients see when something breaks (45 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/failover
 	@$(BIN)/failover $(call option,KILLS,--kills) $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
@@ -147,11 +147,12 @@ upgrade: ## upgrade a cluster from the revision BASE under load, and return one 
 
 # SECONDS=1 is the length of a measurement, and RUNS=2 the number of repetitions. ONLY=reads, ONLY=writes, ONLY=transactions, ONLY=proxy, ONLY=scale
 # or ONLY=get-16,node-put measures a part. KEYS=1000,1000000 are the numbers of keys for ONLY=scale.
-# REDRAW=1 measures nothing: it writes bench/README.md from the results in bench/results.
+# REDRAW=1 measures nothing: it writes the tables and charts in bench/results, also those of failover and hostile.
 bench: ## compare throughput with etcd and other proxies (1 hour)
 	$(if $(REDRAW),,@$(GO) -C bench/compare vet ./... && $(GO) -C bench/compare test -timeout=5m ./...)
 	@$(GO) -C bench/compare build -o ../../$(BIN)/ .
 	@$(BIN)/compare $(call option,SECONDS,--seconds) $(call option,RUNS,--runs) $(call option,ONLY,--only) $(call option,KEYS,--keys) $(if $(REDRAW),--redraw)
+	$(if $(REDRAW),@$(GO) run ./bench/failover --redraw)
 
 # Needs root, and the Debian packages postgresql, etcd-server, haproxy and python3-venv. Patroni is installed in bin/, from PyPI.
 # SWITCHOVERS=20 is the number of switchovers.

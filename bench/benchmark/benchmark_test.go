@@ -199,18 +199,17 @@ func TestTables(t *testing.T) {
 	var b benchmark.Book
 	b.Record(1, strong, benchmark.Sample{Requests: 10, PerSecond: 1000, P50: 0.5, P99: 20, Max: 30, LoadCores: 0.5, ServerCores: 1.5, OtherCores: 0.25})
 	r := benchmark.Result{
-		Date: time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC), Command: "make it", Seconds: 5, Machine: benchmark.Machine{Cores: 2},
+		Date: time.Date(2026, 1, 2, 0, 0, 0, 0, time.UTC), Command: "make it", Seconds: 5, Machine: benchmark.Machine{Cores: 2, Revision: "abc"},
 		Versions: map[string]string{"wrk": "4.1", "etcd": "3.7"}, Rows: b.Rows(), Problems: []string{"round 2, etcd: gone"}, Absent: []string{"no caddy here"}, Ratios: b.Judge([]benchmark.Promise{
 			{What: "slow", Of: strong, Figure: benchmark.Max, AtMost: 15},
 		})}
 	out := r.Provenance() + r.Tables()
 	for _, want := range []string{
-		"| slow | 64 | 30.00 ms |  | 30.00 to 30.00 | 1 | ≤ 15 ms | **missed** |\n",
-		"| ours | strong |  | 64 | 1000 | 0.50 ms | 20 ms | 30 ms | 0.50 | 1.50 | 0.25 | 1500 µs | 0 % | 1 |\n",
-		"\n- not measured: round 2, etcd: gone\n",
-		"`make it` on 2026-01-02, each measurement 5 s: 2 cores",
-		"; etcd: 3.7; wrk: 4.1.\n",
-		"\n**Not installed, so not measured:** no caddy here\n",
+		"|slow          |30 ms (≤15) **missed**|\n",
+		"|ours, strong          |1000 (20)|\n",
+		"Failed measurements: 1.",
+		"`make it`. Revision abc, 2026-01-02, 2 cores",
+		"\n**Not measured:** no caddy here\n",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q in:\n%s", want, out)

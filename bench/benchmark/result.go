@@ -3,13 +3,11 @@ package benchmark
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"time"
 )
@@ -31,7 +29,7 @@ type Verdict struct {
 	Figure      Figure  `json:"figure"`
 	Ratio       bool    `json:"ratio"`                         // the values are ratios, not figures
 	Median      float64 `json:"median"`                        // of all rounds; each ratio is from one round
-	PerCPU      float64 `json:"median_per_cpu_time,omitempty"` // the ratio of requests per CPU time of the load and the servers; other processes on the machine influence it less
+	PerCPU      float64 `json:"median_per_cpu_time,omitempty"` // the ratio of the figure PerCPU
 	Lowest      float64 `json:"lowest"`
 	Highest     float64 `json:"highest"`
 	Rounds      int     `json:"rounds"`
@@ -119,18 +117,12 @@ func ReadResult(file string) (r Result, err error) {
 
 // Provenance returns, as Markdown, how the figures were measured and what could not be measured.
 func (r Result) Provenance() string {
-	m := r.Machine
-	out := fmt.Sprintf("`%s` on %s, each measurement %d s: %d cores (%s), Linux %s, %s, revision %s",
-		r.Command, r.Date.Format(time.DateOnly), r.Seconds, m.Cores, m.CPU, m.Kernel, m.Go, m.Revision)
-	for _, name := range slices.Sorted(maps.Keys(r.Versions)) {
-		out += fmt.Sprintf("; %s: %s", name, r.Versions[name])
-	}
-	out += ".\n"
+	out := fmt.Sprintf("`%s`. %s.\n", r.Command, r.Machine.Caption(r.Date.Format(time.DateOnly)))
 	for _, what := range r.Absent {
-		out += "\n**Not installed, so not measured:** " + what + "\n"
+		out += "\n**Not measured:** " + what + "\n"
 	}
 	if len(r.Problems) > 0 {
-		out += "\n- not measured: " + strings.Join(r.Problems, "\n- not measured: ") + "\n"
+		out += fmt.Sprintf("\n**Failed measurements: %d.** The JSON file has the reasons.\n", len(r.Problems))
 	}
 	return out
 }
@@ -153,7 +145,12 @@ type Machine struct {
 	Cores    int    `json:"cores"`
 	Kernel   string `json:"kernel"`
 	Go       string `json:"go"`
-	Revision string `json:"revision"` // commit of this repository, with "-dirty" if files other than results have changed
+	Revision string `json:"revision"` // see revision
+}
+
+// Caption returns a line that says where figures of a date come from.
+func (m Machine) Caption(date string) string {
+	return fmt.Sprintf("Revision %s, %s, %d cores (%s)", m.Revision, date, m.Cores, m.CPU)
 }
 
 // ThisMachine describes the current machine.
@@ -165,10 +162,16 @@ func ThisMachine() Machine {
 	}
 }
 
+// revision returns the last commit that changed more than results and documents, with "-dirty" if
+// such files have changed since. The parts of a long measurement therefore name the same revision,
+// although their results are committed in between.
 func revision() string {
-	rev := firstLine(exec.Command("git", "rev-parse", "--short=12", "HEAD").Output())
-	differs, err := exec.Command("git", "status", "--porcelain", "--untracked-files=no", "--",
-		":/", ":(top,exclude)bench/results", ":(top,exclude)bench/README.md").Output()
+	git := func(args ...string) ([]byte, error) {
+		code := []string{"--", ":/", ":(top,exclude)bench/results", ":(top,exclude)*.md"}
+		return exec.Command("git", append(args, code...)...).Output()
+	}
+	rev := firstLine(git("log", "-1", "--abbrev=12", "--format=%h"))
+	differs, err := git("status", "--porcelain", "--untracked-files=no")
 	if rev != "" && (err != nil || len(differs) > 0) {
 		rev += "-dirty"
 	}

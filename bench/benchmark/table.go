@@ -2,29 +2,10 @@ package benchmark
 
 import (
 	"fmt"
-	"math"
-	"os"
+	"slices"
 	"strings"
+	"unicode/utf8"
 )
-
-// Tables returns a Markdown table of the ratios, and one of all rows.
-func (r Result) Tables() string {
-	var rows [][]string
-	for _, row := range r.Rows {
-		rows = append(rows, row.cells())
-	}
-	return RatioTable(r.Ratios) + "\n" +
-		Table([]string{"system", "what", "at", "connections", "requests/s", "p50", "p99", "max", "cores: load", "servers", "others", "server CPU per request", "CPU stolen", "rounds"}, rows)
-}
-
-// RatioTable returns a Markdown table of the verdicts.
-func RatioTable(verdicts []Verdict) string {
-	var ratios [][]string
-	for _, v := range verdicts {
-		ratios = append(ratios, v.cells())
-	}
-	return Table([]string{"what", "connections", "median", "by CPU time", "lowest and highest round", "rounds", "target", ""}, ratios)
-}
 
 // Table returns a Markdown table. Rows may have fewer cells than the head.
 func Table(head []string, rows [][]string) string {
@@ -38,114 +19,123 @@ func Table(head []string, rows [][]string) string {
 	return b.String()
 }
 
-func (v Verdict) cells() []string {
-	unit := ""
-	if _, u, ok := strings.Cut(string(v.Figure), " "); ok && !v.Ratio {
-		unit = " " + u
+// AlignedTable returns a Markdown table that is also legible as text, or "" if there are no rows.
+// Each row has as many cells as the head.
+func AlignedTable(head []string, rows [][]string) string {
+	if len(rows) == 0 {
+		return ""
 	}
-	wanted, mark, perCPU := "", "", ""
-	if v.PerCPU > 0 {
-		perCPU = short(v.PerCPU)
+	widths := make([]int, len(head))
+	rule := make([]string, len(head))
+	for i, name := range head {
+		widths[i] = max(utf8.RuneCountInString(name), 1)
+		for _, row := range rows {
+			widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))
+		}
+		rule[i] = strings.Repeat("-", widths[i])
+	}
+	var b strings.Builder
+	for _, cells := range slices.Concat([][]string{head, rule}, rows) {
+		line := ""
+		for i, cell := range cells {
+			line += fmt.Sprintf("|%-*s", widths[i], cell)
+		}
+		b.WriteString(strings.TrimRight(line, " ") + "|\n")
+	}
+	return b.String()
+}
+
+// Cell is a text, and the names of its row and its column.
+type Cell struct {
+	Row, Column, Text string
+}
+
+// CrossTable arranges cells as an AlignedTable, with rows and columns in the order in which they
+// first occur. corner is the heading above the names of the rows.
+func CrossTable(corner string, cells []Cell) string {
+	var columns []string
+	for _, c := range cells {
+		if !slices.Contains(columns, c.Column) {
+			columns = append(columns, c.Column)
+		}
+	}
+	var rows [][]string
+	for _, c := range cells {
+		i := slices.IndexFunc(rows, func(row []string) bool { return row[0] == c.Row })
+		if i < 0 {
+			i = len(rows)
+			rows = append(rows, make([]string, 1+len(columns)))
+			rows[i][0] = c.Row
+		}
+		rows[i][1+slices.Index(columns, c.Column)] = c.Text
+	}
+	return AlignedTable(slices.Concat([]string{corner}, columns), rows)
+}
+
+// Tables returns a table of the ratios, and one of the requests per second and their p99.
+func (r Result) Tables() string {
+	var cells []Cell
+	for _, row := range r.Rows {
+		name := Key{System: row.System, What: row.What, At: row.At}.String()
+		cells = append(cells, Cell{name, ClientsHeading(row.Connections), row.Speed()})
+	}
+	slices.SortStableFunc(cells, func(a, b Cell) int { return strings.Compare(a.Row, b.Row) })
+	return VerdictTable("ratio (target)", r.Ratios) + "\n" + CrossTable(SpeedHeading, cells)
+}
+
+// VerdictTable returns the medians and their targets, with a column for each number of connections.
+func VerdictTable(corner string, verdicts []Verdict) string {
+	var cells []Cell
+	for _, v := range verdicts {
+		cells = append(cells, Cell{v.What, ClientsHeading(v.Connections), v.text()})
+	}
+	return CrossTable(corner, cells)
+}
+
+// ClientsHeading returns the heading for figures with n requests in flight. n is 0 for figures that
+// do not depend on clients.
+func ClientsHeading(n int) string {
+	switch n {
+	case 0:
+		return "median"
+	case 1:
+		return "1 client"
+	}
+	return fmt.Sprintf("%d clients", n)
+}
+
+// text returns the median and its target.
+func (v Verdict) text() string {
+	text := Short(v.Median)
+	if v.Ratio {
+		text = fmt.Sprintf("%.2f", v.Median)
+	} else if _, unit, ok := strings.Cut(string(v.Figure), " "); ok {
+		text += " " + unit
 	}
 	if v.AtLeast > 0 {
-		wanted = fmt.Sprintf("≥ %v%s", v.AtLeast, unit)
+		text += fmt.Sprintf(" (≥%v)", v.AtLeast)
 	}
 	if v.AtMost > 0 {
-		wanted = fmt.Sprintf("≤ %v%s", v.AtMost, unit)
+		text += fmt.Sprintf(" (≤%v)", v.AtMost)
 	}
 	if !v.Met {
-		mark = "**missed**"
+		text += " **missed**"
 	}
-	return []string{
-		v.What, count(v.Connections), short(v.Median) + unit, perCPU,
-		fmt.Sprintf("%s to %s", short(v.Lowest), short(v.Highest)), fmt.Sprint(v.Rounds), wanted, mark,
-	}
+	return text
 }
 
-func (r Row) cells() []string {
-	perRequest := ""
-	if r.PerSecond > 0 {
-		perRequest = fmt.Sprintf("%.0f µs", 1e6*r.ServerCores/r.PerSecond)
-	}
-	return []string{
-		r.System, r.What, r.At, count(r.Connections), count(int(math.Round(r.PerSecond))), Millis(r.P50), Millis(r.P99), Millis(r.Max),
-		fmt.Sprintf("%.2f", r.LoadCores), fmt.Sprintf("%.2f", r.ServerCores), fmt.Sprintf("%.2f", r.OtherCores), perRequest, fmt.Sprintf("%.0f %%", r.Stolen), fmt.Sprint(len(r.Rounds)),
-	}
+// SpeedHeading explains the result of Speed.
+const SpeedHeading = "requests/s (p99 in ms)"
+
+// Speed returns the requests per second and their p99, for a table.
+func (s Sample) Speed() string {
+	return fmt.Sprintf("%.0f (%s)", s.PerSecond, Short(s.P99))
 }
 
-// count formats a number, and returns "" for 0.
-func count(n int) string {
-	if n == 0 {
-		return ""
-	}
-	return fmt.Sprint(n)
-}
-
-// Millis formats a number of milliseconds, and returns "" for 0.
-func Millis(ms float64) string {
-	switch {
-	case ms == 0:
-		return ""
-	case ms < 10:
-		return fmt.Sprintf("%.2f ms", ms)
-	}
-	return fmt.Sprintf("%.0f ms", ms)
-}
-
-// short formats a figure with two decimal places, or with none from 100 on.
-func short(v float64) string {
-	if v >= 100 {
+// Short formats a figure with one decimal place, or with none from 10 on.
+func Short(v float64) string {
+	if v >= 10 {
 		return fmt.Sprintf("%.0f", v)
 	}
-	return fmt.Sprintf("%.2f", v)
-}
-
-// WriteSection replaces a section of a Markdown file. The section is between two lines, which for
-// the section "reads" are
-//
-//	<!-- make bench writes reads from here -->
-//	<!-- to here: reads -->
-//
-// The rest of the file does not change. It is an error if the file does not contain both lines
-// exactly once.
-func WriteSection(file, name, text string) error {
-	before, _, behind, err := findSection(file, name)
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(file, []byte(before+frame(text)+behind), 0o644)
-}
-
-// CheckSection returns an error if the text of a section differs. Then a person has edited the
-// section, or it has the results of another run.
-func CheckSection(file, name, text string) error {
-	_, now, _, err := findSection(file, name)
-	if err == nil && now != frame(text) {
-		err = fmt.Errorf("%s: section %s differs from the saved results", file, name)
-	}
-	return err
-}
-
-// frame returns the text with an empty line before and after it, unless the text is empty.
-func frame(text string) string {
-	if text = strings.Trim(text, "\n"); text == "" {
-		return ""
-	}
-	return "\n" + text + "\n\n"
-}
-
-// findSection returns the text of a section, and the text before and after it with the two lines
-// that mark the section.
-func findSection(file, name string) (before, text, behind string, err error) {
-	document, err := os.ReadFile(file)
-	if err != nil {
-		return "", "", "", fmt.Errorf("section %s: %w", name, err)
-	}
-	begin, end := "<!-- make bench writes "+name+" from here -->\n", "<!-- to here: "+name+" -->\n"
-	before, text, begins := strings.Cut(string(document), begin)
-	text, behind, ends := strings.Cut(text, end)
-	if !begins || !ends || strings.Contains(before+text+behind, begin) || strings.Contains(before+text+behind, end) {
-		return "", "", "", fmt.Errorf("%s: section %s: want each of these lines exactly once, in this order: %s and %s", file, name, strings.TrimSpace(begin), strings.TrimSpace(end))
-	}
-	return before + begin, text, end + behind, nil
+	return fmt.Sprintf("%.1f", v)
 }

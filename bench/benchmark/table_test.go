@@ -1,80 +1,70 @@
 package benchmark_test
 
 import (
-	"os"
-	"path/filepath"
-	"strings"
+	"encoding/xml"
+	"slices"
 	"testing"
 
 	"github.com/dengine/dengine/bench/benchmark"
 )
 
-const (
-	readsFrom, readsTo = "<!-- make bench writes reads from here -->\n", "<!-- to here: reads -->\n"
-	otherFrom, otherTo = "<!-- make bench writes other from here -->\n", "<!-- to here: other -->\n"
-)
+func TestCrossTable(t *testing.T) {
+	t.Parallel()
+	got := benchmark.CrossTable("what", []benchmark.Cell{
+		{Row: "a", Column: "x", Text: "1 µs"},
+		{Row: "b", Column: "y", Text: "2"},
+		{Row: "a", Column: "y", Text: "3"},
+	})
+	want := "|what|x   |y|\n|----|----|-|\n|a   |1 µs|3|\n|b   |    |2|\n"
+	if got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
 
-func document(t *testing.T, text string) (file string) {
-	t.Helper()
-	file = filepath.Join(t.TempDir(), "README.md")
-	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+// Each panel has its own scale, only zero has no bar, and texts may contain any character.
+func TestChart(t *testing.T) {
+	t.Parallel()
+	chart := benchmark.Chart{Title: "a < b", Panels: []benchmark.Panel{
+		{Title: "first", Bars: []benchmark.Bar{{Value: 1000}, {Value: 500}, {Value: 1}}},
+		{Title: "not measured"},
+		{Title: "second", Bars: []benchmark.Bar{{Value: 2}, {Value: 0}}},
+	}}
+	var image struct {
+		Texts []string `xml:"text"`
+		Bars  []struct {
+			Width int `xml:"width,attr"`
+		} `xml:"rect"`
+	}
+	if err := xml.Unmarshal([]byte(chart.SVG()), &image); err != nil {
 		t.Fatal(err)
 	}
-	return file
-}
-
-// Each call replaces the section, and leaves the text around it unchanged.
-func TestWriteSection(t *testing.T) {
-	t.Parallel()
-	file := document(t, "# By hand\n"+otherFrom+"old\n"+otherTo+readsFrom+"old\n"+readsTo+"The end, by hand.")
-	for _, text := range []string{"first\n", "| a |\n|---|\n", "| a |\n|---|\n"} {
-		if err := benchmark.WriteSection(file, "reads", text); err != nil {
-			t.Fatal(err)
-		}
-		want := "# By hand\n" + otherFrom + "old\n" + otherTo + readsFrom + "\n" + text + "\n" + readsTo + "The end, by hand."
-		if got, err := os.ReadFile(file); err != nil || string(got) != want {
-			t.Errorf("got %q, %v; want %q", got, err, want)
-		}
+	var widths []int
+	for _, bar := range image.Bars {
+		widths = append(widths, bar.Width)
+	}
+	if want := []int{170, 85, 1, 170, 0}; !slices.Equal(widths, want) {
+		t.Errorf("widths of the bars = %v, want %v", widths, want)
+	}
+	if !slices.Contains(image.Texts, "a < b") || slices.Contains(image.Texts, "not measured") {
+		t.Errorf("texts = %q, want the title, and no empty panel", image.Texts)
 	}
 }
 
-func TestCheckSection(t *testing.T) {
+func TestCheckFindsOtherFiles(t *testing.T) {
 	t.Parallel()
-	file := document(t, readsFrom+readsTo)
-	if err := benchmark.CheckSection(file, "reads", ""); err != nil {
-		t.Error(err)
+	dir := t.TempDir()
+	files := benchmark.Files{"a.md": "5 times"}
+	if err := files.Check(dir); err == nil {
+		t.Error("no error for a missing file")
 	}
-	if err := benchmark.WriteSection(file, "reads", "5 times"); err != nil {
+	if err := files.Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := benchmark.CheckSection(file, "reads", "5 times\n"); err != nil {
+	if err := files.Check(dir); err != nil {
 		t.Error(err)
 	}
-	if err := benchmark.CheckSection(file, "reads", "6 times"); err == nil {
-		t.Error("no error for a section that was edited")
-	}
-}
-
-// WriteSection does not change a file in which the lines around the section are missing or ambiguous.
-func TestWriteSectionNeedsItsMarks(t *testing.T) {
-	t.Parallel()
-	for name, text := range map[string]string{
-		"none":     "# By hand\n",
-		"no end":   readsFrom + "old\n",
-		"twice":    readsFrom + readsTo + readsFrom + readsTo,
-		"begins":   readsFrom + readsFrom + readsTo,
-		"ends":     readsFrom + readsTo + readsTo,
-		"in wrong": readsTo + "between\n" + readsFrom,
-	} {
-		file := document(t, text)
-		if err := benchmark.WriteSection(file, "reads", "new"); err == nil || !strings.Contains(err.Error(), "section reads") {
-			t.Errorf("%s: %v", name, err)
-		}
-		if got, err := os.ReadFile(file); err != nil || string(got) != text {
-			t.Errorf("%s: %q, %v", name, got, err)
-		}
-	}
-	if err := benchmark.WriteSection(filepath.Join(t.TempDir(), "none"), "reads", "new"); err == nil {
-		t.Error("no error for a file that does not exist")
+	files["a.md"] = "6 times"
+	if err := files.Check(dir); err == nil {
+		t.Error("no error for a file with another text")
 	}
 }

@@ -38,7 +38,6 @@ type options struct {
 	limits  bool
 	redraw  bool
 	out     string
-	readme  string
 	keys    string
 }
 
@@ -52,15 +51,14 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	f.IntVar(&o.runs, "runs", 5, "number of rounds; each round measures everything once, and the results are medians")
 	f.StringVar(&o.only, "only", "", "what to measure, separated by commas; empty: everything")
 	f.BoolVar(&o.limits, "limits", false, "exit with an error if a target is missed")
-	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and update the README from the stored results")
+	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
 	f.StringVar(&o.out, "out", filepath.Join("bench", "results"), "directory for the results")
-	f.StringVar(&o.readme, "readme", filepath.Join("bench", "README.md"), "file with a section for each part; a section is updated after its whole part was measured")
 	f.StringVar(&o.keys, "keys", scaleSizes, "numbers of keys for the part scale, separated by commas")
 	if err := benchmark.ParseFlags(f, args, stderr); err != nil {
 		return o, err
 	}
 	if o.redraw && o.only != "" {
-		return o, errors.New("--redraw updates all sections: leave --only out")
+		return o, errors.New("--redraw writes all tables: leave --only out")
 	}
 	if o.seconds < 0 || o.seconds > maxSeconds || o.runs < 1 {
 		return o, fmt.Errorf("--seconds %d, --runs %d: must be from 0 to %d, and at least 1", o.seconds, o.runs, maxSeconds)

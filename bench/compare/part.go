@@ -14,16 +14,17 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// part is a subject with a results file and a section in bench/README.md.
+// part is a subject with its own results, tables and chart in bench/results.
 type part struct {
-	name     string // also the name of the file and of the section
+	name     string // also the name of the files
 	seconds  int    // default length of each measurement
 	groups   []group
-	partial  bool // some groups are left out, so that the results do not replace the section
+	partial  bool // some groups are left out, so that the results do not replace the complete ones
 	promises func() []benchmark.Promise
 	// look returns the versions of the other programs, and which of them are missing.
 	look   func() (versions map[string]string, absent []string)
-	tables func(benchmark.Result) string // as Markdown
+	tables func(benchmark.Result) string          // as Markdown
+	chart  func(benchmark.Result) benchmark.Chart // nil: the part has no chart
 }
 
 // group is a set of measurements that share their servers. Each round starts new servers.
@@ -111,8 +112,21 @@ func reasons(problem string, failures []string) (out []string) {
 	return out
 }
 
-// text returns the section of a result.
-func (part part) text(r benchmark.Result) string { return r.Provenance() + "\n" + part.tables(r) }
+// page returns the tables of a result, with a heading.
+func (part part) page(r benchmark.Result) string {
+	return "# make bench: " + part.name + "\n\n" + r.Provenance() + "\n" + part.tables(r)
+}
+
+// generate returns the tables and the chart of a result.
+func (part part) generate(r benchmark.Result) benchmark.Files {
+	files := benchmark.Files{part.name + ".md": part.page(r)}
+	if part.chart != nil {
+		chart := part.chart(r)
+		chart.Notes = []string{r.Machine.Caption(r.Date.Format(time.DateOnly))}
+		files[part.name+".svg"] = chart.SVG()
+	}
+	return files
+}
 
 // file returns the path of the results. Partial results have a file of their own.
 func (part part) file(o options) string {
@@ -128,19 +142,18 @@ func (part part) report(o options, r benchmark.Result, stdout io.Writer) error {
 	if err := benchmark.Save(file, r); err != nil {
 		return err
 	}
-	fmt.Fprintf(stdout, "%s\nThe same as JSON, with every round: %s\n", part.text(r), file)
+	fmt.Fprintf(stdout, "%s\nAll figures of every round: %s\n", part.page(r), file)
 	return nil
 }
 
-// redraw updates the section of bench/README.md from the stored results. Without results, the
-// section is empty.
+// redraw writes the tables and the chart of the stored results, if there are any.
 func (part part) redraw(o options) error {
 	r, err := benchmark.ReadResult(part.file(o))
 	if errors.Is(err, fs.ErrNotExist) {
-		return benchmark.WriteSection(o.readme, part.name, "")
+		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return benchmark.WriteSection(o.readme, part.name, part.text(r))
+	return part.generate(r).Write(o.out)
 }

@@ -1,9 +1,7 @@
 package main
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -72,21 +70,17 @@ func TestNamesOfParts(t *testing.T) {
 	}
 }
 
-// The sections of bench/README.md have the values of the stored results, and nothing was edited in
-// them.
-func TestREADMEHasTheResults(t *testing.T) {
+// The tables and charts in the repository show the stored results.
+func TestFilesShowTheResults(t *testing.T) {
 	t.Parallel()
+	o := options{out: filepath.Join("..", "results")}
 	for _, p := range parts([]int{1000}) {
-		want := "" // without results
-		r, err := benchmark.ReadResult(p.file(options{out: filepath.Join("..", "results")}))
-		switch {
-		case err == nil:
-			want = p.text(r)
-		case !errors.Is(err, fs.ErrNotExist):
-			t.Error(err)
+		r, err := benchmark.ReadResult(p.file(o))
+		if err != nil {
+			t.Fatal(err)
 		}
-		if err := benchmark.CheckSection(filepath.Join("..", "README.md"), p.name, want); err != nil {
-			t.Errorf("%v; make bench REDRAW=1 updates the sections", err)
+		if err := p.generate(r).Check(o.out); err != nil {
+			t.Error(err)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestReadTargets(t *testing.T) {
 		}
 		seen[name] = true
 	}
-	if want := 3*len(readers) + 3; targets != want {
+	if want := 2*len(readers) + 1; targets != want {
 		t.Errorf("%d targets, want %d", targets, want)
 	}
 }

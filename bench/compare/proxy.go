@@ -75,7 +75,7 @@ func (w workload) stream(addr string, connections int) benchmark.Stream {
 
 // proxyPart compares the balancer with other proxies.
 func proxyPart() part {
-	p := part{name: "proxy", seconds: 2, promises: proxyPromises, look: lookForProxies, tables: proxyTables}
+	p := part{name: "proxy", seconds: 2, promises: proxyPromises, look: lookForProxies, tables: proxyTables, chart: proxyChart}
 	for _, w := range workloads() {
 		p.groups = append(p.groups, group{w.group, func(b *bench, t harness.T) { compareProxies(b, t, w) }})
 	}
@@ -266,127 +266,35 @@ func proxyPromises() (out []benchmark.Promise) {
 	return out
 }
 
-// proxyTables returns the targets, the ratios, and then all measured values, in Markdown.
+// proxyTables returns the ratios of requests per second, and the figures of all proxies with the
+// usual number of connections.
 func proxyTables(r benchmark.Result) string {
-	out := "**Targets.** A ratio is dengine's value divided by the other program's value in the same round. The table shows the median of all rounds.\n\n" + targetTable(r)
-	add := func(title, table string) {
-		if table != "" {
-			out += "\n" + title + "\n\n" + table
-		}
-	}
+	var ratios []benchmark.Verdict
 	for _, rival := range rivals() {
-		add("**"+ours+" / "+rival.people+"**, by the number of connections: the ratio of requests/s, and in parentheses that of the proxy's CPU time per request.", ratioTable(r, rival))
-	}
-	add("**All values.**", figureTable(r))
-	return out
-}
-
-// targetTable returns the table of targets. Below it are the targets that could not be checked,
-// because the other program was not measured.
-func targetTable(r benchmark.Result) string {
-	var limited []benchmark.Promise
-	missing := ""
-	for _, p := range proxyPromises() {
-		if p.AtLeast == 0 && p.AtMost == 0 {
-			continue
-		}
-		limited = append(limited, p)
-		if findRow(r, p.Of) != nil && findRow(r, p.To) == nil {
-			missing += fmt.Sprintf("- **not measured:** %s, %d connections\n", p.What, p.Of.Connections)
-		}
-	}
-	if missing != "" {
-		missing = "\n" + missing
-	}
-	return benchmark.RatioTable(findVerdicts(r, limited)) + missing
-}
-
-// findVerdicts returns the verdicts on the promises that were measured.
-func findVerdicts(r benchmark.Result, promises []benchmark.Promise) (out []benchmark.Verdict) {
-	for _, p := range promises {
-		for _, v := range r.Ratios {
-			if v.What == p.What && v.Connections == p.Of.Connections && v.Figure == p.Figure {
-				out = append(out, v)
-			}
-		}
-	}
-	return out
-}
-
-// ratioTable has a line for each workload, and a column for each number of connections. It is empty
-// if nothing was compared.
-func ratioTable(r benchmark.Result, rival proxy) string {
-	head := []string{"request", "from"}
-	for _, n := range proxyConnections {
-		head = append(head, fmt.Sprint(n))
-	}
-	var lines [][]string
-	for _, w := range workloads() {
-		line, measured := []string{w.what, w.servers}, false
-		for _, n := range proxyConnections {
-			cell := ""
-			if v := findVerdicts(r, []benchmark.Promise{w.ratio(rival, benchmark.PerSecond, n), w.ratio(rival, benchmark.CPUMicros, n)}); len(v) == 2 {
-				cell, measured = fmt.Sprintf("%.2f (%.2f)", v[0].Median, v[1].Median), true
-			}
-			line = append(line, cell)
-		}
-		if measured {
-			lines = append(lines, line)
-		}
-	}
-	if lines == nil {
-		return ""
-	}
-	return benchmark.Table(head, lines)
-}
-
-// figureTable has the medians of all proxies, one below the other for each workload. It is empty if
-// nothing was measured.
-func figureTable(r benchmark.Result) string {
-	systems := []string{ours}
-	for _, p := range rivals() {
-		systems = append(systems, p.name)
-	}
-	var lines [][]string
-	for _, w := range workloads() {
-		for _, n := range proxyConnections {
-			for _, system := range append(systems, noProxy) {
-				if row := findRow(r, w.key(system, n)); row != nil {
-					lines = append(lines, cells(w, row))
+		for _, w := range workloads() {
+			what := w.ratio(rival, benchmark.PerSecond, 0).What
+			for _, v := range r.Ratios {
+				if v.What == what {
+					v.What = rival.people + ", " + w.group
+					ratios = append(ratios, v)
 				}
 			}
 		}
 	}
-	if lines == nil {
-		return ""
-	}
-	return benchmark.Table([]string{
-		"request", "from", "connections", "through", "requests/s", "p50", "p99", "p99.9", "max",
-		"CPU per request", "RSS", "cores: load", "servers", "others", "rounds",
-	}, lines)
-}
-
-func cells(w workload, r *benchmark.Row) []string {
-	unlessZero := func(format string, v float64) string {
-		if v == 0 {
-			return ""
-		}
-		return fmt.Sprintf(format, v)
-	}
-	return []string{
-		w.what, w.servers, fmt.Sprint(r.Connections), r.System, fmt.Sprintf("%.0f", r.PerSecond),
-		benchmark.Millis(r.P50), benchmark.Millis(r.P99), benchmark.Millis(r.P999), benchmark.Millis(r.Max),
-		unlessZero("%.1f µs", r.CPUMicros), unlessZero("%.0f MiB", r.RSS),
-		fmt.Sprintf("%.2f", r.LoadCores), fmt.Sprintf("%.2f", r.ServerCores), fmt.Sprintf("%.2f", r.OtherCores), fmt.Sprint(len(r.Rounds)),
-	}
-}
-
-// findRow returns the row with a key, or nil if it was not measured.
-func findRow(r benchmark.Result, k benchmark.Key) *benchmark.Row {
-	for i := range r.Rows {
-		if r.Rows[i].Key == k {
-			return &r.Rows[i]
+	var speeds, costs []benchmark.Cell
+	for _, w := range workloads() {
+		for _, p := range w.proxies() {
+			row := findRow(r, w.key(p.name, usualConnections))
+			if row == nil {
+				continue
+			}
+			cost := fmt.Sprintf("%.0f (%.0f)", row.CPUMicros, row.RSS)
+			speeds = append(speeds, benchmark.Cell{Row: w.group, Column: p.name, Text: row.Speed()})
+			costs = append(costs, benchmark.Cell{Row: w.group, Column: p.name, Text: cost})
 		}
 	}
-	return nil
+	return benchmark.VerdictTable("requests/s of dengine-lb / other proxy (target)", ratios) +
+		fmt.Sprintf("\nWith %d clients:\n\n", usualConnections) +
+		benchmark.CrossTable(benchmark.SpeedHeading, speeds) + "\n" +
+		benchmark.CrossTable("µs of CPU per request (MiB of memory)", costs)
 }

@@ -99,24 +99,19 @@ func TestProxyTables(t *testing.T) {
 	t.Parallel()
 	w := workloads()[0]
 	for perSecond, want := range map[float64]string{
-		69: "requests/s, dengine / HAProxy | 64 | 0.69 | 0.69 | 0.69 to 0.69 | 1 | ≥ 0.7 | **missed** |\n",
-		71: "requests/s, dengine / HAProxy | 64 | 0.71 | 0.71 | 0.71 to 0.71 | 1 | ≥ 0.7 |  |\n",
+		69: "|0.69 (≥0.7) **missed**|",
+		71: "|0.71 (≥0.7)|",
 	} {
 		var b benchmark.Book
 		b.Record(1, w.key(haproxy, 64), benchmark.Sample{PerSecond: 100, CPUMicros: 20, P50: 1, P99: 2, P999: 3, RSS: 15, LoadCores: 1, ServerCores: 1})
 		b.Record(1, w.key(ours, 64), benchmark.Sample{PerSecond: perSecond, CPUMicros: 18, P50: 1, P99: 2, P999: 3, RSS: 25, LoadCores: 1, ServerCores: 1})
 		out := proxyTables(benchmark.Result{Rows: b.Rows(), Ratios: b.Judge(proxyPromises())})
-		for _, want := range []string{
-			want,
-			"\n- **not measured:** GET 16 B from three plain servers: requests/s, dengine / Caddy, 64 connections\n",
-			fmt.Sprintf("| GET 16 B | three plain servers |  |  | %.2f (0.90) |  |  |\n", perSecond/100),
-			fmt.Sprintf("| GET 16 B | three plain servers | 64 | dengine | %.0f | 1.00 ms | 2.00 ms | 3.00 ms |  | 18.0 µs | 25 MiB | 1.00 | 1.00 | 0.00 | 1 |\n", perSecond),
-		} {
+		for _, want := range []string{want, fmt.Sprintf("|%.0f (2.0)|100 (2.0)|", perSecond), "|18 (25)|20 (15)|"} {
 			if !strings.Contains(out, want) {
 				t.Errorf("%q is missing in\n%s", want, out)
 			}
 		}
-		for _, never := range []string{"POST", "dengine / Caddy**", "16 connections"} {
+		for _, never := range []string{"post-256", "Caddy", "16 clients"} {
 			if strings.Contains(out, never) {
 				t.Errorf("%q was not measured, but is in\n%s", never, out)
 			}

@@ -23,7 +23,7 @@ func readPart() part {
 	return part{
 		name: "reads", seconds: 5, groups: []group{{"levels", measureReads}}, promises: readPromises,
 		look:   func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
-		tables: benchmark.Result.Tables,
+		tables: benchmark.Result.Tables, chart: readChart,
 	}
 }
 
@@ -84,7 +84,7 @@ func etcdKey(level, at string, n int) benchmark.Key {
 	return benchmark.Key{System: "etcd", What: level, At: at, Connections: n}
 }
 
-// readPromises returns the ratios of the section, with their targets.
+// readPromises returns the ratios of the part, with their targets.
 func readPromises() (out []benchmark.Promise) {
 	for _, n := range readers {
 		ratio := func(what string, of, to benchmark.Key, atLeast float64) {

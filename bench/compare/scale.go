@@ -41,7 +41,7 @@ func scalePart(sizes []int) part {
 		name: "scale", seconds: 5, groups: groups,
 		promises: func() []benchmark.Promise { return scalePromises(sizes) },
 		look:     func() (map[string]string, []string) { return nil, nil },
-		tables:   benchmark.Result.Tables,
+		tables:   func(r benchmark.Result) string { return benchmark.VerdictTable("figure (target)", r.Ratios) },
 	}
 }
 
@@ -162,7 +162,7 @@ func (s *scaled) restart(p *harness.Process) benchmark.Sample {
 	}
 }
 
-// scalePromises returns the figures of the section. A million keys have targets.
+// scalePromises returns the figures of the part. A million keys have targets.
 func scalePromises(sizes []int) (out []benchmark.Promise) {
 	for _, n := range sizes {
 		add := func(what string, f benchmark.Figure, atMost float64) {

@@ -27,7 +27,7 @@ var (
 func transactionPart() part {
 	return part{
 		name: "transactions", seconds: 3, groups: []group{{"txns", measureTransactions}},
-		promises: transactionPromises, tables: writeTables,
+		promises: transactionPromises, tables: benchmark.Result.Tables,
 		look: func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
 	}
 }

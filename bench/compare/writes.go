@@ -1,8 +1,6 @@
 package main
 
 import (
-	"fmt"
-
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
 	"go.etcd.io/etcd/api/v3/version"
@@ -18,7 +16,7 @@ var logStores = [...]string{"bolt", "wal"}
 func writePart() part {
 	return part{
 		name: "writes", seconds: 3, groups: []group{{"durable", measureWrites}}, promises: writePromises,
-		look: lookForWriters, tables: writeTables,
+		look: lookForWriters, tables: benchmark.Result.Tables, chart: writeChart,
 	}
 }
 
@@ -83,7 +81,7 @@ var (
 	balancerTargets = map[int]float64{256: 0.75}
 )
 
-// writePromises returns the ratios of the section, with their targets.
+// writePromises returns the ratios of the part, with their targets.
 func writePromises() (out []benchmark.Promise) {
 	add := func(what string, of, to func(n int) benchmark.Key, f benchmark.Figure, targets map[int]float64) {
 		for _, n := range writers {
@@ -103,28 +101,4 @@ func writePromises() (out []benchmark.Promise) {
 	add("writes, wal / bolt", key(storeSystem("wal"), atLeader), key(storeSystem("bolt"), atLeader), benchmark.PerSecond, nil)
 	add("p99 of writes, "+bestStore+" / etcd", best, etcd, benchmark.P99, nil)
 	return out
-}
-
-// writeTables returns the ratios, and all figures with the use of the disk.
-func writeTables(r benchmark.Result) string {
-	var rows [][]string
-	for _, row := range r.Rows {
-		rows = append(rows, writeCells(row))
-	}
-	return benchmark.RatioTable(r.Ratios) + "\n" + benchmark.Table([]string{
-		"system", "at", "clients", "requests/s", "p50", "p99", "flushes/s", "written per request", "cores: load", "servers", "others", "server CPU per request", "rounds",
-	}, rows)
-}
-
-func writeCells(r benchmark.Row) []string {
-	written, cpu := "", ""
-	if r.PerSecond > 0 {
-		written = fmt.Sprintf("%.0f B", r.Written/r.PerSecond)
-		cpu = fmt.Sprintf("%.0f µs", 1e6*r.ServerCores/r.PerSecond)
-	}
-	return []string{
-		r.System, r.At, fmt.Sprint(r.Connections), fmt.Sprintf("%.0f", r.PerSecond), benchmark.Millis(r.P50), benchmark.Millis(r.P99),
-		fmt.Sprintf("%.0f", r.Flushes), written, fmt.Sprintf("%.2f", r.LoadCores), fmt.Sprintf("%.2f", r.ServerCores), fmt.Sprintf("%.2f", r.OtherCores),
-		cpu, fmt.Sprint(len(r.Rounds)),
-	}
 }

@@ -15,19 +15,15 @@ import (
 func TestWriteTables(t *testing.T) {
 	t.Parallel()
 	for perSecond, want := range map[float64]string{
-		250: "| writes, wal / etcd | 64 | 2.50 | 2.50 | 2.50 to 2.50 | 1 | ≥ 2.5 |  |\n",
-		240: "| writes, wal / etcd | 64 | 2.40 | 2.40 | 2.40 to 2.40 | 1 | ≥ 2.5 | **missed** |\n",
+		280: "|2.80 (≥2.8)|",
+		270: "|2.70 (≥2.8) **missed**|",
 	} {
 		var b benchmark.Book
-		b.Record(1, writeKey("etcd", atLeader, 64), benchmark.Sample{PerSecond: 100, LoadCores: 1, ServerCores: 1})
-		b.Record(1, writeKey(storeSystem("wal"), atLeader, 64), benchmark.Sample{
-			PerSecond: perSecond, LoadCores: 1, ServerCores: 1, Written: perSecond * 900, Flushes: 77,
-		})
-		out := writeTables(benchmark.Result{Rows: b.Rows(), Ratios: b.Judge(writePromises())})
-		for _, want := range []string{want, "| 77 | 900 B | 1.00 | 1.00 |"} {
-			if !strings.Contains(out, want) {
-				t.Errorf("%q is missing in\n%s", want, out)
-			}
+		b.Record(1, writeKey("etcd", atLeader, 256), benchmark.Sample{PerSecond: 100, LoadCores: 1, ServerCores: 1})
+		b.Record(1, writeKey(storeSystem("wal"), atLeader, 256), benchmark.Sample{PerSecond: perSecond, LoadCores: 1})
+		out := writePart().tables(benchmark.Result{Rows: b.Rows(), Ratios: b.Judge(writePromises())})
+		if !strings.Contains(out, want) {
+			t.Errorf("%q is missing in\n%s", want, out)
 		}
 	}
 }

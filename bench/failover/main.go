@@ -7,7 +7,6 @@
 package main
 
 import (
-	"cmp"
 	"flag"
 	"fmt"
 	"io"
@@ -34,6 +33,7 @@ type options struct {
 	fronts     string
 	limits     bool
 	hostile    bool
+	redraw     bool
 	out        string
 	testdata   string
 }
@@ -46,7 +46,8 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	f.StringVar(&o.fronts, "front", "", "what to measure through, separated by commas; empty: all")
 	f.BoolVar(&o.limits, "limits", false, "fail also where a stall is over its limit")
 	f.BoolVar(&o.hostile, "hostile", false, "measure what other clients see while one client tries to use up a resource, instead of faults")
-	f.StringVar(&o.out, "out", filepath.Join("bench", "results", "failover.json"), "file for the results")
+	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
+	f.StringVar(&o.out, "out", filepath.Join("bench", "results"), "directory for the results")
 	f.StringVar(&o.testdata, "testdata", "testdata", "directory of the proxies' configurations")
 	return o, benchmark.ParseFlags(f, args, stderr)
 }
@@ -57,6 +58,9 @@ func run(args []string, stdout, stderr io.Writer) int {
 		if err != nil {
 			return nil, err
 		}
+		if o.redraw {
+			return func(*harness.Program) error { return redraw(o.out) }, nil
+		}
 		if o.hostile {
 			return planAttacks(o, stdout)
 		}
@@ -65,78 +69,76 @@ func run(args []string, stdout, stderr io.Writer) int {
 	})
 }
 
-// planAttacks returns the measurement of attacks. --fault and --front choose rows of the table.
-func planAttacks(o options, stdout io.Writer) (func(*harness.Program) error, error) {
-	attacks, err := benchmark.Choose(o.faults, failover.Attacks(), func(a failover.Attack) string { return a.Name })
-	if err != nil {
-		return nil, fmt.Errorf("--fault: %w", err)
-	}
-	fronts, err := benchmark.Choose(cmp.Or(o.fronts, "dengine,haproxy-tuned"), failover.Fronts(), func(f failover.Front) string { return f.Name })
-	if err != nil {
-		return nil, fmt.Errorf("--front: %w", err)
-	}
-	return func(p *harness.Program) error {
-		var rows []failover.Attacked
-		var bad []string
-		for _, f := range fronts {
-			problem := p.Run(f.Name, func(p *harness.Program) {
-				rows = append(rows, failover.MeasureAttacks(p, f, attacks, o.testdata)...)
-			})
-			if problem != "" {
-				bad = append(bad, f.What+": "+problem)
-			}
-		}
-		for _, r := range rows {
-			if why := r.Over(); why != "" && !r.Front.Rival() {
-				bad = append(bad, fmt.Sprintf("%s through %s: %s", r.Attack.Name, r.Front.What, why))
-			}
-		}
-		fmt.Fprint(stdout, failover.AttackTable(rows))
-		if len(bad) > 0 {
-			return fmt.Errorf("not as promised:\n  %s", strings.Join(bad, "\n  "))
-		}
-		return nil
-	}, nil
-}
-
-// measure runs every setup, one after the other, and reports.
+// measure runs every setup, one after the other, and stores its row. A row that could not be
+// measured is only printed, so that it replaces no figures.
 func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.Writer) error {
-	result := failover.Result{
-		Date: time.Now().UTC().Truncate(time.Second), Command: command(o),
-		Machine: benchmark.ThisMachine(), Load: setups[0].Load, Fronts: map[string]string{},
-	}
-	missing := map[string]error{}
-	for _, s := range setups {
-		if s.Front.Rival() && result.Fronts[s.Front.Name] == "" && missing[s.Front.Name] == nil {
-			v, err := s.Front.Version()
-			if err != nil {
-				missing[s.Front.Name] = err
-				p.Logf("*** NOT MEASURED: %s: %v", s.Front.What, err)
-			} else {
-				result.Fronts[s.Front.Name] = v
-			}
-		}
-		result.Rows = append(result.Rows, one(p, s, missing[s.Front.Name], result.Rows))
-	}
-	if err := benchmark.Save(o.out, result); err != nil {
+	stored, err := readResults[failover.Row](o.out, failoverName)
+	if err != nil {
 		return err
 	}
-	if err := failover.WriteTable(stdout, result.Rows); err != nil {
+	from := newOrigin(o)
+	var rows []failover.Row
+	for _, s := range setups {
+		from.Version, err = version(s.Front)
+		if err != nil {
+			p.Logf("*** NOT MEASURED: %s: %v", s.Front.What, err)
+			rows = append(rows, failover.Unmeasured(s, err.Error()))
+			continue
+		}
+		row := one(p, s, control(stored, s.Front, from))
+		rows = append(rows, row)
+		if row.Problem != "" {
+			continue
+		}
+		newest := record[failover.Row]{Fault: s.Fault.Name, Front: s.Front.Name, Origin: from, Figures: row}
+		if err := stored.store(newest); err != nil {
+			return err
+		}
+	}
+	if err := failover.WriteTable(stdout, rows); err != nil {
 		return fmt.Errorf("write the table: %w", err)
 	}
-	fmt.Fprintf(stdout, "\nThe same as JSON: %s\n", o.out)
-	if bad := verdict(setups, result.Rows, o.limits); len(bad) > 0 {
+	fmt.Fprintf(stdout, "\nStored in %s\n", stored.file)
+	if bad := verdict(setups, rows, o.limits); len(bad) > 0 {
 		return fmt.Errorf("not as promised:\n  %s", strings.Join(bad, "\n  "))
 	}
 	return nil
 }
 
-// one measures one setup and compares it with its limits, and with its front's
-// control among the rows so far.
-func one(p *harness.Program, s failover.Setup, missing error, soFar []failover.Row) failover.Row {
-	if missing != nil {
-		return failover.Unmeasured(s, missing.Error())
+// version returns the version of another project's proxy, or an error if it is not installed. It
+// returns "" for dengine-lb.
+func version(f failover.Front) (string, error) {
+	if !f.Rival() {
+		return "", nil
 	}
+	return f.Version()
+}
+
+// control returns the row without a fault through a proxy, or nil if there is none of this machine
+// and this revision.
+func control(stored *results[failover.Row], f failover.Front, from origin) *failover.Row {
+	found := stored.find(failover.Control, f.Name)
+	if found == nil || found.Origin.Machine != from.Machine {
+		return nil
+	}
+	return &found.Figures
+}
+
+// handshakeTime is how much longer the median stall may be with TLS, because connections to a new
+// leader begin with a handshake.
+const handshakeTime = 20 * time.Millisecond
+
+// limit returns the longest acceptable stall of a setup.
+func limit(s failover.Setup) failover.Limit {
+	l := s.Fault.Limit
+	if s.Front.TLS && l.P50 > 0 {
+		l.P50 += handshakeTime
+	}
+	return l
+}
+
+// one measures one setup, and compares it with its limits and with the control, which may be nil.
+func one(p *harness.Program, s failover.Setup, control *failover.Row) failover.Row {
 	var row failover.Row
 	problem := p.Run(s.Fault.Name+" through "+s.Front.Name, func(p *harness.Program) {
 		row = failover.Measure(p, s)
@@ -148,14 +150,8 @@ func one(p *harness.Program, s failover.Setup, missing error, soFar []failover.R
 		line, _, _ := strings.Cut(problem, "\n") // the rest, a log perhaps, was printed
 		return failover.Unmeasured(s, line)
 	}
-	var control *failover.Row
-	for i, r := range soFar {
-		if r.Fault == failover.Control && r.Front == row.Front {
-			control = &soFar[i]
-		}
-	}
 	if !s.Front.Rival() { // the limits are dengine's own
-		row.Compare(s.Fault.Limit, control)
+		row.Compare(limit(s), control)
 	}
 	return row
 }
@@ -194,6 +190,9 @@ func verdict(setups []failover.Setup, rows []failover.Row, limits bool) (bad []s
 // command is how to run the same again.
 func command(o options) string {
 	out := "make failover"
+	if o.hostile {
+		out = "make hostile"
+	}
 	if o.kills > 0 {
 		out += fmt.Sprintf(" KILLS=%d", o.kills)
 	}

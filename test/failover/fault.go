@@ -34,8 +34,8 @@ type Limit struct {
 	AboveControl time.Duration // limit of how much longer the longest stall may be than that of the control
 }
 
-// Control describes the control, in which no fault is caused.
-const Control = "control, no fault"
+// Control is the name of the control, in which no fault is caused.
+const Control = "none"
 
 // down is the time between the end of a process and its next start.
 const down = time.Second
@@ -47,7 +47,7 @@ const majorityLimit = 500 * time.Millisecond
 func Faults() []Fault {
 	return append([]Fault{
 		{
-			Name: "none", What: Control, Attempts: 20, Rivals: true, Lasts: down,
+			Name: Control, What: "control, no fault", Attempts: 20, Rivals: true, Lasts: down,
 			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{

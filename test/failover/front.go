@@ -18,6 +18,7 @@ import (
 type Front struct {
 	Name        string
 	What        string   // description for people
+	Label       string   // short description, for charts
 	Program     string   // empty for dengine-lb
 	VersionArgs []string // arguments that print the version
 	File        string   // name of the configuration in testdata
@@ -29,18 +30,21 @@ type Front struct {
 // Fronts returns the proxies that "make failover" measures, dengine-lb first.
 func Fronts() []Front {
 	return []Front{
-		{Name: "dengine", What: "dengine-lb"},
-		{Name: "dengine-tls", What: "dengine-lb, TLS on all connections", TLS: true},
+		{Name: "dengine", What: "dengine-lb", Label: "dengine-lb"},
+		{Name: "dengine-tls", What: "dengine-lb, TLS on all connections", Label: "dengine-lb with TLS", TLS: true},
 		{
-			Name: "haproxy", What: "HAProxy, reference configuration", Program: "haproxy", VersionArgs: []string{"-v"},
+			Name: "haproxy", What: "HAProxy, reference configuration", Label: "HAProxy",
+			Program: "haproxy", VersionArgs: []string{"-v"},
 			File: "haproxy.cfg", Run: []string{"-f", "FILE"},
 		},
 		{
-			Name: "haproxy-tuned", What: "HAProxy, tuned, with the Lua action", Program: "haproxy", VersionArgs: []string{"-v"},
+			Name: "haproxy-tuned", What: "HAProxy, tuned, with the Lua action", Label: "HAProxy, tuned, with Lua",
+			Program: "haproxy", VersionArgs: []string{"-v"},
 			File: "haproxy-tuned.cfg", Run: []string{"-f", "FILE"}, Env: []string{"HOLD_LUA=TESTDATA/haproxy-hold.lua"},
 		},
 		{
-			Name: "caddy", What: "Caddy, lb_try_duration", Program: "caddy", VersionArgs: []string{"version"},
+			Name: "caddy", What: "Caddy, lb_try_duration", Label: "Caddy",
+			Program: "caddy", VersionArgs: []string{"version"},
 			File: "Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
 		},
 	}

@@ -362,7 +362,7 @@ func AttackTable(results []Attacked) string {
 		if i < 0 {
 			i, rows = len(rows), append(rows, []string{r.Attack.What})
 		}
-		rows[i] = append(rows[i], fmt.Sprintf("%d of %d failed, p99 %s → %s", r.During.Errors, r.During.Requests, length(ms(r.Before.P99)), length(ms(r.During.P99))))
+		rows[i] = append(rows[i], fmt.Sprintf("%d of %d failed, p99 %s → %s", r.During.Errors, r.During.Requests, FormatMillis(ms(r.Before.P99)), FormatMillis(ms(r.During.P99))))
 	}
 	return benchmark.Table(head, rows)
 }

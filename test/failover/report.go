@@ -124,12 +124,12 @@ func (r Row) cells() []string {
 	for _, n := range []int{r.Attempts, r.Writes, r.Failed, r.FailedReads, r.Lost, r.Doubled} {
 		out = append(out, fmt.Sprint(n))
 	}
-	return append(out, length(r.StallP50), length(r.StallP99), length(r.StallMax)+mark, length(r.Slowest), length(r.BackP50),
+	return append(out, FormatMillis(r.StallP50), FormatMillis(r.StallP99), FormatMillis(r.StallMax)+mark, FormatMillis(r.Slowest), FormatMillis(r.BackP50),
 		fmt.Sprintf("%.0f %%", r.Stolen))
 }
 
-// length formats milliseconds for people.
-func length(ms float64) string {
+// FormatMillis formats milliseconds for people.
+func FormatMillis(ms float64) string {
 	if ms >= 1000 {
 		return fmt.Sprintf("%.2f s", ms/1000)
 	}
@@ -149,14 +149,4 @@ func (r Row) notes() []string {
 		out = append(out, fmt.Sprintf("%d reads did not return a write that was acknowledged before", r.StaleReads))
 	}
 	return append(out, r.Examples...)
-}
-
-// Result is the file that a run of the benchmark writes.
-type Result struct {
-	Date    time.Time         `json:"date"`
-	Command string            `json:"command"`
-	Machine benchmark.Machine `json:"machine"`
-	Load    load.Profile      `json:"load"`
-	Fronts  map[string]string `json:"fronts,omitempty"` // versions of the other proxies
-	Rows    []Row             `json:"rows"`
 }

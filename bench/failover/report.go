@@ -1,0 +1,144 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/failover"
+)
+
+// unknownRevision is shown for rows that were measured outside a git repository, or before rows had
+// a revision.
+const unknownRevision = "unknown"
+
+// cells returns the date and the revision, for a table.
+func (o origin) cells() []string {
+	return []string{o.Date, cmp.Or(o.Machine.Revision, unknownRevision)}
+}
+
+func failoverPage(r *results[failover.Row]) string {
+	head := []string{
+		"fault", "through", "attempts", "failed writes", "failed reads", "lost", "doubled",
+		"median stall", "longest stall", "date", "revision",
+	}
+	var rows [][]string
+	for _, fault := range failover.Faults() {
+		for _, found := range r.ofFault(fault.Name) {
+			f := found.Figures
+			row := []string{found.Fault, found.Front}
+			for _, n := range []int{f.Attempts, f.Failed, f.FailedReads + f.StaleReads, f.Lost, f.Doubled} {
+				row = append(row, fmt.Sprint(n))
+			}
+			longest := fmt.Sprintf("%.0f", f.StallMax)
+			if len(f.Over) > 0 {
+				longest += missed
+			}
+			row = append(row, fmt.Sprintf("%.0f", f.StallP50), longest)
+			rows = append(rows, append(row, found.Origin.cells()...))
+		}
+	}
+	return "# make failover\n\nStalls are in ms. Failures are sums of all attempts. " +
+		"\"missed\" means that the median or the longest stall is over its limit.\n\n" +
+		benchmark.AlignedTable(head, rows)
+}
+
+// missed marks a row that is over one of its limits.
+const missed = " **missed**"
+
+func failoverChart(r *results[failover.Row]) benchmark.Chart {
+	chart := benchmark.Chart{Title: "What clients see when the leader fails, at 400 writes per second (less is better)"}
+	var shown []record[failover.Row]
+	for _, fault := range []struct{ name, title string }{
+		{"kill-leader", "The leader is killed"},
+		{"stop-leader", "The leader hangs"},
+	} {
+		stalls := benchmark.Panel{Title: fault.title + ": median time without a write"}
+		failures := benchmark.Panel{Title: fault.title + ": failed writes for each failure"}
+		for _, found := range r.ofFault(fault.name) {
+			f := found.Figures
+			failed := float64(f.Failed) / float64(f.Attempts)
+			failedText := benchmark.Short(failed)
+			if f.Failed == 0 {
+				failedText = "none"
+			}
+			stalls.Bars = append(stalls.Bars, bar(found.Front, f.StallP50, failover.FormatMillis(f.StallP50)))
+			failures.Bars = append(failures.Bars, bar(found.Front, failed, failedText))
+			shown = append(shown, found)
+		}
+		chart.Panels = append(chart.Panels, stalls, failures)
+	}
+	chart.Notes = origins(shown)
+	return chart
+}
+
+func hostilePage(r *results[attackFigures]) string {
+	head := []string{"attack", "through", "requests", "failed", "p99 without", "p99 during", "date", "revision"}
+	var rows [][]string
+	for _, attack := range failover.Attacks() {
+		for _, found := range r.ofFault(attack.Name) {
+			f := found.Figures
+			during := fmt.Sprintf("%.0f", f.P99During)
+			if f.Over != "" {
+				during += missed
+			}
+			row := []string{
+				found.Fault, found.Front, fmt.Sprint(f.Requests), fmt.Sprint(f.Failed), fmt.Sprintf("%.0f", f.P99Before), during,
+			}
+			rows = append(rows, append(row, found.Origin.cells()...))
+		}
+	}
+	return "# make hostile\n\nRequests of the other clients during the attack, and their p99 in ms.\n\n" +
+		benchmark.AlignedTable(head, rows)
+}
+
+func hostileChart(r *results[attackFigures]) benchmark.Chart {
+	chart := benchmark.Chart{Title: "p99 of the other clients while one client attacks (less is better)"}
+	for _, attack := range failover.Attacks() {
+		panel := benchmark.Panel{Title: attack.What}
+		for _, found := range r.ofFault(attack.Name) {
+			p99 := found.Figures.P99During
+			panel.Bars = append(panel.Bars, bar(found.Front, p99, failover.FormatMillis(p99)))
+		}
+		chart.Panels = append(chart.Panels, panel)
+	}
+	chart.Notes = origins(r.records)
+	return chart
+}
+
+// bar returns the bar of the proxy with a name.
+func bar(front string, value float64, text string) benchmark.Bar {
+	fronts := failover.Fronts()
+	i := slices.IndexFunc(fronts, func(f failover.Front) bool { return f.Name == front })
+	return benchmark.Bar{Label: fronts[i].Label, Value: value, Text: text, IsOurs: !fronts[i].Rival()}
+}
+
+// origins returns a line with the revision and the date of the records. If the records differ in
+// these, each fault has lines of its own, which name the proxies.
+func origins[F any](records []record[F]) []string {
+	type source struct{ fault, caption string }
+	var captions []string
+	var sources []source
+	fronts := map[source][]string{}
+	for _, r := range records {
+		machine := r.Origin.Machine
+		machine.Revision = cmp.Or(machine.Revision, unknownRevision)
+		s := source{r.Fault, machine.Caption(r.Origin.Date)}
+		captions = append(captions, s.caption)
+		if fronts[s] == nil {
+			sources = append(sources, s)
+		}
+		fronts[s] = append(fronts[s], r.Front)
+	}
+	captions = slices.Compact(captions)
+	if len(captions) == 1 {
+		return captions
+	}
+	var lines []string
+	for _, s := range sources {
+		lines = append(lines, fmt.Sprintf("%s: %s through %s", s.caption, s.fault, strings.Join(fronts[s], ", ")))
+	}
+	return lines
+}

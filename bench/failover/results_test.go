@@ -1,0 +1,71 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/failover"
+)
+
+// A run replaces its own rows, and keeps those of other runs with their revisions.
+func TestRunsAreMerged(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	for _, run := range []struct{ front, revision string }{
+		{"caddy", "rev-kept"}, {"dengine", "rev-replaced"}, {"dengine", "rev-newest"},
+	} {
+		stored, err := readResults[failover.Row](dir, failoverName)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = stored.store(record[failover.Row]{
+			Fault: "kill-leader", Front: run.front, Figures: failover.Row{Attempts: 1},
+			Origin: origin{Machine: benchmark.Machine{Revision: run.revision}},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, name := range []string{"failover.json", "failover.md", "failover.svg"} {
+		text, err := os.ReadFile(filepath.Join(dir, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for revision, want := range map[string]bool{"rev-kept": true, "rev-replaced": false, "rev-newest": true} {
+			if got := strings.Contains(string(text), revision); got != want {
+				t.Errorf("%s contains %s: %t, want %t", name, revision, got, want)
+			}
+		}
+	}
+}
+
+// The tables and charts in the repository show the stored results.
+func TestFilesShowTheResults(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join("..", "results")
+	files, err := generate(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := files.Check(dir); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestLimitWithTLS(t *testing.T) {
+	t.Parallel()
+	setups, err := plan(options{faults: "kill-leader", fronts: "dengine,dengine-tls", rivalKills: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, s := range setups {
+		row := failover.Row{StallP50: 41}
+		row.Compare(limit(s), nil)
+		if isOver := len(row.Over) > 0; isOver == s.Front.TLS {
+			t.Errorf("%s: a median of 41 ms is over the limit: %t, want %t", s.Front.Name, isOver, !isOver)
+		}
+	}
+}
