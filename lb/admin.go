@@ -139,12 +139,12 @@ func (b *Balancer) Status() Status {
 	}
 	conditions := b.registry.Conditions(v)
 	for i, n := range v.Nodes {
-		if i == v.LeaderAt {
+		if i == v.LeaderIndex {
 			s.Leader, s.Term = cmp.Or(n.ID, n.HTTP), n.Term
 		}
 		s.Backends = append(s.Backends, BackendStatus{
 			State: string(conditions[i].State), Since: conditions[i].Since, Reason: conditions[i].Reason,
-			ID: n.ID, HTTP: n.HTTP, Health: n.Health, Up: n.Up && !n.Suspect, Ready: slices.Contains(v.Readers, i), Leader: i == v.LeaderAt,
+			ID: n.ID, HTTP: n.HTTP, Health: n.Health, Up: n.Up && !n.Suspect, Ready: slices.Contains(v.Readers, i), Leader: i == v.LeaderIndex,
 			Role: n.Role, Term: n.Term, Cluster: n.Cluster, Applied: n.Applied,
 			Requests: n.Backend.Requests.Load(), Errors: n.Backend.Errors.Load(), Connections: n.Backend.Pool.Size() + int(n.Backend.Streams.Load()),
 		})
@@ -215,7 +215,7 @@ func (b *Balancer) Problem() string {
 		return v.Displaced
 	case len(v.Readers) == 0:
 		return "no backend can serve reads: /status says why of each"
-	case v.LeaderAt < 0 && v.Kind != healthcheck.KindPlain:
+	case v.LeaderIndex < 0 && v.Kind != healthcheck.KindPlain:
 		return "no leader is known"
 	}
 	return ""

@@ -136,9 +136,9 @@ type Config struct {
 // tuning has the settings that only tests change. The fields of proxy.Settings that Config has, too, are not used.
 type tuning struct {
 	proxy.Settings
-	Discover        bool // add and remove backends as the leader lists the members
-	LookUp          func(ctx context.Context, network, host string) ([]netip.Addr, error)
-	SessionPatience time.Duration // how long writes wait for a session; 0: the default
+	Discover       bool // add and remove backends as the leader lists the members
+	LookUp         func(ctx context.Context, network, host string) ([]netip.Addr, error)
+	SessionTimeout time.Duration // how long writes wait for a session; 0: the default
 }
 
 // Control has the control socket of the launcher that runs the nodes, and the token that a browser needs to use it.

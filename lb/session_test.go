@@ -96,7 +96,7 @@ func TestWriteWaitsForTheSession(t *testing.T) {
 	slow := make(chan struct{})
 	k.locked(func() { k.slowOpen = slow })
 	cfg := config(k.nodes...)
-	lb.Patient(&cfg, deadline)
+	lb.SetLongTimeouts(&cfg, deadline)
 	p := start(t, cfg)
 	p.settled(t, 3, "n1")
 	p.session(t, "opening")
@@ -193,7 +193,7 @@ func TestSessionExpires(t *testing.T) {
 		t.Parallel()
 		k := startKeepers(t)
 		cfg := config(k.nodes...)
-		lb.Patient(&cfg, deadline)
+		lb.SetLongTimeouts(&cfg, deadline)
 		p := k.start(t, cfg)
 		expire(k)
 		if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {

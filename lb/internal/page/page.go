@@ -146,7 +146,7 @@ func stateOf(v *routing.View, conditions []routing.Condition) state {
 		s.Since, s.Gap = v.TookOver.UnixMilli(), milliseconds(v.Gap)
 	}
 	for i, n := range v.Nodes {
-		leads := i == v.LeaderAt && !v.Pending
+		leads := i == v.LeaderIndex && !v.Pending
 		name := n.Backend.Name()
 		if leads {
 			s.Leader = name

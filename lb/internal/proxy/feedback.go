@@ -57,7 +57,7 @@ func (x *exchange) reportResponse(a *policy.Attempt) {
 	be := x.last.backend
 	speaksProtocol := x.mem.response.IsFromNode || a.Outcome != ""
 	if a.Status != fasthttp.StatusServiceUnavailable || !speaksProtocol {
-		be.Outlier.Answered()
+		be.Outlier.NoteResponse()
 		if a.Status == fasthttp.StatusConflict && a.Outcome == protocol.OutcomeUnknown && x.number.identity.IsSet() {
 			x.learnExpiry(a)
 		}
@@ -70,7 +70,7 @@ func (x *exchange) reportResponse(a *policy.Attempt) {
 		registry.RefusedRead(be)
 		return
 	}
-	be.Outlier.Answered()
+	be.Outlier.NoteResponse()
 	switch {
 	case x.class != policy.Write || a.Outcome != protocol.NotApplied:
 	case a.Unready:
@@ -143,13 +143,13 @@ func (x *exchange) Wait(waited time.Duration) (more time.Duration, err error) {
 // checkBackend returns an error if a waiting read should go elsewhere.
 func (x *exchange) checkBackend(now time.Time) error {
 	be := x.last.backend
-	if n := be.Outlier.Answers.Load(); n != x.last.responses {
+	if n := be.Outlier.Responses.Load(); n != x.last.responses {
 		x.last.responses = n
 		x.last.respondedAt = now
 	}
 	v := x.proxy.Registry.View()
 	wait := policy.ReadWait{
-		Unusable:       v.Deserted(be),
+		Unusable:       v.ShouldMoveRead(be),
 		HasAlternative: v.Reader(x.api, 0, x.mem.tried) != nil,
 		Age:            now.Sub(x.last.began),
 		Quiet:          now.Sub(x.last.respondedAt),

@@ -138,9 +138,9 @@ func (be *Backend) Accepts(client netip.Addr) bool { return !be.IsScarce() || !b
 // outlier is what requests have shown of a backend that passes its checks. If it answers no requests, or cannot serve
 // reads, reads avoid it while another backend is left. The balancer probes it until it answers.
 type outlier struct {
-	Answers atomic.Uint64 // responses of the backend since the balancer started
-	hangs   atomic.Bool   // reads avoid the backend
-	probed  atomic.Int64  // Unix time in nanoseconds when the present probe was sent; 0: there is none
+	Responses atomic.Uint64 // responses of the backend since the balancer started
+	hangs     atomic.Bool   // reads avoid the backend
+	probed    atomic.Int64  // Unix time in nanoseconds when the present probe was sent; 0: there is none
 	// failures is the moving average of the share of requests that fail; allFail means all of them.
 	failures atomic.Int32
 }
@@ -163,17 +163,17 @@ func (be *Backend) FailsMoreThan(other *Backend) bool {
 	return be.Outlier.failures.Load() > other.Outlier.failures.Load()+allFail/5
 }
 
-// Answered counts a response of the backend, which therefore does not hang.
-func (o *outlier) Answered() {
-	o.Answers.Add(1)
+// NoteResponse counts a response of the backend, which therefore does not hang.
+func (o *outlier) NoteResponse() {
+	o.Responses.Add(1)
 	if o.hangs.Load() {
 		o.hangs.Store(false)
 	}
 }
 
-// MarkHung notes that the backend hangs, unless it has sent a response since Answers had the given value.
+// MarkHung notes that the backend hangs, unless it has sent a response since Responses had the given value.
 func (o *outlier) MarkHung(answers uint64) {
-	if o.Answers.Load() == answers {
+	if o.Responses.Load() == answers {
 		o.hangs.Store(true)
 	}
 }
@@ -212,7 +212,7 @@ func (g *Registry) Probe(be *Backend, limit time.Duration) {
 	g.wg.Go(func() {
 		status := askOnce(g.ctx, be, isNode, max(limit, minProbeTimeout))
 		if status != 0 && status != fasthttp.StatusServiceUnavailable {
-			be.Outlier.Answered()
+			be.Outlier.NoteResponse()
 		}
 		be.Outlier.probed.Store(0)
 		g.mu.Lock()

@@ -11,12 +11,12 @@ func TestOutlier(t *testing.T) {
 			t.Errorf("hangs: %v, want %v", !want, want)
 		}
 	}
-	before := s.Answers.Load()
-	s.Answered()
+	before := s.Responses.Load()
+	s.NoteResponse()
 	s.MarkHung(before) // the backend has answered since then, so it is only slow
 	hangs(false)
-	s.MarkHung(s.Answers.Load())
+	s.MarkHung(s.Responses.Load())
 	hangs(true)
-	s.Answered()
+	s.NoteResponse()
 	hangs(false)
 }

@@ -34,8 +34,8 @@ func TestView(t *testing.T) {
 		"a leader that is not ready": {[]Node{lagging(up("a", 5, true)), up("b", 5, false)}, "", 0, []int{1}},
 	} {
 		v := newView(c.nodes, &View{Nodes: []Node{{HTTP: c.previous}}})
-		if v.LeaderAt != c.leader {
-			t.Errorf("%s: leader %d, want %d", name, v.LeaderAt, c.leader)
+		if v.LeaderIndex != c.leader {
+			t.Errorf("%s: leader %d, want %d", name, v.LeaderIndex, c.leader)
 		}
 		if len(v.Readers) != len(c.readers) {
 			t.Errorf("%s: readers %v, want %v", name, v.Readers, c.readers)
@@ -57,8 +57,8 @@ func TestDeposedLeader(t *testing.T) {
 		return Node{Report: healthcheck.Report{Ready: true, Primary: primary, Term: term}, HTTP: http, Up: up, Backend: &Backend{}}
 	}
 	old := newView([]Node{node("a", 4, true, true), node("b", 5, true, true)}, nil)
-	if old.LeaderAt != 1 || old.Term != 5 {
-		t.Fatalf("leader %d of term %d", old.LeaderAt, old.Term)
+	if old.LeaderIndex != 1 || old.Term != 5 {
+		t.Fatalf("leader %d of term %d", old.LeaderIndex, old.Term)
 	}
 	for name, c := range map[string]struct {
 		nodes  []Node
@@ -69,8 +69,8 @@ func TestDeposedLeader(t *testing.T) {
 		"the older one catches up":  {[]Node{node("a", 6, true, true), node("b", 5, true, false)}, 0},
 		"all of that term are down": {[]Node{node("a", 4, true, true), node("b", 5, false, false)}, 0},
 	} {
-		if v := newView(c.nodes, old); v.LeaderAt != c.leader {
-			t.Errorf("%s: leader %d, want %d", name, v.LeaderAt, c.leader)
+		if v := newView(c.nodes, old); v.LeaderIndex != c.leader {
+			t.Errorf("%s: leader %d, want %d", name, v.LeaderIndex, c.leader)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestElectedLeader(t *testing.T) {
 		"a newer one yet": {newView([]Node{node(a, leader, 7, false), node(b, leader, 6, true)}, elected), a, true},
 	} {
 		if c.v.Leader() != c.want || c.v.Pending != c.pending {
-			t.Errorf("%s: leader %d, pending %v", name, c.v.LeaderAt, c.v.Pending)
+			t.Errorf("%s: leader %d, pending %v", name, c.v.LeaderIndex, c.v.Pending)
 		}
 	}
 	if sameRoutes(elected, claimed) {
@@ -183,7 +183,7 @@ func TestHungBackendIsLast(t *testing.T) {
 	}
 }
 
-func TestDeserted(t *testing.T) {
+func TestShouldMoveRead(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		waits Node // the backend of the waiting read
@@ -198,7 +198,7 @@ func TestDeserted(t *testing.T) {
 		be := &Backend{}
 		c.waits.Backend = be
 		other := Node{Report: healthcheck.Report{Ready: c.other}, Up: true, Backend: &Backend{}}
-		if got := newView([]Node{c.waits, other}, nil).Deserted(be); got != c.want {
+		if got := newView([]Node{c.waits, other}, nil).ShouldMoveRead(be); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -227,7 +227,7 @@ func TestReaderLeastBusy(t *testing.T) {
 func TestTimeWithoutALeader(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
-	v := &View{LeaderAt: -1}
+	v := &View{LeaderIndex: -1}
 	v.keepTime(nil, began)
 	for i, c := range []struct {
 		leader   int
@@ -243,7 +243,7 @@ func TestTimeWithoutALeader(t *testing.T) {
 		{1, false, 2, 5, 2},
 		{0, false, 3, 6, 0}, // a change without a gap
 	} {
-		next := &View{LeaderAt: c.leader, Pending: c.pending, Epoch: c.epoch}
+		next := &View{LeaderIndex: c.leader, Pending: c.pending, Epoch: c.epoch}
 		next.keepTime(v, began.Add(time.Duration(i+1)*time.Second))
 		v = next
 		if took := v.TookOver.Sub(began); took != time.Duration(c.tookOver)*time.Second || v.Gap != time.Duration(c.gap)*time.Second {
