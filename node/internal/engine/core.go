@@ -226,10 +226,10 @@ func (c *core) callElection() {
 // honourLeases waits until the promise has expired that an earlier run of this node gave with its last responses
 // (transport.Contact.LeaseUntil), and stores the promise of this run. Raft must not start before.
 func (c *core) honourLeases() error {
-	if earlier := c.dir.Identity().Patience; earlier > 0 && !clock.Sleep(c.ctx, earlier) {
+	if earlier := c.dir.Identity().LeaseDuration; earlier > 0 && !clock.Sleep(c.ctx, earlier) {
 		return ErrClosed
 	}
-	return c.dir.Change(func(i *datadir.Identity) { i.Patience = c.cfg.patience() })
+	return c.dir.Change(func(i *datadir.Identity) { i.LeaseDuration = c.cfg.patience() })
 }
 
 // newRaft starts Raft on a separate goroutine, because a term that cannot be written ends the goroutine that writes it.

@@ -42,7 +42,7 @@ func (n *Node) Collect(out chan<- prometheus.Metric) {
 	emit(gauge, "data_bytes", "Size of all keys and values, as the quota counts it.", float64(s.Data.Bytes))
 	emit(gauge, "data_quota_bytes", "Quota for the data (max-data-bytes); 0 if unknown.", float64(s.Data.Quota))
 	emit(gauge, "sessions", "Open sessions.", float64(s.Kept.Sessions))
-	emit(gauge, "session_answers", "Responses that the cluster keeps for retries in sessions.", float64(s.Kept.Answers))
+	emit(gauge, "session_answers", "Responses that the cluster keeps for retries in sessions.", float64(s.Kept.Responses))
 	emit(gauge, "idempotency_keys", "Idempotency keys that the cluster remembers.", float64(s.Kept.Keys))
 	emit(gauge, "idempotency_bytes", "Memory for idempotency keys, in bytes.", float64(s.Kept.KeyBytes))
 	c := n.core.Load()

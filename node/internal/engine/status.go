@@ -74,10 +74,10 @@ type LogStatus struct {
 // KeptStatus counts what the cluster remembers to recognise retried writes. It includes expired sessions and keys that are
 // not removed yet.
 type KeptStatus struct {
-	Sessions int    `json:"sessions"`
-	Answers  int    `json:"session_answers"`
-	Keys     int    `json:"idempotency_keys"`
-	KeyBytes uint64 `json:"idempotency_bytes"` // memory
+	Sessions  int    `json:"sessions"`
+	Responses int    `json:"session_answers"`
+	Keys      int    `json:"idempotency_keys"`
+	KeyBytes  uint64 `json:"idempotency_bytes"` // memory
 }
 
 // SnapshotStatus describes the newest snapshot. It is zero if there is none.

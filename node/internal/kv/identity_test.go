@@ -208,7 +208,7 @@ func TestExpiredSessionExecutesNothing(t *testing.T) {
 	s.mark(func(l *kv.Limits) { l.SessionTimeout = 1e9 }) // not even by a longer timeout
 	s.want(in(put("a", "late"), 1, 1), kv.StatusSessionUnknown, false)
 	s.holds("a", "v")
-	if u := s.m.Usage(); u.Sessions != 0 || u.Answers != 0 {
+	if u := s.m.Usage(); u.Sessions != 0 || u.Responses != 0 {
 		t.Errorf("expired sessions are still stored: %+v", u)
 	}
 }
@@ -246,7 +246,7 @@ func TestSweepOfSessionsIsBounded(t *testing.T) {
 		other := story{t: t, m: restored(t, s.m), term: s.term, elapsed: s.elapsed}
 		s.want(late, kv.StatusSessionUnknown, false)
 		other.want(late, kv.StatusSessionUnknown, false)
-		if u := s.m.Usage(); u.Sessions != left || u.Answers != left*kv.Slots {
+		if u := s.m.Usage(); u.Sessions != left || u.Responses != left*kv.Slots {
 			t.Errorf("%+v are left, want %d sessions", u, left)
 		}
 		if s.m.View().Hash() != other.m.View().Hash() {

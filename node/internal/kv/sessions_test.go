@@ -45,7 +45,7 @@ func TestNumbersAgainstAModel(t *testing.T) {
 			m = restored(t, m)
 		}
 	}
-	if got := m.Usage().Answers; got != len(results) {
+	if got := m.Usage().Responses; got != len(results) {
 		t.Errorf("it counts %d results, want %d", got, len(results))
 	}
 }
@@ -107,7 +107,7 @@ func TestOpenBeforeTheSweep(t *testing.T) {
 	if got := s.open(last); got != kv.StatusOK {
 		t.Errorf("status %d", got)
 	}
-	if u := s.m.Usage(); u.Sessions != last || u.Answers != (last-1)*kv.Slots {
+	if u := s.m.Usage(); u.Sessions != last || u.Responses != (last-1)*kv.Slots {
 		t.Errorf("%+v, want one removed, one expired and one new session", u)
 	}
 	s.want(in(put("a", "new"), last, 1), kv.StatusOK, false)
@@ -146,8 +146,8 @@ func TestViewCopiesNoAnswers(t *testing.T) {
 	if taken > 4<<10 || used > one+16<<10 || again > 4<<10 {
 		t.Errorf("a view takes %d bytes, the first use of a session after it %d, the second %d", taken, used, again)
 	}
-	if u := m.Usage(); u.Answers != sessions*kv.Slots {
-		t.Errorf("%d results are stored, want %d", u.Answers, sessions*kv.Slots)
+	if u := m.Usage(); u.Responses != sessions*kv.Slots {
+		t.Errorf("%d results are stored, want %d", u.Responses, sessions*kv.Slots)
 	}
 }
 

@@ -51,9 +51,9 @@ type Identity struct {
 	LogStore string `json:"log_store"`
 	// Joined reports whether the node has taken part in Raft with this directory.
 	Joined bool `json:"joined"`
-	// Patience is for how long this node has promised not to elect another leader after it has
+	// LeaseDuration is for how long this node has promised not to elect another leader after it has
 	// accepted an append.
-	Patience time.Duration `json:"patience,omitempty"`
+	LeaseDuration time.Duration `json:"patience,omitempty"`
 }
 
 // Predecessor is a cluster that was succeeded by another one: its data was recovered, or restored
