@@ -35,7 +35,7 @@ services:
     command: [dengine-lb]
     environment:
       DENGINE_LB_LISTEN: ":8080"
-      DENGINE_LB_BACKEND: id=n1,http=n1:8081,health=n1:10001;id=n2,http=n2:8081,health=n2:10001
+      DENGINE_LB_BACKEND: "n1,n2,n3"
     ports: ["8080:8080"]
     networks: [nodes, clients]
     healthcheck: {test: [CMD, dengine-up, probe, "127.0.0.1:8088"], interval: 5s, start_period: 30s}

@@ -20,7 +20,8 @@ for unit in *.service; do
 	install -D -m 644 "$unit" "$root/usr/lib/systemd/system/$unit"
 done
 install -D -m 644 logrotate "$root/etc/logrotate.d/dengine"
-for file in ../../docs/operations.md ../../docs/api.md ../prometheus.yml ../alerts.yml ../dashboard.json ../keepalived.conf; do
+for file in ../../docs/operations.md ../../docs/api.md ../../docs/web-applications.md \
+	../prometheus.yml ../alerts.yml ../dashboard.json ../keepalived.conf; do
 	install -D -m 644 "$file" "$root/usr/share/doc/dengine/$(basename "$file")"
 done
 ./licenses.sh >"$root/usr/share/doc/dengine/copyright"
