@@ -9,8 +9,9 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// API is the part of the HTTP API of dengine nodes that a request belongs to. A program that embeds a node may have other routes
-// on the same port. The balancer does not know these: see Situation.MayEndNodes.
+// API is the part of the HTTP API of dengine nodes that a request belongs to. A program that embeds
+// a node may have other routes on the same port. The balancer does not know these: see
+// Situation.MayEndNodes.
 type API uint8
 
 const (
@@ -22,8 +23,8 @@ const (
 	APIInternal            // between nodes and balancers
 )
 
-// APIOf returns the part of the API that a request belongs to. Like nodes, it compares the target, which must be in origin form,
-// byte for byte up to the query.
+// APIOf returns the part of the API that a request belongs to. Like nodes, it compares the target,
+// which must be in origin form, byte for byte up to the query.
 func APIOf(method, target []byte) API {
 	if bytes.HasPrefix(target, []byte(protocol.PathInternal)) {
 		return APIInternal
@@ -32,16 +33,16 @@ func APIOf(method, target []byte) API {
 	isKV := string(path) == protocol.PathKV
 	isKey := bytes.HasPrefix(path, []byte(protocol.PathKey))
 	isRead := string(method) == "GET" || string(method) == "HEAD"
+	isPost := string(method) == "POST"
+	changesKey := string(method) == "PUT" || string(method) == "DELETE"
 	switch {
 	case isKV && isRead:
 		return APIScan
 	case isKey && isRead:
 		return APIKey
-	case isKV && string(method) == "POST", isKey && (string(method) == "PUT" || string(method) == "DELETE"):
+	case isKV && isPost, isKey && changesKey, isPost && string(path) == protocol.PathTxn:
 		return APIWrite
-	case string(method) == "POST" && string(path) == protocol.PathTxn:
-		return APIWrite
-	case string(method) == "POST" && string(path) == protocol.PathGetMany:
+	case isPost && string(path) == protocol.PathGetMany:
 		return APIMulti
 	}
 	return APINone
@@ -50,19 +51,19 @@ func APIOf(method, target []byte) API {
 // ReadPaths are reads beside GET, HEAD and OPTIONS, as "METHOD /path".
 type ReadPaths []string
 
-// Classify returns the class of a request. target is in origin form, a is the result of APIOf, and dengine reports whether the
-// backends are dengine nodes.
-func (r ReadPaths) Classify(method, target []byte, a API, dengine bool) Class {
+// Classify returns the class of a request. target is in origin form, api is the result of APIOf,
+// and isDengine reports whether the backends are dengine nodes.
+func (r ReadPaths) Classify(method, target []byte, api API, isDengine bool) Class {
 	switch string(method) {
 	case fasthttp.MethodGet, fasthttp.MethodHead, fasthttp.MethodOptions:
 		return Read
 	}
 	path, _, _ := bytes.Cut(target, []byte("?"))
 	isRead := func(read string) bool {
-		m, p, _ := strings.Cut(read, " ")
-		return m == string(method) && p == string(path)
+		readMethod, readPath, _ := strings.Cut(read, " ")
+		return readMethod == string(method) && readPath == string(path)
 	}
-	if (dengine && a == APIMulti) || slices.ContainsFunc(r, isRead) {
+	if (isDengine && api == APIMulti) || slices.ContainsFunc(r, isRead) {
 		return Read
 	}
 	return Write

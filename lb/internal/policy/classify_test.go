@@ -40,8 +40,8 @@ func TestClassify(t *testing.T) {
 	}
 }
 
-// Requests that may belong to another route of the program around a node are no part of the nodes' API. Otherwise they could get a
-// sequence number, or share a connection.
+// Requests that may belong to another route of the program around a node are no part of the nodes'
+// API. Otherwise they could get a sequence number, or share a connection.
 func TestAPIOfNodes(t *testing.T) {
 	t.Parallel()
 	for request, want := range map[[2]string]API{

@@ -1,5 +1,5 @@
-// Package policy has the decisions of the balancer: which requests are reads, what follows a failed attempt, and when a read leaves
-// a backend. All functions are pure.
+// Package policy has the decisions of the balancer: which requests are reads, what follows a failed
+// attempt, and when a read leaves a backend. All functions are pure.
 package policy
 
 import (
@@ -41,22 +41,25 @@ type Attempt struct {
 	Reused  bool // the connection had served other requests before
 	Status  int  // of the response, if there is one
 	Outcome protocol.Outcome
-	// Unready means that a dengine node rejected the request with 503 for the moment: it knows no leader, is starting or is
-	// shutting down.
+	// Unready means that a dengine node rejected the request with 503 for the moment: it knows no
+	// leader, is starting or is shutting down.
 	Unready bool
-	// IsDecided means that the response is what the state machine decided for the write's sequence number, in this attempt or an
-	// earlier one.
+	// IsDecided means that the response is what the state machine decided for the write's sequence
+	// number, in this attempt or an earlier one.
 	IsDecided bool
-	// Expired means that the cluster does not know the session. This attempt was not executed, but earlier ones may have been.
+	// Expired means that the cluster does not know the session. This attempt was not executed, but
+	// earlier ones may have been.
 	Expired bool
-	// FailedOver means that the balancer ended the attempt of a read early, because the backend would not have answered.
+	// FailedOver means that the balancer ended the attempt of a read early, because the backend
+	// would not have answered.
 	FailedOver bool
 }
 
 // Succeeded reports whether the response is no error. The client then gets it in every Situation.
 func (a Attempt) Succeeded() bool { return a.End == Answered && a.Status < fasthttp.StatusBadRequest }
 
-// Uncertain reports whether this attempt of a write may have been executed, although the client would get an error.
+// Uncertain reports whether this attempt of a write may have been executed, although the client
+// would get an error.
 func (a Attempt) Uncertain() bool {
 	if a.End == Answered {
 		return a.Outcome == protocol.OutcomeUnknown && a.Status >= fasthttp.StatusInternalServerError
@@ -64,7 +67,8 @@ func (a Attempt) Uncertain() bool {
 	return a.Sent
 }
 
-// isRefusal reports whether the backend rejected the write for a reason that may pass, and did not execute it.
+// isRefusal reports whether the backend rejected the write for a reason that may pass, and did not
+// execute it.
 func (a Attempt) isRefusal() bool {
 	return a.End == Answered && a.Status == fasthttp.StatusServiceUnavailable && a.Outcome == protocol.NotApplied
 }
@@ -86,8 +90,9 @@ type Situation struct {
 	HasRetried  bool // a backend has received the request in an earlier attempt
 }
 
-// InDoubt reports whether an attempt of the write may have been executed, and its outcome is unknown. Only a response under the
-// sequence number ends the doubt, because a refusal only concerns one attempt.
+// InDoubt reports whether an attempt of the write may have been executed, and its outcome is
+// unknown. Only a response under the sequence number ends the doubt, because a refusal only
+// concerns one attempt.
 func (s Situation) InDoubt() bool {
 	return s.Class == Write && !s.Attempt.IsDecided && (s.InDoubtBefore || s.Attempt.Uncertain())
 }
@@ -112,57 +117,55 @@ const (
 	Fail                      // the client gets an error from the balancer
 )
 
-// Decide returns what follows an attempt. A read may be sent as often as necessary. A write may be sent again only if no attempt
-// was executed: no byte was sent, or the backend says so. Otherwise it may only be sent again under its sequence number, to a
-// backend that executes each number once.
+// Decide returns what follows an attempt. A read may be sent as often as necessary. A write may be
+// sent again only if no attempt was executed: no byte was sent, or the backend says so. Otherwise
+// it may only be sent again under its sequence number, to a backend that executes each number once.
 func Decide(s Situation) Verdict {
 	a := s.Attempt
 	switch {
-	case a.End == ClientLeft:
-		return Fail
 	case a.End == Answered:
-		return decideAnswer(s)
-	case s.MayEndNodes:
+		return decideResponse(s)
+	case a.End == ClientLeft, s.MayEndNodes:
 		return Fail
 	case s.InDoubt():
 		return s.replayOrFail()
+	// From here on, the request is a read, or a write that was not sent.
 	case a.Sent && !s.Repeatable, a.Sent && s.IsForeign && s.HasRetried:
-		return Fail
+		return Fail // the body is gone, or a request of unknown cost has had its one retry
 	case !s.HasTime, a.End == TooLong, a.End == TimedOut && a.Sent && !a.FailedOver:
 		return Fail // another backend would do the same work with the same result
 	case a.Reused && a.End == Broken:
 		return RetrySame // the backend has probably closed the connection while it was idle
 	case s.HasAlternative:
 		return RetryOther
-	case !a.Sent:
-		return Hold
-	case a.End == TimedOut:
-		return Hold // the read has left a backend, and there is no other one now
+	case !a.Sent, a.End == TimedOut:
+		return Hold // the request has not reached a backend or has left it, and there is no other one now
 	case a.End == Broken && !s.HasWaited:
 		return Hold // several backends may fail in turn, but a read that breaks all of them must end
 	}
 	return Fail
 }
 
-// decideAnswer decides whether a response is forwarded, or whether another attempt may bring a better one. A service may have its
-// own reasons for a 503 that does not report the outcome of a write.
-func decideAnswer(s Situation) Verdict {
+// decideResponse decides whether a response is forwarded, or whether another attempt may bring a
+// better one.
+func decideResponse(s Situation) Verdict {
 	a := s.Attempt
+	replayCanHelp := a.Uncertain() && s.replayOrFail() == Replay
 	switch {
 	case a.Expired && (s.InDoubtBefore || !s.Repeatable || !s.HasTime):
 		return Fail // the next session does not know the earlier attempts
 	case a.Expired:
-		return Hold
+		return Hold // the write was never executed, so it can move to the next session
 	case a.IsDecided: // another attempt would bring the same response
 		return Forward
-	case s.InDoubt() && !a.isRefusal() && (!a.Uncertain() || s.replayOrFail() == Fail):
+	case s.InDoubt() && !a.isRefusal() && !replayCanHelp:
 		return Forward // with an unknown outcome
 	case s.InDoubt(): // the client must not get a refusal, because an earlier attempt may have been executed
 		return s.replayOrFail()
 	case a.Status != fasthttp.StatusServiceUnavailable || !s.Repeatable || !s.HasTime:
 		return Forward
-	case s.Class == Write && !a.isRefusal(), s.IsForeign && a.Outcome != protocol.NotApplied: // a service may have its own reasons for a 503
-		return Forward
+	case s.Class == Write && !a.isRefusal(), s.IsForeign && a.Outcome != protocol.NotApplied:
+		return Forward // a service may have its own reasons for a 503
 	case s.HasAlternative:
 		return RetryOther
 	case s.Class == Write || a.Unready:

@@ -118,13 +118,14 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// In every situation, a write that may have been executed is only sent again under its number, and only a response under that
-// number ends the doubt.
+// In every situation, a write that may have been executed is only sent again under its number, and
+// only a response under that number ends the doubt.
 func TestDecideNeverDoublesAWrite(t *testing.T) {
 	t.Parallel()
 	everySituation(func(s Situation) {
 		a := s.Attempt
-		notNow := a.End == Answered && (a.Outcome == protocol.NotApplied || a.Expired || a.IsDecided) || !a.Sent // this attempt was not executed, or its outcome is known
+		// this attempt was not executed, or its outcome is known
+		notNow := a.End == Answered && (a.Outcome == protocol.NotApplied || a.Expired || a.IsDecided) || !a.Sent
 		before := s.InDoubtBefore && !(a.End == Answered && a.IsDecided)
 		v := Decide(s)
 		switch v {

@@ -2,15 +2,15 @@ package policy
 
 import "time"
 
-// ReadWait is the state of a read that waits for a backend. A read that leaves a slow backend is executed twice, so it only
-// leaves a backend that hangs.
+// ReadWait is the state of a read that waits for a backend. A read that leaves a slow backend is
+// executed twice, so it only leaves a backend that hangs.
 type ReadWait struct {
 	Unusable       bool          // the backend fails its checks or cannot serve the read, and another one can
 	HasAlternative bool          // another backend is ready, and the read has not been there
 	Age            time.Duration // of the attempt
 	Quiet          time.Duration // time since the last response of the backend to any request, but at most Age
 	Probed         time.Duration // how long the balancer's own probe has waited there; 0: there is none
-	Patience       time.Duration // Config.ReadAttemptTimeout
+	AttemptTimeout time.Duration // Config.ReadAttemptTimeout
 }
 
 // Step says what a waiting read does next.
@@ -25,20 +25,20 @@ const (
 
 // Next returns what the read does next.
 func (w ReadWait) Next() Step {
-	patience := w.HungAfter()
+	limit := w.HungAfter()
 	switch {
 	case w.Unusable:
 		return StepLeave
-	case !w.HasAlternative || w.Quiet < patience/2:
+	case !w.HasAlternative || w.Quiet < limit/2:
 		return StepWait
 	case w.Probed == 0:
 		return StepProbe
-	case w.Quiet >= patience && w.Probed >= patience/2:
+	case w.Quiet >= limit && w.Probed >= limit/2:
 		return StepHung
 	}
 	return StepWait
 }
 
-// HungAfter returns how long the backend may send no response at all before it counts as hung. The time grows with the age of the
-// read.
-func (w ReadWait) HungAfter() time.Duration { return max(w.Patience, w.Age/4) }
+// HungAfter returns how long the backend may send no response at all before it counts as hung. The
+// time grows with the age of the read.
+func (w ReadWait) HungAfter() time.Duration { return max(w.AttemptTimeout, w.Age/4) }

@@ -23,7 +23,7 @@ func TestReadWait(t *testing.T) {
 		"fails its checks":                  {ReadWait{Unusable: true, HasAlternative: true}, StepLeave},
 		"fails its checks, no alternative":  {ReadWait{Unusable: true}, StepLeave},
 	} {
-		c.in.Patience = s
+		c.in.AttemptTimeout = s
 		if got := c.in.Next(); got != c.want {
 			t.Errorf("%s: %d, want %d", name, got, c.want)
 		}

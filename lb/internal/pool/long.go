@@ -6,14 +6,16 @@ import (
 	"slices"
 )
 
-// Long requests are uploads, upgraded connections, and all others that have taken long. The pool counts them for each client, so that one
-// client cannot keep all connections from the others.
+// Long requests are uploads, upgraded connections, and all others that have taken long. The pool
+// counts them for each client, so that one client cannot keep all connections from the others.
 
-// half returns how many connections the long requests of one client may use while others need connections.
+// half returns how many connections the long requests of one client may use while others need
+// connections.
 func (p *Pool) half() int64 { return max(1, p.most.Load()/2) }
 
-// BeginUpload counts an upload or an upgraded connection as a long request. It returns false if they use half of the connections already, or
-// if the client has its share of that half. Otherwise, EndUpload must follow.
+// BeginUpload counts an upload or an upgraded connection as a long request. It returns false if
+// they use half of the connections already, or if the client has its share of that half. Otherwise,
+// EndUpload must follow.
 func (p *Pool) BeginUpload(client netip.Addr) bool {
 	if !p.uploads.Take(client, 1, p.half()) {
 		return false
@@ -43,19 +45,20 @@ func (p *Pool) IsHalfLong() bool {
 // HasHalf reports whether the long requests of one client use half of the connections or more.
 func (p *Pool) HasHalf(client netip.Addr) bool { return p.long.Of(client) >= p.half() }
 
-// Yield reports whether a long response must end because a request of another client waits for a connection. It returns true once for
-// each such request, and only while the client's long requests use more than half of the connections.
+// Yield reports whether a long response must end because a request of another client waits for a
+// connection. It returns true once for each such request, and only while the client's long requests
+// use more than half of the connections.
 func (p *Pool) Yield(client netip.Addr) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.open() < p.limits.Open || p.long.Of(client) <= p.half() {
 		return false
 	}
-	i := slices.IndexFunc(p.waiting, func(w waiter) bool { return w.client != client && !w.promised })
+	i := slices.IndexFunc(p.waiting, func(w waiter) bool { return w.client != client && !w.isPromised })
 	if i < 0 {
 		return false
 	}
-	p.waiting[i].promised = true
+	p.waiting[i].isPromised = true
 	p.long.Give(client, 1)
 	return true
 }

@@ -71,7 +71,7 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 		select {
 		case err := <-ch:
 			if !errors.Is(err, ErrClosed) {
-				t.Errorf("got %v", err)
+				t.Errorf("the wait ended with %v, want %v", err, ErrClosed)
 			}
 		case <-time.After(time.Minute):
 			t.Fatal("it still waits")
@@ -83,7 +83,8 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 	}
 }
 
-// After a reload with a lower limit, closed connections are only replaced when there are fewer than the limit.
+// After a reload with a lower limit, closed connections are only replaced when there are fewer than
+// the limit.
 func TestPoolShrinks(t *testing.T) {
 	t.Parallel()
 	limits := Limits{Open: 3, Idle: 3, IdleFor: time.Minute, BufferSize: 4096}
@@ -116,7 +117,8 @@ func TestPoolShrinks(t *testing.T) {
 	}
 }
 
-// If another leader is published while a write is being sent, either Claim returns false or BreakOff closes the connection.
+// If another leader is published while a write is being sent, either Claim returns false or
+// BreakOff closes the connection.
 func TestClaimOrBreak(t *testing.T) {
 	t.Parallel()
 	addr, far := acceptor(t), time.Now().Add(time.Hour)
@@ -150,7 +152,8 @@ func TestClaimOrBreak(t *testing.T) {
 	}
 }
 
-// BreakOff does not close a connection that serves another request after its claim. It ends the waits for a connection.
+// BreakOff does not close a connection that serves another request after its claim. It ends the
+// waits for a connection.
 func TestBreakOffSparesOthers(t *testing.T) {
 	t.Parallel()
 	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
@@ -182,7 +185,8 @@ func TestBreakOffSparesOthers(t *testing.T) {
 	}
 }
 
-// The pool opens a limited number of connections at the same time. Further requests get the first free connection.
+// The pool opens a limited number of connections at the same time. Further requests get the first
+// free connection.
 func TestPoolDialsAFewAtOnce(t *testing.T) {
 	t.Parallel()
 	p := New(acceptor(t), Limits{Open: 10 * maxDials, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
@@ -245,7 +249,8 @@ func TestPoolWithTLS(t *testing.T) {
 	p.Drop(u)
 }
 
-// A long response ends only for a request of another client, once for each, and leaves its client half of the connections.
+// A long response ends only for a request of another client, once for each, and leaves its client
+// half of the connections.
 func TestYield(t *testing.T) {
 	t.Parallel()
 	p := New(acceptor(t), Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())

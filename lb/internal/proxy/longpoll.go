@@ -16,8 +16,8 @@ import (
 // pollCheckPause is the time between two checks of a long poll. There may be thousands of them.
 const pollCheckPause = 400 * time.Millisecond
 
-// errHurry ends an attempt of a long poll, so that the next one can ask for a response at once.
-var errHurry = errors.New("the balancer is draining")
+// errDraining ends an attempt of a long poll, so that the next one can ask for a response at once.
+var errDraining = errors.New("the balancer is draining")
 
 // pollTime returns how long a request may wait for a change, or 0 if it is no long poll.
 func pollTime(api policy.API, target []byte) time.Duration {
@@ -31,25 +31,25 @@ func pollTime(api policy.API, target []byte) time.Duration {
 	return wait
 }
 
-// waited returns the value of protocol.HeaderWaited for the next attempt of a long poll.
-func (x *exchange) waited() uint64 {
+// waitedMillis returns the value of protocol.HeaderWaited for the next attempt of a long poll.
+func (x *exchange) waitedMillis() uint64 {
 	if x.isHurried {
 		return uint64(protocol.MaxWait.Milliseconds())
 	}
 	return uint64(x.last.began.Sub(x.record.Start).Milliseconds())
 }
 
-// checkDrain returns errHurry once, if the balancer drains during a long poll.
+// checkDrain returns errDraining once, if the balancer drains during a long poll.
 func (x *exchange) checkDrain() error {
 	if x.pollTime == 0 || x.isHurried || !x.client.IsDraining() {
 		return nil
 	}
 	x.isHurried = true
-	return errHurry
+	return errDraining
 }
 
-// forgetFailures gives a long poll that has waited at a node the attempts of a new request. It may
-// live through many failovers.
+// forgetFailures resets the backends that a long poll has tried, and its backoff, once it has waited
+// at a node for a while. A long poll may live through many failovers.
 func (x *exchange) forgetFailures() {
 	if x.pollTime > 0 && time.Since(x.last.began) >= checkPause {
 		x.mem.tried = append(x.mem.tried[:0], x.last.backend)

@@ -23,13 +23,13 @@ func (x *exchange) deliver() (isStreamed bool) {
 	response := &x.mem.response
 	x.record.Status = response.Status
 	response.Fill(&x.client.Response.Header, message.Changes{
-		IsNumbered: x.number.identity.IsSet(),
+		IsNumbered: x.hasNumber(),
 		IsInDoubt:  x.number.isInDoubt,
 		ID:         x.mem.request.ID,
 	})
 	x.setCookie(&x.client.Response.Header)
 	switch {
-	case x.last.conn == nil:
+	case x.last.conn == nil: // the whole body has arrived
 		x.record.Bytes = int64(len(x.last.body))
 		x.client.Response.SetBody(x.last.body)
 		return false
@@ -44,12 +44,12 @@ func (x *exchange) deliver() (isStreamed bool) {
 
 // stream makes the server send the body as it arrives.
 func (x *exchange) stream() {
-	be := x.last.backend
-	x.last.conn.Unclaim() // the client gets a part of the response, so no other backend can answer
-	x.last.by = time.Time{}
-	x.finishNumber()
-	x.endLong()
-	be.Busy.Add(1)
+	backend := x.last.backend
+	x.last.conn.Unclaim()         // the client gets a part of the response, so no other backend can answer
+	x.last.deadline = time.Time{} // from now on, each read has its own timeout
+	x.releaseNumber()
+	x.endLong() // watchSlow counts the request from now on
+	backend.Busy.Add(1)
 	hasYielded := x.watchSlow()
 	err := errClientGone // unless the server asks for the body
 	write := func(w io.Writer) (int64, error) {
@@ -60,9 +60,9 @@ func (x *exchange) stream() {
 		if hasYielded() {
 			err = errYielded
 		}
-		be.Busy.Add(-1)
+		backend.Busy.Add(-1)
 		if err == nil {
-			be.Pool.Done(x.last.conn, x.mem.response.KeepsAlive)
+			backend.Pool.Done(x.last.conn, x.mem.response.KeepsAlive)
 			x.last.conn = nil
 		} else {
 			x.record.Note = "broken: " + x.breakReason(err)
@@ -107,7 +107,7 @@ func (x *exchange) copyBody(w io.Writer) error {
 
 // isConnError reports whether a read has failed because of the connection, and not of its data.
 func isConnError(err error) bool {
-	return errors.As(err, new(net.Error)) || errors.Is(err, errClientGone) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	return errors.As(err, new(net.Error)) || isAnyOf(err, errClientGone, io.EOF, io.ErrUnexpectedEOF)
 }
 
 // breakReason describes why a body was not sent to its end, and logs it unless the client was the
@@ -115,7 +115,7 @@ func isConnError(err error) bool {
 func (x *exchange) breakReason(err error) string {
 	var cause string
 	switch {
-	case errors.Is(err, errClientGone), errors.Is(err, errClientStalled):
+	case isAnyOf(err, errClientGone, errClientStalled):
 		return err.Error()
 	case errors.Is(err, errYielded):
 		cause = err.Error()
@@ -124,7 +124,7 @@ func (x *exchange) breakReason(err error) string {
 	default:
 		cause = "the backend" + breakCause(err)
 	}
-	p := &protocol.Problem{Status: x.record.Status, Code: "answer_broken", Message: cause}
-	x.proxy.Traffic.Complain(x.last.backend.Name(), p, err)
+	problem := &protocol.Problem{Status: x.record.Status, Code: "answer_broken", Message: cause}
+	x.proxy.Traffic.Complain(x.last.backend.Name(), problem, err)
 	return cause
 }

@@ -20,9 +20,9 @@ func TestPickLeader(t *testing.T) {
 		{false, true, true, false},
 	} {
 		v := &routing.View{Nodes: []routing.Node{{Report: healthcheck.Report{Identities: c.keepsNumbers}, Backend: new(routing.Backend)}}}
-		x := exchange{class: policy.Write, api: policy.APIWrite, settings: &Settings{Identities: c.mayHaveNumber}}
+		x := exchange{api: policy.APIWrite, settings: &Settings{Identities: c.mayHaveNumber}}
 		x.number.isInDoubt = c.isInDoubt
-		if got := x.pick(v) != nil; got != c.wantsLeader {
+		if got := x.pickBackend(v) != nil; got != c.wantsLeader {
 			t.Errorf("%+v: got the leader = %v, want %v", c, got, c.wantsLeader)
 		}
 		if want := c.mayHaveNumber && c.keepsNumbers; x.number.isWanted != want {
