@@ -23,18 +23,19 @@ type Request struct {
 	scratch []byte
 }
 
-// Read makes h the request. It returns an error if the request must be rejected. ID is set even then.
-func (r *Request) Read(h *http1.Head) *protocol.Problem {
-	r.head = h
-	if id := h.Get(IDHeader); isID(id) {
+// Read makes head the request. It returns an error if the request must be rejected. ID is set even
+// then.
+func (r *Request) Read(head *http1.Head) *protocol.Problem {
+	r.head = head
+	if id := head.Get(IDHeader); isID(id) {
 		r.ID = append(r.ID[:0], id...)
 	} else {
 		r.ID = appendNewID(r.ID[:0])
 	}
 	r.options = r.options[:0]
-	for i := range h.Fields {
-		if h.Fields[i].Is(fasthttp.HeaderConnection) {
-			r.options.add(h.Fields[i].Value)
+	for _, field := range head.Fields {
+		if field.Is(fasthttp.HeaderConnection) {
+			r.options.add(field.Value)
 		}
 	}
 	if len(r.options) > maxOptions {
@@ -42,14 +43,15 @@ func (r *Request) Read(h *http1.Head) *protocol.Problem {
 	}
 	for _, option := range r.options {
 		if endToEnd.has(option) {
-			return protocol.BadRequest("Connection names " + string(option) + ", which is meant for the server that answers the request")
+			return protocol.BadRequest("Connection names " + string(option) +
+				", which is meant for the server that answers the request")
 		}
 	}
 	r.Upgrade = nil
-	asksToSwitch := len(h.Upgrade) > 0 && r.options.has([]byte("upgrade"))
-	canSwitch := string(h.Method) == fasthttp.MethodGet && !h.IsHTTP10 && h.Length == http1.Unframed
-	if asksToSwitch && canSwitch && !bypasses(h.Upgrade) {
-		r.Upgrade = h.Upgrade
+	asksToSwitch := len(head.Upgrade) > 0 && r.options.has([]byte("upgrade"))
+	canSwitch := string(head.Method) == fasthttp.MethodGet && !head.IsHTTP10 && head.Length == http1.Unframed
+	if asksToSwitch && canSwitch && !bypasses(head.Upgrade) {
+		r.Upgrade = head.Upgrade
 	}
 	return nil
 }
@@ -73,35 +75,37 @@ type Client interface {
 // replaced, and the others keep their order and case. If isTrusted is true, the client is a proxy
 // whose information about its own client is passed on.
 func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
-	h := r.head
+	head := r.head
 	r.out.Reset()
 	out := &r.out.Header
 	out.DisableNormalizing()
 	out.DisableSpecialHeader()
 	out.SetNoDefaultContentType(true)
-	out.SetMethodBytes(h.Method)
-	out.SetRequestURIBytes(h.Target)
-	if h.Host != nil {
-		out.AddBytesV(fasthttp.HeaderHost, h.Host)
+	out.SetMethodBytes(head.Method)
+	out.SetRequestURIBytes(head.Target)
+	if head.Host != nil {
+		out.AddBytesV(fasthttp.HeaderHost, head.Host)
 	} else { // HTTP/1.0 allows a request without it, and HTTP/1.1 does not
 		out.Add(fasthttp.HeaderHost, from.LocalAddr().String())
 	}
 	hasProto := false
 	hasHost := false
-	chain := r.scratch[:0]
-	for i := range h.Fields {
-		f := &h.Fields[i]
+	chain := r.scratch[:0] // the addresses for X-Forwarded-For
+	for i := range head.Fields {
+		field := &head.Fields[i]
 		switch {
-		case replacedInRequests.has(f.Name) || r.options.has(f.Name):
-		case !claimsForwarding(f.Name):
-			out.AddBytesKV(f.Name, f.Value)
+		case replacedInRequests.has(field.Name) || r.options.has(field.Name):
+			// The header concerns only the client's connection, or the balancer sets it.
+		case !claimsForwarding(field.Name):
+			out.AddBytesKV(field.Name, field.Value)
 		case !isTrusted:
-		case !f.Is(fasthttp.HeaderXForwardedFor):
-			out.AddBytesKV(f.Name, f.Value)
-			hasProto = hasProto || f.Is(fasthttp.HeaderXForwardedProto)
-			hasHost = hasHost || f.Is(fasthttp.HeaderXForwardedHost)
-		case len(f.Value) > 0:
-			chain = append(chain, f.Value...)
+			// Any client could forge a header about forwarding.
+		case !field.Is(fasthttp.HeaderXForwardedFor):
+			out.AddBytesKV(field.Name, field.Value)
+			hasProto = hasProto || field.Is(fasthttp.HeaderXForwardedProto)
+			hasHost = hasHost || field.Is(fasthttp.HeaderXForwardedHost)
+		case len(field.Value) > 0:
+			chain = append(chain, field.Value...)
 			chain = append(chain, ", "...)
 		}
 	}
@@ -110,8 +114,8 @@ func (r *Request) Build(from Client, isTrusted bool) *fasthttp.Request {
 	if !hasProto {
 		out.Add(fasthttp.HeaderXForwardedProto, from.Scheme())
 	}
-	if !hasHost && h.Host != nil {
-		out.AddBytesV(fasthttp.HeaderXForwardedHost, h.Host)
+	if !hasHost && head.Host != nil {
+		out.AddBytesV(fasthttp.HeaderXForwardedHost, head.Host)
 	}
 	out.AddBytesV(IDHeader, r.ID)
 	if r.Upgrade != nil {
@@ -129,7 +133,8 @@ func (r *Request) AddNumber(name string, n uint64) {
 
 // forwardingHeaders are headers that describe the client of a proxy, beside those that begin with
 // X-Forwarded-. CGI applications would use Proxy as a proxy for their own requests (httpoxy).
-var forwardingHeaders = namesOf("Forwarded", "Proxy", "True-Client-IP", "X-Client-IP", "X-Original-URL", "X-Real-IP", "X-Rewrite-URL")
+var forwardingHeaders = namesOf("Forwarded", "Proxy", "True-Client-IP", "X-Client-IP",
+	"X-Original-URL", "X-Real-IP", "X-Rewrite-URL")
 
 // claimsForwarding reports whether a header describes the client of a proxy, or could be mistaken
 // for such a header: WSGI and CGI applications do not distinguish underscores from hyphens.

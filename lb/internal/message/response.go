@@ -28,6 +28,9 @@ var (
 	ErrLongHead = errors.New("the response's head is longer than --max-header allows")
 )
 
+// badResponse returns ErrBadResponse with the part of the response that is wrong.
+func badResponse(detail string) error { return fmt.Errorf("%w: %s", ErrBadResponse, detail) }
+
 // Response is the head of a backend's response. It keeps its buffers between responses.
 type Response struct {
 	Status     int
@@ -54,25 +57,25 @@ type Expectation struct {
 	MaySwitch bool // the response may have status 101
 }
 
-// Read reads the head of the final response. passOn is called while r is an interim response
+// Read reads the head of the final response. onInterim is called while r is an interim response
 // (status 1xx) that the client should get. It may be nil.
-func (r *Response) Read(in *bufio.Reader, e Expectation, passOn func()) error {
+func (r *Response) Read(in *bufio.Reader, expected Expectation, onInterim func()) error {
 	for {
 		head, err := peekHead(in)
 		if err != nil {
 			return err
 		}
-		if err := r.parse(in, head, e.IsHead); err != nil {
+		if err := r.parse(in, head, expected.IsHead); err != nil {
 			return err
 		}
-		switches := r.Status == fasthttp.StatusSwitchingProtocols
+		isSwitch := r.Status == fasthttp.StatusSwitchingProtocols
 		switch {
-		case switches && !e.MaySwitch:
-			return fmt.Errorf("%w: it switches protocols unasked", ErrBadResponse)
-		case switches || r.Status >= fasthttp.StatusOK:
+		case isSwitch && !expected.MaySwitch:
+			return badResponse("it switches protocols unasked")
+		case isSwitch || r.Status >= fasthttp.StatusOK:
 			return nil
-		case passOn != nil && r.Status != fasthttp.StatusContinue: // the server sends that one itself
-			passOn()
+		case onInterim != nil && r.Status != fasthttp.StatusContinue: // the server sends that one itself
+			onInterim()
 		}
 	}
 }
@@ -88,9 +91,10 @@ func (r *Response) ReadMessage(message []byte) (body []byte, err error) {
 	if err := r.Read(r.reader, Expectation{}, nil); err != nil {
 		return nil, err
 	}
-	body = message[len(message)-r.message.Len()-r.reader.Buffered():]
+	unread := r.message.Len() + r.reader.Buffered()
+	body = message[len(message)-unread:]
 	if r.Length != len(body) {
-		return nil, fmt.Errorf("%w: its body is not as long as its head says", ErrBadResponse)
+		return nil, badResponse("its body is not as long as its head says")
 	}
 	return body, nil
 }
@@ -118,23 +122,24 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 	if err := r.checkLines(head); err != nil {
 		return err
 	}
-	h := &r.parsed.Header
-	h.DisableNormalizing()
-	h.SetNoDefaultContentType(true)
-	if h.Read(in) != nil { // the error quotes the head, which the client must not see
-		return fmt.Errorf("%w: status line or header lines", ErrBadResponse)
+	header := &r.parsed.Header
+	header.DisableNormalizing()
+	header.SetNoDefaultContentType(true)
+	if err := header.Read(in); err != nil { // err quotes the head, which the client must not see
+		return badResponse("status line or header lines")
 	}
-	r.Status = h.StatusCode()
-	isKnownVersion := h.IsHTTP11() || string(h.Protocol()) == "HTTP/1.0"
+	r.Status = header.StatusCode()
+	isKnownVersion := header.IsHTTP11() || string(header.Protocol()) == "HTTP/1.0"
 	if !isKnownVersion || r.Status < 100 || r.Status > 599 {
-		return fmt.Errorf("%w: status line", ErrBadResponse)
+		return badResponse("status line")
 	}
-	r.Length = h.ContentLength()
-	hasNoBody := r.Status < fasthttp.StatusOK || r.Status == fasthttp.StatusNoContent || r.Status == fasthttp.StatusNotModified
+	r.Length = header.ContentLength()
+	hasNoBody := r.Status < fasthttp.StatusOK || r.Status == fasthttp.StatusNoContent ||
+		r.Status == fasthttp.StatusNotModified
 	if isHead || hasNoBody {
 		r.Length = 0
 	}
-	r.KeepsAlive = !h.ConnectionClose() && r.Length != http1.Unframed
+	r.KeepsAlive = !header.ConnectionClose() && r.Length != http1.Unframed
 	return r.readFields()
 }
 
@@ -143,7 +148,7 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 func (r *Response) checkLines(head []byte) error {
 	status, fields, _ := bytes.Cut(head, []byte("\r\n"))
 	if len(status) == 0 || bytes.ContainsFunc(status, isControl) {
-		return fmt.Errorf("%w: status line", ErrBadResponse)
+		return badResponse("status line")
 	}
 	r.codings = r.codings[:0]
 	hasLength := false
@@ -153,7 +158,7 @@ func (r *Response) checkLines(head []byte) error {
 		hasSpace := line[0] == '\t' || bytes.IndexByte(name, ' ') >= 0
 		switch {
 		case hasSpace || !bytes.HasSuffix(value, []byte("\r\n")):
-			return fmt.Errorf("%w: header lines", ErrBadResponse)
+			return badResponse("header lines")
 		case http1.EqualFold(name, fasthttp.HeaderContentLength):
 			hasLength = true
 		case http1.EqualFold(name, fasthttp.HeaderTransferEncoding):
@@ -167,7 +172,7 @@ func (r *Response) checkLines(head []byte) error {
 	}
 	isHTTP10 := bytes.HasPrefix(status, []byte("HTTP/1.0"))
 	if isChunked && (hasLength || isHTTP10) {
-		return fmt.Errorf("%w: Transfer-Encoding beside Content-Length, or in HTTP/1.0", ErrBadResponse)
+		return badResponse("Transfer-Encoding beside Content-Length, or in HTTP/1.0")
 	}
 	return nil
 }
@@ -198,7 +203,7 @@ func (r *Response) readFields() error {
 		}
 	}
 	if len(r.options) > maxOptions {
-		return fmt.Errorf("%w: Connection names too many options", ErrBadResponse)
+		return badResponse("Connection names too many options")
 	}
 	return nil
 }
@@ -210,7 +215,7 @@ func (r *Response) CheckSequence(number uint64) error {
 	if r.Sequence == number || (r.Sequence == 0 && !needsNumber) {
 		return nil
 	}
-	return fmt.Errorf("%w: it is another request's", ErrBadResponse)
+	return badResponse("it is another request's")
 }
 
 // Body returns the body of the response, of which the caller has read the first skipped bytes from

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// readSession returns an error, or a session whose id is safe in a header and whose timeout can be used.
+// readSession returns an error, or a session whose id is safe in a header and whose timeout can be
+// used.
 func FuzzReadSession(f *testing.F) {
 	f.Add([]byte(`{"session":"00112233445566778899aabbccddeeff","slots":1024,"timeout_ms":60000}`))
 	f.Add([]byte(`{"session":"00112233445566778899AABBCCDDEEFF","slots":18446744073709551615,"timeout_ms":18446744073711}`))

@@ -6,11 +6,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// deadRetransmits is how often data are sent again without an acknowledgement until the host counts as dead: about 10 s.
+// deadRetransmits is how often data are sent again without an acknowledgement until the host counts
+// as dead: about 10 s.
 const deadRetransmits = 5
 
-// isDead reports whether the host at one end acknowledges no data. TCP_USER_TIMEOUT would also end the connection to a host that
-// is alive, but whose program reads nothing for a while, for example during a large import.
+// isDead reports whether the host at one end acknowledges no data. TCP_USER_TIMEOUT would also end
+// the connection to a host that is alive, but whose program reads nothing for a while, for example
+// during a large import.
 //
 // A backend that has closed its whole connection looks like one that has closed its sending half,
 // until it resets the connection in response to a keepalive probe.

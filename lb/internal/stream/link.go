@@ -18,40 +18,42 @@ import (
 
 // link is the connection of a client together with its connection to a backend.
 type link struct {
-	backend        *routing.Backend
-	toReplica      bool
-	client, server *net.TCPConn
-	began          time.Time
-	greeted        atomic.Bool // greet has succeeded
-	answered       atomic.Bool // the last data came from the backend
+	backend         *routing.Backend
+	toReplica       bool
+	client, server  *net.TCPConn
+	began           time.Time
+	isGreeted       atomic.Bool // greet has succeeded
+	backendSentLast atomic.Bool // the last data came from the backend
 
 	isReleased bool // the backend sends nothing more; the Server's lock protects the field
 
-	once     sync.Once
-	reason   string // the first reason for the end
-	lastWord bool   // the last data before the end came from the backend
+	once               sync.Once
+	reason             string // the first reason for the end
+	endedAfterResponse bool   // the last data before the end came from the backend
 }
 
-// isOld reports whether the connection is older than a second. Only the end of such a connection may mean that the backend is
-// stopping: younger ones may be failed logins.
+// isOld reports whether the connection is older than a second. Only the end of such a connection
+// may mean that the backend is stopping: younger ones may be failed logins.
 func (l *link) isOld() bool { return time.Since(l.began) > time.Second }
 
 // note keeps the first reason for the end.
 func (l *link) note(why string) {
 	l.once.Do(func() {
-		if l.reason, l.lastWord = why, l.answered.Load(); why == ByBackend && l.isOld() {
+		l.reason = why
+		l.endedAfterResponse = l.backendSentLast.Load()
+		if why == ByBackend && l.isOld() {
 			now := time.Now() // with the monotonic clock, which is never set back
 			l.backend.Ended.Store(&now)
 		}
 	})
 }
 
-// end closes both connections. Before greet has succeeded, it closes only that to the backend, since the client can get another
-// backend.
+// end closes both connections. Before greet has succeeded, it closes only that to the backend,
+// since the client can get another backend.
 func (l *link) end(why string) {
 	l.note(why)
 	_ = l.server.Close()
-	if l.greeted.Load() {
+	if l.isGreeted.Load() {
 		_ = l.client.Close()
 	}
 }
@@ -60,25 +62,28 @@ func (l *link) end(why string) {
 func (s *Server) remove(l *link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.links[l]()
+	s.links[l]() // stops waiting for the end of s.ctx
 	delete(s.links, l)
 }
 
-// release frees the place of a link at its backend, which sends nothing more. If it was the last old one, the backend may be shutting down. New
-// connections then wait until a health check has probably shown that. They wait longer if the backend closed one of the connections, since
-// not every health port reports a shutdown. Clients may have closed the others after an error message; otherwise, the last message of a
-// client says that it leaves.
+// release frees the place of a link at its backend, which sends nothing more. If it was the last
+// old one, the backend may be shutting down. New connections then wait until a health check has
+// probably shown that. They wait longer if the backend closed one of the connections, since not
+// every health port reports a shutdown. Clients may have closed the others after an error message;
+// otherwise, the last message of a client says that it leaves.
 func (s *Server) release(l *link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	l.isReleased = true
 	l.backend.Streams.Add(-1)
 	l.backend.Outlier.NoteResult(l.reason == ByBackend && !l.isOld())
-	if !l.isOld() || l.reason != ByBackend && (l.toReplica || !l.lastWord) {
+	mayFollowError := !l.toReplica && l.endedAfterResponse
+	suggestsShutdown := l.reason == ByBackend || mayFollowError
+	if !l.isOld() || !suggestsShutdown {
 		return
 	}
-	for o := range s.links {
-		if o.backend == l.backend && o.isOld() && !o.isReleased {
+	for other := range s.links {
+		if other.backend == l.backend && other.isOld() && !other.isReleased {
 			return
 		}
 	}
@@ -90,10 +95,12 @@ func (s *Server) release(l *link) {
 	s.registry.CheckNow(l.backend)
 }
 
-// greet waits for the first byte of the backend. If the backend closes the connection instead, or is no longer the primary, greet
-// returns an error, and the client can get another backend: it has sent nothing, or only the first message of PostgreSQL's protocol,
-// which has no effect without a response. If the client begins in another way, greet returns at once. If the backend has just closed
-// an old connection, greet waits a moment before that: a process that crashes closes its connections first, and its port last.
+// greet waits for the first byte of the backend. If the backend closes the connection instead, or
+// is no longer the primary, greet returns an error, and the client can get another backend: it has
+// sent nothing, or only the first message of PostgreSQL's protocol, which has no effect without a
+// response. If the client begins in another way, greet returns at once. If the backend has just
+// closed an old connection, greet waits a moment before that: a process that crashes closes its
+// connections first, and its port last.
 func (l *link) greet() error {
 	var first [startupBytes]byte
 	sent := 0
@@ -111,14 +118,14 @@ func (l *link) greet() error {
 		}
 	})
 	_, err := peek(l.server, make([]byte, 1))
-	_ = l.client.SetReadDeadline(time.Now())
+	_ = l.client.SetReadDeadline(time.Now()) // ends the goroutine's peek
 	client.Wait()
 	_ = l.client.SetReadDeadline(time.Time{})
 	_ = l.server.SetReadDeadline(time.Time{})
 	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return err
 	}
-	l.greeted.Store(true)
+	l.isGreeted.Store(true)
 	_, err = io.ReadFull(l.client, first[:sent]) // these bytes were only peeked
 	return err
 }
@@ -126,10 +133,16 @@ func (l *link) greet() error {
 // startupBytes is the length of the longest message that isStartup gets.
 const startupBytes = 1 << 10
 
-// isStartup reports whether p is the first message of a PostgreSQL client: its length, and version 3.x of the protocol or a request
-// for encryption. A request to cancel a query (0x04d2162e) is none, because it gets no response.
+// isStartup reports whether p is the first message of a PostgreSQL client: its length, and version
+// 3.x of the protocol or a request for encryption. A request to cancel a query (0x04d2162e) is
+// none, because it gets no response.
 func isStartup(p []byte) bool {
-	return len(p) >= 8 && int(binary.BigEndian.Uint32(p)) == len(p) && (p[4] == 0 && p[5] == 3 || p[4] == 4 && p[5] == 0xd2 && p[7] != 0x2e)
+	if len(p) < 8 || int(binary.BigEndian.Uint32(p)) != len(p) {
+		return false
+	}
+	isVersion3 := p[4] == 0 && p[5] == 3
+	asksForEncryption := p[4] == 4 && p[5] == 0xd2 && p[7] != 0x2e
+	return isVersion3 || asksForEncryption
 }
 
 // hasLeft reports whether a client that waits for a backend needs none any more. A client that has
@@ -146,14 +159,14 @@ func hasLeft(client *net.TCPConn) bool {
 // peek waits for data, and returns it without removing it from the connection.
 func peek(c *net.TCPConn, p []byte) (n int, err error) {
 	raw, _ := c.SyscallConn() // fails only for a nil connection
-	closed := raw.Read(func(fd uintptr) bool {
+	errClosed := raw.Read(func(fd uintptr) bool {
 		n, _, err = unix.Recvfrom(int(fd), p, unix.MSG_PEEK|unix.MSG_DONTWAIT) // descriptors are small
 		return err != unix.EAGAIN
 	})
 	if n == 0 && err == nil {
 		err = io.EOF
 	}
-	return max(n, 0), cmp.Or(closed, err)
+	return max(n, 0), cmp.Or(errClosed, err)
 }
 
 // join forwards bytes in both directions until both have ended, and returns the reason.
@@ -168,12 +181,16 @@ func (s *Server) join(l *link) string {
 	return l.reason
 }
 
-// forward copies bytes until a connection ends. If only the sender has closed its sending half, the receiver is told the same.
-// Small messages cost a third less CPU with a buffer than with splice(2), which io.Copy would use.
+// forward copies bytes until a connection ends. If only the sender has closed its sending half, the
+// receiver is told the same. Small messages cost a third less CPU with a buffer than with
+// splice(2), which io.Copy would use.
 func (l *link) forward(to, from *net.TCPConn, why string) {
 	_, err := io.CopyBuffer(struct{ io.Writer }{to}, sender{l, from}, make([]byte, 16<<10))
 	l.note(why)
-	if err != nil || to.CloseWrite() != nil {
+	if err == nil {
+		err = to.CloseWrite()
+	}
+	if err != nil {
 		l.end(why)
 	}
 }
@@ -188,7 +205,7 @@ type sender struct {
 func (s sender) Read(p []byte) (int, error) {
 	n, err := s.from.Read(p)
 	if n > 0 {
-		s.link.answered.Store(s.from == s.link.server)
+		s.link.backendSentLast.Store(s.from == s.link.server)
 	}
 	return n, err
 }

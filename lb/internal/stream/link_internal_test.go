@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/lb/internal/routing"
 )
 
-// A backend that crashes ends its connections, and may accept another one before it stops listening. The first bytes of that client
-// must not be lost there.
+// A backend that crashes ends its connections, and may accept another one before it stops
+// listening. The first bytes of that client must not be lost there.
 func TestCrashLosesNoBytes(t *testing.T) {
 	backend := new(routing.Backend)
 	(&link{backend: backend, began: time.Now().Add(-time.Minute)}).note(ByBackend)

@@ -1,6 +1,6 @@
-// Package stream forwards TCP connections to the primary or to the replicas of a service, for example PostgreSQL. While no
-// backend can take a connection, the connection waits. The package knows no protocol: it relies on the health checks of
-// package routing.
+// Package stream forwards TCP connections to the primary or to the replicas of a service, for
+// example PostgreSQL. While no backend can take a connection, the connection waits. The package
+// knows no protocol: it relies on the health checks of package routing.
 package stream
 
 import (
@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,7 +35,8 @@ type Server struct {
 	Open   connlimit.Shares       // connections of clients, including those that wait
 	Closed *prometheus.CounterVec // connections that have ended, by backend and reason
 
-	// These count the connections since the start that got a backend, by port, and those that got none.
+	// These count the connections since the start that got a backend, by port, and those that got
+	// none.
 	ToPrimary, ToReplicas, Failed atomic.Uint64
 
 	ctx      context.Context   // ends all connections
@@ -60,20 +62,33 @@ const (
 	Shutdown    = "shutdown"    // the balancer ended
 )
 
-// New returns a Server whose connections end with ctx. While a connection waits for a backend, the Server counts it in waiting. In
-// waited, it counts all connections that had to wait.
-func New(ctx context.Context, g *routing.Registry, set Settings, waiting *connlimit.Shares, waited *atomic.Uint64, log *zap.Logger) *Server {
-	s := &Server{waiting: waiting, waited: waited, ctx: ctx, registry: g, log: log, links: map[*link]func() bool{}, resting: map[*routing.Backend]time.Time{}}
-	s.Closed = prometheus.NewCounterVec(prometheus.CounterOpts{Name: "dengine_lb_connections_closed_total", Help: "TCP connections that have ended, by backend (empty if there was none) and reason."}, []string{"backend", "reason"})
-	s.Configure(set)
+// New returns a Server whose connections end with ctx. While a connection waits for a backend, the
+// Server counts it in waiting. In waited, it counts all connections that had to wait.
+func New(ctx context.Context, registry *routing.Registry, settings Settings,
+	waiting *connlimit.Shares, waited *atomic.Uint64, log *zap.Logger,
+) *Server {
+	s := &Server{
+		ctx:      ctx,
+		waiting:  waiting,
+		waited:   waited,
+		registry: registry,
+		log:      log,
+		links:    map[*link]func() bool{},
+		resting:  map[*routing.Backend]time.Time{},
+	}
+	s.Closed = prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "dengine_lb_connections_closed_total",
+		Help: "TCP connections that have ended, by backend (empty if there was none) and reason.",
+	}, []string{"backend", "reason"})
+	s.Configure(settings)
 	return s
 }
 
 // Configure changes the limits. Connections that wait keep their hold timeout.
-func (s *Server) Configure(set Settings) { s.settings.Store(&set) }
+func (s *Server) Configure(settings Settings) { s.settings.Store(&settings) }
 
-// Serve forwards the connections of a port to the primary or to the replicas. It returns when the port is closed and all these
-// connections have ended.
+// Serve forwards the connections of a port to the primary or to the replicas. It returns when the
+// port is closed and all these connections have ended.
 func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
 	port := connlimit.New(ln, connlimit.Unbounded, s.log) // for the errors of accept(2)
 	defer port.Close()
@@ -94,73 +109,83 @@ func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
 	}
 }
 
+// serve forwards the connection of a client, and counts why it has ended.
 func (s *Server) serve(client *net.TCPConn, toReplica bool) {
 	from := connlimit.AddressOf(client)
 	var l *link
-	name, why := "", TooMany
+	var backendName string
+	why := TooMany
 	if s.Open.Take(from, 1, int64(s.settings.Load().Conns)) {
 		defer s.Open.Give(from, 1)
-		l, why = s.connect(client, toReplica)
+		l, why = s.connect(client, from, toReplica)
 	}
 	switch {
 	case l != nil:
-		opened := &s.ToPrimary
 		if toReplica {
-			opened = &s.ToReplicas
+			s.ToReplicas.Add(1)
+		} else {
+			s.ToPrimary.Add(1)
 		}
-		opened.Add(1)
-		name, why = l.backend.Name(), s.join(l)
+		backendName = l.backend.Name()
+		why = s.join(l)
 	case why == TooMany, why == NoBackend:
 		s.Failed.Add(1)
 	}
-	s.Closed.WithLabelValues(name, why).Inc()
+	s.Closed.WithLabelValues(backendName, why).Inc()
 }
 
-// pause is the time between two checks while there is no primary, and between two attempts to connect to a backend.
+// pause is the time between two checks while there is no primary, and between two attempts to
+// connect to a backend.
 const pause = 100 * time.Millisecond
 
-// Run closes connections to former primaries and to dead hosts. While there is no primary, it has the backends checked more
-// often. It returns when the context of New ends.
+// Run closes connections to former primaries and to dead hosts. While there is no primary, it has
+// the backends checked more often. It returns when the context of New ends.
 func (s *Server) Run() {
 	for s.ctx.Err() == nil {
-		v, wait := s.registry.View(), time.Second
+		view := s.registry.View()
 		s.mu.Lock()
 		for l := range s.links {
-			if !l.toReplica && v.FormerPrimary(l.backend) {
+			if !l.toReplica && view.FormerPrimary(l.backend) {
 				l.end(NotPrimary)
 			} else if l.isDead() {
 				l.end(Unreachable)
 			}
 		}
 		s.mu.Unlock()
-		if v.Leader() == nil {
+		wait := time.Second
+		if view.Leader() == nil {
 			wait = pause
 			s.registry.CheckAll()
 		}
 		select {
-		case <-v.Changed:
+		case <-view.Changed:
 		case <-time.After(wait):
 		case <-s.ctx.Done():
 		}
 	}
 }
 
-// connect connects a client to a backend, and waits while that is impossible. Without a backend, it returns the reason.
-func (s *Server) connect(client *net.TCPConn, toReplica bool) (l *link, why string) {
-	set := s.settings.Load()
+// connect connects a client to a backend, and waits while that is impossible. Without a backend, it
+// returns the reason.
+func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (*link, string) {
+	settings := s.settings.Load()
 	// Idle connections to a dead host end after 10 s. For the others, see isDead.
-	d := net.Dialer{Timeout: set.ConnectTimeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: time.Second, Count: 5}}
-	until := time.Now().Add(set.HoldTimeout)
-	from := connlimit.AddressOf(client)
+	dialer := net.Dialer{
+		Timeout:         settings.ConnectTimeout,
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: time.Second, Count: 5},
+	}
+	until := time.Now().Add(settings.HoldTimeout)
 	s.waiting.Take(from, 1, math.MaxInt64)
 	defer s.waiting.Give(from, 1)
-	for hasWaited := false; ; {
-		v := s.registry.View()
-		if be := s.reserve(v, toReplica, from.String()); be != nil {
-			be.Requests.Add(1)
-			c, err := healthcheck.DialOnce(s.ctx, &d, be.Pool.Addr)
+	hasWaited := false
+	for {
+		view := s.registry.View()
+		backend := s.reserve(view, toReplica, from.String())
+		if backend != nil {
+			backend.Requests.Add(1)
+			c, err := healthcheck.DialOnce(s.ctx, &dialer, backend.Pool.Addr)
 			if err == nil {
-				l := &link{backend: be, toReplica: toReplica, client: client, server: c.(*net.TCPConn), began: time.Now()}
+				l := &link{backend: backend, toReplica: toReplica, client: client, server: c.(*net.TCPConn), began: time.Now()}
 				s.mu.Lock()
 				s.links[l] = context.AfterFunc(s.ctx, func() { l.end(Shutdown) })
 				s.mu.Unlock()
@@ -171,12 +196,14 @@ func (s *Server) connect(client *net.TCPConn, toReplica bool) (l *link, why stri
 				s.release(l)
 				s.remove(l)
 			}
-			be.Errors.Add(1)
-			s.registry.CheckNow(be)
-			if err != nil { // otherwise, it may be the client's fault, and only this connection waits
-				be.Streams.Add(-1)
+			backend.Errors.Add(1)
+			s.registry.CheckNow(backend)
+			// All connections avoid a backend that cannot be reached. If only greet has failed, the
+			// client may be the cause, and only this connection waits.
+			if err != nil {
+				backend.Streams.Add(-1)
 				s.mu.Lock()
-				s.resting[be] = time.Now().Add(pause)
+				s.resting[backend] = time.Now().Add(pause)
 				s.mu.Unlock()
 				continue
 			}
@@ -190,7 +217,7 @@ func (s *Server) connect(client *net.TCPConn, toReplica bool) (l *link, why stri
 			s.waited.Add(1)
 		}
 		select {
-		case <-v.Changed:
+		case <-view.Changed:
 		case <-time.After(min(left, pause)):
 		case <-s.ctx.Done():
 			return nil, Shutdown
@@ -201,31 +228,35 @@ func (s *Server) connect(client *net.TCPConn, toReplica bool) (l *link, why stri
 	}
 }
 
-// reserve returns the backend for a new connection, and counts the connection there. It returns nil if the connection must
-// wait.
-func (s *Server) reserve(v *routing.View, toReplica bool, client string) (best *routing.Backend) {
+// reserve returns the backend for a new connection, and counts the connection there. It returns nil
+// if the connection must wait.
+func (s *Server) reserve(view *routing.View, toReplica bool, client string) (best *routing.Backend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, set := time.Now(), s.settings.Load()
+	now := time.Now()
+	settings := s.settings.Load()
 	isBetter := func(a, b *routing.Backend) bool {
-		if set.ByAddress {
+		if settings.ByAddress {
 			return a.Hash(client) > b.Hash(client)
 		}
 		return a.Streams.Load() < b.Streams.Load() && !a.FailsMoreThan(b)
 	}
 	if toReplica {
-		turn := int(s.registry.Turn.Add(1) % routing.MaxBackends) // picks one of several replicas with equally few connections
-		for i := range v.Readers {
-			n := v.Nodes[v.Readers[(i+turn)%len(v.Readers)]]
-			if !n.Primary && now.After(s.resting[n.Backend]) && (best == nil || isBetter(n.Backend, best)) {
-				best = n.Backend
+		// The turn picks one of several replicas with equally few connections.
+		turn := int(s.registry.Turn.Add(1) % routing.MaxBackends)
+		for i := range view.Readers {
+			node := view.Nodes[view.Readers[(i+turn)%len(view.Readers)]]
+			isCandidate := !node.Primary && now.After(s.resting[node.Backend])
+			if isCandidate && (best == nil || isBetter(node.Backend, best)) {
+				best = node.Backend
 			}
 		}
 	}
-	if leader := v.Leader(); best == nil && leader != nil && now.After(s.resting[leader]) {
+	// The primary also serves the port of the replicas while there is no replica.
+	if leader := view.Leader(); best == nil && leader != nil && now.After(s.resting[leader]) {
 		best = leader
 	}
-	if best == nil || best.Streams.Load() >= int64(set.BackendConns) {
+	if best == nil || best.Streams.Load() >= int64(settings.BackendConns) {
 		return nil
 	}
 	best.Streams.Add(1)

@@ -18,13 +18,15 @@ type AccessLog struct {
 	file  atomic.Pointer[os.File] // nil: the log is off
 }
 
-// newAccessLog returns a log that is off. problems is told about dropped lines.
+// newAccessLog returns a log that is off. Dropped lines are reported to problems.
 func newAccessLog(problems *zap.Logger) *AccessLog {
 	a := new(AccessLog)
 	a.queue = logs.Queue{To: a, Log: problems.With(zap.String("log", "access-log"))}
 	enc := zapcore.NewJSONEncoder(zapcore.EncoderConfig{
-		TimeKey: "time", EncodeTime: zapcore.RFC3339NanoTimeEncoder, EncodeDuration: zapcore.SecondsDurationEncoder,
-		LineEnding: "\n",
+		TimeKey:        "time",
+		EncodeTime:     zapcore.RFC3339NanoTimeEncoder,
+		EncodeDuration: zapcore.SecondsDurationEncoder,
+		LineEnding:     "\n",
 	})
 	a.log = zap.New(zapcore.NewCore(enc, &a.queue, zapcore.InfoLevel))
 	return a
@@ -33,7 +35,8 @@ func newAccessLog(problems *zap.Logger) *AccessLog {
 // Use makes f the file of the log, and closes the old one. If f is nil, the log is off.
 func (a *AccessLog) Use(f *os.File) {
 	_ = a.queue.Sync()
-	if old := a.file.Swap(f); old != nil && old != os.Stdout {
+	old := a.file.Swap(f)
+	if old != nil && old != os.Stdout {
 		_ = old.Close()
 	}
 }
@@ -45,7 +48,9 @@ func (a *AccessLog) Write(p []byte) (int, error) {
 		if f == nil {
 			return len(p), nil
 		}
-		if n, err := f.Write(p); !errors.Is(err, os.ErrClosed) || f == a.file.Load() {
+		n, err := f.Write(p)
+		wasReplaced := errors.Is(err, os.ErrClosed) && f != a.file.Load()
+		if !wasReplaced {
 			return n, err
 		}
 	}

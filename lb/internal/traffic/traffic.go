@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// StatusClientLeft is the status in logs and metrics of a request whose client did not wait for the response. It is never sent: a
-// client that has only closed its sending half gets status 503.
+// StatusClientLeft is the status in logs and metrics of a request whose client did not wait for the
+// response. It is never sent: a client that has only closed its sending half gets status 503.
 const StatusClientLeft = 499
 
 // Traffic counts requests, and logs why they fail.
@@ -40,7 +40,8 @@ func New(log *zap.Logger) *Traffic {
 	t := &Traffic{log: log, Access: newAccessLog(log)}
 	for c := range t.Duration {
 		t.Duration[c] = prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "dengine_lb_request_duration_seconds", Help: "Time from the head of a request to the end of its response, including the wait for a backend.",
+			Name:        "dengine_lb_request_duration_seconds",
+			Help:        "Time from the head of a request to the end of its response, including the wait for a backend.",
 			ConstLabels: prometheus.Labels{"class": policy.Class(c).String()},
 			Buckets:     prometheus.ExponentialBuckets(0.0001, 2.5, 14),
 		})
@@ -60,7 +61,9 @@ type Record struct {
 	Backend    string // of the last attempt; empty: there was none
 	IsLongPoll bool   // the request has waited for a change, so its duration is no latency
 	Streamed   bool   // the duration depended on the client and the backend
-	Note       string // the code of an error from the balancer, or "broken: " and the cause if the response is incomplete
+	// Note is the code of an error from the balancer, or "broken: " and the cause if the response is
+	// incomplete.
+	Note string
 
 	// Finish sets the following fields if the request is logged, or may be the slowest one.
 	ID, Trace    string
@@ -69,10 +72,15 @@ type Record struct {
 	client       string
 }
 
-// Finish counts a request whose response is complete, and logs it. h is the head of the request, and id its id.
-func (t *Traffic) Finish(r *Record, client net.Conn, h *http1.Head, id []byte) {
+// Finish counts a request whose response is complete, and logs it. head and id are those of the
+// request.
+func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte) {
 	r.Took = time.Since(r.Start)
-	t.count(r.Class, r.Status)
+	statusClass := r.Status / 100 // package message accepts only statuses from 100 to 599
+	if r.Status == StatusClientLeft {
+		statusClass = 0
+	}
+	t.Answers[r.Class][statusClass].Add(1)
 	if !r.IsLongPoll {
 		t.Duration[r.Class].Observe(r.Took.Seconds())
 	}
@@ -80,56 +88,52 @@ func (t *Traffic) Finish(r *Record, client net.Conn, h *http1.Head, id []byte) {
 	isLogged := t.Access.file.Load() != nil
 	isSlowest := r.Took >= slowFrom && int64(r.Took) > t.longest[r.Class].Load()
 	if isLogged || isSlowest {
-		path, _, _ := bytes.Cut(h.Target, []byte("?"))
+		path, _, _ := bytes.Cut(head.Target, []byte("?"))
 		r.client = client.RemoteAddr().String()
-		r.Method = string(h.Method)
+		r.Method = string(head.Method)
 		r.Path = string(path)
 		r.ID = string(id)
-		r.Trace = string(h.Get("traceparent")) // W3C Trace Context
+		r.Trace = string(head.Get("traceparent")) // W3C Trace Context
 	}
 	if !r.Streamed && !r.IsLongPoll {
-		t.compare(r)
+		t.keepIfSlowest(r)
 	}
 	if isLogged {
 		t.Access.write(r)
 	}
 }
 
-// count counts a response. Package message accepts only statuses from 100 to 599.
-func (t *Traffic) count(c policy.Class, status int) {
-	i := status / 100
-	if status == StatusClientLeft {
-		i = 0
-	}
-	t.Answers[c][i].Add(1)
-}
-
 // slowFrom is the shortest duration of a request that Slowest describes.
 const slowFrom = 10 * time.Millisecond
 
-// compare keeps r if it is the slowest request of its class.
-func (t *Traffic) compare(r *Record) {
+// keepIfSlowest keeps r if it is the slowest request of its class.
+func (t *Traffic) keepIfSlowest(r *Record) {
 	longest := &t.longest[r.Class]
-	for before := longest.Load(); int64(r.Took) > before; before = longest.Load() {
-		if !longest.CompareAndSwap(before, int64(r.Took)) {
-			continue
+	for {
+		before := longest.Load()
+		if int64(r.Took) <= before {
+			return
 		}
-		if r.Method != "" && r.Took >= slowFrom {
-			t.slow[r.Class].Store(new(*r))
+		if longest.CompareAndSwap(before, int64(r.Took)) {
+			break
 		}
-		return
+	}
+	// Finish has not described the request if it saw a slower one before a call of Slowest.
+	if r.Method != "" && r.Took >= slowFrom {
+		t.slow[r.Class].Store(new(*r))
 	}
 }
 
-// Slowest returns the duration of the slowest request of a class since the last call. It also returns the request if that took at
-// least slowFrom, and nil otherwise.
+// Slowest returns the duration of the slowest request of a class since the last call. It also
+// returns the request if that took at least slowFrom, and nil otherwise.
 func (t *Traffic) Slowest(c policy.Class) (time.Duration, *Record) {
-	return time.Duration(t.longest[c].Swap(0)), t.slow[c].Swap(nil)
+	longest := t.longest[c].Swap(0)
+	return time.Duration(longest), t.slow[c].Swap(nil)
 }
 
-// Complain logs that a request got the error p from the balancer. backend is that of the last
+// Complain logs that a request got an error from the balancer. backend is that of the last
 // attempt, or "", and err its error.
-func (t *Traffic) Complain(backend string, p *protocol.Problem, err error) {
-	t.log.Warn("requests end with an error", zap.Int("status", p.Status), zap.String("code", p.Code), zap.String("cause", p.Message),
-		zap.String("backend", backend), zap.NamedError("last_error", err))
+func (t *Traffic) Complain(backend string, problem *protocol.Problem, err error) {
+	t.log.Warn("requests end with an error", zap.Int("status", problem.Status), zap.String("code", problem.Code),
+		zap.String("cause", problem.Message), zap.String("backend", backend), zap.NamedError("last_error", err))
 }
