@@ -10,10 +10,12 @@ import (
 	"strings"
 )
 
-// Kind is the kind of program that a certificate identifies. It is also the name of the certificate's file, without ".crt".
+// Kind is the kind of program that a certificate identifies. It is also the name of the
+// certificate's file, without ".crt".
 type Kind string
 
-// The kinds of programs. Other is any other program or person: a command, a browser, or a client of the balancer.
+// The kinds of programs. Other is any other program or person: a command, a browser, or a client of
+// the balancer.
 const (
 	Other    Kind = ""
 	Node     Kind = "node"

@@ -57,7 +57,8 @@ func open(t *testing.T, dir string, kind certs.Kind, now func() time.Time) *cert
 
 func atStart() time.Time { return start }
 
-// connect opens a TLS connection, and returns what client and server see. The error is that of the client.
+// connect opens a TLS connection, and returns what client and server see. The error is that of the
+// client.
 func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.ConnectionState, err error) {
 	t.Helper()
 	l, err := tls.Listen("tcp", "127.0.0.1:0", server)
@@ -73,7 +74,8 @@ func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.C
 			return
 		}
 		defer conn.Close()
-		// The write makes the client read: in TLS 1.3, it learns only then that its certificate was refused.
+		// The write makes the client read: in TLS 1.3, it learns only then that its certificate was
+		// refused.
 		if _, err := conn.Write([]byte("x")); err == nil {
 			accepted <- conn.(*tls.Conn).ConnectionState()
 		}

@@ -24,7 +24,12 @@ const earliestWarning = 180 * 24 * time.Hour
 
 func expiry(file string, c *x509.Certificate) Expiry {
 	warning := min(c.NotAfter.Sub(c.NotBefore)/3, earliestWarning)
-	return Expiry{File: file, Subject: c.Subject.String(), Expires: c.NotAfter, RenewFrom: c.NotAfter.Add(-warning)}
+	return Expiry{
+		File:      file,
+		Subject:   c.Subject.String(),
+		Expires:   c.NotAfter,
+		RenewFrom: c.NotAfter.Add(-warning),
+	}
 }
 
 func byExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }

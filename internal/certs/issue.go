@@ -38,12 +38,14 @@ type Host struct {
 // hostName matches names of members that can also be the name of a folder.
 var hostName = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,63}$`)
 
-// ParseHost parses NAME=ADDRESS,ADDRESS… for a node, and lb:NAME=ADDRESS,ADDRESS… for a balancer. The addresses are optional.
+// ParseHost parses NAME=ADDRESS,ADDRESS… for a node, and lb:NAME=ADDRESS,ADDRESS… for a balancer.
+// The addresses are optional.
 func ParseHost(s string) (Host, error) {
 	h := Host{Kind: Node}
 	program, addresses, _ := strings.Cut(s, "=")
 	if name, ok := strings.CutPrefix(program, "lb:"); ok {
-		h.Kind, program = Balancer, name
+		h.Kind = Balancer
+		program = name
 	}
 	h.Name = program
 	if !hostName.MatchString(h.Name) {
@@ -58,20 +60,22 @@ func ParseHost(s string) (Host, error) {
 	return h, nil
 }
 
-// Issue writes new certificates and keys for hosts into the folder dir/NAME of each. Without hosts, it renews all certificates in
-// dir. It returns the hosts that have new certificates.
+// Issue writes new certificates and keys for hosts into the folder dir/NAME of each. Without hosts,
+// it renews all certificates in dir. It returns the hosts that have new certificates.
 //
-// The CA is in dir/ca.crt and dir/ca.key, and Issue creates it if there is none. Each folder has a copy of ca.crt, and none of ca.key.
-// With newCA, Issue adds a new CA to each ca.crt, but the old one still signs. The next call signs with the new one. Between the two
-// calls, ca.crt must be copied to all hosts.
+// The CA is in dir/ca.crt and dir/ca.key, and Issue creates it if there is none. Each folder has a
+// copy of ca.crt, and none of ca.key. With newCA, Issue adds a new CA to each ca.crt, but the old
+// one still signs. The next call signs with the new one. Between the two calls, ca.crt must be
+// copied to all hosts.
 func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error) {
 	if len(hosts) == 0 {
 		var err error
-		if hosts, err = issued(dir); err != nil {
+		if hosts, err = issuedHosts(dir); err != nil {
 			return nil, err
 		}
 	}
-	crtFile, keyFile := filepath.Join(dir, "ca.crt"), filepath.Join(dir, "ca.key")
+	crtFile := filepath.Join(dir, "ca.crt")
+	keyFile := filepath.Join(dir, "ca.key")
 	var caKey []byte
 	cas, err := os.ReadFile(crtFile)
 	if err == nil {
@@ -82,7 +86,7 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 	if err != nil {
 		return nil, err
 	}
-	signer := owner(caKey, cas)
+	signer := findSigner(caKey, cas)
 	if signer == nil {
 		return nil, fmt.Errorf("%s is not the key of any certificate in %s: restore the files, or choose an empty directory for a new CA", keyFile, crtFile)
 	}
@@ -99,7 +103,12 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 			return nil, err
 		}
 		file := filepath.Join(dir, h.Name, string(h.Kind))
-		if err := errors.Join(write(filepath.Join(dir, h.Name, "ca.crt"), cas), write(file+".key", key), write(file+".crt", crt)); err != nil {
+		err = errors.Join(
+			write(filepath.Join(dir, h.Name, "ca.crt"), cas),
+			write(file+".key", key),
+			write(file+".crt", crt),
+		)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -107,8 +116,8 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 	return hosts, errors.Join(write(crtFile, cas), write(keyFile, caKey))
 }
 
-// issued returns the hosts for which dir has certificates.
-func issued(dir string) (hosts []Host, err error) {
+// issuedHosts returns the hosts for which dir has certificates.
+func issuedHosts(dir string) (hosts []Host, err error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*", "*.crt"))
 	for _, file := range files {
 		text, err := os.ReadFile(file)
@@ -131,8 +140,8 @@ func issued(dir string) (hosts []Host, err error) {
 	return hosts, err
 }
 
-// owner returns the certificate in text that belongs to key, or nil.
-func owner(key, text []byte) *tls.Certificate {
+// findSigner returns the certificate in text that belongs to key, or nil.
+func findSigner(key, text []byte) *tls.Certificate {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := tls.X509KeyPair(pem.EncodeToMemory(block), key); err == nil {
 			return &c
@@ -143,14 +152,19 @@ func owner(key, text []byte) *tls.Certificate {
 
 func caTemplate(now time.Time) *x509.Certificate {
 	return &x509.Certificate{
-		Subject: pkix.Name{CommonName: "dengine CA " + now.UTC().Format(time.DateTime)}, // different for each CA
-		IsCA:    true, BasicConstraintsValid: true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign,
+		// The time makes the subject different for each CA.
+		Subject:               pkix.Name{CommonName: "dengine CA " + now.UTC().Format(time.DateTime)},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
+		KeyUsage:              x509.KeyUsageCertSign,
 	}
 }
 
 func (h Host) template() *x509.Certificate {
 	c := &x509.Certificate{
-		Subject: pkix.Name{CommonName: h.Name}, KeyUsage: x509.KeyUsageDigitalSignature,
+		Subject:     pkix.Name{CommonName: h.Name},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}
 	names := append([]string{h.Kind.dnsName(h.Name), "localhost", "127.0.0.1", "::1"}, h.Addresses...)
@@ -165,13 +179,15 @@ func (h Host) template() *x509.Certificate {
 	return c
 }
 
-// sign returns a new certificate and its key in PEM format. Without a signer, the certificate signs itself.
+// sign returns a new certificate and its key in PEM format. Without a signer, the certificate signs
+// itself.
 func sign(c *x509.Certificate, now time.Time, lifetime time.Duration, signer *tls.Certificate) (crt, key []byte, err error) {
 	own, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, err
 	}
-	c.NotBefore, c.NotAfter = now.Add(-day), now.Add(lifetime)
+	c.NotBefore = now.Add(-day)
+	c.NotAfter = now.Add(lifetime)
 	if signer == nil {
 		signer = &tls.Certificate{Leaf: c, PrivateKey: own}
 	} else if ends := signer.Leaf.NotAfter; ends.Before(c.NotAfter) {
@@ -182,7 +198,9 @@ func sign(c *x509.Certificate, now time.Time, lifetime time.Duration, signer *tl
 		return nil, nil, err
 	}
 	secret, err := x509.MarshalPKCS8PrivateKey(own)
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), err
+	crt = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
+	return crt, key, err
 }
 
 // write replaces a file atomically. Only its owner may read a key.

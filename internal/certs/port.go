@@ -35,14 +35,16 @@ func (m Mode) Resolve(dir string) (Mode, error) {
 	return m, nil
 }
 
-// recordType is the first byte of a TLS connection. It begins neither an HTTP request nor a stream between nodes.
+// recordType is the first byte of a TLS connection. It begins neither an HTTP request nor a stream
+// between nodes.
 const recordType = 0x16
 
 // ErrPlain means that a client does not use TLS, although it must.
 var ErrPlain = errors.New("the connection is not encrypted, and this port accepts only TLS")
 
-// Accept reads the first byte of an accepted connection, and makes the TLS handshake if the client uses TLS. Otherwise, it returns
-// the plain connection, or ErrPlain if the mode is On. Deadlines of c apply. config is nil if the mode is Off.
+// Accept reads the first byte of an accepted connection, and makes the TLS handshake if the client
+// uses TLS. Otherwise, it returns the plain connection, or ErrPlain if the mode is On. Deadlines of
+// c apply. config is nil if the mode is Off.
 func Accept(c net.Conn, config *tls.Config, mode Mode) (net.Conn, error) {
 	if config == nil {
 		return c, nil
@@ -51,7 +53,7 @@ func Accept(c net.Conn, config *tls.Config, mode Mode) (net.Conn, error) {
 	if _, err := c.Read(first[:]); err != nil {
 		return c, err
 	}
-	c = begun{c, io.MultiReader(bytes.NewReader(first[:]), c)}
+	c = peekedConn{c, io.MultiReader(bytes.NewReader(first[:]), c)}
 	if first[0] != recordType {
 		if mode == On {
 			return c, ErrPlain
@@ -62,15 +64,16 @@ func Accept(c net.Conn, config *tls.Config, mode Mode) (net.Conn, error) {
 	return t, t.Handshake()
 }
 
-// begun is a connection whose first byte was read already.
-type begun struct {
+// peekedConn is a connection whose first byte was read already.
+type peekedConn struct {
 	net.Conn
 	data io.Reader // that byte, then the rest
 }
 
-func (b begun) Read(p []byte) (int, error) { return b.data.Read(p) }
+func (b peekedConn) Read(p []byte) (int, error) { return b.data.Read(p) }
 
-// Dial connects with TLS, as config says. If the mode is Both and the other side does not support TLS, the connection is plain.
+// Dial connects with TLS, as config says. If the mode is Both and the other side does not support
+// TLS, the connection is plain.
 //
 // If config is from a Store, the Store closes the connection that dial has returned when ca.crt no
 // longer accepts the server. Accept does the same for clients.
@@ -89,8 +92,8 @@ func Dial(ctx context.Context, config *tls.Config, mode Mode, dial func(context.
 		return t, nil
 	}
 	_ = c.Close()
-	var alert tls.AlertError
-	if mode == Both && ctx.Err() == nil && !errors.As(err, &alert) && !errors.As(err, new(*tls.CertificateVerificationError)) {
+	speaksTLS := errors.As(err, new(tls.AlertError)) || errors.As(err, new(*tls.CertificateVerificationError))
+	if mode == Both && ctx.Err() == nil && !speaksTLS {
 		return dial(ctx)
 	}
 	return nil, fmt.Errorf("TLS handshake: %w", err)

@@ -14,8 +14,9 @@ import (
 	"go.uber.org/zap"
 )
 
-// The cipher suites for TLS 1.2 and the key exchanges are those of Mozilla's "intermediate" configuration
-// (https://wiki.mozilla.org/Security/Server_Side_TLS). Go's defaults also have suites with CBC.
+// The cipher suites for TLS 1.2 and the key exchanges are those of Mozilla's "intermediate"
+// configuration (https://wiki.mozilla.org/Security/Server_Side_TLS). Go's defaults also have suites
+// with CBC.
 var (
 	suites = []uint16{
 		tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
@@ -62,8 +63,11 @@ func (s *Store) Public() *tls.Config {
 
 func (s *Store) server(p pair) *tls.Config {
 	return &tls.Config{
-		Time: s.now, NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{p.certificate},
-		CipherSuites: suites, CurvePreferences: curves,
+		Time:             s.now,
+		NextProtos:       []string{"http/1.1"},
+		Certificates:     []tls.Certificate{p.certificate},
+		CipherSuites:     suites,
+		CurvePreferences: curves,
 	}
 }
 
@@ -120,7 +124,8 @@ func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 	return c
 }
 
-// checker returns an error unless the certificates of a peer are valid. opts has the CAs and the time.
+// checker returns an error unless the certificates of a peer are valid. opts has the CAs and the
+// time.
 type checker func(chain []*x509.Certificate, opts x509.VerifyOptions) error
 
 // checkClient is the check that package tls makes of a client's certificate.
@@ -196,7 +201,8 @@ func (s *Store) closeUntrusted(cas *authorities) {
 		c.verified = cas
 		err := c.check(c.chain, x509.VerifyOptions{Roots: cas.roots, CurrentTime: s.now()})
 		if err != nil && c.raw.Close() == nil {
-			s.log.Info("connection closed, because ca.crt no longer accepts the peer", zap.Stringer("remote", c.raw.RemoteAddr()), zap.Error(err))
+			s.log.Info("connection closed, because ca.crt no longer accepts the peer",
+				zap.Stringer("remote", c.raw.RemoteAddr()), zap.Error(err))
 		}
 	}
 }

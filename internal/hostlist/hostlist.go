@@ -20,6 +20,9 @@ var (
 	numeric  = regexp.MustCompile(`^[\d.]+$`)
 )
 
+// isHostName reports whether s is a valid host name. A mistyped IP address is none.
+func isHostName(s string) bool { return hostName.MatchString(s) && !numeric.MatchString(s) }
+
 // Expand splits text at its commas, and replaces an entry with a range, such as n{1..3}, by one
 // entry for each number. The numbers of {01..10} keep their width. Expand does not check the rest
 // of an entry, which may therefore have a scheme or a port.
@@ -72,7 +75,7 @@ func Parse(text string) ([]string, error) {
 		ip, err := netip.ParseAddr(strings.Trim(host, "[]"))
 		if err == nil && ip.Zone() == "" {
 			hosts[i] = ip.Unmap().String()
-		} else if !hostName.MatchString(host) || numeric.MatchString(host) {
+		} else if !isHostName(host) {
 			return nil, fmt.Errorf("%q: want a host name or an IP address, without a port", host)
 		}
 	}
@@ -84,7 +87,7 @@ func Parse(text string) ([]string, error) {
 // next to those of a cluster often belong to other machines.
 func Continued(text string) []string {
 	hosts := expandRange(strings.ToLower(strings.TrimSpace(text)), maxEntries)
-	if hosts == nil || !hostName.MatchString(hosts[0]) || numeric.MatchString(hosts[0]) {
+	if hosts == nil || !isHostName(hosts[0]) {
 		return nil
 	}
 	return hosts

@@ -23,8 +23,8 @@ const (
 // It has a goroutine only while lines wait.
 type Queue struct {
 	To io.Writer
-	// Log is told about dropped lines. If it writes to this queue, it must be from Summarise:
-	// otherwise, a write that fails would cause the next one without end.
+	// Log receives a message when lines are dropped. If it writes to this queue, it must be from
+	// Summarise: otherwise, a write that fails would cause the next one without end.
 	Log *zap.Logger
 
 	lost    atomic.Int64
@@ -76,7 +76,8 @@ func (q *Queue) take() []byte {
 func (q *Queue) drop(lines []byte, err error) {
 	if len(lines) > 0 {
 		total := q.lost.Add(int64(bytes.Count(lines, []byte("\n"))))
-		q.Log.Error("log lines were dropped: check the program that reads the log, or its disk", zap.Int64("total", total), zap.Error(err))
+		q.Log.Error("log lines were dropped: check the program that reads the log, or its disk",
+			zap.Int64("total", total), zap.Error(err))
 	}
 }
 

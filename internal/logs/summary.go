@@ -18,7 +18,8 @@ const (
 )
 
 // Summarise returns a logger that leaves out a message that repeats, and logs once a minute how
-// often it has done so. Level debug is complete. The owner calls flush at its end, for the last counts.
+// often it has done so. Level debug is complete. The owner calls flush at its end, for the last
+// counts.
 func Summarise(log *zap.Logger) (summarised *zap.Logger, flush func()) {
 	r := &repeats{log: log}
 	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return filter{c, r} })), r.flush
@@ -95,7 +96,8 @@ func (r *repeats) flush() {
 	r.mu.Unlock()
 	for message, c := range messages {
 		if c.omitted > 0 {
-			r.log.Log(c.level, "a message was repeated in the last minute", zap.String("message", message), zap.Int("omitted", c.omitted))
+			r.log.Log(c.level, "a message was repeated in the last minute",
+				zap.String("message", message), zap.Int("omitted", c.omitted))
 		}
 	}
 }

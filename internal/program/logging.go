@@ -47,14 +47,15 @@ func NewLogger(c LogConfig, w io.Writer) (*zap.Logger, error) {
 		return nil, err
 	}
 	level, _ := zapcore.ParseLevel(c.Level) // Validate has checked it
-	ec := zap.NewProductionEncoderConfig()
-	ec.EncodeTime = zapcore.RFC3339NanoTimeEncoder
-	ec.EncodeDuration = zapcore.StringDurationEncoder
-	encoder := zapcore.NewJSONEncoder(ec)
+	encoding := zap.NewProductionEncoderConfig()
+	encoding.EncodeTime = zapcore.RFC3339NanoTimeEncoder
+	encoding.EncodeDuration = zapcore.StringDurationEncoder
+	encoder := zapcore.NewJSONEncoder(encoding)
 	if c.Format == "console" { // people read these lines as they appear, so the time has no date
-		ec.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
-		ec.ConsoleSeparator, ec.NameKey = " ", zapcore.OmitKey
-		encoder = zapcore.NewConsoleEncoder(ec)
+		encoding.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
+		encoding.ConsoleSeparator = " "
+		encoding.NameKey = zapcore.OmitKey
+		encoder = zapcore.NewConsoleEncoder(encoding)
 	}
 	queue := &logs.Queue{To: w}
 	log := zap.New(zapcore.NewCore(encoder, queue, level))

@@ -1,6 +1,7 @@
 package program
 
 import (
+	"cmp"
 	"net"
 	"os"
 	"strconv"
@@ -8,11 +9,13 @@ import (
 	"syscall"
 )
 
-// Socket is a listening socket that stays open while systemd restarts the program. Connections that arrive during the restart
-// wait, instead of being refused. The unit needs FileDescriptorStoreMax=1.
+// Socket is a listening socket that stays open while systemd restarts the program. Connections that
+// arrive during the restart wait, instead of being refused. The unit needs
+// FileDescriptorStoreMax=1.
 //
-// Only a program that stops in the normal way calls Keep, since a program that has crashed may not start again. A program cannot
-// know whether systemd restarts it or only stops it. If systemd only stops it, connections that arrive during the shutdown are closed at its end.
+// Only a program that stops in the normal way calls Keep, since a program that has crashed may not
+// start again. A program cannot know whether systemd restarts it or only stops it. If systemd only
+// stops it, connections that arrive during the shutdown are closed at its end.
 type Socket struct {
 	inherited     *os.File // from the previous run of the program; nil if there is none
 	inheritedName string
@@ -20,17 +23,20 @@ type Socket struct {
 	name          string // names the socket in systemd's file descriptor store
 }
 
-// firstFile is the number of the first file descriptor that systemd passes to a program, see sd_listen_fds(3).
+// firstFile is the number of the first file descriptor that systemd passes to a program, see
+// sd_listen_fds(3).
 const firstFile = 3
 
-// InheritSocket returns the socket that the previous run of the program has kept. Call it before anything that can fail:
-// if the program cannot start, the socket must be closed, so that connections are refused.
+// InheritSocket returns the socket that the previous run of the program has kept. Call it before
+// anything that can fail: if the program cannot start, the socket must be closed, so that
+// connections are refused.
 func InheritSocket() (*Socket, error) {
 	if os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) || os.Getenv("LISTEN_FDS") != "1" {
 		return &Socket{}, nil
 	}
 	name := os.Getenv("LISTEN_FDNAMES")
-	return &Socket{inherited: os.NewFile(firstFile, "port"), inheritedName: name}, send(os.Getenv("NOTIFY_SOCKET"), "FDSTOREREMOVE=1\nFDNAME="+name)
+	s := &Socket{inherited: os.NewFile(firstFile, "port"), inheritedName: name}
+	return s, send(os.Getenv("NOTIFY_SOCKET"), "FDSTOREREMOVE=1\nFDNAME="+name)
 }
 
 // Listen listens on a TCP address. It uses the inherited socket if that has the same address.
@@ -46,7 +52,8 @@ func (s *Socket) Listen(addr string) (ln net.Listener, err error) {
 	return s.ln, err
 }
 
-// Keep passes the socket to systemd, which gives it to the next run of the program. The listener must still be open.
+// Keep passes the socket to systemd, which gives it to the next run of the program. The listener
+// must still be open.
 func (s *Socket) Keep() error {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
@@ -56,9 +63,9 @@ func (s *Socket) Keep() error {
 	if err != nil {
 		return err
 	}
-	var sent error
-	if err := raw.Control(func(fd uintptr) { sent = send(socket, "FDSTORE=1\nFDNAME="+s.name, int(fd)) }); err != nil {
-		return err
-	}
-	return sent
+	var sendErr error
+	err = raw.Control(func(fd uintptr) {
+		sendErr = send(socket, "FDSTORE=1\nFDNAME="+s.name, int(fd))
+	})
+	return cmp.Or(err, sendErr)
 }

@@ -11,9 +11,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReportStatus starts a goroutine that reports to systemd whether the program is ready, until stop is called. The function
-// problem returns why the program is not ready, for "systemctl status", or "" if the program is ready.
-// ReportStatus does nothing if the program was not started by a unit with Type=notify.
+// ReportStatus starts a goroutine that reports to systemd whether the program is ready, until stop
+// is called. The function problem returns why the program is not ready, for "systemctl status", or
+// "" if the program is ready. ReportStatus does nothing if the program was not started by a unit
+// with Type=notify.
 func ReportStatus(problem func() string) (stop func()) {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
@@ -22,13 +23,17 @@ func ReportStatus(problem func() string) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var reporter sync.WaitGroup
 	reporter.Go(func() { reportStatus(ctx, socket, problem) })
-	return func() { cancel(); reporter.Wait() }
+	return func() {
+		cancel()
+		reporter.Wait()
+	}
 }
 
 func reportStatus(ctx context.Context, socket string, problem func() string) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	for reported := ""; ; {
+	var reported string
+	for {
 		state := "READY=1\nSTATUS=ready"
 		if why := problem(); why != "" {
 			state = "STATUS=" + strings.ReplaceAll(why, "\n", " ")
@@ -48,7 +53,8 @@ func reportStatus(ctx context.Context, socket string, problem func() string) {
 
 // send sends a message to systemd's socket, together with file descriptors.
 func send(socket, state string, files ...int) error {
-	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram"}) // without a name, since WriteMsgUnix needs an unconnected socket
+	// The local socket has no name. WriteMsgUnix needs one that is not connected.
+	c, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Net: "unixgram"})
 	if err != nil {
 		return err
 	}

@@ -11,15 +11,16 @@ import (
 
 // Address returns the value of a setting that ParseAddress reads.
 func Address(p *string) flag.Value {
-	return Parsed(p, ParseAddress, func(s string) string { return s })
+	return Parsed(p, ParseAddress, identity)
 }
 
-// ParseAddress reads HOST:PORT, or the URL http://HOST:PORT, whose default port is 80, and returns HOST:PORT.
-// Text without "://" is returned unchanged: the caller checks whether it is a valid address.
+// ParseAddress reads HOST:PORT, or the URL http://HOST:PORT, whose default port is 80, and returns
+// HOST:PORT. Text without "://" is returned unchanged: the caller checks whether it is a valid
+// address.
 func ParseAddress(s string) (string, error) { return parseURL(s, "http") }
 
-// ParseServer reads an address as ParseAddress does, or the URL https://HOST:PORT of a server with TLS, whose default port is 443.
-// It returns HOST:PORT or https://HOST:PORT.
+// ParseServer reads an address as ParseAddress does, or the URL https://HOST:PORT of a server with
+// TLS, whose default port is 443. It returns HOST:PORT or https://HOST:PORT.
 func ParseServer(s string) (string, error) { return parseURL(s, "http", "https") }
 
 func parseURL(s string, schemes ...string) (string, error) {
@@ -34,12 +35,16 @@ func parseURL(s string, schemes ...string) (string, error) {
 		return "", fmt.Errorf("%q: %s", s, want)
 	case !slices.Contains(schemes, u.Scheme):
 		return "", fmt.Errorf("%q: %s is not supported: %s", s, u.Scheme, want)
-	case u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" || u.Path != "" && u.Path != "/":
+	}
+	hasPath := u.Path != "" && u.Path != "/"
+	if u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" || hasPath {
 		return "", fmt.Errorf("%q: %s, without a path, a query or a user", s, want)
 	}
-	prefix, port := "", "80"
+	prefix := ""
+	port := "80"
 	if u.Scheme == "https" {
-		prefix, port = "https://", "443"
+		prefix = "https://"
+		port = "443"
 	}
 	if u.Port() == "" {
 		u.Host = net.JoinHostPort(u.Hostname(), port)

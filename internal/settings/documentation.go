@@ -11,21 +11,28 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// documentation returns the commands "completion" and "man" of a program. They print texts that are generated from its commands and flags.
+// documentation returns the commands "completion" and "man" of a program. They print texts that are
+// generated from its commands and flags.
 func documentation(app *cli.App) []*cli.Command {
+	show := func(text string, err error) error {
+		_, writeErr := io.WriteString(app.Writer, text)
+		return errors.Join(err, writeErr)
+	}
 	return []*cli.Command{{
-		Name: "completion", ArgsUsage: "bash|zsh|fish", Usage: "print the script that completes this program's commands and flags in a shell",
-		Action: func(c *cli.Context) error { return complete(app, c.Args().First()) },
+		Name:      "completion",
+		ArgsUsage: "bash|zsh|fish",
+		Usage:     "print the script that completes this program's commands and flags in a shell",
+		Action:    func(c *cli.Context) error { return show(completionScript(app, c.Args().First())) },
 	}, {
-		Name: "man", Usage: "print the manual page", Hidden: true,
-		Action: func(*cli.Context) error {
-			page, err := manual(app)
-			return errors.Join(err, write(app.Writer, page))
-		},
+		Name:   "man",
+		Usage:  "print the manual page",
+		Hidden: true,
+		Action: func(*cli.Context) error { return show(manual(app)) },
 	}}
 }
 
-// allFlags matches the list of all flags, without explanations, that the library puts before the text.
+// allFlags matches the list of all flags, without explanations, that the library puts before the
+// text.
 var allFlags = regexp.MustCompile("(?s)\n```\n\\[--.*?```\n")
 
 // manual returns the program's manual page in roff.
@@ -42,8 +49,8 @@ func manual(app *cli.App) (string, error) {
 // askCompletions is the last argument when a shell asks the program for the words that can follow.
 const askCompletions = "--generate-bash-completion"
 
-// The scripts call the program to get the completions. For the program, "--" alone means the end of the flags.
-// The scripts therefore pass "-" instead, which also returns all flags.
+// The scripts call the program to get the completions. For the program, "--" alone means the end of
+// the flags. The scripts therefore pass "-" instead, which also returns all flags.
 const (
 	bashCompletion = `# bash completion of PROGRAM
 _PROGRAM() {
@@ -80,21 +87,15 @@ fi
 `
 )
 
-// complete prints the completion script for a shell.
-func complete(app *cli.App, shell string) error {
+// completionScript returns the completion script for a shell.
+func completionScript(app *cli.App, shell string) (string, error) {
 	switch shell {
 	case "bash":
-		return write(app.Writer, strings.ReplaceAll(bashCompletion, "PROGRAM", app.Name))
+		return strings.ReplaceAll(bashCompletion, "PROGRAM", app.Name), nil
 	case "zsh":
-		return write(app.Writer, strings.ReplaceAll(zshCompletion, "PROGRAM", app.Name))
+		return strings.ReplaceAll(zshCompletion, "PROGRAM", app.Name), nil
 	case "fish":
-		text, err := app.ToFishCompletion()
-		return errors.Join(err, write(app.Writer, text))
+		return app.ToFishCompletion()
 	}
-	return fmt.Errorf("usage: %s completion bash|zsh|fish", app.Name)
-}
-
-func write(w io.Writer, text string) error {
-	_, err := io.WriteString(w, text)
-	return err
+	return "", fmt.Errorf("usage: %s completion bash|zsh|fish", app.Name)
 }

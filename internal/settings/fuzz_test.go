@@ -10,8 +10,8 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-// Load accepts any settings file and any environment, or returns an error that names the place of the mistake.
-// What Print writes after Load is a file with the same settings.
+// Load accepts any settings file and any environment, or returns an error that names the place of
+// the mistake. What Print writes after Load is a file with the same settings.
 func FuzzSettings(f *testing.F) {
 	f.Add("name = \"file\"\ncount = 2\nwait_time = \"2s\"\non = true\npeers = [\"f1\", {b = \"2\", a = 1}]\n", "", "")
 	f.Add("size = \"3KiB\"\nbig = 18446744073709551615\n[[peers]]\na = 1979-05-27\n", "a\x07b\"\\", "e1; e2;")

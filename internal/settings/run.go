@@ -12,10 +12,13 @@ import (
 // Run runs the command line args of a program. It never exits: main prints the error and exits.
 // The flags in shared can be used with the program's commands too.
 func Run(ctx context.Context, app *cli.App, args []string, shared ...string) error {
-	app.HideHelpCommand, app.EnableBashCompletion = true, len(args) > 0
+	app.HideHelpCommand = true
+	app.EnableBashCompletion = len(args) > 0
 	app.Commands = append(app.Commands, documentation(app)...)
 	app.ExitErrHandler = func(*cli.Context, error) {}
-	app.OnUsageError = func(_ *cli.Context, err error, _ bool) error { return fmt.Errorf("%w; see %s --help", err, app.Name) }
+	app.OnUsageError = func(_ *cli.Context, err error, _ bool) error {
+		return fmt.Errorf("%w; see %s --help", err, app.Name)
+	}
 	for _, c := range app.Commands {
 		c.OnUsageError = func(_ *cli.Context, err error, _ bool) error {
 			return fmt.Errorf("%w; see %s %s --help", err, app.Name, c.Name)
@@ -30,16 +33,18 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 	return app.RunContext(ctx, args)
 }
 
-// Hoist returns args in an order that package cli understands: the program's flags, the command, its flags, and the operands.
-// Package cli stops reading flags at the first operand, but people write "logs n1 -f", "kill leader --port-offset 100" and "-f logs n1".
+// Hoist returns args in an order that package cli understands: the program's flags, the command,
+// its flags, and the operands. Package cli stops reading flags at the first operand, but people
+// write "logs n1 -f", "kill leader --port-offset 100" and "-f logs n1".
 //
-// A flag of the program together with a command is an error, because the command would ignore the flag.
-// Exceptions are the flags in shared. If the command has a flag with the same name, the command gets it.
-func Hoist(args []string, a *cli.App, shared ...string) ([]string, error) {
+// A flag of the program together with a command is an error, because the command would ignore the
+// flag. Exceptions are the flags in shared. If the command has a flag with the same name, the
+// command gets it.
+func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	if len(args) == 0 {
 		return args, nil
 	}
-	var general, own, operands []string
+	var ofProgram, ofCommand, operands []string
 	var flags []typedFlag
 	var cmd *cli.Command
 	for i := 1; i < len(args); i++ {
@@ -49,19 +54,19 @@ func Hoist(args []string, a *cli.App, shared ...string) ([]string, error) {
 			break
 		}
 		if !strings.HasPrefix(arg, "-") || arg == "-" {
-			if cmd == nil && len(operands) == 0 {
-				if cmd = a.Command(arg); cmd != nil {
-					continue
-				}
+			isFirstWord := cmd == nil && len(operands) == 0
+			if named := app.Command(arg); isFirstWord && named != nil {
+				cmd = named
+			} else {
+				operands = append(operands, arg)
 			}
-			operands = append(operands, arg)
 			continue
 		}
 		words := []string{arg}
 		name, _, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-		flag := lookup(name, a.Flags)
+		flag := lookup(name, app.Flags)
 		if flag == nil {
-			flag = ofCommand(name, cmd, a.Commands)
+			flag = commandFlag(name, cmd, app.Commands)
 		}
 		if flag != nil && !hasValue && !isBool(flag) && i+1 < len(args) {
 			i++
@@ -72,19 +77,18 @@ func Hoist(args []string, a *cli.App, shared ...string) ([]string, error) {
 	for _, f := range flags {
 		commandHasIt := cmd != nil && lookup(f.name, cmd.Flags) != nil
 		switch {
-		case commandHasIt || lookup(f.name, a.Flags) == nil:
-			own = append(own, f.words...)
+		case commandHasIt || lookup(f.name, app.Flags) == nil:
+			ofCommand = append(ofCommand, f.words...)
 		case cmd == nil || slices.Contains(shared, f.name):
-			general = append(general, f.words...)
+			ofProgram = append(ofProgram, f.words...)
 		default:
-			return nil, fmt.Errorf("--%s means nothing to %q: leave it out; see %s --help", f.name, cmd.Name, a.Name)
+			return nil, fmt.Errorf("--%s means nothing to %q: leave it out; see %s --help", f.name, cmd.Name, app.Name)
 		}
 	}
-	out := append([]string{args[0]}, general...)
 	if cmd != nil {
-		out = append(out, cmd.Name)
+		ofProgram = append(ofProgram, cmd.Name)
 	}
-	return append(append(out, own...), operands...), nil
+	return slices.Concat(args[:1], ofProgram, ofCommand, operands), nil
 }
 
 // typedFlag is a flag on the command line: one word, or two if its value follows.
@@ -93,8 +97,9 @@ type typedFlag struct {
 	words []string
 }
 
-// ofCommand returns the command's flag with this name. If cmd is nil, because its name comes later on the command line, it looks in all commands.
-func ofCommand(name string, cmd *cli.Command, all []*cli.Command) cli.Flag {
+// commandFlag returns the command's flag with this name. If cmd is nil, because its name comes
+// later on the command line, it looks in all commands.
+func commandFlag(name string, cmd *cli.Command, all []*cli.Command) cli.Flag {
 	if cmd != nil {
 		return lookup(name, cmd.Flags)
 	}
@@ -117,8 +122,7 @@ func lookup(name string, flags []cli.Flag) cli.Flag {
 
 func isBool(f cli.Flag) bool {
 	if g, ok := f.(*cli.GenericFlag); ok {
-		b, ok := g.Value.(interface{ IsBoolFlag() bool })
-		return ok && b.IsBoolFlag()
+		return isBoolValue(g.Value)
 	}
 	_, ok := f.(*cli.BoolFlag)
 	return ok

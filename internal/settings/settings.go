@@ -1,8 +1,9 @@
-// Package settings reads a program's settings from flags, environment variables and a TOML file, in this order
-// of precedence. A setting without any of them has its default.
+// Package settings reads a program's settings from flags, environment variables and a TOML file, in
+// this order of precedence. A setting without any of them has its default.
 //
-// The name of a setting is the name of its flag, such as "raft-listen". The names of the environment variable
-// (DENGINE_RAFT_LISTEN) and of the key in the file (raft_listen) are derived from it.
+// The name of a setting is the name of its flag, such as "raft-listen". The names of the
+// environment variable (DENGINE_RAFT_LISTEN) and of the key in the file (raft_listen) are derived
+// from it.
 package settings
 
 import (
@@ -64,8 +65,10 @@ func (e *entry) String() string {
 }
 
 // IsBoolFlag reports whether the flag needs no value: --check is --check=true.
-func (e *entry) IsBoolFlag() bool {
-	b, ok := e.Value.(interface{ IsBoolFlag() bool })
+func (e *entry) IsBoolFlag() bool { return isBoolValue(e.Value) }
+
+func isBoolValue(v any) bool {
+	b, ok := v.(interface{ IsBoolFlag() bool })
 	return ok && b.IsBoolFlag()
 }
 
@@ -95,7 +98,7 @@ func New(prefix string, list []Setting) *Set {
 }
 
 func (s *Set) env(name string) string {
-	return s.prefix + "_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
+	return s.prefix + "_" + strings.ToUpper(key(name))
 }
 
 // Flags returns a flag for each setting, and --config, which names the TOML file.
@@ -109,8 +112,8 @@ func (s *Set) Flags() []cli.Flag {
 	return out
 }
 
-// Load reads the settings without a flag from the environment and the file. Call it once, after package cli has parsed
-// the command line. An environment variable that is empty is ignored.
+// Load reads the settings without a flag from the environment and the file. Call it once, after
+// package cli has parsed the command line. An environment variable that is empty is ignored.
 func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 	if s.file == "" {
 		s.file, _ = lookupEnv(s.env(ConfigFlag))
@@ -121,9 +124,11 @@ func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 	}
 	for _, e := range s.list {
 		_, isList := e.Value.(resetter)
-		origin, values := s.file, fromFile[e.Name]
+		origin := s.file
+		values := fromFile[e.Name]
 		if v, ok := lookupEnv(s.env(e.Name)); ok && v != "" {
-			origin, values = "environment "+s.env(e.Name), []string{v}
+			origin = "environment " + s.env(e.Name)
+			values = []string{v}
 			if isList {
 				values = strings.FieldsFunc(strings.TrimSpace(v), func(r rune) bool { return r == ';' })
 			}
@@ -164,7 +169,8 @@ func (s *Set) readFile() (map[string][]string, error) {
 	return out, nil
 }
 
-// flatten converts a TOML value into the values of the same flag: a table becomes "key=value,…", and an array one value for each element.
+// flatten converts a TOML value into the values of the same flag: a table becomes "key=value,…",
+// and an array one value for each element.
 func flatten(v any) []string {
 	out := []string{}
 	switch v := v.(type) {
@@ -187,7 +193,8 @@ func flatten(v any) []string {
 	return out
 }
 
-// Print writes the current value of every setting as a TOML file, with the source of each value in a comment.
+// Print writes the current value of every setting as a TOML file, with the source of each value in
+// a comment.
 func (s *Set) Print(w io.Writer) error {
 	for _, e := range s.list {
 		value := strings.ReplaceAll(e.String(), `", "`, "\",\n  \"") // each element of a list on a line of its own

@@ -43,8 +43,8 @@ func (c *config) settings() []settings.Setting {
 	}
 }
 
-// load runs a program with this environment and these arguments, and returns its settings and the output of Print.
-// Tests call it one at a time, since package cli has a global help flag.
+// load runs a program with this environment and these arguments, and returns its settings and the
+// output of Print. Tests call it one at a time, since package cli has a global help flag.
 func load(t *testing.T, env map[string]string, args ...string) (config, string, error) {
 	t.Helper()
 	c := config{name: "default", count: 1, wait: time.Second, size: 1 << 20, peers: []string{"d"}}

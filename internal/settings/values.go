@@ -12,7 +12,7 @@ import (
 
 // value implements flag.Value for a setting of any type.
 type value[T any] struct {
-	p      *T
+	target *T
 	parse  func(string) (T, error)
 	format func(T) string // nil for a type of TOML
 }
@@ -20,21 +20,21 @@ type value[T any] struct {
 func (v value[T]) Set(s string) error {
 	parsed, err := v.parse(s)
 	if err == nil {
-		*v.p = parsed
+		*v.target = parsed
 	}
 	return err
 }
 
 func (v value[T]) String() string {
 	if v.format == nil {
-		return literal(*v.p)
+		return literal(*v.target)
 	}
-	return literal(v.format(*v.p))
+	return literal(v.format(*v.target))
 }
 
 // IsBoolFlag reports whether the flag needs no value: --check is --check=true.
 func (v value[T]) IsBoolFlag() bool {
-	_, ok := any(v.p).(*bool)
+	_, ok := any(v.target).(*bool)
 	return ok
 }
 
@@ -58,30 +58,33 @@ func wanted[T any](what string, parse func(string) (T, error)) func(string) (T, 
 	}
 }
 
-// Parsed returns the value of a setting that parse converts from text, and format to text.
+// Parsed returns the value of a setting that parse converts from text, and format to text. format
+// is nil for the types of TOML.
 func Parsed[T any](p *T, parse func(string) (T, error), format func(T) string) flag.Value {
 	return value[T]{p, parse, format}
 }
 
 // String returns the value of a setting that is any text.
 func String[T ~string](p *T) flag.Value {
-	return value[T]{p, func(s string) (T, error) { return T(s), nil }, nil}
+	return Parsed(p, parseText, nil)
 }
 
 // Bool returns the value of a setting that is true or false.
 func Bool(p *bool) flag.Value {
-	return value[bool]{p, wanted("true or false", strconv.ParseBool), nil}
+	return Parsed(p, wanted("true or false", strconv.ParseBool), nil)
 }
 
 // Int returns the value of a setting that is a whole number.
 func Int[T int | uint64](p *T) flag.Value {
-	return value[T]{p, wanted("a whole number", func(s string) (T, error) {
+	parse := func(s string) (T, error) {
 		n, err := strconv.ParseInt(s, 10, 64)
-		if n < 0 && T(0)-1 > 0 {
+		isUnsigned := T(0)-1 > 0
+		if n < 0 && isUnsigned {
 			err = strconv.ErrRange
 		}
 		return T(n), err
-	}), nil}
+	}
+	return Parsed(p, wanted("a whole number", parse), nil)
 }
 
 // Duration returns the value of a setting that is a duration, such as 300ms.
@@ -103,7 +106,8 @@ func parseBytes[T int | int64](s string) (T, error) {
 	size := int64(1)
 	for _, u := range units {
 		if n, ok := strings.CutSuffix(s, u.suffix); ok {
-			s, size = strings.TrimSpace(n), u.size
+			s = strings.TrimSpace(n)
+			size = u.size
 			break
 		}
 	}
@@ -127,31 +131,31 @@ func formatBytes[T int | int64](n T) string {
 type resetter interface{ Reset() }
 
 type list[T any] struct {
-	p      *[]T
+	target *[]T
 	parse  func(string) ([]T, error)
 	format func(T) string
 }
 
-func (l list[T]) Reset() { *l.p = nil }
+func (l list[T]) Reset() { *l.target = nil }
 
 func (l list[T]) Set(s string) error {
 	v, err := l.parse(strings.TrimSpace(s))
 	if err == nil {
-		*l.p = append(*l.p, v...)
+		*l.target = append(*l.target, v...)
 	}
 	return err
 }
 
 func (l list[T]) String() string {
-	texts := make([]string, len(*l.p))
-	for i, v := range *l.p {
-		texts[i] = l.format(v)
+	texts := []string{} // TOML has no text for nil
+	for _, v := range *l.target {
+		texts = append(texts, l.format(v))
 	}
 	return literal(texts)
 }
 
-// List returns the value of a setting with several elements. They come from repeated flags, from an environment variable
-// with semicolons between them, or from an array in the file.
+// List returns the value of a setting with several elements. They come from repeated flags, from an
+// environment variable with semicolons between them, or from an array in the file.
 func List[T any](p *[]T, parse func(string) (T, error), format func(T) string) flag.Value {
 	return ExpandedList(p, func(s string) ([]T, error) {
 		v, err := parse(s)
@@ -165,6 +169,8 @@ func ExpandedList[T any](p *[]T, parse func(string) ([]T, error), format func(T)
 }
 
 // Strings returns the value of a List of texts.
-func Strings(p *[]string) flag.Value {
-	return List(p, func(s string) (string, error) { return s, nil }, func(s string) string { return s })
-}
+func Strings(p *[]string) flag.Value { return List(p, parseText, identity) }
+
+func parseText[T ~string](s string) (T, error) { return T(s), nil }
+
+func identity(s string) string { return s }
