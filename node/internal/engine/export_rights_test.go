@@ -68,7 +68,7 @@ func (c Caller) Send(t *testing.T, to *Node, message string) error {
 		}
 		return err
 	case len(message) == 1:
-		conn, _, err := c.port.ConnectAt(t.Context(), message[0], id, []string{to.RaftAddr()})
+		conn, err := c.port.ConnectAt(t.Context(), message[0], id, []string{to.RaftAddr()})
 		if err != nil {
 			return err
 		}
@@ -111,7 +111,7 @@ func (n callerNode) Receive(q peer.Inquiry) peer.Introduction {
 // Watch opens a watch connection to a node, and returns a function that blocks until the connection ends.
 func (c Caller) Watch(t *testing.T, to *Node) (awaitEnd func() error) {
 	t.Helper()
-	conn, _, err := c.port.Connect(t.Context(), peer.StreamWatch, to.dir.Identity().Member)
+	conn, err := c.port.Connect(t.Context(), peer.StreamWatch, to.dir.Identity().Member)
 	if err != nil {
 		t.Fatal(err)
 	}

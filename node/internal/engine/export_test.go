@@ -298,7 +298,7 @@ func AdmitToCluster(t testing.TB, addr, cluster, name, at string) error {
 	if err != nil {
 		return err
 	}
-	c, _, err := p.ConnectAt(t.Context(), peer.StreamWatch, i.Member, []string{addr})
+	c, err := p.ConnectAt(t.Context(), peer.StreamWatch, i.Member, []string{addr})
 	if err == nil {
 		c.Close()
 	}

@@ -62,7 +62,7 @@ func tryToConnect(ctx context.Context, n *Node, m healthcheck.Member) (addrs []s
 		_, err = n.port.Inquire(ctx, m.Raft, peer.Inquiry{})
 		return []string{m.Raft}, err
 	}
-	conn, _, err := n.port.Connect(ctx, peer.StreamWatch, m.Member)
+	conn, err := n.port.Connect(ctx, peer.StreamWatch, m.Member)
 	if err == nil {
 		err = conn.Close()
 	}

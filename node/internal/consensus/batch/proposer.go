@@ -130,7 +130,8 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 		pr.encoded = nil
 	}
 	pr.claimed.Store(false)
-	pr.Commands, *c = *c, pr.Commands // the caller gets the pooled buffer in exchange
+	// The swap avoids a copy: the proposal takes the commands, and the caller gets the pooled buffer.
+	pr.Commands, *c = *c, pr.Commands
 	c.Reset()
 	if err := p.cfg.CheckFormat(pr.format); err != nil {
 		return nil, replica.NotApplied(err)

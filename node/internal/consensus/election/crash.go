@@ -119,11 +119,11 @@ func (e *Elections) dialWatch(ctx context.Context, id, addr string, timeout time
 	if addr == "" {
 		addrs = e.cfg.Port.Node.AddressesOf(id)
 	}
-	conn, hello, err := e.cfg.Port.ConnectAt(ctx, peer.StreamWatch, id, addrs)
+	conn, err := e.cfg.Port.ConnectAt(ctx, peer.StreamWatch, id, addrs)
 	if err != nil {
 		return nil, err
 	}
-	process := peer.Run{Member: id, Name: hello.Run}
+	process := peer.Run{Member: id, Name: conn.Reply.Run}
 	return &watch{process: process, conn: conn, addr: conn.RemoteAddr().String()}, nil
 }
 

@@ -65,7 +65,7 @@ func (f *Forwarder) replaceLink(leader raft.ServerID, term uint64) *link {
 func (l *link) open(port *peer.Port, leader raft.ServerID) error {
 	timeout := time.AfterFunc(port.Timeout, func() { l.close(context.DeadlineExceeded) })
 	defer timeout.Stop()
-	conn, _, err := port.Connect(l.ctx, peer.StreamForward, string(leader))
+	conn, err := port.Connect(l.ctx, peer.StreamForward, string(leader))
 	if err != nil {
 		return err
 	}

@@ -7,42 +7,46 @@ import (
 	"strings"
 )
 
-// State is what the leader knows about the members when it decides on the next change. Maps have member ids as keys.
+// State is what the leader knows about the members when it decides on the next change. Maps have
+// member ids as keys.
 type State struct {
 	Self   string // the leader's member id
 	Latest Configuration
-	// Settled reports whether the latest configuration and an entry of the leader's own term are committed.
+	// Settled reports whether the latest configuration and an entry of the leader's own term are
+	// committed.
 	Settled bool
-	// Applicants are nodes with an empty data directory that ask to join, the newest one for each name.
+	// Applicants are nodes with an empty data directory that ask to join, the newest one for each
+	// name.
 	Applicants []Server
 	// Follows has the members that follow this leader now, and the leader itself.
 	Follows map[string]bool
 	// Gone has the members that lost their data directory: another member answers at their address.
 	Gone map[string]bool
-	// Moved has the members that now answer with other attributes than the configuration has, with the new attributes.
+	// Moved has the members that now answer with other attributes than the configuration has, with
+	// the new attributes.
 	Moved map[string]Server
-	// Filled has the members that have caught up with the leader's log.
-	Filled map[string]bool
-	// Kept has the learners that must not be promoted.
-	Kept map[string]bool
-	// NameAllowed reports whether a node may join with a name that no member has. The settings or "add" allow a name,
-	// and "remove" forbids it.
+	// CaughtUp has the members that have caught up with the leader's log.
+	CaughtUp map[string]bool
+	// StaysLearner has the learners that must not be promoted.
+	StaysLearner map[string]bool
+	// NameAllowed reports whether a node may join with a name that no member has. The settings or
+	// "add" allow a name, and "remove" forbids it.
 	NameAllowed func(name string) bool
-	// Expected reports whether an applicant has an address that the cluster knows for its name. This keeps strangers from
-	// taking the place of a member that is down.
+	// Expected reports whether an applicant has an address that the cluster knows for its name.
+	// This keeps strangers from taking the place of a member that is down.
 	Expected func(a Server) bool
 }
 
 // Action is the kind of a Change.
-type Action int
+type Action string
 
 // The kinds of changes.
 const (
-	None      Action = iota
-	Add              // the server joins as a learner
-	Promote          // the learner becomes a voter
-	Remove           // the member leaves
-	Readdress        // the member gets other attributes
+	None      Action = ""
+	Add       Action = "add learner"
+	Promote   Action = "promote" // the learner becomes a voter
+	Remove    Action = "remove"
+	Readdress Action = "change addresses of"
 )
 
 // Change is a change of one member. The zero value changes nothing.
@@ -53,100 +57,105 @@ type Change struct {
 
 // String returns the action, and the member's name and id, for logs.
 func (c Change) String() string {
-	verb := map[Action]string{None: "no change", Add: "add learner", Promote: "promote", Remove: "remove", Readdress: "change addresses of"}[c.Action]
 	if c.Action == None {
-		return verb
+		return "no change"
 	}
-	return fmt.Sprintf("%s %s (%s)", verb, c.Server.Name, c.Server.ID)
+	return fmt.Sprintf("%s %s (%s)", c.Action, c.Server.Name, c.Server.ID)
 }
 
 // Next returns the next change that the members need, or the zero Change.
 //
-// Two successive configurations differ by one member, so that their majorities overlap (Ongaro's thesis, 4.1). There is no
-// change before the previous one and an entry of the leader's own term are committed (raft-dev, "bug in single-server
-// membership changes", 2015).
+// Two successive configurations differ by one member, so that their majorities overlap (Ongaro's
+// thesis, 4.1). There is no change before the previous one and an entry of the leader's own term
+// are committed (raft-dev, "bug in single-server membership changes", 2015).
 //
-// A node that replaces a lost data directory first catches up as a learner, while the lost member still counts as a voter.
-// Then the old member is removed, and the new one is promoted.
+// A node that replaces a lost data directory first catches up as a learner, while the lost member
+// still counts as a voter. Then the old member is removed, and the new one is promoted.
 //
-// With two voters, both are needed for a majority. A cluster with one voter therefore waits until all of its learners have
-// caught up, and promotes them right after each other.
+// With two voters, both are needed for a majority. A cluster with one voter therefore waits until
+// all of its learners have caught up, and promotes them right after each other.
 func Next(s State) Change {
 	if !s.Settled {
 		return Change{}
 	}
 	for _, m := range s.Latest {
 		if to, moved := s.Moved[m.ID]; moved {
-			to.ID, to.Voter = m.ID, m.Voter
+			to.ID = m.ID
+			to.Voter = m.Voter
 			return Change{Readdress, to}
 		}
 	}
 	for _, m := range s.Latest {
-		if s.replaced(m) && s.checkMajorityWithout(m) == nil {
+		if s.isReplaced(m) && s.checkMajorityWithout(m) == nil {
 			return Change{Remove, m}
 		}
 	}
 	for _, m := range s.Latest {
-		if !m.Voter && s.Filled[m.ID] && !s.Kept[m.ID] && s.mayPromote(m) {
+		if !m.Voter && s.CaughtUp[m.ID] && !s.StaysLearner[m.ID] && s.mayPromote(m) {
 			m.Voter = true
 			return Change{Promote, m}
 		}
 	}
 	for _, a := range s.Applicants {
-		if s.Admit(a) == nil {
+		_, isMember := s.Latest.Find(a.ID)
+		if s.Admit(a) == nil && !isMember {
 			a.Voter = false
-			if _, there := s.Latest.Find(a.ID); !there {
-				return Change{Add, a}
-			}
+			return Change{Add, a}
 		}
 	}
 	return Change{}
 }
 
-// replaced reports whether a member's data directory is gone, and another member with the same name can take its place.
-func (s State) replaced(m Server) bool {
-	return s.Gone[m.ID] && m.ID != s.Self && slices.ContainsFunc(s.Latest.Named(m.Name), func(o Server) bool {
-		return o.ID != m.ID && !s.Gone[o.ID] && (!m.Voter || s.Filled[o.ID])
-	})
+// isReplaced reports whether a member's data directory is gone, and another member with the same
+// name can take its place.
+func (s State) isReplaced(m Server) bool {
+	canTakeOver := func(other Server) bool {
+		isReady := !m.Voter || s.CaughtUp[other.ID]
+		return other.ID != m.ID && !s.Gone[other.ID] && isReady
+	}
+	return s.Gone[m.ID] && m.ID != s.Self && slices.ContainsFunc(s.Latest.Named(m.Name), canTakeOver)
 }
 
 // mayPromote reports whether a learner can become a voter without weakening the cluster.
 func (s State) mayPromote(m Server) bool {
-	for _, o := range s.Latest.Named(m.Name) {
-		if o.Voter {
+	for _, other := range s.Latest.Named(m.Name) {
+		if other.Voter {
 			return false // the old member must be removed first
 		}
 	}
 	if s.Latest.Voters() > 1 {
 		return true
 	}
-	return s.Follows[m.ID] && !slices.ContainsFunc(s.Latest, func(o Server) bool { // no learner is still catching up
-		return !o.Voter && !s.Kept[o.ID] && s.Follows[o.ID] && !s.Filled[o.ID]
-	})
+	isCatchingUp := func(other Server) bool {
+		return !other.Voter && !s.StaysLearner[other.ID] && s.Follows[other.ID] && !s.CaughtUp[other.ID]
+	}
+	return s.Follows[m.ID] && !slices.ContainsFunc(s.Latest, isCatchingUp)
 }
 
-// checkMajorityWithout returns an error unless a majority of the other voters follows the leader. Without that majority,
-// neither the removal of m nor any later write could be committed.
+// checkMajorityWithout returns an error unless a majority of the other voters follows the leader.
+// Without that majority, neither the removal of m nor any later write could be committed.
 func (s State) checkMajorityWithout(m Server) error {
 	var silent []string
 	voters := 0
-	for _, o := range s.Latest {
-		if !o.Voter || o.ID == m.ID {
+	for _, other := range s.Latest {
+		if !other.Voter || other.ID == m.ID {
 			continue
 		}
 		voters++
-		if !s.Follows[o.ID] {
-			silent = append(silent, o.Name)
+		if !s.Follows[other.ID] {
+			silent = append(silent, other.Name)
 		}
 	}
 	if voters-len(silent) < Majority(voters) {
-		return fmt.Errorf("without %s, %d voters remain, of which these do not follow the leader: %s", m.Name, voters, strings.Join(silent, ", "))
+		return fmt.Errorf("without %s, %d voters remain, of which these do not follow the leader: %s",
+			m.Name, voters, strings.Join(silent, ", "))
 	}
 	return nil
 }
 
-// Admit returns an error that explains why an applicant may not join, or nil. These rules control access. They are not
-// needed for safety: a new member id can join whenever a majority commits the change.
+// Admit returns an error that explains why an applicant may not join, or nil. These rules control
+// access. They are not needed for safety: a new member id can join whenever a majority commits the
+// change.
 func (s State) Admit(a Server) error {
 	named := s.Latest.Named(a.Name)
 	if len(named) == 0 && !s.NameAllowed(a.Name) {
@@ -154,11 +163,13 @@ func (s State) Admit(a Server) error {
 	}
 	for _, m := range named {
 		if m.ID != a.ID && !s.Gone[m.ID] {
-			return fmt.Errorf("%s is a member already, with another data directory, at %s: if that directory is lost for good, remove %s and add it again; otherwise choose another name", m.Name, m.Raft, m.Name)
+			return fmt.Errorf("%s is a member already, with another data directory, at %s: if that directory is lost for good, remove %s and add it again; otherwise choose another name",
+				m.Name, m.Raft, m.Name)
 		}
 	}
 	if !s.Expected(a) {
-		return fmt.Errorf("%s asks to join from %s, but the leader's settings have another address for it: correct the address, or remove %s and add it again", a.Name, a.Raft, a.Name)
+		return fmt.Errorf("%s asks to join from %s, but the leader's settings have another address for it: correct the address, or remove %s and add it again",
+			a.Name, a.Raft, a.Name)
 	}
 	return nil
 }

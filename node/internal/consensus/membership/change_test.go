@@ -8,7 +8,8 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 )
 
-// members returns servers with these names. The ids are the names in capitals, and a question mark marks a learner.
+// members returns servers with these names. The ids are the names in capitals, and a question mark
+// marks a learner.
 func members(names ...string) membership.Configuration {
 	var out membership.Configuration
 	for _, n := range names {
@@ -46,13 +47,13 @@ func TestNext(t *testing.T) {
 		{"a replacement for a member that still runs", membership.State{Latest: members("a", "b", "c"), Applicants: []membership.Server{replacement}}, "no change"},
 		{"a replacement for a lost member", membership.State{Latest: members("a", "b", "c"), Applicants: []membership.Server{replacement}, Gone: set("B")}, "add learner b (NEW)"},
 		{"the replacement has not caught up", membership.State{Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), Follows: set("A", "C", "NEW")}, "no change"},
-		{"the replacement has caught up", membership.State{Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), Filled: set("NEW"), Follows: set("A", "C", "NEW")}, "remove b (B)"},
-		{"the replacement has caught up, but another voter is down", membership.State{Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), Filled: set("NEW"), Follows: set("A", "NEW")}, "no change"},
-		{"the lost member was removed", membership.State{Latest: append(members("a", "c"), replacement), Filled: set("NEW"), Follows: set("A", "C", "NEW")}, "promote b (NEW)"},
-		{"a learner that must not be promoted", membership.State{Latest: members("a", "c", "b?"), Filled: set("B"), Kept: set("B"), Follows: set("A", "B", "C")}, "no change"},
-		{"one of two learners has caught up with a single voter", membership.State{Latest: members("a", "b?", "c?"), Filled: set("B"), Follows: set("A", "B", "C")}, "no change"},
-		{"two learners have caught up with a single voter", membership.State{Latest: members("a", "b?", "c?"), Filled: set("B", "C"), Follows: set("A", "B", "C")}, "promote b (B)"},
-		{"the only learner has caught up with a single voter", membership.State{Latest: members("a", "b?"), Filled: set("B"), Follows: set("A", "B")}, "promote b (B)"},
+		{"the replacement has caught up", membership.State{Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), CaughtUp: set("NEW"), Follows: set("A", "C", "NEW")}, "remove b (B)"},
+		{"the replacement has caught up, but another voter is down", membership.State{Latest: append(members("a", "b", "c"), replacement), Gone: set("B"), CaughtUp: set("NEW"), Follows: set("A", "NEW")}, "no change"},
+		{"the lost member was removed", membership.State{Latest: append(members("a", "c"), replacement), CaughtUp: set("NEW"), Follows: set("A", "C", "NEW")}, "promote b (NEW)"},
+		{"a learner that must not be promoted", membership.State{Latest: members("a", "c", "b?"), CaughtUp: set("B"), StaysLearner: set("B"), Follows: set("A", "B", "C")}, "no change"},
+		{"one of two learners has caught up with a single voter", membership.State{Latest: members("a", "b?", "c?"), CaughtUp: set("B"), Follows: set("A", "B", "C")}, "no change"},
+		{"two learners have caught up with a single voter", membership.State{Latest: members("a", "b?", "c?"), CaughtUp: set("B", "C"), Follows: set("A", "B", "C")}, "promote b (B)"},
+		{"the only learner has caught up with a single voter", membership.State{Latest: members("a", "b?"), CaughtUp: set("B"), Follows: set("A", "B")}, "promote b (B)"},
 		{"a member with new addresses", membership.State{Latest: members("a", "b", "c"), Moved: map[string]membership.Server{"B": moved}}, "change addresses of b (B)"},
 	} {
 		c.state.Settled = c.state.Self != "unsettled"

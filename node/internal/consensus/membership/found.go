@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// Directory describes a node's data directory to other nodes, before the node takes part in a cluster.
+// Directory describes a node's data directory to other nodes, before the node takes part in a
+// cluster.
 type Directory struct {
 	Self
-	Attributes
 	Empty bool     // the log has no entries, so the node has acknowledged nothing
 	Names []string // the founders that the node's settings list
 }
@@ -30,48 +30,52 @@ const (
 	Join              // ask the existing cluster to admit this node
 )
 
-// FirstStep returns what a node with an empty data directory does next, and for Wait the reason, for operators. answers has
-// the other nodes that answered in this round, by name. Unless mayFound is true, the node only joins an existing cluster.
+// FirstStep returns what a node with an empty data directory does next, and for Wait the reason,
+// for operators. others has the other nodes that responded in this round, by name. Unless mayFound
+// is true, the node only joins an existing cluster.
 //
-// The first of the listed names founds the cluster, once every listed node has answered that its log is empty. A majority
-// is not enough: "n1 lost its disk, n2 is down, n3 is new" looks like a first start at which n2 is late.
+// The first of the listed names founds the cluster, once every listed node has responded that its
+// log is empty. A majority is not enough: "n1 lost its disk, n2 is down, n3 is new" looks like a
+// first start at which n2 is late.
 //
-// A node whose name only continues the pattern need not answer, and never founds a cluster. Its data count if it lists the
-// same names. Otherwise it is a neighbour: n{1..3} and n{4..6} can be two clusters.
-func FirstStep(self Directory, answers map[string]Directory, mayFound bool) (Step, string) {
+// A node whose name only continues the pattern need not respond, and never founds a cluster. Its
+// data count if it lists the same names. Otherwise it is a neighbour: n{1..3} and n{4..6} can be
+// two clusters.
+func FirstStep(self Directory, others map[string]Directory, mayFound bool) (Step, string) {
 	names := slices.Sorted(slices.Values(self.Names))
-	var full Directory
-	for _, name := range slices.Sorted(maps.Keys(answers)) {
-		a := answers[name]
-		isUnrelated := !slices.Contains(names, name) && !a.lists(names)
+	var withData Directory
+	for _, name := range slices.Sorted(maps.Keys(others)) {
+		other := others[name]
+		isUnrelated := !slices.Contains(names, name) && !other.lists(names)
 		switch {
-		case a.Empty || isUnrelated || name == self.Self.Name:
-		case full.Cluster != "" && full.Cluster != a.Cluster:
-			return Wait, fmt.Sprintf("%s belongs to cluster %s, and %s to cluster %s: list only members of one cluster", full.Self.Name, full.Cluster, a.Self.Name, a.Cluster)
+		case other.Empty || isUnrelated || name == self.Name:
+		case withData.Cluster != "" && withData.Cluster != other.Cluster:
+			return Wait, fmt.Sprintf("%s belongs to cluster %s, and %s to cluster %s: list only members of one cluster",
+				withData.Name, withData.Cluster, other.Name, other.Cluster)
 		default:
-			full = a
+			withData = other
 		}
 	}
-	if full.Cluster != "" {
+	if withData.Cluster != "" {
 		return Join, ""
 	}
 	if !mayFound {
 		return Wait, "waiting for a node that has data: this node may not found a cluster, since initial-cluster-state is existing. To found one from a backup, run restore at " + names[0]
 	}
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
-		_, answered := answers[name]
-		return answered || name == self.Self.Name
+		_, hasResponded := others[name]
+		return hasResponded || name == self.Name
 	})
 	if len(missing) > 0 {
 		return Wait, "a new cluster starts once all of " + strings.Join(names, ", ") + " are running: waiting for " + strings.Join(missing, " and ")
 	}
 	for _, name := range names {
-		if a, other := answers[name]; other && !a.lists(names) {
+		if other, isOther := others[name]; isOther && !other.lists(names) {
 			return Wait, fmt.Sprintf("the initial cluster of %s is %s, and that of %s is %s: give all the same list",
-				self.Self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(a.Names)), ", "))
+				self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(other.Names)), ", "))
 		}
 	}
-	if names[0] != self.Self.Name {
+	if names[0] != self.Name {
 		return Wait, "waiting for " + names[0] + ", which founds the cluster"
 	}
 	return Found, ""

@@ -10,7 +10,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// attack runs the model with many seeds. It returns how often each kind of fault occurred, and the shortest trace of each.
+// attack runs the model with many seeds. It returns how often each kind of fault occurred, and the
+// shortest trace of each.
 func attack(rules rules, runs, steps int) (wrong map[string]int, traces map[string]string) {
 	wrong, traces = map[string]int{}, map[string]string{}
 	for seed := range uint64(runs) {

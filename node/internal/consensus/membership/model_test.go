@@ -9,11 +9,13 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 )
 
-// This file has a model of hashicorp/raft whose members are data directories on machines. Directories are lost, set aside,
-// put back and copied. Machines stop, start and lose connections. Members join, and are replaced, removed and added again.
-// The package under test decides which machines take part in what. A request and its response are one step of the model.
+// This file has a model of hashicorp/raft whose members are data directories on machines.
+// Directories are lost, set aside, put back and copied. Machines stop, start and lose connections.
+// Members join, and are replaced, removed and added again. The package under test decides which
+// machines take part in what. A request and its response are one step of the model.
 
-// rules are the decisions under test. If a test disables some of them, the model must find the fault that they prevent.
+// rules are the decisions under test. If a test disables some of them, the model must find the
+// fault that they prevent.
 type rules struct {
 	receive         func(membership.Self, membership.Hello) (string, error)
 	firstStep       func(membership.Directory, map[string]membership.Directory) (membership.Step, string)
@@ -187,8 +189,8 @@ func (w *world) start(m *machine) {
 	}
 }
 
-// isOlderCopy reports whether a directory was started again after this copy of it was made. In the model, all machines know
-// of every start at once; DESIGN.md has the cases in which they do not.
+// isOlderCopy reports whether a directory was started again after this copy of it was made. In the
+// model, all machines know of every start at once; DESIGN.md has the cases in which they do not.
 func (w *world) isOlderCopy(f *directory) bool {
 	known := w.latest[f.id]
 	return len(known) > 0 && (len(f.runs) < len(known) || f.runs[len(known)-1] != known[len(known)-1])
@@ -198,7 +200,8 @@ func (w *world) linked(a, b *machine) bool {
 	return a.up && b.up && a != b && !w.cut[[2]*machine{a, b}] && !w.cut[[2]*machine{b, a}]
 }
 
-// reach connects machine a to the address of a member. It returns the machine there, or nil if it refuses.
+// reach connects machine a to the address of a member. It returns the machine there, or nil if it
+// refuses.
 func (w *world) reach(a *machine, to membership.Server) *machine {
 	b := w.at[to.Raft]
 	if !w.linked(a, b) {
@@ -408,7 +411,8 @@ func (w *world) describe(m *machine) membership.Directory {
 	return membership.Directory{Self: f.self(), Empty: len(f.log) == 0, Names: w.names}
 }
 
-// changeMembers lets a leader make the next change. If remove is a name, an operator asks to remove that member.
+// changeMembers lets a leader make the next change. If remove is a name, an operator asks to remove
+// that member.
 func (w *world) changeMembers(m *machine, remove string) {
 	if !m.up || m.role != leader {
 		return
@@ -416,7 +420,7 @@ func (w *world) changeMembers(m *machine, remove string) {
 	latest, index := m.directory.latest()
 	s := membership.State{
 		Self: m.directory.id, Latest: latest, Settled: w.overlapping || index <= m.commit && m.commit >= m.first,
-		Follows: map[string]bool{m.directory.id: true}, Gone: map[string]bool{}, Filled: map[string]bool{},
+		Follows: map[string]bool{m.directory.id: true}, Gone: map[string]bool{}, CaughtUp: map[string]bool{},
 		NameAllowed: func(name string) bool { return !w.closed[name] }, Expected: func(membership.Server) bool { return true },
 	}
 	for _, o := range latest {
@@ -424,7 +428,7 @@ func (w *world) changeMembers(m *machine, remove string) {
 		switch reached := o.ID == m.directory.id || w.reach(m, o) != nil; {
 		case reached:
 			s.Follows[o.ID] = true
-			s.Filled[o.ID] = m.match[o.ID] >= len(m.directory.log)-1
+			s.CaughtUp[o.ID] = m.match[o.ID] >= len(m.directory.log)-1
 		case w.linked(m, at) && at.directory.id != o.ID:
 			s.Gone[o.ID] = true
 		case !w.linked(m, at):
@@ -493,8 +497,8 @@ func show(c membership.Configuration) string {
 	return strings.Join(out, " ")
 }
 
-// canLose reports whether a directory may be lost for good. Raft only promises safety while a majority of the voters of each
-// configuration that may be in effect keep their directories.
+// canLose reports whether a directory may be lost for good. Raft only promises safety while a
+// majority of the voters of each configuration that may be in effect keep their directories.
 func (w *world) canLose(lost *directory) bool {
 	var all []*directory
 	there := map[string]bool{}
@@ -507,8 +511,9 @@ func (w *world) canLose(lost *directory) bool {
 	return w.hasMajorities(all, there)
 }
 
-// hasMajorities reports whether the members in there are a majority of the voters of every configuration that may be in
-// effect. These are the last committed one, and later ones in logs whose directory is a member of that configuration.
+// hasMajorities reports whether the members in there are a majority of the voters of every
+// configuration that may be in effect. These are the last committed one, and later ones in logs
+// whose directory is a member of that configuration.
 func (w *world) hasMajorities(logs []*directory, there map[string]bool) bool {
 	majority := func(c membership.Configuration) bool {
 		have := 0
@@ -629,8 +634,8 @@ func (w *world) fault(m *machine, x int) {
 
 var errNoLeader = errors.New("no write is committed, although a majority of the directories is in place and there are no more faults")
 
-// heal ends all faults. It leaves some machines down without which the others have a majority, and returns an error unless
-// the others can commit a write.
+// heal ends all faults. It leaves some machines down without which the others have a majority, and
+// returns an error unless the others can commit a write.
 func (w *world) heal() error {
 	clear(w.cut)
 	w.healed = true

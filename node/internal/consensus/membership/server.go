@@ -1,13 +1,13 @@
 package membership
 
 import (
+	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 )
 
-// Attributes are what operators, settings and balancers know about a member. Addresses are host:port, as other hosts reach
-// them; HTTP and Health may be empty.
+// Attributes are what operators, settings and balancers know about a member. Addresses are
+// host:port, as other hosts reach them; HTTP and Health may be empty.
 type Attributes struct {
 	Name   string
 	Raft   string
@@ -22,22 +22,22 @@ type Server struct {
 	Voter bool
 }
 
-// Address returns the string that Raft's configuration has as the server's address. Raft never parses this string, so it
-// holds all attributes: addresses change together with the configuration, and are known before any state is applied.
+// Address returns the string that Raft's configuration has as the server's address. Raft never
+// parses this string, so it holds all attributes: addresses change together with the configuration,
+// and are known before any state is applied.
 //
-// The string includes the id, because Raft requires unique addresses and a replacement has the addresses of its predecessor.
+// The string includes the id, because Raft requires unique addresses and a replacement has the
+// addresses of its predecessor.
 func (s Server) Address() string {
 	fields := []string{s.ID, s.Name, s.Raft, s.HTTP, s.Health}
 	for i, f := range fields {
-		if f == "" {
-			fields[i] = "-"
-		}
+		fields[i] = cmp.Or(f, "-")
 	}
 	return strings.Join(fields, " ")
 }
 
-// ParseAddress parses a string that Address returned. A single host:port is the Raft address of a server whose id is its
-// name: earlier versions stored no attributes.
+// ParseAddress parses a string that Address returned. A single host:port is the Raft address of a
+// server whose id is its name: earlier versions stored no attributes.
 func ParseAddress(id, address string) (Attributes, error) {
 	fields := strings.Fields(address)
 	if len(fields) == 1 {
@@ -54,7 +54,8 @@ func ParseAddress(id, address string) (Attributes, error) {
 	return Attributes{Name: fields[1], Raft: fields[2], HTTP: fields[3], Health: fields[4]}, nil
 }
 
-// MaxMembers is the maximum number of members with which a cluster can be founded. Raft gains nothing from more voters.
+// MaxMembers is the maximum number of members with which a cluster can be founded. Raft gains
+// nothing from more voters.
 const MaxMembers = 9
 
 // Configuration has the members of a cluster at one log index.
@@ -62,27 +63,26 @@ type Configuration []Server
 
 // Find returns the member with an id.
 func (c Configuration) Find(id string) (Server, bool) {
-	i := slices.IndexFunc(c, func(s Server) bool { return s.ID == id })
-	if i < 0 {
-		return Server{}, false
+	for _, s := range c {
+		if s.ID == id {
+			return s, true
+		}
 	}
-	return c[i], true
+	return Server{}, false
 }
 
 // Named returns the members with a name: one, or two during a replacement.
-func (c Configuration) Named(name string) []Server {
-	var out []Server
+func (c Configuration) Named(name string) (named []Server) {
 	for _, s := range c {
 		if s.Name == name {
-			out = append(out, s)
+			named = append(named, s)
 		}
 	}
-	return out
+	return named
 }
 
 // Voters returns the number of voters.
-func (c Configuration) Voters() int {
-	n := 0
+func (c Configuration) Voters() (n int) {
 	for _, s := range c {
 		if s.Voter {
 			n++

@@ -13,14 +13,16 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-// Every connection between two members begins with a handshake, in which both prove that they know the key of their
-// cluster. The caller sends a Hello, the acceptor a challenge, the caller its credentials, and the acceptor a HelloReply.
-// A proof is an HMAC (RFC 2104) over the hello and both nonces, so it is worthless on another connection. An Introduction,
-// which every node gives to any program, proves nothing either.
+// Every connection between two members begins with a handshake, in which both prove that they know
+// the key of their cluster. The caller sends a Hello, the acceptor a challenge, the caller its
+// credentials, and the acceptor a HelloReply. A proof is an HMAC (RFC 2104) over the hello and both
+// nonces, so it is worthless on another connection. An Introduction, which every node gives to any
+// program, proves nothing either.
 //
-// A node with an empty data directory has no key. The members connect to it at the address with which it was admitted, and
-// the first one sends the key. The node accepts the key only if a node in its own settings has the same key. A member that has
-// authenticated itself before has the key, so a process that asks for it in the member's place gets none.
+// A node with an empty data directory has no key. The members connect to it at the address with
+// which it was admitted, and the first one sends the key. The node accepts the key only if a node
+// in its own settings has the same key. A member that has authenticated itself before has the key,
+// so a process that asks for it in the member's place gets none.
 //
 // Without TLS, an attacker who reads the traffic of such a first connection learns the key.
 
@@ -40,8 +42,8 @@ type challenge struct {
 type credentials struct {
 	Proof  string `json:"proof"`
 	Ticket string `json:"ticket,omitempty"` // see ticketFor
-	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The caller sends it only if the
-	// challenge asks for the key.
+	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The
+	// caller sends it only if the challenge asks for the key.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
 }
 
@@ -53,7 +55,8 @@ const (
 	byIntroduction = "introduction" // see Introduction.Knows
 )
 
-// ErrNoKey means that a node has not proven that it belongs to the cluster whose member it claims to be.
+// ErrNoKey means that a node has not proven that it belongs to the cluster whose member it claims
+// to be.
 var ErrNoKey = errors.New("no proof that the node knows the cluster's key")
 
 // prove returns a proof of this kind for parts of the handshake.
@@ -66,67 +69,75 @@ func prove(key, kind string, parts ...string) string {
 	return hex.EncodeToString(mac.Sum(nil))
 }
 
-// proves reports whether proof was made with this key, for this kind and these parts. An empty key proves nothing.
+// proves reports whether proof was made with this key, for this kind and these parts. An empty key
+// proves nothing.
 func proves(proof, key, kind string, parts ...string) bool {
 	return key != "" && hmac.Equal([]byte(proof), []byte(prove(key, kind, parts...)))
 }
 
 func newNonce() string { return rand.Text() }
 
-// ticketFor returns the secret by which a member recognises this process. The key does not show that,
-// because removed members have it too. The member learns the ticket's seal at this node's address, and
-// the ticket is worthless at other members.
+// ticketFor returns the secret by which a member recognises this process. The key does not show
+// that, because removed members have it too. The member learns the ticket's seal at this node's
+// address, and the ticket is worthless at other members.
 func (p *Port) ticketFor(member string) string { return prove(p.secret, byCaller, member) }
 
 // seal returns a hash of a ticket, which any program may know.
 func seal(ticket string) string { return prove(ticket, byAcceptor) }
 
-// challenge returns the response to a hello, and an error if the connection ends with it. raw is the hello as it was sent.
+// challenge returns the response to a hello, and an error if the connection ends with it. raw is
+// the hello as it was sent.
 func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	c := challenge{Nonce: newNonce()}
-	key, own := p.Node.Identity().KeyOf(h.Cluster), p.Node.Identity().Cluster
-	_, refused := membership.Receive(p.Node.Self(), h.membership())
+	own := p.Node.Identity()
+	key := own.KeyOf(h.Cluster)
+	_, refusal := membership.Receive(p.Node.Self(), h.membership())
 	switch {
-	case refused == nil && key == "":
+	case refusal == nil && key == "":
 		c.NeedsKey = true
-	case refused == nil:
+	case refusal == nil:
 		c.Proof = prove(key, byAcceptor, string(kind), string(raw), c.Nonce)
 	default:
-		if c.Error = refused.Error(); key != "" && h.Cluster != own {
-			c.Successor, c.Proof = own, prove(key, bySuccessor+own, string(kind), string(raw), c.Nonce)
+		c.Error = refusal.Error()
+		if key != "" && h.Cluster != own.Cluster { // the caller belongs to a predecessor of this cluster
+			c.Successor = own.Cluster
+			c.Proof = prove(key, bySuccessor+own.Cluster, string(kind), string(raw), c.Nonce)
 		}
 	}
-	return c, refused
+	return c, refusal
 }
 
-// answer returns the caller's credentials for a challenge, or an error if the handshake cannot succeed.
-func (p *Port) answer(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
+// credentialsFor returns the caller's credentials for a challenge, or an error if the handshake
+// cannot succeed.
+func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
 	key := p.Node.Identity().KeyOf(h.Cluster)
 	transcript := []string{string(kind), string(raw), c.Nonce}
-	out := credentials{Proof: prove(key, byCaller, transcript...), Ticket: p.ticketFor(h.To)}
+	creds := credentials{Proof: prove(key, byCaller, transcript...), Ticket: p.ticketFor(h.To)}
 	switch {
 	case c.Successor != "" && proves(c.Proof, key, bySuccessor+c.Successor, transcript...):
 		p.Succeeded(c.Successor, addr)
-		return out, fmt.Errorf("%w, which succeeds this node's cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor)
+		return creds, fmt.Errorf("%w, which succeeds this node's cluster %s: %s",
+			membership.ErrOtherCluster, h.Cluster, c.Successor)
 	case c.Error != "":
-		return out, errors.New(c.Error)
+		return creds, errors.New(c.Error)
 	case c.NeedsKey && p.Starts.knows(h.To):
-		return out, fmt.Errorf("%w: member %s had the key before, and another process answers at its address", ErrNoKey, h.To)
+		return creds, fmt.Errorf("%w: member %s had the key before, and another process answers at its address", ErrNoKey, h.To)
 	case c.NeedsKey:
-		out.Lineage = p.Node.Identity().Lineage()
+		creds.Lineage = p.Node.Identity().Lineage()
 	case !proves(c.Proof, key, byAcceptor, transcript...):
-		return out, ErrNoKey
+		return creds, ErrNoKey
 	}
-	return out, nil
+	return creds, nil
 }
 
-// authenticate returns the key of the cluster that the hello names, or an error unless the caller knows that key.
-func (p *Port) authenticate(c challenge, r credentials, kind byte, h Hello, raw []byte) (key string, err error) {
+// authenticate returns the key of the cluster that the hello names, or an error unless the caller
+// knows that key.
+func (p *Port) authenticate(c challenge, creds credentials, kind byte, h Hello, raw []byte) (key string, err error) {
 	key = p.Node.Identity().KeyOf(h.Cluster)
-	if c.NeedsKey && len(r.Lineage) > 0 && r.Lineage[0].Cluster == h.Cluster {
-		key = r.Lineage[0].Key
+	if c.NeedsKey && len(creds.Lineage) > 0 && creds.Lineage[0].Cluster == h.Cluster {
+		key = creds.Lineage[0].Key
 	}
-	if !proves(r.Proof, key, byCaller, string(kind), string(raw), c.Nonce) {
+	if !proves(creds.Proof, key, byCaller, string(kind), string(raw), c.Nonce) {
 		return "", fmt.Errorf("%s claims to be member %s of cluster %s: %w", h.From, h.Member, h.Cluster, ErrNoKey)
 	}
 	return key, nil

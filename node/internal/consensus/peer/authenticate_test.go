@@ -38,7 +38,7 @@ func TestHandshake(t *testing.T) {
 			b.Succeeded = func(cluster, _ string) { successor = cluster }
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			conn, _, err := b.connectTo(ctx, streamCluster, "a", a.Addr().String())
+			conn, err := b.connectTo(ctx, streamCluster, "a", a.Addr().String())
 			if conn != nil {
 				conn.Close()
 			}
@@ -57,14 +57,15 @@ func TestHandshake(t *testing.T) {
 
 func lineage(all ...datadir.Predecessor) []datadir.Predecessor { return all }
 
-// A process that answers in the place of a member, and asks for the key as a new node does, gets none.
+// A process that answers in the place of a member, and asks for the key as a new node does, gets
+// none.
 func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
 	a.Handlers.Store(testHandlers())
 	for _, want := range []error{nil, ErrNoKey} {
 		a.Node.(*fakeNode).lineage = nil
-		conn, _, err := b.connectTo(t.Context(), streamCluster, "a", a.Addr().String())
+		conn, err := b.connectTo(t.Context(), streamCluster, "a", a.Addr().String())
 		if conn != nil {
 			conn.Close()
 		}

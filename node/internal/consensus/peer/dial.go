@@ -16,13 +16,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Connect returns a connection of one kind to a member, at any of the addresses that this node knows for it. It uses a spare
-// connection if there is one, but not for a watch: that connection must show that the member responds now.
-func (p *Port) Connect(ctx context.Context, kind byte, to string) (net.Conn, HelloReply, error) {
+// Connect returns a connection of one kind to a member, at any of the addresses that this node
+// knows for it. It uses a spare connection if there is one, but not for a watch: that connection
+// must show that the member responds now.
+func (p *Port) Connect(ctx context.Context, kind byte, to string) (*Outbound, error) {
 	if kind != StreamWatch {
 		if c := p.takeSpare(to); c != nil {
 			if _, err := c.Write([]byte{kind}); err == nil {
-				return c, c.reply, nil
+				return c, nil
 			}
 			c.Close()
 		}
@@ -30,38 +31,30 @@ func (p *Port) Connect(ctx context.Context, kind byte, to string) (net.Conn, Hel
 	return p.ConnectAt(ctx, kind, to, p.Node.AddressesOf(to))
 }
 
-// ConnectAt opens a new connection to a member at one of these addresses.
-func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []string) (net.Conn, HelloReply, error) {
-	c, err := p.connect(ctx, kind, to, addrs)
-	if err != nil {
-		return nil, HelloReply{}, err
+// ConnectAt connects to a member at several addresses at once, and returns the first connection
+// that the member accepts. An address that is no longer in use may drop packets, so trying one
+// address after the other could take too long.
+func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []string) (*Outbound, error) {
+	connect := func(ctx context.Context, addr string) (*Outbound, error) {
+		return p.connectTo(ctx, kind, to, addr)
 	}
-	return c, c.reply, nil
-}
-
-// connect connects to a member at several addresses at once, and returns the first connection that the member accepts. An
-// address that is no longer in use may drop packets, so trying one address after the other could take too long.
-func (p *Port) connect(ctx context.Context, kind byte, to string, addrs []string) (*outbound, error) {
-	c, err := firstOf(ctx, addrs, func(ctx context.Context, addr string) (*outbound, error) {
-		conn, reply, err := p.connectTo(ctx, kind, to, addr)
-		if err != nil {
-			return nil, err
-		}
-		return p.track(conn, to, reply), nil
-	}, func(c *outbound) { c.Close() })
+	c, err := firstOf(ctx, addrs, connect, func(late *Outbound) { late.Close() })
 	if err != nil {
 		return nil, fmt.Errorf("connect to member %s: %w", to, err)
 	}
 	return c, nil
 }
 
-var errNoAddress = errors.New("this node knows no address of the member")
-
-// firstOf calls try for all addresses at once, and returns the first success. It passes later successes to drop.
+// firstOf calls try for all addresses at once, and returns the first success. It passes later
+// successes to drop.
 func firstOf[T any](ctx context.Context, addrs []string, try func(context.Context, string) (T, error), drop func(T)) (first T, err error) {
+	if len(addrs) == 0 {
+		return first, errors.New("this node knows no address of the member")
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	succeeded, failed := make(chan T), make(chan error, len(addrs))
+	succeeded := make(chan T)
+	failed := make(chan error, len(addrs))
 	for _, addr := range addrs {
 		go func() {
 			got, err := try(ctx, addr)
@@ -77,7 +70,7 @@ func firstOf[T any](ctx context.Context, addrs []string, try func(context.Contex
 			failed <- err
 		}()
 	}
-	errs := make([]error, 0, len(addrs))
+	var errs []error
 	for range addrs {
 		select {
 		case first = <-succeeded:
@@ -86,14 +79,12 @@ func firstOf[T any](ctx context.Context, addrs []string, try func(context.Contex
 			errs = append(errs, err)
 		}
 	}
-	if len(errs) == 0 {
-		return first, errNoAddress
-	}
 	return first, errors.Join(errs...)
 }
 
-// DescribeFailure returns a short text for operators: the addresses at which a node could not be reached, and one
-// cause. The cause that a node gave takes precedence over those of addresses at which no node answers.
+// DescribeFailure returns a short text for operators: the addresses at which a node could not be
+// reached, and one cause. The cause that a node gave takes precedence over those of addresses at
+// which no node answers.
 func DescribeFailure(addrs []string, err error) string {
 	var several interface{ Unwrap() []error }
 	if errors.As(err, &several) { // err has one error for each address
@@ -101,24 +92,26 @@ func DescribeFailure(addrs []string, err error) string {
 		given := slices.IndexFunc(causes, func(err error) bool { return !errors.As(err, new(net.Error)) })
 		err = causes[max(given, 0)]
 	}
-	for cause := err; cause != nil; cause = errors.Unwrap(cause) {
-		err = cause
+	for errors.Unwrap(err) != nil {
+		err = errors.Unwrap(err)
 	}
 	return fmt.Sprintf("%s: %v", strings.Join(addrs, " or "), err)
 }
 
-// Relay returns the address to which connections to addr go. Tests replace it to put relays between nodes.
+// Relay returns the address to which connections to addr go. Tests replace it to put relays between
+// nodes.
 var Relay = func(_ *Port, addr string) string { return addr }
 
-// dial connects to the node with this name at an address. If the name is "", any node of the CA can answer.
+// dial connects to the node with this name at an address. If the name is "", any node of the CA can
+// answer.
 func (p *Port) dial(ctx context.Context, name, addr string) (net.Conn, error) {
 	return certs.Dial(ctx, p.Certs.Client(certs.Node, name), p.TLS, func(ctx context.Context) (net.Conn, error) {
 		return healthcheck.Dial(ctx, Relay(p, addr))
 	})
 }
 
-// encrypt makes the TLS handshake of an accepted connection. It returns the names of the nodes in the caller's certificate, or nil if
-// the connection is plain. No other program may use this port.
+// encrypt makes the TLS handshake of an accepted connection. It returns the names of the nodes in
+// the caller's certificate, or nil if the connection is plain. No other program may use this port.
 func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 	if c.Conn, err = certs.Accept(c.raw, p.Certs.Server(), p.TLS); err != nil {
 		return nil, err
@@ -136,67 +129,78 @@ func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 }
 
 // connectTo opens a connection to an address, and makes the handshake with the member to.
-func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (net.Conn, HelloReply, error) {
-	c, err := p.dial(ctx, p.Node.NameOf(to), addr)
+func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outbound, error) {
+	conn, err := p.dial(ctx, p.Node.NameOf(to), addr)
 	if err != nil {
-		return nil, HelloReply{}, err
+		return nil, err
 	}
-	v, err := p.greet(ctx, c, kind, to, addr)
+	reply, err := p.greet(ctx, conn, kind, to, addr)
 	if err != nil {
-		c.Close()
-		return nil, HelloReply{}, fmt.Errorf("at %s: %w", addr, err)
+		conn.Close()
+		return nil, fmt.Errorf("at %s: %w", addr, err)
 	}
-	return c, v, nil
+	c := &Outbound{Conn: conn, Reply: reply, raw: conn, port: p, member: to, woken: make(chan error, 1)}
+	if encrypted, ok := conn.(*tls.Conn); ok {
+		c.raw = encrypted.NetConn()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.dialled[c] = false
+	return c, nil
 }
 
 // greet makes the handshake with the member to over a new connection to its address.
-func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string) (v HelloReply, err error) {
-	h := p.self
-	h.Cluster, h.To, h.Nonce = p.Node.Identity().Cluster, to, newNonce()
-	raw, err := json.Marshal(h)
+func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string) (reply HelloReply, err error) {
+	hello := p.self
+	hello.Cluster = p.Node.Identity().Cluster
+	hello.To = to
+	hello.Nonce = newNonce()
+	raw, err := json.Marshal(hello)
 	if err == nil {
 		_, err = c.Write([]byte{kind})
 	}
-	var asked challenge
+	var challenged challenge
 	if err == nil {
-		err = exchange(ctx, c, json.RawMessage(raw), &asked)
+		err = exchange(ctx, c, json.RawMessage(raw), &challenged)
 	}
 	if err != nil {
-		return v, err
+		return reply, err
 	}
-	answer, err := p.answer(asked, addr, kind, h, raw)
+	creds, err := p.credentialsFor(challenged, addr, kind, hello, raw)
 	if err == nil {
-		err = exchange(ctx, c, answer, &v)
+		err = exchange(ctx, c, creds, &reply)
 	}
 	switch {
 	case err != nil:
-		return v, err
-	case v.Older:
-		err = fmt.Errorf("%w: %s", ErrOlderCopy, strings.TrimPrefix(v.Error, ErrOlderCopy.Error()+": "))
+		return reply, err
+	case reply.Older:
+		err = fmt.Errorf("%w: %s", ErrOlderCopy, strings.TrimPrefix(reply.Error, ErrOlderCopy.Error()+": "))
 		p.Outdated(err)
-		return v, err
-	case v.Error != "":
-		return v, errors.New(v.Error)
+		return reply, err
+	case reply.Error != "":
+		return reply, errors.New(reply.Error)
 	}
-	if err := p.Starts.noteStart(to, p.Node.NameOf(to), v.startHistory, true); err != nil { // an older copy answers
-		return v, err
+	// This fails if the acceptor runs on an older copy of its data directory.
+	if err := p.Starts.noteStart(to, p.Node.NameOf(to), reply.startHistory, true); err != nil {
+		return reply, err
 	}
-	p.locations.Store(to, Location{addr, v.Run, v.Seal})
-	return v, nil
+	p.locations.Store(to, Location{addr, reply.Run, reply.Seal})
+	return reply, nil
 }
 
-// Dial connects raft to a member. It implements raft.StreamLayer, but raft passes the member's id as the address (see
-// package node). Answered is called before raft sends anything, so that the peer's promises are known in time.
+// Dial connects raft to a member. It implements raft.StreamLayer, but raft passes the member's id
+// as the address (see package engine). Answered is called before raft sends anything, so that the
+// peer's promises are known in time.
 func (p *Port) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	if !p.RaftOpen.Load() {
 		return nil, errors.New("this node does not take part in Raft yet")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	c, v, err := p.Connect(ctx, StreamRaft, string(id))
+	c, err := p.Connect(ctx, StreamRaft, string(id))
 	if err != nil {
 		return nil, err
 	}
-	p.Answered(string(id), v)
+	p.Answered(string(id), c.Reply)
 	return c, nil
 }

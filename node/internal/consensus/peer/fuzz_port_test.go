@@ -44,7 +44,8 @@ func testHandlers() *Handlers {
 	}
 }
 
-// Whatever a program without the cluster's key sends, it receives at most a challenge and an error, and the connection ends.
+// Whatever a program without the cluster's key sends, it receives at most a challenge and an error,
+// and the connection ends.
 func FuzzRaftPort(f *testing.F) {
 	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}
 	kinds := []byte{StreamRaft, streamCluster, StreamWatch, StreamTerm, StreamIndex, 'X'}
@@ -185,20 +186,20 @@ func FuzzBriefAnswers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var got []Answer
 		conn := fuzzing.NewConn(in)
-		p, l := &Probes{patience: time.Minute}, &prober{conn: conn, keep: func() bool { return true }}
+		p, l := &Probes{timeout: time.Minute}, &prober{conn: conn, stopAfterFunc: func() bool { return true }}
 		for l.conn != nil {
 			if b, err := p.exchange(t.Context(), "peer", l, 1); err == nil {
 				got = append(got, b)
 			}
 		}
 		questions := conn.Answered(t)
-		if len(got) != len(in)/answerBytes || len(questions) != (1+len(got))*probeBytes {
+		if len(got) != len(in)/responseBytes || len(questions) != (1+len(got))*probeBytes {
 			t.Errorf("%q: %d answers, %d bytes of questions", in, len(got), len(questions))
 		}
 		for i, b := range got {
 			again := packed(b)
-			again[0] = in[i*answerBytes] // any value but 0 means true
-			if !bytes.Equal(again, in[i*answerBytes:][:answerBytes]) {
+			again[0] = in[i*responseBytes] // any value but 0 means true
+			if !bytes.Equal(again, in[i*responseBytes:][:responseBytes]) {
 				t.Errorf("%q: answer %d is read as %+v", in, i, b)
 			}
 		}

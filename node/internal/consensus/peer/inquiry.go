@@ -10,11 +10,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// Inquiry asks a node which member it is. Nodes accept it from any program, because a new node has no key yet.
+// Inquiry asks a node which member it is. Nodes accept it from any program, because a new node has
+// no key yet.
 type Inquiry struct {
 	Member string `json:"member,omitempty"` // the caller's member id, for Introduction.Seal
-	// Join is the caller's address for raft's configuration. It is set if the caller wants to become a member, or to
-	// announce new addresses.
+	// Join is the caller's address for raft's configuration. It is set if the caller wants to
+	// become a member, or to announce new addresses.
 	Join  string `json:"join,omitempty"`
 	Nonce string `json:"nonce,omitempty"` // makes Introduction.Proof unique
 }
@@ -37,7 +38,8 @@ type Introduction struct {
 	nonce string // of the inquiry
 }
 
-// SignedBy returns the introduction with a proof that its sender knows the key of a cluster. nonce is that of the inquiry.
+// SignedBy returns the introduction with a proof that its sender knows the key of a cluster. nonce
+// is that of the inquiry.
 func (i Introduction) SignedBy(key, cluster, nonce string) Introduction {
 	if key != "" && nonce != "" {
 		i.Proof = prove(key, byIntroduction, nonce, cluster, i.Member, i.Run, i.Address)
@@ -45,59 +47,62 @@ func (i Introduction) SignedBy(key, cluster, nonce string) Introduction {
 	return i
 }
 
-// Knows reports whether the node that answered Port.Inquire has proven that it knows the key of a cluster.
+// Knows reports whether the node that answered Port.Inquire has proven that it knows the key of a
+// cluster.
 func (i Introduction) Knows(key, cluster string) bool {
 	return proves(i.Proof, key, byIntroduction, i.nonce, cluster, i.Member, i.Run, i.Address)
 }
 
-// Inquire asks the node at an address which member it is. With TLS, the node's certificate must have the name in the response.
-func (p *Port) Inquire(ctx context.Context, addr string, q Inquiry) (i Introduction, err error) {
-	q.Member = p.self.Member
-	q.Nonce = newNonce()
+// Inquire asks the node at an address which member it is. With TLS, the node's certificate must
+// have the name in the response.
+func (p *Port) Inquire(ctx context.Context, addr string, inquiry Inquiry) (intro Introduction, err error) {
+	inquiry.Member = p.self.Member
+	inquiry.Nonce = newNonce()
 	conn, err := p.dial(ctx, "", addr)
 	if err != nil {
-		return i, err
+		return intro, err
 	}
-	i, err = InquireOver(ctx, conn, q)
-	i.nonce = q.Nonce
-	if t, ok := conn.(*tls.Conn); ok && err == nil {
-		state := t.ConnectionState()
-		if _, certified := certs.Identify(&state); !certified.Include(i.Name) {
-			err = fmt.Errorf("the node at %s claims to be %s, but its certificate is for node %s", addr, i.Name, certified)
+	intro, err = InquireOver(ctx, conn, inquiry)
+	intro.nonce = inquiry.Nonce
+	if encrypted, ok := conn.(*tls.Conn); ok && err == nil {
+		state := encrypted.ConnectionState()
+		if _, certified := certs.Identify(&state); !certified.Include(intro.Name) {
+			err = fmt.Errorf("the node at %s claims to be %s, but its certificate is for node %s", addr, intro.Name, certified)
 		}
 	}
-	return i, err
+	return intro, err
 }
 
-// InquireEach asks the nodes at several addresses at once which members they are, and calls heard with each response.
-// Calls of heard never overlap.
-func (p *Port) InquireEach(ctx context.Context, addrs []string, q Inquiry, heard func(addr string, i Introduction)) {
-	ask := func(addr string) (Introduction, error) { return p.Inquire(ctx, addr, q) }
-	forAll(addrs, ask, func(addr string, i Introduction, err error) {
+// InquireEach asks the nodes at several addresses at once which members they are, and calls handle
+// with each response. Calls of handle never overlap.
+func (p *Port) InquireEach(ctx context.Context, addrs []string, inquiry Inquiry, handle func(addr string, intro Introduction)) {
+	ask := func(addr string) (Introduction, error) { return p.Inquire(ctx, addr, inquiry) }
+	forAll(addrs, ask, func(addr string, intro Introduction, err error) {
 		if err == nil {
-			heard(addr, i)
+			handle(addr, intro)
 		} else {
 			p.Log.Debug("no answer", zap.String("addr", addr), zap.Error(err))
 		}
 	})
 }
 
-// answerInquiry reads an Inquiry, and writes the response.
-func (p *Port) answerInquiry(c net.Conn) error {
-	var q Inquiry
-	if err := ReadFrame(c, &q); err != nil {
+// serveInquiry reads an Inquiry, and writes the response.
+func (p *Port) serveInquiry(c net.Conn) error {
+	var inquiry Inquiry
+	if err := ReadFrame(c, &inquiry); err != nil {
 		return err
 	}
-	i := p.Node.Receive(q)
-	i.Seal = seal(p.ticketFor(q.Member))
-	return WriteFrame(c, i)
+	intro := p.Node.Receive(inquiry)
+	intro.Seal = seal(p.ticketFor(inquiry.Member))
+	return WriteFrame(c, intro)
 }
 
 // InquireOver sends an inquiry over a new connection, and closes the connection.
-func InquireOver(ctx context.Context, conn net.Conn, q Inquiry) (i Introduction, err error) {
+func InquireOver(ctx context.Context, conn net.Conn, inquiry Inquiry) (intro Introduction, err error) {
 	defer conn.Close()
 	if _, err := conn.Write([]byte{StreamInquiry}); err != nil {
-		return i, err
+		return intro, err
 	}
-	return i, exchange(ctx, conn, q, &i)
+	err = exchange(ctx, conn, inquiry, &intro)
+	return intro, err
 }

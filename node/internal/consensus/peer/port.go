@@ -1,6 +1,7 @@
-// Package peer has a node's port for the other members. On each connection, both sides first prove that they are members
-// (authenticate.go). The connections carry raft's RPCs, the requests of other packages (Question), and probes, for which
-// JSON would be too slow. rights.go lists all messages, and who may send each.
+// Package peer has a node's port for the other members. On each connection, both sides first prove
+// that they are members (authenticate.go). The connections carry raft's RPCs, the requests of other
+// packages (Question), and probes, for which JSON would be too slow. rights.go lists all messages,
+// and the senders that may send each.
 package peer
 
 import (
@@ -20,7 +21,6 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
-	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
 
@@ -38,8 +38,8 @@ const (
 // probeIdle is how long a connection for probes stays open without one.
 const probeIdle = time.Minute
 
-// Hello is the first frame of a connection. It names the calling member and the member that it wants to reach, because
-// an address identifies neither.
+// Hello is the first frame of a connection. It names the calling member and the member that it
+// wants to reach, because an address identifies neither.
 type Hello struct {
 	Cluster string `json:"cluster"`
 	From    string `json:"from"`   // name of the caller, for logs
@@ -54,8 +54,8 @@ type Hello struct {
 type HelloReply struct {
 	Error string `json:"error,omitempty"`
 	Run   string `json:"run"` // as in Hello, but of the acceptor
-	// Patience is for how long the acceptor promises not to elect another leader after it has accepted an append. 0 means no
-	// promise: see transport.Contact.LeaseUntil.
+	// Patience is for how long the acceptor promises not to elect another leader after it has
+	// accepted an append. 0 means no promise: see transport.Contact.LeaseUntil.
 	Patience time.Duration `json:"patience,omitempty"`
 	// Format is the newest format of the state that the acceptor can read; 0 means the first format.
 	Format uint64 `json:"format,omitempty"`
@@ -66,9 +66,9 @@ type HelloReply struct {
 	Seal  string `json:"seal,omitempty"`  // of the acceptor's ticket for the caller
 }
 
-// Port is a node's port for the other members. It implements raft.StreamLayer, and answers the cluster's other requests on
-// the same port, as Consul and rqlite do. It is open before raft runs, since new nodes ask each other which member they are.
-// Until then, it refuses raft's connections.
+// Port is a node's port for the other members. It implements raft.StreamLayer, and answers the
+// cluster's other requests on the same port, as Consul and rqlite do. It is open before raft runs,
+// since new nodes ask each other which member they are. Until then, it refuses raft's connections.
 type Port struct {
 	Config
 	ln     *connlimit.Listener // limits the connections that are not authenticated yet
@@ -85,8 +85,8 @@ type Port struct {
 	locations sync.Map // Location by member id
 
 	mu      sync.Mutex
-	open    map[*inbound]streamsOf // connections that peers have opened; the value is zero unless the peer is a member
-	dialled map[*outbound]bool     // connections that this node has opened; the value is true for spare ones
+	open    map[*inbound]streamGroup // opened by peers; the value is zero unless the peer is a member
+	dialled map[*Outbound]bool       // opened by this node; the value is true for spare ones
 }
 
 // Config has the settings of a Port. The port calls its functions from any goroutine.
@@ -97,7 +97,8 @@ type Config struct {
 	Starts   *Starts
 	Answered func(peer string, v HelloReply) // a member has accepted a connection for raft, which has not been used yet
 	Outdated func(error)                     // a member reports that this node's data directory is an older copy
-	// Succeeded is called when the node at a member's address has proven that its cluster succeeds this node's.
+	// Succeeded is called when the node at a member's address has proven that its cluster succeeds
+	// this node's.
 	Succeeded func(cluster, addr string)
 	Failed    func(error)   // the port cannot accept connections any more
 	Patience  time.Duration // for HelloReply.Patience
@@ -108,8 +109,9 @@ type Config struct {
 	Log       *zap.Logger
 }
 
-// Timeout returns the time limit for connecting to another node, and for a request and its response. Nodes that are far
-// from each other have a longer heartbeat timeout, and need more time for requests too.
+// Timeout returns the time limit for connecting to another node, and for a request and its
+// response. Nodes that are far from each other have a longer heartbeat timeout, and need more time
+// for requests too.
 func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 2*heartbeat) }
 
 // Handlers answer the requests that need raft.
@@ -120,17 +122,19 @@ type Handlers struct {
 	Ended     func()                              // called when a connection that a peer has opened for raft ends
 }
 
-// Location is the address at which a member was reached last, and the run and the seal of its process that answered there.
+// Location is the address at which a member was reached last, and the run and the seal of its
+// process that answered there.
 type Location struct{ Addr, Run, Seal string }
 
 // Node is what the port needs to know about its node.
 type Node interface {
 	Self() membership.Self
 	Identity() datadir.Identity // of the data directory
-	// Admit returns an error unless the node accepts the caller as a member. lineage has the keys that the caller sent,
-	// and is nil if the node has the cluster's key already.
+	// Admit returns an error unless the node accepts the caller as a member. lineage has the keys
+	// that the caller sent, and is nil if the node has the cluster's key already.
 	Admit(h membership.Hello, lineage []datadir.Predecessor) error
-	// IsMember reports whether a caller that knows the cluster's key is a member. It may ask other nodes.
+	// IsMember reports whether a caller that knows the cluster's key is a member. It may ask other
+	// nodes.
 	IsMember(caller membership.Self, key string) bool
 	// Excludes reports whether the node is certain that no member has this id. It returns at once.
 	Excludes(member string) bool
@@ -138,8 +142,6 @@ type Node interface {
 	NameOf(member string) string // "" if the node does not know the member
 	Receive(q Inquiry) Introduction
 }
-
-var _ raft.StreamLayer = (*Port)(nil)
 
 // Listen opens the port. Serve must be called to accept connections.
 func Listen(cfg Config) (*Port, error) {
@@ -157,8 +159,8 @@ func Listen(cfg Config) (*Port, error) {
 		streams: make(chan net.Conn),
 		ctx:     ctx,
 		end:     end,
-		open:    make(map[*inbound]streamsOf),
-		dialled: make(map[*outbound]bool),
+		open:    make(map[*inbound]streamGroup),
+		dialled: make(map[*Outbound]bool),
 		secret:  newNonce(),
 	}, nil
 }
@@ -193,17 +195,19 @@ type inbound struct {
 	member           string // id of the caller; empty unless the handshake has shown that it is a member
 }
 
-// CloseSoon implements connlimit.Holder. The port may close a connection during the handshake to make room for another one.
+// CloseSoon implements connlimit.Holder. The port may close a connection during the handshake to
+// make room for another one.
 func (c *inbound) CloseSoon() { c.raw.Close() }
 
-// Close implements net.Conn. When raft closes one of its connections, it has processed everything that the peer sent.
+// Close implements net.Conn. When raft closes one of its connections, it has processed everything
+// that the peer sent.
 func (c *inbound) Close() error {
 	err := c.Conn.Close()
 	c.port.mu.Lock()
-	of := c.port.open[c]
+	group := c.port.open[c]
 	delete(c.port.open, c)
 	c.port.mu.Unlock()
-	if h := c.port.Handlers.Load(); h != nil && of.kind == StreamRaft {
+	if h := c.port.Handlers.Load(); h != nil && group.kind == StreamRaft {
 		h.Ended()
 	}
 	return err
@@ -220,7 +224,7 @@ func (p *Port) handle(c *inbound) {
 	defer p.ln.Release(&c.Client)
 	var kind byte
 	var from caller
-	err := p.count(c, streamsOf{})
+	err := p.register(c, streamGroup{})
 	if err == nil {
 		kind, from, err = p.handshake(c)
 	}
@@ -233,19 +237,21 @@ func (p *Port) handle(c *inbound) {
 	c.Close()
 }
 
-// serve answers the caller's requests until the connection ends. It returns true at once if raft has taken over the
-// connection.
+// serve answers the caller's requests until the connection ends. It returns true at once if raft
+// has taken over the connection.
 func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	if from.sender == Member { // other callers remain under the limits for strangers
 		p.ln.Release(&c.Client)
 		c.member = from.Member
-		if c.SetDeadline(time.Time{}) != nil || p.count(c, streamsOf{Run{from.Member, from.Run}, kind}) != nil {
+		group := streamGroup{Run{from.Member, from.Run}, kind}
+		if c.SetDeadline(time.Time{}) != nil || p.register(c, group) != nil {
 			return false
 		}
 	}
 	switch kind {
 	case StreamRaft:
-		if p.Node.Admit(from.membership(), nil) != nil { // the directory may have changed its cluster since the handshake
+		// The directory may have changed its cluster since the handshake.
+		if p.Node.Admit(from.membership(), nil) != nil {
 			return false
 		}
 		select {
@@ -256,17 +262,20 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	case StreamWatch:
 		_, _ = io.Copy(io.Discard, c) // until either side ends
 	case StreamTerm, StreamIndex:
-		p.answerProbes(c, from.Member, p.Handlers.Load().Probes[kind])
+		p.serveProbes(c, from.Member, p.Handlers.Load().Probes[kind])
 	case StreamForward:
 		p.Handlers.Load().Forward(c, from.Member)
 	case streamCluster:
 		next, err := p.serveQuestions(c, from)
-		return err == nil && next != kind && p.mayOpen(next, from.sender) == nil && p.serve(c, next, from)
+		if err == nil && next != kind && p.mayOpen(next, from.sender) == nil {
+			return p.serve(c, next, from) // a spare connection becomes a stream of another kind
+		}
 	}
 	return false
 }
 
-// handshake authenticates the caller of a connection, and returns the connection's kind. It also answers an Inquiry.
+// handshake authenticates the caller of a connection, and returns the connection's kind. It also
+// answers an Inquiry.
 func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if err := c.SetDeadline(time.Now().Add(p.Timeout)); err != nil {
 		return 0, from, err
@@ -279,46 +288,53 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if _, err := io.ReadFull(c, first[:]); err != nil {
 		return 0, from, err
 	}
-	if Stranger.Check(string(first[0])) == nil {
-		return StreamInquiry, from, p.answerInquiry(c)
+	kind = first[0]
+	if Stranger.Check(string(kind)) == nil {
+		return StreamInquiry, from, p.serveInquiry(c)
 	}
-	var h Hello
 	raw, err := readFrame(c)
 	if err == nil {
-		err = json.Unmarshal(raw, &h)
+		err = json.Unmarshal(raw, &from.Hello)
 	}
 	if err != nil {
 		return 0, from, err
 	}
-	asked, refused := p.challenge(first[0], h, raw)
-	if certified != nil && !certified.Include(h.From) {
-		refused = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certified, h.From)
-		p.Log.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(refused))
-		asked = challenge{Error: refused.Error()}
+
+	hello := from.Hello
+	challenged, refusal := p.challenge(kind, hello, raw)
+	if certified != nil && !certified.Include(hello.From) {
+		refusal = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certified, hello.From)
+		p.Log.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(refusal))
+		challenged = challenge{Error: refusal.Error()}
 	}
-	if err := WriteFrame(c, asked); err != nil || refused != nil {
-		return 0, from, errors.Join(refused, err)
+	if err := WriteFrame(c, challenged); err != nil || refusal != nil {
+		return 0, from, errors.Join(refusal, err)
 	}
-	var answer credentials
-	if err := ReadFrame(c, &answer); err != nil {
+
+	var creds credentials
+	if err := ReadFrame(c, &creds); err != nil {
 		return 0, from, err
 	}
-	from.Hello = h
-	key, refused := p.authenticate(asked, answer, first[0], h, raw)
-	if refused == nil {
-		from.sender, refused = p.identify(h, key, answer)
+	key, refusal := p.authenticate(challenged, creds, kind, hello, raw)
+	if refusal == nil {
+		from.sender, refusal = p.identify(hello, key, creds)
 	}
-	if refused == nil {
-		refused = p.mayOpen(first[0], from.sender)
+	if refusal == nil {
+		refusal = p.mayOpen(kind, from.sender)
 	}
-	v := HelloReply{
-		Run: p.self.Run, Patience: p.Patience, Format: kv.ReadableFormat, Memory: p.Memory, startHistory: p.self.startHistory,
-		Older: errors.Is(refused, ErrOlderCopy), Seal: seal(p.ticketFor(h.Member)),
+	reply := HelloReply{
+		Run:          p.self.Run,
+		Patience:     p.Patience,
+		Format:       kv.ReadableFormat,
+		Memory:       p.Memory,
+		startHistory: p.self.startHistory,
+		Older:        errors.Is(refusal, ErrOlderCopy),
+		Seal:         seal(p.ticketFor(hello.Member)),
 	}
-	if refused != nil {
-		v.Error = refused.Error()
+	if refusal != nil {
+		reply.Error = refusal.Error()
 	}
-	return first[0], from, errors.Join(refused, WriteFrame(c, v))
+	return kind, from, errors.Join(refusal, WriteFrame(c, reply))
 }
 
 // membership returns the parts of a hello that package membership checks.
@@ -328,36 +344,42 @@ func (h Hello) membership() membership.Hello {
 
 // identify returns whether a caller that knows the key is a member. It returns an error if the caller
 // only poses as one.
-func (p *Port) identify(h Hello, key string, proofs credentials) (Sender, error) {
+func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) {
 	if !p.Node.IsMember(h.membership().From, key) {
 		return Removed, nil
 	}
-	if err := p.Node.Admit(h.membership(), proofs.Lineage); err != nil {
+	if err := p.Node.Admit(h.membership(), creds.Lineage); err != nil {
 		return Stranger, err
 	}
 	if h.Member == p.self.Member {
 		return Stranger, fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)
 	}
-	proven, err := p.verifyCaller(h, seal(proofs.Ticket))
+	isProven, err := p.verifyCaller(h, seal(creds.Ticket))
 	if err != nil {
 		return Stranger, err
 	}
-	return Member, p.Starts.noteStart(h.Member, h.From, h.startHistory, proven)
+	return Member, p.Starts.noteStart(h.Member, h.From, h.startHistory, isProven)
 }
 
-// mayOpen returns an error unless the sender may open a stream of this kind, and this node can serve it.
+// mayOpen returns an error unless the sender may open a stream of this kind, and this node can
+// serve it.
 func (p *Port) mayOpen(kind byte, sender Sender) error {
-	switch err := sender.Check(string(kind)); {
-	case err != nil:
+	if err := sender.Check(string(kind)); err != nil {
 		return err
-	case kind == StreamRaft && !p.awaitRaft(), kind != StreamRaft && kind != StreamWatch && p.Handlers.Load() == nil:
+	}
+	isReady := kind == StreamWatch || p.Handlers.Load() != nil
+	if kind == StreamRaft {
+		isReady = p.awaitRaft()
+	}
+	if !isReady {
 		return fmt.Errorf("node %s does not run raft yet", p.self.From)
 	}
 	return nil
 }
 
-// awaitRaft waits a short time until raft runs, and reports whether it does. On a new node, raft starts only when a member
-// connects. If that member is the leader and were refused, it would not retry before its next heartbeat.
+// awaitRaft waits a short time until raft runs, and reports whether it does. On a new node, raft
+// starts only when a member connects. If that member is the leader and were refused, it would not
+// retry before its next heartbeat.
 func (p *Port) awaitRaft() bool {
 	ctx, cancel := context.WithTimeout(p.ctx, p.Timeout/4)
 	defer cancel()
@@ -366,10 +388,11 @@ func (p *Port) awaitRaft() bool {
 	return p.RaftOpen.Load()
 }
 
-// verifyCaller checks that the caller's process is the one that answers at the member's address. Otherwise, a copy of a data
-// directory that runs elsewhere, or a removed member, could act as the member. sealed is the seal of the caller's ticket.
-// If this node knows no address of the member, proven is false.
-func (p *Port) verifyCaller(h Hello, sealed string) (proven bool, err error) {
+// verifyCaller checks that the caller's process is the one that answers at the member's address.
+// Otherwise, a copy of a data directory that runs elsewhere, or a removed member, could act as the
+// member. sealed is the seal of the caller's ticket. If this node knows no address of the member,
+// isProven is false.
+func (p *Port) verifyCaller(h Hello, sealed string) (isProven bool, err error) {
 	if last := p.LastLocation(h.Member); last.Run == h.Run && last.Seal == sealed {
 		return true, nil
 	}
@@ -379,20 +402,21 @@ func (p *Port) verifyCaller(h Hello, sealed string) (proven bool, err error) {
 	}
 	ctx, cancel := context.WithTimeout(p.ctx, p.Timeout/2)
 	defer cancel()
-	addr, err := firstOf(ctx, addrs, func(ctx context.Context, addr string) (string, error) {
-		i, err := p.Inquire(ctx, addr, Inquiry{})
+	verifyAt := func(ctx context.Context, addr string) (string, error) {
+		intro, err := p.Inquire(ctx, addr, Inquiry{})
 		switch {
 		case err != nil:
 			err = fmt.Errorf("%s has the address %s, but does not answer there: %w", h.From, addr, err)
-		case !i.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
+		case !intro.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
 			err = fmt.Errorf("%s has the address %s, but another node answers there: %w", h.From, addr, ErrNoKey)
-		case i.Member != h.Member:
-			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, i.Member, h.Member)
-		case i.Run != h.Run || i.Seal != sealed:
+		case intro.Member != h.Member:
+			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, intro.Member, h.Member)
+		case intro.Run != h.Run || intro.Seal != sealed:
 			err = fmt.Errorf("%s runs at %s, so the caller is another process with a copy of its data directory", h.From, addr)
 		}
 		return addr, err
-	}, func(string) {})
+	}
+	addr, err := firstOf(ctx, addrs, verifyAt, func(string) {})
 	if err != nil {
 		return false, err
 	}
@@ -402,9 +426,9 @@ func (p *Port) verifyCaller(h Hello, sealed string) (proven bool, err error) {
 
 // LastLocation returns where a member was reached last, or the zero Location if it never was.
 func (p *Port) LastLocation(member string) Location {
-	at, _ := p.locations.Load(member)
-	l, _ := at.(Location)
-	return l
+	stored, _ := p.locations.Load(member)
+	location, _ := stored.(Location)
+	return location
 }
 
 // Accept returns the next connection for raft. It implements net.Listener.
@@ -420,13 +444,13 @@ func (p *Port) Accept() (net.Conn, error) {
 // Addr is the address that the port listens on. It implements net.Listener.
 func (p *Port) Addr() net.Addr { return p.ln.Addr() }
 
-// Close closes the port, and waits for its goroutines. raft's transport calls it after raft has shut down, and closes the
-// connections that raft has taken over itself.
+// Close closes the port, and waits for its goroutines. raft's transport calls it after raft has
+// shut down, and closes the connections that raft has taken over itself.
 func (p *Port) Close() error {
 	p.mu.Lock()
 	p.end()
-	for c, of := range p.open {
-		if of.kind != StreamRaft {
+	for c, group := range p.open {
+		if group.kind != StreamRaft {
 			c.raw.Close()
 		}
 	}
@@ -444,44 +468,48 @@ func (p *Port) Close() error {
 // Run identifies one run of a peer's process, by the member id and the name of the run.
 type Run struct{ Member, Name string }
 
-// streamsOf identifies the connections of one kind that one run of a peer has opened.
-type streamsOf struct {
+// streamGroup identifies the connections of one kind that one run of a peer has opened.
+type streamGroup struct {
 	Run
 	kind byte
 }
 
-// maxStreams limits the connections of one kind from one run of a peer. So a faulty member cannot use up this node's file
-// descriptors. A correct member has at most 8 spare connections, and 3 in raft's pool.
+// maxStreams limits the connections of one kind from one run of a peer. So a faulty member cannot
+// use up this node's file descriptors. A correct member has at most 8 spare connections, and 3 in
+// raft's pool.
 const maxStreams = 32
 
-// count records what a connection is used for, until it is closed. It returns an error if the peer has too many such
-// connections, or if the port is closed.
-func (p *Port) count(c *inbound, of streamsOf) error {
+// register records what a connection is used for, until it is closed. It returns an error if the
+// peer has too many such connections, or if the port is closed.
+func (p *Port) register(c *inbound, group streamGroup) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	same := 0
 	for _, other := range p.open {
-		if other == of {
+		if other == group {
 			same++
 		}
 	}
 	switch {
 	case p.ctx.Err() != nil:
 		return net.ErrClosed
-	case of.kind != 0 && same >= maxStreams:
-		return fmt.Errorf("member %s has %d connections of kind %q open, the limit", of.Member, maxStreams, of.kind)
+	case group.kind != 0 && same >= maxStreams:
+		return fmt.Errorf("member %s has %d connections of kind %q open, the limit", group.Member, maxStreams, group.kind)
 	}
-	p.open[c] = of
+	p.open[c] = group
 	return nil
 }
 
-// HasRaftStreamsOf reports whether a peer has a connection for raft open to this node. If peer.Name is empty, any run of the
-// member counts, and if peer.Member is empty, any peer. Whatever raft received over earlier connections is in the log.
+// HasRaftStreamsOf reports whether a peer has a connection for raft open to this node. If peer.Name
+// is empty, any run of the member counts, and if peer.Member is empty, any peer. Whatever raft
+// received over earlier connections is in the log.
 func (p *Port) HasRaftStreamsOf(peer Run) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.open {
-		if s.kind == StreamRaft && (peer.Member == "" || peer.Member == s.Member) && (peer.Name == "" || peer.Name == s.Name) {
+	for _, group := range p.open {
+		isSameMember := peer.Member == "" || peer.Member == group.Member
+		isSameRun := peer.Name == "" || peer.Name == group.Name
+		if group.kind == StreamRaft && isSameMember && isSameRun {
 			return true
 		}
 	}

@@ -91,12 +91,12 @@ func TestWatchStream(t *testing.T) {
 	a, b := openPort(t, "a", "run of a"), openPort(t, "b", "run of b")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, _, err := b.connectTo(ctx, StreamWatch, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), "and not member c") {
+	if _, err := b.connectTo(ctx, StreamWatch, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), "and not member c") {
 		t.Errorf("watching another member: %v", err)
 	}
-	c, v, err := b.connectTo(ctx, StreamWatch, "a", a.Addr().String())
-	if err != nil || v.Run != "run of a" {
-		t.Fatalf("got run %q and error %v", v.Run, err)
+	c, err := b.connectTo(ctx, StreamWatch, "a", a.Addr().String())
+	if err != nil || c.Reply.Run != "run of a" {
+		t.Fatalf("connectTo = %+v, %v, want a connection to the run of a", c, err)
 	}
 	defer c.Close()
 	if err := a.Close(); err != nil {
@@ -107,7 +107,8 @@ func TestWatchStream(t *testing.T) {
 	}
 }
 
-// Connections for raft count from the handshake until raft closes them, for the member and run that opened them.
+// Connections for raft count from the handshake until raft closes them, for the member and run that
+// opened them.
 func TestStreamsAreCounted(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
@@ -141,8 +142,8 @@ func TestStreamsAreCounted(t *testing.T) {
 	}
 }
 
-// A member with the certificate of another member is refused, even if it has the cluster's key, whichever side opens the connection. The
-// log names both members.
+// A member with the certificate of another member is refused, even if it has the cluster's key,
+// whichever side opens the connection. The log names both members.
 func TestCertificateOfAnotherMember(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -165,7 +166,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 	}
 	n1 := open("n1", "n1")
 	for _, claimed := range []string{"n2", "n3"} {
-		c, _, err := open(claimed, "n2").connectTo(t.Context(), StreamWatch, "n1", n1.Addr().String())
+		c, err := open(claimed, "n2").connectTo(t.Context(), StreamWatch, "n1", n1.Addr().String())
 		if c != nil {
 			c.Close()
 		}
@@ -173,7 +174,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 			t.Errorf("a member with the certificate of n2 claims to be %s: %v", claimed, err)
 		}
 	}
-	if _, _, err := n1.connectTo(t.Context(), StreamWatch, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
+	if _, err := n1.connectTo(t.Context(), StreamWatch, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
 		t.Errorf("a connection to n3, which has the certificate of n2: %v", err)
 	}
 	if _, err := n1.Inquire(t.Context(), open("n3", "n2").Addr().String(), Inquiry{}); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
@@ -196,7 +197,7 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	p := openPort(t, "a", "1")
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if _, _, err := p.connectTo(ctx, StreamWatch, "b", silent.Addr().String()); err == nil || ctx.Err() == nil {
+	if _, err := p.connectTo(ctx, StreamWatch, "b", silent.Addr().String()); err == nil || ctx.Err() == nil {
 		t.Errorf("got error %v, and context error %v", err, ctx.Err())
 	}
 }

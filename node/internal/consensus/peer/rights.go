@@ -6,7 +6,8 @@ import (
 	"net"
 )
 
-// Sender is what the sender of a message has proven, or a set of such senders. DESIGN.md lists the proofs.
+// Sender is what the sender of a message has proven, or a set of such senders. DESIGN.md lists the
+// proofs.
 type Sender uint8
 
 // The kinds of senders.
@@ -28,8 +29,9 @@ const (
 	Grow = "grow" // the name continues the pattern in the leader's settings, which also gives the address
 )
 
-// rights lists all messages at the Raft port, and who may send each. The port refuses a message that
-// is missing here. Streams are listed by their first byte, and questions by Question.Asks.
+// rights lists all messages at the Raft port, and the senders that may send each. The port refuses
+// a message that is missing here. Streams are listed by their first byte, and questions by
+// Question.Asks.
 var rights = map[string]Sender{
 	string(StreamInquiry): Stranger | Applicant | Removed | Member,
 	Join:                  Applicant | Member,
@@ -52,8 +54,9 @@ var errNoRight = errors.New("the sender is not a member of the cluster")
 
 // Check returns an error unless the sender may send the message.
 func (s Sender) Check(message string) error {
-	switch allowed, known := rights[message]; {
-	case !known:
+	allowed, isKnown := rights[message]
+	switch {
+	case !isKnown:
 		return errUnknownMessage
 	case allowed&s == 0:
 		return fmt.Errorf("message %q is refused: %w", message, errNoRight)
@@ -74,8 +77,8 @@ func (c *inbound) Read(b []byte) (int, error) {
 func (p *Port) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for c, of := range p.open {
-		if of.Member != "" && p.Node.Excludes(of.Member) {
+	for c, group := range p.open {
+		if group.Member != "" && p.Node.Excludes(group.Member) {
 			c.raw.Close()
 		}
 	}

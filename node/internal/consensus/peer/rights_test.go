@@ -12,7 +12,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// TestRightsAtTheRaftPort in package node tries the table of DESIGN.md, so no message may be missing there.
+// TestRightsAtTheRaftPort in package node tries the table of DESIGN.md, so no message may be
+// missing there.
 func TestEveryMessageIsDocumented(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("DESIGN.md")
@@ -70,12 +71,12 @@ func TestRemovalEndsConnections(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			a, b := pair(t)
-			c, _, err := b.Connect(t.Context(), StreamTerm, "a")
+			c, err := b.Connect(t.Context(), StreamTerm, "a")
 			if err == nil {
 				_, err = c.Write(make([]byte, probeBytes))
 			}
 			if err == nil {
-				_, err = io.ReadFull(c, make([]byte, answerBytes))
+				_, err = io.ReadFull(c, make([]byte, responseBytes))
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -86,7 +87,8 @@ func TestRemovalEndsConnections(t *testing.T) {
 	}
 }
 
-// A removed node may open a connection for questions, but cannot turn it into a stream of another kind.
+// A removed node may open a connection for questions, but cannot turn it into a stream of another
+// kind.
 func TestSpareConnectionGivesNoRights(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -94,7 +96,7 @@ func TestSpareConnectionGivesNoRights(t *testing.T) {
 	if !b.Refill(t.Context(), []string{"a"}, harness.Patience) {
 		t.Fatal("no spare connection")
 	}
-	c, _, err := b.Connect(t.Context(), StreamTerm, "a")
+	c, err := b.Connect(t.Context(), StreamTerm, "a")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"net"
 	"os"
@@ -19,36 +18,27 @@ import (
 // A spare connection carries one question after the other, or becomes a stream of another kind.
 
 const (
-	// wantedSpares is enough for a new leader's heartbeats and appends, and for two questions or probes.
+	// wantedSpares is enough for a new leader's heartbeats and appends, and for two questions or
+	// probes.
 	wantedSpares = 4
 	refillPause  = 250 * time.Millisecond
 )
 
-// outbound is a connection that this node has opened, after the handshake.
-type outbound struct {
+// Outbound is a connection that this node has opened, after the handshake. The port knows of it
+// until it is closed.
+type Outbound struct {
 	net.Conn
+	Reply HelloReply // the last frame of the handshake
+
 	raw    net.Conn // without TLS
 	port   *Port
 	member string
-	reply  HelloReply
 	woken  chan error // receives why the goroutine of a spare connection has stopped reading
-}
-
-// track records a new connection to a member, until it is closed.
-func (p *Port) track(conn net.Conn, member string, reply HelloReply) *outbound {
-	c := &outbound{Conn: conn, raw: conn, port: p, member: member, reply: reply, woken: make(chan error, 1)}
-	if t, ok := conn.(*tls.Conn); ok {
-		c.raw = t.NetConn()
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.dialled[c] = false
-	return c
 }
 
 // Read implements net.Conn. After a timeout, it closes the spare connections to the same member: if
 // the member's host is gone, each of them would cost another timeout.
-func (c *outbound) Read(b []byte) (int, error) {
+func (c *Outbound) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		for spare := c.port.takeSpare(c.member); spare != nil; spare = c.port.takeSpare(c.member) {
@@ -59,7 +49,7 @@ func (c *outbound) Read(b []byte) (int, error) {
 }
 
 // Close implements net.Conn.
-func (c *outbound) Close() error {
+func (c *Outbound) Close() error {
 	c.port.mu.Lock()
 	delete(c.port.dialled, c)
 	c.port.mu.Unlock()
@@ -67,7 +57,7 @@ func (c *outbound) Close() error {
 }
 
 // release makes a connection for questions a spare one. A goroutine closes it if the peer does.
-func (c *outbound) release() {
+func (c *Outbound) release() {
 	p := c.port
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -87,7 +77,7 @@ func (c *outbound) release() {
 }
 
 // spares returns the spare connections to a member. The caller holds p.mu.
-func (p *Port) spares(member string) (out []*outbound) {
+func (p *Port) spares(member string) (out []*Outbound) {
 	for c, isSpare := range p.dialled {
 		if isSpare && c.member == member {
 			out = append(out, c)
@@ -97,7 +87,7 @@ func (p *Port) spares(member string) (out []*outbound) {
 }
 
 // takeSpare returns a spare connection to the present process of a member, or nil if there is none.
-func (p *Port) takeSpare(member string) *outbound {
+func (p *Port) takeSpare(member string) *Outbound {
 	for {
 		p.mu.Lock()
 		spares := p.spares(member)
@@ -108,9 +98,13 @@ func (p *Port) takeSpare(member string) *outbound {
 		c := spares[0]
 		p.dialled[c] = false
 		p.mu.Unlock()
-		_ = c.SetReadDeadline(time.Unix(1, 0)) // fails only if c is closed, which also ends the read
+
+		// A deadline in the past wakes the goroutine that release has started. Setting it fails
+		// only if c is closed, which also ends the read.
+		_ = c.SetReadDeadline(time.Unix(1, 0))
 		isOpen := errors.Is(<-c.woken, os.ErrDeadlineExceeded)
-		if isOpen && c.reply.Run == p.LastLocation(member).Run && c.SetReadDeadline(time.Time{}) == nil {
+		isSameProcess := c.Reply.Run == p.LastLocation(member).Run
+		if isOpen && isSameProcess && c.SetReadDeadline(time.Time{}) == nil {
 			return c
 		}
 		c.Close()
@@ -119,10 +113,12 @@ func (p *Port) takeSpare(member string) *outbound {
 
 // KeepConnected keeps spare connections to all members open, until ctx ends.
 func (p *Port) KeepConnected(ctx context.Context, members func() []string) {
-	announced := sync.OnceFunc(func() { p.Log.Info("all members know of this start", zap.Uint64("start", p.self.Start)) })
+	announce := sync.OnceFunc(func() {
+		p.Log.Info("all members know of this start", zap.Uint64("start", p.self.Start))
+	})
 	for {
 		if p.Refill(ctx, members(), p.Timeout) {
-			announced()
+			announce()
 		}
 		if !clock.Sleep(ctx, refillPause) {
 			return
@@ -130,10 +126,10 @@ func (p *Port) KeepConnected(ctx context.Context, members func() []string) {
 	}
 }
 
-// Refill opens the spare connections that are missing, for at most limit, and reports whether it
+// Refill opens the spare connections that are missing, for at most timeout, and reports whether it
 // succeeded. The handshake also tells each member of this start.
-func (p *Port) Refill(ctx context.Context, members []string, limit time.Duration) (all bool) {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+func (p *Port) Refill(ctx context.Context, members []string, timeout time.Duration) (isComplete bool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var missing []string
 	p.mu.Lock()
@@ -145,16 +141,16 @@ func (p *Port) Refill(ctx context.Context, members []string, limit time.Duration
 		missing = append(missing, slices.Repeat([]string{m}, n)...)
 	}
 	p.mu.Unlock()
-	connect := func(member string) (*outbound, error) {
-		return p.connect(ctx, streamCluster, member, p.Node.AddressesOf(member))
+	connect := func(member string) (*Outbound, error) {
+		return p.ConnectAt(ctx, streamCluster, member, p.Node.AddressesOf(member))
 	}
-	all = true
-	forAll(missing, connect, func(_ string, c *outbound, err error) {
+	isComplete = true
+	forAll(missing, connect, func(_ string, c *Outbound, err error) {
 		if err != nil { // the member is down, or has refused this node, which greet has handled
-			all = false
+			isComplete = false
 			return
 		}
 		c.release()
 	})
-	return all
+	return isComplete
 }

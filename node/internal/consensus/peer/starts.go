@@ -10,16 +10,17 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 )
 
-// A node that starts from an older copy of its data directory lacks the entries and votes that it has acknowledged since
-// then. Raft cannot cope with that: if another node is down, acknowledged writes may be lost, or one term may get two
-// leaders.
+// A node that starts from an older copy of its data directory lacks the entries and votes that it
+// has acknowledged since then. Raft cannot cope with that: if another node is down, acknowledged
+// writes may be lost, or one term may get two leaders.
 //
-// Therefore, each directory counts its starts, and has the names of the last ones. On each connection, both sides state
-// their starts, and each node stores the latest start of every member. If a member then comes with an earlier start, or with
-// a different history, its directory is an older copy. All peers refuse that process, so it cannot vote or acknowledge.
+// Therefore, each directory counts its starts, and has the names of the last ones. On each
+// connection, both sides state their starts, and each node stores the latest start of every member.
+// If a member then comes with an earlier start, or with a different history, its directory is an
+// older copy. All peers refuse that process, so it cannot vote or acknowledge.
 //
-// Two cases are not detected. A copy may have been made while the node ran, and restored before the next start. Or all
-// members that know of a later start may be down.
+// Two cases are not detected. A copy may have been made while the node ran, and restored before the
+// next start. Or all members that know of a later start may be down.
 
 // StartsFile is the name of the file with the starts in a data directory.
 const StartsFile = "starts.json"
@@ -27,7 +28,8 @@ const StartsFile = "starts.json"
 // ErrOlderCopy means that a data directory was started again after this copy of it was made.
 var ErrOlderCopy = errors.New("the data directory is an older copy")
 
-// keptRuns is how many of its last starts a directory has by name. A peer that missed more of them accepts any history.
+// keptRuns is how many of its last starts a directory has by name. A peer that missed more of them
+// accepts any history.
 const keptRuns = 16
 
 // start is one start of a data directory.
@@ -43,13 +45,19 @@ type startHistory struct {
 	Runs  []string `json:"runs,omitempty"`  // names of the last starts, the current one at the end
 }
 
-// follows reports whether the history continues after s. It assumes so if s is older than the names in the history.
+// follows reports whether the history continues after s. It assumes so if s is older than the names
+// in the history.
 func (h startHistory) follows(s start) bool {
-	ago := h.Start - s.Number
-	return s.Number <= h.Start && (ago >= uint64(len(h.Runs)) || h.Runs[uint64(len(h.Runs))-1-ago] == s.Run)
+	if s.Number > h.Start {
+		return false
+	}
+	age := h.Start - s.Number
+	kept := uint64(len(h.Runs))
+	return age >= kept || h.Runs[kept-1-age] == s.Run
 }
 
-// Starts has the starts of this node's directory and the latest known start of each member, and stores them in a file.
+// Starts has the starts of this node's directory and the latest known start of each member, and
+// stores them in a file.
 type Starts struct {
 	path string
 
@@ -61,7 +69,8 @@ type Starts struct {
 	}
 }
 
-// OpenStarts reads the file at path, or creates it, and adds this start of the directory with the name run.
+// OpenStarts reads the file at path, or creates it, and adds this start of the directory with the
+// name run.
 func OpenStarts(path, run string) (*Starts, error) {
 	s := &Starts{path: path}
 	if err := datadir.ReadJSON(filepath.Dir(path), path, &s.Kept); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -98,29 +107,29 @@ func (s *Starts) KnowsName(name string) bool {
 	return false
 }
 
-// noteStart stores the start that a member states. It returns an error that wraps ErrOlderCopy if this node knows of a later
-// start of the same directory.
+// noteStart stores the start that a member states. It returns an error that wraps ErrOlderCopy if
+// this node knows of a later start of the same directory.
 //
-// If proven is false, the caller may be a copy of the member's directory elsewhere. The start is then checked but not
-// stored, because otherwise the copy could discredit the original.
-func (s *Starts) noteStart(member, name string, l startHistory, proven bool) error {
-	if l.Start == 0 || len(l.Runs) == 0 {
+// If isProven is false, the caller may be a copy of the member's directory elsewhere. The start is
+// then checked but not stored, because otherwise the copy could discredit the original.
+func (s *Starts) noteStart(member, name string, history startHistory, isProven bool) error {
+	if history.Start == 0 || len(history.Runs) == 0 {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.Kept.Members[member]
-	now := start{l.Start, l.Runs[len(l.Runs)-1], name}
+	stated := start{history.Start, history.Runs[len(history.Runs)-1], name}
 	switch {
-	case now == known:
+	case stated == known:
 		return nil
-	case known.Number > 0 && !l.follows(known):
+	case known.Number > 0 && !history.follows(known):
 		return fmt.Errorf("%w: member %s was started again after the copy was made, and this is start %d. The copy lacks acknowledged writes and votes: "+
-			"restore the newest copy, or empty the directory, and the other members send it the data", ErrOlderCopy, member, l.Start)
-	case !proven:
+			"restore the newest copy, or empty the directory, and the other members send it the data", ErrOlderCopy, member, history.Start)
+	case !isProven:
 		return nil
 	}
-	s.Kept.Members[member] = now
+	s.Kept.Members[member] = stated
 	err := datadir.WriteJSON(s.path, s.Kept)
 	if err != nil {
 		s.Kept.Members[member] = known

@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// historyOf returns the history of a node in the start with this number. Each letter of runs is the name of a start.
+// historyOf returns the history of a node in the start with this number. Each letter of runs is the
+// name of a start.
 func historyOf(number uint64, runs string) startHistory {
 	return startHistory{number, strings.Split(runs, "")}
 }

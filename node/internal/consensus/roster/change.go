@@ -32,13 +32,13 @@ type Change struct {
 	To     string `json:"to,omitempty"` // without Add and Remove: the next leader; "" lets the leader choose
 }
 
-// changeAnswer is the leader's response to a Change. Code is empty if the change was made.
-type changeAnswer struct {
+// changeResponse is the leader's response to a Change. Code is empty if the change was made.
+type changeResponse struct {
 	Code    string `json:"code,omitempty"`
 	Message string `json:"message,omitempty"`
 }
 
-var askChange = peer.Question[Change, changeAnswer]{Asks: "change", Answers: "changed"}
+var askChange = peer.Question[Change, changeResponse]{Asks: "change", Answers: "changed"}
 
 // changeCodes has the machine-readable code of each error. Nodes and clients use the same codes.
 var changeCodes = []struct {
@@ -72,11 +72,11 @@ func ChangeCode(err error) string {
 	return "internal"
 }
 
-// RequestChange lets the leader make a change, and returns once the change is committed. If the leader changes, it asks the
-// next one. The error is one of changeCodes.
-func (r *Roster) RequestChange(ctx context.Context, q Change) error {
+// RequestChange lets the leader make a change, and returns once the change is committed. If the
+// leader changes, it asks the next one. The error is one of changeCodes.
+func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 	for {
-		err := r.askLeader(ctx, q)
+		err := r.askLeader(ctx, req)
 		if !errors.Is(err, replica.ErrNotLeader) || errors.Is(err, replica.ErrUnknown) {
 			return err
 		}
@@ -86,34 +86,35 @@ func (r *Roster) RequestChange(ctx context.Context, q Change) error {
 	}
 }
 
-// askLeader lets the current leader, which may be this node, make a change. If the error is exactly replica.ErrNotLeader,
-// the caller can try again.
-func (r *Roster) askLeader(ctx context.Context, q Change) error {
-	leader, other := r.OtherLeader()
-	if !other {
-		return r.changeAsLeader(ctx, q)
+// askLeader lets the current leader, which may be this node, make a change. If the error is exactly
+// replica.ErrNotLeader, the caller can try again.
+func (r *Roster) askLeader(ctx context.Context, req Change) error {
+	leader, isOther := r.OtherLeader()
+	if !isOther {
+		return r.changeAsLeader(ctx, req)
 	}
-	a, err := askChange.Ask(ctx, r.Port, string(leader), q)
+	resp, err := askChange.Ask(ctx, r.Port, string(leader), req)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return replica.Unknown(err)
 	case err != nil: // changes are idempotent, so the caller can try again
 		return replica.ErrNotLeader
-	case a.Code == "":
+	case resp.Code == "":
 		return nil
 	}
 	for _, c := range changeCodes {
-		if c.code == a.Code {
+		if c.code == resp.Code {
 			err = c.err
 		}
 	}
 	if err == replica.ErrNotLeader || err == replica.ErrClosed { // the leader is stopping, not this node
 		return replica.ErrNotLeader
 	}
-	return leaderError{err, a.Message}
+	return leaderError{err, resp.Message}
 }
 
-// leaderError is an error of the leader, with the leader's text. It unwraps to the error that belongs to the code.
+// leaderError is an error of the leader, with the leader's text. It unwraps to the error that
+// belongs to the code.
 type leaderError struct {
 	cause error
 	text  string
@@ -122,18 +123,18 @@ type leaderError struct {
 func (e leaderError) Error() string { return e.text }
 func (e leaderError) Unwrap() error { return e.cause }
 
-// answerChange makes a change for another node.
-func (r *Roster) answerChange(_ membership.Self, q Change) (changeAnswer, error) {
+// handleChange makes a change for another node.
+func (r *Roster) handleChange(_ membership.Self, req Change) (changeResponse, error) {
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.WriteTimeout)
 	defer cancel()
-	if err := r.changeAsLeader(ctx, q); err != nil {
-		return changeAnswer{Code: ChangeCode(err), Message: err.Error()}, nil
+	if err := r.changeAsLeader(ctx, req); err != nil {
+		return changeResponse{Code: ChangeCode(err), Message: err.Error()}, nil
 	}
-	return changeAnswer{}, nil
+	return changeResponse{}, nil
 }
 
 // changeAsLeader makes a change, or returns replica.ErrNotLeader if this node does not lead.
-func (r *Roster) changeAsLeader(ctx context.Context, q Change) error {
+func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 	if err := r.Role.OutOfService(); err != nil {
 		return err
 	}
@@ -141,32 +142,34 @@ func (r *Roster) changeAsLeader(ctx context.Context, q Change) error {
 		return replica.ErrNotLeader
 	}
 	switch {
-	case q.Add != "":
-		if len(r.Members().Named(q.Add)) > 0 {
-			return fmt.Errorf("%s: %w", q.Add, ErrIsMember)
+	case req.Add != "":
+		if len(r.Members().Named(req.Add)) > 0 {
+			return fmt.Errorf("%s: %w", req.Add, ErrIsMember)
 		}
-		return r.allowName(ctx, q.Add, true)
-	case q.Remove == r.Joiner.Own.Name:
-		if _, err := r.state(ctx).Removal(q.Remove); !errors.Is(err, membership.ErrLeads) {
+		return r.allowName(ctx, req.Add, true)
+	case req.Remove == r.Joiner.Own.Name:
+		if _, err := r.surveyMembers(ctx).Removal(req.Remove); !errors.Is(err, membership.ErrLeads) {
 			return err
 		}
 		if err := r.transfer(""); err != nil {
 			return err
 		}
 		return replica.ErrNotLeader // the next leader will remove this node
-	case q.Remove != "":
-		return r.remove(ctx, q.Remove)
+	case req.Remove != "":
+		return r.remove(ctx, req.Remove)
 	}
-	return r.transfer(q.To)
+	return r.transfer(req.To)
 }
 
-// settleTime is how long a new leader waits for its followers before it rejects a removal because there is no majority.
+// settleTime is how long a new leader waits for its followers before it rejects a removal because
+// there is no majority.
 const settleTime = time.Second
 
-// remove removes all members with a name, and records that nodes may no longer have it. If some of the other members run
-// an older version, only the member is removed: a dead member must not have to wait for an upgrade.
+// remove removes all members with a name, and records that nodes may no longer have it. If some of
+// the other members run an older version, only the member is removed: a dead member must not have
+// to wait for an upgrade.
 func (r *Roster) remove(ctx context.Context, name string) error {
-	recorded := false
+	isRecorded := false
 	for { // while a member is replaced, two members have the name
 		change, err := r.change(ctx, func(s membership.State) (membership.Change, error) {
 			change, err := s.Removal(name)
@@ -175,13 +178,14 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 				return change, err
 			}
 			err = r.allowName(ctx, name, false)
-			recorded = err == nil
+			isRecorded = err == nil
 			if errors.Is(err, ErrOldVersions) && change.Action == membership.Remove {
 				err = nil
 			}
 			return change, err
 		})
-		if errors.Is(err, membership.ErrNoMajority) && time.Since(r.Elections.ElectedAt()) < settleTime && clock.Sleep(ctx, LeaderPause) {
+		mayFindMajority := errors.Is(err, membership.ErrNoMajority) && time.Since(r.Elections.ElectedAt()) < settleTime
+		if mayFindMajority && clock.Sleep(ctx, LeaderPause) {
 			continue
 		}
 		if err != nil {
@@ -192,18 +196,21 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 			break
 		}
 	}
-	if recorded {
+	if isRecorded {
 		return nil
 	}
-	err := r.allowName(ctx, name, false) // the removed member may have been the last one of an older version
+	// The removed member may have been the last one of an older version.
+	err := r.allowName(ctx, name, false)
 	if errors.Is(err, ErrOldVersions) {
-		r.Log.Warn("a node with the name of the removed member can join again if its data directory is emptied", zap.String("name", name), zap.Error(err))
+		r.Log.Warn("a node with the name of the removed member can join again if its data directory is emptied",
+			zap.String("name", name), zap.Error(err))
 		return nil
 	}
 	return err
 }
 
-// transfer transfers leadership to a member, or to the best voter if to is empty. It continues if the client disconnects.
+// transfer transfers leadership to a member, or to the best voter if to is empty. It continues if
+// the client disconnects.
 func (r *Roster) transfer(to string) error {
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.WriteTimeout)
 	defer cancel()
@@ -217,7 +224,8 @@ func (r *Roster) transfer(to string) error {
 		if len(named) == 0 {
 			return fmt.Errorf("%s %w: it is a learner, which has no vote", to, election.ErrCannotLead)
 		}
-		if target = raft.ServerID(named[0].ID); target == r.Self {
+		target = raft.ServerID(named[0].ID)
+		if target == r.Self {
 			return nil
 		}
 	}
@@ -228,34 +236,40 @@ func (r *Roster) transfer(to string) error {
 	return err
 }
 
-// A member that is removed while it runs may never get the log entry about that: the leader withholds the entry until it is
-// committed, and then sends the member nothing more. The removed node can do no harm, because the members do not vote for
-// it. But operators must learn of the removal, so a node without a leader asks the others. Its own log is no proof: in a new
-// member's log, the first entries do not have it either.
+// A member that is removed while it runs may never get the log entry about that: the leader
+// withholds the entry until it is committed, and then sends the member nothing more. The removed
+// node can do no harm, because the members do not vote for it. But operators must learn of the
+// removal, so a node without a leader asks the others. Its own log is no proof: in a new member's
+// log, the first entries do not have it either.
 
-// askWhetherRemoved asks all members that this node knows whether it is still a member. Only the response of a leader counts.
+// askWhetherRemoved asks all members that this node knows whether it is still a member. Only the
+// response of a leader counts.
 func (r *Roster) askWhetherRemoved(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.Port.Timeout)
 	defer cancel()
-	dir, name := r.Joiner.Dir.Path, r.Joiner.Own.Name
-	askStatus.AskAll(ctx, r.Port, r.Others(), struct{}{}, func(_ string, a Status, err error) {
-		switch {
-		case err != nil || !a.Leads || r.Raft.CurrentTerm() > a.Term || slices.Contains(a.Members, string(r.Self)):
-		case a.Taken:
-			r.Role.SetOutOfService(role.Removed, fmt.Sprintf("another data directory has taken the place of %s, as leader %s reports in term %d: delete it, or empty it to join as a new member",
-				dir, a.Name, a.Term))
-		default:
-			r.Role.SetOutOfService(role.Removed, fmt.Sprintf("it was removed from the cluster, as leader %s reports in term %d: stop it. To let it join again, add %s, "+
-				"empty its data directory %s and start it", a.Name, a.Term, name, dir))
+	dir := r.Joiner.Dir.Path
+	askStatus.AskAll(ctx, r.Port, r.Others(), struct{}{}, func(_ string, status Status, err error) {
+		isCurrentLeader := err == nil && status.Leads && status.Term >= r.Raft.CurrentTerm()
+		if !isCurrentLeader || slices.Contains(status.Members, string(r.Self)) {
+			return
 		}
+		reason := fmt.Sprintf("it was removed from the cluster, as leader %s reports in term %d: stop it. "+
+			"To let it join again, add %s, empty its data directory %s and start it",
+			status.Name, status.Term, r.Joiner.Own.Name, dir)
+		if status.IsNameTaken {
+			reason = fmt.Sprintf("another data directory has taken the place of %s, as leader %s reports in term %d: delete it, or empty it to join as a new member",
+				dir, status.Name, status.Term)
+		}
+		r.Role.SetOutOfService(role.Removed, reason)
 	})
 }
 
-// CaughtUpWith reports, on a leader, whether a member has responded recently and lacks at most a few entries of the log.
-func (r *Roster) CaughtUpWith(id raft.ServerID, term, few uint64) bool {
+// CaughtUpWith reports, on a leader, whether a member has responded recently and lacks at most
+// maxLag entries of the log.
+func (r *Roster) CaughtUpWith(id raft.ServerID, term, maxLag uint64) bool {
 	if id == r.Self {
 		return true
 	}
 	index, sent := r.Contact.Matched(id, term)
-	return index+few >= r.Raft.LastIndex() && time.Since(sent) < r.Heartbeat
+	return index+maxLag >= r.Raft.LastIndex() && time.Since(sent) < r.Heartbeat
 }

@@ -16,8 +16,8 @@ import (
 // ErrOldVersions means that a command was rejected because not every member can read it.
 var ErrOldVersions = errors.New("not every member can read this command")
 
-// CheckFormat returns an error if the state does not have a format yet. The error wraps ErrOldVersions, and names the
-// members that keep the leader from raising the format.
+// CheckFormat returns an error if the state does not have a format yet. The error wraps
+// ErrOldVersions, and names the members that keep the leader from raising the format.
 func (r *Roster) CheckFormat(format uint64) error {
 	if r.FSM.Format.Load() >= format {
 		return nil
@@ -29,31 +29,32 @@ func (r *Roster) CheckFormat(format uint64) error {
 	return fmt.Errorf("%w: %s: upgrade, start or remove them first", ErrOldVersions, strings.Join(behind, ", "))
 }
 
-// membersWithout returns the members that are not known to read a format, each with the reason. allAnswer reports whether
-// every member has responded to this leader recently. The version of the others is unknown.
-func (r *Roster) membersWithout(format uint64) (behind []string, allAnswer bool) {
+// membersWithout returns the members that are not known to read a format, each with the reason.
+// allRespond reports whether every member has responded to this leader recently. The version of the
+// others is unknown.
+func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool) {
 	term := r.Raft.CurrentTerm()
-	allAnswer = true
+	allRespond = true
 	for _, m := range r.Members() {
 		id := raft.ServerID(m.ID)
 		switch {
 		case id == r.Self && kv.ReadableFormat >= format:
 		case id != r.Self && time.Since(r.Contact.LastAck(id, term)) > r.Heartbeat:
-			allAnswer = false
+			allRespond = false
 			behind = append(behind, m.Name+" does not answer")
 		case id == r.Self || r.Contact.ReadableFormat(id) < format:
 			behind = append(behind, m.Name+" runs an older version")
 		}
 	}
 	slices.Sort(behind)
-	return behind, allAnswer
+	return behind, allRespond
 }
 
-// raiseFormat raises the format of the state to the newest one that every member can read, learners included. Members
-// cannot change in the meantime, because a new member could run an older version.
+// raiseFormat raises the format of the state to the newest one that every member can read, learners
+// included. Members cannot change in the meantime, because a new member could run an older version.
 func (r *Roster) raiseFormat(ctx context.Context) {
-	now := r.FSM.Format.Load()
-	if _, leads := r.Leading(); !leads || now >= kv.ReadableFormat {
+	current := r.FSM.Format.Load()
+	if _, leads := r.Leading(); !leads || current >= kv.ReadableFormat {
 		return
 	}
 	select {
@@ -63,13 +64,17 @@ func (r *Roster) raiseFormat(ctx context.Context) {
 		return
 	}
 	next := uint64(kv.ReadableFormat)
-	for behind, _ := r.membersWithout(next); len(behind) > 0; behind, _ = r.membersWithout(next) {
-		if next--; next == now {
+	for {
+		if behind, _ := r.membersWithout(next); len(behind) == 0 {
+			break
+		}
+		next--
+		if next == current {
 			return
 		}
 	}
-	// There is no deadline. Once the command may be in the log, no node with an older version may join before the outcome is
-	// known.
+	// There is no deadline. Once the command may be in the log, no node with an older version may
+	// join before the outcome is known.
 	if _, err := r.Proposer.Propose(r.Joiner.Ctx, &kv.Command{Op: kv.OpFormat, Format: next}); err != nil {
 		r.Log.Info("the format of the state was not raised", zap.Uint64("format", next), zap.Error(err))
 		return

@@ -16,20 +16,20 @@ import (
 	"go.uber.org/zap"
 )
 
-// A node with an empty data directory founds a cluster together with all nodes in its settings, or joins the existing one:
-// see membership.FirstStep. In both cases, it is a new member. The votes and acknowledgements of an earlier data directory
-// with the same name belong to another member.
+// A node with an empty data directory founds a cluster together with all nodes in its settings, or
+// joins the existing one: see membership.FirstStep. In both cases, it is a new member. The votes
+// and acknowledgements of an earlier data directory with the same name belong to another member.
 
-// Joiner manages the identity of this node's data directory: its member id and its cluster. It brings an empty directory
-// into a cluster.
+// Joiner manages the identity of this node's data directory: its member id and its cluster. It
+// brings an empty directory into a cluster.
 type Joiner struct {
 	JoinerConfig
 	Port *peer.Port // must be set before FoundOrJoin
 
-	mu       sync.Mutex             // held while the directory changes its cluster
-	founded  bool                   // this process has founded the cluster
-	admitted chan struct{}          // has an element once a member has connected to this node by its member id
-	Roster   atomic.Pointer[Roster] // nil until raft runs
+	mu         sync.Mutex             // held while the directory changes its cluster
+	hasFounded bool                   // this process has founded the cluster
+	admitted   chan struct{}          // has an element once a member has connected to this node by its member id
+	Roster     atomic.Pointer[Roster] // nil until raft runs
 }
 
 // JoinerConfig has the dependencies and settings of a Joiner.
@@ -41,7 +41,7 @@ type JoinerConfig struct {
 	MayFound  bool                    // an empty directory may found a cluster; otherwise it only joins one
 	Run       string                  // random name of this run of the process
 	Ctx       context.Context         // ends with the node
-	Timeout   time.Duration           // for the answer to an inquiry
+	Timeout   time.Duration           // for the response to an inquiry
 	Heartbeat time.Duration
 	Phase     func(string) // called with a text for operators: what this node is waiting for
 	Log       *zap.Logger
@@ -63,62 +63,98 @@ func (j *Joiner) continuesPattern(name string) bool { return j.indexOf(name) >= 
 // Identity implements peer.Node.
 func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
 
-// Receive answers an inquiry. It implements peer.Node.
-func (j *Joiner) Receive(q peer.Inquiry) peer.Introduction {
-	self, own := j.Self(), j.Dir.Identity()
-	out := peer.Introduction{Cluster: self.Cluster, Member: self.ID, Name: self.Name, Run: j.Run, Address: j.Own.Address(), Format: kv.ReadableFormat}
-	for _, m := range j.Settings[:j.Founders] {
-		out.Names = append(out.Names, m.Name)
+// Receive returns the response to an inquiry. It implements peer.Node.
+func (j *Joiner) Receive(inquiry peer.Inquiry) peer.Introduction {
+	self := j.Self()
+	own := j.Identity()
+	intro := peer.Introduction{
+		Cluster: self.Cluster,
+		Member:  self.ID,
+		Name:    self.Name,
+		Run:     j.Run,
+		Address: j.Own.Address(),
+		Names:   j.founderNames(),
+		Format:  kv.ReadableFormat,
 	}
 	if r := j.Roster.Load(); r != nil {
-		out.Members = make(map[string]string)
+		intro.Members = make(map[string]string)
 		for _, m := range r.Members() {
-			out.Members[m.ID] = m.Name
+			intro.Members[m.ID] = m.Name
 		}
-		if q.Join != "" {
-			out.Leads, out.Refused = r.noteApplicant(q.Join)
+		if _, leads := r.Leading(); leads && inquiry.Join != "" {
+			intro.Leads = true
+			intro.Refused = r.noteApplicant(inquiry.Join)
 		}
 	}
-	return out.SignedBy(own.Key, own.Cluster, q.Nonce)
+	return intro.SignedBy(own.Key, own.Cluster, inquiry.Nonce)
 }
 
-// Self returns the identity of this node's data directory. The cluster is empty if the log is. Before raft runs, the log of
-// a directory that has joined a cluster counts as not empty.
+// founderNames returns the names of the nodes that found a cluster.
+func (j *Joiner) founderNames() (names []string) {
+	for _, m := range j.Settings[:j.Founders] {
+		names = append(names, m.Name)
+	}
+	return names
+}
+
+// Self returns the identity of this node's data directory. The cluster is empty if the log is.
+// Before raft runs, the log of a directory that has joined a cluster counts as not empty.
 func (j *Joiner) Self() membership.Self {
-	out := membership.Self{ID: j.Own.ID, Name: j.Own.Name}
-	empty := !j.Dir.Identity().Joined
+	self := membership.Self{ID: j.Own.ID, Name: j.Own.Name}
+	isEmpty := !j.Identity().Joined
 	if r := j.Roster.Load(); r != nil {
-		empty = r.Raft.LastIndex() == 0
+		isEmpty = r.Raft.LastIndex() == 0
 	}
-	if !empty {
-		out.Cluster = j.Dir.Identity().Cluster
+	if !isEmpty {
+		self.Cluster = j.Identity().Cluster
 	}
-	return out
+	return self
 }
 
-// AddressesOf returns all addresses at which a member may respond. It returns none if the node is not a member by this node's log.
-func (j *Joiner) AddressesOf(id string) []string {
+// members returns the members in this node's log, or nil if raft does not run yet.
+func (j *Joiner) members() membership.Configuration {
 	if r := j.Roster.Load(); r != nil {
-		if m, there := r.Members().Find(id); there {
-			return r.addresses(m)
-		}
+		return r.Members()
 	}
 	return nil
 }
 
-// NameOf returns the name of a member, or "" if the node is not a member by this node's log.
-func (j *Joiner) NameOf(id string) string {
-	if r := j.Roster.Load(); r != nil {
-		m, _ := r.Members().Find(id)
-		return m.Name
+// AddressesOf returns all addresses at which a member may respond. It returns none if the node is
+// not a member by this node's log.
+func (j *Joiner) AddressesOf(id string) []string {
+	if m, isMember := j.members().Find(id); isMember {
+		return j.addresses(m)
 	}
-	return ""
+	return nil
 }
 
-// FoundOrJoin returns once this node belongs to a cluster and may run raft. If this node has just founded the cluster with
-// others, founders has its members. Otherwise it is nil.
+// addresses returns all addresses at which a member may respond: its last known one, that of its
+// name in this node's settings, and that in the configuration. Wrong addresses are harmless,
+// because the handshake names the intended member.
+func (j *Joiner) addresses(m membership.Server) (addrs []string) {
+	var inSettings string
+	if i := j.indexOf(m.Name); i >= 0 {
+		inSettings = j.Settings[i].Raft
+	}
+	for _, addr := range []string{j.Port.LastLocation(m.ID).Addr, inSettings, m.Raft} {
+		if addr != "" && !slices.Contains(addrs, addr) {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
+}
+
+// NameOf returns the name of a member, or "" if the node is not a member by this node's log.
+func (j *Joiner) NameOf(id string) string {
+	m, _ := j.members().Find(id)
+	return m.Name
+}
+
+// FoundOrJoin returns once this node belongs to a cluster and may run raft. If this node has just
+// founded the cluster with others, founders has its members. Otherwise it is nil.
 func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
-	pause, logged := 20*time.Millisecond, ""
+	pause := 20 * time.Millisecond
+	var logged string
 	for {
 		step, why, met := j.firstStep(j.MayFound)
 		switch step {
@@ -126,11 +162,12 @@ func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
 			return j.found(met)
 		case membership.Join:
 			why = "its directory is empty, and it waits for a leader to let it in"
-			if leader, refused := j.askToJoin(); refused {
+			if leader := j.askToJoin(); leader.Refused != "" {
 				why = fmt.Sprintf("its directory is empty, and leader %s does not let it in: %s", leader.Name, leader.Refused)
 			}
 		}
-		if j.Phase(why); why != logged {
+		j.Phase(why)
+		if why != logged {
 			j.Log.Info("waiting for peers", zap.String("phase", why))
 			logged = why
 		}
@@ -145,20 +182,26 @@ func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
 	}
 }
 
-// firstStep asks the nodes in the settings, and returns what membership.FirstStep decides, and their responses.
+// firstStep asks the nodes in the settings, and returns what membership.FirstStep decides, and
+// their responses.
 func (j *Joiner) firstStep(mayFound bool) (step membership.Step, why string, met map[string]peer.Introduction) {
-	met = j.inquire(peer.Inquiry{})
-	directories := make(map[string]membership.Directory)
-	for name, i := range met {
-		directories[name] = membership.Directory{Self: membership.Self{Cluster: i.Cluster, ID: i.Member, Name: i.Name}, Empty: i.Cluster == "", Names: i.Names}
+	met = j.inquire("")
+	others := make(map[string]membership.Directory)
+	for name, intro := range met {
+		others[name] = membership.Directory{
+			Self:  membership.Self{Cluster: intro.Cluster, ID: intro.Member, Name: name},
+			Empty: intro.Cluster == "",
+			Names: intro.Names,
+		}
 	}
-	own := j.Receive(peer.Inquiry{})
-	step, why = membership.FirstStep(membership.Directory{Self: j.Self(), Empty: true, Names: own.Names}, directories, mayFound)
+	own := membership.Directory{Self: j.Self(), Empty: true, Names: j.founderNames()}
+	step, why = membership.FirstStep(own, others, mayFound)
 	return step, why, met
 }
 
 // inquire sends an inquiry to all other nodes in the settings, and returns the responses by name.
-func (j *Joiner) inquire(q peer.Inquiry) map[string]peer.Introduction {
+// join is the value of peer.Inquiry.Join.
+func (j *Joiner) inquire(join string) map[string]peer.Introduction {
 	ctx, cancel := context.WithTimeout(j.Ctx, j.Timeout)
 	defer cancel()
 	names := make(map[string]string) // by address
@@ -167,30 +210,33 @@ func (j *Joiner) inquire(q peer.Inquiry) map[string]peer.Introduction {
 			names[m.Raft] = m.Name
 		}
 	}
-	out := make(map[string]peer.Introduction)
-	j.Port.InquireEach(ctx, slices.Collect(maps.Keys(names)), q, func(addr string, i peer.Introduction) {
-		if i.Name != names[addr] {
-			j.Log.Warn("another node answers: check the addresses in the settings", zap.String("expected", names[addr]), zap.String("found", i.Name))
+	responses := make(map[string]peer.Introduction)
+	addrs := slices.Collect(maps.Keys(names))
+	j.Port.InquireEach(ctx, addrs, peer.Inquiry{Join: join}, func(addr string, intro peer.Introduction) {
+		if intro.Name != names[addr] {
+			j.Log.Warn("another node answers: check the addresses in the settings",
+				zap.String("expected", names[addr]), zap.String("found", intro.Name))
 			return
 		}
-		out[i.Name] = i
+		responses[intro.Name] = intro
 	})
-	return out
+	return responses
 }
 
-// found founds a cluster of this node and the other founders, which it has met, unless another cluster has admitted it in the meantime.
+// found founds a cluster of this node and the other founders, which it has met, unless another
+// cluster has admitted it in the meantime.
 func (j *Joiner) found(met map[string]peer.Introduction) (membership.Configuration, error) {
 	members := membership.Configuration{j.Own}
 	for _, m := range j.Settings[:j.Founders] {
-		i, isOther := met[m.Name]
+		intro, isOther := met[m.Name]
 		if !isOther {
 			continue
 		}
-		attrs, err := membership.ParseAddress(i.Member, i.Address)
+		attrs, err := membership.ParseAddress(intro.Member, intro.Address)
 		if err != nil {
-			return nil, fmt.Errorf("the address of %s: %w", i.Name, err)
+			return nil, fmt.Errorf("the address of %s: %w", intro.Name, err)
 		}
-		members = append(members, membership.Server{ID: i.Member, Attributes: attrs, Voter: true})
+		members = append(members, membership.Server{ID: intro.Member, Attributes: attrs, Voter: true})
 	}
 	cluster := datadir.RandomID()
 	j.mu.Lock()
@@ -200,47 +246,62 @@ func (j *Joiner) found(met map[string]peer.Introduction) (membership.Configurati
 		return nil, nil
 	default:
 	}
-	j.founded = true
-	if err := j.Dir.Change(func(i *datadir.Identity) { i.Cluster, i.Key = cluster, datadir.NewKey() }); err != nil {
+	j.hasFounded = true
+	err := j.Dir.Change(func(id *datadir.Identity) {
+		id.Cluster = cluster
+		id.Key = datadir.NewKey()
+	})
+	if err != nil {
 		return nil, err
 	}
 	j.Log.Info("founded a new cluster", zap.String("cluster", cluster), zap.Int("members", len(members)))
 	return members, nil
 }
 
-// askToJoin asks all other nodes to admit this one, or to note its new addresses, and returns the response of the leader if it
-// refuses. Once a leader has admitted this node, it connects to it: see Admit.
-func (j *Joiner) askToJoin() (refusing peer.Introduction, refused bool) {
-	for _, i := range j.inquire(peer.Inquiry{Join: j.Own.Address()}) {
-		if i.Leads && i.Refused != "" {
-			return i, true
+// askToJoin asks all other nodes to admit this one, or to note its new addresses. It returns the
+// response of a leader that refuses, or the zero value. Once a leader has admitted this node, it
+// connects to it: see Admit.
+func (j *Joiner) askToJoin() peer.Introduction {
+	for _, intro := range j.inquire(j.Own.Address()) {
+		if intro.Leads && intro.Refused != "" {
+			return intro
 		}
 	}
-	return refusing, false
+	return peer.Introduction{}
 }
 
-// Admit implements peer.Node. If a member connects to an empty directory by its member id, that member's cluster has
-// admitted the directory. The member also sends the cluster's key. The directory then belongs to that cluster. Admit rejects
-// the change while members of another cluster are connected to raft, because their entries would get into the log.
+// Admit implements peer.Node. If a member connects to an empty directory by its member id, that
+// member's cluster has admitted the directory. The member also sends the cluster's key. The
+// directory then belongs to that cluster. Admit rejects the change while members of another cluster
+// are connected to raft, because their entries would get into the log.
 func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
-	if lineage != nil && !j.vouchedFor(lineage[0]) {
+	if lineage != nil && !j.isVouchedFor(lineage[0]) {
 		return fmt.Errorf("%w: %s offers a key of cluster %s to %s, and no node in the settings of %s has that key",
 			peer.ErrNoKey, h.From.Name, h.From.Cluster, j.Own.Name, j.Own.Name)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	adopt, err := membership.Receive(j.Self(), h)
-	switch own := j.Identity().Cluster; {
+	own := j.Identity().Cluster
+	switch {
 	case err != nil || adopt == "":
 		return err
-	case adopt != own && j.founded:
-		return fmt.Errorf("%w: %s has just founded cluster %s, and %s belongs to cluster %s", membership.ErrOtherCluster, j.Own.Name, own, h.From.Name, adopt)
-	case adopt != own && j.Port.HasRaftStreamsOf(peer.Run{}):
-		return fmt.Errorf("%w: members of cluster %s are connected to %s, and %s belongs to cluster %s", membership.ErrOtherCluster, own, j.Own.Name, h.From.Name, adopt)
-	case adopt != own && lineage == nil:
+	case adopt == own: // an earlier connection has brought the key
+	case j.hasFounded:
+		return fmt.Errorf("%w: %s has just founded cluster %s, and %s belongs to cluster %s",
+			membership.ErrOtherCluster, j.Own.Name, own, h.From.Name, adopt)
+	case j.Port.HasRaftStreamsOf(peer.Run{}):
+		return fmt.Errorf("%w: members of cluster %s are connected to %s, and %s belongs to cluster %s",
+			membership.ErrOtherCluster, own, j.Own.Name, h.From.Name, adopt)
+	case lineage == nil:
 		return fmt.Errorf("%w: %s belongs to cluster %s now", membership.ErrOtherCluster, j.Own.Name, own)
-	case adopt != own:
-		if err := j.Dir.Change(func(i *datadir.Identity) { i.Cluster, i.Key, i.Predecessors = adopt, lineage[0].Key, lineage[1:] }); err != nil {
+	default:
+		err := j.Dir.Change(func(id *datadir.Identity) {
+			id.Cluster = adopt
+			id.Key = lineage[0].Key
+			id.Predecessors = lineage[1:]
+		})
+		if err != nil {
 			return err
 		}
 		j.Log.Info("joined a cluster", zap.String("cluster", adopt))
@@ -252,10 +313,11 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 	return nil
 }
 
-// vouchedFor reports whether a node in the settings has the key of a cluster. Otherwise, any program could give this node a key.
-func (j *Joiner) vouchedFor(c datadir.Predecessor) bool {
-	for _, i := range j.inquire(peer.Inquiry{}) {
-		if i.Knows(c.Key, c.Cluster) {
+// isVouchedFor reports whether a node in the settings has the key of a cluster. Otherwise, any
+// program could give this node a key.
+func (j *Joiner) isVouchedFor(c datadir.Predecessor) bool {
+	for _, intro := range j.inquire("") {
+		if intro.Knows(c.Key, c.Cluster) {
 			return true
 		}
 	}

@@ -15,30 +15,40 @@ import (
 // Status is a member's response to the question for its status.
 type Status struct {
 	Name    string `json:"name"`
-	Leads   bool   `json:"leads"`   // it is primary
+	Leads   bool   `json:"leads"`   // the member is the primary
 	Follows string `json:"follows"` // member id of the leader whose appends it receives; "" if there is none
 	Term    uint64 `json:"term"`
 	Applied uint64 `json:"applied"`
-	Learner bool   `json:"learner"`          // it stays a learner
+	Learner bool   `json:"learner"`          // the member stays a learner
 	Filled  *int   `json:"filled,omitempty"` // see healthcheck.Report
 	// Members has the ids of the members, according to its log.
-	Members []string `json:"members"`
-	Taken   bool     `json:"taken"` // another member has the name of the node that asks
+	Members     []string `json:"members"`
+	IsNameTaken bool     `json:"taken"` // another member has the name of the node that asks
 }
 
 var askStatus = peer.Question[struct{}, Status]{Asks: "progress", Answers: "progress"}
 
-func (r *Roster) answerStatus(from membership.Self, _ struct{}) (Status, error) {
-	now := r.Role.Report()
-	out := Status{Name: r.Joiner.Own.Name, Leads: now.Primary, Term: now.Term, Applied: now.Applied, Learner: r.Learner, Filled: now.Filled}
-	if now.Following {
-		out.Follows = string(r.Leader())
+// handleStatus returns this node's status to another member.
+func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) {
+	report := r.Role.Report()
+	status := Status{
+		Name:    r.Joiner.Own.Name,
+		Leads:   report.Primary,
+		Term:    report.Term,
+		Applied: report.Applied,
+		Learner: r.Learner,
+		Filled:  report.Filled,
+	}
+	if report.Following {
+		status.Follows = string(r.Leader())
 	}
 	for _, m := range r.Members() {
-		out.Members = append(out.Members, m.ID)
-		out.Taken = out.Taken || m.Name == from.Name && m.ID != from.ID
+		status.Members = append(status.Members, m.ID)
+		if m.Name == from.Name && m.ID != from.ID {
+			status.IsNameTaken = true
+		}
 	}
-	return out, nil
+	return status, nil
 }
 
 // statusOf asks a member for its status. ok is false if the member does not respond.
@@ -54,32 +64,42 @@ func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, o
 	return s, true
 }
 
-// LastStatus returns the last status that a member has reported to this node, or the zero value. After a question without an
-// answer, only Filled is left.
+// LastStatus returns the last status that a member has reported to this node, or the zero value.
+// After a question without a response, only Filled is left.
 func (r *Roster) LastStatus(id string) Status {
-	v, _ := r.statuses.Load(id)
-	s, _ := v.(Status)
-	return s
+	stored, _ := r.statuses.Load(id)
+	status, _ := stored.(Status)
+	return status
 }
 
-// state returns what this leader knows about the members. It asks them for their progress.
-func (r *Roster) state(ctx context.Context) membership.State {
-	members, self := r.Members(), string(r.Self)
+// surveyMembers asks all members for their progress, and returns what this leader then knows.
+func (r *Roster) surveyMembers(ctx context.Context) membership.State {
+	self := string(r.Self)
+	members := r.Members()
 	term := r.Raft.CurrentTerm()
 	s := membership.State{
-		Self: self, Latest: members, Settled: r.FSM.Term.Load() == term, // raft rejects changes while an earlier one is not committed
-		Follows: map[string]bool{self: true}, Gone: map[string]bool{}, Filled: map[string]bool{}, Kept: map[string]bool{}, Moved: map[string]membership.Server{},
-		Applicants: r.applying(), NameAllowed: r.nameAllowed, Expected: r.expected,
+		Self:   self,
+		Latest: members,
+		// raft itself holds a change back while an earlier one is not committed.
+		Settled:      r.FSM.Term.Load() == term,
+		Applicants:   r.currentApplicants(),
+		Follows:      map[string]bool{self: true},
+		Gone:         map[string]bool{},
+		Moved:        map[string]membership.Server{},
+		CaughtUp:     map[string]bool{},
+		StaysLearner: map[string]bool{},
+		NameAllowed:  r.nameAllowed,
+		Expected:     r.isExpected,
 	}
-	var mu sync.Mutex
+	var mu sync.Mutex // guards the maps of s
 	var wg sync.WaitGroup
-	for _, a := range s.Applicants {
-		if m, member := members.Find(a.ID); member {
+	for _, applicant := range s.Applicants {
+		if m, isMember := members.Find(applicant.ID); isMember {
 			wg.Go(func() {
-				if r.moved(ctx, term, m, a) {
+				if r.hasMoved(ctx, term, m, applicant) {
 					mu.Lock()
 					defer mu.Unlock()
-					s.Moved[m.ID] = a
+					s.Moved[m.ID] = applicant
 				}
 			})
 		}
@@ -89,90 +109,95 @@ func (r *Roster) state(ctx context.Context) membership.State {
 			continue
 		}
 		wg.Go(func() {
-			isGone := sync.OnceValue(func() bool { return r.gone(ctx, m) })
-			if r.silentFor(m, term) > r.Heartbeat { // both questions may take their whole time limit
-				wg.Go(func() { isGone() })
+			checkGone := sync.OnceValue(func() bool { return r.isGone(ctx, m) })
+			if r.silentFor(m, term) > r.Heartbeat {
+				// Both questions may take their whole time limit, so they run at the same time.
+				wg.Go(func() { checkGone() })
 			}
-			p, answers := r.statusOf(ctx, m)
-			follows := answers && p.Follows == self && p.Term == term
-			gone := !answers && isGone()
-			filled := follows && !m.Voter && r.catchUpRound(ctx, m, term)
+			status, responds := r.statusOf(ctx, m)
+			follows := responds && status.Follows == self && status.Term == term
+			isGone := !responds && checkGone()
+			isCaughtUp := follows && (m.Voter || r.catchesUp(ctx, m, term))
 			mu.Lock()
 			defer mu.Unlock()
-			s.Follows[m.ID], s.Gone[m.ID], s.Filled[m.ID], s.Kept[m.ID] = follows, gone, filled || follows && m.Voter, follows && p.Learner
+			s.Follows[m.ID] = follows
+			s.Gone[m.ID] = isGone
+			s.CaughtUp[m.ID] = isCaughtUp
+			s.StaysLearner[m.ID] = follows && status.Learner
 		})
 	}
 	wg.Wait()
 	return s
 }
 
-// catchUpRound reports whether a learner applies, within an election timeout, all entries that the leader's log has at the
-// time of the call. Such a learner can become a voter: if its vote is needed, the cluster has no majority for no longer than
-// during an election (Ongaro's thesis, 4.2.1). Otherwise, there will be another round.
-func (r *Roster) catchUpRound(ctx context.Context, m membership.Server, term uint64) bool {
+// catchesUp reports whether a learner applies, within an election timeout, all entries that the
+// leader's log has at the time of the call. Such a learner can become a voter: if its vote is
+// needed, the cluster has no majority for no longer than during an election (Ongaro's thesis,
+// 4.2.1). Otherwise, there will be another round.
+func (r *Roster) catchesUp(ctx context.Context, m membership.Server, term uint64) bool {
 	target := r.Raft.LastIndex()
 	ctx, cancel := context.WithTimeout(ctx, r.Election)
 	defer cancel()
 	for {
-		switch p, answers := r.statusOf(ctx, m); {
-		case !answers, p.Follows != string(r.Self), p.Term != term:
+		status, responds := r.statusOf(ctx, m)
+		switch {
+		case !responds, status.Follows != string(r.Self), status.Term != term:
 			return false
-		case p.Applied >= target:
+		case status.Applied >= target:
 			return true
-		}
-		if !clock.Sleep(ctx, progressPause) {
+		case !clock.Sleep(ctx, progressPause):
 			return false
 		}
 	}
 }
 
-// moveAfter is how long a member must have been silent before this leader accepts another address for it. Otherwise, a copy
-// of its data directory could take its place while the member restarts.
+// moveAfter is how long a member must have been silent before this leader accepts another address
+// for it. Otherwise, a copy of its data directory could take its place while the member restarts.
 const moveAfter = 3 * time.Second
 
-// nodeAt asks the nodes at several addresses for their identity. It returns the member if it responds, else another node
-// that does, else the zero value.
+// nodeAt asks the nodes at several addresses for their identity. It returns the member if it
+// responds, else another node that does, else the zero value.
 func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.Introduction) {
 	ctx, cancel := context.WithTimeout(ctx, r.Heartbeat)
 	defer cancel()
-	r.Port.InquireEach(ctx, addresses, peer.Inquiry{}, func(_ string, i peer.Introduction) {
+	r.Port.InquireEach(ctx, addresses, peer.Inquiry{}, func(_ string, intro peer.Introduction) {
 		if found.Member != member {
-			found = i
+			found = intro
 		}
-		if i.Member == member {
+		if intro.Member == member {
 			cancel()
 		}
 	})
 	return found
 }
 
-// moved reports whether a member has the new attributes that an applicant claims, which has proven that it knows the key.
-// If the member responds where this leader has reached it before, its own statement decides. Otherwise, it must have been
-// silent for moveAfter.
-func (r *Roster) moved(ctx context.Context, term uint64, m, to membership.Server) bool {
+// hasMoved reports whether a member has the new attributes that an applicant claims, which has
+// proven that it knows the key. If the member responds where this leader has reached it before, its
+// own statement decides. Otherwise, it must have been silent for moveAfter.
+func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Server) bool {
 	switch {
 	case m.Attributes == to.Attributes:
 		return false
 	case m.ID == string(r.Self):
 		return to.Attributes == r.Joiner.Own.Attributes
 	}
-	if found := r.nodeAt(ctx, m.ID, m.Raft, cmp.Or(r.Port.LastLocation(m.ID).Addr, m.Raft)); found.Member == m.ID {
+	lastAddr := cmp.Or(r.Port.LastLocation(m.ID).Addr, m.Raft)
+	if found := r.nodeAt(ctx, m.ID, m.Raft, lastAddr); found.Member == m.ID {
 		return found.Address == to.Address()
 	}
 	return r.silentFor(m, term) >= moveAfter
 }
 
-// silentFor returns the time since a member last responded to this leader, or since this node became the leader.
+// silentFor returns the time since a member last responded to this leader, or since this node
+// became the leader.
 func (r *Roster) silentFor(m membership.Server, term uint64) time.Duration {
-	last := r.Contact.LastAck(raft.ServerID(m.ID), term)
-	if won := r.Elections.ElectedAt(); last.Before(won) {
-		last = won
-	}
-	return time.Since(last)
+	lastAck := r.Contact.LastAck(raft.ServerID(m.ID), term)
+	return time.Since(clock.Later(lastAck, r.Elections.ElectedAt()))
 }
 
-// gone reports whether a node with another data directory responds at the addresses of a member, and the member does not.
-func (r *Roster) gone(ctx context.Context, m membership.Server) bool {
-	found := r.nodeAt(ctx, m.ID, r.addresses(m)...).Member
+// isGone reports whether a node with another data directory responds at the addresses of a member,
+// and the member does not.
+func (r *Roster) isGone(ctx context.Context, m membership.Server) bool {
+	found := r.nodeAt(ctx, m.ID, r.Joiner.addresses(m)...).Member
 	return found != "" && found != m.ID
 }

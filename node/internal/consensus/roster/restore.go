@@ -11,7 +11,6 @@ import (
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/membership"
-	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -22,17 +21,18 @@ import (
 // ErrHasData means that a restore would replace a cluster.
 var ErrHasData = errors.New("this node or another one belongs to a cluster, and a restore replaces no data: see Restoring in docs/operations.md")
 
-// restorePatience is how long Restore waits for the other founders. DNS may cache their old addresses for 30 s.
-const restorePatience = 45 * time.Second
+// restoreTimeout is how long Restore waits for the other founders. DNS may cache their old
+// addresses for 30 s.
+const restoreTimeout = 45 * time.Second
 
 // Restore founds a cluster from the file admin.BackupFile in the data directory. This node is its
 // only member, and the others join as usual. The rule is that for every new cluster: this node is
 // the first founder, and all founders respond that they are empty. So Restore cannot replace data.
 func (j *Joiner) Restore() error {
-	if first := slices.Min(j.Receive(peer.Inquiry{}).Names); first != j.Own.Name {
+	if first := slices.Min(j.founderNames()); first != j.Own.Name {
 		return fmt.Errorf("only %s founds a cluster: run restore there", first)
 	}
-	ctx, cancel := context.WithTimeout(j.Ctx, restorePatience)
+	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
 	defer cancel()
 	for {
 		step, why, _ := j.firstStep(true)

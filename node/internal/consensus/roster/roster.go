@@ -1,7 +1,8 @@
-// Package roster manages the members of a cluster. Joiner brings a node with an empty data directory into a cluster. On the
-// leader, Roster admits such nodes, promotes learners, replaces members that have lost their data, updates addresses, and
-// adds and removes members for operators. Package membership makes the decisions. This package collects the facts for them,
-// and carries them out.
+// Package roster manages the members of a cluster. Joiner brings a node with an empty data
+// directory into a cluster. On the leader, Roster admits such nodes, promotes learners, replaces
+// members that have lost their data, updates addresses, and adds and removes members for operators.
+// Package membership makes the decisions. This package collects the facts for them, and carries
+// them out.
 package roster
 
 import (
@@ -31,15 +32,17 @@ const (
 	progressPause    = 10 * time.Millisecond  // between two requests for a learner's progress
 )
 
-// Roster changes the members while this node leads. On other nodes, it notices that this node was removed.
+// Roster changes the members while this node leads. On other nodes, it notices that this node was
+// removed.
 type Roster struct {
 	Config
 	changing   chan struct{} // has an element while this leader changes the members or the format
 	check      chan struct{} // has an element if Run must check the members now
 	applicants sync.Map      // the last applicant with each name
 	statuses   sync.Map      // the last status of each member, by id
-	// checking has the applicants that noteApplicant checks, by name, or by id if they are members. Each is checked once at a
-	// time, because any program can ask, and its connection takes the place of another one meanwhile.
+	// checking has the applicants that noteApplicant checks, by name, or by id if they are members.
+	// Each is checked once at a time, because any program can ask, and its connection takes the
+	// place of another one meanwhile.
 	checking sync.Map
 }
 
@@ -68,8 +71,8 @@ func New(cfg Config) *Roster {
 // Handlers returns the handlers for the questions of other members.
 func (r *Roster) Handlers() map[string]peer.Handler {
 	return map[string]peer.Handler{
-		askStatus.Asks: askStatus.HandledBy(r.answerStatus),
-		askChange.Asks: askChange.HandledBy(r.answerChange),
+		askStatus.Asks: askStatus.HandledBy(r.handleStatus),
+		askChange.Asks: askChange.HandledBy(r.handleChange),
 	}
 }
 
@@ -77,7 +80,7 @@ func (r *Roster) Handlers() map[string]peer.Handler {
 func (r *Roster) Run(ctx context.Context) {
 	tick := time.NewTicker(memberCheckPause)
 	defer tick.Stop()
-	asked := time.Now() // when this node last asked whether it was removed
+	lastAsked := time.Now() // when this node last asked whether it was removed
 	for {
 		select {
 		case <-ctx.Done():
@@ -85,14 +88,16 @@ func (r *Roster) Run(ctx context.Context) {
 		case <-tick.C:
 		case <-r.check:
 		}
-		// A leader stops sending appends to a member when it removes it. raft notices that only after its own timeouts.
-		heard := r.Contact.LastAppend().At
-		switch patience := max(time.Second, r.Heartbeat); {
-		case r.Raft.State() == raft.Leader || time.Since(heard) < patience:
+		// A leader stops sending appends to a member when it removes it. raft notices that only
+		// after its own timeouts.
+		lastAppend := r.Contact.LastAppend().At
+		maxSilence := max(time.Second, r.Heartbeat)
+		switch {
+		case r.Raft.State() == raft.Leader || time.Since(lastAppend) < maxSilence:
 			r.Role.SetOutOfService(role.Removed, "")
-		case time.Since(asked) >= patience:
+		case time.Since(lastAsked) >= maxSilence:
 			r.askWhetherRemoved(ctx)
-			asked = time.Now()
+			lastAsked = time.Now()
 		}
 		r.adjustQuota(ctx)
 		r.raiseFormat(ctx)
@@ -102,45 +107,48 @@ func (r *Roster) Run(ctx context.Context) {
 	}
 }
 
-// announceAddresses sends the leader this member's addresses if the configuration has others. A node with an empty log asks
-// to join again, because the leader that admitted it may have died with the only log entry about that.
+// announceAddresses sends the leader this member's addresses if the configuration has others. A
+// node with an empty log asks to join again, because the leader that admitted it may have died with
+// the only log entry about that.
 func (r *Roster) announceAddresses() {
 	own := r.Joiner.Own
-	now, member := r.Members().Find(own.ID)
-	if member && now.Attributes == own.Attributes || !member && r.Raft.LastIndex() > 0 {
+	listed, isMember := r.Members().Find(own.ID)
+	isUpToDate := isMember && listed.Attributes == own.Attributes
+	isUnlisted := !isMember && r.Raft.LastIndex() > 0 // removed, or still receiving the log
+	if isUpToDate || isUnlisted {
 		return
 	}
 	if _, leads := r.Leading(); leads {
 		r.applicants.Store(own.Name, applicant{own, kv.ReadableFormat, clock.Now()})
 		return
 	}
-	if leader, refused := r.Joiner.askToJoin(); refused {
-		r.Log.Info("the leader does not admit this node", zap.String("leader", leader.Name), zap.String("reason", leader.Refused))
+	if leader := r.Joiner.askToJoin(); leader.Refused != "" {
+		r.Log.Info("the leader does not admit this node",
+			zap.String("leader", leader.Name), zap.String("reason", leader.Refused))
 	}
 }
 
-// noteApplicant records, if this node leads, that a node with an empty directory wants to join, or that a member has new
-// addresses. refused is the reason if an applicant may not join.
-func (r *Roster) noteApplicant(address string) (leads bool, refused string) {
-	if _, leads = r.Leading(); !leads {
-		return false, ""
-	}
+// noteApplicant records, on the leader, that a node with an empty directory wants to join, or that
+// a member has new addresses. It returns the reason if the applicant may not join.
+func (r *Roster) noteApplicant(address string) (refusal string) {
 	s, err := membership.ParseServer(address)
 	if err != nil {
-		return true, err.Error()
+		return err.Error()
 	}
-	members, about := r.Members(), s.ID
-	if _, member := members.Find(s.ID); !member {
-		about = s.Name
-		if !r.expected(s) { // it is refused whatever answers there
-			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, Expected: r.expected}
-			return true, rules.Admit(s).Error()
+	members := r.Members()
+	checkKey := s.ID
+	if _, isMember := members.Find(s.ID); !isMember {
+		checkKey = s.Name
+		if !r.isExpected(s) { // the leader does not connect to an address that a stranger has chosen
+			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, Expected: r.isExpected}
+			return rules.Admit(s).Error()
 		}
 	}
-	if _, checked := r.checking.LoadOrStore(about, true); checked {
-		return true, "" // the applicant asks again
+	if _, isBeingChecked := r.checking.LoadOrStore(checkKey, true); isBeingChecked {
+		return "" // the applicant asks again
 	}
-	defer r.checking.Delete(about)
+	defer r.checking.Delete(checkKey)
+
 	// The applicant waits for Timeout, and a host that is down never responds.
 	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.Joiner.Timeout/2)
 	defer cancel()
@@ -150,19 +158,21 @@ func (r *Roster) noteApplicant(address string) (leads bool, refused string) {
 		message = peer.Grow
 	}
 	if sender.Check(message) != nil {
-		return true, why
+		return why
 	}
 	if format := r.FSM.Format.Load(); readable < format {
-		return true, fmt.Sprintf("%s runs an older version: it reads formats up to %d, and the data of this cluster has format %d: install the version of the members", s.Name, readable, format)
+		return fmt.Sprintf("%s runs an older version: it reads formats up to %d, and the data of this cluster has format %d: install the version of the members",
+			s.Name, readable, format)
 	}
+
 	r.applicants.Store(s.Name, applicant{s, readable, clock.Now()})
 	if sender == peer.Applicant {
-		if err := r.state(ctx).Admit(s); err != nil {
-			refused = err.Error()
+		if err := r.surveyMembers(ctx).Admit(s); err != nil {
+			refusal = err.Error()
 		}
 	}
 	r.CheckNow()
-	return true, refused
+	return refusal
 }
 
 // CheckNow makes Run check the members now, instead of at its next tick.
@@ -173,15 +183,18 @@ func (r *Roster) CheckNow() {
 	}
 }
 
-// makeNextChange makes the next change that the members need (membership.Next), and reports whether it made one.
+// makeNextChange makes the next change that the members need (membership.Next), and reports whether
+// it made one.
 func (r *Roster) makeNextChange(ctx context.Context) bool {
 	term, leads := r.Leading()
-	if !leads || r.nothingToDo(term) {
+	if !leads || r.isSteady(term) {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, r.WriteTimeout)
 	defer cancel()
-	change, err := r.change(ctx, func(s membership.State) (membership.Change, error) { return membership.Next(s), nil })
+	change, err := r.change(ctx, func(s membership.State) (membership.Change, error) {
+		return membership.Next(s), nil
+	})
 	log := r.Log.With(zap.Stringer("change", change), zap.Uint64("term", term))
 	switch {
 	case change.Action == membership.None:
@@ -194,26 +207,29 @@ func (r *Roster) makeNextChange(ctx context.Context) bool {
 	return true
 }
 
-// nothingToDo reports whether certainly no change is needed: there are no applicants, all members respond, and all are
-// voters or permanent learners. It sends no requests.
-func (r *Roster) nothingToDo(term uint64) bool {
-	if len(r.applying()) > 0 {
+// isSteady reports whether certainly no change is needed: there are no applicants, all members
+// respond, and all are voters or permanent learners. It sends no requests.
+func (r *Roster) isSteady(term uint64) bool {
+	if len(r.currentApplicants()) > 0 {
 		return false
 	}
 	for _, m := range r.Members() {
 		last := r.LastStatus(m.ID)
-		if !m.Voter && (!last.Learner || last.Term != term) || m.ID != string(r.Self) && time.Since(r.Contact.LastAck(raft.ServerID(m.ID), term)) > r.Heartbeat {
+		id := raft.ServerID(m.ID)
+		mayBePromoted := !m.Voter && (!last.Learner || last.Term != term)
+		isSilent := id != r.Self && time.Since(r.Contact.LastAck(id, term)) > r.Heartbeat
+		if mayBePromoted || isSilent {
 			return false
 		}
 	}
 	return true
 }
 
-// change makes the change that decide returns, if any, and returns it once it is committed. Only one change at a time is in
-// progress, so decide always gets the present members.
+// change makes the change that decide returns, if any, and returns it once it is committed. Only
+// one change at a time is in progress, so decide always gets the present members.
 func (r *Roster) change(ctx context.Context, decide func(membership.State) (membership.Change, error)) (membership.Change, error) {
-	term, ok := r.Leading()
-	if !ok {
+	term, leads := r.Leading()
+	if !leads {
 		return membership.Change{}, replica.ErrNotLeader
 	}
 	select {
@@ -222,7 +238,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 	case <-ctx.Done():
 		return membership.Change{}, membership.ErrNotSettled
 	}
-	change, err := decide(r.state(ctx))
+	change, err := decide(r.surveyMembers(ctx))
 	if err != nil || change.Action == membership.None {
 		return change, err
 	}
@@ -232,24 +248,27 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 	if change.Action == membership.Remove {
 		r.Contact.Forget(raft.ServerID(change.Server.ID))
 	}
-	if now, ok := r.Leading(); !ok || now != term {
+	if termNow, leads := r.Leading(); !leads || termNow != term {
 		return change, replica.Unknown(errors.New("this node lost its leadership in the meantime"))
 	}
 	return change, nil
 }
 
-// commit passes a change to raft and waits until it is committed. raft accepts a change only after the previous one is committed.
+// commit passes a change to raft and waits until it is committed. raft accepts a change only after
+// the previous one is committed.
 func (r *Roster) commit(ctx context.Context, change membership.Change) error {
-	id, address, limit := raft.ServerID(change.Server.ID), raft.ServerAddress(change.Server.Address()), r.Port.Timeout/2
+	id := raft.ServerID(change.Server.ID)
+	address := raft.ServerAddress(change.Server.Address())
+	enqueueTimeout := r.Port.Timeout / 2
 	done := make(chan error, 1)
 	go func() { // ends when this node loses its leadership, at the latest
 		switch {
 		case change.Action == membership.Remove:
-			done <- r.Raft.RemoveServer(id, 0, limit).Error()
+			done <- r.Raft.RemoveServer(id, 0, enqueueTimeout).Error()
 		case change.Server.Voter:
-			done <- r.Raft.AddVoter(id, address, 0, limit).Error()
+			done <- r.Raft.AddVoter(id, address, 0, enqueueTimeout).Error()
 		default:
-			done <- r.Raft.AddNonvoter(id, address, 0, limit).Error()
+			done <- r.Raft.AddNonvoter(id, address, 0, enqueueTimeout).Error()
 		}
 	}()
 	select {
@@ -270,59 +289,48 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 	}
 }
 
-// nameAllowed reports whether a node may join under a name that no member has: one that was added, or one that this node's
-// settings name and that was not removed.
+// nameAllowed reports whether a node may join under a name that no member has: one that was added,
+// or one that this node's settings name and that was not removed.
 func (r *Roster) nameAllowed(name string) bool {
-	if open, decided := r.FSM.NameAllowed(name); decided {
-		return open
+	if isAllowed, isDecided := r.FSM.NameAllowed(name); isDecided {
+		return isAllowed
 	}
 	return r.Joiner.indexOf(name) >= 0
 }
 
 // NamesThatMayJoin returns the names that nameAllowed allows and that no member has, sorted.
 func (r *Roster) NamesThatMayJoin() []string {
-	names, members := r.FSM.AddedNames(), r.Members()
+	names := r.FSM.AddedNames()
+	members := r.Members()
 	for _, s := range r.Joiner.Settings {
 		names = append(names, s.Name)
 	}
-	names = slices.DeleteFunc(names, func(name string) bool { return len(members.Named(name)) > 0 || !r.nameAllowed(name) })
+	names = slices.DeleteFunc(names, func(name string) bool {
+		return len(members.Named(name)) > 0 || !r.nameAllowed(name)
+	})
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
-// expected reports whether this node's settings or the configuration have the applicant's name with its address. A node
-// whose name was added, and that no member has, may join from any address, unless the name continues the pattern.
-func (r *Roster) expected(a membership.Server) bool {
-	named := r.Members().Named(a.Name)
-	if open, _ := r.FSM.NameAllowed(a.Name); open && len(named) == 0 && !r.Joiner.continuesPattern(a.Name) {
+// isExpected reports whether this node's settings or the configuration have the applicant's name
+// with its address. A node whose name was added, and that no member has, may join from any address,
+// unless the name continues the pattern.
+func (r *Roster) isExpected(applicant membership.Server) bool {
+	named := r.Members().Named(applicant.Name)
+	if wasAdded, _ := r.FSM.NameAllowed(applicant.Name); wasAdded && len(named) == 0 && !r.Joiner.continuesPattern(applicant.Name) {
 		return true
 	}
-	i := r.Joiner.indexOf(a.Name)
-	isAsInSettings := i >= 0 && r.Joiner.Settings[i].Raft == a.Raft
-	return isAsInSettings || slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == a.Raft })
+	i := r.Joiner.indexOf(applicant.Name)
+	isAsInSettings := i >= 0 && r.Joiner.Settings[i].Raft == applicant.Raft
+	return isAsInSettings || slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == applicant.Raft })
 }
 
-// addresses returns all addresses at which a member may respond: its last known one, that of its name in this node's
-// settings, and that in the configuration. Wrong addresses are harmless, because the handshake names the intended member.
-func (r *Roster) addresses(m membership.Server) []string {
-	candidates := []string{r.Port.LastLocation(m.ID).Addr}
-	if i := r.Joiner.indexOf(m.Name); i >= 0 {
-		candidates = append(candidates, r.Joiner.Settings[i].Raft)
-	}
-	var out []string
-	for _, addr := range append(candidates, m.Raft) {
-		if addr != "" && !slices.Contains(out, addr) {
-			out = append(out, addr)
-		}
-	}
-	return out
-}
-
-// allowName records in the log whether nodes may join with a name. The error wraps ErrOldVersions if some member cannot read
-// such an entry. allowName waits for up to a heartbeat timeout for members that have not responded to this leader yet, and
-// for a newer format.
+// allowName records in the log whether nodes may join with a name. The error wraps ErrOldVersions
+// if some member cannot read such an entry. allowName waits for up to a heartbeat timeout for
+// members that have not responded to this leader yet, and for a newer format.
 func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error {
-	for began := clock.Now(); ; {
+	began := clock.Now()
+	for {
 		res, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpMemberName, Key: []byte(name), Allowed: allowed})
 		switch {
 		case err == nil && res.Status == kv.StatusFull:
@@ -331,8 +339,9 @@ func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error
 			return err
 		}
 		r.CheckNow() // the format can perhaps be raised now
-		behind, allAnswer := r.membersWithout(kv.OpMemberName.Introduced())
-		if len(behind) > 0 && allAnswer || time.Since(began) > r.Heartbeat || !clock.Sleep(ctx, LeaderPause) {
+		behind, allRespond := r.membersWithout(kv.OpMemberName.Introduced())
+		needsUpgrade := len(behind) > 0 && allRespond
+		if needsUpgrade || time.Since(began) > r.Heartbeat || !clock.Sleep(ctx, LeaderPause) {
 			return err
 		}
 	}
@@ -340,7 +349,7 @@ func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error
 
 // applicant is a node that has asked this leader to admit it, or to update its addresses.
 type applicant struct {
-	membership.Server
+	server membership.Server
 	format uint64    // the newest format that its version can read
 	asked  time.Time // of its last request
 }
@@ -348,11 +357,13 @@ type applicant struct {
 // applicationExpiry is how long a request to join remains valid. Applicants repeat their requests.
 const applicationExpiry = 3 * time.Second
 
-// applying returns the applicants that can read the format of the state, and whose requests have not expired.
-func (r *Roster) applying() (out []membership.Server) {
+// currentApplicants returns the applicants that can read the format of the state, and whose
+// requests have not expired.
+func (r *Roster) currentApplicants() (out []membership.Server) {
 	for _, v := range r.applicants.Range {
-		if a, _ := v.(applicant); time.Since(a.asked) <= applicationExpiry && a.format >= r.FSM.Format.Load() {
-			out = append(out, a.Server)
+		a := v.(applicant)
+		if time.Since(a.asked) <= applicationExpiry && a.format >= r.FSM.Format.Load() {
+			out = append(out, a.server)
 		}
 	}
 	return out

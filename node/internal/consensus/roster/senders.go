@@ -22,8 +22,8 @@ func (j *Joiner) Excludes(id string) bool {
 		return false
 	}
 	leader := r.Leader()
-	isHeard := leader == r.Self || time.Since(r.Raft.LastContact()) < r.Heartbeat
-	return isHeard && r.Lists(leader)
+	isInContact := leader == r.Self || time.Since(r.Raft.LastContact()) < r.Heartbeat
+	return isInContact && r.Lists(leader)
 }
 
 // IsMember implements peer.Node.
@@ -38,45 +38,43 @@ func (j *Joiner) IsMember(caller membership.Self, key string) bool {
 // this node knows. If too few of them respond, it accepts the caller unless its name was removed: the
 // caller may be the only node with which this node can form a majority.
 func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
-	var members membership.Configuration
-	isRemoved := func(string) bool { return false }
-	if r := j.Roster.Load(); r != nil {
-		members = r.Members()
-		isRemoved = r.isRemoved
-	}
+	members := j.members()
+	r := j.Roster.Load()
 	nodes := slices.Clone(j.Settings)
 	for _, m := range members {
 		nodes = append(nodes, m.Attributes)
 	}
 	var addrs []string
 	for _, n := range nodes {
-		if n.Name != caller.Name && !isRemoved(n.Name) && !slices.Contains(addrs, n.Raft) {
+		if n.Name != caller.Name && !r.isRemoved(n.Name) && !slices.Contains(addrs, n.Raft) {
 			addrs = append(addrs, n.Raft)
 		}
 	}
 	ctx, cancel := context.WithTimeout(j.Ctx, j.Timeout/4)
 	defer cancel()
 	isListed := false
-	against := make(map[string]bool)
-	j.Port.InquireEach(ctx, addrs, peer.Inquiry{}, func(_ string, i peer.Introduction) { // also at this node
-		witness, _ := members.Find(i.Member)
+	votersAgainst := make(map[string]bool)
+	// addrs includes this node, so its own log counts too.
+	j.Port.InquireEach(ctx, addrs, peer.Inquiry{}, func(_ string, intro peer.Introduction) {
+		witness, _ := members.Find(intro.Member)
 		switch {
-		case len(i.Members) == 0 || i.Name == caller.Name || !i.Knows(key, caller.Cluster):
-		case i.Members[caller.ID] == caller.Name:
+		case len(intro.Members) == 0 || intro.Name == caller.Name || !intro.Knows(key, caller.Cluster):
+		case intro.Members[caller.ID] == caller.Name:
 			isListed = true
 			cancel()
 		case witness.Voter || len(members) == 0:
-			against[i.Member] = true
+			votersAgainst[intro.Member] = true
 		}
 	})
-	isOutvoted := len(against) >= membership.Majority(members.Voters())
-	return isListed || (!isOutvoted && !isRemoved(caller.Name))
+	isOutvoted := len(votersAgainst) >= membership.Majority(members.Voters())
+	return isListed || (!isOutvoted && !r.isRemoved(caller.Name))
 }
 
 // isRemoved reports whether no member has a name, although one had it. After a start, the state may
-// not have the removal before there is a leader, so the names of earlier peers count too.
+// not have the removal before there is a leader, so the names of earlier peers count too. r is nil
+// before raft runs.
 func (r *Roster) isRemoved(name string) bool {
-	if len(r.Members()) == 0 || len(r.Members().Named(name)) > 0 {
+	if r == nil || len(r.Members()) == 0 || len(r.Members().Named(name)) > 0 {
 		return false
 	}
 	if isAllowed, decided := r.FSM.NameAllowed(name); decided {
@@ -85,9 +83,9 @@ func (r *Roster) isRemoved(name string) bool {
 	return r.Port.Starts.KnowsName(name)
 }
 
-// identify returns who has asked to join, or to have its addresses changed. Any program can ask, so
-// the request only names an address: the node that responds there must state the same about itself.
-// For a node that is neither a member nor may join, why has the reason.
+// identify returns which kind of sender has asked to join, or to have its addresses changed. Any
+// program can ask, so the request only names an address: the node that responds there must state
+// the same about itself. For a node that is neither a member nor may join, why has the reason.
 func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer.Sender, format uint64, why string) {
 	found := r.nodeAt(ctx, s.ID, s.Raft)
 	own := r.Joiner.Identity()
