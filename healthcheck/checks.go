@@ -21,8 +21,9 @@ type Checks struct {
 	Host        string        // Host header of the requests; empty means the backend's address
 	Interval    time.Duration // from the end of a check to the start of the next one
 	Timeout     time.Duration // for one check, including the time to connect
-	// TLS is for an address that begins with HTTPS; nil: the certificate must be from one of the system's CAs. TLS is also for a
-	// dengine node that is known only by its API port, if that port accepts only TLS; nil: such a node counts as down.
+	// TLS is for an address that begins with HTTPS; nil: the certificate must be from one of the
+	// system's CAs. TLS is also for a dengine node that is known only by its API port, if that port
+	// accepts only TLS; nil: such a node counts as down.
 	TLS *tls.Config
 }
 

@@ -6,14 +6,16 @@ import (
 	"time"
 )
 
-// The pauses between the attempts of Dial. The kernel waits for a second before it sends a lost SYN again.
+// The pauses between the attempts of Dial. The kernel waits for a second before it sends a lost SYN
+// again.
 const (
 	minRedialPause = 20 * time.Millisecond
 	maxRedialPause = 100 * time.Millisecond
 )
 
-// Dial connects to addr as DialOnce does. It starts further attempts after short pauses, and returns the first result. So it succeeds soon
-// after a network cut has ended, and fails soon if a process has just crashed: the first SYN to its port sometimes gets no answer.
+// Dial connects to addr as DialOnce does. It starts further attempts after short pauses, and
+// returns the first result. So it succeeds soon after a network cut has ended, and fails soon if a
+// process has just crashed: the first SYN to its port sometimes gets no answer.
 func Dial(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -21,7 +23,8 @@ func Dial(ctx context.Context, addr string) (net.Conn, error) {
 		conn net.Conn
 		err  error
 	}
-	results, done := make(chan result), make(chan struct{})
+	results := make(chan result)
+	done := make(chan struct{})
 	defer close(done)
 	for pause := minRedialPause; ; pause = min(2*pause, maxRedialPause) {
 		go func() {

@@ -66,7 +66,8 @@ func (h *hosts) choose(resolver *net.Resolver, host string) string {
 	}
 }
 
-// refresh looks a host up, replaces its last address if that is outdated, and returns what choose does.
+// refresh looks a host up, replaces its last address if that is outdated, and returns what choose
+// does.
 func (h *hosts) refresh(resolver *net.Resolver, host, last string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()

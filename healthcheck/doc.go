@@ -1,9 +1,11 @@
-// Package healthcheck defines how load balancers learn a node's role, with a server (Handler) and clients (Prober, Watcher).
+// Package healthcheck defines how load balancers learn a node's role, with a server (Handler) and
+// clients (Prober, Watcher).
 //
-// A node answers GET /primary with status 200 if it is the leader, and GET /replica if it is a follower that is caught
-// up. This is all that HAProxy, nginx and Caddy need. GET /role returns a Report, and can wait until the role changes
-// (long polling), so that dengine's balancer learns of a new leader within milliseconds.
+// A node answers GET /primary with status 200 if it is the leader, and GET /replica if it is a
+// follower that is caught up. This is all that HAProxy, nginx and Caddy need. GET /role returns a
+// Report, and can wait until the role changes (long polling), so that dengine's balancer learns of
+// a new leader within milliseconds.
 //
-// The package does not depend on Raft. Any service can implement Source, and services without a Handler can be checked with
-// paths and statuses of their own (Checks).
+// The package does not depend on Raft. Any service can implement Source, and services without a
+// Handler can be checked with paths and statuses of their own (Checks).
 package healthcheck

@@ -32,7 +32,8 @@ func FuzzProber(f *testing.F) {
 	})
 }
 
-// scripted starts a server that responds to every request with the bytes in answer, and closes the connection.
+// scripted starts a server that responds to every request with the bytes in answer, and closes the
+// connection.
 func scripted(f *testing.F, answer *atomic.Pointer[[]byte]) (addr string) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -21,7 +21,8 @@ const MaxWait = 60 * time.Second
 type Source interface {
 	// Report returns the current state. It is called for every request.
 	Report() Report
-	// Changed returns a channel that is closed as soon as the node's epoch differs from the given one.
+	// Changed returns a channel that is closed as soon as the node's epoch differs from the given
+	// one.
 	Changed(epoch string) <-chan struct{}
 }
 
@@ -30,10 +31,12 @@ type Handler struct {
 	Source Source
 	// Extra has additional paths, such as "/status".
 	Extra map[string]http.Handler
-	// MaxWaiting is how many requests for /role may wait at the same time, so that others still get a connection; 0 means 1024. For
-	// a further one, the oldest request of the client that has the most gets its response early.
+	// MaxWaiting is how many requests for /role may wait at the same time, so that others still get
+	// a connection; 0 means 1024. For a further one, the oldest request of the client that has the
+	// most gets its response early.
 	MaxWaiting int
-	// Done ends all waiting requests when it is closed, so that they do not delay a server that shuts down.
+	// Done ends all waiting requests when it is closed, so that they do not delay a server that
+	// shuts down.
 	Done <-chan struct{}
 
 	waiting waiting
@@ -52,7 +55,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	query := req.URL.Query()
 	if req.Method != http.MethodGet && req.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")
-		refuse(w, h.Source.Report(), http.StatusMethodNotAllowed, "method_not_allowed", "the health port answers GET and HEAD only")
+		refuse(w, h.Source.Report(), http.StatusMethodNotAllowed, "method_not_allowed",
+			"the health port answers GET and HEAD only")
 		return
 	}
 	if req.URL.Path == PathRole && query.Has("wait") {
@@ -61,29 +65,30 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 			refuse(w, h.Source.Report(), http.StatusBadRequest, "bad_request", "wait must be a duration such as 30s")
 			return
 		}
-		h.await(query.Get("epoch"), min(wait, MaxWait), client(req.RemoteAddr), req.Context().Done())
+		h.await(query.Get("epoch"), min(wait, MaxWait), hostOf(req.RemoteAddr), req.Context().Done())
 	}
 	r := h.Source.Report()
 	switch req.URL.Path {
 	case PathRole, PathAPIRole:
 		respond(w, r, http.StatusOK, r)
 	case PathPrimary:
-		yesNo(w, r, r.Primary, "not_primary")
+		respondToCheck(w, r, r.Primary, "not_primary")
 	case PathReplica:
 		maxLag, err := strconv.ParseUint(cmp.Or(query.Get("max_lag"), strconv.Itoa(DefaultMaxLag)), 10, 64)
 		if err != nil {
 			refuse(w, r, http.StatusBadRequest, "bad_request", "max_lag must be a whole number of log entries")
 			return
 		}
-		yesNo(w, r, r.ReplicaWithin(maxLag), "not_replica")
+		respondToCheck(w, r, r.ReplicaWithin(maxLag), "not_replica")
 	case PathLive:
-		yesNo(w, r, true, "")
+		respondToCheck(w, r, true, "")
 	case PathReady:
-		yesNo(w, r, r.Ready, "not_ready")
+		respondToCheck(w, r, r.Ready, "not_ready")
 	default:
 		page := h.Extra[req.URL.Path]
 		if page == nil {
-			refuse(w, r, http.StatusNotFound, "not_found", "unknown path; the health port has /primary /replica /livez /readyz /role /members /status /metrics")
+			refuse(w, r, http.StatusNotFound, "not_found",
+				"unknown path; the health port has /primary /replica /livez /readyz /role /members /status /metrics")
 			return
 		}
 		identify(w, r)
@@ -91,24 +96,23 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	}
 }
 
-// await blocks until the epoch differs from the given one, or wait has passed. It also returns if the client disconnects
-// or the server shuts down, or too many requests wait.
+// await blocks until the epoch differs from the given one, or wait has passed. It also returns if
+// the client disconnects or the server shuts down, or too many requests wait.
 func (h *Handler) await(epoch string, wait time.Duration, client string, gone <-chan struct{}) {
 	w := h.waiting.add(client, cmp.Or(h.MaxWaiting, 1024))
 	defer h.waiting.remove(w)
-	t := time.NewTimer(wait)
-	defer t.Stop()
 	select {
 	case <-h.Source.Changed(epoch):
-	case <-t.C:
+	case <-time.After(wait):
 	case <-gone:
 	case <-w.early:
 	case <-h.Done:
 	}
 }
 
-func yesNo(w http.ResponseWriter, r Report, yes bool, code string) {
-	if yes {
+// respondToCheck responds with 200 if the check passes, and otherwise with 503 and the error code.
+func respondToCheck(w http.ResponseWriter, r Report, passes bool, code string) {
+	if passes {
 		respond(w, r, http.StatusOK, struct {
 			ID   string `json:"id"`
 			Role Role   `json:"role"`

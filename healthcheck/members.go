@@ -6,10 +6,11 @@ const PathMembers = "/members"
 // MemberState is a member in the response to PathMembers.
 type MemberState struct {
 	Member
-	// CaughtUp reports whether the member's log is almost as long as the leader's. It is nil unless the leader answers,
-	// because other nodes do not know.
+	// CaughtUp reports whether the member's log is almost as long as the leader's. It is nil unless
+	// the leader answers, because other nodes do not know.
 	CaughtUp *bool `json:"caught_up,omitempty"`
-	// Filled is how much of the state a learner has received, in percent, according to its last report to the leader.
+	// Filled is how much of the state a learner has received, in percent, according to its last
+	// report to the leader.
 	Filled *int `json:"filled,omitempty"`
 }
 

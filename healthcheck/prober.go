@@ -45,11 +45,13 @@ type Prober struct {
 	hasAnyPath atomic.Bool // the backend answers paths that it does not know with a 2xx status
 }
 
-// NewProber returns a Prober for the health port at addr (host:port, or https://host:port if the port has TLS). Close must be called.
+// NewProber returns a Prober for the health port at addr (host:port, or https://host:port if the
+// port has TLS). Close must be called.
 func NewProber(addr string, c Checks) *Prober {
 	p := &Prober{addr: addr, scheme: "http", checks: c}
 	if host, ok := strings.CutPrefix(addr, HTTPS); ok {
-		p.addr, p.scheme = host, "https"
+		p.addr = host
+		p.scheme = "https"
 	}
 	p.http = &http.Transport{
 		DialContext:        func(ctx context.Context, _, _ string) (net.Conn, error) { return p.dial(ctx) },
@@ -86,19 +88,20 @@ func (p *Prober) Role(ctx context.Context, epoch string, wait time.Duration) (Re
 	if errors.Is(err, ErrNoRole) {
 		r, err = p.report(ctx, p.scheme, PathAPIRole, wait)
 	}
-	if errors.Is(err, errHTTPSOnly) {
-		errTLS := errors.New("set certs to the directory with the balancer's certificates")
-		if p.checks.TLS != nil {
-			r, errTLS = p.report(ctx, "https", PathAPIRole, 0)
-		}
-		if errTLS != nil {
-			return r, fmt.Errorf("%w: %w", err, errTLS)
-		}
-		return r, nil
+	if !errors.Is(err, errHTTPSOnly) {
+		return r, err
 	}
-	return r, err
+	if p.checks.TLS == nil {
+		return r, fmt.Errorf("%w: set certs to the directory with the balancer's certificates", err)
+	}
+	r, errTLS := p.report(ctx, "https", PathAPIRole, 0)
+	if errTLS != nil {
+		return r, fmt.Errorf("%w: %w", err, errTLS)
+	}
+	return r, nil
 }
 
+// report requests a Report, and notes whether the response shows that the backend is a node.
 func (p *Prober) report(ctx context.Context, scheme, path string, wait time.Duration) (Report, error) {
 	r := Report{Kind: KindDengine}
 	resp, body, err := p.get(ctx, scheme, path, wait+p.checks.Timeout)
@@ -176,16 +179,18 @@ func (p *Prober) ask(ctx context.Context, path string, r *Report) (status int, e
 	if err != nil {
 		return 0, err
 	}
+	// Patroni goes on answering with 200 while it stops its database.
 	var patroni struct{ State string }
-	if r.Kind == KindLeader && isSuccess(resp.StatusCode) && json.Unmarshal(body, &patroni) == nil && patroni.State == "stopping" {
+	claimsRole := r.Kind == KindLeader && isSuccess(resp.StatusCode)
+	if claimsRole && json.Unmarshal(body, &patroni) == nil && patroni.State == "stopping" {
 		return 0, fmt.Errorf("check %s: %w", p.addr, errStopping)
 	}
 	if r.Reason != "" {
 		r.Reason += ", "
 	}
 	r.Reason += fmt.Sprintf("%s answers %d", path, resp.StatusCode)
-	if to := resp.Header.Get("Location"); to != "" {
-		r.Reason += fmt.Sprintf(" to %.100q", to)
+	if location := resp.Header.Get("Location"); location != "" {
+		r.Reason += fmt.Sprintf(" to %.100q", location)
 	}
 	return resp.StatusCode, nil
 }
@@ -219,7 +224,7 @@ func (p *Prober) connect(ctx context.Context) error {
 }
 
 // get sends a GET request, and returns the response and its body.
-func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Duration) (resp *http.Response, body []byte, err error) {
+func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Duration) (*http.Response, []byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+"://"+p.addr+path, nil)
@@ -228,10 +233,11 @@ func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Dura
 	}
 	req.Host = p.checks.Host
 	req.Header.Set("User-Agent", "dengine-healthcheck")
-	resp, err = p.http.RoundTrip(req)
+	resp, err := p.http.RoundTrip(req)
 	if isHard(err) { // perhaps only for this connection: a new one shows whether the backend is down
 		resp, err = p.http.RoundTrip(req)
 	}
+	var body []byte
 	if err == nil {
 		defer resp.Body.Close()
 		body, err = io.ReadAll(io.LimitReader(resp.Body, maxReportBytes))
@@ -239,7 +245,8 @@ func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Dura
 	if err == nil {
 		return resp, body, nil
 	}
-	// The same cause must always give the same text, so the text has neither the query nor our own port.
+	// The same cause must always give the same text, so the text has neither the query nor our own
+	// port.
 	path, _, _ = strings.Cut(path, "?")
 	var op *net.OpError
 	if errors.Is(err, context.DeadlineExceeded) && timeout == p.checks.Timeout {

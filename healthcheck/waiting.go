@@ -1,7 +1,6 @@
 package healthcheck
 
 import (
-	"cmp"
 	"net"
 	"slices"
 	"sync"
@@ -18,7 +17,8 @@ type waiter struct {
 	early  chan struct{} // closed if the request must not wait any longer
 }
 
-// add adds a request. If more than limit requests wait then, it ends the oldest request of the client that has the most.
+// add adds a request. If more than limit requests wait then, it ends the oldest request of the
+// client that has the most.
 func (w *waiting) add(client string, limit int) *waiter {
 	added := &waiter{client, make(chan struct{})}
 	w.mu.Lock()
@@ -31,7 +31,10 @@ func (w *waiting) add(client string, limit int) *waiter {
 	for _, r := range w.all {
 		count[r.client]++
 	}
-	oldest := slices.MaxFunc(w.all, func(a, b *waiter) int { return cmp.Compare(count[a.client], count[b.client]) })
+	// Among equal elements, MaxFunc returns the first, which is the oldest.
+	oldest := slices.MaxFunc(w.all, func(a, b *waiter) int {
+		return count[a.client] - count[b.client]
+	})
 	close(oldest.early)
 	w.all = slices.DeleteFunc(w.all, func(r *waiter) bool { return r == oldest })
 	return added
@@ -43,8 +46,8 @@ func (w *waiting) remove(r *waiter) {
 	w.all = slices.DeleteFunc(w.all, func(o *waiter) bool { return o == r })
 }
 
-// client returns the address of a client without its port.
-func client(addr string) string {
+// hostOf returns the address of a client without its port.
+func hostOf(addr string) string {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		return addr

@@ -12,9 +12,10 @@ import (
 
 // Watcher observes the state of one backend.
 //
-// A dengine node has /role. The watcher keeps a request for it open, which the node answers when its role changes. So the watcher
-// learns of a new leader within about a millisecond, and of the end of the process at once. A node that hangs never answers this
-// request. Therefore the watcher also requests /role without waiting each interval.
+// A dengine node has /role. The watcher keeps a request for it open, which the node answers when
+// its role changes. So the watcher learns of a new leader within about a millisecond, and of the
+// end of the process at once. A node that hangs never answers this request. Therefore the watcher
+// also requests /role without waiting each interval.
 //
 // Any other backend is checked each interval as the settings say: see Prober.Poll. The checks begin
 // when the backend has answered a request for its role as no node would.
@@ -23,16 +24,18 @@ type Watcher struct {
 	checks   Checks
 	observe  func(Observation)
 	poke     chan struct{} // has an element if a check was requested
-	askAgain chan struct{} // has an element if the backend may have become a node: see rest
+	askAgain chan struct{} // has an element if the backend may have become a node: see awaitNextAsk
 
-	identified chan struct{} // closed when it is known whether the backend is a node
-	identify   func()        // closes identified, once
+	identified context.Context    // ends when it is known whether the backend is a node
+	identify   context.CancelFunc // ends identified
 
-	mu            sync.Mutex
-	failures      int                // successive failed checks; 1 before the first check, which therefore decides alone
+	mu sync.Mutex
+	// failures counts successive failed checks. It is 1 before the first check, which therefore
+	// decides alone.
+	failures      int
 	responses     uint64             // number of responses so far, so that an older one never overrides a newer one
 	epoch         string             // of the last response
-	led           bool               // the last response was that of a primary
+	wasPrimary    bool               // the last response was that of a primary
 	primaryStatus int                // see Observation.PrimaryStatus
 	abandon       context.CancelFunc // ends the open long poll
 
@@ -49,7 +52,8 @@ type Observation struct {
 	PrimaryStatus int
 }
 
-// NoRole is the error of a backend that answers, but is neither a primary nor a replica, or not healthy. The text has its statuses.
+// NoRole is the error of a backend that answers, but is neither a primary nor a replica, or not
+// healthy. The text has its statuses.
 type NoRole string
 
 // Error implements error.
@@ -58,21 +62,24 @@ func (e NoRole) Error() string { return string(e) }
 const (
 	// longPollTime is how long a request for /role may wait.
 	longPollTime = 30 * time.Second
-	// fall is how many successive checks must fail until a backend counts as down, unless it has refused or reset the connection.
-	fall = 2
+	// maxFailures is how many successive checks must fail until a backend counts as down, unless it
+	// has refused or reset the connection.
+	maxFailures = 2
 	// promotionTime is how long a backend that answers as primary and as replica counts as a replica.
 	promotionTime = 5 * time.Second
 	// silenceTime is how long a backend may accept connections without an answer until it counts
 	// as no node. Together with the pause before the first connection, that is 2 s.
 	silenceTime = 1500 * time.Millisecond
-	// firstAskPause is the time until a backend that is no node is asked again. Each further pause is twice as long.
+	// firstAskPause is the time until a backend that is no node is asked again. Each further pause
+	// is twice as long.
 	firstAskPause = 4 * time.Second
 )
 
-// NewWatcher returns a Watcher of the health port at addr (host:port, or https://host:port if the port has TLS). Run starts it.
-// observe is called for each observation, one at a time, and must not block.
+// NewWatcher returns a Watcher of the health port at addr (host:port, or https://host:port if the
+// port has TLS). Run starts it. observe is called for each observation, one at a time, and must not
+// block.
 func NewWatcher(addr string, c Checks, observe func(Observation)) *Watcher {
-	identified := make(chan struct{})
+	identified, identify := context.WithCancel(context.Background())
 	return &Watcher{
 		prober:     NewProber(addr, c),
 		checks:     c,
@@ -80,7 +87,7 @@ func NewWatcher(addr string, c Checks, observe func(Observation)) *Watcher {
 		poke:       make(chan struct{}, 1),
 		askAgain:   make(chan struct{}, 1),
 		identified: identified,
-		identify:   sync.OnceFunc(func() { close(identified) }),
+		identify:   identify,
 		failures:   1,
 		abandon:    func() {},
 	}
@@ -126,12 +133,12 @@ func (w *Watcher) checkEach(ctx context.Context) {
 	for {
 		before := w.responseCount()
 		r, err := w.check(ctx)
-		switch {
-		case ctx.Err() != nil:
+		if ctx.Err() != nil {
 			return
-		case err != nil:
+		}
+		if err != nil {
 			w.fail(err, before)
-		default:
+		} else {
 			w.handleCheck(r, before)
 		}
 		select {
@@ -172,7 +179,7 @@ func (w *Watcher) awaitIdentity(ctx context.Context) error {
 		return err
 	}
 	select {
-	case <-w.identified:
+	case <-w.identified.Done():
 	case <-silence:
 		w.identify()
 	case <-ctx.Done():
@@ -181,17 +188,12 @@ func (w *Watcher) awaitIdentity(ctx context.Context) error {
 }
 
 func (w *Watcher) isIdentified() bool {
-	select {
-	case <-w.identified:
-		return true
-	default:
-		return false
-	}
+	return w.identified.Err() != nil
 }
 
-// delayPromotion makes a backend a replica that answers as primary and as replica: it is being promoted, and may still refuse
-// writes. The backend counts as the primary when it answers for one path only, or when promotionTime is over, since some services
-// always answer for both.
+// delayPromotion makes a backend a replica that answers as primary and as replica: it is being
+// promoted, and may still refuse writes. The backend counts as the primary when it answers for one
+// path only, or when promotionTime is over, since some services always answer for both.
 func (w *Watcher) delayPromotion(r *Report, now time.Time) {
 	if !r.Primary || !r.Replica {
 		w.promoted = time.Time{}
@@ -200,7 +202,8 @@ func (w *Watcher) delayPromotion(r *Report, now time.Time) {
 	if w.promoted.IsZero() {
 		w.promoted = now
 	}
-	if r.Replica = now.Sub(w.promoted) < promotionTime; r.Replica {
+	r.Replica = now.Sub(w.promoted) < promotionTime
+	if r.Replica {
 		r.Primary = false
 		r.Role = RoleFollower
 	}
@@ -213,8 +216,9 @@ func (w *Watcher) responseCount() uint64 {
 	return w.responses
 }
 
-// handleCheck handles the response to a check that was sent after `before` responses. If there were others since then, it
-// discards this one, which may be older. Otherwise, an old state could last until the next check.
+// handleCheck handles the response to a check that was sent after `before` responses. If there were
+// others since then, it discards this one, which may be older. Otherwise, an old state could last
+// until the next check.
 func (w *Watcher) handleCheck(r Report, before uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -231,13 +235,13 @@ func (w *Watcher) handleCheck(r Report, before uint64) {
 func (w *Watcher) take(r Report) {
 	w.responses++
 	w.failures = 0
-	w.led = r.Primary && !r.Replica
+	w.wasPrimary = r.Primary && !r.Replica
 	w.epoch = r.Epoch
 	w.observe(Observation{Up: true, Report: r, PrimaryStatus: w.primaryStatus})
 }
 
-// fail handles the failure of a check that was sent after `before` responses. It ignores the failure if there were others
-// since then.
+// fail handles the failure of a check that was sent after `before` responses. It ignores the
+// failure if there were others since then.
 func (w *Watcher) fail(err error, before uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -245,14 +249,14 @@ func (w *Watcher) fail(err error, before uint64) {
 		return
 	}
 	w.failures++
-	resigned := w.led && errors.As(err, new(NoRole))
+	hasResigned := w.wasPrimary && errors.As(err, new(NoRole))
 	if isHard(err) { // another program may have the port next
 		notify(w.askAgain)
 	}
-	if isHard(err) || resigned {
-		w.failures = fall
+	if isHard(err) || hasResigned {
+		w.failures = maxFailures
 	}
-	if w.failures >= fall {
+	if w.failures >= maxFailures {
 		w.observe(Observation{Err: err})
 		w.abandon()
 	}
@@ -260,24 +264,30 @@ func (w *Watcher) fail(err error, before uint64) {
 
 // isHard reports whether err means that the backend is certainly not serving, and not just slow.
 func isHard(err error) bool {
-	return errors.Is(err, errStopping) || errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF)
+	return errors.Is(err, errStopping) || errors.Is(err, syscall.ECONNREFUSED) ||
+		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF)
 }
 
-// isInvalid reports whether err means that the certificate of the backend is not valid.
-func isInvalid(err error) bool { return errors.As(err, new(*tls.CertificateVerificationError)) }
+// isBadCertificate reports whether err means that the certificate of the backend is not valid.
+func isBadCertificate(err error) bool {
+	return errors.As(err, new(*tls.CertificateVerificationError))
+}
 
-// After a failed long poll, the watcher pauses for retryFloor. The pause doubles up to retryCeil, or up to the interval
-// of the checks if that is shorter. These pauses are short because a node may become leader right after a restart.
+// After a failed long poll, the watcher pauses for retryFloor. The pause doubles up to retryCeil,
+// or up to the interval of the checks if that is shorter. These pauses are short because a node may
+// become leader right after a restart.
 const (
 	retryFloor = 10 * time.Millisecond
 	retryCeil  = 40 * time.Millisecond
 )
 
-// longPolls keeps a long poll open. If the checks find that the backend is down, or in an epoch that the long poll has not
-// reported, longPolls abandons the long poll and starts another one. After a network cut, the response to the old one may
-// wait for a retransmission, and show an old state.
+// longPolls keeps a long poll open. If the checks find that the backend is down, or in an epoch
+// that the long poll has not reported, longPolls abandons the long poll and starts another one.
+// After a network cut, the response to the old one may wait for a retransmission, and show an old
+// state.
 func (w *Watcher) longPolls(ctx context.Context) {
-	pause, unchanged := retryFloor, retryFloor
+	errorPause := retryFloor
+	earlyPause := retryFloor
 	askPause := firstAskPause
 	epoch := ""
 	for ctx.Err() == nil {
@@ -292,34 +302,37 @@ func (w *Watcher) longPolls(ctx context.Context) {
 			epoch = ""
 			continue
 		case !isNode && w.isIdentified():
-			askPause = w.rest(ctx, askPause)
+			askPause = w.awaitNextAsk(ctx, askPause)
 			continue
-		case errors.Is(err, ErrNoRole), errors.Is(err, errHTTPSOnly), isInvalid(err): // it needs an operator, and checkEach reports it
+		case errors.Is(err, ErrNoRole), errors.Is(err, errHTTPSOnly), isBadCertificate(err):
+			// Only an operator can fix this, and checkEach reports it.
 			sleep(ctx, w.checks.Interval)
 			continue
 		case err != nil:
 			w.fail(err, w.responseCount())
 			epoch = ""
-			sleep(ctx, pause)
-			pause = min(2*pause, retryCeil, w.checks.Interval)
+			sleep(ctx, errorPause)
+			errorPause = min(2*errorPause, retryCeil, w.checks.Interval)
 			continue
 		}
-		pause = retryFloor
+		errorPause = retryFloor
 		if r.Epoch == epoch && time.Since(asked) < longPollTime/2 {
-			// The backend answered early without a change. Perhaps it is stopping, and may soon be back. Or it has too
-			// many waiting requests, or a proxy in front of it ends them; then this happens again and again.
-			sleep(ctx, unchanged)
-			unchanged = min(2*unchanged, w.checks.Interval)
+			// The backend answered early without a change. Perhaps it is stopping, and may soon be
+			// back. Or it has too many waiting requests, or a proxy in front of it ends them; then
+			// this happens again and again.
+			sleep(ctx, earlyPause)
+			earlyPause = min(2*earlyPause, w.checks.Interval)
 		} else {
-			unchanged = retryFloor
+			earlyPause = retryFloor
 		}
 		epoch = r.Epoch
 	}
 }
 
-// rest waits until a backend that is no node is to be asked for its role again, and returns the next
-// pause. The backend may have been a proxy whose node was still starting, or a node that hung.
-func (w *Watcher) rest(ctx context.Context, pause time.Duration) time.Duration {
+// awaitNextAsk waits until a backend that is no node is to be asked for its role again, and returns
+// the next pause. The backend may have been a proxy whose node was still starting, or a node that
+// hung.
+func (w *Watcher) awaitNextAsk(ctx context.Context, pause time.Duration) time.Duration {
 	if w.checks.Kind() == KindPlain {
 		if resp, _, err := w.prober.get(ctx, w.prober.scheme, PathPrimary, longPollTime); err == nil {
 			w.mu.Lock()
@@ -341,8 +354,9 @@ func (w *Watcher) rest(ctx context.Context, pause time.Duration) time.Duration {
 // errAbandoned is the error of a long poll that the checks have abandoned.
 var errAbandoned = errors.New("the long poll was abandoned")
 
-// longPoll sends a long poll and processes the response, unless the checks have abandoned the long poll in the meantime. If a check
-// has brought a newer response, the next long poll has the old epoch, and returns at once.
+// longPoll sends a long poll and processes the response, unless the checks have abandoned the long
+// poll in the meantime. If a check has brought a newer response, the next long poll has the old
+// epoch, and returns at once.
 func (w *Watcher) longPoll(ctx context.Context, epoch string) (Report, error) {
 	polling, abandon := context.WithCancel(ctx)
 	defer abandon()

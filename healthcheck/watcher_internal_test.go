@@ -14,7 +14,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// If a check's response from before a change arrives at the same time as the change, it never overrides the change.
+// If a check's response from before a change arrives at the same time as the change, it never
+// overrides the change.
 func TestOlderResponseNeverOverridesANewerOne(t *testing.T) {
 	t.Parallel()
 	for range 20_000 {
@@ -90,7 +91,8 @@ func TestSilentBackend(t *testing.T) {
 	}
 }
 
-// A backend of a plain service is down while its certificate is not valid, although it accepts connections.
+// A backend of a plain service is down while its certificate is not valid, although it accepts
+// connections.
 func TestInvalidCertificateInAPlainService(t *testing.T) {
 	t.Parallel()
 	s := httptest.NewUnstartedServer(http.NotFoundHandler())
@@ -99,7 +101,7 @@ func TestInvalidCertificateInAPlainService(t *testing.T) {
 	defer s.Close()
 	c := DefaultChecks()
 	c.Timeout = time.Minute
-	if _, err := NewProber(s.URL, c).Poll(t.Context()); !isInvalid(err) {
+	if _, err := NewProber(s.URL, c).Poll(t.Context()); !isBadCertificate(err) {
 		t.Errorf("got error %v", err)
 	}
 	c.TLS = s.Client().Transport.(*http.Transport).TLSClientConfig

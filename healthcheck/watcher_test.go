@@ -143,8 +143,8 @@ func until(t *testing.T, seen <-chan healthcheck.Observation, what string, fits 
 	}
 }
 
-// longPolled watches a backend only by long polling, since the interval of the other checks is an hour. It returns after the
-// first report.
+// longPolled watches a backend only by long polling, since the interval of the other checks is an
+// hour. It returns after the first report.
 func longPolled(t *testing.T) (*backend, <-chan healthcheck.Observation) {
 	t.Helper()
 	b := newBackend(t)
@@ -165,7 +165,8 @@ func TestRoleChangeComesByLongPoll(t *testing.T) {
 	}
 }
 
-// A backend that stops answers long polls without a change. It may be back, and lead, long before the next check.
+// A backend that stops answers long polls without a change. It may be back, and lead, long before
+// the next check.
 func TestRestartedBackendIsNoticed(t *testing.T) {
 	t.Parallel()
 	b, seen := longPolled(t)
@@ -193,7 +194,8 @@ func TestDeadAndBack(t *testing.T) {
 	until(t, seen, "up again", func(o healthcheck.Observation) bool { return o.Up && o.Report.Epoch == "e1" })
 }
 
-// A backend that accepts connections but never answers is down after two checks, although its long poll stays open.
+// A backend that accepts connections but never answers is down after two checks, although its long
+// poll stays open.
 func TestHungBackendIsDown(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -272,7 +274,8 @@ func TestReasonOfAFailedCheck(t *testing.T) {
 	}
 }
 
-// A backend that accepts only HTTPS is no plain service, but the API port of a node, for which the balancer needs certificates.
+// A backend that accepts only HTTPS is no plain service, but the API port of a node, for which the
+// balancer needs certificates.
 func TestNodeThatAcceptsOnlyHTTPS(t *testing.T) {
 	t.Parallel()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -283,12 +286,12 @@ func TestNodeThatAcceptsOnlyHTTPS(t *testing.T) {
 	seen := watch(t, s.Listener.Addr().String(), healthcheck.DefaultChecks())
 	o := until(t, seen, "the first check", func(healthcheck.Observation) bool { return true })
 	if o.Up || o.Err == nil || !strings.Contains(o.Err.Error(), "set certs") {
-		t.Errorf("got %+v", o)
+		t.Errorf("got %+v, want a backend that is down, an error, the text 'set certs'", o)
 	}
 }
 
-// While a long poll is open, a firewall starts to drop the watcher's requests. After the checks have failed, a late
-// response to the long poll does not bring the backend back.
+// While a long poll is open, a firewall starts to drop the watcher's requests. After the checks
+// have failed, a late response to the long poll does not bring the backend back.
 func TestLateResponseToALongPollIsDiscarded(t *testing.T) {
 	t.Parallel()
 	waits, late, open := make(chan struct{}), make(chan struct{}), make(chan struct{})
@@ -335,8 +338,8 @@ func TestLateResponseToALongPollIsDiscarded(t *testing.T) {
 	}
 }
 
-// A network cut loses the response to a long poll. Once a check has brought a newer epoch, the watcher starts another long
-// poll, and does not wait for the lost response.
+// A network cut loses the response to a long poll. Once a check has brought a newer epoch, the
+// watcher starts another long poll, and does not wait for the lost response.
 func TestLongPollRestartsAfterALostResponse(t *testing.T) {
 	t.Parallel()
 	polled, end := make(chan string, 100), make(chan struct{})
