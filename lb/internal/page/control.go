@@ -3,7 +3,6 @@ package page
 import (
 	"context"
 	"crypto/subtle"
-	"encoding/json"
 	"io"
 	"net"
 	"net/http"
@@ -17,8 +16,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// Control has the control socket of the launcher that runs the nodes, and the token that a browser needs to use it. With the zero
-// value, the page has no buttons.
+// Control has the control socket of the launcher that runs the nodes, and the token that a browser
+// needs to use it. With the zero value, the page has no buttons.
 type Control struct {
 	Socket, Token string
 	Faults        bool // the launcher can interrupt a node's network
@@ -29,12 +28,12 @@ func (c Control) isSet() bool { return c.Socket != "" && c.Token != "" }
 const (
 	// commandTimeout is long, because a node that starts has to catch up.
 	commandTimeout = time.Minute
-	// maxAnswer is the maximum size of the launcher's response, in bytes.
-	maxAnswer = 64 << 10
+	// maxResponse is the maximum size of the launcher's response, in bytes.
+	maxResponse = 64 << 10
 )
 
-// commands returns the launcher's commands for a button. To bring a node back, the page tries several, because it does not know
-// what was done to the node.
+// commands returns the launcher's commands for a button. To bring a node back, the page tries
+// several, because it does not know what was done to the node.
 func (c Control) commands(button string) []string {
 	switch {
 	case button == "back" && c.Faults:
@@ -50,14 +49,15 @@ func (c Control) commands(button string) []string {
 // needless lists the launcher's error codes for a command that the node does not need.
 var needless = []string{"running", "not_paused"}
 
-// serveControl sends the command of a button to the launcher. Any website can make a browser send requests to this port, so the
-// request must come from this page, in a browser that has the token.
+// serveControl sends the command of a button to the launcher. Any website can make a browser send
+// requests to this port, so the request must come from this page, in a browser that has the token.
 func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	name, button, _ := strings.Cut(target, "/")
 	commands := p.control.commands(button)
 	h := &ctx.Request.Header
-	host, site := string(ctx.Host()), string(h.Peek("Sec-Fetch-Site"))
-	token, _ := strings.CutPrefix(string(h.Peek("Authorization")), "Bearer ")
+	host := string(ctx.Host())
+	site := string(h.Peek("Sec-Fetch-Site"))
+	token := strings.TrimPrefix(string(h.Peek("Authorization")), "Bearer ")
 	_, origin, _ := strings.Cut(string(h.Peek("Origin")), "://") // http or https
 	switch {
 	case !ctx.IsPost():
@@ -69,7 +69,8 @@ func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	case subtle.ConstantTimeCompare([]byte(token), []byte(p.control.Token)) != 1:
 		forbid(ctx, "the token is missing or wrong: open the page with the address that dengine-up printed last")
 	case commands == nil || !p.knows(name):
-		(&protocol.Problem{Status: fasthttp.StatusNotFound, Code: "not_found", Message: "there is no such node, or the command " + button + " is not available"}).Write(ctx)
+		protocol.NewProblem(fasthttp.StatusNotFound, "not_found",
+			"there is no such node, or the command "+button+" is not available").Write(ctx)
 	default:
 		p.run(ctx, name, commands)
 	}
@@ -82,34 +83,40 @@ func (p *Page) knows(name string) bool {
 	return slices.ContainsFunc(p.now.Nodes, func(n node) bool { return n.Name == name })
 }
 
-// run sends commands to the launcher, until the node needs one of them. It forwards the launcher's last response.
+// run sends commands to the launcher, until the node needs one of them. It forwards the launcher's
+// last response.
 func (p *Page) run(ctx *fasthttp.RequestCtx, name string, commands []string) {
 	for _, command := range commands {
 		status, body, err := p.control.send(p.proxy.DialCtx, name, command)
 		if err != nil {
-			p.log.Warn("the launcher did not answer a command", zap.String("command", command), zap.String("node", name), zap.Error(err))
-			(&protocol.Problem{Status: fasthttp.StatusBadGateway, Code: "no_launcher", Message: "dengine-up does not answer: " + err.Error()}).Write(ctx)
+			p.log.Warn("the launcher did not answer a command",
+				zap.String("command", command), zap.String("node", name), zap.Error(err))
+			protocol.NewProblem(fasthttp.StatusBadGateway, "no_launcher",
+				"dengine-up does not answer: "+err.Error()).Write(ctx)
 			return
 		}
 		ctx.SetStatusCode(status)
 		ctx.SetContentType("application/json")
 		ctx.SetBody(body)
-		var answer struct{ Error string }
-		if err := json.Unmarshal(body, &answer); err != nil || !slices.Contains(needless, answer.Error) {
-			p.log.Info("a command was sent from the page", zap.String("command", command), zap.String("node", name), zap.Int("status", status))
+		if !slices.Contains(needless, protocol.ParseProblem(body).Code) {
+			p.log.Info("a command was sent from the page",
+				zap.String("command", command), zap.String("node", name), zap.Int("status", status))
 			return
 		}
 	}
 }
 
-// send sends a command to the launcher's control socket.
-func (c Control) send(ctx context.Context, name, command string) (status int, body []byte, err error) {
+// send sends a command to the launcher's control socket, and returns the status and the body of the
+// response.
+func (c Control) send(ctx context.Context, name, command string) (int, []byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", c.Socket)
-	}}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://launcher/processes/"+url.PathEscape(name)+"/"+command, nil)
+	}
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: dial}}
+	target := "http://launcher/processes/" + url.PathEscape(name) + "/" + command
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, target, nil)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -118,6 +125,6 @@ func (c Control) send(ctx context.Context, name, command string) (status int, bo
 		return 0, nil, err
 	}
 	defer resp.Body.Close()
-	body, err = io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	return resp.StatusCode, body, err
 }

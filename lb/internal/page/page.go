@@ -1,6 +1,7 @@
-// Package page serves the live page of the balancer's admin port. The page shows the leader, the progress of the nodes, and how
-// requests fared in the last minutes. Each viewer gets this history and all news over one event stream. The buttons of the page
-// send commands to the launcher that runs the nodes, if there is one.
+// Package page serves the live page of the balancer's admin port. The page shows the leader, the
+// progress of the nodes, and how requests fared in the last minutes. Each viewer gets this history
+// and all news over one event stream. The buttons of the page send commands to the launcher that
+// runs the nodes, if there is one.
 package page
 
 import (
@@ -22,8 +23,8 @@ import (
 
 const (
 	sampleInterval = time.Second
-	// reportTime is how long nodes may take to report their progress before a sample. All are asked at the same time. Otherwise,
-	// a node that was asked earlier would seem to lag.
+	// reportTime is how long nodes may take to report their progress before a sample. All are asked
+	// at the same time. Otherwise, a node that was asked earlier would seem to lag.
 	reportTime = 20 * time.Millisecond
 	// maxViewers is the maximum number of event streams.
 	maxViewers = 32
@@ -37,24 +38,30 @@ type Page struct {
 	server  *httpserver.Server // of the clients
 	Stream  *stream.Server     // serves the clients, if they do not send HTTP requests. It must be set before Run
 	version string
-	local   bool // only this machine can reach the port
+	isLocal bool // only this machine can reach the port
 	control Control
 	log     *zap.Logger
 
-	mu      sync.Mutex
-	record  record
-	now     state
-	viewers map[*viewer]struct{}
-	places  connlimit.Shares // of maxViewers
-	ended   bool
+	mu       sync.Mutex
+	record   record
+	now      state
+	viewers  map[*viewer]struct{}
+	places   connlimit.Shares // of maxViewers
+	hasEnded bool
 }
 
 // New returns the page of a balancer whose admin port has the address addr.
 func New(p *proxy.Proxy, clients *httpserver.Server, addr net.Addr, version string, c Control, log *zap.Logger) *Page {
 	tcp, ok := addr.(*net.TCPAddr)
 	page := &Page{
-		proxy: p, server: clients, version: version, local: ok && tcp.IP.IsLoopback(), control: c, log: log,
-		record: record{before: counters{at: time.Now()}, up: make(map[string]bool)}, viewers: make(map[*viewer]struct{}),
+		proxy:   p,
+		server:  clients,
+		version: version,
+		isLocal: ok && tcp.IP.IsLoopback(),
+		control: c,
+		log:     log,
+		record:  record{before: counters{at: time.Now()}, up: make(map[string]bool)},
+		viewers: make(map[*viewer]struct{}),
 	}
 	page.update(false)
 	return page
@@ -63,23 +70,21 @@ func New(p *proxy.Proxy, clients *httpserver.Server, addr net.Addr, version stri
 // Run takes samples until ctx ends. Then it ends all event streams.
 func (p *Page) Run(ctx context.Context) {
 	defer p.end()
-	tick := time.NewTicker(sampleInterval)
-	defer tick.Stop()
-	reported := time.NewTimer(sampleInterval)
-	reported.Stop()
+	tick := time.Tick(sampleInterval)
+	var reported <-chan time.Time // fires when the nodes have had time to report
 	changed := p.update(false)
 	for {
 		select {
 		case <-changed:
 			changed = p.update(false)
-		case <-tick.C:
-			if !p.watched() {
+		case <-tick:
+			if !p.hasViewers() {
 				changed = p.update(true)
 				continue
 			}
 			p.proxy.Registry.CheckAll()
-			reported.Reset(reportTime)
-		case <-reported.C:
+			reported = time.After(reportTime)
+		case <-reported:
 			changed = p.update(true)
 		case <-ctx.Done():
 			return
@@ -87,15 +92,15 @@ func (p *Page) Run(ctx context.Context) {
 	}
 }
 
-// watched reports whether there are viewers.
-func (p *Page) watched() bool {
+// hasViewers reports whether there are viewers.
+func (p *Page) hasViewers() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.viewers) > 0
 }
 
-// update records the present state, with a sample if sample is true, and sends the news to all viewers. It returns a channel that
-// is closed when the state of the backends changes.
+// update records the present state, with a sample if sample is true, and sends the news to all
+// viewers. It returns a channel that is closed when the state of the backends changes.
 func (p *Page) update(sample bool) <-chan struct{} {
 	now := time.Now()
 	v := p.proxy.Registry.View()
@@ -104,13 +109,17 @@ func (p *Page) update(sample bool) <-chan struct{} {
 	defer p.mu.Unlock()
 	before := p.now
 	p.now = stateOf(v, conditions)
-	p.now.At, p.now.Draining, p.now.Waiting = now.UnixMilli(), p.server.IsDraining(), p.proxy.Queue.Requests.Used()
+	p.now.At = now.UnixMilli()
+	p.now.Draining = p.server.IsDraining()
+	p.now.Waiting = p.proxy.Queue.Requests.Used()
 	p.now.Events = p.record.compare(before, p.now)
 	if sample {
 		c := p.count(now)
-		p.now.Sample, p.now.Slow = p.record.sample(c), p.record.slowest(c)
+		p.now.Sample = p.record.sample(c)
+		p.now.Slow = p.record.slowest(c)
 	}
-	if len(p.viewers) > 0 && (sample || len(p.now.Events) > 0 || before.Leader != p.now.Leader) {
+	hasNews := sample || len(p.now.Events) > 0 || before.Leader != p.now.Leader
+	if len(p.viewers) > 0 && hasNews {
 		f := frame("message", p.now)
 		for viewer := range p.viewers {
 			viewer.send(f)
@@ -126,15 +135,17 @@ func (p *Page) count(now time.Time) counters {
 	for class := range t.Answers {
 		for i := range t.Answers[class] {
 			n := t.Answers[class][i].Load()
-			c.answers[class] += n
-			if i == 5 {
+			c.responses[class] += n
+			if i == 5 { // status 5xx
 				c.errors += n
 			}
 		}
 		c.slowest[class], c.slow[class] = t.Slowest(policy.Class(class))
 	}
 	if s := p.Stream; s != nil {
-		c.answers[policy.Read], c.answers[policy.Write], c.errors = s.ToReplicas.Load(), s.ToPrimary.Load(), s.Failed.Load()
+		c.responses[policy.Read] = s.ToReplicas.Load()
+		c.responses[policy.Write] = s.ToPrimary.Load()
+		c.errors = s.Failed.Load()
 	}
 	return c
 }
@@ -143,7 +154,8 @@ func (p *Page) count(now time.Time) counters {
 func stateOf(v *routing.View, conditions []routing.Condition) state {
 	s := state{Kind: v.Kind.String(), Term: v.Term}
 	if !v.TookOver.IsZero() {
-		s.Since, s.Gap = v.TookOver.UnixMilli(), milliseconds(v.Gap)
+		s.Since = v.TookOver.UnixMilli()
+		s.Gap = milliseconds(v.Gap)
 	}
 	for i, n := range v.Nodes {
 		leads := i == v.LeaderIndex && !v.Pending
@@ -152,8 +164,14 @@ func stateOf(v *routing.View, conditions []routing.Condition) state {
 			s.Leader = name
 		}
 		s.Nodes = append(s.Nodes, node{
-			Name: name, Role: string(n.Role), Leads: leads, State: string(conditions[i].State), Reason: conditions[i].Reason,
-			Applied: n.Applied, Requests: n.Backend.Requests.Load(), Streams: n.Backend.Streams.Load(),
+			Name:     name,
+			Role:     string(n.Role),
+			Leads:    leads,
+			State:    string(conditions[i].State),
+			Reason:   conditions[i].Reason,
+			Applied:  n.Applied,
+			Requests: n.Backend.Requests.Load(),
+			Streams:  n.Backend.Streams.Load(),
 		})
 	}
 	return s

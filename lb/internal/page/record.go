@@ -15,7 +15,8 @@ const (
 	maxText    = 200 // bytes
 )
 
-// state is what the page shows of one moment. Times are Unix times in milliseconds, and durations are milliseconds.
+// state is what the page shows of one moment. Times are Unix times in milliseconds, and durations
+// are milliseconds.
 type state struct {
 	At       int64   `json:"at"`
 	Kind     string  `json:"kind"`   // of the service, as in /status
@@ -28,7 +29,8 @@ type state struct {
 	Nodes    []node  `json:"nodes"`
 	Events   []event `json:"events,omitempty"` // since the last state
 	Sample   *sample `json:"sample,omitempty"` // nil if this is between two samples
-	// Slow has the slowest requests of the sample. Unlike all other durations, theirs are nanoseconds.
+	// Slow has the slowest requests of the sample. Unlike all other durations, theirs are
+	// nanoseconds.
 	Slow []traffic.Record `json:"slow,omitempty"`
 }
 
@@ -44,8 +46,9 @@ type node struct {
 	Streams  int64  `json:"streams"`  // open TCP connections of clients
 }
 
-// sample has the requests of about a second, or the new TCP connections: those to replicas are Reads, those to the primary are
-// Writes, and those that got no backend are Errors. Durations are milliseconds.
+// sample has the requests of about a second, or the new TCP connections: those to replicas are
+// Reads, those to the primary are Writes, and those that got no backend are Errors. Durations are
+// milliseconds.
 type sample struct {
 	At           int64   `json:"at"` // the end
 	Span         int64   `json:"span"`
@@ -73,7 +76,7 @@ type event struct {
 // counters has the balancer's counters at one moment.
 type counters struct {
 	at            time.Time
-	answers       [2]uint64        // by class
+	responses     [2]uint64        // by class
 	slowest       [2]time.Duration // since the last counters
 	slow          [2]*traffic.Record
 	errors        uint64
@@ -82,23 +85,28 @@ type counters struct {
 
 // record is the history of the last minutes.
 type record struct {
-	before  counters        // at the last sample
-	led     string          // the last leader
-	up      map[string]bool // for nodes that have been up: false if the node is down
-	samples []sample
-	events  []event
-	slow    []traffic.Record
+	before     counters        // at the last sample
+	lastLeader string          // the last leader
+	up         map[string]bool // for nodes that have been up: false if the node is down
+	samples    []sample
+	events     []event
+	slow       []traffic.Record
 }
 
 // sample returns and keeps what was counted since the last sample.
 func (r *record) sample(now counters) *sample {
-	was := r.before
+	before := r.before
 	r.before = now
 	s := sample{
-		At: now.at.UnixMilli(), Span: now.at.Sub(was.at).Milliseconds(),
-		Reads: now.answers[policy.Read] - was.answers[policy.Read], Writes: now.answers[policy.Write] - was.answers[policy.Write],
-		Errors: now.errors - was.errors, Held: now.held - was.held, Replays: now.replays - was.replays,
-		SlowestRead: milliseconds(now.slowest[policy.Read]), SlowestWrite: milliseconds(now.slowest[policy.Write]),
+		At:           now.at.UnixMilli(),
+		Span:         now.at.Sub(before.at).Milliseconds(),
+		Reads:        now.responses[policy.Read] - before.responses[policy.Read],
+		Writes:       now.responses[policy.Write] - before.responses[policy.Write],
+		Errors:       now.errors - before.errors,
+		Held:         now.held - before.held,
+		Replays:      now.replays - before.replays,
+		SlowestRead:  milliseconds(now.slowest[policy.Read]),
+		SlowestWrite: milliseconds(now.slowest[policy.Write]),
 	}
 	r.samples = keep(r.samples, s, maxSamples)
 	return &s
@@ -108,7 +116,8 @@ func (r *record) sample(now counters) *sample {
 func (r *record) slowest(now counters) (out []traffic.Record) {
 	for _, s := range now.slow {
 		if s != nil {
-			s.Trace, s.Path = begin(s.Trace), begin(s.Path)
+			s.Trace = shorten(s.Trace)
+			s.Path = shorten(s.Path)
 			out = append(out, *s)
 			r.slow = keep(r.slow, *s, maxSlow)
 		}
@@ -116,8 +125,9 @@ func (r *record) slowest(now counters) (out []traffic.Record) {
 	return out
 }
 
-// begin returns the beginning of a client's text, which can be very long. The access log has the whole text.
-func begin(text string) string {
+// shorten returns the beginning of a client's text, which can be very long. The access log has the
+// whole text.
+func shorten(text string) string {
 	if len(text) <= maxText {
 		return text
 	}
@@ -126,42 +136,42 @@ func begin(text string) string {
 
 // compare returns and keeps the events between two states.
 func (r *record) compare(before, now state) (out []event) {
-	was := make(map[string]node)
+	missing := make(map[string]bool) // nodes of before that have not been found in now
 	for _, n := range before.Nodes {
-		was[n.Name] = n
+		missing[n.Name] = true
 	}
 	for _, n := range now.Nodes {
-		_, known := was[n.Name]
-		delete(was, n.Name)
-		wasUp, served := r.up[n.Name]
+		isKnown := missing[n.Name]
+		delete(missing, n.Name)
+		wasUp, wasEverUp := r.up[n.Name]
 		switch {
-		case !known && before.At > 0:
+		case !isKnown && before.At > 0:
 			out = append(out, event{Kind: "joined", Node: n.Name})
 		case n.State == string(routing.StateDown) && wasUp:
 			r.up[n.Name] = false
 			out = append(out, event{Kind: "down", Node: n.Name, Reason: n.Reason})
 		case n.State == string(routing.StateUp) && !wasUp:
 			r.up[n.Name] = true
-			if served {
+			if wasEverUp {
 				out = append(out, event{Kind: "up", Node: n.Name})
 			}
 		}
 	}
 	for _, n := range before.Nodes {
-		if _, gone := was[n.Name]; gone {
+		if missing[n.Name] {
 			out = append(out, event{Kind: "left", Node: n.Name})
 			delete(r.up, n.Name)
 		}
 	}
 	if now.Since != before.Since {
-		e := event{Kind: "leader", Node: now.Leader, From: r.led, Term: now.Term}
-		if r.led != "" {
+		e := event{Kind: "leader", Node: now.Leader, From: r.lastLeader, Term: now.Term}
+		if r.lastLeader != "" {
 			e.Gap = now.Gap
 		}
 		out = append(out, e)
 	}
 	if now.Leader != "" {
-		r.led = now.Leader
+		r.lastLeader = now.Leader
 	}
 	for i := range out {
 		out[i].At = now.At
@@ -170,12 +180,12 @@ func (r *record) compare(before, now state) (out []event) {
 	return out
 }
 
-// keep appends one. If the list then has more than most elements, keep removes the oldest one.
-func keep[T any](list []T, one T, most int) []T {
-	if len(list) >= most {
-		list = append(list[:0], list[len(list)-most+1:]...)
+// keep appends item. If the list then has more than limit elements, keep removes the oldest one.
+func keep[T any](list []T, item T, limit int) []T {
+	if len(list) >= limit {
+		list = append(list[:0], list[len(list)-limit+1:]...)
 	}
-	return append(list, one)
+	return append(list, item)
 }
 
 // milliseconds returns d in milliseconds, with two decimals.

@@ -1,6 +1,7 @@
 package page
 
 import (
+	"cmp"
 	"embed"
 	"mime"
 	"net"
@@ -15,21 +16,20 @@ import (
 //go:embed static
 var static embed.FS
 
-// contentPolicy makes a browser use only scripts, styles and data from this port, and show the page in no frame.
+// contentPolicy makes a browser use only scripts, styles and data from this port, and show the page
+// in no frame.
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// Serve serves the page, its files, its event stream and its buttons. It returns false if the path is none of these.
+// Serve serves the page, its files, its event stream and its buttons. It returns false if the path
+// is none of these.
 func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 	target := string(ctx.Path())
-	if strings.HasPrefix(target, "/nodes/") {
-		p.serveControl(ctx, strings.TrimPrefix(target, "/nodes/"))
+	if command, ok := strings.CutPrefix(target, "/nodes/"); ok {
+		p.serveControl(ctx, command)
 		return true
 	}
-	file := target[1:]
-	if file == "" {
-		file = "index.html"
-	}
+	file := cmp.Or(target[1:], "index.html")
 	body, err := static.ReadFile("static/" + file)
 	if err != nil && target != "/events" {
 		return false
@@ -38,7 +38,7 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 		protocol.MethodNotAllowed("GET, HEAD").Write(ctx)
 		return true
 	}
-	if p.local && !isLocal(string(ctx.Host())) {
+	if p.isLocal && !isLocal(string(ctx.Host())) {
 		forbid(ctx, "only this machine can use this port: open it as localhost or 127.0.0.1")
 		return true
 	}
@@ -56,17 +56,19 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 	return true
 }
 
-// isLocal reports whether a Host header is localhost or a loopback address. An attacker can let any other name point to this
-// machine, so that a browser gives the attacker's page access to this one (DNS rebinding).
+// isLocal reports whether a Host header is localhost or a loopback address. An attacker can let any
+// other name point to this machine, so that a browser gives the attacker's page access to this one
+// (DNS rebinding).
 func isLocal(host string) bool {
 	name, _, err := net.SplitHostPort(host)
 	if err != nil {
 		name = strings.Trim(host, "[]")
 	}
 	ip, err := netip.ParseAddr(name)
-	return strings.EqualFold(name, "localhost") || err == nil && ip.IsLoopback()
+	isLoopback := err == nil && ip.IsLoopback()
+	return isLoopback || strings.EqualFold(name, "localhost")
 }
 
 func forbid(ctx *fasthttp.RequestCtx, why string) {
-	(&protocol.Problem{Status: fasthttp.StatusForbidden, Code: "forbidden", Message: why}).Write(ctx)
+	protocol.NewProblem(fasthttp.StatusForbidden, "forbidden", why).Write(ctx)
 }

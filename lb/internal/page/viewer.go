@@ -36,7 +36,8 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 	}
 	v := &viewer{page: p, from: connlimit.AddressOf(ctx.Conn()), frames: make(chan []byte, maxFrames)}
 	if !p.join(v) {
-		(&protocol.Problem{Status: fasthttp.StatusServiceUnavailable, Code: "too_many_viewers", Message: "too many browsers show this page: close it in another one"}).Write(ctx)
+		protocol.NewProblem(fasthttp.StatusServiceUnavailable, "too_many_viewers",
+			"too many browsers show this page: close it in another one").Write(ctx)
 		return
 	}
 	ctx.Response.ImmediateHeaderFlush = true
@@ -51,18 +52,25 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 	})
 }
 
-// join sends the history and all further messages to a viewer. It returns false if there are too many viewers, or too many from the
-// same address.
-func (p *Page) join(w *viewer) bool {
+// join sends the history and all further messages to a viewer. It returns false if there are too
+// many viewers, or too many from the same address.
+func (p *Page) join(v *viewer) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.ended || !p.places.Take(w.from, 1, maxViewers) {
+	if p.hasEnded || !p.places.Take(v.from, 1, maxViewers) {
 		return false
 	}
+	// The history has the events, the sample and the slow requests of the present state.
 	now := p.now
-	now.Events, now.Sample, now.Slow = nil, nil, nil // the history has them
-	w.frames <- append(frame("history", history{p.version, p.control.isSet(), p.control.Faults, p.Stream != nil, p.record.samples, p.record.events, p.record.slow}), frame("message", now)...)
-	p.viewers[w] = struct{}{}
+	now.Events = nil
+	now.Sample = nil
+	now.Slow = nil
+	past := history{
+		p.version, p.control.isSet(), p.control.Faults, p.Stream != nil,
+		p.record.samples, p.record.events, p.record.slow,
+	}
+	v.frames <- append(frame("history", past), frame("message", now)...)
+	p.viewers[v] = struct{}{}
 	return true
 }
 
@@ -70,14 +78,14 @@ func (p *Page) join(w *viewer) bool {
 func (p *Page) end() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.ended = true
-	for w := range p.viewers {
-		w.drop()
+	p.hasEnded = true
+	for v := range p.viewers {
+		v.drop()
 	}
 }
 
-// send adds a message to the stream. If too many messages are waiting, it ends the stream, and the browser connects again. The
-// page's lock is held.
+// send adds a message to the stream. If too many messages are waiting, it ends the stream, and the
+// browser connects again. The page's lock is held.
 func (v *viewer) send(frame []byte) {
 	select {
 	case v.frames <- frame:
@@ -97,7 +105,7 @@ func (v *viewer) drop() {
 func (v *viewer) leave() {
 	v.page.mu.Lock()
 	defer v.page.mu.Unlock()
-	if _, here := v.page.viewers[v]; here {
+	if _, ok := v.page.viewers[v]; ok {
 		v.drop()
 	}
 }

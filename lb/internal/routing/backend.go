@@ -73,7 +73,8 @@ type Backend struct {
 	Errors   atomic.Uint64 // attempts without a response
 	Busy     atomic.Int64  // requests in progress
 	Streams  atomic.Int64  // open TCP connections of package stream
-	// Ended is when the backend last closed a TCP connection that was older than a second; nil if it never did.
+	// Ended is when the backend last closed a TCP connection that was older than a second; nil if
+	// it never did.
 	Ended atomic.Pointer[time.Time]
 
 	Outlier outlier
@@ -87,7 +88,8 @@ type Backend struct {
 	claim   uint64 // counts the claims to be the primary; 0: the backend reports that it is not
 	suspect error  // see Registry.Suspect; nil: the last report counts
 	drained bool   // see Registry.Drain
-	// isServing means that the HTTP port has answered the last probe, although the health port does not answer.
+	// isServing means that the HTTP port has answered the last probe, although the health port does
+	// not answer.
 	isServing bool
 
 	condition Condition
@@ -96,20 +98,23 @@ type Backend struct {
 
 // Name returns the backend's name in logs and metrics; "" for nil.
 func (be *Backend) Name() string {
-	switch {
-	case be == nil:
+	if be == nil {
 		return ""
-	case be.ID != "":
-		return be.ID
 	}
-	return be.shown(be.HTTP)
+	return cmp.Or(be.ID, be.shown(be.HTTP))
 }
 
 // node returns the state of the backend for a View.
 func (be *Backend) node(served choice, kind healthcheck.Kind) Node {
 	n := Node{
-		Report: served.filterReport(be.seen.Report), HTTP: be.shown(be.HTTP), Health: be.shown(be.health),
-		Up: be.seen.Up, Suspect: be.suspect != nil, Drained: be.drained, Claim: be.claim, Backend: be,
+		Report:  served.filterReport(be.seen.Report),
+		HTTP:    be.shown(be.HTTP),
+		Health:  be.shown(be.health),
+		Up:      be.seen.Up,
+		Suspect: be.suspect != nil,
+		Drained: be.drained,
+		Claim:   be.claim,
+		Backend: be,
 	}
 	if be.seen.Report.Kind != kind { // the check is older than the kind
 		n.Report = healthcheck.Report{}
@@ -121,8 +126,8 @@ func (be *Backend) node(served choice, kind healthcheck.Kind) Node {
 	return n
 }
 
-// IsScarce reports whether long requests use half of the connections, and at most an eighth is free. Only then, Accepts depends on the
-// client.
+// IsScarce reports whether long requests use half of the connections, and at most an eighth is
+// free. Only then, Accepts depends on the client.
 func (be *Backend) IsScarce() bool {
 	if !be.Pool.IsHalfLong() {
 		return false
@@ -131,12 +136,15 @@ func (be *Backend) IsScarce() bool {
 	return be.Busy.Load() >= most-most/8
 }
 
-// Accepts reports whether a client may begin another request. If its long requests use half of the connections, the last free ones are
-// for other clients.
-func (be *Backend) Accepts(client netip.Addr) bool { return !be.IsScarce() || !be.Pool.HasHalf(client) }
+// Accepts reports whether a client may begin another request. If its long requests use half of the
+// connections, the last free ones are for other clients.
+func (be *Backend) Accepts(client netip.Addr) bool {
+	return !be.IsScarce() || !be.Pool.HasHalf(client)
+}
 
-// outlier is what requests have shown of a backend that passes its checks. If it answers no requests, or cannot serve
-// reads, reads avoid it while another backend is left. The balancer probes it until it answers.
+// outlier is what requests have shown of a backend that passes its checks. If it answers no
+// requests, or cannot serve reads, reads avoid it while another backend is left. The balancer
+// probes it until it answers.
 type outlier struct {
 	Responses atomic.Uint64 // responses of the backend since the balancer started
 	hangs     atomic.Bool   // reads avoid the backend
@@ -171,9 +179,10 @@ func (o *outlier) NoteResponse() {
 	}
 }
 
-// MarkHung notes that the backend hangs, unless it has sent a response since Responses had the given value.
-func (o *outlier) MarkHung(answers uint64) {
-	if o.Responses.Load() == answers {
+// MarkHung notes that the backend hangs, unless it has sent a response since Responses had the
+// given value.
+func (o *outlier) MarkHung(responses uint64) {
+	if o.Responses.Load() == responses {
 		o.hangs.Store(true)
 	}
 }
@@ -187,46 +196,49 @@ func (o *outlier) Probing(now time.Time) time.Duration {
 	return max(now.Sub(time.Unix(0, since)), 1)
 }
 
-// RefusedRead notes that a node rejected a read because it knows no leader. If the node reports that it is ready nevertheless,
-// reads avoid it until it answers a probe.
+// RefusedRead notes that a node rejected a read because it knows no leader. If the node reports
+// that it is ready nevertheless, reads avoid it until it answers a probe.
 func (g *Registry) RefusedRead(be *Backend) {
-	if g.View().reads(be) {
+	if g.View().isReader(be) {
 		be.Outlier.hangs.Store(true)
 		g.Probe(be, 0)
 	}
 }
 
-const (
-	// minProbeTimeout is how long a probe may wait for its response, if no read allows more.
-	minProbeTimeout = 5 * time.Second
-)
+// minProbeTimeout is how long a probe may wait for its response, if no read allows more.
+const minProbeTimeout = 5 * time.Second
 
-// Probe sends a request of the balancer's own to a backend, unless such a request is under way. The response distinguishes
-// a backend that is slow with one request from one that serves none. The caller is an exchange, or holds the lock, so
-// that Wait cannot miss the probe.
+// Probe sends a request of the balancer's own to a backend, unless such a request is under way. The
+// response distinguishes a backend that is slow with one request from one that serves none. The
+// caller is an exchange, or holds the lock, so that Wait cannot miss the probe.
 func (g *Registry) Probe(be *Backend, limit time.Duration) {
-	if g.ctx.Err() != nil || !be.Outlier.probed.CompareAndSwap(0, time.Now().UnixNano()) {
+	if g.ctx.Err() != nil {
+		return
+	}
+	isOnlyProbe := be.Outlier.probed.CompareAndSwap(0, time.Now().UnixNano())
+	if !isOnlyProbe {
 		return
 	}
 	isNode := g.View().Kind == healthcheck.KindDengine
 	g.wg.Go(func() {
-		status := askOnce(g.ctx, be, isNode, max(limit, minProbeTimeout))
+		status := sendProbe(g.ctx, be, isNode, max(limit, minProbeTimeout))
 		if status != 0 && status != fasthttp.StatusServiceUnavailable {
 			be.Outlier.NoteResponse()
 		}
 		be.Outlier.probed.Store(0)
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if isServing := status != 0; be.isServing != isServing {
+		isServing := status != 0
+		if be.isServing != isServing {
 			be.isServing = isServing
 			g.publish()
 		}
 	})
 }
 
-// askOnce sends a probe to the HTTP port of a backend, and returns the status of the response; 0 if none comes in time. Other
-// services than nodes only have to accept the connection.
-func askOnce(ctx context.Context, be *Backend, isNode bool, limit time.Duration) int {
+// sendProbe sends a probe to the HTTP port of a backend, and returns the status of the response; 0
+// if none comes in time. Other services than nodes only have to accept the connection.
+func sendProbe(ctx context.Context, be *Backend, isNode bool, limit time.Duration) int {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	c, err := certs.Dial(ctx, be.Pool.TLS.Load(), certs.On, func(ctx context.Context) (net.Conn, error) {
@@ -243,8 +255,11 @@ func askOnce(ctx context.Context, be *Backend, isNode bool, limit time.Duration)
 	request := be.Pool.NewRequest(fasthttp.MethodGet, protocol.PathProbe)
 	request.SetUserAgent("dengine-lb")
 	request.SetConnectionClose()
+	if _, err := request.WriteTo(c); err != nil {
+		return 0
+	}
 	var response fasthttp.ResponseHeader
-	if _, err := request.WriteTo(c); err != nil || response.Read(bufio.NewReader(c)) != nil {
+	if err := response.Read(bufio.NewReader(c)); err != nil {
 		return 0
 	}
 	return response.StatusCode()

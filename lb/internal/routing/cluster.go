@@ -10,20 +10,22 @@ import (
 
 // lb/DESIGN.md explains the rules of this file under "Choosing which cluster to serve".
 
-// startWait is how long a balancer waits after its start for most of its backends. Then it chooses among the clusters that
-// have answered.
+// startWait is how long a balancer waits after its start for most of its backends. Then it chooses
+// among the clusters that have answered.
 const startWait = time.Second
 
-// nodeReport is the report of the node at a backend's addresses. It is empty if the node failed its checks.
+// nodeReport is the report of the node at a backend's addresses. It is empty if the node failed its
+// checks.
 type nodeReport struct {
-	at     Address
-	report healthcheck.Report
+	address Address
+	report  healthcheck.Report
 }
 
 // hasLeader reports whether the node leads its cluster, or follows a leader.
 func (r nodeReport) hasLeader() bool { return r.report.Primary || r.report.Following }
 
-// lists reports whether the node has a leader, and lists the node at a backend's addresses as a member.
+// lists reports whether the node has a leader, and lists the node at a backend's addresses as a
+// member.
 func (r nodeReport) lists(be Address) bool {
 	return r.hasLeader() && slices.ContainsFunc(r.report.Members, func(m healthcheck.Member) bool {
 		return be.sameAs(Address{HTTP: m.HTTP, Health: m.Health})
@@ -69,108 +71,125 @@ func clustersOf(seen []nodeReport) (all []clusterState) {
 
 // findCluster returns the cluster with this id, or nil.
 func findCluster(all []clusterState, id string) *clusterState {
-	if i := slices.IndexFunc(all, func(c clusterState) bool { return c.id == id }); i >= 0 {
-		return &all[i]
+	for i := range all {
+		if all[i].id == id {
+			return &all[i]
+		}
 	}
 	return nil
 }
 
-// succeeds reports whether c is the successor of old: it began with old's data, and a node of it has the address of a member
-// of old. By the same rule, the nodes of old stand down once they find that node.
+// succeeds reports whether c is the successor of old: it began with old's data, and a node of it
+// has the address of a member of old. By the same rule, the nodes of old stand down once they find
+// that node.
 func (c clusterState) succeeds(old clusterState) bool {
-	return c.id != "" && c.id == old.successor || slices.Contains(c.after, old.id) &&
-		slices.ContainsFunc(c.nodes, func(addr string) bool { return slices.Contains(old.members, addr) })
+	isProven := c.id != "" && c.id == old.successor
+	sharesAddress := slices.ContainsFunc(c.nodes, func(addr string) bool {
+		return slices.Contains(old.members, addr)
+	})
+	return isProven || (slices.Contains(c.after, old.id) && sharesAddress)
 }
 
-// isCopyOf reports whether c began with the data of old at other addresses, for example to try a backup.
+// isCopyOf reports whether c began with the data of old at other addresses, for example to try a
+// backup.
 func (c clusterState) isCopyOf(old clusterState) bool {
 	return slices.Contains(c.after, old.id) && !c.succeeds(old)
 }
 
 // choice is the cluster that the balancer serves. Nodes of other clusters receive no requests.
 type choice struct {
-	// clusterState is the last known state of the chosen cluster. Its id is empty while there is none, and always if the
-	// backends are not dengine nodes.
+	// clusterState is the last known state of the chosen cluster. Its id is empty while there is
+	// none, and always if the backends are not dengine nodes.
 	clusterState
-	// final means that most backends of the settings have confirmed the choice. From then on, no unrelated cluster replaces it.
-	final bool
+	// isFinal means that most backends of the settings have confirmed the choice. From then on, no
+	// unrelated cluster replaces it.
+	isFinal bool
 }
 
-// next returns the cluster to serve from now on. given lists the backends of the settings, seen the reports of all
-// backends, and all the clusters of these reports. late means that startWait is over.
-func (o choice) next(given []Address, seen []nodeReport, all []clusterState, late bool) choice {
-	if c := findCluster(all, o.id); c != nil {
-		o.clusterState = *c
+// next returns the cluster to serve from now on. given lists the backends of the settings, seen the
+// reports of all backends, and all the clusters of these reports. isLate means that startWait is
+// over.
+func (ch choice) next(given []Address, seen []nodeReport, all []clusterState, isLate bool) choice {
+	if c := findCluster(all, ch.id); c != nil {
+		ch.clusterState = *c
 	}
-	if !o.final && len(all) > 0 {
-		id, sure := majorityCluster(given, seen)
+	if !ch.isFinal && len(all) > 0 {
+		id, isCertain := majorityCluster(given, seen)
 		c := findCluster(all, id)
-		if c != nil && (sure || late && o.id == "") {
-			if !o.succeeds(*c) {
-				o.clusterState = *c
+		mustChoose := isLate && ch.id == ""
+		if c != nil && (isCertain || mustChoose) {
+			// Nodes of a predecessor may still be the majority, but their data is outdated.
+			if !ch.succeeds(*c) {
+				ch.clusterState = *c
 			}
-			o.final = sure
+			ch.isFinal = isCertain
 		}
 	}
 	for range all { // at most one step to each cluster
 		i := slices.IndexFunc(all, func(c clusterState) bool {
-			return c.succeeds(o.clusterState) || c.hasLeader && o.isCopyOf(c)
+			isLiveOriginal := c.hasLeader && ch.isCopyOf(c)
+			return c.succeeds(ch.clusterState) || isLiveOriginal
 		})
 		if i < 0 {
 			break
 		}
-		o.clusterState = all[i]
+		ch.clusterState = all[i]
 	}
-	return o
+	return ch
 }
 
-// majorityCluster returns the cluster that most of these backends belong to. If several have equally many, the order of places
-// decides. sure means that the reports of other backends cannot change the result. A backend that fails its checks counts
-// for the cluster that has a leader and lists it as a member.
-func majorityCluster(places []Address, seen []nodeReport) (id string, sure bool) {
-	counts, known := make(map[string]int), 0
-	for _, p := range places {
-		i := slices.IndexFunc(seen, func(s nodeReport) bool { return s.at.sameAs(p) })
+// majorityCluster returns the cluster that most of these backends belong to. If several have
+// equally many, the order of backends decides. isCertain means that the reports of other backends
+// cannot change the result. A backend that fails its checks counts for the cluster that has a
+// leader and lists it as a member.
+func majorityCluster(backends []Address, seen []nodeReport) (id string, isCertain bool) {
+	counts := make(map[string]int)
+	known := 0
+	for _, be := range backends {
+		i := slices.IndexFunc(seen, func(s nodeReport) bool { return s.address.sameAs(be) })
 		if i >= 0 && seen[i].report.Cluster == "" {
-			i = slices.IndexFunc(seen, func(s nodeReport) bool { return s.lists(p) })
+			i = slices.IndexFunc(seen, func(s nodeReport) bool { return s.lists(be) })
 		}
 		if i < 0 || seen[i].report.Cluster == "" {
 			continue
 		}
-		of := seen[i].report.Cluster
+		cluster := seen[i].report.Cluster
 		known++
-		if counts[of]++; counts[of] > counts[id] {
-			id = of
+		counts[cluster]++
+		if counts[cluster] > counts[id] {
+			id = cluster
 		}
 	}
-	return id, counts[id] > len(places)/2 || known == len(places)
+	return id, counts[id] > len(backends)/2 || known == len(backends)
 }
 
-// displaced returns why no backend can serve requests, if another cluster has taken the place of the chosen one without
-// succeeding it. Otherwise it returns "".
-func (o choice) displaced(backends []Address, seen []nodeReport, all []clusterState) string {
-	if o.id == "" || findCluster(all, o.id) != nil {
+// displaced returns why no backend can serve requests, if another cluster has taken the place of
+// the chosen one without succeeding it. Otherwise it returns "".
+func (ch choice) displaced(backends []Address, seen []nodeReport, all []clusterState) string {
+	if ch.id == "" || findCluster(all, ch.id) != nil {
 		return ""
 	}
-	id, most := majorityCluster(backends, seen)
-	if c := findCluster(all, id); !most || c == nil || !c.hasLeader || o.succeeds(*c) {
+	id, isCertain := majorityCluster(backends, seen)
+	c := findCluster(all, id)
+	if !isCertain || c == nil || !c.hasLeader || ch.succeeds(*c) {
 		return ""
 	}
-	return "the backends belong to cluster " + id + " now, which is no successor of cluster " + o.id +
-		": start the nodes of " + o.id + " with their data directories, or restart the balancer to serve " + id
+	return "the backends belong to cluster " + id + " now, which is no successor of cluster " + ch.id +
+		": start the nodes of " + ch.id + " with their data directories, or restart the balancer to serve " + id
 }
 
-// filterReport returns a report as it counts for the balancer: a node that must not receive requests is not ready, with the
-// reason.
-func (o choice) filterReport(r healthcheck.Report) healthcheck.Report {
-	why := "it belongs to cluster " + r.Cluster + ", and this balancer serves cluster " + o.id
+// filterReport returns a report as it counts for the balancer: a node that must not receive
+// requests is not ready, with the reason.
+func (ch choice) filterReport(r healthcheck.Report) healthcheck.Report {
+	reason := "it belongs to cluster " + r.Cluster + ", and this balancer serves cluster " + ch.id
 	switch {
 	case r.SucceededBy != "":
-		why = "cluster " + r.SucceededBy + " has succeeded its cluster " + r.Cluster + ": empty its data directory, and the node joins the successor"
-	case r.Cluster == "" || r.Cluster == o.id:
+		reason = "cluster " + r.SucceededBy + " has succeeded its cluster " + r.Cluster +
+			": empty its data directory, and the node joins the successor"
+	case r.Cluster == "" || r.Cluster == ch.id:
 		return r
-	case o.id == "":
-		why = "it belongs to cluster " + r.Cluster + ", and the balancer has not chosen yet which cluster it serves"
+	case ch.id == "":
+		reason = "it belongs to cluster " + r.Cluster + ", and the balancer has not chosen yet which cluster it serves"
 	}
-	return healthcheck.Report{ID: r.ID, Cluster: r.Cluster, Role: healthcheck.RoleStopped, Reason: why}
+	return healthcheck.Report{ID: r.ID, Cluster: r.Cluster, Role: healthcheck.RoleStopped, Reason: reason}
 }

@@ -9,16 +9,17 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-// TestChoice plays scenes to a balancer and compares the cluster that it serves after each. A scene is written
-// "REPORT… -> CLUSTER", and begins with "late:" if the start of the balancer is some time ago. A report is "ADDRESS=CLUSTER",
-// followed by
+// TestChoice plays scenes to a balancer and compares the cluster that it serves after each. A scene
+// is written "REPORT… -> CLUSTER", and begins with "late:" if the start of the balancer is some
+// time ago. A report is "ADDRESS=CLUSTER", followed by
 //
 //	<X,Y   the cluster began with the data of X, and X with those of Y
 //	>Z     Z has proven to the node that it succeeds the cluster
 //	!a,b   the cluster has a leader, and these members
 //	?a,b   the cluster has no leader, and these members
 //
-// Without a list, the members are a, b and c. A node that failed its checks reports nothing: "ADDRESS=".
+// Without a list, the members are a, b and c. A node that failed its checks reports nothing:
+// "ADDRESS=".
 func TestChoice(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -75,7 +76,8 @@ func TestChoice(t *testing.T) {
 	}
 }
 
-// Requests fail at once only if an unrelated cluster has taken the place of the served one. In all other cases, they wait.
+// Requests fail at once only if an unrelated cluster has taken the place of the served one. In all
+// other cases, they wait.
 func TestDisplaced(t *testing.T) {
 	t.Parallel()
 	places := []Address{at("a"), at("b"), at("c")}
@@ -91,7 +93,7 @@ func TestDisplaced(t *testing.T) {
 		for _, text := range strings.Fields(reports) {
 			seen = append(seen, reportOf(text))
 		}
-		served := choice{clusterState: clustersOf([]nodeReport{reportOf("c=Z<X!c")})[0], final: true}
+		served := choice{clusterState: clustersOf([]nodeReport{reportOf("c=Z<X!c")})[0], isFinal: true}
 		if got := served.displaced(places, seen, clustersOf(seen)); (got != "") != want {
 			t.Errorf("%s: %q", reports, got)
 		}
@@ -102,7 +104,7 @@ func TestDisplaced(t *testing.T) {
 func reportOf(text string) nodeReport {
 	where, text, _ := strings.Cut(text, "=")
 	if text == "" {
-		return nodeReport{at: at(where)}
+		return nodeReport{address: at(where)}
 	}
 	members := "a,b,c"
 	if i := strings.IndexAny(text, "!?"); i >= 0 && i < len(text)-1 {

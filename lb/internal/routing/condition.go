@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -39,14 +40,12 @@ func (v *View) conditionOf(n Node) (State, string) {
 		return StateDown, n.Reason
 	case n.Suspect:
 		return StateSuspect, n.Reason
-	case v.deposed(n):
-		return StateDeposed, fmt.Sprintf("it claims to lead in term %d, and another backend leads in term %d", n.Term, v.Term)
+	case v.isDeposed(n):
+		return StateDeposed, fmt.Sprintf("it claims to lead in term %d, and another backend leads in term %d",
+			n.Term, v.Term)
 	case !n.Ready:
-		reason := n.Reason
-		if reason == "" {
-			reason = fmt.Sprintf("it reports that it is not ready (%s in term %d)", n.Role, n.Term)
-		}
-		return StateUnready, reason
+		fallback := fmt.Sprintf("it reports that it is not ready (%s in term %d)", n.Role, n.Term)
+		return StateUnready, cmp.Or(n.Reason, fallback)
 	case n.Drained:
 		reason := "it was drained on the admin port: it receives only the requests of its sticky sessions"
 		if n.Primary {
@@ -66,21 +65,22 @@ func (v *View) conditionOf(n Node) (State, string) {
 const (
 	// logDelay is how long a state must last before it is logged, if an election can cause it.
 	logDelay = 2 * time.Second
-	// reasonPause is the shortest time between two log lines with different reasons for the same state.
+	// reasonPause is the shortest time between two log lines with different reasons for the same
+	// state.
 	reasonPause = 10 * time.Second
 )
 
 // loggedCondition is the last condition of a backend that was logged, and when.
 type loggedCondition struct {
 	Condition
-	at time.Time
+	loggedAt time.Time
 }
 
 // isDue reports whether to log a new condition.
 func (l loggedCondition) isDue(c Condition, now time.Time) bool {
 	switch {
 	case c.State == l.State:
-		return c.Reason != l.Reason && now.Sub(l.at) >= reasonPause
+		return c.Reason != l.Reason && now.Sub(l.loggedAt) >= reasonPause
 	case c.State == StateUp, c.State == StateDown:
 		return true
 	}
@@ -96,28 +96,33 @@ func (g *Registry) updateConditions(now time.Time) {
 		if state != be.condition.State {
 			be.condition.Since = now
 		}
-		be.condition.State, be.condition.Reason = state, reason
+		be.condition.State = state
+		be.condition.Reason = reason
 		if !be.logged.isDue(be.condition, now) {
 			continue
 		}
 		be.logged = loggedCondition{be.condition, now}
-		about := []zap.Field{zap.String("backend", be.Name()), zap.String("http", n.HTTP), zap.String("health", n.Health), zap.String("state", string(state))}
+		fields := []zap.Field{
+			zap.String("backend", be.Name()),
+			zap.String("http", n.HTTP),
+			zap.String("health", n.Health),
+			zap.String("state", string(state)),
+		}
 		if state == StateUp {
-			g.log.Info("backend is up", about...)
+			g.log.Info("backend is up", fields...)
 		} else {
-			g.log.Warn("backend is left out", append(about, zap.String("reason", reason))...)
+			g.log.Warn("backend is left out", append(fields, zap.String("reason", reason))...)
 		}
 	}
 }
 
 // Conditions returns the present conditions of the backends of a view.
-func (g *Registry) Conditions(v *View) []Condition {
+func (g *Registry) Conditions(v *View) (conditions []Condition) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.updateConditions(time.Now())
-	out := make([]Condition, len(v.Nodes))
-	for i, n := range v.Nodes {
-		out[i] = n.Backend.condition
+	for _, n := range v.Nodes {
+		conditions = append(conditions, n.Backend.condition)
 	}
-	return out
+	return conditions
 }

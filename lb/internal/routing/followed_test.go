@@ -8,7 +8,8 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 )
 
-// TestFollowedLeader: a report is written "LEADER@TERM", with "?" behind it if the leader's appends do not arrive.
+// TestFollowedLeader: a report is written "LEADER@TERM", with "?" behind it if the leader's appends
+// do not arrive.
 func TestFollowedLeader(t *testing.T) {
 	t.Parallel()
 	for reports, want := range map[string]string{

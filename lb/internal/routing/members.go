@@ -9,24 +9,28 @@ import (
 // memberAlias says which member a backend of the settings is.
 type memberAlias struct {
 	member string // the member's name
-	listed bool   // the member is listed with an address of the backend; otherwise the node at the backend reported the name
+	// isListed means that the member is listed with an address of the backend. Otherwise, the node
+	// at the backend reported the name.
+	isListed bool
 }
 
-// wantedBackends returns the backends that there should be, by the reports of the nodes of the served cluster. given lists
-// those of the settings, and current those that there are.
+// wantedBackends returns the backends that there should be, by the reports of the nodes of the
+// served cluster. given lists those of the settings, and current those that there are.
 //
-//   - If a node reports that it leads, the members that it lists are the backends. The highest term decides, so that an outdated
-//     report cannot bring a removed member back.
-//   - Otherwise no backend is removed. Members that a follower of a leader lists are added, and before the first leader has
-//     reported, those that any node lists.
-//   - A backend of the settings is removed with its member. If it never was a member, it stays, and its status says why it receives no requests.
+//   - If a node reports that it leads, the members that it lists are the backends. The highest term
+//     decides, so that an outdated report cannot bring a removed member back.
+//   - Otherwise no backend is removed. Members that a follower of a leader lists are added, and
+//     before the first leader has reported, those that any node lists.
+//   - A backend of the settings is removed with its member. If it never was a member, it stays, and
+//     its status says why it receives no requests.
 //   - Members without an HTTP or a health address are ignored.
 //
 // aliases remembers which backends of the settings were members.
 func wantedBackends(given, current []Address, seen []nodeReport, aliases map[string]memberAlias) (all []Address) {
 	var newest *healthcheck.Report
 	for i, s := range seen {
-		if s.report.Primary && len(s.report.Members) > 0 && (newest == nil || s.report.Term > newest.Term) {
+		isLeader := s.report.Primary && len(s.report.Members) > 0
+		if isLeader && (newest == nil || s.report.Term > newest.Term) {
 			newest = &seen[i].report
 		}
 	}
@@ -49,9 +53,9 @@ func wantedBackends(given, current []Address, seen []nodeReport, aliases map[str
 			aliases[be.HTTP] = memberAlias{m.ID, be.sameAs(Address{HTTP: m.HTTP, Health: m.Health})}
 		}
 	}
-	for _, g := range given {
-		if slices.Contains(members, g) || g.IsShared || aliases[g.HTTP].member == "" {
-			all = append(all, g)
+	for _, be := range given {
+		if slices.Contains(members, be) || be.IsShared || aliases[be.HTTP].member == "" {
+			all = append(all, be)
 		}
 	}
 	for _, m := range members {
@@ -63,22 +67,23 @@ func wantedBackends(given, current []Address, seen []nodeReport, aliases map[str
 // MaxBackends bounds a View; discovery ignores members beyond it.
 const MaxBackends = 200
 
-// isEntrance reports whether a backend of the settings may lead to any node: its name is shared, or it
-// has only an API port, which may be that of a virtual address. Such a backend stands for a member
-// only if the member is listed with its address.
+// isEntrance reports whether a backend of the settings may lead to any node: its name is shared, or
+// it has only an API port, which may be that of a virtual address. Such a backend stands for a
+// member only if the member is listed with its address.
 func (a Address) isEntrance() bool { return a.IsShared || a.Health == a.HTTP }
 
 // onlyFindsMembers reports whether a backend is an entrance whose node is known by its own address.
 // The balancer reads its reports, but it is no part of a View. The lock is held.
 func (g *Registry) onlyFindsMembers(n Node) bool {
 	be := n.Backend
-	return g.kind == healthcheck.KindDengine && be.isEntrance() && slices.ContainsFunc(g.backends, func(member *Backend) bool {
+	isEntrance := g.kind == healthcheck.KindDengine && be.isEntrance()
+	return isEntrance && slices.ContainsFunc(g.backends, func(member *Backend) bool {
 		return member != be && member.ID != "" && (be.IsShared || member.ID == be.nodeID)
 	})
 }
 
-// findHealthPort makes the watcher of a backend use the health port that its node reports, if the settings name only the API port
-// of a member. The lock is held.
+// findHealthPort makes the watcher of a backend use the health port that its node reports, if the
+// settings name only the API port of a member. The lock is held.
 func (g *Registry) findHealthPort(be *Backend) {
 	r := be.seen.Report
 	i := slices.IndexFunc(r.Members, func(m healthcheck.Member) bool {
@@ -86,7 +91,6 @@ func (g *Registry) findHealthPort(be *Backend) {
 	})
 	if i >= 0 && be.Health == be.HTTP && be.health != r.Members[i].Health {
 		be.health = r.Members[i].Health
-		g.unwatch(be)
 		g.watch(be)
 	}
 }
@@ -99,23 +103,25 @@ func include(all []Address, be Address) []Address {
 	return append(all, be)
 }
 
-// backendOf returns the backend of a member. That is a backend of the settings if it has an address of the member, or if
-// the node there reports that it is this member, and otherwise one with the member's own addresses.
+// backendOf returns the backend of a member. That is a backend of the settings if it has an address
+// of the member, or if the node there reports that it is this member, and otherwise one with the
+// member's own addresses.
 func backendOf(m healthcheck.Member, given []Address, seen []nodeReport, aliases map[string]memberAlias) Address {
 	be := Address{ID: m.ID, HTTP: m.HTTP, Health: m.Health}
 	if i := slices.IndexFunc(given, be.sameAs); i >= 0 {
 		return given[i]
 	}
-	for _, g := range given {
-		if g.isEntrance() {
+	for _, addr := range given {
+		alias := aliases[addr.HTTP]
+		// A member that was listed with this address before, and is not now, has moved away from it.
+		if addr.isEntrance() || alias.isListed {
 			continue
 		}
-		t := aliases[g.HTTP]
-		// If the member was listed with an address of g before, and is not now, the member has moved away from g.
-		if !t.listed && (t.member == m.ID || slices.ContainsFunc(seen, func(s nodeReport) bool {
-			return s.at == g && s.report.ID == m.ID && s.report.Member == m.Member
-		})) {
-			return g
+		reportsMember := func(s nodeReport) bool {
+			return s.address == addr && s.report.ID == m.ID && s.report.Member == m.Member
+		}
+		if alias.member == m.ID || slices.ContainsFunc(seen, reportsMember) {
+			return addr
 		}
 	}
 	return be

@@ -18,8 +18,8 @@ func at(s string) Address {
 	return Address{ID: id, HTTP: name, Health: name + "h"}
 }
 
-// reported returns the report of the node at an address. role is "leader", "follower" or "lost", which means that the node has no
-// leader.
+// reported returns the report of the node at an address. role is "leader", "follower" or "lost",
+// which means that the node has no leader.
 func reported(where, id, role string, term uint64, members ...string) nodeReport {
 	r := healthcheck.Report{ID: id, Primary: role == "leader", Following: role == "follower", Term: term}
 	for _, m := range members {

@@ -27,7 +27,8 @@ func (a Address) hostName() string {
 	return host
 }
 
-// resolved returns the backends of the settings, with one for each address of a name. The lock is held.
+// resolved returns the backends of the settings, with one for each address of a name. The lock is
+// held.
 func (g *Registry) resolved() (all []Address) {
 	for _, a := range g.cfg.Backends {
 		name := g.names[a.hostName()]
@@ -113,11 +114,11 @@ func instances(ips []netip.Addr) []netip.Addr {
 	}
 	slices.SortFunc(ips, netip.Addr.Compare) // IPv4 is first
 	ips = slices.Compact(ips)
-	switch v4 := slices.IndexFunc(ips, netip.Addr.Is6); {
-	case v4 == 1:
+	switch v4Count := slices.IndexFunc(ips, netip.Addr.Is6); {
+	case v4Count == 1:
 		return []netip.Addr{{}}
-	case v4 > 1:
-		return ips[:v4]
+	case v4Count > 1:
+		return ips[:v4Count]
 	}
 	return ips
 }
@@ -130,7 +131,7 @@ func (g *Registry) updateGiven() {
 	for _, be := range g.addresses() {
 		if !slices.Contains(before, be) && g.cfg.Discover {
 			want = include(want, be)
-		} else if !slices.Contains(g.given, be) && !g.aliases[be.HTTP].listed {
+		} else if !slices.Contains(g.given, be) && !g.aliases[be.HTTP].isListed {
 			delete(g.aliases, be.HTTP) // the name may lead to another node now
 		}
 	}

@@ -15,7 +15,8 @@ func threeBackends() Config {
 	return Config{Backends: []Address{{HTTP: "a", Health: "ah"}, {HTTP: "b", Health: "bh"}, {HTTP: "c", Health: "ch"}}, Checks: healthcheck.DefaultChecks()}
 }
 
-// Requests that wait for a leader are woken by the report of a new leader. A report that changes no route wakes no request.
+// Requests that wait for a leader are woken by the report of a new leader. A report that changes no
+// route wakes no request.
 func TestReportsWakeWaitingRequests(t *testing.T) {
 	t.Parallel()
 	g := New(context.Background(), threeBackends(), zap.NewNop())
@@ -90,8 +91,8 @@ func TestNoWayBackToPlainConnections(t *testing.T) {
 	check("after forged reports", true)
 }
 
-// A numbered write is not sent to the old leader after a change of the leader. If the same leader is elected again, the write is
-// still sent.
+// A numbered write is not sent to the old leader after a change of the leader. If the same leader
+// is elected again, the write is still sent.
 func TestNewLeaderVoidsClaims(t *testing.T) {
 	t.Parallel()
 	g := New(context.Background(), threeBackends(), zap.NewNop())

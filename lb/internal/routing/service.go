@@ -31,16 +31,19 @@ func (g *Registry) setKind(kind healthcheck.Kind) {
 // hasOwnPaths reports whether the checks have other paths than those that nodes answer.
 func (c *Config) hasOwnPaths() bool {
 	primary := cmp.Or(c.Checks.PrimaryPath, healthcheck.PathPrimary)
-	return primary != healthcheck.PathPrimary || c.Checks.ReplicaPath != healthcheck.PathReplica || c.Checks.HealthPath != ""
+	return primary != healthcheck.PathPrimary ||
+		c.Checks.ReplicaPath != healthcheck.PathReplica || c.Checks.HealthPath != ""
 }
 
 // warnOfLeader logs once that the backends of a plain service answer /primary as those of a service
 // with a leader do. The lock is held.
 func (g *Registry) warnOfLeader() {
-	answers := func(status int) bool {
-		return slices.ContainsFunc(g.backends, func(be *Backend) bool { return be.seen.PrimaryStatus == status })
+	hasStatus := func(status int) bool {
+		return slices.ContainsFunc(g.backends, func(be *Backend) bool {
+			return be.seen.PrimaryStatus == status
+		})
 	}
-	if !g.hasWarnedOfLeader && answers(http.StatusOK) && answers(http.StatusServiceUnavailable) {
+	if !g.hasWarnedOfLeader && hasStatus(http.StatusOK) && hasStatus(http.StatusServiceUnavailable) {
 		g.hasWarnedOfLeader = true
 		g.log.Warn("all backends receive writes, but only some answer /primary with 200: if the service has a leader, set --primary-path /primary")
 	}

@@ -13,8 +13,8 @@ func (be *Backend) Hash(key string) uint64 {
 	return xxhash.Sum64String(cmp.Or(be.ID, be.Pool.Addr) + " " + key)
 }
 
-// Labelled returns the backend whose Hash without a key is one of labels. It returns nil if there is none, if the backend cannot serve reads,
-// or if the request has tried it.
+// Labelled returns the backend whose Hash without a key is one of labels. It returns nil if there
+// is none, if the backend cannot serve reads, or if the request has tried it.
 func (v *View) Labelled(labels []uint64, tried []*Backend) *Backend {
 	for _, n := range v.Nodes {
 		if slices.Contains(labels, n.Backend.Hash("")) && v.canServe(n) && n.Backend.rank(tried) < rankHung {
@@ -24,14 +24,16 @@ func (v *View) Labelled(labels []uint64, tried []*Backend) *Backend {
 	return nil
 }
 
-// Nearest returns the reader with the highest Hash for a client, so that only the clients of a lost backend change theirs (rendezvous
-// hashing). It returns nil if the request has tried all readers.
+// Nearest returns the reader with the highest Hash for a client, so that only the clients of a lost
+// backend change theirs (rendezvous hashing). It returns nil if the request has tried all readers.
 func (v *View) Nearest(client string, tried []*Backend) (best *Backend) {
-	var most uint64
+	var highest uint64
 	for _, i := range v.Readers {
 		be := v.Nodes[i].Backend
-		if h := be.Hash(client); h >= most && be.rank(tried) < rankHung {
-			best, most = be, h
+		hash := be.Hash(client)
+		if hash >= highest && be.rank(tried) < rankHung {
+			best = be
+			highest = hash
 		}
 	}
 	return best

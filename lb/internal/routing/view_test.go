@@ -49,8 +49,8 @@ func TestView(t *testing.T) {
 	}
 }
 
-// A backend that leads in an older term has been deposed, and has not noticed yet. If all backends restart, they may begin with a
-// lower term.
+// A backend that leads in an older term has been deposed, and has not noticed yet. If all backends
+// restart, they may begin with a lower term.
 func TestDeposedLeader(t *testing.T) {
 	t.Parallel()
 	node := func(http string, term uint64, up, primary bool) Node {
@@ -75,8 +75,8 @@ func TestDeposedLeader(t *testing.T) {
 	}
 }
 
-// A leader receives writes as soon as it is elected, even before it reports that it takes them. Its term must be higher than all
-// before.
+// A leader receives writes as soon as it is elected, even before it reports that it takes them. Its
+// term must be higher than all before.
 func TestElectedLeader(t *testing.T) {
 	t.Parallel()
 	a, b := &Backend{}, &Backend{}
@@ -204,7 +204,8 @@ func TestShouldMoveRead(t *testing.T) {
 	}
 }
 
-// Requests that are not for the nodes' API go to the backend with the fewest requests in progress, and equal ones take turns.
+// Requests that are not for the nodes' API go to the backend with the fewest requests in progress,
+// and equal ones take turns.
 func TestReaderLeastBusy(t *testing.T) {
 	t.Parallel()
 	var nodes []Node
