@@ -1,7 +1,6 @@
 package lb
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -20,8 +19,9 @@ type Status struct {
 	Draining bool      `json:"draining"`
 	Leader   string    `json:"leader"` // id or HTTP address; empty: no leader is known
 	Term     uint64    `json:"term"`   // of the leader
-	// Cluster is the id of the cluster that the balancer serves. Backends of other clusters receive no requests. Empty if no
-	// cluster has been chosen yet, and for backends that are not dengine nodes.
+	// Cluster is the id of the cluster that the balancer serves. Backends of other clusters receive
+	// no requests. Empty if no cluster has been chosen yet, and for backends that are not dengine
+	// nodes.
 	Cluster  string          `json:"cluster"`
 	Service  ServiceStatus   `json:"service"`
 	Backends []BackendStatus `json:"backends"`
@@ -36,7 +36,9 @@ type Status struct {
 
 // ServiceStatus is the kind of service that the backends are.
 type ServiceStatus struct {
-	Kind string `json:"kind"` // "dengine", "leader" or "plain"; "unknown" until a backend has shown whether it is a node
+	// Kind is "dengine", "leader" or "plain". It is "unknown" until a backend has shown whether it
+	// is a node.
+	Kind string `json:"kind"`
 }
 
 // BackendStatus is the state of one backend.
@@ -77,7 +79,8 @@ type RequestStatus struct {
 	InFlight      int64  `json:"in_flight"`
 	BufferedBytes int64  `json:"buffered_bytes"`  // reserved for the bodies of requests in flight
 	WritesInDoubt uint64 `json:"writes_in_doubt"` // answered with 502 or 504 and an unknown outcome
-	// ReadFailovers counts attempts of reads that ended because the node could no longer serve them and others could.
+	// ReadFailovers counts attempts of reads that ended because the node could no longer serve them
+	// and others could.
 	ReadFailovers uint64 `json:"read_failovers"`
 }
 
@@ -90,10 +93,11 @@ type HeldStatus struct {
 	Refused uint64 `json:"refused"` // because too many waited already
 }
 
-// SessionStatus is the state of numbered writes, which the balancer can send again after the loss of a leader.
+// SessionStatus is the state of numbered writes, which the balancer can send again after the loss
+// of a leader.
 type SessionStatus struct {
-	// State is "open"; "opening"; "none" while no leader supports numbered writes; "refused" if the cluster has no room for
-	// another session; or "off".
+	// State is "open"; "opening"; "none" while no leader supports numbered writes; "refused" if the
+	// cluster has no room for another session; or "off".
 	State     string `json:"state"`
 	Open      int    `json:"open"`       // sessions; a second one is opened if the numbers of the first run out
 	InFlight  int    `json:"in_flight"`  // numbers in use
@@ -114,39 +118,72 @@ type ClientStatus struct {
 func (b *Balancer) Status() Status {
 	v := b.registry.View()
 	server := b.server.Stats()
+	traffic := b.traffic
+	queue := &b.proxy.Queue
 	s := Status{
-		Version: b.cfg.Load().Version, Since: b.started, Cluster: v.Cluster, Draining: b.server.IsDraining(),
+		Version:  b.cfg.Load().Version,
+		Since:    b.started,
+		Cluster:  v.Cluster,
+		Draining: b.server.IsDraining(),
 		Service:  ServiceStatus{Kind: v.Kind.String()},
 		Warnings: b.security.Warnings(),
 		Requests: RequestStatus{
-			InFlight: b.traffic.InFlight.Load(), BufferedBytes: server.Memory,
-			WritesInDoubt: b.traffic.InDoubt.Load(), ReadFailovers: b.traffic.ReadFailovers.Load(),
+			InFlight:      traffic.InFlight.Load(),
+			BufferedBytes: server.Memory,
+			WritesInDoubt: traffic.InDoubt.Load(),
+			ReadFailovers: traffic.ReadFailovers.Load(),
 		},
 		Held: HeldStatus{
-			Now: b.proxy.Queue.Requests.Used(), Bytes: b.proxy.Queue.Bytes.Used(), Total: b.proxy.Queue.Total.Load(),
-			Dropped: b.proxy.Queue.Dropped.Load(), Refused: b.proxy.Queue.Refused.Load(),
+			Now:     queue.Requests.Used(),
+			Bytes:   queue.Bytes.Used(),
+			Total:   queue.Total.Load(),
+			Dropped: queue.Dropped.Load(),
+			Refused: queue.Refused.Load(),
 		},
-		Clients: ClientStatus{Open: int64(server.Open) + b.stream.Open.Used(), Rejected: server.Refused, Evicted: server.Evicted},
+		Clients: ClientStatus{
+			Open:     int64(server.Open) + b.stream.Open.Used(),
+			Rejected: server.Refused,
+			Evicted:  server.Evicted,
+		},
 	}
 	state, open, inUse := b.sessions.Report()
 	s.Session = SessionStatus{
-		State: string(state), Open: open, InFlight: inUse, Waits: b.sessions.Waits.Load(),
-		Doubts: b.traffic.Doubts.Load(), Replays: b.traffic.Replays.Load(), BrokenOff: b.registry.BrokenOff.Load(),
+		State:     string(state),
+		Open:      open,
+		InFlight:  inUse,
+		Waits:     b.sessions.Waits.Load(),
+		Doubts:    traffic.Doubts.Load(),
+		Replays:   traffic.Replays.Load(),
+		BrokenOff: b.registry.BrokenOff.Load(),
 	}
-	for i := range b.traffic.Answers[policy.Read] {
-		s.Requests.Reads += b.traffic.Answers[policy.Read][i].Load()
-		s.Requests.Writes += b.traffic.Answers[policy.Write][i].Load()
+	for i := range traffic.Answers[policy.Read] {
+		s.Requests.Reads += traffic.Answers[policy.Read][i].Load()
+		s.Requests.Writes += traffic.Answers[policy.Write][i].Load()
 	}
 	conditions := b.registry.Conditions(v)
 	for i, n := range v.Nodes {
+		be := n.Backend
 		if i == v.LeaderIndex {
-			s.Leader, s.Term = cmp.Or(n.ID, n.HTTP), n.Term
+			s.Leader = n.Name()
+			s.Term = n.Term
 		}
 		s.Backends = append(s.Backends, BackendStatus{
-			State: string(conditions[i].State), Since: conditions[i].Since, Reason: conditions[i].Reason,
-			ID: n.ID, HTTP: n.HTTP, Health: n.Health, Up: n.Up && !n.Suspect, Ready: slices.Contains(v.Readers, i), Leader: i == v.LeaderIndex,
-			Role: n.Role, Term: n.Term, Cluster: n.Cluster, Applied: n.Applied,
-			Requests: n.Backend.Requests.Load(), Errors: n.Backend.Errors.Load(), Connections: n.Backend.Pool.Size() + int(n.Backend.Streams.Load()),
+			State:       string(conditions[i].State),
+			Since:       conditions[i].Since,
+			Reason:      conditions[i].Reason,
+			ID:          n.ID,
+			HTTP:        n.HTTP,
+			Health:      n.Health,
+			Up:          n.Up && !n.Suspect,
+			Ready:       slices.Contains(v.Readers, i),
+			Leader:      i == v.LeaderIndex,
+			Role:        n.Role,
+			Term:        n.Term,
+			Cluster:     n.Cluster,
+			Applied:     n.Applied,
+			Requests:    be.Requests.Load(),
+			Errors:      be.Errors.Load(),
+			Connections: be.Pool.Size() + int(be.Streams.Load()),
 		})
 	}
 	return s
@@ -154,36 +191,11 @@ func (b *Balancer) Status() Status {
 
 // serveAdmin serves the admin port.
 func (b *Balancer) serveAdmin(ctx *fasthttp.RequestCtx) {
-	path := string(ctx.Path())
-	if path == "/drain" {
-		if !ctx.IsPost() && !ctx.IsDelete() {
-			protocol.MethodNotAllowed("POST, DELETE").Write(ctx)
-			return
-		}
-		if len(ctx.Request.Header.Peek("Origin")) > 0 {
-			// Any website that an operator visits could send the request.
-			(&protocol.Problem{Status: fasthttp.StatusForbidden, Code: "forbidden", Message: "browsers may not do this: send it without Origin"}).Write(ctx)
-			return
-		}
-		if p := b.security.Tokens.CheckAdmin(ctx.Request.Header.Peek("Authorization")); p != nil {
-			p.Write(ctx)
-			return
-		}
-		name := string(ctx.QueryArgs().Peek("backend"))
-		switch {
-		case ctx.IsPost() && len(ctx.URI().QueryString()) == 0:
-			// Unlike after SIGTERM, the process and this port stay, so that an operator can watch in_flight go to zero.
-			b.beginDrain()
-		case !b.registry.Drain(name, ctx.IsPost()):
-			(&protocol.Problem{Status: fasthttp.StatusNotFound, Code: "not_found",
-				Message: fmt.Sprintf("there is no backend %.100q: want ?backend= with an id or http address from /status", name)}).Write(ctx)
-			return
-		}
-		writeJSON(ctx, fasthttp.StatusAccepted, b.Status())
-		return
-	}
 	var serve fasthttp.RequestHandler
-	switch path {
+	switch string(ctx.Path()) {
+	case "/drain":
+		b.serveDrain(ctx)
+		return
 	case "/status":
 		serve = func(ctx *fasthttp.RequestCtx) { writeJSON(ctx, fasthttp.StatusOK, b.Status()) }
 	case "/metrics":
@@ -194,8 +206,8 @@ func (b *Balancer) serveAdmin(ctx *fasthttp.RequestCtx) {
 		serve = b.serveReady
 	default:
 		if !b.page.Serve(ctx) {
-			(&protocol.Problem{Status: fasthttp.StatusNotFound, Code: "not_found",
-				Message: "unknown path; the admin port has a page at /, and /status /metrics /livez /readyz and POST /drain"}).Write(ctx)
+			protocol.NewProblem(fasthttp.StatusNotFound, "not_found",
+				"unknown path; the admin port has a page at /, and /status /metrics /livez /readyz and POST /drain").Write(ctx)
 		}
 		return
 	}
@@ -205,7 +217,41 @@ func (b *Balancer) serveAdmin(ctx *fasthttp.RequestCtx) {
 	serve(ctx)
 }
 
-// Problem returns why the balancer cannot serve the requests of a new client, or "" if it can serve reads and writes.
+// serveDrain drains the balancer, or the backend that the query names. DELETE puts that backend
+// back into service.
+func (b *Balancer) serveDrain(ctx *fasthttp.RequestCtx) {
+	if !ctx.IsPost() && !ctx.IsDelete() {
+		protocol.MethodNotAllowed("POST, DELETE").Write(ctx)
+		return
+	}
+	if len(ctx.Request.Header.Peek("Origin")) > 0 {
+		// Any website that an operator visits could send the request.
+		protocol.NewProblem(fasthttp.StatusForbidden, "forbidden",
+			"browsers may not do this: send it without Origin").Write(ctx)
+		return
+	}
+	if problem := b.security.Tokens.CheckAdmin(ctx.Request.Header.Peek("Authorization")); problem != nil {
+		problem.Write(ctx)
+		return
+	}
+	if ctx.IsPost() && len(ctx.URI().QueryString()) == 0 {
+		// Unlike after SIGTERM, the process and this port stay, so that an operator can watch
+		// in_flight go to zero.
+		b.beginDrain()
+	} else {
+		name := string(ctx.QueryArgs().Peek("backend"))
+		exists := b.registry.Drain(name, ctx.IsPost())
+		if !exists {
+			message := fmt.Sprintf("there is no backend %.100q: want ?backend= with an id or http address from /status", name)
+			protocol.NewProblem(fasthttp.StatusNotFound, "not_found", message).Write(ctx)
+			return
+		}
+	}
+	writeJSON(ctx, fasthttp.StatusAccepted, b.Status())
+}
+
+// Problem returns why the balancer cannot serve the requests of a new client, or "" if it can serve
+// reads and writes.
 func (b *Balancer) Problem() string {
 	v := b.registry.View()
 	switch {
@@ -223,7 +269,7 @@ func (b *Balancer) Problem() string {
 
 func (b *Balancer) serveReady(ctx *fasthttp.RequestCtx) {
 	if why := b.Problem(); why != "" {
-		(&protocol.Problem{Status: fasthttp.StatusServiceUnavailable, Code: "not_ready", Message: why}).Write(ctx)
+		protocol.NewProblem(fasthttp.StatusServiceUnavailable, "not_ready", why).Write(ctx)
 		return
 	}
 	writeJSON(ctx, fasthttp.StatusOK, map[string]bool{"ready": true})

@@ -16,8 +16,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// BenchmarkProxyGet measures successive GETs through the balancer. Client and backend allocate no memory, so all allocations are
-// those of the balancer.
+// BenchmarkProxyGet measures successive GETs through the balancer. Client and backend allocate no
+// memory, so all allocations are those of the balancer.
 func BenchmarkProxyGet(b *testing.B) {
 	benchmarkProxy(b, benched{request: shortGet})
 }

@@ -53,76 +53,87 @@ type Limits struct {
 	Conns       int           // number of connections
 }
 
-// Config has the settings of a balancer. Start with DefaultConfig. Durations and sizes must be positive, unless a field says what
-// zero means.
+// Config has the settings of a balancer. Start with DefaultConfig. Durations and sizes must be
+// positive, unless a field says what zero means.
 type Config struct {
 	Listen string // host:port for clients; port 0 selects a free port
 	Admin  string // host:port for operators; port 0 selects a free port
-	// TCP forwards connections instead of HTTP requests: those to Listen go to the primary, and those to ListenReplicas, if there
-	// is such a port, to the replicas. Each backend needs a health port.
+	// TCP forwards connections instead of HTTP requests: those to Listen go to the primary, and
+	// those to ListenReplicas, if there is such a port, to the replicas. Each backend needs a
+	// health port.
 	TCP            bool
 	ListenReplicas string
 	// Open opens the port for clients; nil: net.Listen does.
 	Open func(listen string) (net.Listener, error)
 
-	// Backends are the backends at the start. The balancer serves the cluster of most of them. Dengine nodes of other clusters
-	// receive no requests. The balancer adds and removes backends as the leader lists the members of its cluster, including members
-	// that Backends names. A host name with several addresses stands for a backend at each of them.
+	// Backends are the backends at the start. The balancer serves the cluster of most of them.
+	// Dengine nodes of other clusters receive no requests. The balancer adds and removes backends
+	// as the leader lists the members of its cluster, including members that Backends names. A host
+	// name with several addresses stands for a backend at each of them.
 	Backends []Backend
 	// Checks says how backends are checked that are no dengine nodes. They have a leader if it has a
 	// PrimaryPath, or if a backend has a health port and there is no HealthPath. The balancer sets
 	// the fields TLS, Target and SkipRole.
 	Checks healthcheck.Checks
-	// HealthPort is the health port of the backends without Health; 0: the port of HTTP. It has TLS if HTTP has.
+	// HealthPort is the health port of the backends without Health; 0: the port of HTTP. It has TLS
+	// if HTTP has.
 	HealthPort int
 
 	Limits Limits
 
-	// ReadPaths are reads beside GET, HEAD and OPTIONS, as "METHOD /path" without a query. Any backend may execute a read, and more than
-	// once. If all backends are dengine nodes, POST /kv/get is always a read.
+	// ReadPaths are reads beside GET, HEAD and OPTIONS, as "METHOD /path" without a query. Any
+	// backend may execute a read, and more than once. If all backends are dengine nodes, POST
+	// /kv/get is always a read.
 	ReadPaths []string
 
-	// Sticky makes the requests of a client go to the same backend as long as it is up, because some applications keep sessions in
-	// memory. StickyCookie recognises the client by a cookie, and StickyAddress by its address; empty: no request is sticky.
-	// Requests for the leader and for the API of dengine nodes are never sticky. With TCP, StickyAddress is for ListenReplicas.
+	// Sticky makes the requests of a client go to the same backend as long as it is up, because
+	// some applications keep sessions in memory. StickyCookie recognises the client by a cookie,
+	// and StickyAddress by its address; empty: no request is sticky. Requests for the leader and
+	// for the API of dengine nodes are never sticky. With TCP, StickyAddress is for ListenReplicas.
 	Sticky string
 
-	// HoldTimeout is how long a request may wait for a backend; zero: requests do not wait. If a numbered write loses its leader,
-	// the time begins again, but only once.
+	// HoldTimeout is how long a request may wait for a backend; zero: requests do not wait. If a
+	// numbered write loses its leader, the time begins again, but only once.
 	HoldTimeout time.Duration
 
 	ConnectTimeout time.Duration // for a connection to a backend, including the wait for a free one
-	// BackendTimeout is how long a backend may send nothing: before its response, during it, and on an upgraded connection. For
-	// requests to the nodes' API, a response must begin within 30 s, or within HoldTimeout if that is longer.
+	// BackendTimeout is how long a backend may send nothing: before its response, during it, and on
+	// an upgraded connection. For requests to the nodes' API, a response must begin within 30 s, or
+	// within HoldTimeout if that is longer.
 	BackendTimeout time.Duration
 
-	// BackendConns is the maximum number of connections to a backend; zero: as many as the process may open. Further requests wait for up
-	// to HoldTimeout. Streamed request bodies and upgraded connections, which may take long, wait when they use half of the connections.
+	// BackendConns is the maximum number of connections to a backend; zero: as many as the process
+	// may open. Further requests wait for up to HoldTimeout. Streamed request bodies and upgraded
+	// connections, which may take long, wait when they use half of the connections.
 	BackendConns int
 
 	tuning tuning
 
 	DrainTimeout time.Duration // how long Run waits for requests in progress at its end
 
-	// TrustedProxies are the addresses of proxies in front of the balancer. From them, it accepts headers about their own clients,
-	// such as X-Forwarded-For, and adds to them. From other clients, such headers never reach a backend. A connection from a trusted
-	// proxy may also begin with a PROXY header: the balancer then treats the connection like one from the client that the header
-	// names. The setting is not for TCP.
+	// TrustedProxies are the addresses of proxies in front of the balancer. From them, it accepts
+	// headers about their own clients, such as X-Forwarded-For, and adds to them. From other
+	// clients, such headers never reach a backend. A connection from a trusted proxy may also begin
+	// with a PROXY header: the balancer then treats the connection like one from the client that
+	// the header names. The setting is not for TCP.
 	TrustedProxies []netip.Prefix
-	// Hosts are the names that the balancer accepts in the Host header, in addition to localhost and addresses; empty for all.
-	// Reload does not change them for the admin port.
+	// Hosts are the names that the balancer accepts in the Host header, in addition to localhost
+	// and addresses; empty for all. Reload does not change them for the admin port.
 	Hosts []string
-	// Certs is the directory with the balancer's certificates, as "dengine-node certs" writes them. Empty: no TLS. The CAs in its
-	// file ca.crt are also valid for backends with TLS, beside the system's CAs. If TLS is "off", no other file is needed.
-	// For HTTPS in front of backends without dengine's certificates, public.crt and public.key are enough.
+	// Certs is the directory with the balancer's certificates, as "dengine-node certs" writes them.
+	// Empty: no TLS. The CAs in its file ca.crt are also valid for backends with TLS, beside the
+	// system's CAs. If TLS is "off", no other file is needed. For HTTPS in front of backends
+	// without dengine's certificates, public.crt and public.key are enough.
 	Certs string
-	// TLS is "on", "off", or "both", which also accepts plain connections of clients. Empty: on if there are Certs. The setting has no
-	// effect on backends whose address begins with https://.
+	// TLS is "on", "off", or "both", which also accepts plain connections of clients. Empty: on if
+	// there are Certs. The setting has no effect on backends whose address begins with https://.
 	TLS string
-	// Tokens is the file with the tokens, one of which must have the right admin to drain the balancer. Empty: no token is needed.
-	// The balancer forwards the tokens of clients to the nodes, which check them.
+	// Tokens is the file with the tokens, one of which must have the right admin to drain the
+	// balancer. Empty: no token is needed. The balancer forwards the tokens of clients to the
+	// nodes, which check them.
 	Tokens string
-	// Insecure turns off the warning that other hosts can use the ports without encryption or a token.
+	// Insecure turns off the warning that other hosts can use the ports without encryption or a
+	// token.
 	Insecure bool
 
 	AccessLog string // AccessLogOff, AccessLogStdout or the path of a file
@@ -133,7 +144,8 @@ type Config struct {
 	Version string // for /status
 }
 
-// tuning has the settings that only tests change. The fields of proxy.Settings that Config has, too, are not used.
+// tuning has the settings that only tests change. The fields of proxy.Settings that Config has,
+// too, are not used.
 type tuning struct {
 	proxy.Settings
 	Discover       bool // add and remove backends as the leader lists the members
@@ -141,7 +153,8 @@ type tuning struct {
 	SessionTimeout time.Duration // how long writes wait for a session; 0: the default
 }
 
-// Control has the control socket of the launcher that runs the nodes, and the token that a browser needs to use it.
+// Control has the control socket of the launcher that runs the nodes, and the token that a browser
+// needs to use it.
 type Control struct {
 	Socket, Token string
 	Faults        bool // the launcher can interrupt a node's network
@@ -166,27 +179,47 @@ func DefaultConfig() Config {
 		DrainTimeout:   10 * time.Second,
 		AccessLog:      AccessLogOff,
 		Version:        "unknown",
-		tuning: tuning{Discover: true, LookUp: net.DefaultResolver.LookupNetIP, Settings: proxy.Settings{
-			Limits: l, Identities: true, MuxFrom: 2, BufferBody: 8 << 20, HoldRequests: 4096, HoldBytes: 64 << 20,
-			ReadAttemptTimeout: time.Second, MuxReadTimeout: 400 * time.Millisecond, BackendIdleConns: 256, BackendIdleTimeout: 30 * time.Second,
-		}},
+		tuning: tuning{
+			Discover: true,
+			LookUp:   net.DefaultResolver.LookupNetIP,
+			Settings: proxy.Settings{
+				Limits:             l,
+				Identities:         true,
+				MuxFrom:            2,
+				BufferBody:         8 << 20,
+				HoldRequests:       4096,
+				HoldBytes:          64 << 20,
+				ReadAttemptTimeout: time.Second,
+				MuxReadTimeout:     400 * time.Millisecond,
+				BackendIdleConns:   256,
+				BackendIdleTimeout: 30 * time.Second,
+			},
+		},
 	}
 }
 
 // limits returns the limits of the HTTP server.
 func (c *Config) limits() httpserver.Limits {
 	l := c.tuning.Limits
-	l.HeaderBytes, l.BodyBytes = c.Limits.HeaderBytes, cmp.Or(c.Limits.BodyBytes, math.MaxInt)
-	l.IdleTimeout, l.Conns, l.Hosts, l.TrustedProxies = c.Limits.IdleTimeout, c.Limits.Conns, c.Hosts, c.TrustedProxies
+	l.HeaderBytes = c.Limits.HeaderBytes
+	l.BodyBytes = cmp.Or(c.Limits.BodyBytes, math.MaxInt)
+	l.IdleTimeout = c.Limits.IdleTimeout
+	l.Conns = c.Limits.Conns
+	l.Hosts = c.Hosts
+	l.TrustedProxies = c.TrustedProxies
 	return l
 }
 
 // settings returns the settings of the packages that serve requests.
 func (c *Config) settings() *proxy.Settings {
 	s := c.tuning.Settings
-	s.Limits, s.ReadPaths = c.limits(), c.ReadPaths
+	s.Limits = c.limits()
+	s.ReadPaths = c.ReadPaths
 	s.BackendConns = c.BackendConns
-	s.HoldTimeout, s.ConnectTimeout, s.BackendTimeout, s.DrainTimeout = c.HoldTimeout, c.ConnectTimeout, c.BackendTimeout, c.DrainTimeout
+	s.HoldTimeout = c.HoldTimeout
+	s.ConnectTimeout = c.ConnectTimeout
+	s.BackendTimeout = c.BackendTimeout
+	s.DrainTimeout = c.DrainTimeout
 	s.ByAddress = c.Sticky == StickyAddress
 	if _, port, err := net.SplitHostPort(c.Listen); err == nil && c.Sticky == StickyCookie {
 		s.Cookie = "dengine_lb_" + port // browsers send a cookie to all ports of a host
@@ -197,9 +230,19 @@ func (c *Config) settings() *proxy.Settings {
 // routingConfig returns the settings that concern backends.
 func (b *Balancer) routingConfig(c *Config) routing.Config {
 	out := routing.Config{
-		Discover: c.tuning.Discover, Checks: c.Checks, Servers: b.security.Servers, TLSOnly: b.security.TLS == certs.On,
-		Tokens: b.security.Tokens, Muxes: c.tuning.MuxFrom > 0, LookUp: c.tuning.LookUp,
-		Conns: pool.Limits{Open: c.BackendConns, Idle: c.tuning.BackendIdleConns, IdleFor: c.tuning.BackendIdleTimeout, BufferSize: c.Limits.HeaderBytes},
+		Discover: c.tuning.Discover,
+		Checks:   c.Checks,
+		Servers:  b.security.Servers,
+		TLSOnly:  b.security.TLS == certs.On,
+		Tokens:   b.security.Tokens,
+		Muxes:    c.tuning.MuxFrom > 0,
+		LookUp:   c.tuning.LookUp,
+		Conns: pool.Limits{
+			Open:       c.BackendConns,
+			Idle:       c.tuning.BackendIdleConns,
+			IdleFor:    c.tuning.BackendIdleTimeout,
+			BufferSize: c.Limits.HeaderBytes,
+		},
 	}
 	if b.security.Certs.Authorities() != nil { // otherwise, the certificate is only for clients
 		out.Nodes = b.security.Certs
@@ -217,12 +260,14 @@ func (b *Balancer) routingConfig(c *Config) routing.Config {
 // hasLeader reports whether the settings describe a service with a leader, and not an ordinary
 // application. Dengine nodes are recognised in both cases, except with TCP.
 func (c *Config) hasLeader() bool {
-	hasHealthPort := slices.ContainsFunc(c.Backends, func(be Backend) bool { return c.healthOf(be) != be.HTTP })
+	hasHealthPort := slices.ContainsFunc(c.Backends, func(be Backend) bool {
+		return c.healthOf(be) != be.HTTP
+	})
 	return c.TCP || c.Checks.PrimaryPath != "" || (hasHealthPort && c.Checks.HealthPath == "")
 }
 
-// checkAccessLog returns an error if the access log could not be opened. It creates no file, because that would
-// belong to the user of the check, often root, and not to that of the balancer.
+// checkAccessLog returns an error if the access log could not be opened. It creates no file,
+// because that would belong to the user of the check, often root, and not to that of the balancer.
 func (c *Config) checkAccessLog() error {
 	if c.AccessLog == AccessLogOff || c.AccessLog == AccessLogStdout {
 		return nil
@@ -237,16 +282,20 @@ func (c *Config) checkAccessLog() error {
 	return f.Close()
 }
 
-// fit lowers the limits on connections if the process may not open enough files, and logs it. Backends get up to half of the files
-// first: it is better to reject a client than to accept a request that finds no connection to a backend.
+// fit lowers the limits on connections if the process may not open enough files, and logs it.
+// Backends get up to half of the files first: it is better to reject a client than to accept a
+// request that finds no connection to a backend.
 func (c Config) fit(log *zap.Logger) Config {
 	backends := max(1, len(c.Backends))
-	c.BackendConns = connlimit.Fit(cmp.Or(c.BackendConns, routing.RoomFor(backends)), routing.RoomFor(backends), "backend-connections", log)
-	c.Limits.Conns = connlimit.Fit(c.Limits.Conns, connlimit.ForClients(connlimit.Files())-backends*c.BackendConns, "max-connections", log)
+	backendRoom := routing.RoomFor(backends)
+	c.BackendConns = connlimit.Fit(cmp.Or(c.BackendConns, backendRoom), backendRoom, "backend-connections", log)
+	clientRoom := connlimit.ForClients(connlimit.Files()) - backends*c.BackendConns
+	c.Limits.Conns = connlimit.Fit(c.Limits.Conns, clientRoom, "max-connections", log)
 	return c
 }
 
-// Validate returns an error for the first field that is out of range, with its value, or that has no effect.
+// Validate returns an error for the first field that is out of range, with its value, or that has
+// no effect.
 func (c Config) Validate() error {
 	if c.AccessLog == "" {
 		return errors.New(`access log "": must be off, stdout or a path`)
@@ -299,7 +348,8 @@ func validateBackends(list []Backend) error {
 	if len(list) > routing.MaxBackends {
 		return fmt.Errorf("backends: at most %d, not %d", routing.MaxBackends, len(list))
 	}
-	ids, addrs := make(map[string]bool), make(map[string]bool)
+	ids := make(map[string]bool)
+	addrs := make(map[string]bool)
 	for _, be := range list {
 		if err := validateAddr("backend", be.HTTP); err != nil {
 			return err
@@ -311,23 +361,28 @@ func validateBackends(list []Backend) error {
 		if be.ID != "" && ids[be.ID] {
 			return fmt.Errorf("backend id %q: is given twice", be.ID)
 		}
-		ids[be.ID], addrs[addr] = true, true
+		ids[be.ID] = true
+		addrs[addr] = true
 	}
 	return nil
 }
 
-// validateAddr returns an error unless addr is host:port. The address of a backend can also be https://host:port.
+// validateAddr returns an error unless addr is host:port. The address of a backend can also be
+// https://host:port.
 func validateAddr(what, addr string) error {
 	isBackend := strings.HasPrefix(what, "backend")
 	hostPort, isHTTPS := strings.CutPrefix(addr, healthcheck.HTTPS)
 	host, port, err := net.SplitHostPort(hostPort)
-	if err != nil || isHTTPS && !isBackend {
+	hasWrongScheme := isHTTPS && !isBackend
+	if err != nil || hasWrongScheme {
 		return fmt.Errorf("%s %q: must be host:port", what, addr)
 	}
 	if isHTTPS && host == "" {
 		return fmt.Errorf("%s %q: must be https://host:port, because the certificate is verified for the host", what, addr)
 	}
-	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 && isBackend {
+	number, err := strconv.ParseUint(port, 10, 16)
+	lacksPort := number == 0 && isBackend // for the balancer's own ports, 0 selects a free one
+	if err != nil || lacksPort {
 		return fmt.Errorf("%s %q: port must be a number from 1 to 65535", what, addr)
 	}
 	return nil

@@ -58,7 +58,8 @@ func readAnswer(t testing.TB, r *bufio.Reader, method string) reply {
 	return reply{resp.StatusCode, resp.Header, string(body)}
 }
 
-// scripted starts a backend with a response for each path in answers. The response to all other paths is okAnswer.
+// scripted starts a backend with a response for each path in answers. The response to all other
+// paths is okAnswer.
 func scripted(t testing.TB, answers map[string]string) string {
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -152,8 +153,8 @@ func TestConsistencyHeadersAreForwarded(t *testing.T) {
 	}
 }
 
-// A write without a number is not sent again, whatever happens to the connection. The client gets the outcome
-// unknown.
+// A write without a number is not sent again, whatever happens to the connection. The client gets
+// the outcome unknown.
 func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(net.Conn){
@@ -185,7 +186,7 @@ func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 			write(t, c, plainPost("/a"))
 			a := readAnswer(t, bufio.NewReader(c), http.MethodPost)
 			if a.status < 500 || a.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("%+v", a)
+				t.Errorf("got %+v, want status 5xx, Dengine-Outcome: unknown", a)
 			}
 			if n := writes.Load(); n != 1 {
 				t.Errorf("the write was sent %d times", n)
@@ -274,7 +275,8 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 	}
 }
 
-// held starts a backend that answers /held after a value is sent to answer, and all other requests at once.
+// held starts a backend that answers /held after a value is sent to answer, and all other requests
+// at once.
 func held(t testing.TB) (addr string, came <-chan struct{}, answer chan<- struct{}) {
 	asked, let := make(chan struct{}, 64), make(chan struct{})
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -311,11 +313,12 @@ func TestClientLeavesDuringItsRequest(t *testing.T) {
 	warm(t, c)
 	write(t, c, plainGet)
 	if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.body != "ok" {
-		t.Errorf("%+v", a)
+		t.Errorf("got %+v, want body ok", a)
 	}
 }
 
-// During the drain, requests get their responses, and then their connections are closed. Idle connections are closed.
+// During the drain, requests get their responses, and then their connections are closed. Idle
+// connections are closed.
 func TestDrainEndsConnections(t *testing.T) {
 	t.Parallel()
 	addr, came, answer := held(t)
@@ -332,7 +335,7 @@ func TestDrainEndsConnections(t *testing.T) {
 	}
 	answer <- struct{}{}
 	if a := readAnswer(t, bufio.NewReader(busy), http.MethodPost); a.body != "ok" || a.header.Get("Connection") != "close" {
-		t.Errorf("%+v", a)
+		t.Errorf("got %+v, want body ok, Connection: close", a)
 	}
 	if <-p.done; p.err != nil {
 		t.Error(p.err)

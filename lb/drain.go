@@ -27,8 +27,8 @@ func (b *Balancer) Linger(d time.Duration) {
 	time.Sleep(d)
 }
 
-// beginDrain makes /readyz fail, closes the port for clients, and closes each connection after its current request. This cannot
-// be reversed.
+// beginDrain makes /readyz fail, closes the port for clients, and closes each connection after its
+// current request. This cannot be reversed.
 func (b *Balancer) beginDrain() {
 	b.drainOnce.Do(func() {
 		b.server.Drain()
@@ -46,11 +46,10 @@ func (b *Balancer) closeClients() {
 	}
 }
 
-// finishDrain waits for all requests and tunnels. After the drain timeout, it ends the remaining ones, and returns ErrDrain
-// unless these were only tunnels.
+// finishDrain waits for all requests and tunnels. After the drain timeout, it ends the remaining
+// ones, and returns ErrDrain unless these were only tunnels.
 func (b *Balancer) finishDrain() error {
-	limit := time.NewTimer(b.cfg.Load().DrainTimeout)
-	defer limit.Stop()
+	timeout := time.After(b.cfg.Load().DrainTimeout)
 	ended := make(chan struct{})
 	go func() {
 		<-b.drained
@@ -61,7 +60,7 @@ func (b *Balancer) finishDrain() error {
 	select {
 	case <-ended:
 		return nil
-	case <-limit.C:
+	case <-timeout:
 	}
 	var err error
 	select {
@@ -70,10 +69,9 @@ func (b *Balancer) finishDrain() error {
 		err = ErrDrain
 	}
 	close(b.overdue) // requests that wait for a backend get an error
-	limit.Reset(lastResponses)
 	select {
 	case <-b.drained:
-	case <-limit.C:
+	case <-time.After(lastResponses):
 	}
 	b.cancel()
 	b.registry.Abort()

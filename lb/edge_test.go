@@ -126,7 +126,8 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 	}
 }
 
-// If a streamed body exceeds the limit, the client gets status 413, and the backend gets an incomplete request.
+// If a streamed body exceeds the limit, the client gets status 413, and the backend gets an
+// incomplete request.
 func TestChunkedBodyOverTheLimit(t *testing.T) {
 	t.Parallel()
 	addr, heads, _ := recorder(t, okAnswer)

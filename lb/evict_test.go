@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// At the limit, the connection that has been idle for longest is closed, also if a part of a request has arrived. Busy
-// connections stay.
+// At the limit, the connection that has been idle for longest is closed, also if a part of a
+// request has arrived. Busy connections stay.
 func TestIdleClientsMakeRoom(t *testing.T) {
 	t.Parallel()
 	addr := scripted(t, nil)
@@ -43,7 +43,7 @@ func TestIdleClientsMakeRoom(t *testing.T) {
 		}
 	}
 	if s := p.Status().Clients; s.Rejected > 0 || s.Evicted < uint64(len(idle)) {
-		t.Errorf("%+v", s)
+		t.Errorf("got %+v, want no rejected connection, all idle ones evicted", s)
 	}
 }
 

@@ -62,8 +62,8 @@ func (p *proxy) readers(t testing.TB) (ids []string) {
 	return ids
 }
 
-// The settings name one node. From there, the balancer follows the members: they are added, removed although they still run, and
-// change their addresses.
+// The settings name one node. From there, the balancer follows the members: they are added, removed
+// although they still run, and change their addresses.
 func TestMembersAreFollowed(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -93,7 +93,8 @@ func TestMembersAreFollowed(t *testing.T) {
 	p.backends(t, "n1", "n2")
 }
 
-// A node of another cluster, which leads in a higher term, has the address of a member. It receives no requests.
+// A node of another cluster, which leads in a higher term, has the address of a member. It receives
+// no requests.
 func TestNodeOfAnotherClusterGetsNothing(t *testing.T) {
 	t.Parallel()
 	for _, primaryPath := range []string{"", healthcheck.PathPrimary} {
@@ -123,7 +124,7 @@ func TestNodeOfAnotherClusterGetsNothing(t *testing.T) {
 				t.Error("the node of the other cluster received a request")
 			}
 			if be := p.backend("n3"); be.State != "unready" || !strings.Contains(be.Reason, "belongs to cluster y, and this balancer serves cluster x") {
-				t.Errorf("%+v", be)
+				t.Errorf("got %+v, want state unready, the text 'belongs to cluster y, and this balancer serves cluster x'", be)
 			}
 		})
 	}
@@ -146,12 +147,13 @@ func TestRecoveredNodeIsFollowed(t *testing.T) {
 	nodes[0].lead(1)
 	p.settled(t, 1, "n1")
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n1" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want body n1", r)
 	}
 }
 
-// The nodes are restored from a backup, which includes the sessions of the old cluster. The balancer serves the new cluster, but
-// does not send a write again there that it has sent to the old one.
+// The nodes are restored from a backup, which includes the sessions of the old cluster. The
+// balancer serves the new cluster, but does not send a write again there that it has sent to the
+// old one.
 func TestServiceIsRestored(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -167,7 +169,7 @@ func TestServiceIsRestored(t *testing.T) {
 		return false
 	}})
 	if r := do(t, c, "PUT", p.url("/kv/a"), "x"); r.status != 200 {
-		t.Fatalf("got %+v", r)
+		t.Fatalf("got %+v, want status 200", r)
 	}
 	lost := async(c, "PUT", p.url("/kv/lost"), "x")
 	eventually(t, "the write to wait for a leader", func() bool { return p.Status().Held.Now == 1 })
@@ -183,7 +185,7 @@ func TestServiceIsRestored(t *testing.T) {
 	p.settled(t, 3, "n2")
 	p.session(t, "open")
 	if r := do(t, c, "PUT", p.url("/kv/b"), "x"); r.status != 200 {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200", r)
 	}
 	k.once(t, "/kv/b", 1)
 	k.locked(func() {
@@ -201,8 +203,9 @@ func TestServiceIsRestored(t *testing.T) {
 	}
 }
 
-// All nodes start with empty disks and found a new cluster. A running balancer does not switch to it, and its errors say what to
-// do. When the old data are back, the balancer serves them at once. A balancer that starts meanwhile serves the new cluster.
+// All nodes start with empty disks and found a new cluster. A running balancer does not switch to
+// it, and its errors say what to do. When the old data are back, the balancer serves them at once.
+// A balancer that starts meanwhile serves the new cluster.
 func TestNewClusterOnEmptyDisksIsNotServed(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -244,12 +247,12 @@ func TestNewClusterOnEmptyDisksIsNotServed(t *testing.T) {
 	nodes[1].follow(6)
 	p.settled(t, 3, "n1")
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n1" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want body n1", r)
 	}
 }
 
-// The balancer cannot reach the health port of the leader. The followers report which node leads, and it receives the writes,
-// also after an election.
+// The balancer cannot reach the health port of the leader. The followers report which node leads,
+// and it receives the writes, also after an election.
 func TestLeaderWithoutHealthPort(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -276,6 +279,6 @@ func TestLeaderWithoutHealthPort(t *testing.T) {
 		}
 	}
 	if be := p.backend("n1"); be.State != "down" || !strings.Contains(be.Reason, "its followers report that it leads") {
-		t.Errorf("%+v", be)
+		t.Errorf("got %+v, want state down, the text 'its followers report that it leads'", be)
 	}
 }

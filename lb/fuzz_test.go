@@ -25,7 +25,8 @@ func fuzzed(f *testing.F, serve func(net.Conn, *bufio.Reader)) *proxy {
 	f.Helper()
 	addr := rawBackend(f, serve)
 	cfg := small(foreign(f, addr))
-	lb.Tune(&cfg).Limits.HeaderTimeout, lb.Tune(&cfg).Limits.BodyTimeout = deadline, deadline // exchange closes the sending half, so no timeout passes
+	// The function exchange closes the sending half, so no timeout passes.
+	lb.Tune(&cfg).Limits.HeaderTimeout, lb.Tune(&cfg).Limits.BodyTimeout = deadline, deadline
 	cfg.HoldTimeout = 20 * time.Millisecond
 	p := start(f, cfg)
 	p.settled(f, 1, addr)
@@ -39,8 +40,8 @@ type arrivals struct {
 	problems []string
 }
 
-// serve reads requests strictly, and records invalid ones. A request may be incomplete if its client, or the balancer, has given
-// it up.
+// serve reads requests strictly, and records invalid ones. A request may be incomplete if its
+// client, or the balancer, has given it up.
 func (a *arrivals) serve(c net.Conn, r *bufio.Reader) {
 	for {
 		q, err := fuzzing.ReadRequest(r)
@@ -76,8 +77,9 @@ func (a *arrivals) take() ([]fuzzing.Request, []string) {
 	return requests, problems
 }
 
-// Whatever a client sends, the backend gets only complete requests, which the parser of the standard library finds in the same
-// data and order. They have no headers that only the balancer may set. The client gets responses.
+// Whatever a client sends, the backend gets only complete requests, which the parser of the
+// standard library finds in the same data and order. They have no headers that only the balancer
+// may set. The client gets responses.
 func FuzzForward(f *testing.F) {
 	for _, in := range []string{
 		"GET /a HTTP/1.1\r\nHost: x\r\n\r\nPOST /b HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nIdempotency-Key: 1\r\n\r\nabcGET /c HTTP/1.1\r\nHost: x:80\r\nConnection: keep-alive\r\n\r\n",
@@ -125,8 +127,9 @@ func newClient() *net.Dialer {
 	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 1, byte(n>>8), byte(n))}}
 }
 
-// exchange sends bytes to a balancer over a new connection, and returns all that comes back. Each connection has a client address
-// of its own, because the ports of an address are not free again for a minute.
+// exchange sends bytes to a balancer over a new connection, and returns all that comes back. Each
+// connection has a client address of its own, because the ports of an address are not free again
+// for a minute.
 func exchange(t testing.TB, p *proxy, in []byte) []byte {
 	c, err := newClient().Dial("tcp", p.Addr())
 	if err != nil {
@@ -182,14 +185,16 @@ func improper(h http.Header) string {
 	switch {
 	case len(h["Connection"]) > 1 || h.Get("Connection") != "" && !upgrade, upgrade != (h.Get("Upgrade") != ""):
 		return "headers of another hop"
-	case len(h["X-Forwarded-For"]) != 1 || !strings.HasPrefix(h.Get("X-Forwarded-For"), "127."): // the address of the test's clients
+		// The address of the test's clients.
+	case len(h["X-Forwarded-For"]) != 1 || !strings.HasPrefix(h.Get("X-Forwarded-For"), "127."):
 		return "a forged address"
 	}
 	return ""
 }
 
-// Whatever a backend sends, the client gets one response and nothing behind it. If that response is complete, it is an error of
-// the balancer, or what the parser of the standard library finds in the same data.
+// Whatever a backend sends, the client gets one response and nothing behind it. If that response is
+// complete, it is an error of the balancer, or what the parser of the standard library finds in the
+// same data.
 func FuzzAnswer(f *testing.F) {
 	for method, answer := range []string{
 		"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nokHTTP/1.1 200 OK\r\n\r\n",

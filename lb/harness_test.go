@@ -58,7 +58,8 @@ func listen(t testing.TB) net.Listener {
 	return ln
 }
 
-// rawBackend starts a backend that a test scripts byte by byte. serve is called for each connection, which is closed afterwards.
+// rawBackend starts a backend that a test scripts byte by byte. serve is called for each
+// connection, which is closed afterwards.
 func rawBackend(t testing.TB, serve func(c net.Conn, r *bufio.Reader)) string {
 	t.Helper()
 	ln := listen(t)
@@ -253,7 +254,8 @@ func try(c *http.Client, method, url, body string, header ...string) (reply, err
 	return reply{resp.StatusCode, resp.Header, string(b)}, err
 }
 
-// raw sends the bytes of request, and returns everything that arrives until the connection ends. Each "\x00" is a pause.
+// raw sends the bytes of request, and returns everything that arrives until the connection ends.
+// Each "\x00" is a pause.
 func raw(t testing.TB, addr, request string) string {
 	t.Helper()
 	c := dial(t, addr)

@@ -24,7 +24,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// certify issues certificates for n1, n2 and lb, and returns their directory, and a function for the TLS configuration of a node.
+// certify issues certificates for n1, n2 and lb, and returns their directory, and a function for
+// the TLS configuration of a node.
 func certify(t *testing.T) (dir string, of func(node string) *tls.Config) {
 	t.Helper()
 	dir = t.TempDir()
@@ -40,7 +41,8 @@ func certify(t *testing.T) (dir string, of func(node string) *tls.Config) {
 	}
 }
 
-// behindTLS starts a server with TLS on a free port of a host, which forwards requests to a plain server. It returns its address.
+// behindTLS starts a server with TLS on a free port of a host, which forwards requests to a plain
+// server. It returns its address.
 func behindTLS(t *testing.T, config *tls.Config, host, plain string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", host+":0")
@@ -55,7 +57,8 @@ func behindTLS(t *testing.T, config *tls.Config, host, plain string) string {
 	return ln.Addr().String()
 }
 
-// The certificates of backends and health ports with TLS must be for the host in the address, and from a CA that the balancer knows.
+// The certificates of backends and health ports with TLS must be for the host in the address, and
+// from a CA that the balancer knows.
 func TestBackendsWithTLS(t *testing.T) {
 	t.Parallel()
 	dir, of := certify(t)
@@ -130,7 +133,8 @@ func TestBackendsWithTLS(t *testing.T) {
 	}
 }
 
-// A balancer with only a certificate for its clients serves HTTPS on both ports, also in front of nodes without TLS.
+// A balancer with only a certificate for its clients serves HTTPS on both ports, also in front of
+// nodes without TLS.
 func TestOnlyAPublicCertificate(t *testing.T) {
 	t.Parallel()
 	dir, _ := certify(t)
@@ -157,7 +161,8 @@ func TestOnlyAPublicCertificate(t *testing.T) {
 	}
 }
 
-// The name of the site is sent in the handshake, and a certificate may have it in place of the backend's address.
+// The name of the site is sent in the handshake, and a certificate may have it in place of the
+// backend's address.
 func TestNameOfTheSite(t *testing.T) {
 	t.Parallel()
 	dir, of := certify(t)
@@ -186,7 +191,8 @@ func TestNameOfTheSite(t *testing.T) {
 	}
 }
 
-// The checks of a backend with TLS complete their handshakes, because servers log each one that fails.
+// The checks of a backend with TLS complete their handshakes, because servers log each one that
+// fails.
 func TestChecksCompleteTheHandshake(t *testing.T) {
 	t.Parallel()
 	dir, of := certify(t)

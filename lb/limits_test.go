@@ -17,7 +17,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// overloaded checks that a response has the error overloaded with this message, and the outcome not-applied.
+// overloaded checks that a response has the error overloaded with this message, and the outcome
+// not-applied.
 func overloaded(t testing.TB, r reply, message string) {
 	t.Helper()
 	if r.status != 503 || r.code() != "overloaded" || !strings.Contains(r.body, message) ||
@@ -71,7 +72,8 @@ func TestAllConnectionsInUse(t *testing.T) {
 	p.settled(t, 1, "n1")
 	async(client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "the connection to be in use", func() bool { return n.hits.Load() == 1 })
-	cfg.HoldTimeout, cfg.ConnectTimeout = 3*time.Second, 50*time.Millisecond // only the second request may reach its timeout
+	// Only the second request may reach its timeout.
+	cfg.HoldTimeout, cfg.ConnectTimeout = 3*time.Second, 50*time.Millisecond
 	if err := p.Reload(sameListeners(p, cfg)); err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +83,8 @@ func TestAllConnectionsInUse(t *testing.T) {
 	}
 }
 
-// Streamed requests use at most half of the connections to a backend. Further ones wait, while short requests are served.
+// Streamed requests use at most half of the connections to a backend. Further ones wait, while
+// short requests are served.
 func TestLongRequestsAreLimited(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -125,7 +128,8 @@ func TestLongRequestsAreLimited(t *testing.T) {
 	}
 }
 
-// The slow downloads of one client can take all connections to a backend. When another client needs a connection, one download ends.
+// The slow downloads of one client can take all connections to a backend. When another client needs
+// a connection, one download ends.
 func TestShareOfLongRequests(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -166,7 +170,8 @@ func TestShareOfLongRequests(t *testing.T) {
 	}
 }
 
-// Behind a trusted proxy, each client that the proxy names has its own share. Addresses that the client has written do not count.
+// Behind a trusted proxy, each client that the proxy names has its own share. Addresses that the
+// client has written do not count.
 func TestSharesBehindAProxy(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -193,7 +198,8 @@ func TestSharesBehindAProxy(t *testing.T) {
 	}
 }
 
-// If the leader rejects a write because of overload, the pauses between attempts grow, and the client gets the leader's message.
+// If the leader rejects a write because of overload, the pauses between attempts grow, and the
+// client gets the leader's message.
 func TestOverloadedLeader(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -210,7 +216,7 @@ func TestOverloadedLeader(t *testing.T) {
 	r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
 	if r.status != 503 || r.code() != "table_full" || !strings.Contains(r.body, "delete something") ||
 		r.header.Get("Dengine-Outcome") != "not-applied" || r.header.Get("Retry-After") == "" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 503, code table_full, the text 'delete something', Dengine-Outcome: not-applied, Retry-After", r)
 	}
 	if n := n.writes.Load(); n < 2 || n > 15 {
 		t.Errorf("%d attempts", n)
@@ -255,8 +261,8 @@ func TestAnswerBeforeTheBodyWasRead(t *testing.T) {
 	}
 }
 
-// If a backend rejects a request before it has read the whole body, the connection is closed. Otherwise the backend would read
-// the next request as the rest of the body.
+// If a backend rejects a request before it has read the whole body, the connection is closed.
+// Otherwise the backend would read the next request as the rest of the body.
 func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
 	t.Parallel()
 	refused := make(chan struct{})

@@ -18,8 +18,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// unruly starts a backend that answers GET /ID with ID. Now and then, it closes the connection, waits, or frames the response in
-// another way.
+// unruly starts a backend that answers GET /ID with ID. Now and then, it closes the connection,
+// waits, or frames the response in another way.
 func unruly(t testing.TB, seed uint64) string {
 	var mu sync.Mutex
 	dice := rand.New(rand.NewPCG(seed, 1))
@@ -75,8 +75,8 @@ func unruly(t testing.TB, seed uint64) string {
 	})
 }
 
-// Whatever the backends do, each client gets the response to its own request, or an error if both attempts of a read met a backend that
-// closed the connection.
+// Whatever the backends do, each client gets the response to its own request, or an error if both
+// attempts of a read met a backend that closed the connection.
 func TestResponsesAreNeverMixedUp(t *testing.T) {
 	t.Parallel()
 	cfg := config()

@@ -14,7 +14,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// writers starts n clients that write until stop is called, and check that each response belongs to their write.
+// writers starts n clients that write until stop is called, and check that each response belongs to
+// their write.
 func writers(t *testing.T, p *proxy, n int) (stop func()) {
 	t.Helper()
 	var wg sync.WaitGroup
@@ -160,7 +161,7 @@ func TestSlowWriteDelaysNoOther(t *testing.T) {
 	p.muxed(t, 300)
 	close(release)
 	if r := await(t, slow); r.status != 200 || r.body != "/kv/slow" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200, body /kv/slow", r)
 	}
 	stop()
 	k.once(t, "/kv/slow", 1)
@@ -184,13 +185,15 @@ func TestLateResponseOnAMux(t *testing.T) {
 		return false
 	}})
 	cfg := config(k.nodes...)
-	cfg.HoldTimeout = 10 * time.Second // half of it is for the first attempt, which must be enough for the other writes on a busy machine
+	// Half of it is for the first attempt, which must be enough for the other writes on a busy
+	// machine.
+	cfg.HoldTimeout = 10 * time.Second
 	lb.AlwaysMux(&cfg)
 	p := k.start(t, cfg)
 	stop := writers(t, p, 4)
 	p.muxed(t, 1)
 	if r := do(t, client(t), "PUT", p.url("/kv/slow"), "x"); r.status != 200 || r.body != "/kv/slow" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200, body /kv/slow", r)
 	}
 	k.once(t, "/kv/slow", 2)
 	cfg.HoldTimeout = 2 * deadline // from now on, no write reaches its timeout
@@ -223,7 +226,7 @@ func TestWriteThatBreaksTheMux(t *testing.T) {
 		p.muxed(t, 5)
 		path := fmt.Sprint("/kv/poison", i)
 		if r := do(t, c, "PUT", p.url(path), "x"); r.status != 200 || r.body != path {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want status 200, the path as body", r)
 		}
 		k.locked(func() {
 			if n := k.arrived[path]; n > 3 {
@@ -253,8 +256,8 @@ func TestMuxToAHungLeaderIsBrokenOff(t *testing.T) {
 	k.all(t)
 }
 
-// Only the balancer can open a mux, and no client gets a node's report from the balancer. That does not depend on how the balancer
-// checks the nodes.
+// Only the balancer can open a mux, and no client gets a node's report from the balancer. That does
+// not depend on how the balancer checks the nodes.
 func TestClientsAreNotBalancers(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -276,7 +279,8 @@ func TestClientsAreNotBalancers(t *testing.T) {
 	}
 }
 
-// If a client leaves during its write, the number stays in use until the write is decided, and is free afterwards.
+// If a client leaves during its write, the number stays in use until the write is decided, and is
+// free afterwards.
 func TestClientLeavesDuringAMuxedWrite(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -315,7 +319,7 @@ func TestClientLeavesDuringAMuxedWrite(t *testing.T) {
 	c := client(t)
 	for i := range 20 { // many more than there are slots
 		if r := do(t, c, "PUT", p.url(fmt.Sprint("/kv/after", i)), "x"); r.status != 200 {
-			t.Fatalf("%+v", r)
+			t.Fatalf("got %+v, want status 200", r)
 		}
 	}
 	if s := p.Status(); s.Session.InFlight != 0 || s.Requests.InFlight != 0 {

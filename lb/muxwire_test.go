@@ -27,7 +27,8 @@ func fine(r *http.Request) string {
 		r.Header.Get("Dengine-Sequence"), len(r.URL.Path), r.URL.Path)
 }
 
-// startMuxer starts a leader that answers the first write on a mux with first, and all other writes correctly.
+// startMuxer starts a leader that answers the first write on a mux with first, and all other writes
+// correctly.
 func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 	var scripted atomic.Int64
 	k := startKeepers(t)
@@ -76,8 +77,8 @@ func startMuxer(t *testing.T, first answers) (*node, *atomic.Int64) {
 	return n, &scripted
 }
 
-// If a response on a mux has the wrong place, belongs to another write or is not complete, the connection is closed, and the
-// write is sent again.
+// If a response on a mux has the wrong place, belongs to another write or is not complete, the
+// connection is closed, and the write is sent again.
 func TestMuxRejectsOtherResponses(t *testing.T) {
 	t.Parallel()
 	for name, first := range map[string]answers{

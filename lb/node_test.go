@@ -126,7 +126,8 @@ func (n *node) mux(ctx *fasthttp.RequestCtx) bool {
 	return true
 }
 
-// serveMux answers each request on a mux in a goroutine of its own, so that tests can delay single ones.
+// serveMux answers each request on a mux in a goroutine of its own, so that tests can delay single
+// ones.
 func (n *node) serveMux(c net.Conn) {
 	frames := protocol.NewFrameReader(c)
 	for {

@@ -72,7 +72,7 @@ func TestDrainFinishesWhatIsInFlight(t *testing.T) {
 	close(release)
 	for _, ch := range []<-chan reply{read, held} {
 		if r := await(t, ch); r.status != 200 || r.body != "late" {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want status 200, body late", r)
 		}
 	}
 	<-p.done // the idle connection does not delay the end
@@ -137,7 +137,8 @@ func TestDrainByAdminPort(t *testing.T) {
 	}
 }
 
-// A drained backend receives no new sessions, and keeps its old ones. While it leads, it receives writes.
+// A drained backend receives no new sessions, and keeps its old ones. While it leads, it receives
+// writes.
 func TestDrainBackend(t *testing.T) {
 	t.Parallel()
 	cfg, _ := namedBackends(t, true)
@@ -231,7 +232,8 @@ func TestReloadKeepsConnections(t *testing.T) {
 	}
 }
 
-// With the setting hosts, both ports reject other names in the Host header, which are those of web sites after DNS rebinding.
+// With the setting hosts, both ports reject other names in the Host header, which are those of web
+// sites after DNS rebinding.
 func TestForeignHost(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
@@ -324,7 +326,7 @@ func TestAdmin(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s.Version != "v1.2.3" || s.Leader != "n1" || s.Term != 7 || len(s.Backends) != 3 || s.Requests.Reads != 1 || s.Requests.Writes != 1 || s.Since.IsZero() {
-		t.Errorf("got %+v", s)
+		t.Errorf("got %+v, want version v1.2.3, leader n1, term 7, 3 backends, 1 read, 1 write, a start time", s)
 	}
 	if be := s.Backends[0]; be.ID != "n1" || !be.Leader || !be.Up || !be.Ready || be.Role != "leader" || be.Term != 7 || be.Requests == 0 {
 		t.Errorf("n1: %+v", be)
@@ -400,7 +402,7 @@ func TestNewClosesItsPortsAfterAnError(t *testing.T) {
 	cfg.Listen = harness.FreePorts(t, 1)[0]
 	cfg.Admin = taken.Addr().String()
 	if _, err := lb.New(cfg, nolog{}.zap()); err == nil || !strings.Contains(err.Error(), "listen for operators") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error, the text 'listen for operators'", err)
 	}
 	cfg.Admin = "127.0.0.1:0"
 	b, err := lb.New(cfg, nolog{}.zap())

@@ -10,8 +10,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// If the nodes report no routes, other paths get no sequence number. So if a response is lost, the write
-// is not sent again, and the client gets the outcome unknown.
+// If the nodes report no routes, other paths get no sequence number. So if a response is lost, the
+// write is not sent again, and the client gets the outcome unknown.
 func TestWritesToOtherRoutesAreNotSentAgain(t *testing.T) {
 	t.Parallel()
 	for _, request := range []string{"POST /order", "POST /kv/a/%2e%2e/..%2forder"} {
@@ -69,7 +69,8 @@ func TestOtherRoutesUseNoMux(t *testing.T) {
 	wg.Wait()
 }
 
-// A new leader gets writes to its API before it reports that it takes writes. Writes to other routes wait for that report.
+// A new leader gets writes to its API before it reports that it takes writes. Writes to other
+// routes wait for that report.
 func TestOtherRoutesWaitForTheLeader(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -91,7 +92,7 @@ func TestOtherRoutesWaitForTheLeader(t *testing.T) {
 	}
 	next.lead(3)
 	if r := await(t, order); r.body != "n2/order" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want body n2/order", r)
 	}
 }
 

@@ -21,7 +21,7 @@ func TestPageFiles(t *testing.T) {
 	admin, c := "http://"+p.AdminAddr(), client(t)
 	page := do(t, c, "GET", admin+"/", "")
 	if page.status != 200 || !strings.HasPrefix(page.header.Get("Content-Type"), "text/html") {
-		t.Fatalf("%+v", page)
+		t.Fatalf("got %+v, want status 200, HTML", page)
 	}
 	policy := page.header.Get("Content-Security-Policy")
 	if !strings.HasPrefix(policy, "default-src 'none'; ") || strings.Contains(policy, "unsafe") || strings.Contains(policy, "http") {
@@ -90,7 +90,8 @@ func watchPage(t *testing.T, p *proxy) func() message {
 	}
 }
 
-// An open page gets a message about a new leader, and about writes. A page that is opened later gets the history.
+// An open page gets a message about a new leader, and about writes. A page that is opened later
+// gets the history.
 func TestPageShowsAFailover(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -180,8 +181,8 @@ func startLauncher(t *testing.T) *launcher {
 	return l
 }
 
-// The buttons work only from the page itself, with the token. No request that a website can make a browser send has the same
-// effect.
+// The buttons work only from the page itself, with the token. No request that a website can make a
+// browser send has the same effect.
 func TestNoWebsitePressesButtons(t *testing.T) {
 	t.Parallel()
 	l := startLauncher(t)
@@ -190,7 +191,8 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 	p := start(t, cfg)
 	p.settled(t, 1, "")
 	_, port, _ := net.SplitHostPort(p.AdminAddr())
-	// press sends a request like a browser that shows a page of origin. host is the name that the browser uses for this machine.
+	// press sends a request like a browser that shows a page of origin. host is the name that the
+	// browser uses for this machine.
 	press := func(method, path, host, origin, site, token string) string {
 		head := method + " " + path + " HTTP/1.1\r\nHost: " + host + "\r\nConnection: close\r\nContent-Length: 0\r\n"
 		for name, value := range map[string]string{"Origin": origin, "Sec-Fetch-Site": site, "Authorization": token} {

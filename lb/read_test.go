@@ -83,7 +83,8 @@ func TestReadFailsOverWithoutHolding(t *testing.T) {
 	}
 }
 
-// If all nodes reject a read, the client gets the last response, and each node has received the read once.
+// If all nodes reject a read, the client gets the last response, and each node has received the
+// read once.
 func TestReadAsksEachNodeOnce(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -96,7 +97,7 @@ func TestReadAsksEachNodeOnce(t *testing.T) {
 	p := start(t, config(nodes...))
 	p.settled(t, 3, "")
 	if r := do(t, client(t), "GET", p.url("/kv/a"), ""); r.status != 503 || r.code() != "too_stale" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 503, code too_stale", r)
 	}
 	for _, n := range nodes {
 		if n.hits.Load() != 1 {
@@ -117,7 +118,7 @@ func TestReadWaitsForABackend(t *testing.T) {
 	eventually(t, "the nodes to be seen", func() bool { return p.Status().Backends[0].Up })
 	r := do(t, client(t), "GET", p.url("/kv/a"), "")
 	if r.status != 503 || r.code() != "no_backend" || r.header.Get("Retry-After") == "" {
-		t.Fatalf("got %+v", r)
+		t.Fatalf("got %+v, want status 503, code no_backend, Retry-After", r)
 	}
 	cfg.HoldTimeout = 2 * deadline
 	if err := p.Reload(sameListeners(p, cfg)); err != nil {
@@ -127,7 +128,7 @@ func TestReadWaitsForABackend(t *testing.T) {
 	eventually(t, "the read to be held", func() bool { return p.Status().Held.Now == 1 })
 	nodes[2].follow(2)
 	if r := await(t, answer); r.status != 200 || r.body != "n3" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200, body n3", r)
 	}
 }
 
@@ -137,8 +138,8 @@ func sameListeners(_ *proxy, cfg lb.Config) lb.Config {
 	return cfg
 }
 
-// If a node passes its checks but hangs on requests, only the first reads there are delayed. When it answers again, it receives
-// reads.
+// If a node passes its checks but hangs on requests, only the first reads there are delayed. When
+// it answers again, it receives reads.
 func TestHungNodeDoesNotStallTheRest(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -171,8 +172,8 @@ func TestHungNodeDoesNotStallTheRest(t *testing.T) {
 	eventually(t, "reads at the node", func() bool { return do(t, c, "GET", p.url("/kv/a"), "").body == "n3" })
 }
 
-// While a leader hangs, it can be the only reader, because its followers have no leader. When another node is ready, waiting
-// reads go there.
+// While a leader hangs, it can be the only reader, because its followers have no leader. When
+// another node is ready, waiting reads go there.
 func TestReadLeavesTheOnlyReaderThatHangs(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -190,7 +191,7 @@ func TestReadLeavesTheOnlyReaderThatHangs(t *testing.T) {
 	eventually(t, "the read to hang", func() bool { return nodes[0].hits.Load() > 0 })
 	nodes[1].follow(2)
 	if r := await(t, answer); r.status != 200 || r.body != "n2" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200, body n2", r)
 	}
 }
 
@@ -231,7 +232,7 @@ func TestSlowReadIsExecutedOnce(t *testing.T) {
 			})
 			g.release()
 			if r := await(t, answer); r.status != 200 || r.body != "slow" {
-				t.Errorf("got %+v", r)
+				t.Errorf("got %+v, want status 200, body slow", r)
 			}
 			if n := g.waiting.Load(); n != 1 {
 				t.Errorf("it was executed %d times", n)
@@ -264,7 +265,7 @@ func TestForeignServiceIsPolled(t *testing.T) {
 	p.settled(t, 1, "")
 	c := client(t)
 	if r := do(t, c, "POST", p.url("/x"), "x"); r.body != "app" {
-		t.Fatalf("got %+v", r)
+		t.Fatalf("got %+v, want body app", r)
 	}
 	if host.Load() != "checks.example" {
 		t.Errorf("checks went to host %v", host.Load())
@@ -272,13 +273,14 @@ func TestForeignServiceIsPolled(t *testing.T) {
 	status.Store(500)
 	p.settled(t, 0, "")
 	if r := do(t, c, "POST", p.url("/x"), "x"); r.status != 503 || r.code() != "no_backend" || r.header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 503, code no_backend, Dengine-Outcome: not-applied", r)
 	}
 	status.Store(204)
 	p.settled(t, 1, "")
 }
 
-// The hold timeout only limits the wait for a backend. A read that has lost its backend after a longer time can still wait.
+// The hold timeout only limits the wait for a backend. A read that has lost its backend after a
+// longer time can still wait.
 func TestLongReadIsHeldInTheEnd(t *testing.T) {
 	t.Parallel()
 	n1, n2, g := startNode(t, "n1"), startNode(t, "n2"), newGate(t)
@@ -297,6 +299,6 @@ func TestLongReadIsHeldInTheEnd(t *testing.T) {
 	eventually(t, "the read to be held", func() bool { return p.Status().Held.Total == 1 })
 	n2.follow(1)
 	if r := await(t, answer); r.status != 200 || r.body != "n2" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200, body n2", r)
 	}
 }

@@ -47,7 +47,8 @@ func newGate(t testing.TB) *gate {
 
 func (g *gate) wait() { g.waiting.Add(1); <-g.open }
 
-// patient returns a configuration in which no attempt of a read has a timeout, and no read waits behind another.
+// patient returns a configuration in which no attempt of a read has a timeout, and no read waits
+// behind another.
 func patient(nodes ...*node) lb.Config {
 	cfg := config(nodes...)
 	lb.Tune(&cfg).MuxFrom = 0
@@ -55,7 +56,8 @@ func patient(nodes ...*node) lb.Config {
 	return cfg
 }
 
-// A read that waits at a node that cannot serve it any more goes to another node, and does not wait for a timeout.
+// A read that waits at a node that cannot serve it any more goes to another node, and does not wait
+// for a timeout.
 func TestReadLeavesANodeThatCannotServeIt(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -64,7 +66,8 @@ func TestReadLeavesANodeThatCannotServeIt(t *testing.T) {
 	}{
 		"a follower that is cut off": {1, func(k *keepers) { unready(k.nodes[1]) }},
 		"a leader that is cut off":   {0, func(k *keepers) { unready(k.nodes[0]) }},
-		"a leader that hangs":        {0, func(k *keepers) { k.nodes[2].lead(3) }}, // n1 continues to report that it leads
+		// Node n1 continues to report that it leads.
+		"a leader that hangs": {0, func(k *keepers) { k.nodes[2].lead(3) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -80,7 +83,7 @@ func TestReadLeavesANodeThatCannotServeIt(t *testing.T) {
 			c.happens(k)
 			for _, ch := range answers {
 				if r := await(t, ch); r.status != 200 || r.body == sick.id || r.body == "" {
-					t.Errorf("got %+v", r)
+					t.Errorf("got %+v, want status 200, the response of another node, a body", r)
 				}
 			}
 			for range 6 {
@@ -98,8 +101,8 @@ func TestReadLeavesANodeThatCannotServeIt(t *testing.T) {
 	}
 }
 
-// A read stays where it is if no other node can serve it. It also stays if it is not for the nodes' API: the backend may be
-// draining.
+// A read stays where it is if no other node can serve it. It also stays if it is not for the nodes'
+// API: the backend may be draining.
 func TestReadStaysWhereItIs(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -132,7 +135,7 @@ func TestReadStaysWhereItIs(t *testing.T) {
 			g.release()
 			for _, ch := range answers {
 				if r := await(t, ch); r.status != 200 {
-					t.Errorf("got %+v", r)
+					t.Errorf("got %+v, want status 200", r)
 				}
 			}
 			if n := p.Status().Requests.ReadFailovers; n != 0 || g.waiting.Load() != 3 {
@@ -142,7 +145,8 @@ func TestReadStaysWhereItIs(t *testing.T) {
 	}
 }
 
-// A read that waits for an election does not show that its node hangs: afterwards, all nodes receive reads.
+// A read that waits for an election does not show that its node hangs: afterwards, all nodes
+// receive reads.
 func TestElectionMakesNoNodeHang(t *testing.T) {
 	t.Parallel()
 	k, g := startKeepers(t), newGate(t)
@@ -178,7 +182,7 @@ func TestElectionMakesNoNodeHang(t *testing.T) {
 	k.nodes[1].lead(3)
 	for _, ch := range answers {
 		if r := await(t, ch); r.status != 200 {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want status 200", r)
 		}
 	}
 	p.settled(t, 3, "n2")
@@ -225,7 +229,8 @@ func TestRefusalThatArrivesInParts(t *testing.T) {
 	}
 }
 
-// A POST that asks for several keys is a read: all nodes receive it, it is sent again after a failure, and it waits for a node.
+// A POST that asks for several keys is a read: all nodes receive it, it is sent again after a
+// failure, and it waits for a node.
 func TestMultiGetIsARead(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -250,7 +255,7 @@ func TestMultiGetIsARead(t *testing.T) {
 	for range 9 {
 		r := do(t, c, "POST", p.url("/kv/get?consistency=eventual"), body)
 		if r.status != 200 {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want status 200", r)
 		}
 		seen[r.body] = true
 	}
@@ -285,7 +290,7 @@ func TestMultiGetOfAForeignServiceIsAWrite(t *testing.T) {
 	c := client(t)
 	for range 6 {
 		if r := do(t, c, "POST", p.url("/kv/get"), "x"); r.body != "n2" {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want body n2", r)
 		}
 	}
 	nodes[1].answer(func(ctx *fasthttp.RequestCtx) { hangUp(ctx) })
@@ -295,8 +300,9 @@ func TestMultiGetOfAForeignServiceIsAWrite(t *testing.T) {
 	}
 }
 
-// A follower that cannot reach its leader reports that it is ready, and rejects each read after a while. Each of the first reads
-// is tried at another node, and later ones avoid the follower until it can serve reads again.
+// A follower that cannot reach its leader reports that it is ready, and rejects each read after a
+// while. Each of the first reads is tried at another node, and later ones avoid the follower until
+// it can serve reads again.
 func TestReadsAvoidANodeThatRejectsThem(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -321,14 +327,14 @@ func TestReadsAvoidANodeThatRejectsThem(t *testing.T) {
 	c := client(t)
 	for range 30 {
 		if r := do(t, c, "GET", p.url("/kv/a"), ""); r.status != 200 || r.body == "n2" {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want status 200, another node than n2", r)
 		}
 	}
 	if n := rejected.Load(); n != 1 {
 		t.Errorf("the node rejected %d of 30 reads", n)
 	}
 	if be := p.backend("n2"); be.State != "hangs" || !strings.Contains(be.Reason, "no_leader") {
-		t.Errorf("%+v", be)
+		t.Errorf("got %+v, want state hangs, the text 'no_leader'", be)
 	}
 	sick.Store(false)
 	eventually(t, "reads at the node", func() bool { return do(t, c, "GET", p.url("/kv/a"), "").body == "n2" })

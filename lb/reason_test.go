@@ -67,7 +67,8 @@ func TestBackendThatIsLeftOutHasAReason(t *testing.T) {
 	}
 }
 
-// If the head of a response is too long, the error names the setting, and the request is not sent again.
+// If the head of a response is too long, the error names the setting, and the request is not sent
+// again.
 func TestAnswerWithALongHead(t *testing.T) {
 	t.Parallel()
 	var asked atomic.Int64
@@ -87,7 +88,7 @@ func TestAnswerWithALongHead(t *testing.T) {
 	for i := range 5 {
 		r := do(t, client(t), "GET", p.url("/"), "")
 		if r.status != 502 || r.code() != "backend_header_too_large" || !strings.Contains(r.body, "--max-header allows, 16384 bytes") {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want status 502, code backend_header_too_large, the text '--max-header allows, 16384 bytes'", r)
 		}
 		if n := asked.Load(); n != int64(i+1) {
 			t.Errorf("%d requests were executed %d times", i+1, n)
@@ -181,8 +182,8 @@ func TestOtherProblemsAreLogged(t *testing.T) {
 	}
 }
 
-// A firewall may let health checks pass and drop connections to the HTTP port. Reads then avoid the backend, and the error of a write
-// names the leader that cannot be reached.
+// A firewall may let health checks pass and drop connections to the HTTP port. Reads then avoid the
+// backend, and the error of a write names the leader that cannot be reached.
 func TestBackendWithoutConnections(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -201,7 +202,8 @@ func TestBackendWithoutConnections(t *testing.T) {
 	}
 }
 
-// silentPort returns the address of a port that answers no attempt to connect, since its queue is full.
+// silentPort returns the address of a port that answers no attempt to connect, since its queue is
+// full.
 func silentPort(t testing.TB) string {
 	t.Helper()
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)

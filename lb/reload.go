@@ -6,8 +6,8 @@ import (
 	"os"
 )
 
-// Reload replaces the configuration without closing a connection. Requests in progress keep the old settings. The listening
-// addresses cannot change. If Reload returns an error, nothing has changed.
+// Reload replaces the configuration without closing a connection. Requests in progress keep the old
+// settings. The listening addresses cannot change. If Reload returns an error, nothing has changed.
 func (b *Balancer) Reload(cfg Config) error {
 	b.reloading.Lock()
 	defer b.reloading.Unlock()
@@ -36,8 +36,8 @@ func (b *Balancer) Reload(cfg Config) error {
 	return nil
 }
 
-// ReopenAccessLog opens the access log again, with the present settings. If the file was renamed, the log continues in a new
-// file. Reload does the same.
+// ReopenAccessLog opens the access log again, with the present settings. If the file was renamed,
+// the log continues in a new file. Reload does the same.
 func (b *Balancer) ReopenAccessLog() error {
 	b.reloading.Lock()
 	defer b.reloading.Unlock()

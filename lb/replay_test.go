@@ -16,7 +16,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// If a leader dies with a write, the next leader gets the write under the same number, and the client sees no error.
+// If a leader dies with a write, the next leader gets the write under the same number, and the
+// client sees no error.
 func TestLostAnswerIsAskedForAgain(t *testing.T) {
 	t.Parallel()
 	for name, when := range map[string]func(func(*fasthttp.RequestCtx) bool) fault{
@@ -33,7 +34,7 @@ func TestLostAnswerIsAskedForAgain(t *testing.T) {
 			}))
 			r := do(t, client(t), "PUT", p.url("/kv/a"), strings.Repeat("x", 20_000))
 			if r.status != 200 || r.body != "/kv/a" || r.header.Get("Dengine-Sequence") != "" || r.header.Get("Dengine-Outcome") != "" {
-				t.Errorf("got %+v", r)
+				t.Errorf("got %+v, want status 200, body /kv/a, no Dengine-Sequence, no Dengine-Outcome", r)
 			}
 			k.once(t, "/kv/a", 2)
 			if s := p.Status(); s.Session.Doubts != 1 || s.Session.Replays == 0 || s.Session.InFlight != 0 || s.Requests.WritesInDoubt != 0 {
@@ -57,7 +58,7 @@ func TestUnknownOutcomeIsAskedForAgain(t *testing.T) {
 		return true
 	}})
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200, body /kv/a", r)
 	}
 	k.once(t, "/kv/a", 2)
 }
@@ -83,7 +84,7 @@ func TestWriteRejectsOtherResponses(t *testing.T) {
 			lb.Tune(&cfg).MuxFrom = 0 // without a mux: see TestMuxRejectsOtherResponses
 			p := k.start(t, cfg)
 			if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
-				t.Errorf("got %+v", r)
+				t.Errorf("got %+v, want status 200, body /kv/a", r)
 			}
 			k.once(t, "/kv/a", 2)
 		})
@@ -117,7 +118,7 @@ func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
 			k.nodes[1].lead(3) // n1 continues to report that it leads in term 2
 			for i, ch := range answers {
 				if r := await(t, ch); r.status != 200 {
-					t.Errorf("got %+v", r)
+					t.Errorf("got %+v, want status 200", r)
 				}
 				k.once(t, fmt.Sprintf("/kv/%d", i), 2)
 			}
@@ -146,7 +147,7 @@ func TestHoldTimeBeginsWithTheDoubt(t *testing.T) {
 	})
 	k.nodes[1].lead(3)
 	if r := await(t, answer); r.status != 200 {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200", r)
 	}
 	k.once(t, "/kv/a", 3) // the second attempt went to the leader that hangs
 }
@@ -183,7 +184,7 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 			eventually(t, "the election to be seen", func() bool { return p.Status().Term > 2 })
 			close(release)
 			if r := await(t, answer); r.status != 200 || r.body != "/kv/a" {
-				t.Errorf("got %+v", r)
+				t.Errorf("got %+v, want status 200, body /kv/a", r)
 			}
 			k.once(t, "/kv/a", 1)
 			if s := p.Status().Session; s.BrokenOff != 0 || s.Doubts != 0 {
@@ -221,7 +222,7 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 			}})
 			r := do(t, client(t), "PUT", p.url("/kv/a"), "xyz")
 			if r.status != 502 || r.code() != "backend_broken" || r.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("got %+v", r)
+				t.Errorf("got %+v, want status 502, code backend_broken, Dengine-Outcome: unknown", r)
 			}
 			k.once(t, "/kv/a", 1)
 			k.locked(func() {
@@ -251,7 +252,7 @@ func TestDoubtGoesOnlyToAKeeper(t *testing.T) {
 	}
 	k.elect(k.nodes[2], 4)
 	if r := await(t, answer); r.status != 200 {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200", r)
 	}
 	k.once(t, "/kv/a", 2)
 	k.locked(func() {
@@ -261,7 +262,8 @@ func TestDoubtGoesOnlyToAKeeper(t *testing.T) {
 	})
 }
 
-// The client of a write in doubt never gets the outcome not-applied, even if later nodes reject the write.
+// The client of a write in doubt never gets the outcome not-applied, even if later nodes reject the
+// write.
 func TestDoubtEndsAsUnknown(t *testing.T) {
 	t.Parallel()
 	refusing := func(code string) func(ctx *fasthttp.RequestCtx) bool {
@@ -303,7 +305,7 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 			}})
 			r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
 			if r.status != c.status || r.code() != c.code || len(r.header.Values("Dengine-Outcome")) != 1 || r.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("got %+v", r)
+				t.Errorf("got %+v, want status %v, code %v, one outcome header, Dengine-Outcome: unknown", r, c.status, c.code)
 			}
 			if s := p.Status().Session; s.InFlight != 0 || s.Doubts != 1 {
 				t.Errorf("session: %+v", s)
@@ -330,12 +332,13 @@ func TestDoubtOutlastsRefusals(t *testing.T) {
 		return hangUp(ctx)
 	}})
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.header.Get("Dengine-Outcome") != "" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200, no Dengine-Outcome", r)
 	}
 	k.once(t, "/kv/a", 5)
 }
 
-// If a client leaves while its write waits for another attempt, the write is not sent, and its number is freed.
+// If a client leaves while its write waits for another attempt, the write is not sent, and its
+// number is freed.
 func TestLeavingEndsADoubt(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -378,7 +381,8 @@ func TestHalfClosedClientInDoubtGetsTheOutcome(t *testing.T) {
 	}
 }
 
-// Many clients write while one leader after another fails in different ways. Each write gets a response, and is executed once.
+// Many clients write while one leader after another fails in different ways. Each write gets a
+// response, and is executed once.
 func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -453,7 +457,8 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 	t.Logf("%+v", s.Session)
 }
 
-// If a write is lost without an error, it is sent again, and neither its client nor others get an error.
+// If a write is lost without an error, it is sent again, and neither its client nor others get an
+// error.
 func TestLostWriteIsSentAgain(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)

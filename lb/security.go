@@ -28,7 +28,9 @@ func (c *Config) security(b *Balancer) access.Settings {
 				return ports // other services have their own protection, or are public
 			}
 			// The nodes check the tokens of clients.
-			isOpen := slices.ContainsFunc(b.registry.View().Nodes, func(n routing.Node) bool { return n.Ready && !n.Tokens })
+			isOpen := slices.ContainsFunc(b.registry.View().Nodes, func(n routing.Node) bool {
+				return n.Ready && !n.Tokens
+			})
 			return append(ports, access.Port{Setting: "listen", Addr: b.Addr(), IsGuarded: !isOpen})
 		},
 		Others: func(s *access.Security) (warnings []string) {

@@ -14,7 +14,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// application starts a service whose backends answer GET with the status for the backend's index and the path. Their posts are counted.
+// application starts a service whose backends answer GET with the status for the backend's index
+// and the path. Their posts are counted.
 func application(t *testing.T, backends int, status func(i int, path string) int) (cfg lb.Config, posts []atomic.Int64) {
 	posts = make([]atomic.Int64, backends)
 	cfg = config()
@@ -93,7 +94,7 @@ func TestServiceKinds(t *testing.T) {
 			client := client(t)
 			for range 6 {
 				if r := do(t, client, "POST", p.url("/order"), "x"); r.status != 200 {
-					t.Errorf("got %+v", r)
+					t.Errorf("got %+v, want status 200", r)
 				}
 			}
 			for i := range posts {
@@ -141,7 +142,7 @@ func TestManyBackends(t *testing.T) {
 	c := client(t)
 	for range 2 * len(posts) {
 		if r := do(t, c, "POST", p.url("/order"), "x"); r.status != 200 {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want status 200", r)
 		}
 	}
 	for i := range posts {
@@ -155,7 +156,8 @@ func TestManyBackends(t *testing.T) {
 	}
 }
 
-// A backend that breaks each connection may have executed the request. So a read is sent once more, and a write is not.
+// A backend that breaks each connection may have executed the request. So a read is sent once more,
+// and a write is not.
 func TestBrokenRequestIsSentAgainOnce(t *testing.T) {
 	t.Parallel()
 	var received atomic.Int64
@@ -231,7 +233,7 @@ func TestNodesByTheirAPIPorts(t *testing.T) {
 		return true
 	})
 	if s := p.Status().Service; s.Kind != "dengine" {
-		t.Errorf("%+v", s)
+		t.Errorf("got %+v, want kind dengine", s)
 	}
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n2" {
 		t.Errorf("a write: %+v", r)

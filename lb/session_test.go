@@ -20,7 +20,7 @@ func TestWritesAreNumbered(t *testing.T) {
 	// The balancer replaces the identity that a client sends.
 	r := do(t, c, "PUT", p.url("/kv/a"), "x", "Dengine-Session", strings.Repeat("0", 32), "Dengine-Sequence", "7")
 	if r.status != 200 || r.body != "/kv/a" {
-		t.Fatalf("got %+v", r)
+		t.Fatalf("got %+v, want status 200, body /kv/a", r)
 	}
 	for name := range r.header {
 		if strings.EqualFold(name, "Dengine-Sequence") || strings.EqualFold(name, "Dengine-Session") {
@@ -104,7 +104,7 @@ func TestWriteWaitsForTheSession(t *testing.T) {
 	eventually(t, "the write to arrive", func() bool { return p.Status().Requests.InFlight == 1 })
 	close(slow)
 	if r := await(t, answer); r.status != 200 {
-		t.Fatalf("got %+v", r)
+		t.Fatalf("got %+v, want status 200", r)
 	}
 	k.locked(func() {
 		if len(k.numbers["/kv/a"]) != 1 {
@@ -140,7 +140,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 			p.session(t, c.state)
 			for range 3 {
 				if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 {
-					t.Fatalf("got %+v", r)
+					t.Fatalf("got %+v, want status 200", r)
 				}
 			}
 			if s := p.Status().Session; s.State != c.state {
@@ -163,7 +163,7 @@ func TestIdentitiesCanBeSwitchedOff(t *testing.T) {
 	write := func(path string) {
 		t.Helper()
 		if r := do(t, client(t), "PUT", p.url(path), "x"); r.status != 200 {
-			t.Fatalf("got %+v", r)
+			t.Fatalf("got %+v, want status 200", r)
 		}
 	}
 	lb.Tune(&cfg).Identities = false
@@ -185,7 +185,8 @@ func TestIdentitiesCanBeSwitchedOff(t *testing.T) {
 	})
 }
 
-// If a session has expired, its write was not executed. The write moves to the next session, unless an earlier attempt is in doubt.
+// If a session has expired, its write was not executed. The write moves to the next session, unless
+// an earlier attempt is in doubt.
 func TestSessionExpires(t *testing.T) {
 	t.Parallel()
 	expire := func(k *keepers) { k.locked(func() { clear(k.sessions) }) }
@@ -197,7 +198,7 @@ func TestSessionExpires(t *testing.T) {
 		p := k.start(t, cfg)
 		expire(k)
 		if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {
-			t.Fatalf("got %+v", r)
+			t.Fatalf("got %+v, want status 200, body /kv/a", r)
 		}
 		k.once(t, "/kv/a", 2)
 		k.locked(func() {
@@ -217,7 +218,7 @@ func TestSessionExpires(t *testing.T) {
 		}})
 		r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
 		if r.status != 504 || r.header.Get("Dengine-Outcome") != "unknown" || r.code() != "outcome_unknown" {
-			t.Errorf("got %+v", r)
+			t.Errorf("got %+v, want status 504, Dengine-Outcome: unknown, code outcome_unknown", r)
 		}
 		k.once(t, "/kv/a", 2)
 		eventually(t, "another session", func() bool { return p.Status().Session.State == "open" })
@@ -283,7 +284,8 @@ func TestSlotsAreInUse(t *testing.T) {
 	}
 }
 
-// A write that is rejected for the moment waits without its number. Otherwise, such writes could use up the slots.
+// A write that is rejected for the moment waits without its number. Otherwise, such writes could
+// use up the slots.
 func TestRefusedWriteFreesItsNumber(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -308,7 +310,7 @@ func TestRefusedWriteFreesItsNumber(t *testing.T) {
 	}
 	open.Store(true)
 	if r := await(t, answer); r.status != 200 {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200", r)
 	}
 	k.locked(func() {
 		if k.executed["/kv/refused"] != 1 || k.plain["/kv/refused"] != 0 {

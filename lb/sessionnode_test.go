@@ -13,7 +13,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// keepers has scripted nodes that share one state. Like dengine nodes, they execute each sequence number once.
+// keepers has scripted nodes that share one state. Like dengine nodes, they execute each sequence
+// number once.
 type keepers struct {
 	nodes []*node
 
@@ -40,7 +41,8 @@ type kept struct {
 	answers map[uint64]string // by number
 }
 
-// fault is what goes wrong at a leader when a write arrives. The functions return true if they have answered the write.
+// fault is what goes wrong at a leader when a write arrives. The functions return true if they have
+// answered the write.
 type fault struct {
 	before func(*fasthttp.RequestCtx) bool // called before the write is executed
 	after  func(*fasthttp.RequestCtx) bool // called after that

@@ -52,7 +52,8 @@ func TestSlowReader(t *testing.T) {
 	}
 }
 
-// Data behind a response is not the response to the next request, even if the response ends at the end of a buffer.
+// Data behind a response is not the response to the next request, even if the response ends at the
+// end of a buffer.
 func TestDataBehindAFullBuffer(t *testing.T) {
 	t.Parallel()
 	const size, length = 16 << 10, 16300 // size is that of the buffer for heads
@@ -73,7 +74,8 @@ func TestDataBehindAFullBuffer(t *testing.T) {
 	}
 }
 
-// If a reload lowers a limit after a write was sent, the outcome of the write is unknown, and not "not applied".
+// If a reload lowers a limit after a write was sent, the outcome of the write is unknown, and not
+// "not applied".
 func TestReloadDuringAWrite(t *testing.T) {
 	t.Parallel()
 	addr, came, answer := held(t)
@@ -112,7 +114,7 @@ func TestBackendWithOneSlowPath(t *testing.T) {
 	get := func() {
 		write(t, busy, plainGet)
 		if a := readAnswer(t, r, http.MethodGet); a.body != "ok" {
-			t.Fatalf("%+v", a)
+			t.Fatalf("got %+v, want body ok", a)
 		}
 	}
 	for range 10 {

@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/lb"
 )
 
-// A request whose body stops to arrive is rejected after the body timeout. The backend gets nothing of a buffered body, and only
-// a part of a streamed one.
+// A request whose body stops to arrive is rejected after the body timeout. The backend gets nothing
+// of a buffered body, and only a part of a streamed one.
 func TestStalledBody(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ raw, outcome, arrives string }{

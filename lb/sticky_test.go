@@ -13,7 +13,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// namedBackends starts three backends that answer with their names. With a leader, a leads. stop ends a backend.
+// namedBackends starts three backends that answer with their names. With a leader, a leads. stop
+// ends a backend.
 func namedBackends(t *testing.T, hasLeader bool) (cfg lb.Config, stop func(name string)) {
 	cfg = config()
 	if hasLeader {
@@ -38,7 +39,8 @@ func namedBackends(t *testing.T, hasLeader bool) (cfg lb.Config, stop func(name 
 	}
 }
 
-// With a cookie, each client stays at its backend. If the backend is lost, another one takes over for good.
+// With a cookie, each client stays at its backend. If the backend is lost, another one takes over
+// for good.
 func TestStickyCookie(t *testing.T) {
 	t.Parallel()
 	cfg, stop := namedBackends(t, false)

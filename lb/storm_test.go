@@ -17,8 +17,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// storm makes the nodes close connections, respond slowly and reject writes, before and after their execution. The response to a
-// GET is its path. Some responses are late or long.
+// storm makes the nodes close connections, respond slowly and reject writes, before and after their
+// execution. The response to a GET is its path. Some responses are late or long.
 func (k *keepers) storm(roll func(int) int) {
 	slow := func() { time.Sleep(time.Duration(roll(30)) * time.Millisecond) }
 	for _, n := range k.nodes {
@@ -57,7 +57,8 @@ func (k *keepers) storm(roll func(int) int) {
 	}
 }
 
-// stormClient sends single and pipelined requests, and sometimes leaves before the response. It reports wrong responses.
+// stormClient sends single and pipelined requests, and sometimes leaves before the response. It
+// reports wrong responses.
 type stormClient struct {
 	t       *testing.T
 	addr    string
@@ -143,8 +144,9 @@ func (s *stormClient) answered(r *bufio.Reader, req *http.Request) bool {
 	return !resp.Close
 }
 
-// Many things fail at the same time. Each client gets the responses to its own requests, no write is executed twice, and no
-// executed write has the outcome not-applied. At the end, all connections and numbers are free, and all counters are correct.
+// Many things fail at the same time. Each client gets the responses to its own requests, no write
+// is executed twice, and no executed write has the outcome not-applied. At the end, all connections
+// and numbers are free, and all counters are correct.
 func TestEverythingGoesWrongAtOnce(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
@@ -216,7 +218,8 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 	}
 }
 
-// Run ends in time although a leader hangs with a write on a mux, whose client has its response or has left.
+// Run ends in time although a leader hangs with a write on a mux, whose client has its response or
+// has left.
 func TestRunEndsDespiteAHungMux(t *testing.T) {
 	t.Parallel()
 	for name, leaves := range map[string]bool{"answered": false, "left": true} {
@@ -247,7 +250,7 @@ func TestRunEndsDespiteAHungMux(t *testing.T) {
 				_ = c.(*net.TCPConn).SetLinger(0)
 				_ = c.Close()
 			} else if a := readAnswer(t, bufio.NewReader(c), http.MethodPut); a.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("%+v", a)
+				t.Errorf("got %+v, want Dengine-Outcome: unknown", a)
 			}
 			p.stop()
 			select {

@@ -10,12 +10,18 @@ import (
 	"github.com/dengine/dengine/lb/internal/stream"
 )
 
-// With Config.TCP, package stream serves the clients. The HTTP server then only owns the port, so that /status, the metrics, the
-// page, the drain and reloads work in the same way.
+// With Config.TCP, package stream serves the clients. The HTTP server then only owns the port, so
+// that /status, the metrics, the page, the drain and reloads work in the same way.
 
 // stream returns the settings for TCP connections.
 func (c *Config) stream() stream.Settings {
-	return stream.Settings{Conns: c.Limits.Conns, BackendConns: c.BackendConns, HoldTimeout: c.HoldTimeout, ConnectTimeout: c.ConnectTimeout, ByAddress: c.Sticky == StickyAddress}
+	return stream.Settings{
+		Conns:          c.Limits.Conns,
+		BackendConns:   c.BackendConns,
+		HoldTimeout:    c.HoldTimeout,
+		ConnectTimeout: c.ConnectTimeout,
+		ByAddress:      c.Sticky == StickyAddress,
+	}
 }
 
 // closePorts closes the ports for TCP connections.
@@ -38,13 +44,16 @@ func (c *Config) validateTCP() error {
 	for _, be := range c.Backends {
 		health := strings.TrimPrefix(c.healthOf(be), healthcheck.HTTPS)
 		if c.TCP && strings.HasPrefix(be.HTTP, healthcheck.HTTPS) {
-			return fmt.Errorf("backend %q: tcp forwards all bytes unchanged: use HOST:PORT, and health=https://HOST:PORT if the health port has TLS", be.HTTP)
+			return fmt.Errorf("backend %q: tcp forwards all bytes unchanged: use HOST:PORT, and health=https://HOST:PORT if the health port has TLS",
+				be.HTTP)
 		}
 		if c.TCP && health == be.HTTP {
-			return fmt.Errorf("backend %q: tcp needs a health port that answers /primary and /replica: set health-port, or health= in each backend", be.HTTP)
+			return fmt.Errorf("backend %q: tcp needs a health port that answers /primary and /replica: set health-port, or health= in each backend",
+				be.HTTP)
 		}
 		if other := byHealth[health]; c.TCP && other != "" {
-			return fmt.Errorf("backends %q and %q have the same health port %s: name that of each, as in http=%s,health=HOST:PORT", other, be.HTTP, health, be.HTTP)
+			return fmt.Errorf("backends %q and %q have the same health port %s: name that of each, as in http=%s,health=HOST:PORT",
+				other, be.HTTP, health, be.HTTP)
 		}
 		byHealth[health] = be.HTTP
 		if err := validateAddr("backend health", c.healthOf(be)); err != nil {

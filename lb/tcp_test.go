@@ -112,8 +112,9 @@ func (s session) isSilent(t testing.TB) bool {
 	return errors.Is(err, os.ErrDeadlineExceeded)
 }
 
-// While no database accepts writes, connections wait: during the shutdown, when /primary still returns 200, and during the promotion,
-// when /replica does, too. The shutdown alone ends no session.
+// While no database accepts writes, connections wait: during the shutdown, when /primary still
+// returns 200, and during the promotion, when /replica does, too. The shutdown alone ends no
+// session.
 func TestTCPSwitchover(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
@@ -178,7 +179,8 @@ func TestTCPSilence(t *testing.T) {
 	}
 }
 
-// If two databases claim to be the primary, the later claim wins, even if the earlier one stops to answer for a while.
+// If two databases claim to be the primary, the later claim wins, even if the earlier one stops to
+// answer for a while.
 func TestTCPLaterClaimWins(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
@@ -224,7 +226,8 @@ func TestTCPReplicas(t *testing.T) {
 	}
 }
 
-// With sticky addresses, all connections of a client go to the same replica, for example those that cancel a query.
+// With sticky addresses, all connections of a client go to the same replica, for example those that
+// cancel a query.
 func TestTCPStickyReplica(t *testing.T) {
 	t.Parallel()
 	a, b, c := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200), newDatabase(t, "c", 503, 200)
@@ -340,8 +343,8 @@ func TestTCPReplicaThatFailsFast(t *testing.T) {
 	}
 }
 
-// The first message of a PostgreSQL client moves to another server if there is no response. Other bytes are sent once, because they
-// may have had an effect.
+// The first message of a PostgreSQL client moves to another server if there is no response. Other
+// bytes are sent once, because they may have had an effect.
 func TestTCPFirstMessage(t *testing.T) {
 	t.Parallel()
 	const startup = "\x00\x00\x00\x08\x00\x03\x00\x00"

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// If a client leaves before its tunnel or its stream begins, the connection to the backend is closed, and the balancer can end.
+// If a client leaves before its tunnel or its stream begins, the connection to the backend is
+// closed, and the balancer can end.
 func TestClientLeavesBeforeItsStream(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ request, answer string }{

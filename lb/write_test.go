@@ -68,7 +68,7 @@ func TestLeaderOfAnOlderTermGetsNoWrites(t *testing.T) {
 	nodes[1].follow(5)
 	p.settled(t, 1, "")
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 503 || r.code() != "no_leader" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 503, code no_leader", r)
 	}
 	if n := nodes[0].writes.Load(); n != 0 {
 		t.Errorf("the leader of term 4 got %d writes", n)
@@ -131,7 +131,7 @@ func TestHoldEndsIn503(t *testing.T) {
 	p.settled(t, 3, "")
 	r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
 	if r.status != 503 || r.code() != "no_leader" || r.header.Get("Retry-After") != "1" || r.header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 503, code no_leader, Retry-After: 1, Dengine-Outcome: not-applied", r)
 	}
 }
 
@@ -247,7 +247,7 @@ func TestSentWriteIsNotSentAgain(t *testing.T) {
 			p.settled(t, 1, addr)
 			r := do(t, client(t), "PUT", p.url("/a"), "x")
 			if r.status != c.status || r.code() != c.code || r.header.Get("Dengine-Outcome") != "unknown" {
-				t.Errorf("got %+v", r)
+				t.Errorf("got %+v, want status %v, code %v, Dengine-Outcome: unknown", r, c.status, c.code)
 			}
 			if n := executed.Load(); n != 1 {
 				t.Errorf("executed %d times", n)
@@ -292,7 +292,7 @@ func TestRefusedConnectionIsHeldNotFailed(t *testing.T) {
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Total > 0 })
 	nodes[1].lead(3)
 	if r := await(t, answer); r.status != 200 || r.body != "n2" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 200, body n2", r)
 	}
 }
 
@@ -316,6 +316,6 @@ func TestForeign503IsPassedOn(t *testing.T) {
 		ctx.SetBodyString(`{"error":"outcome_unknown"}`)
 	})
 	if r := do(t, client(t), "PUT", p.url("/a"), "x"); r.status != 504 || r.header.Get("Dengine-Outcome") != "unknown" || r.code() != "outcome_unknown" {
-		t.Errorf("got %+v", r)
+		t.Errorf("got %+v, want status 504, Dengine-Outcome: unknown, code outcome_unknown", r)
 	}
 }

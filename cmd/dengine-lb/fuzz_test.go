@@ -9,7 +9,8 @@ import (
 	"github.com/dengine/dengine/test/fuzzing"
 )
 
-// A settings file is rejected with the name of the wrong setting, or it has the same meaning after --check has printed it.
+// A settings file is rejected with the name of the wrong setting, or it has the same meaning after
+// --check has printed it.
 func FuzzConfig(f *testing.F) {
 	f.Add("listen = \"127.0.0.1:0\"\nbackend = [\"id=n1,http=a:1,health=a:2\", {http = \"b:1\"}]\nexpect_status = \"200-299, 304\"\n")
 	f.Add("read_path = [\"POST /search\"]\nread_method = []\nwrite_policy = \"any\"\nhold_timeout = \"0s\"\nbuffer_body = \"8MiB\"\n")

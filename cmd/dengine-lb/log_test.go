@@ -14,7 +14,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// startStalled runs the program with stdout and stderr on a full pipe, and returns the pipe's other end.
+// startStalled runs the program with stdout and stderr on a full pipe, and returns the pipe's other
+// end.
 func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 	t.Helper()
 	r, w, err := os.Pipe()

@@ -22,8 +22,8 @@ type options struct {
 	logs  program.LogConfig
 }
 
-// newOptions returns the defaults. The launcher passes its control socket and token in the environment, because other users can
-// read a command line.
+// newOptions returns the defaults. The launcher passes its control socket and token in the
+// environment, because other users can read a command line.
 func newOptions() *options {
 	o := &options{cfg: lb.DefaultConfig(), logs: program.LogConfig{Level: "info", Format: "console"}}
 	o.cfg.Version = buildinfo.Version()
@@ -37,43 +37,165 @@ func newOptions() *options {
 
 // list returns all settings.
 func (o *options) list() []settings.Setting {
-	c, h := &o.cfg, &o.cfg.Checks
+	c := &o.cfg
+	checks := &c.Checks
 	return slices.Concat([]settings.Setting{
-		{Name: "listen", Usage: "address for clients", Value: settings.Address(&c.Listen)},
-		{Name: "admin", Usage: "address for operators, with a live page, /status, /metrics, /livez, /readyz and POST /drain", Value: settings.Address(&c.Admin)},
-		{Name: "certs", Usage: "directory with the balancer's certificates, as \"dengine-node certs\" writes them, or with only public.crt and public.key for HTTPS; empty: connections are not encrypted", Value: settings.String(&c.Certs)},
-		{Name: "tokens", Usage: "file with tokens, as \"dengine-node token\" prints its lines; then /drain needs the right admin; without certs, the nodes open sessions only for a balancer with their tokens file", Value: settings.String(&c.Tokens)},
-		{Name: "tls", Usage: "on: clients must use HTTPS; both: clients can use HTTP, too; off: no TLS; by default, on if certs is set", Value: settings.String(&c.TLS)},
-		{Name: "insecure", Usage: "do not warn that other hosts can use the ports without encryption or a token, for example behind a firewall", Value: settings.Bool(&c.Insecure)},
-		{Name: "tcp", Usage: "forward connections instead of HTTP requests: those to listen go to the primary; needs health-port, or health= in each backend", Value: settings.Bool(&c.TCP)},
-		{Name: "listen-replicas", Usage: "with tcp: address for connections to replicas", Value: settings.Address(&c.ListenReplicas)},
-		{Name: "backend", Usage: `a backend as HOST:PORT, or https://HOST:PORT if it needs TLS, or "id=n1,http=HOST:PORT,health=HOST:PORT", where id and health are optional; repeat the flag for each backend, or give the backends as arguments; host1,host2 and node{1..3} are lists, and hosts without a port are dengine nodes with the standard ports; --cluster means the same`,
-			Value: settings.ExpandedList(&c.Backends, parseBackends, formatBackend)},
-		{Name: "primary-path", Usage: "the service has a leader, which answers this path with a 2xx status, and the other backends with 503; by default, /primary if there is a health port and no health-path; dengine nodes need no paths", Value: settings.String(&h.PrimaryPath)},
-		{Name: "replica-path", Usage: "path that backends answer with a 2xx status if they only take reads; a service need not have /replica; empty: only the leader takes reads", Value: settings.String(&h.ReplicaPath)},
-		{Name: "health-path", Usage: "the service has no leader, and healthy backends answer this path with a 2xx or 3xx status; by default, they only have to accept connections", Value: settings.String(&h.HealthPath)},
-		{Name: "health-port", Usage: "health port of all backends that are given without health=, with TLS if their addresses begin with https://; 0: the port for requests", Value: settings.Int(&c.HealthPort)},
-		{Name: "health-host", Usage: "name of the site: the Host header of health checks, and the name that https:// backends are asked for and may have in their certificates; empty: the address of the backend", Value: settings.String(&h.Host)},
-		{Name: "health-interval", Usage: "pause between two health checks of a backend", Value: settings.Duration(&h.Interval)},
-		{Name: "health-timeout", Usage: "time limit for a health check", Value: settings.Duration(&h.Timeout)},
-		{Name: "read-path", Usage: `other requests that are reads, as "METHOD /path"; repeat the flag for each; POST /kv/get of dengine nodes is always a read`, Value: settings.Strings(&c.ReadPaths)},
-		{Name: "sticky", Usage: "send the requests of a client to the same backend, for applications that keep sessions in memory; cookie: the balancer sets a cookie; address: by the client's address", Value: settings.String(&c.Sticky)},
-		{Name: "trusted-proxies", Usage: "network of proxies in front of the balancer, such as 10.0.0.0/24, whose X-Forwarded and PROXY headers are accepted; repeat the flag for each network",
-			Value: settings.List(&c.TrustedProxies, parseNetwork, netip.Prefix.String)},
-		{Name: "hosts", Usage: "name that clients may use in the Host header, besides localhost and IP addresses; repeat the flag for each name; by default, all names are accepted",
-			Value: settings.Strings(&c.Hosts)},
-		{Name: "hold-timeout", Usage: "how long a request may wait for a backend; 0: requests do not wait", Value: settings.Duration(&c.HoldTimeout)},
-		{Name: "max-header", Usage: "maximum length of the request line and headers, and of the head of a response", Value: settings.Bytes(&c.Limits.HeaderBytes)},
-		{Name: "max-body", Usage: "maximum length of a request body; 0: no limit", Value: settings.Bytes(&c.Limits.BodyBytes)},
-		{Name: "max-connections", Usage: "maximum number of client connections; lower if the process may open too few files", Value: settings.Int(&c.Limits.Conns)},
-		{Name: "backend-connections", Usage: "maximum number of connections to a backend; further requests wait for one, up to hold-timeout; 0: as many as the process may open", Value: settings.Int(&c.BackendConns)},
-		{Name: "idle-timeout", Usage: "how long a client's connection may stay open without a request", Value: settings.Duration(&c.Limits.IdleTimeout)},
-		{Name: "connect-timeout", Usage: "time limit for opening a connection to a backend", Value: settings.Duration(&c.ConnectTimeout)},
-		{Name: "backend-timeout", Usage: "how long a backend may send nothing before a response, during it, or on a WebSocket; at most 30s before a response of a dengine node", Value: settings.Duration(&c.BackendTimeout)},
-		{Name: "drain-timeout", Usage: "how long the program waits for requests in progress after SIGTERM", Value: settings.Duration(&c.DrainTimeout)},
+		{
+			Name:  "listen",
+			Usage: "address for clients",
+			Value: settings.Address(&c.Listen),
+		},
+		{
+			Name:  "admin",
+			Usage: "address for operators, with a live page, /status, /metrics, /livez, /readyz and POST /drain",
+			Value: settings.Address(&c.Admin),
+		},
+		{
+			Name:  "certs",
+			Usage: "directory with the balancer's certificates, as \"dengine-node certs\" writes them, or with only public.crt and public.key for HTTPS; empty: connections are not encrypted",
+			Value: settings.String(&c.Certs),
+		},
+		{
+			Name:  "tokens",
+			Usage: "file with tokens, as \"dengine-node token\" prints its lines; then /drain needs the right admin; without certs, the nodes open sessions only for a balancer with their tokens file",
+			Value: settings.String(&c.Tokens),
+		},
+		{
+			Name:  "tls",
+			Usage: "on: clients must use HTTPS; both: clients can use HTTP, too; off: no TLS; by default, on if certs is set",
+			Value: settings.String(&c.TLS),
+		},
+		{
+			Name:  "insecure",
+			Usage: "do not warn that other hosts can use the ports without encryption or a token, for example behind a firewall",
+			Value: settings.Bool(&c.Insecure),
+		},
+		{
+			Name:  "tcp",
+			Usage: "forward connections instead of HTTP requests: those to listen go to the primary; needs health-port, or health= in each backend",
+			Value: settings.Bool(&c.TCP),
+		},
+		{
+			Name:  "listen-replicas",
+			Usage: "with tcp: address for connections to replicas",
+			Value: settings.Address(&c.ListenReplicas),
+		},
+		{
+			Name:  "backend",
+			Usage: `a backend as HOST:PORT, or https://HOST:PORT if it needs TLS, or "id=n1,http=HOST:PORT,health=HOST:PORT", where id and health are optional; repeat the flag for each backend, or give the backends as arguments; host1,host2 and node{1..3} are lists, and hosts without a port are dengine nodes with the standard ports; --cluster means the same`,
+			Value: settings.ExpandedList(&c.Backends, parseBackends, formatBackend),
+		},
+		{
+			Name:  "primary-path",
+			Usage: "the service has a leader, which answers this path with a 2xx status, and the other backends with 503; by default, /primary if there is a health port and no health-path; dengine nodes need no paths",
+			Value: settings.String(&checks.PrimaryPath),
+		},
+		{
+			Name:  "replica-path",
+			Usage: "path that backends answer with a 2xx status if they only take reads; a service need not have /replica; empty: only the leader takes reads",
+			Value: settings.String(&checks.ReplicaPath),
+		},
+		{
+			Name:  "health-path",
+			Usage: "the service has no leader, and healthy backends answer this path with a 2xx or 3xx status; by default, they only have to accept connections",
+			Value: settings.String(&checks.HealthPath),
+		},
+		{
+			Name:  "health-port",
+			Usage: "health port of all backends that are given without health=, with TLS if their addresses begin with https://; 0: the port for requests",
+			Value: settings.Int(&c.HealthPort),
+		},
+		{
+			Name:  "health-host",
+			Usage: "name of the site: the Host header of health checks, and the name that https:// backends are asked for and may have in their certificates; empty: the address of the backend",
+			Value: settings.String(&checks.Host),
+		},
+		{
+			Name:  "health-interval",
+			Usage: "pause between two health checks of a backend",
+			Value: settings.Duration(&checks.Interval),
+		},
+		{
+			Name:  "health-timeout",
+			Usage: "time limit for a health check",
+			Value: settings.Duration(&checks.Timeout),
+		},
+		{
+			Name:  "read-path",
+			Usage: `other requests that are reads, as "METHOD /path"; repeat the flag for each; POST /kv/get of dengine nodes is always a read`,
+			Value: settings.Strings(&c.ReadPaths),
+		},
+		{
+			Name:  "sticky",
+			Usage: "send the requests of a client to the same backend, for applications that keep sessions in memory; cookie: the balancer sets a cookie; address: by the client's address",
+			Value: settings.String(&c.Sticky),
+		},
+		{
+			Name:  "trusted-proxies",
+			Usage: "network of proxies in front of the balancer, such as 10.0.0.0/24, whose X-Forwarded and PROXY headers are accepted; repeat the flag for each network",
+			Value: settings.List(&c.TrustedProxies, parseNetwork, netip.Prefix.String),
+		},
+		{
+			Name:  "hosts",
+			Usage: "name that clients may use in the Host header, besides localhost and IP addresses; repeat the flag for each name; by default, all names are accepted",
+			Value: settings.Strings(&c.Hosts),
+		},
+		{
+			Name:  "hold-timeout",
+			Usage: "how long a request may wait for a backend; 0: requests do not wait",
+			Value: settings.Duration(&c.HoldTimeout),
+		},
+		{
+			Name:  "max-header",
+			Usage: "maximum length of the request line and headers, and of the head of a response",
+			Value: settings.Bytes(&c.Limits.HeaderBytes),
+		},
+		{
+			Name:  "max-body",
+			Usage: "maximum length of a request body; 0: no limit",
+			Value: settings.Bytes(&c.Limits.BodyBytes),
+		},
+		{
+			Name:  "max-connections",
+			Usage: "maximum number of client connections; lower if the process may open too few files",
+			Value: settings.Int(&c.Limits.Conns),
+		},
+		{
+			Name:  "backend-connections",
+			Usage: "maximum number of connections to a backend; further requests wait for one, up to hold-timeout; 0: as many as the process may open",
+			Value: settings.Int(&c.BackendConns),
+		},
+		{
+			Name:  "idle-timeout",
+			Usage: "how long a client's connection may stay open without a request",
+			Value: settings.Duration(&c.Limits.IdleTimeout),
+		},
+		{
+			Name:  "connect-timeout",
+			Usage: "time limit for opening a connection to a backend",
+			Value: settings.Duration(&c.ConnectTimeout),
+		},
+		{
+			Name:  "backend-timeout",
+			Usage: "how long a backend may send nothing before a response, during it, or on a WebSocket; at most 30s before a response of a dengine node",
+			Value: settings.Duration(&c.BackendTimeout),
+		},
+		{
+			Name:  "drain-timeout",
+			Usage: "how long the program waits for requests in progress after SIGTERM",
+			Value: settings.Duration(&c.DrainTimeout),
+		},
 	}, o.logs.Settings(), []settings.Setting{
-		{Name: "access-log", Usage: "off, stdout, or a file that gets a JSON line for each request", Value: settings.String(&c.AccessLog)},
-		{Name: "check", Usage: "check the settings and the files that they name, print the settings with their sources, and exit", Value: settings.Bool(&o.check)},
+		{
+			Name:  "access-log",
+			Usage: "off, stdout, or a file that gets a JSON line for each request",
+			Value: settings.String(&c.AccessLog),
+		},
+		{
+			Name:  "check",
+			Usage: "check the settings and the files that they name, print the settings with their sources, and exit",
+			Value: settings.Bool(&o.check),
+		},
 	})
 }
 
@@ -93,7 +215,8 @@ func parseNetwork(s string) (netip.Prefix, error) {
 func parseBackends(s string) (all []lb.Backend, err error) {
 	entries := []string{s}
 	if !strings.Contains(s, "=") {
-		if entries, err = hostlist.Expand(s); err != nil {
+		entries, err = hostlist.Expand(s)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -115,23 +238,23 @@ func parseBackend(s string) (lb.Backend, error) {
 	if !strings.Contains(s, "=") {
 		s = "http=" + s
 	}
-	f, err := settings.Endpoint(s, settings.ParseServer, "id", "http", "health")
+	fields, err := settings.Endpoint(s, settings.ParseServer, "id", "http", "health")
 	if err != nil {
 		return lb.Backend{}, err
 	}
-	if f["http"] == "" {
+	if fields["http"] == "" {
 		return lb.Backend{}, fmt.Errorf("%q: http is missing", s)
 	}
-	return lb.Backend{ID: f["id"], HTTP: f["http"], Health: f["health"]}, nil
+	return lb.Backend{ID: fields["id"], HTTP: fields["http"], Health: fields["health"]}, nil
 }
 
 func formatBackend(b lb.Backend) string {
-	parts := []string{"http=" + b.HTTP}
+	text := "http=" + b.HTTP
 	if b.ID != "" {
-		parts = append([]string{"id=" + b.ID}, parts...)
+		text = "id=" + b.ID + "," + text
 	}
 	if b.Health != "" {
-		parts = append(parts, "health="+b.Health)
+		text += ",health=" + b.Health
 	}
-	return strings.Join(parts, ",")
+	return text
 }

@@ -15,7 +15,8 @@ import (
 // While any one node fails, no read through the balancer fails, at the default consistency.
 func TestNoReadFailsInAFailover(t *testing.T) {
 	t.Parallel()
-	// On a busy machine, an election can take long. A read that no node serves must still fail before its client gives up.
+	// On a busy machine, an election can take long. A read that no node serves must still fail
+	// before its client gives up.
 	c := harness.Start(t, harness.Options{Faults: true, Relays: true, LBArgs: []string{"--hold-timeout", "50s"}})
 	if a := c.Do("PUT", "http://"+c.Front+"/kv/a", "v"); a.Status != 200 {
 		t.Fatalf("PUT: %+v", a)
@@ -128,7 +129,8 @@ func (r *readers) progress(n int64) {
 	})
 }
 
-// outlastTimeouts waits for 2000 reads, or for ten seconds and 100 reads. Then all timeouts that the fault can cause have passed.
+// outlastTimeouts waits for 2000 reads, or for ten seconds and 100 reads. Then all timeouts that
+// the fault can cause have passed.
 func (r *readers) outlastTimeouts() {
 	r.c.T.Helper()
 	from, began := r.done.Load(), time.Now()

@@ -17,8 +17,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A client that connects while systemd restarts the balancer gets a response from the new process. The test plays the part of
-// systemd, which keeps the port open between the two processes.
+// A client that connects while systemd restarts the balancer gets a response from the new process.
+// The test plays the part of systemd, which keeps the port open between the two processes.
 func TestRestartRefusesNoClient(t *testing.T) {
 	t.Parallel()
 	socket := filepath.Join(t.TempDir(), "notify")
@@ -27,7 +27,8 @@ func TestRestartRefusesNoClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer manager.Close()
-	// told waits for a message of the program that contains text, and returns the message and the file that it carries.
+	// told waits for a message of the program that contains text, and returns the message and the
+	// file that it carries.
 	told := func(text string) (string, *os.File) {
 		t.Helper()
 		for {
