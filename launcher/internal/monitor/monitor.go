@@ -1,5 +1,6 @@
-// Package monitor watches a running cluster and turns its changes into events: which node is the leader, how long there was none,
-// and why. It asks the health ports of the nodes. The caller reports what happens to the processes.
+// Package monitor watches a running cluster and turns its changes into events: which node is the
+// leader, how long there was none, and why. It asks the health ports of the nodes. The caller
+// reports what happens to the processes.
 package monitor
 
 import (
@@ -12,13 +13,12 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// tickInterval is how often the tracker checks whether an event has waited long enough for a related one.
+// tickInterval is how often the tracker checks whether an event has waited long enough for a
+// related one.
 const tickInterval = 50 * time.Millisecond
 
-// Monitor passes observations to the tracker, one at a time and with the present time, and emits the events that it returns.
+// Monitor passes observations to the tracker, one at a time and with the present time.
 type Monitor struct {
-	emit func(report.Event)
-
 	watching sync.WaitGroup
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
@@ -38,14 +38,20 @@ type watcher struct {
 
 // New returns a monitor without nodes. emit must not block. Close must follow.
 func New(emit func(report.Event)) *Monitor {
-	m := &Monitor{emit: emit, tracker: newTracker(), watchers: make(map[string]*watcher), changed: make(chan struct{})}
+	m := &Monitor{
+		tracker:  newTracker(emit),
+		watchers: make(map[string]*watcher),
+		changed:  make(chan struct{}),
+	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.watching.Go(func() {
 		tick := time.Tick(tickInterval)
 		for {
 			select {
 			case <-tick:
-				m.with((*tracker).checkLeader)
+				m.mu.Lock()
+				m.tracker.checkLeader(time.Now())
+				m.notifyAndUnlock()
 			case <-m.ctx.Done():
 				return
 			}
@@ -60,45 +66,39 @@ func (m *Monitor) Close() {
 	m.watching.Wait()
 }
 
-// with calls f with the tracker, and emits the events that f returns.
-func (m *Monitor) with(f func(t *tracker, now time.Time) []report.Event) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, e := range f(m.tracker, time.Now()) {
-		m.emit(e)
-	}
+// notifyAndUnlock ends a change: it wakes the callers of Await, and releases the lock.
+func (m *Monitor) notifyAndUnlock() {
 	close(m.changed)
 	m.changed = make(chan struct{})
+	m.mu.Unlock()
 }
 
 // Add adds a node with the address of its health port. The other methods also accept processes
 // that are no nodes, such as the balancer.
 func (m *Monitor) Add(name, health string, checks healthcheck.Checks) {
-	m.with(func(t *tracker, _ time.Time) []report.Event {
-		m.watchers[name] = &watcher{health: health, checks: checks, cancel: func() {}}
-		t.nodes = append(t.nodes, &Node{Name: name})
-		return nil
-	})
+	m.mu.Lock()
+	defer m.notifyAndUnlock()
+	m.watchers[name] = &watcher{health: health, checks: checks, cancel: func() {}}
+	m.tracker.nodes = append(m.tracker.nodes, &Node{Name: name})
 }
 
 // Remove removes a node that has ended and does not return.
 func (m *Monitor) Remove(name string) {
-	m.with(func(t *tracker, _ time.Time) []report.Event {
-		m.watchers[name].cancel()
-		delete(m.watchers, name)
-		t.remove(name)
-		return nil
-	})
+	m.mu.Lock()
+	defer m.notifyAndUnlock()
+	m.watchers[name].cancel()
+	delete(m.watchers, name)
+	m.tracker.remove(name)
 }
 
 // Started reports that a process was started.
 func (m *Monitor) Started(name string) {
-	m.with(func(t *tracker, now time.Time) []report.Event {
-		if w := m.watchers[name]; w != nil {
-			m.watch(name, w)
-		}
-		return t.started(now, name)
-	})
+	m.mu.Lock()
+	defer m.notifyAndUnlock()
+	if w := m.watchers[name]; w != nil {
+		m.watch(name, w)
+	}
+	m.tracker.started(time.Now(), name)
 }
 
 // watch watches the role of a node that was started. It discards late responses of the previous run.
@@ -107,43 +107,57 @@ func (m *Monitor) watch(name string, w *watcher) {
 	ctx, cancel := context.WithCancel(m.ctx)
 	w.cancel = cancel
 	role := healthcheck.NewWatcher(w.health, w.checks, func(o healthcheck.Observation) {
-		m.with(func(t *tracker, now time.Time) []report.Event {
-			if ctx.Err() != nil {
-				return nil
-			}
-			return t.observed(now, name, o)
-		})
+		m.mu.Lock()
+		defer m.notifyAndUnlock()
+		if ctx.Err() == nil {
+			m.tracker.observed(time.Now(), name, o)
+		}
 	})
 	m.watching.Go(func() { role.Run(ctx) })
 }
 
 // Ended reports that a process has ended.
 func (m *Monitor) Ended(name string, end process.End) {
-	m.with(func(t *tracker, _ time.Time) []report.Event { return t.ended(name, end) })
+	m.mu.Lock()
+	defer m.notifyAndUnlock()
+	m.tracker.ended(name, end)
 }
 
-// Reach reports that a process is about to be paused (report.EventPause), resumed, cut off from clients or reconnected.
+// Reach reports that a process is about to be paused (report.EventPause), resumed, cut off from
+// clients or reconnected.
 func (m *Monitor) Reach(name string, kind report.EventKind) {
-	m.with(func(t *tracker, now time.Time) []report.Event { return t.reach(now, name, kind) })
+	m.mu.Lock()
+	defer m.notifyAndUnlock()
+	m.tracker.reach(time.Now(), name, kind)
 }
 
-// Attribute names the cause of the following events of a process, such as a command, until end is called.
+// Attribute names the cause of the following events of a process, such as a command, until end is
+// called.
 func (m *Monitor) Attribute(name, cause string) (end func()) {
 	set := func(cause string) {
-		m.with(func(t *tracker, _ time.Time) []report.Event { t.causes[name] = cause; return nil })
+		m.mu.Lock()
+		defer m.notifyAndUnlock()
+		m.tracker.causes[name] = cause
 	}
 	set(cause)
 	return func() { set("") }
 }
 
-// Stopping reports that a process is about to be stopped.
+// Stopping reports that a process is about to be stopped. A leader may transfer leadership before
+// it ends.
 func (m *Monitor) Stopping(name string) {
-	m.with(func(t *tracker, _ time.Time) []report.Event { t.stopping(name); return nil })
+	m.mu.Lock()
+	defer m.notifyAndUnlock()
+	if n := m.tracker.node(name); n != nil {
+		n.stopping = true
+	}
 }
 
 // Ready ends the start of the cluster: from now on, changes are events.
 func (m *Monitor) Ready() {
-	m.with(func(t *tracker, _ time.Time) []report.Event { t.ready(); return nil })
+	m.mu.Lock()
+	defer m.notifyAndUnlock()
+	m.tracker.ready()
 }
 
 // Nodes returns what is known of each node.
@@ -194,7 +208,8 @@ func (m *Monitor) Node(name string) Node {
 	return Node{}
 }
 
-// Quorum counts the voters that are running and reachable. assume overrides what is known of the nodes that it names.
+// Quorum counts the voters that are running and reachable. assume overrides what is known of the
+// nodes that it names.
 func (m *Monitor) Quorum(assume map[string]bool) report.Quorum {
 	m.mu.Lock()
 	defer m.mu.Unlock()

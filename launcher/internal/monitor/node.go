@@ -26,16 +26,16 @@ type Node struct {
 }
 
 // isPrimary reports whether the node accepts writes.
-func (n *Node) isPrimary() bool { return n.isReachable() && n.Up && n.Report.Primary }
+func (n Node) isPrimary() bool { return n.isReachable() && n.Up && n.Report.Primary }
 
 // isReachable reports whether the process is running, and neither paused nor cut off.
-func (n *Node) isReachable() bool { return n.running && !n.paused && !n.cutOff }
+func (n Node) isReachable() bool { return n.running && !n.paused && !n.cutOff }
 
 // IsReady reports whether clients can use the node.
-func (n *Node) IsReady() bool { return n.isReachable() && n.Up && n.Report.Ready }
+func (n Node) IsReady() bool { return n.isReachable() && n.Up && n.Report.Ready }
 
 // Describe says why a node is not ready.
-func (n *Node) Describe() string {
+func (n Node) Describe() string {
 	switch {
 	case !n.running:
 		return n.Name + " is not running"
@@ -51,8 +51,8 @@ func (n *Node) Describe() string {
 	return s
 }
 
-// Missing returns what is missing until every node is ready and follows the same leader in the same term, or "". A service need not
-// have a leader.
+// Missing returns what is missing until every node is ready and follows the same leader in the same
+// term, or "". A service need not have a leader.
 func Missing(nodes []Node) string {
 	for _, n := range nodes {
 		if !n.IsReady() {
@@ -60,14 +60,17 @@ func Missing(nodes []Node) string {
 		}
 	}
 	first := nodes[0].Report
+	leader := first.Leader.ID
 	for _, n := range nodes {
-		if n.Report.Leader.ID != first.Leader.ID || first.Leader.ID != "" && n.Report.Term != first.Term {
+		isOtherTerm := leader != "" && n.Report.Term != first.Term
+		if n.Report.Leader.ID != leader || isOtherTerm {
 			return fmt.Sprintf("%s follows %q in term %d, %s follows %q in term %d",
-				nodes[0].Name, first.Leader.ID, first.Term, n.Name, n.Report.Leader.ID, n.Report.Term)
+				nodes[0].Name, leader, first.Term, n.Name, n.Report.Leader.ID, n.Report.Term)
 		}
 	}
-	if first.Leader.ID != "" && !slices.ContainsFunc(nodes, func(n Node) bool { return n.Name == first.Leader.ID && n.isPrimary() }) {
-		return first.Leader.ID + " is the leader, but does not accept writes yet"
+	isActiveLeader := func(n Node) bool { return n.Name == leader && n.isPrimary() }
+	if leader != "" && !slices.ContainsFunc(nodes, isActiveLeader) {
+		return leader + " is the leader, but does not accept writes yet"
 	}
 	return ""
 }

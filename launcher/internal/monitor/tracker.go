@@ -11,31 +11,36 @@ import (
 )
 
 const (
-	// causeWait is how long the event of a new leader waits for the cause of the change. The two observations arrive in any order.
+	// causeWait is how long the event of a new leader waits for the cause of the change. The two
+	// observations arrive in any order.
 	causeWait = 200 * time.Millisecond
-	// leaderWait is how long the end of a leader waits for the next leader, so that one event reports both.
+	// leaderWait is how long the end of a leader waits for the next leader, so that one event
+	// reports both.
 	leaderWait = time.Second
 )
 
-// tracker turns observations of nodes into the few events that matter to a user. It has no clock and does no I/O: every method
-// gets the time of the observation, and returns the events.
+// tracker turns observations of nodes into the few events that matter to a user. It has no clock
+// and does no I/O: every method gets the time of the observation.
 type tracker struct {
+	emit   func(report.Event)
 	nodes  []*Node
 	voters []string          // as the last leader reported them
 	causes map[string]string // by process: the cause of its next events
-	live   bool              // the cluster is ready, so changes are events
+	isLive bool              // the cluster is ready, so changes are events
 
-	leader      string // the last known leader
-	term        uint64
-	lostAt      time.Time     // since when no node accepts writes; zero if one does
-	noticedAt   time.Time     // when lostAt was set first
-	changedAt   time.Time     // since when the event of the next leader waits for its cause
-	reported    bool          // an event has reported that there is no leader
-	pending     *report.Event // what happened to the leader, to be reported together with the next leader
-	hasMajority bool
+	leader         string // the last known leader
+	term           uint64
+	lostAt         time.Time     // since when no node accepts writes; zero if one does
+	noticedAt      time.Time     // when lostAt was set first
+	changedAt      time.Time     // since when the event of the next leader waits for its cause
+	isLossReported bool          // an event has reported that there is no leader
+	pending        *report.Event // what happened to the leader; reported with the next leader
+	hasMajority    bool
 }
 
-func newTracker() *tracker { return &tracker{hasMajority: true, causes: make(map[string]string)} }
+func newTracker(emit func(report.Event)) *tracker {
+	return &tracker{emit: emit, hasMajority: true, causes: make(map[string]string)}
+}
 
 func (t *tracker) remove(name string) {
 	if name == t.leader && t.lostAt.IsZero() { // its successor is not known yet
@@ -56,42 +61,54 @@ func (t *tracker) node(name string) *Node {
 
 // ready ends the start of the cluster: from now on, changes are events.
 func (t *tracker) ready() {
-	t.live = true
+	t.isLive = true
 	if n := t.primary(); n != nil {
-		t.leader, t.term = n.Name, n.Report.Term
+		t.leader = n.Name
+		t.term = n.Report.Term
 	}
 }
 
-func (t *tracker) started(now time.Time, name string) []report.Event {
+func (t *tracker) started(now time.Time, name string) {
 	if n := t.node(name); n != nil {
 		*n = Node{Name: name, running: true, cutOff: n.cutOff}
 	}
-	if !t.live {
-		return nil
+	if !t.isLive {
+		return
 	}
-	var out []report.Event
-	if t.pending != nil && t.pending.Node == name { // report the end of a process before its start
-		out = t.noLeader(now)
+	if t.isPending(name) { // report the end of a process before its start
+		t.reportNoLeader(now)
 	}
-	out = append(out, report.Event{Time: now, Kind: report.EventStart, Node: name, Message: name + " was started" + t.by(name)})
-	return append(out, t.checkMajority(now)...)
+	message := name + " was started" + t.by(name)
+	t.emit(report.Event{Time: now, Kind: report.EventStart, Node: name, Message: message})
+	t.checkMajority(now)
 }
 
-func (t *tracker) ended(name string, end process.End) []report.Event {
+// isPending reports whether an event about the process is being held back.
+func (t *tracker) isPending(name string) bool { return t.pending != nil && t.pending.Node == name }
+
+func (t *tracker) ended(name string, end process.End) {
 	if n := t.node(name); n != nil {
 		*n = Node{Name: name, seenPrimary: n.seenPrimary, cutOff: n.cutOff}
 	}
-	if !t.live {
-		return nil
+	if !t.isLive {
+		return
 	}
-	e := report.Event{Time: end.At, Kind: report.EventExit, Node: name, Message: name + " " + end.String(), Exit: &end.Exit}
+	e := report.Event{
+		Time:    end.At,
+		Kind:    report.EventExit,
+		Node:    name,
+		Message: name + " " + end.String(),
+		Exit:    &end.Exit,
+	}
 	if end.Cause == process.ByItself {
-		e.Log, e.Start = end.Log, name
+		e.Log = end.Log
+		e.Start = name
 	} else {
 		e.Message += t.by(name)
 	}
-	out := append(t.leaderEvent(e), t.checkMajority(end.At)...)
-	return append(out, t.checkLeader(end.At)...)
+	t.emitOrHold(e)
+	t.checkMajority(end.At)
+	t.checkLeader(end.At)
 }
 
 // by returns the cause of an event, if it is known: " by `dengine-up kill leader`".
@@ -102,63 +119,77 @@ func (t *tracker) by(name string) string {
 	return " by " + t.causes[name]
 }
 
-// leaderEvent returns the event at once, unless it is about the leader: then the event waits for the next leader.
-func (t *tracker) leaderEvent(e report.Event) []report.Event {
-	if e.Node != t.leader {
-		return []report.Event{e}
+// emitOrHold emits the event at once, unless it is about the leader: then the event waits for the
+// next leader.
+func (t *tracker) emitOrHold(e report.Event) {
+	if e.Node == t.leader {
+		t.noteLoss(e.Time, e.Time)
+		if !t.isLossReported {
+			t.pending = &e
+			return
+		}
 	}
-	t.lost(e.Time, e.Time)
-	if t.reported {
-		return []report.Event{e}
-	}
-	t.pending = &e
-	return nil
+	t.emit(e)
 }
 
-// reached has the text for each change of whether a running process can be reached.
-var reached = map[report.EventKind]string{
-	report.EventPause: " was paused", report.EventResume: " was resumed", report.EventPartition: " was cut off", report.EventHeal: " was reconnected",
+// reachText has the text for each change of whether a running process can be reached.
+var reachText = map[report.EventKind]string{
+	report.EventPause:     " was paused",
+	report.EventResume:    " was resumed",
+	report.EventPartition: " was cut off",
+	report.EventHeal:      " was reconnected",
 }
 
-// reach handles a change of whether a running process can be reached. kind is a key of reached.
-func (t *tracker) reach(now time.Time, name string, kind report.EventKind) []report.Event {
+// reach handles a change of whether a running process can be reached. kind is a key of reachText.
+func (t *tracker) reach(now time.Time, name string, kind report.EventKind) {
 	if n := t.node(name); n != nil {
 		switch kind {
 		case report.EventPause:
-			n.paused, n.Up, n.Report = true, false, healthcheck.Report{} // its last report is outdated
+			n.paused = true
+			n.Up = false
+			n.Report = healthcheck.Report{} // its last report is outdated
 		case report.EventResume:
 			n.paused = false
 		case report.EventPartition:
 			n.cutOff = true
 		case report.EventHeal:
-			n.cutOff, n.primarySince, n.seenPrimary = false, now, now
+			n.cutOff = false
+			n.primarySince = now
+			n.seenPrimary = now
 		}
 	}
-	e := report.Event{Time: now, Kind: kind, Node: name, Message: name + reached[kind] + t.by(name)}
+	e := report.Event{Time: now, Kind: kind, Node: name, Message: name + reachText[kind] + t.by(name)}
 	if kind == report.EventPause || kind == report.EventPartition {
-		return append(t.leaderEvent(e), t.checkMajority(now)...)
+		t.emitOrHold(e)
+	} else {
+		if t.isPending(name) { // report that the node left before its return
+			t.emit(t.takePending())
+		}
+		t.emit(e)
 	}
-	var out []report.Event
-	if t.pending != nil && t.pending.Node == name { // report that the node left before its return
-		out, t.pending = append(out, *t.pending), nil
-	}
-	return append(append(out, e), t.checkMajority(now)...)
+	t.checkMajority(now)
 }
 
-// stopping handles a node that is about to be stopped. It may transfer leadership before it ends.
-func (t *tracker) stopping(name string) {
-	if n := t.node(name); n != nil {
-		n.stopping = true
+// takePending returns the event that was held back, or an empty one, and forgets it.
+func (t *tracker) takePending() (e report.Event) {
+	if t.pending != nil {
+		e = *t.pending
 	}
+	t.pending = nil
+	return e
 }
 
-func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation) []report.Event {
+// observed handles the result of a health check.
+func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation) {
 	n := t.node(name)
 	if n == nil || !n.running || n.paused {
-		return nil // a late response
+		return // a late response
 	}
-	wasPrimary, isSameTerm := n.isPrimary(), n.Report.Term == o.Report.Term
-	n.Up, n.Report, n.Err = o.Up, o.Report, o.Err
+	wasPrimary := n.isPrimary()
+	isSameTerm := n.Report.Term == o.Report.Term
+	n.Up = o.Up
+	n.Report = o.Report
+	n.Err = o.Err
 	if n.Up && !n.stopping { // a node that stops counts as a voter until its process ends
 		n.votes = n.Report.Role != healthcheck.RoleStarting && n.Report.Role != healthcheck.RoleStopped
 	}
@@ -167,64 +198,67 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 	}
 	switch isPrimary := n.isPrimary(); {
 	case isPrimary && (!wasPrimary || !isSameTerm):
-		n.primarySince, n.seenPrimary = now, now
+		n.primarySince = now
+		n.seenPrimary = now
 	case isPrimary:
 		n.seenPrimary = now
 	case wasPrimary && name == t.leader && o.Up:
-		t.lost(now, now)
+		t.noteLoss(now, now)
 	case wasPrimary && name == t.leader:
-		t.lost(n.seenPrimary, now)
+		t.noteLoss(n.seenPrimary, now)
 	}
-	return append(t.checkMajority(now), t.checkLeader(now)...)
+	t.checkMajority(now)
+	t.checkLeader(now)
 }
 
-// lost records that the leader accepts no writes since at. The time at which its process ended is more exact than the time of its
-// last response, and replaces that.
-func (t *tracker) lost(at, now time.Time) {
+// noteLoss records since when the leader accepts no writes. The time at which its process ended is
+// more exact than the time of its last response, and replaces that.
+func (t *tracker) noteLoss(since, now time.Time) {
 	switch {
 	case t.lostAt.IsZero():
-		t.lostAt, t.noticedAt = at, now
-	case now.Sub(t.noticedAt) < causeWait && at.After(t.lostAt):
-		t.lostAt = at
-		if at.After(t.noticedAt) {
+		t.lostAt = since
+		t.noticedAt = now
+	case now.Sub(t.noticedAt) < causeWait && since.After(t.lostAt):
+		t.lostAt = since
+		if since.After(t.noticedAt) {
 			t.lostAt = t.noticedAt
 		}
 	}
 }
 
 // checkLeader compares the present leader with the last known one.
-func (t *tracker) checkLeader(now time.Time) []report.Event {
-	if !t.live {
-		return nil
+func (t *tracker) checkLeader(now time.Time) {
+	if !t.isLive {
+		return
 	}
 	n := t.primary()
+	isLost := !t.lostAt.IsZero()
 	switch {
 	case n == nil:
 		t.changedAt = time.Time{}
-		if t.lostAt.IsZero() || t.reported || now.Before(t.lostAt.Add(leaderWait)) {
-			return nil
+		if isLost && !t.isLossReported && now.Sub(t.lostAt) >= leaderWait {
+			t.reportNoLeader(now)
 		}
-		return t.noLeader(now)
 	case t.leader == "": // there was none when the cluster was ready
 		t.ready()
-		return nil
 	case n.Name == t.leader && n.Report.Term == t.term:
-		if t.lostAt.IsZero() {
-			return nil
+		if isLost { // the leader has returned
+			t.pending = nil
+			t.reportLeader(n, "")
 		}
-		t.pending = nil // the leader has returned
-		return t.newLeader(n, "")
-	case t.changedAt.IsZero():
-		t.changedAt = now
+	default:
+		if t.changedAt.IsZero() {
+			t.changedAt = now
+		}
+		cause, isSure := t.cause()
+		if isSure || now.Sub(t.changedAt) >= causeWait {
+			t.reportLeader(n, cause)
+		}
 	}
-	cause, isSure := t.cause()
-	if !isSure && now.Before(t.changedAt.Add(causeWait)) {
-		return nil
-	}
-	return t.newLeader(n, cause)
 }
 
-// primary returns the node that accepts writes in the highest term. A term before that of the last leader does not count.
+// primary returns the node that accepts writes in the highest term. A term before that of the last
+// leader does not count.
 func (t *tracker) primary() *Node {
 	var best *Node
 	for _, n := range t.nodes {
@@ -241,7 +275,7 @@ func (t *tracker) cause() (string, bool) {
 	switch {
 	case t.pending != nil:
 		return t.pending.Message, true
-	case t.reported:
+	case t.isLossReported:
 		return "", true // the previous event has the cause
 	case old == nil:
 		return t.leader + " was removed" + t.by(t.leader), true
@@ -255,61 +289,70 @@ func (t *tracker) cause() (string, bool) {
 	return old.Name + " was replaced in a later term", false
 }
 
-// noLeader returns the event that there is no leader yet, with the cause.
-func (t *tracker) noLeader(now time.Time) []report.Event {
+// reportNoLeader emits the event that there is no leader yet, with the cause.
+func (t *tracker) reportNoLeader(now time.Time) {
 	cause, _ := t.cause()
-	var e report.Event
-	if t.pending != nil {
-		e = *t.pending
-	}
-	e.Time, e.Kind, e.From, e.Term, e.Message = now, report.EventNoLeader, t.leader, t.term, cause+"; no leader yet"
-	t.pending, t.reported = nil, true
-	return []report.Event{e}
+	e := t.takePending()
+	e.Time = now
+	e.Kind = report.EventNoLeader
+	e.From = t.leader
+	e.Term = t.term
+	e.Message = cause + "; no leader yet"
+	t.emit(e)
+	t.isLossReported = true
 }
 
-// newLeader returns the event that n is the leader, which may be the same node as before.
-func (t *tracker) newLeader(n *Node, cause string) []report.Event {
+// reportLeader emits the event that n is the leader, which may be the same node as before.
+func (t *tracker) reportLeader(n *Node, cause string) {
 	if t.lostAt.IsZero() {
 		t.lostAt = t.node(t.leader).seenPrimary
 	}
 	gap := max(0, n.primarySince.Sub(t.lostAt))
-	again, before := "", ""
+	leads := n.Name + " leads"
 	switch {
 	case n.Name == t.leader && t.pending == nil:
-		again = " again"
+		leads += " again"
 	case cause != "":
-		before = cause + "; "
+		leads = cause + "; " + leads
 	}
-	var e report.Event
-	if t.pending != nil {
-		e = *t.pending
-	}
-	e.Time, e.Kind, e.From, e.Leader, e.Term = n.primarySince, report.EventLeader, t.leader, n.Name, n.Report.Term
+	e := t.takePending()
+	e.Time = n.primarySince
+	e.Kind = report.EventLeader
+	e.From = t.leader
+	e.Leader = n.Name
+	e.Term = n.Report.Term
 	e.NoLeader = float64(gap.Microseconds()) / 1000
-	e.Message = fmt.Sprintf("%s%s leads%s%s; no leader for %s", before, n.Name, again, report.InTerm(n.Report.Term), report.Span(gap))
-	t.leader, t.term = n.Name, n.Report.Term
-	t.lostAt, t.noticedAt, t.changedAt = time.Time{}, time.Time{}, time.Time{}
-	t.reported, t.pending = false, nil
-	return []report.Event{e}
+	e.Message = leads + report.InTerm(e.Term) + "; no leader for " + report.Span(gap)
+	t.emit(e)
+
+	t.leader = e.Leader
+	t.term = e.Term
+	t.lostAt = time.Time{}
+	t.noticedAt = time.Time{}
+	t.changedAt = time.Time{}
+	t.isLossReported = false
 }
 
-// checkMajority returns an event if the majority was lost or is back.
-func (t *tracker) checkMajority(now time.Time) []report.Event {
+// checkMajority emits an event if the majority was lost or is back.
+func (t *tracker) checkMajority(now time.Time) {
 	q := t.quorum(nil)
-	if !t.live || q.OK == t.hasMajority {
-		return nil
+	if !t.isLive || q.OK == t.hasMajority {
+		return
 	}
 	t.hasMajority = q.OK
 	if q.OK {
-		return []report.Event{{Time: now, Kind: report.EventMajorityBack, Message: fmt.Sprintf("the majority is back: %d of %d voters run", q.Running, q.Voters)}}
+		message := fmt.Sprintf("the majority is back: %d of %d voters run", q.Running, q.Voters)
+		t.emit(report.Event{Time: now, Kind: report.EventMajorityBack, Message: message})
+		return
 	}
-	var out []report.Event
 	if t.pending != nil { // no other leader can follow
-		out = append(out, *t.pending)
-		t.pending, t.reported = nil, true
+		t.emit(t.takePending())
+		t.isLossReported = true
 	}
-	return append(out, report.Event{Time: now, Kind: report.EventMajorityLost, Message: fmt.Sprintf(
-		"the majority is lost: %d of %d voters run, %d are needed; writes fail until the majority is back", q.Running, q.Voters, q.Needed)})
+	message := fmt.Sprintf(
+		"the majority is lost: %d of %d voters run, %d are needed; writes fail until the majority is back",
+		q.Running, q.Voters, q.Needed)
+	t.emit(report.Event{Time: now, Kind: report.EventMajorityLost, Message: message})
 }
 
 // quorum counts the voters that are running and reachable. assume overrides what is known of a node.
@@ -318,7 +361,8 @@ func (t *tracker) quorum(assume map[string]bool) report.Quorum {
 	for _, name := range t.voters {
 		isRunning, isAssumed := assume[name]
 		if n := t.node(name); !isAssumed {
-			isRunning = n == nil || n.isReachable() && n.votes // a voter that another program runs counts
+			isForeign := n == nil // another program runs this voter
+			isRunning = isForeign || (n.isReachable() && n.votes)
 		}
 		if isRunning {
 			q.Running++

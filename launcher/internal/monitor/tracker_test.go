@@ -12,8 +12,8 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// script passes observations to a tracker of nodes whose leader is n1 in term 3, and collects the messages of the events. The
-// argument ms is the time of an observation in milliseconds.
+// script passes observations to a tracker of nodes whose leader is n1 in term 3, and collects the
+// messages of the events. The argument ms is the time of an observation in milliseconds.
 type script struct {
 	t     *tracker
 	start time.Time
@@ -21,18 +21,20 @@ type script struct {
 	last  []report.Event
 }
 
-func withNodes(names ...string) *tracker {
-	t := newTracker()
+func withNodes(names ...string) *script {
+	s := &script{start: time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)}
+	s.t = newTracker(s.note)
 	for _, name := range names {
-		t.nodes, t.voters = append(t.nodes, &Node{Name: name}), append(t.voters, name)
+		s.t.nodes = append(s.t.nodes, &Node{Name: name})
+		s.t.voters = append(s.t.voters, name)
 	}
-	return t
+	return s
 }
 
 func newScript(ids ...string) *script {
-	s := &script{t: withNodes(ids...), start: time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)}
+	s := withNodes(ids...)
 	for _, id := range ids {
-		s.note(s.t.started(s.start, id))
+		s.t.started(s.start, id)
 		s.leads(0, id, "n1", 3)
 	}
 	s.t.ready()
@@ -41,23 +43,21 @@ func newScript(ids ...string) *script {
 
 func (s *script) at(ms int) time.Time { return s.start.Add(time.Duration(ms) * time.Millisecond) }
 
-func (s *script) note(events []report.Event) {
-	for _, e := range events {
-		s.last = append(s.last, e)
-		s.lines = append(s.lines, e.Message)
-	}
+func (s *script) note(e report.Event) {
+	s.last = append(s.last, e)
+	s.lines = append(s.lines, e.Message)
 }
 
 // leads is a report of node id about its leader.
 func (s *script) leads(ms int, id, leader string, term uint64) {
 	r := healthcheck.Report{ID: id, Term: term, Ready: leader != "", Primary: id == leader}
 	r.Leader.ID = leader
-	s.note(s.t.observed(s.at(ms), id, healthcheck.Observation{Up: true, Report: r}))
+	s.t.observed(s.at(ms), id, healthcheck.Observation{Up: true, Report: r})
 }
 
 // says is a report of node id, which knows no leader, about its role.
 func (s *script) says(ms int, id string, role healthcheck.Role) {
-	s.note(s.t.observed(s.at(ms), id, healthcheck.Observation{Up: true, Report: healthcheck.Report{ID: id, Role: role}}))
+	s.t.observed(s.at(ms), id, healthcheck.Observation{Up: true, Report: healthcheck.Report{ID: id, Role: role}})
 }
 
 // has is a report of the leader of term 3 about its voters. It also has a learner.
@@ -67,18 +67,18 @@ func (s *script) has(ms int, leader string, voters ...string) {
 	for _, id := range voters {
 		r.Members = append(r.Members, healthcheck.Member{ID: id, Voter: true})
 	}
-	s.note(s.t.observed(s.at(ms), leader, healthcheck.Observation{Up: true, Report: r}))
+	s.t.observed(s.at(ms), leader, healthcheck.Observation{Up: true, Report: r})
 }
 
 func (s *script) silent(ms int, id string) {
-	s.note(s.t.observed(s.at(ms), id, healthcheck.Observation{Err: fmt.Errorf("timeout")}))
+	s.t.observed(s.at(ms), id, healthcheck.Observation{Err: fmt.Errorf("timeout")})
 }
 
 func (s *script) ends(ms int, id string, cause process.Cause, exit process.Exit) {
-	s.note(s.t.ended(id, process.End{At: s.at(ms), Exit: exit, Cause: cause, Log: []string{"last words"}}))
+	s.t.ended(id, process.End{At: s.at(ms), Exit: exit, Cause: cause, Log: []string{"last words"}})
 }
 
-func (s *script) tick(ms int) { s.note(s.t.checkLeader(s.at(ms))) }
+func (s *script) tick(ms int) { s.t.checkLeader(s.at(ms)) }
 
 var (
 	sigkill = process.Exit{Code: -1, Signal: "SIGKILL"}
@@ -89,9 +89,9 @@ var (
 // A leader that was elected before the cluster was ready causes no event later.
 func TestLeaderDuringTheStart(t *testing.T) {
 	t.Parallel()
-	s := &script{t: withNodes("n1", "n2", "n3"), start: time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)}
+	s := withNodes("n1", "n2", "n3")
 	for _, id := range []string{"n1", "n2", "n3"} {
-		s.note(s.t.started(s.start, id))
+		s.t.started(s.start, id)
 		s.leads(0, id, "n1", 3)
 	}
 	for _, id := range []string{"n2", "n1", "n3"} {
@@ -142,37 +142,37 @@ func TestTracker(t *testing.T) {
 			s.ends(1021, "n1", process.ByItself, code1)
 		}, []string{"n1 exited (code 1); n3 leads in term 4; no leader for 0.0 ms"}},
 		{"the leader is stopped and transfers leadership", three, func(s *script) {
-			s.t.stopping("n1")
+			s.t.node("n1").stopping = true
 			s.leads(1000, "n1", "", 3)
 			s.leads(1007, "n2", "n2", 4)
 			s.tick(1050)
 			s.ends(1060, "n1", process.Stopped, code0)
 		}, []string{"n1 was stopped; n2 leads in term 4; no leader for 7.0 ms"}},
 		{"the leader is stopped, and takes long to end", three, func(s *script) {
-			s.t.stopping("n1")
+			s.t.node("n1").stopping = true
 			s.leads(1000, "n1", "", 3)
 			s.leads(1007, "n2", "n2", 4)
 			s.tick(1300)
 			s.ends(3000, "n1", process.Stopped, code0)
 		}, []string{"n1 is being stopped; n2 leads in term 4; no leader for 7.0 ms", "n1 was stopped"}},
 		{"the leader is cut off, and still reports for a while that it leads", three, func(s *script) {
-			s.note(s.t.reach(s.at(1000), "n1", report.EventPartition))
+			s.t.reach(s.at(1000), "n1", report.EventPartition)
 			s.leads(1500, "n1", "n1", 3)
 			s.leads(2200, "n2", "n2", 5)
 			s.leads(3000, "n1", "", 3)
-			s.note(s.t.reach(s.at(4000), "n1", report.EventHeal))
+			s.t.reach(s.at(4000), "n1", report.EventHeal)
 			s.leads(4100, "n1", "n2", 5)
 			s.tick(6000)
 		}, []string{"n1 was cut off; n2 leads in term 5; no leader for 1.2 s", "n1 was reconnected"}},
 		{"the leader is reconnected before another node leads", three, func(s *script) {
-			s.note(s.t.reach(s.at(1000), "n1", report.EventPartition))
-			s.note(s.t.reach(s.at(1300), "n1", report.EventHeal))
+			s.t.reach(s.at(1000), "n1", report.EventPartition)
+			s.t.reach(s.at(1300), "n1", report.EventHeal)
 			s.leads(1350, "n1", "n1", 3)
 		}, []string{"n1 was cut off", "n1 was reconnected", "n1 leads again in term 3; no leader for 300 ms"}},
 		{"a majority is cut off", three, func(s *script) {
-			s.note(s.t.reach(s.at(1000), "n2", report.EventPartition))
-			s.note(s.t.reach(s.at(1000), "n3", report.EventPartition))
-			s.note(s.t.reach(s.at(2000), "n3", report.EventHeal))
+			s.t.reach(s.at(1000), "n2", report.EventPartition)
+			s.t.reach(s.at(1000), "n3", report.EventPartition)
+			s.t.reach(s.at(2000), "n3", report.EventHeal)
 		}, []string{
 			"n2 was cut off",
 			"n3 was cut off",
@@ -181,10 +181,10 @@ func TestTracker(t *testing.T) {
 			"the majority is back: 2 of 3 voters run",
 		}},
 		{"the leader is paused", three, func(s *script) {
-			s.note(s.t.reach(s.at(1000), "n1", report.EventPause))
+			s.t.reach(s.at(1000), "n1", report.EventPause)
 			s.leads(1001, "n1", "n1", 3) // late
 			s.leads(1300, "n2", "n2", 5)
-			s.note(s.t.reach(s.at(2000), "n1", report.EventResume))
+			s.t.reach(s.at(2000), "n1", report.EventResume)
 			s.leads(2001, "n1", "n1", 3) // it does not know the new leader yet
 			s.leads(2010, "n1", "n2", 5)
 		}, []string{"n1 was paused; n2 leads in term 5; no leader for 300 ms", "n1 was resumed"}},
@@ -219,7 +219,7 @@ func TestTracker(t *testing.T) {
 			s.ends(1000, "n2", process.Killed, sigkill)
 			s.ends(1100, "n1", process.Killed, sigkill)
 			s.tick(3000)
-			s.note(s.t.started(s.at(4000), "n2"))
+			s.t.started(s.at(4000), "n2")
 			s.says(4100, "n2", healthcheck.RoleStarting)
 			s.says(4200, "n2", healthcheck.RoleFollower)
 			s.leads(5100, "n3", "n3", 4)
@@ -233,10 +233,10 @@ func TestTracker(t *testing.T) {
 		}},
 		{"the majority is lost while the leader lives", three, func(s *script) {
 			s.ends(1000, "n2", process.Killed, sigkill)
-			s.note(s.t.reach(s.at(1100), "n3", report.EventPause))
+			s.t.reach(s.at(1100), "n3", report.EventPause)
 			s.leads(1200, "n1", "", 3)
 			s.tick(3000)
-			s.note(s.t.reach(s.at(4000), "n3", report.EventResume))
+			s.t.reach(s.at(4000), "n3", report.EventResume)
 			s.leads(4200, "n1", "n1", 4)
 		}, []string{
 			"n2 was killed",
@@ -249,9 +249,9 @@ func TestTracker(t *testing.T) {
 		}},
 		{"a node that lost its directory runs and does not vote", three, func(s *script) {
 			s.ends(1000, "n2", process.Killed, sigkill)
-			s.note(s.t.started(s.at(2000), "n2"))
+			s.t.started(s.at(2000), "n2")
 			s.says(2100, "n2", healthcheck.RoleStopped)
-			s.note(s.t.reach(s.at(3000), "n3", report.EventPause))
+			s.t.reach(s.at(3000), "n3", report.EventPause)
 		}, []string{
 			"n2 was killed",
 			"n2 was started",
@@ -260,8 +260,8 @@ func TestTracker(t *testing.T) {
 		}},
 		{"a node that was removed is no voter", three, func(s *script) {
 			s.has(1000, "n1", "n1", "n3")
-			s.note(s.t.reach(s.at(2000), "n2", report.EventPause))
-			s.note(s.t.reach(s.at(3000), "n3", report.EventPause))
+			s.t.reach(s.at(2000), "n2", report.EventPause)
+			s.t.reach(s.at(3000), "n3", report.EventPause)
 		}, []string{
 			"n2 was paused",
 			"n3 was paused",
@@ -269,8 +269,8 @@ func TestTracker(t *testing.T) {
 		}},
 		{"a node that was added without dengine-up is a voter", three, func(s *script) {
 			s.has(1000, "n1", "n1", "n2", "n3", "mine")
-			s.note(s.t.reach(s.at(2000), "n2", report.EventPause))
-			s.note(s.t.reach(s.at(3000), "n3", report.EventPause))
+			s.t.reach(s.at(2000), "n2", report.EventPause)
+			s.t.reach(s.at(3000), "n3", report.EventPause)
 		}, []string{
 			"n2 was paused",
 			"n3 was paused",
@@ -278,7 +278,7 @@ func TestTracker(t *testing.T) {
 		}},
 		{"the killed leader is started before another leads", three, func(s *script) {
 			s.ends(1000, "n1", process.Killed, sigkill)
-			s.note(s.t.started(s.at(1100), "n1"))
+			s.t.started(s.at(1100), "n1")
 			s.leads(1700, "n3", "n3", 4)
 		}, []string{
 			"n1 was killed; no leader yet",
@@ -287,7 +287,7 @@ func TestTracker(t *testing.T) {
 		}},
 		{"a single node", []string{"n1"}, func(s *script) {
 			s.ends(1000, "n1", process.ByItself, code1)
-			s.note(s.t.started(s.at(2000), "n1"))
+			s.t.started(s.at(2000), "n1")
 			s.says(2300, "n1", healthcheck.RoleFollower)
 			s.leads(2500, "n1", "n1", 4)
 			s.tick(2800)
@@ -335,23 +335,24 @@ func TestLeaderEventHasItsParts(t *testing.T) {
 	}
 	e := s.last[0]
 	if e.Kind != report.EventLeader || e.From != "n1" || e.Leader != "n3" || e.Term != 4 || e.NoLeader != 38 || e.Exit == nil || *e.Exit != sigkill {
-		t.Errorf("%+v", e)
+		t.Errorf("event = %+v, want n3 to lead in term 4, 38 ms after SIGKILL of n1", e)
 	}
 }
 
-// A new node counts once the leader reports it as a voter. If the leader is removed, the event of the next leader says so.
+// A new node counts once the leader reports it as a voter. If the leader is removed, the event of
+// the next leader says so.
 func TestTrackerOfOtherNodes(t *testing.T) {
 	t.Parallel()
 	s := newScript("n1", "n2", "n3")
 	s.t.nodes = append(s.t.nodes, &Node{Name: "n4"})
-	s.note(s.t.started(s.at(100), "n4"))
+	s.t.started(s.at(100), "n4")
 	if q := s.t.quorum(nil); q.Voters != 3 || q.Nodes != 4 {
-		t.Errorf("%+v", q)
+		t.Errorf("quorum = %+v, want 3 voters of 4 nodes", q)
 	}
 	s.has(200, "n1", "n1", "n2", "n3", "n4")
 	s.leads(210, "n4", "n1", 3)
 	if q := s.t.quorum(nil); q.Voters != 4 || q.Running != 4 || q.Needed != 3 {
-		t.Errorf("%+v", q)
+		t.Errorf("quorum = %+v, want 4 running voters, 3 needed", q)
 	}
 	s.t.remove("n1")
 	s.leads(300, "n1", "n1", 3) // late
