@@ -14,8 +14,10 @@ type Figures struct {
 	Reasons  map[string]int // number of errors by reason; for Profile.Path, also number of responses by status
 	P50, P99 time.Duration  // of a second; for the whole load, the median P50 and the highest P99 of all seconds
 	Worst    Request        // the slowest request
-	Stall    time.Duration  // the longest time without a successful write, or for Profile.Path without a successful request
-	Stalled  time.Time      // when that time began
+	// Stall is the longest time without a successful write, or for Profile.Path without a
+	// successful request.
+	Stall   time.Duration
+	Stalled time.Time // when that time began
 
 	// Only for the whole load.
 	Writes  int
@@ -43,20 +45,25 @@ func (f Figures) Consistent() bool { return f.Lost+f.Doubled+f.Stale == 0 }
 // summarize computes the figures of one second.
 func (f *Figures) summarize() {
 	slices.Sort(f.took)
-	f.Requests, f.P50, f.P99 = len(f.took), quantile(f.took, 0.5), quantile(f.took, 0.99)
+	f.Requests = len(f.took)
+	f.P50 = quantile(f.took, 0.5)
+	f.P99 = quantile(f.took, 0.99)
 	f.took = nil
 }
 
 // add adds one second to the figures of the whole load.
 func (f *Figures) add(s Figures) {
-	f.Requests, f.Errors = f.Requests+s.Requests, f.Errors+s.Errors
-	for why, n := range s.Reasons {
-		f.count(why, n)
+	f.Requests += s.Requests
+	f.Errors += s.Errors
+	for reason, n := range s.Reasons {
+		f.count(reason, n)
 	}
 	f.p50s = append(f.p50s, s.P50)
-	f.P50, f.P99 = quantile(slices.Sorted(slices.Values(f.p50s)), 0.5), max(f.P99, s.P99)
+	f.P50 = quantile(slices.Sorted(slices.Values(f.p50s)), 0.5)
+	f.P99 = max(f.P99, s.P99)
 	if s.Stall > f.Stall {
-		f.Stall, f.Stalled = s.Stall, s.Stalled
+		f.Stall = s.Stall
+		f.Stalled = s.Stalled
 	}
 	if s.Worst.Took > f.Worst.Took {
 		f.Worst = s.Worst

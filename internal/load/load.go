@@ -1,5 +1,6 @@
-// Package load simulates clients of a cluster that write and read. It measures how long requests take and which ones fail. At the
-// end, it checks that every acknowledged write is there exactly once. "dengine-up load" and the tests of failovers use it.
+// Package load simulates clients of a cluster that write and read. It measures how long requests
+// take and which ones fail. At the end, it checks that every acknowledged write is there exactly
+// once. "dengine-up load" and the tests of failovers use it.
 package load
 
 import (
@@ -32,7 +33,8 @@ type Profile struct {
 	Rate    int `json:"rate"`    // requests per second of all clients together; 0: no limit
 	// ValueBytes is the size of the written values; 0: 100.
 	ValueBytes int `json:"value_bytes,omitempty"`
-	// Path has the readers send GET requests to this path instead. There must be no writers. This works with any service.
+	// Path has the readers send GET requests to this path instead. There must be no writers. This
+	// works with any service.
 	Path string `json:"path,omitempty"`
 	// Token is the secret that all requests send, if the cluster requires a token.
 	Token string `json:"-"`
@@ -48,12 +50,13 @@ type Service interface {
 
 // Validate returns an error that names the first invalid field and its value.
 func (p Profile) Validate() error {
-	const most = 10_000 // connections
+	const maxClients = 10_000 // connections
+	lacksWriters := p.Path == "" && p.Writers < 1
 	switch {
-	case p.Path == "" && p.Writers < 1 || p.Writers > most:
-		return fmt.Errorf("%d writers: must be from 1 to %d", p.Writers, most)
-	case p.Readers < 0 || p.Readers > most:
-		return fmt.Errorf("%d readers: must be from 0 to %d", p.Readers, most)
+	case lacksWriters || p.Writers > maxClients:
+		return fmt.Errorf("%d writers: must be from 1 to %d", p.Writers, maxClients)
+	case p.Readers < 0 || p.Readers > maxClients:
+		return fmt.Errorf("%d readers: must be from 0 to %d", p.Readers, maxClients)
 	case p.Rate < 0:
 		return fmt.Errorf("rate %d: must not be negative", p.Rate)
 	}
@@ -71,13 +74,14 @@ type Load struct {
 	ending  sync.Once
 	working sync.WaitGroup
 
-	mu     sync.Mutex
-	second Figures // since the last call of Second
-	total  Figures
-	wrote  time.Time // time of the last successful write, or of the last successful request for Path
+	mu          sync.Mutex
+	second      Figures // since the last call of Second
+	total       Figures
+	lastSuccess time.Time // time of the last successful write, or of the last successful request for Path
 }
 
-// writer increments a counter. After a write with an unknown outcome, it continues with a new counter.
+// writer increments a counter. After a write with an unknown outcome, it continues with a new
+// counter.
 type writer struct {
 	counters []*noretry.Counter             // used only by the writer's goroutine until that has ended
 	acked    atomic.Pointer[acknowledgment] // the last one, for readers
@@ -91,11 +95,16 @@ type acknowledgment struct {
 // KeyPrefix is the prefix of the keys that all loads write.
 const KeyPrefix = "dengine-up.load-"
 
-// Start starts clients that send requests to addr, with TLS unless encryption is nil. Stop or End must follow.
+// Start starts clients that send requests to addr, with TLS unless encryption is nil. Stop or End
+// must follow.
 func Start(addr string, encryption *tls.Config, p Profile) *Load {
 	l := &Load{
-		Profile: p, client: noretry.Client{Addr: addr, Timeout: requestTimeout, TLS: encryption, Token: p.Token}, wrote: time.Now(),
-		burst: make(chan struct{}), stop: make(chan struct{}), prefix: fmt.Sprintf(KeyPrefix+"%08x-", rand.Uint32()),
+		Profile:     p,
+		client:      noretry.Client{Addr: addr, Timeout: requestTimeout, TLS: encryption, Token: p.Token},
+		lastSuccess: time.Now(),
+		burst:       make(chan struct{}),
+		stop:        make(chan struct{}),
+		prefix:      fmt.Sprintf(KeyPrefix+"%08x-", rand.Uint32()),
 	}
 	for i := range p.Writers {
 		w := &writer{}
@@ -107,7 +116,7 @@ func Start(addr string, encryption *tls.Config, p Profile) *Load {
 	case p.Service != nil:
 		read = l.readService
 	case p.Path != "":
-		read = l.get
+		read = l.getPath
 	}
 	for i := range p.Readers {
 		l.working.Go(func() { l.pace(i, p.Readers, nil, read) })
@@ -125,16 +134,18 @@ func (l *Load) Burst(n int) {
 	}
 }
 
-// pace calls request at the rate of one client of several, and also for each value in extra, until the load stops. Each client has
-// its own fixed times, which slow and extra requests do not change. Otherwise, all clients would send at the same time after a stall,
-// and the pauses between would look like stalls. A client does not catch up after a slow request.
-func (l *Load) pace(client, of int, extra <-chan struct{}, request func()) {
+// pace calls request at the rate of one client of several, and also for each value in extra, until
+// the load stops. Each client has its own fixed times, which slow and extra requests do not change.
+// Otherwise, all clients would send at the same time after a stall, and the pauses between would
+// look like stalls. A client does not catch up after a slow request.
+func (l *Load) pace(client, clients int, extra <-chan struct{}, request func()) {
 	var interval time.Duration
 	if l.Rate > 0 {
 		interval = time.Duration(l.Writers+l.Readers) * time.Second / time.Duration(l.Rate)
 	}
-	begin := time.Now().Add(time.Duration(client) * interval / time.Duration(of))
-	for next := time.After(time.Until(begin)); ; {
+	begin := time.Now().Add(time.Duration(client) * interval / time.Duration(clients))
+	next := time.After(time.Until(begin))
+	for {
 		select {
 		case <-l.stop:
 		case <-extra:
@@ -160,19 +171,19 @@ func (l *Load) write(client int, w *writer) {
 		send = l.Service.Write
 	}
 	began := time.Now()
-	a, err := send(&l.client)
+	resp, err := send(&l.client)
 	took := time.Since(began)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.total.Writes++
-	switch noretry.OutcomeOf(a, err) {
+	switch noretry.OutcomeOf(resp, err) {
 	case noretry.Acked:
-		l.succeeded(began.Add(took))
+		l.noteSuccess(began.Add(took))
 		l.total.Acked++
 	case noretry.Unknown:
 		l.total.Unknown++
 	}
-	l.note(request("write", took, a, err))
+	l.note(request("write", took, resp, err))
 }
 
 // increment increments the counter of a writer.
@@ -181,25 +192,25 @@ func (l *Load) increment(client int, w *writer) (noretry.Response, error) {
 	if n := len(w.counters); n > 0 && !w.counters[n-1].Ended {
 		c = w.counters[n-1]
 	} else {
-		c = &noretry.Counter{Key: l.prefix + strconv.Itoa(client) + "-" + strconv.Itoa(n)}
+		c = &noretry.Counter{Key: fmt.Sprintf("%s%d-%d", l.prefix, client, n)}
 		w.counters = append(w.counters, c)
 	}
-	a, err := c.Increment(&l.client, cmp.Or(l.ValueBytes, valueBytes))
-	c.Note(a, err)
+	resp, err := c.Increment(&l.client, cmp.Or(l.ValueBytes, valueBytes))
+	c.Note(resp, err)
 	if c.Outcome == noretry.Acked {
 		w.acked.Store(&acknowledgment{c.Key, c.Acked})
 	}
-	return a, err
+	return resp, err
 }
 
 // readService sends a read of Profile.Service.
 func (l *Load) readService() {
 	began := time.Now()
-	a, err := l.Service.Read(&l.client)
+	resp, err := l.Service.Read(&l.client)
 	took := time.Since(began)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.note(request("read", took, a, err))
+	l.note(request("read", took, resp, err))
 }
 
 // read reads the counter of a random writer, which must have at least its last acknowledged value.
@@ -213,59 +224,66 @@ func (l *Load) read() {
 		return
 	}
 	began := time.Now()
-	a, err := l.client.Do(http.MethodGet, "/kv/"+acked.key, nil, "Accept", "application/octet-stream")
+	resp, err := l.getKey(acked.key)
 	took := time.Since(began)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err == nil && (a.OK() && number(a.Body) < acked.count || a.Code() == "key_not_found") {
+	isOld := resp.OK() && number(resp.Body) < acked.count
+	if err == nil && (isOld || resp.Code() == "key_not_found") {
 		l.total.Stale++
 	}
-	l.note(request("read", took, a, err))
+	l.note(request("read", took, resp, err))
 }
 
-// get requests Profile.Path, and counts the status of the response.
-func (l *Load) get() {
+func (l *Load) getKey(key string) (noretry.Response, error) {
+	return l.client.Do(http.MethodGet, "/kv/"+key, nil, "Accept", "application/octet-stream")
+}
+
+// getPath requests Profile.Path, and counts the status of the response.
+func (l *Load) getPath() {
 	began := time.Now()
-	a, err := l.client.Do(http.MethodGet, l.Path, nil)
-	r := Request{What: "GET", Took: time.Since(began), ID: a.ID}
+	resp, err := l.client.Do(http.MethodGet, l.Path, nil)
+	r := Request{What: "GET", Took: time.Since(began), ID: resp.ID}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	status := fmt.Sprintf("status %d", a.Status)
+	status := fmt.Sprintf("status %d", resp.Status)
 	switch {
 	case err != nil:
-		r.Failed = noretry.Reason(a, err)
-	case a.Status >= http.StatusBadRequest:
+		r.Failed = noretry.Reason(resp, err)
+	case resp.Status >= http.StatusBadRequest:
 		r.Failed = status
 	default:
 		l.second.count("GET: "+status, 1)
-		l.succeeded(began.Add(r.Took))
+		l.noteSuccess(began.Add(r.Took))
 	}
 	l.note(r)
 }
 
 func number(body []byte) uint64 {
-	n, _ := strconv.ParseUint(strings.TrimRight(string(body), " "), 10, 64) // an invalid number counts as 0, which is less than any written value
+	// An invalid number counts as 0, which is less than any written value.
+	n, _ := strconv.ParseUint(strings.TrimRight(string(body), " "), 10, 64)
 	return n
 }
 
-// succeeded notes the time of a success. The caller holds the lock.
-func (l *Load) succeeded(now time.Time) {
-	l.stalled(now)
-	l.wrote = now
+// noteSuccess notes the time of a success. The caller holds the lock.
+func (l *Load) noteSuccess(now time.Time) {
+	l.updateStall(now)
+	l.lastSuccess = now
 }
 
-// stalled updates the longest time without a success. The caller holds the lock.
-func (l *Load) stalled(now time.Time) {
-	if stall := now.Sub(l.wrote); stall > l.second.Stall {
-		l.second.Stall, l.second.Stalled = stall, l.wrote
+// updateStall updates the longest time without a success. The caller holds the lock.
+func (l *Load) updateStall(now time.Time) {
+	if stall := now.Sub(l.lastSuccess); stall > l.second.Stall {
+		l.second.Stall = stall
+		l.second.Stalled = l.lastSuccess
 	}
 }
 
-// request describes a request for a key, for which noretry.Client.Do has returned a and err.
-func request(what string, took time.Duration, a noretry.Response, err error) Request {
-	r := Request{What: what, Took: took, ID: a.ID}
-	if err != nil || !a.OK() {
-		r.Failed = noretry.Reason(a, err)
+// request describes a request for a key, for which noretry.Client.Do has returned resp and err.
+func request(what string, took time.Duration, resp noretry.Response, err error) Request {
+	r := Request{What: what, Took: took, ID: resp.ID}
+	if err != nil || !resp.OK() {
+		r.Failed = noretry.Reason(resp, err)
 	}
 	return r
 }
@@ -287,7 +305,7 @@ func (l *Load) note(r Request) {
 func (l *Load) Second() Figures {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.stalled(time.Now())
+	l.updateStall(time.Now())
 	s := l.second
 	l.second = Figures{}
 	s.summarize()
@@ -295,7 +313,8 @@ func (l *Load) Second() Figures {
 	return s
 }
 
-// Total returns the figures since the start, without the results of Check. The next call of Second then has only later requests.
+// Total returns the figures since the start, without the results of Check. The next call of Second
+// then has only later requests.
 func (l *Load) Total() Figures {
 	l.Second()
 	l.mu.Lock()
@@ -321,8 +340,8 @@ type Violation struct {
 	Lost, Doubled int    // increments
 }
 
-// Check compares all written keys with what read returns: the value of a key and how often it was written, or 0 if the key does
-// not exist. The load must have ended.
+// Check compares all written keys with what read returns: the value of a key and how often it was
+// written, or 0 if the key does not exist. The load must have ended.
 func (l *Load) Check(read func(key string) (value string, writes uint64, err error)) (found []Violation, err error) {
 	for _, w := range l.writers {
 		for _, c := range w.counters {
@@ -338,8 +357,8 @@ func (l *Load) Check(read func(key string) (value string, writes uint64, err err
 	return found, nil
 }
 
-// Stop ends the load, checks the written keys, and deletes them. If the cluster does not return a key within the time limit, Stop
-// returns an error, and the keys are not checked.
+// Stop ends the load, checks the written keys, and deletes them. If the cluster does not return a
+// key within the time limit, Stop returns an error, and the keys are not checked.
 func (l *Load) Stop(limit time.Duration) (Figures, error) {
 	l.End()
 	defer l.client.Close()
@@ -349,14 +368,15 @@ func (l *Load) Stop(limit time.Duration) (Figures, error) {
 	}
 	end := time.Now().Add(limit)
 	found, err := l.Check(func(key string) (string, uint64, error) {
-		a, err := l.final(key, end)
-		if err == nil && a.OK() {
+		resp, err := l.final(key, end)
+		if err == nil && resp.OK() {
 			_, _ = l.client.Do(http.MethodDelete, "/kv/"+key, nil) // a key that is left does no harm
 		}
-		return string(a.Body), a.Writes, err
+		return string(resp.Body), resp.Writes, err
 	})
 	for _, v := range found {
-		t.Lost, t.Doubled = t.Lost+v.Lost, t.Doubled+v.Doubled
+		t.Lost += v.Lost
+		t.Doubled += v.Doubled
 	}
 	if err != nil && t.Acked > 0 {
 		return t, fmt.Errorf("the acknowledged writes could not be checked: %w", err)
@@ -367,12 +387,12 @@ func (l *Load) Stop(limit time.Duration) (Figures, error) {
 // final returns the last value of a key. It repeats the read until the time end.
 func (l *Load) final(key string, end time.Time) (noretry.Response, error) {
 	for {
-		a, err := l.client.Do(http.MethodGet, "/kv/"+key, nil, "Accept", "application/octet-stream")
-		if err == nil && (a.OK() || a.Code() == "key_not_found") {
-			return a, nil
+		resp, err := l.getKey(key)
+		if err == nil && (resp.OK() || resp.Code() == "key_not_found") {
+			return resp, nil
 		}
 		if time.Now().After(end) {
-			return a, errors.New(noretry.Reason(a, err))
+			return resp, errors.New(noretry.Reason(resp, err))
 		}
 		time.Sleep(100 * time.Millisecond)
 	}

@@ -104,7 +104,7 @@ func TestLoadFindsErrors(t *testing.T) {
 				t.Errorf("%s, want %s: %+v", got, want, f)
 			}
 			if f.Acked < 99 || f.Requests < f.Acked || f.Worst.Took == 0 || f.P99 < f.P50 {
-				t.Errorf("%+v", f)
+				t.Errorf("figures = %+v, want at least 99 acknowledged writes, and their latencies", f)
 			}
 			if len(s.keys) > 0 {
 				t.Errorf("keys are left: %v", s.keys)

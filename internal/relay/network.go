@@ -1,7 +1,9 @@
-// Package relay simulates a faulty network between the nodes of a cluster and their clients. Each relay forwards the connections
-// to one port of a node, and can block them, delay them or lose data. This needs no root, since the relays run in the current process.
+// Package relay simulates a faulty network between the nodes of a cluster and their clients. Each
+// relay forwards the connections to one port of a node, and can block them, delay them or lose
+// data. This needs no root, since the relays run in the current process.
 //
-// The caller starts the nodes. A node must listen on one address, and give the address of its relay to the others.
+// The caller starts the nodes. A node must listen on one address, and give the address of its relay
+// to the others.
 package relay
 
 import (
@@ -19,15 +21,16 @@ const (
 	Probers = "probers" // connections to the health port
 )
 
-// Network has all relays of a cluster, and the faults of its links. A link that is cut forwards no bytes, but connections stay
-// open, and new ones can be opened. When the link is healed, the delayed bytes arrive.
+// Network has all relays of a cluster, and the faults of its links. A link that is cut forwards no
+// bytes, but connections stay open, and new ones can be opened. When the link is healed, the
+// delayed bytes arrive.
 type Network struct {
 	mu      sync.Mutex
 	faults  []*fault
 	changed chan struct{}  // closed by the next change of the faults
 	relays  []*relay       // never modified, only replaced
 	random  func() float64 // from 0 to 1, decides what happens on a lossy link
-	dying   func(node string) bool
+	isDying func(node string) bool
 }
 
 // fault is a fault of some links.
@@ -41,23 +44,28 @@ type fault struct {
 // Link is one direction between two ends. An end is the name of a node, Clients or Probers.
 type Link struct{ From, To string }
 
-// Dialled returns an end for Link.From that stands only for connections which the given end has opened. So a test can simulate a
-// firewall that blocks a node's own connections, but not its responses on other connections.
+// Dialled returns an end for Link.From that stands only for connections which the given end has
+// opened. So a test can simulate a firewall that blocks a node's own connections, but not its
+// responses on other connections.
 func Dialled(by string) string { return "connections of " + by }
 
 // Both returns the links in both directions between a and b.
 func Both(a, b string) []Link { return []Link{{a, b}, {b, a}} }
 
-// New returns a network without relays. The function dying reports whether the node has been killed since its last start, even if
-// its process has not ended yet.
-func New(dying func(node string) bool) *Network {
-	return &Network{changed: make(chan struct{}), random: rand.Float64, dying: dying}
+// New returns a network without relays. The function isDying reports whether the node has been
+// killed since its last start, even if its process has not ended yet.
+func New(isDying func(node string) bool) *Network {
+	return &Network{changed: make(chan struct{}), random: rand.Float64, isDying: isDying}
 }
 
-// Sever blocks links until heal is called. If a link was severed twice, it is blocked until both calls are healed.
-func (n *Network) Sever(links ...Link) (heal func()) { return n.add(&fault{links: links, cut: true}) }
+// Sever blocks links until heal is called. If a link was severed twice, it is blocked until both
+// calls are healed.
+func (n *Network) Sever(links ...Link) (heal func()) {
+	return n.add(&fault{links: links, cut: true})
+}
 
-// Isolate severs all links of a node. Before heal restores the links, it resets their connections, so that no delayed bytes arrive.
+// Isolate severs all links of a node. Before heal restores the links, it resets their connections,
+// so that no delayed bytes arrive.
 func (n *Network) Isolate(node string) (heal func()) {
 	join := n.Sever(n.Around(node)...)
 	return func() {
@@ -73,9 +81,11 @@ func (n *Network) Slow(by time.Duration, links ...Link) (heal func()) {
 	return n.add(&fault{links: links, delay: by})
 }
 
-// Lossy simulates lost packets on the links until heal is called. Programs see them as TCP does: data stalls until it is sent
-// again, and sometimes a connection is reset.
-func (n *Network) Lossy(links ...Link) (heal func()) { return n.add(&fault{links: links, lossy: true}) }
+// Lossy simulates lost packets on the links until heal is called. Programs see them as TCP does:
+// data stalls until it is sent again, and sometimes a connection is reset.
+func (n *Network) Lossy(links ...Link) (heal func()) {
+	return n.add(&fault{links: links, lossy: true})
+}
 
 func (n *Network) add(f *fault) (heal func()) {
 	n.change(func() { n.faults = append(n.faults, f) })
@@ -93,12 +103,14 @@ func (n *Network) Around(node string) []Link {
 	return out
 }
 
-// Redirect makes the relay at an address forward to target, which is a port of node. With an empty target, the relay refuses
-// connections. Existing connections are reset, as if another machine had taken over the address. heal restores the previous target.
+// Redirect makes the relay at an address forward to target, which is a port of node. With an empty
+// target, the relay refuses connections. Existing connections are reset, as if another machine had
+// taken over the address. heal restores the previous target.
 func (n *Network) Redirect(addr, node, target string) (heal func()) {
 	relays := n.all()
 	i := slices.IndexFunc(relays, func(r *relay) bool { return r.addr == addr })
-	r, before := relays[i], relays[i].destination()
+	r := relays[i]
+	before := r.destination()
 	redirect := func(to destination) {
 		r.mu.Lock()
 		r.to = to
@@ -158,8 +170,8 @@ func (n *Network) change(f func()) {
 	n.changed = make(chan struct{})
 }
 
-// Probabilities and durations on a lossy link. TCP sends a lost segment again after at least 200 ms, and doubles this time whenever
-// the segment is lost again.
+// Probabilities and durations on a lossy link. TCP sends a lost segment again after at least 200
+// ms, and doubles this time whenever the segment is lost again.
 const (
 	stallChance = 0.01
 	resetChance = 0.001
@@ -170,16 +182,16 @@ const (
 // errLost is why a connection over a lossy link was reset.
 var errLost = errors.New("too many packets were lost")
 
-// pass waits until data can be forwarded over a link, according to its faults. It returns the cause of ctx if that ends
-// meanwhile, and errLost if the connection must be reset.
+// pass waits until data can be forwarded over a link, according to its faults. It returns the cause
+// of ctx if that ends meanwhile, and errLost if the connection must be reset.
 func (n *Network) pass(ctx context.Context, l Link) error {
-	now, _ := n.faultsOf(l)
-	wait := now.delay*3/4 + rand.N(now.delay/2+1)
-	if now.lossy {
-		switch p := n.random(); {
-		case p < resetChance:
+	faults, _ := n.faultsOf(l)
+	wait := faults.delay*3/4 + rand.N(faults.delay/2+1)
+	if faults.lossy {
+		switch chance := n.random(); {
+		case chance < resetChance:
 			return errLost
-		case p < resetChance+stallChance:
+		case chance < resetChance+stallChance:
 			wait += minStall + rand.N(maxStall-minStall)
 		}
 	}
@@ -190,8 +202,8 @@ func (n *Network) pass(ctx context.Context, l Link) error {
 		}
 	}
 	for ctx.Err() == nil {
-		now, changed := n.faultsOf(l)
-		if !now.cut {
+		faults, changed := n.faultsOf(l)
+		if !faults.cut {
 			return nil
 		}
 		select {
@@ -202,13 +214,16 @@ func (n *Network) pass(ctx context.Context, l Link) error {
 	return context.Cause(ctx)
 }
 
-// faultsOf returns all faults of a link together, and a channel that is closed when any fault changes.
+// faultsOf returns all faults of a link together, and a channel that is closed when any fault
+// changes.
 func (n *Network) faultsOf(l Link) (all fault, changed <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, f := range n.faults {
 		if slices.Contains(f.links, l) {
-			all.cut, all.lossy, all.delay = all.cut || f.cut, all.lossy || f.lossy, max(all.delay, f.delay)
+			all.cut = all.cut || f.cut
+			all.lossy = all.lossy || f.lossy
+			all.delay = max(all.delay, f.delay)
 		}
 	}
 	return all, n.changed

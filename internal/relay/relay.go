@@ -14,14 +14,18 @@ import (
 	"time"
 )
 
-// While a node is down, its relay checks its port again after minPause, and doubles the pause up to maxPause.
+// While a node is down, its relay checks its port again after minPause, and doubles the pause up to
+// maxPause.
 const minPause, maxPause = 5 * time.Millisecond, 50 * time.Millisecond
 
-// relay listens on the address that others know for a port of a node, and forwards their connections to the port itself.
-// While the port of the node refuses connections, the relay refuses them too. Otherwise a dead node would look alive.
+// relay listens on the address that others know for a port of a node, and forwards their
+// connections to the port itself. While the port of the node refuses connections, the relay refuses
+// them too. Otherwise a dead node would look alive.
 type relay struct {
-	net    *Network
-	caller string // Clients or Probers; "" at a Raft port, where the first message of a connection names the calling node
+	net *Network
+	// caller is Clients or Probers; "" at a Raft port, where the first message of a connection
+	// names the calling node.
+	caller string
 	addr   string // where the relay listens
 
 	ctx context.Context // ends when the relay is closed
@@ -46,11 +50,20 @@ type destination struct {
 	target string // address of the node's port; "" refuses connections
 }
 
-// Add adds a relay that listens on addr and forwards connections to target, which is a port of node. caller is Clients or Probers.
-// For a Raft port, caller is empty, since the first message of each connection names the calling node.
+// Add adds a relay that listens on addr and forwards connections to target, which is a port of
+// node. caller is Clients or Probers. For a Raft port, caller is empty, since the first message of
+// each connection names the calling node.
 func (n *Network) Add(node, caller, addr, target string) {
 	ctx, end := context.WithCancel(context.Background())
-	r := &relay{net: n, to: destination{node, target}, caller: caller, addr: addr, ctx: ctx, end: end, flows: map[*flow]struct{}{}}
+	r := &relay{
+		net:    n,
+		to:     destination{node, target},
+		caller: caller,
+		addr:   addr,
+		ctx:    ctx,
+		end:    end,
+		flows:  map[*flow]struct{}{},
+	}
 	n.mu.Lock()
 	n.relays = append(slices.Clip(n.relays), r)
 	n.mu.Unlock()
@@ -72,7 +85,8 @@ func (r *relay) run() {
 			continue
 		}
 		r.mu.Lock()
-		if r.ln = ln; r.ctx.Err() != nil || r.to.target == "" {
+		r.ln = ln
+		if r.ctx.Err() != nil || r.to.target == "" {
 			ln.Close() // then Accept fails
 		}
 		r.mu.Unlock()
@@ -87,7 +101,8 @@ func (r *relay) run() {
 	}
 }
 
-// awaitNode waits until the port of the node accepts connections. It returns false when the relay is closed.
+// awaitNode waits until the port of the node accepts connections. It returns false when the relay
+// is closed.
 func (r *relay) awaitNode() bool {
 	for wait := minPause; ; wait = min(2*wait, maxPause) {
 		select {
@@ -102,9 +117,10 @@ func (r *relay) awaitNode() bool {
 	}
 }
 
-// nodeDied reports whether the node is dead, after one of its connections has ended. When a process dies, the kernel closes its
-// connections before its listening ports. A new connection in between is accepted and then reset. On a busy machine, this
-// takes longer than one check, so the check is repeated for a node that has been killed.
+// nodeDied reports whether the node is dead, after one of its connections has ended. When a process
+// dies, the kernel closes its connections before its listening ports. A new connection in between
+// is accepted and then reset. On a busy machine, this takes longer than one check, so the check is
+// repeated for a node that has been killed.
 func (r *relay) nodeDied() bool {
 	for {
 		to := r.destination()
@@ -117,7 +133,8 @@ func (r *relay) nodeDied() bool {
 			_, err = c.Read(make([]byte, 1))
 		}
 		c.Close()
-		if err == nil || errors.Is(err, os.ErrDeadlineExceeded) && !r.net.dying(to.node) {
+		looksAlive := errors.Is(err, os.ErrDeadlineExceeded) && !r.net.isDying(to.node)
+		if err == nil || looksAlive {
 			return false
 		}
 	}
@@ -133,7 +150,8 @@ func (r *relay) shut() {
 	r.drop("")
 }
 
-// drop resets the connections through the relay that come from the node or lead to it, or all if node is empty.
+// drop resets the connections through the relay that come from the node or lead to it, or all if
+// node is empty.
 func (r *relay) drop(node string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -150,7 +168,8 @@ func (r *relay) close() {
 	r.wg.Wait()
 }
 
-// closeAfter closes a connection when ctx ends. Unless the cause is io.EOF, closeAfter sends RST instead of FIN.
+// closeAfter closes a connection when ctx ends. Unless the cause is io.EOF, closeAfter sends RST
+// instead of FIN.
 func closeAfter(ctx context.Context, c net.Conn) {
 	context.AfterFunc(ctx, func() {
 		if t, ok := c.(*net.TCPConn); ok && context.Cause(ctx) != io.EOF {
@@ -165,43 +184,47 @@ func (r *relay) carry(c net.Conn) {
 	ctx, end := context.WithCancelCause(r.ctx)
 	defer end(io.EOF)
 	closeAfter(ctx, c)
-	caller, in := r.caller, bufio.NewReaderSize(c, bufferSize)
+	caller := r.caller
+	in := bufio.NewReaderSize(c, bufferSize)
 	if caller == "" {
 		var err error
-		if caller, err = readCaller(in); err != nil {
+		caller, err = readCaller(in)
+		if err != nil {
 			return
 		}
 	}
 	to := r.destination()
-	back, err := net.Dial("tcp", to.target)
+	upstream, err := net.Dial("tcp", to.target)
 	if err != nil {
 		r.shut()
 		end(err)
 		return
 	}
-	closeAfter(ctx, back)
+	closeAfter(ctx, upstream)
 	f := &flow{caller, end}
 	r.mu.Lock()
 	r.flows[f] = struct{}{}
 	r.mu.Unlock()
 	r.wg.Go(func() {
-		err := r.pump(ctx, c, back, Link{to.node, caller})
+		err := r.pump(ctx, c, upstream, Link{to.node, caller})
 		if r.nodeDied() {
 			r.shut() // before closing the connection: a caller that then checks the port must find it closed
 		}
 		end(err)
 	})
-	end(r.pump(ctx, back, in, Link{caller, to.node}, Link{Dialled(caller), to.node}))
+	err = r.pump(ctx, upstream, in, Link{caller, to.node}, Link{Dialled(caller), to.node})
+	end(err)
 	r.mu.Lock()
 	delete(r.flows, f)
 	r.mu.Unlock()
 }
 
-// pump copies data over the links until the source closes its connection. Once the links have forwarded this too, pump
-// returns io.EOF.
+// pump copies data over the links until the source closes its connection. Once the links have
+// forwarded this too, pump returns io.EOF.
 func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ...Link) error {
-	for buf := make([]byte, bufferSize); ; {
-		n, ended := src.Read(buf)
+	buf := make([]byte, bufferSize)
+	for {
+		n, readErr := src.Read(buf)
 		for _, l := range links {
 			if err := r.net.pass(ctx, l); err != nil {
 				return err
@@ -210,17 +233,19 @@ func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ..
 		if _, err := dst.Write(buf[:n]); err != nil {
 			return err
 		}
-		if ended != nil {
-			return ended
+		if readErr != nil {
+			return readErr
 		}
 	}
 }
 
-// bufferSize is also the maximum size of the first message of a connection to a Raft port. Real ones have a few hundred bytes.
+// bufferSize is also the maximum size of the first message of a connection to a Raft port. Real
+// ones have a few hundred bytes.
 const bufferSize = 32 << 10
 
-// readCaller returns the name of the calling node from the first message of a connection to a Raft port (node/internal/consensus/peer), which
-// stays in the buffer. The message is one byte for the purpose of the connection, four bytes for the length, and JSON.
+// readCaller returns the name of the calling node from the first message of a connection to a Raft
+// port (node/internal/consensus/peer), which stays in the buffer. The message is one byte for the
+// purpose of the connection, four bytes for the length, and JSON.
 func readCaller(in *bufio.Reader) (name string, err error) {
 	const head = 1 + 4
 	message, err := in.Peek(head)

@@ -18,7 +18,8 @@ import (
 // living is for New: no node is being killed.
 func living(string) bool { return false }
 
-// echo returns a client's connection, through a relay for node n, to a server that sends all data back.
+// echo returns a client's connection, through a relay for node n, to a server that sends all data
+// back.
 func echo(t *testing.T, n *relay.Network) net.Conn {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -42,7 +43,8 @@ func echo(t *testing.T, n *relay.Network) net.Conn {
 	return c
 }
 
-// through returns a client's connection, through a relay for node n, to a listener, and the address of the relay.
+// through returns a client's connection, through a relay for node n, to a listener, and the address
+// of the relay.
 func through(t *testing.T, n *relay.Network, ln net.Listener) (c net.Conn, addr string) {
 	t.Helper()
 	addr = harness.FreePorts(t, 1)[0]
@@ -183,7 +185,8 @@ func TestIsolateLosesData(t *testing.T) {
 	}
 }
 
-// After Redirect, connections reach the new target, or are refused if there is none. Existing connections are closed.
+// After Redirect, connections reach the new target, or are refused if there is none. Existing
+// connections are closed.
 func TestRedirect(t *testing.T) {
 	t.Parallel()
 	n := relay.New(living)
@@ -235,8 +238,9 @@ func TestRedirect(t *testing.T) {
 	reach("a")
 }
 
-// On a busy machine, a killed process still accepts connections for some time after its old ones were closed. The relay hides
-// this from callers: when their connection ends, its port refuses new ones.
+// On a busy machine, a killed process still accepts connections for some time after its old ones
+// were closed. The relay hides this from callers: when their connection ends, its port refuses new
+// ones.
 func TestSlowDeath(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
