@@ -28,7 +28,7 @@ func TestKillAndStart(t *testing.T) {
 			t.Errorf("%s is still running after kill", name)
 		}
 		if p := c.process(name); p.State != process.StateKilled || p.PID != 0 || p.Exit == nil || p.Exit.Signal != "SIGKILL" {
-			t.Errorf("%+v", p)
+			t.Errorf("process = %+v, want it killed by SIGKILL, without a pid", p)
 		}
 		for _, action := range []string{"kill", "stop", "pause", "resume"} {
 			c.refused(action, name, name+" is not running", "start "+name)
@@ -36,7 +36,7 @@ func TestKillAndStart(t *testing.T) {
 		c.do("start", name)
 		after := c.process(name)
 		if after.State != process.StateRunning || after.PID == before.PID || !harness.Lives(after.PID) {
-			t.Errorf("%+v", after)
+			t.Errorf("process = %+v, want it running with a new pid", after)
 		}
 		for _, n := range c.status().Nodes {
 			if !n.Ready {
@@ -122,7 +122,7 @@ func TestRolesAreNames(t *testing.T) {
 		died, message = none, strings.TrimSuffix(none.Message, "no leader yet")+e.Message
 	}
 	if e.From != leader || e.Leader == leader || e.Leader == "" || died.Exit == nil || died.Exit.Signal != "SIGKILL" {
-		t.Errorf("%+v", e)
+		t.Errorf("event = %+v, want another leader after SIGKILL of %s", e, leader)
 	}
 	if !strings.HasPrefix(message, leader+" was killed by `dengine-up kill leader`; "+e.Leader+" leads in term ") || !strings.Contains(message, "; no leader for ") {
 		t.Errorf("the line is %q", message)
@@ -149,7 +149,7 @@ func TestMajorityLostAndBack(t *testing.T) {
 	c.do("kill", "n2")
 	c.event(from, report.EventMajorityLost)
 	if s := c.status(); s.Quorum.OK || s.Quorum.Running != 1 || s.Quorum.Needed != 2 {
-		t.Errorf("%+v", s.Quorum)
+		t.Errorf("quorum = %+v, want no majority: 1 running, 2 needed", s.Quorum)
 	}
 	c.do("kill", "n3")
 	if m := c.do("start", "n3"); !strings.Contains(m, "no majority yet: 1 of 3 voters are running, 2 are needed") {
@@ -173,7 +173,7 @@ func TestButtonAsTheCause(t *testing.T) {
 	}
 	resp.Body.Close()
 	if e := c.event(0, report.EventPause); e.Message != "lb was paused by a button on the balancer's page" {
-		t.Errorf("%+v", e)
+		t.Errorf("event = %+v, want the button as its cause", e)
 	}
 }
 
@@ -195,7 +195,7 @@ func TestUnexpectedEnd(t *testing.T) {
 			return false
 		})
 		if e.Start != name || len(e.Log) == 0 || !strings.Contains(strings.Join(e.Log, "\n"), `"msg":"`) || e.Exit.Signal != "SIGKILL" {
-			t.Errorf("%+v", e)
+			t.Errorf("event = %+v, want SIGKILL, last lines and a hint to start %s", e, name)
 		}
 		if p := c.process(name); p.State != process.StateKilled {
 			t.Errorf("dengine-up must not start it again by itself: %+v", p)
@@ -220,7 +220,7 @@ func TestStartThatFails(t *testing.T) {
 	write("damaged")
 	c.refused("restart", "n2", "n2 ended while starting (code 1)", "a file of this node is damaged: "+file)
 	if s := c.status(); s.Quorum.Running != 2 || s.Nodes[1].State != process.StateExited {
-		t.Errorf("%+v", s)
+		t.Errorf("status = %+v, want 2 running voters and n2 exited", s)
 	}
 	write(whole)
 	c.do("start", "n2")

@@ -18,7 +18,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The nodes can be web applications. Signals also reach the processes that an application has started, such as node under npm.
+// The nodes can be web applications. Signals also reach the processes that an application has
+// started, such as node under npm.
 func TestWebApplications(t *testing.T) {
 	t.Parallel()
 	c := up(t, func(cfg *launcher.Config) {
@@ -27,7 +28,7 @@ func TestWebApplications(t *testing.T) {
 	})
 	s, err := c.Status(t.Context())
 	if err != nil || !s.AcceptsWrites() || s.Leader != "" || len(s.Nodes) != 2 {
-		t.Fatalf("%+v, %v", s, err)
+		t.Fatalf("status = %+v, %v; want 2 nodes that accept writes without a leader", s, err)
 	}
 	// serving returns the process id of the application that serves a request at addr.
 	serving := func(addr string) int {
@@ -115,7 +116,7 @@ func TestProgramsWithALeader(t *testing.T) {
 	before := c.leader()
 	c.do("kill", "leader")
 	if e := c.event(0, report.EventLeader); e.From != before || e.Leader == before {
-		t.Errorf("%+v", e)
+		t.Errorf("event = %+v, want another leader after %s", e, before)
 	}
 	c.do("replace", before)
 	c.do("add", "n4")

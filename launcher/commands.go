@@ -22,39 +22,42 @@ const (
 	waitInterval  = 100 * time.Millisecond
 )
 
-// ErrNoWrites means that the cluster runs but accepts no writes. The status that was written says why.
+// ErrNoWrites means that the cluster runs but accepts no writes. The status that was written says
+// why.
 var ErrNoWrites = errors.New("the cluster accepts no writes")
 
 // SendCommand has the cluster do something to processes, and returns once the effect is there.
 //
-// kill, stop, start, restart, pause, resume, add, remove and replace take one name: n1, n2, …, lb, leader or follower.
-// partition, slow and heal take several nodes, and need a cluster that was started with Config.Faults. Without a name, add uses
-// the lowest free name, and heal affects every node. delay is how much longer slow makes each round trip. down ends the whole cluster.
+// kill, stop, start, restart, pause, resume, add, remove and replace take one name: n1, n2, …, lb,
+// leader or follower. partition, slow and heal take several nodes, and need a cluster that was
+// started with Config.Faults. Without a name, add uses the lowest free name, and heal affects every
+// node. delay is how much longer slow makes each round trip. down ends the whole cluster.
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
 	return cfg.ask(ctx, func(c *control.Client) error {
 		message, err := c.Send(ctx, command, names, delay)
-		return cfg.write(out, message, err)
+		if err != nil {
+			return err
+		}
+		return cfg.writeMessage(out, message)
 	})
 }
 
-func (c Config) write(out io.Writer, message string, err error) error {
-	switch {
-	case err != nil:
-		return err
-	case c.JSON:
+func (c Config) writeMessage(out io.Writer, message string) error {
+	if c.JSON {
 		return json.NewEncoder(out).Encode(map[string]string{"message": message})
 	}
-	_, err = fmt.Fprintln(out, message)
+	_, err := fmt.Fprintln(out, message)
 	return err
 }
 
-// Wait returns when the cluster accepts writes. After the time limit, it returns an error that says what is missing. The cluster
-// may be started after Wait was called.
+// Wait returns when the cluster accepts writes. After the time limit, it returns an error that says
+// what is missing. The cluster may be started after Wait was called.
 func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) error {
 	waiting, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	tick := time.Tick(waitInterval)
-	for missing := errors.New("no response"); ; {
+	missing := errors.New("no response")
+	for {
 		var s report.Status
 		client, err := cfg.client()
 		if err == nil {
@@ -62,7 +65,7 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 		}
 		switch {
 		case err == nil && s.Ready && s.AcceptsWrites():
-			return cfg.write(out, s.Totals(), nil)
+			return cfg.writeMessage(out, s.Totals())
 		case err == nil && !s.Ready:
 			missing = errors.New("the cluster is still starting")
 		case err == nil:
@@ -93,12 +96,16 @@ func Probe(addr string) error {
 	return err
 }
 
-// Status writes the state of every process. If the cluster accepts no writes, the error is ErrNoWrites.
+// Status writes the state of every process. If the cluster accepts no writes, the error is
+// ErrNoWrites.
 func Status(ctx context.Context, cfg Config, out io.Writer) error {
-	return cfg.ask(ctx, func(c *control.Client) error { return cfg.writeStatus(ctx, c, out, cfg.text(out), "  ") })
+	return cfg.ask(ctx, func(c *control.Client) error {
+		return cfg.writeStatus(ctx, c, out, cfg.text(out), "  ")
+	})
 }
 
-// Watch writes the status every second until ctx ends. On a terminal, each status overwrites the previous one.
+// Watch writes the status every second until ctx ends. On a terminal, each status overwrites the
+// previous one.
 func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 	if ctx == nil {
 		return errNoContext

@@ -14,9 +14,11 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// Config describes the cluster that Run starts, and tells commands how to find it. DefaultConfig returns the defaults.
+// Config describes the cluster that Run starts, and tells commands how to find it. DefaultConfig
+// returns the defaults.
 type Config struct {
-	// Nodes is the number of nodes: 1, 3, 5 or 7. 0 means as many as DataDir remembers, or 3 if it remembers none.
+	// Nodes is the number of nodes: 1, 3, 5 or 7. 0 means as many as DataDir remembers, or 3 if it
+	// remembers none.
 	Nodes int
 	// DataDir holds the data and the logs. Empty: a temporary directory, removed at the end.
 	DataDir string
@@ -26,14 +28,15 @@ type Config struct {
 	Wait       time.Duration // time limit for nodes and balancer to become ready
 	Grace      time.Duration // how long a process may take to end after SIGTERM, before SIGKILL
 	LogLevel   string        // of nodes and balancer: debug, info, warn or error
-	// Balancer is "dengine" for the dengine-lb program, "haproxy" for an installed HAProxy with a generated configuration, or
-	// "none": clients then use the nodes directly.
+	// Balancer is "dengine" for the dengine-lb program, "haproxy" for an installed HAProxy with a
+	// generated configuration, or "none": clients then use the nodes directly.
 	Balancer string
 	Socket   string   // path of a symbolic link to the control socket, by which commands find the cluster; empty: none
 	NodeBin  string   // path of the dengine-node program; empty: beside the running program, else in PATH
 	LBBin    string   // path of the dengine-lb program; empty: as for NodeBin
 	NodeArgs []string // additional arguments for every node
-	// NodeCommand is a shell command that runs instead of dengine-node, such as "node server.js"; see dengine-up --help.
+	// NodeCommand is a shell command that runs instead of dengine-node, such as "node server.js";
+	// see dengine-up --help.
 	NodeCommand string
 	PrimaryPath string // the program of NodeCommand has a leader, which answers this path with a 2xx status
 	Faults      bool   // put relays in front of the nodes, so that their network can be cut and slowed down
@@ -42,8 +45,8 @@ type Config struct {
 	JSON        bool   // write JSON instead of text
 	Program     string // how the user calls dengine-up, for the commands in the output: "bin/dengine-up"
 	TempDir     string // parent of the temporary directory; empty: os.TempDir()
-	// Detach, unless it is nil, is called when the cluster is ready. Its argument is the directory of the logs. After that, no
-	// person reads the output.
+	// Detach, unless it is nil, is called when the cluster is ready. Its argument is the directory
+	// of the logs. After that, no person reads the output.
 	Detach func(logs string) error
 	// Now, once closed, ends processes with SIGKILL instead of waiting for them.
 	Now <-chan struct{}
@@ -62,11 +65,20 @@ func DefaultConfig() Config {
 	}
 }
 
-// options validates the configuration and finds the programs. An error names the first invalid field and its value.
+// options validates the configuration and finds the programs. An error names the first invalid
+// field and its value.
 func (c Config) options() (plan.Options, error) {
 	o := plan.Options{
-		PortOffset: c.PortOffset, LogLevel: c.LogLevel, NodeArgs: c.NodeArgs, Kind: c.Balancer, Faults: c.Faults, TLS: c.TLS, Command: c.NodeCommand,
-		Public: c.Public, PrimaryPath: c.PrimaryPath, ControlToken: rand.Text(),
+		PortOffset:   c.PortOffset,
+		LogLevel:     c.LogLevel,
+		NodeArgs:     c.NodeArgs,
+		Kind:         c.Balancer,
+		Faults:       c.Faults,
+		TLS:          c.TLS,
+		Command:      c.NodeCommand,
+		Public:       c.Public,
+		PrimaryPath:  c.PrimaryPath,
+		ControlToken: rand.Text(),
 	}
 	if c.Nodes != 0 && c.NodeCommand == "" {
 		if err := plan.CheckCount(c.Nodes); err != nil {
@@ -91,7 +103,10 @@ func (c Config) options() (plan.Options, error) {
 	var err error
 	if c.NodeCommand != "" {
 		o.NodeBin = "/bin/sh"
-	} else if o.NodeBin, err = findProgram("dengine-node", exe, "--node-bin", c.NodeBin); err != nil {
+	} else {
+		o.NodeBin, err = findProgram("dengine-node", exe, "--node-bin", c.NodeBin)
+	}
+	if err != nil {
 		return o, err
 	}
 	switch c.Balancer {
@@ -103,8 +118,8 @@ func (c Config) options() (plan.Options, error) {
 	return o, err
 }
 
-// findProgram returns the path of one of dengine's programs: the one given by the flag, else the one beside exe (the running
-// program), else the one in PATH.
+// findProgram returns the path of one of dengine's programs: the one given by the flag, else the
+// one beside exe (the running program), else the one in PATH.
 func findProgram(name, exe, flag, given string) (string, error) {
 	if given != "" {
 		path, err := exec.LookPath(given)
@@ -120,12 +135,14 @@ func findProgram(name, exe, flag, given string) (string, error) {
 	}
 	path, err := exec.LookPath(name)
 	if err != nil {
-		return "", fmt.Errorf("%s is neither beside %s nor in PATH: build it with \"make build\", or give its path with %s", name, exe, flag)
+		return "", fmt.Errorf("%s is neither beside %s nor in PATH: build it with \"make build\", or give its path with %s",
+			name, exe, flag)
 	}
 	return filepath.Abs(path)
 }
 
-// findHAProxy searches PATH and the directories of common distributions, which an ordinary user's PATH may not have.
+// findHAProxy searches PATH and the directories of common distributions, which an ordinary user's
+// PATH may not have.
 func findHAProxy() (string, error) {
 	for _, name := range []string{"haproxy", "/usr/sbin/haproxy", "/usr/local/sbin/haproxy"} {
 		if path, err := exec.LookPath(name); err == nil {

@@ -1,6 +1,7 @@
 package launcher
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,9 +21,9 @@ const (
 	demoRate  = 400             // requests per second: enough to notice every fault, and little for a small machine
 )
 
-// Demo starts a cluster, kills its leader several times while clients write and read, and writes to out what the clients
-// noticed. If HAProxy is installed, Demo repeats this with HAProxy as the balancer. It ignores the data directory and the balancer
-// in cfg.
+// Demo starts a cluster, kills its leader several times while clients write and read, and writes to
+// out what the clients noticed. If HAProxy is installed, Demo repeats this with HAProxy as the
+// balancer. It ignores the data directory and the balancer in cfg.
 func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Logger) error {
 	if kills < 1 {
 		return fmt.Errorf("%d kills: must be at least 1", kills)
@@ -30,10 +31,11 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 	if cfg.NodeCommand != "" {
 		cfg.NodeArgs = append(slices.Clone(cfg.NodeArgs), "--kv-api") // the clients use /kv, and the data is temporary
 	}
-	cfg.DataDir, cfg.Restore = "", ""
+	cfg.DataDir = ""
+	cfg.Restore = ""
 	balancers := []string{plan.Dengine}
-	_, missing := findHAProxy()
-	if missing == nil {
+	_, haproxyErr := findHAProxy()
+	if haproxyErr == nil {
 		balancers = append(balancers, plan.HAProxy)
 	}
 	l := DefaultLoadConfig()
@@ -43,8 +45,9 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 		times = fmt.Sprintf("%d times", kills)
 	}
 	var columns []report.DemoColumn
-	for _, cfg.Balancer = range balancers {
-		title := map[string]string{plan.Dengine: "dengine-lb", plan.HAProxy: "HAProxy"}[cfg.Balancer]
+	for _, balancer := range balancers {
+		cfg.Balancer = balancer
+		title := map[string]string{plan.Dengine: "dengine-lb", plan.HAProxy: "HAProxy"}[balancer]
 		fmt.Fprintf(out, "%d clients write and read through %s, and the leader is killed %s:\n", l.Writers+l.Readers, title, times)
 		total, err := demo(ctx, cfg, l.profile(), kills, out, log)
 		if err != nil || ctx.Err() != nil {
@@ -54,7 +57,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 		fmt.Fprintln(out)
 	}
 	err := report.WriteDemo(out, columns)
-	if err == nil && missing != nil {
+	if err == nil && haproxyErr != nil {
 		_, err = fmt.Fprintln(out, "\nInstall HAProxy to compare: the demo then shows the same faults behind HAProxy.")
 	}
 	return err
@@ -84,16 +87,16 @@ func demo(ctx context.Context, cfg Config, p load.Profile, kills int, out io.Wri
 	}
 	cfg.DataDir = s.Dir
 	encryption, err := clientTLS(s.Certs, "")
-	client, unknown := cfg.client()
-	if err = errors.Join(err, unknown); err == nil {
+	client, findErr := cfg.client()
+	err = errors.Join(err, findErr)
+	if err == nil {
 		clients := load.Start(s.API(), encryption, p)
 		for i := 0; i < kills && err == nil; i++ {
 			err = killLeader(ctx, client, clients, out)
 		}
-		var unchecked error
-		if total, unchecked = clients.Stop(checkTime(err)); err == nil {
-			err = unchecked
-		}
+		var checkErr error
+		total, checkErr = clients.Stop(checkTime(err))
+		err = cmp.Or(err, checkErr)
 	}
 	if ctx.Err() != nil { // Ctrl-C
 		err = nil
@@ -111,7 +114,7 @@ func killLeader(ctx context.Context, client *control.Client, clients *load.Load,
 		}
 	}
 	pause()
-	clients.Second()
+	clients.Second() // discard the figures from before the kill
 	s, err := client.Status(ctx)
 	if err != nil {
 		return err

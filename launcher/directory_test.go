@@ -70,7 +70,7 @@ func TestDataDirectoryRemembers(t *testing.T) {
 		t.Fatal(again.err)
 	}
 	if s := again.status(); len(s.Nodes) != 5 || s.Temporary || s.Dir != c.cfg.DataDir {
-		t.Errorf("%+v", s)
+		t.Errorf("status = %+v, want 5 nodes in the kept directory %s", s, c.cfg.DataDir)
 	}
 }
 

@@ -17,13 +17,14 @@ import (
 	"github.com/dengine/dengine/launcher/internal/process"
 )
 
-// listTimeout limits the time for a list of running clusters. A cluster that has just been started may not answer yet.
+// listTimeout limits the time for a list of running clusters. A cluster that has just been started
+// may not answer yet.
 const listTimeout = 10 * time.Second
 
 var errSeveral = errors.New("several clusters are running")
 
-// client returns a client for the running cluster that Socket, DataDir or PortOffset select. If none of them is set, that is the
-// only running cluster of the user.
+// client returns a client for the running cluster that Socket, DataDir or PortOffset select. If
+// none of them is set, that is the only running cluster of the user.
 func (c Config) client() (*control.Client, error) {
 	if c.Socket != "" {
 		return control.NewClient(c.Socket), nil
@@ -55,19 +56,21 @@ func (c Config) explain(ctx context.Context, err error) error {
 		err = fmt.Errorf("%w: add the flag of the one that you mean", err)
 	case errors.Is(err, control.ErrNotRunning):
 		flags := c.flags()
-		with := cmp.Or(plan.Shell(flags...), "user id "+strconv.Itoa(os.Getuid()))
-		err = fmt.Errorf("%w with %s; start one with: %s", err, with, plan.Shell(append([]string{c.Program}, flags...)...))
+		selection := cmp.Or(plan.Shell(flags...), "user id "+strconv.Itoa(os.Getuid()))
+		err = fmt.Errorf("%w with %s; start one with: %s", err, selection, c.commandLine(flags))
 	case errors.Is(err, process.ErrLocked):
 		o := plan.Options{Kind: c.Balancer, LogLevel: c.LogLevel, Faults: c.Faults}
 		other := cmp.Or(process.FreeOffset(o, c.Nodes), "another --port-offset")
-		err = fmt.Errorf("%w: end the running cluster with the command down, or start another one with %s, and a --data-dir and a --socket of its own", err, other)
+		err = fmt.Errorf("%w: end the running cluster with the command down, or start another one with %s, and a --data-dir and a --socket of its own",
+			err, other)
 	default:
 		return err
 	}
 	return fmt.Errorf("%w%s", err, list(ctx))
 }
 
-// list describes the running clusters of the user. Each line starts with the flag that selects the cluster.
+// list describes the running clusters of the user. Each line starts with the flag that selects the
+// cluster.
 func list(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
@@ -76,10 +79,13 @@ func list(ctx context.Context) string {
 	var asking sync.WaitGroup
 	for i, socket := range sockets {
 		asking.Go(func() { // a cluster that hangs must not use up the time of the others
-			if s, err := control.NewClient(socket).Status(ctx); err != nil {
+			s, err := control.NewClient(socket).Status(ctx)
+			if err != nil {
 				texts[i] = fmt.Sprintf("\n  --socket %s  %v", socket, err)
 			} else {
-				texts[i] = fmt.Sprintf("\n  %s  ports %s  since %s  pid %d", plan.Shell("--data-dir", s.Dir), strings.Join(s.Ports(), " "), s.Started.Local().Format(time.DateTime), s.PID)
+				texts[i] = fmt.Sprintf("\n  %s  ports %s  since %s  pid %d",
+					plan.Shell("--data-dir", s.Dir), strings.Join(s.Ports(), " "),
+					s.Started.Local().Format(time.DateTime), s.PID)
 			}
 		})
 	}
@@ -91,10 +97,16 @@ func list(ctx context.Context) string {
 	return lines
 }
 
-// command returns how the user calls dengine-up for this cluster, for the commands in the output. One flag selects the cluster.
+// command returns how the user calls dengine-up for this cluster, for the commands in the output.
+// One flag selects the cluster.
 func (c Config) command() string {
 	flags := c.flags()
-	return plan.Shell(append([]string{c.Program}, flags[:min(2, len(flags))]...)...)
+	return c.commandLine(flags[:min(2, len(flags))])
+}
+
+// commandLine returns the call of dengine-up with these flags, quoted for a shell.
+func (c Config) commandLine(flags []string) string {
+	return plan.Shell(append([]string{c.Program}, flags...)...)
 }
 
 // flags returns the flags that select this cluster, each followed by its value.

@@ -21,7 +21,7 @@ func TestHAProxyInFront(t *testing.T) {
 	c := up(t, func(cfg *launcher.Config) { cfg.Balancer = "haproxy" })
 	s := c.status()
 	if s.Balancer.Kind != "haproxy" {
-		t.Errorf("%+v", s.Balancer)
+		t.Errorf("balancer = %+v, want haproxy", s.Balancer)
 	}
 	file := filepath.Join(s.Dir, "haproxy.cfg")
 	if out, err := exec.Command(haproxy, "-c", "-f", file).CombinedOutput(); err != nil || bytes.Contains(out, []byte("WARNING")) {
@@ -48,7 +48,7 @@ func TestNoBalancer(t *testing.T) {
 	t.Parallel()
 	c := up(t, func(cfg *launcher.Config) { cfg.Balancer, cfg.LBBin = "none", "" })
 	if s := c.led(); s.Balancer != nil {
-		t.Errorf("%+v", s)
+		t.Errorf("status = %+v, want no balancer", s)
 	}
 	c.refused("kill", "lb", `unknown process "lb"`)
 }

@@ -42,7 +42,8 @@ func runService() {
 	})
 }
 
-// With the arguments "web PORT", the test program is a web application. It answers 404 and its process id to every request.
+// With the arguments "web PORT", the test program is a web application. It answers 404 and its
+// process id to every request.
 func TestMain(m *testing.M) {
 	if os.Getenv(serviceEnv) != "" {
 		runService()
@@ -158,7 +159,8 @@ func run(t *testing.T, cfg launcher.Config) *running {
 	return c
 }
 
-// up starts a cluster and waits until it is ready. If another test takes a port meanwhile, up tries other ports.
+// up starts a cluster and waits until it is ready. If another test takes a port meanwhile, up tries
+// other ports.
 func up(t *testing.T, change func(*launcher.Config)) *running {
 	t.Helper()
 	for range 5 {
@@ -204,7 +206,8 @@ func (c *running) waitEnd() error {
 	}
 }
 
-// status returns a status in which every running node has responded. On a busy machine, this may take several attempts.
+// status returns a status in which every running node has responded. On a busy machine, this may
+// take several attempts.
 func (c *running) status() (s report.Status) {
 	c.t.Helper()
 	harness.Until(c.t, "a response of every running node", func() bool {

@@ -25,9 +25,11 @@ type LoadConfig struct {
 	Rate    int           // requests per second of all clients together; 0: no limit
 	Path    string        // if it is set, Load only sends GET requests for this path, which works with any service
 	For     time.Duration // how long the load lasts; 0: until the context ends
-	// At is the HOST:PORT that clients use. Empty: the balancer of the running cluster, or its leader if it has no balancer.
+	// At is the HOST:PORT that clients use. Empty: the balancer of the running cluster, or its
+	// leader if it has no balancer.
 	At string
-	// Certs is the directory with ca.crt, for clients that use TLS. Empty: that of the running cluster, if it has one.
+	// Certs is the directory with ca.crt, for clients that use TLS. Empty: that of the running
+	// cluster, if it has one.
 	Certs string
 	Token string // secret that authorizes the requests; empty: none
 }
@@ -39,19 +41,21 @@ func (l LoadConfig) profile() load.Profile {
 	return load.Profile{Writers: l.Writers, Readers: l.Readers, Rate: l.Rate, Path: l.Path, Token: l.Token}
 }
 
-// ErrInconsistent means that an acknowledged write was lost or applied twice, or that a later read did not return it. The
-// totals that Load has written say how many.
+// ErrInconsistent means that an acknowledged write was lost or applied twice, or that a later read
+// did not return it. The totals that Load has written say how many.
 var ErrInconsistent = errors.New("acknowledged writes were lost or repeated, or not seen by later reads")
 
-// Load sends writes and reads, and writes to out every second what the clients have noticed. At the end it checks that every
-// acknowledged write is there exactly once. If not, the error is ErrInconsistent. With l.Path, Load only requests this path.
+// Load sends writes and reads, and writes to out every second what the clients have noticed. At the
+// end it checks that every acknowledged write is there exactly once. If not, the error is
+// ErrInconsistent. With l.Path, Load only requests this path.
 func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	if l.Path != "" {
 		u, err := url.ParseRequestURI(l.Path)
 		if err != nil {
 			return fmt.Errorf("path %q: must start with /", l.Path)
 		}
-		l.Path, l.Writers = u.RequestURI(), 0
+		l.Path = u.RequestURI()
+		l.Writers = 0
 	}
 	if err := l.profile().Validate(); err != nil {
 		return err
@@ -68,7 +72,8 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 		ctx, cancel = context.WithTimeout(ctx, l.For)
 		defer cancel()
 	}
-	text, began := cfg.text(out), time.Now()
+	text := cfg.text(out)
+	began := time.Now()
 	if !cfg.JSON {
 		if _, err := io.WriteString(out, report.LoadHead); err != nil {
 			return err
@@ -76,21 +81,22 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	}
 	clients := load.Start(addr, encryption, l.profile())
 	err = everySecond(ctx, status, func(before, now report.Status) error {
-		f, changes := clients.Second(), report.Changes(before, now)
+		f := clients.Second()
+		changes := report.Changes(before, now)
 		if cfg.JSON {
 			return report.EncodeLoad(out, time.Now(), 0, f, changes)
 		}
 		return text.WriteLoad(out, time.Now(), f, changes)
 	})
 	lasted := time.Since(began)
-	total, unchecked := clients.Stop(checkTime(err))
+	total, checkErr := clients.Stop(checkTime(err))
 	switch {
 	case errors.Is(err, control.ErrNotRunning):
 		return errors.New("the cluster ended during the load, so its writes could not be checked")
 	case err != nil:
 		return cfg.explain(ctx, err)
-	case unchecked != nil:
-		return unchecked
+	case checkErr != nil:
+		return checkErr
 	}
 	if cfg.JSON {
 		err = report.EncodeLoad(out, time.Now(), lasted, total, nil)
@@ -105,8 +111,9 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 
 type statusFunc func(context.Context) (report.Status, error)
 
-// loadTarget returns the address for clients, the configuration for TLS or nil, and a function that returns the status of the
-// cluster there. The status of a cluster that is given by its address is always empty.
+// loadTarget returns the address for clients, the configuration for TLS or nil, and a function that
+// returns the status of the cluster there. The status of a cluster that is given by its address is
+// always empty.
 func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encryption *tls.Config, status statusFunc, err error) {
 	if l.At != "" {
 		host, _, err := net.SplitHostPort(l.At)
@@ -119,21 +126,24 @@ func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encr
 	err = c.ask(ctx, func(client *control.Client) error {
 		status = client.Status
 		s, err := status(ctx)
-		if addr = s.API(); err == nil && addr == "" {
-			err = errors.New("the cluster has no balancer, and no leader at the moment: try again, or give an address with --at")
+		if err != nil {
+			return err
 		}
-		if err == nil {
-			encryption, err = clientTLS(cmp.Or(l.Certs, s.Certs), "")
+		addr = s.API()
+		if addr == "" {
+			return errors.New("the cluster has no balancer, and no leader at the moment: try again, or give an address with --at")
 		}
-		if err == nil && s.Command != "" && l.Path == "" {
-			err = l.checkKeys(addr, encryption, s.Command)
+		encryption, err = clientTLS(cmp.Or(l.Certs, s.Certs), "")
+		if err != nil || s.Command == "" || l.Path != "" {
+			return err
 		}
-		return err
+		return l.checkKeys(addr, encryption, s.Command)
 	})
 	return addr, encryption, status, err
 }
 
-// checkKeys returns an error unless the program that the shell command starts serves /kv at addr, like a dengine node.
+// checkKeys returns an error unless the program that the shell command starts serves /kv at addr,
+// like a dengine node.
 func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command string) error {
 	client := noretry.Client{Addr: addr, Timeout: 30 * time.Second, TLS: encryption, Token: l.Token}
 	defer client.Close()
@@ -145,10 +155,12 @@ func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command strin
 		return fmt.Errorf("load writes and reads keys, and %q keeps /kv closed: name the path of one of its routes, "+
 			"or start the cluster with --node-arg=--kv-api", command)
 	}
-	return fmt.Errorf("load writes and reads keys, and %q does not serve /kv like a dengine node (%s): name a path to request, such as /", command, noretry.Reason(r, err))
+	return fmt.Errorf("load writes and reads keys, and %q does not serve /kv like a dengine node (%s): name a path to request, such as /",
+		command, noretry.Reason(r, err))
 }
 
-// checkTime returns how long the cluster may take to return its data after the load: no time if the load has failed.
+// checkTime returns how long the cluster may take to return its data after the load: no time if the
+// load has failed.
 func checkTime(loadErr error) time.Duration {
 	if loadErr != nil {
 		return 0
@@ -156,8 +168,8 @@ func checkTime(loadErr error) time.Duration {
 	return 30 * time.Second
 }
 
-// everySecond calls report with the previous status and the present one, until ctx ends.
-func everySecond(ctx context.Context, status statusFunc, report func(before, now report.Status) error) error {
+// everySecond calls show with the previous status and the present one, until ctx ends.
+func everySecond(ctx context.Context, status statusFunc, show func(before, now report.Status) error) error {
 	tick := time.Tick(time.Second)
 	before, err := status(ctx)
 	for err == nil {
@@ -166,12 +178,13 @@ func everySecond(ctx context.Context, status statusFunc, report func(before, now
 		case <-ctx.Done():
 			return nil
 		}
-		now, failed := status(ctx)
+		var now report.Status
+		now, err = status(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if err = failed; err == nil {
-			err = report(before, now)
+		if err == nil {
+			err = show(before, now)
 		}
 		before = now
 	}

@@ -18,8 +18,8 @@ import (
 // logInterval is how often Logs looks for new lines.
 const logInterval = 100 * time.Millisecond
 
-// Logs writes the last lines that a process has printed, or all processes if name is empty. With follow, Logs continues with new
-// lines until the cluster or ctx ends, which is not an error.
+// Logs writes the last lines that a process has printed, or all processes if name is empty. With
+// follow, Logs continues with new lines until the cluster or ctx ends, which is not an error.
 func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int, follow bool) error {
 	return cfg.ask(ctx, func(c *control.Client) error {
 		s, err := c.Status(ctx)
@@ -32,10 +32,12 @@ func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int
 		var names []string
 		var logs []processLog
 		for _, p := range s.Processes() {
-			if names = append(names, p.Name); name != "" && name != p.Name {
+			names = append(names, p.Name)
+			if name != "" && name != p.Name {
 				continue
 			}
-			log, err := process.OpenLog(filepath.Join(s.Dir, "logs", filepath.Base(p.Log)), 0) // the directory may have been moved
+			// The directory may have been moved since the process was started.
+			log, err := process.OpenLog(filepath.Join(s.Dir, "logs", filepath.Base(p.Log)), 0)
 			if err != nil {
 				return err
 			}
@@ -45,11 +47,11 @@ func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int
 		if logs == nil {
 			return fmt.Errorf("unknown process %q: must be one of %s, leader", name, strings.Join(names, ", "))
 		}
-		for most := lines; ; most = math.MaxInt {
+		for limit := lines; ; limit = math.MaxInt {
 			isLast := !follow || !c.IsRunning()
 			for _, log := range logs {
-				lines := log.Next()
-				for _, line := range lines[max(0, len(lines)-most):] {
+				lines := log.file.Next()
+				for _, line := range lines[max(0, len(lines)-limit):] {
 					if err := cfg.writeLine(out, log.process, line, len(logs) > 1); err != nil {
 						return err
 					}
@@ -68,7 +70,7 @@ func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int
 }
 
 type processLog struct {
-	*process.Log
+	file    *process.Log
 	process string
 }
 

@@ -22,6 +22,6 @@ func TestImpossibleMemberChanges(t *testing.T) {
 	c.do("kill", "n1")
 	c.refused("replace", "n2", "1 of the other voters are running, and 2 are needed")
 	if s := c.status(); len(s.Nodes) != 3 || s.Nodes[1].State != process.StateRunning {
-		t.Errorf("%+v", s)
+		t.Errorf("status = %+v, want 3 nodes and n2 running", s)
 	}
 }

@@ -15,14 +15,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// prepare plans the cluster, checks that its ports are free, and makes its directories. It also returns the names of the nodes
-// that the cluster in the data directory does not have yet.
+// prepare plans the cluster, checks that its ports are free, and makes its directories. It also
+// returns the names of the nodes that the cluster in the data directory does not have yet.
 func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, log *zap.Logger) (p plan.Plan, added []string, err error) {
 	names, added, err := dir.Nodes(cfg.Nodes, cfg.PortOffset)
 	if err != nil {
 		return p, nil, err
 	}
-	if p, err = plan.New(o, names); err != nil {
+	p, err = plan.New(o, names)
+	if err != nil {
 		return p, nil, err
 	}
 	if conflict := process.CheckPorts(p.Addresses("", true)); conflict != nil {
@@ -67,7 +68,8 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 	return p, added, dir.Prepare(p)
 }
 
-// restore runs the program of a node to put a backup into its new data directory. The other nodes copy the data from that node.
+// restore runs the program of a node to put a backup into its new data directory. The other nodes
+// copy the data from that node.
 func restore(ctx context.Context, n plan.Node, backup string) error {
 	cmd := exec.CommandContext(ctx, n.Path, slices.Concat(n.Args, []string{"restore", "--", backup})...)
 	cmd.Env = append(cmd.Environ(), n.Env...)

@@ -1,10 +1,11 @@
-// Package launcher runs a whole local cluster as child processes of one program. It plans ports and directories, starts the
-// nodes and a balancer, waits until they are ready, reports what happens, and carries out commands. At the end, it leaves no
-// process behind.
+// Package launcher runs a whole local cluster as child processes of one program. It plans ports and
+// directories, starts the nodes and a balancer, waits until they are ready, reports what happens,
+// and carries out commands. At the end, it leaves no process behind.
 //
-// The launcher knows nodes and balancer only as programs with command lines and HTTP addresses (package healthcheck). Run starts
-// a cluster. Down, Load, Logs, SendCommand, Status, Wait and Watch are commands to a running one. Demo starts one to show what
-// clients notice when leaders die. Everything is written to out, which must not be nil.
+// The launcher knows nodes and balancer only as programs with command lines and HTTP addresses
+// (package healthcheck). Run starts a cluster. Load, Logs, SendCommand, Status, Wait and Watch are
+// commands to a running one. Demo starts one to show what clients notice when leaders die.
+// Everything is written to out, which must not be nil.
 package launcher
 
 import (
@@ -26,12 +27,13 @@ import (
 
 var errNoContext = errors.New("the context is nil")
 
-// Run starts the cluster that cfg describes, and writes its addresses and then its events to out. Run ends the cluster when ctx
-// ends, at the command down, or when the reader of out has gone (EPIPE). None of these is an error. Run returns after every
-// process has ended and temporary data is removed.
+// Run starts the cluster that cfg describes, and writes its addresses and then its events to out.
+// Run ends the cluster when ctx ends, at the command down, or when the reader of out has gone
+// (EPIPE). None of these is an error. Run returns after every process has ended and temporary data
+// is removed.
 //
-// If ports are taken, Run starts nothing, and the error lists them. If a process does not start, the error has its last lines.
-// log may be nil.
+// If ports are taken, Run starts nothing, and the error lists them. If a process does not start,
+// the error has its last lines. log may be nil.
 func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err error) {
 	if ctx == nil {
 		return errNoContext
@@ -59,7 +61,8 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		}
 	}()
 
-	options.Dir, options.ControlSocket = dir.Path, socket.Path
+	options.Dir = dir.Path
+	options.ControlSocket = socket.Path
 	p, added, err := prepare(ctx, cfg, options, dir, log)
 	if err != nil {
 		return err
@@ -76,9 +79,17 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	if err != nil {
 		return err
 	}
-	c := cluster.New(cluster.Config{TLS: encryption, Wait: cfg.Wait, Grace: cfg.Grace, Now: cfg.Now, Command: cfg.command(), Emit: emit}, p, dir, log)
+	c := cluster.New(cluster.Config{
+		TLS:     encryption,
+		Wait:    cfg.Wait,
+		Grace:   cfg.Grace,
+		Now:     cfg.Now,
+		Command: cfg.command(),
+		Emit:    emit,
+	}, p, dir, log)
 	server = control.Serve(socket, c, log)
-	if err = c.Start(ctx, added); err == nil {
+	err = c.Start(ctx, added)
+	if err == nil {
 		err = untilEnd(ctx, cfg, c, printer, p.LogDir())
 	}
 	c.Stop()
@@ -91,8 +102,9 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	return err
 }
 
-// clientTLS returns the configuration for connections to host, whose certificate must be from a CA in the directory dir. An empty
-// host is this one. If dir is empty, clientTLS returns nil, for plain connections.
+// clientTLS returns the configuration for connections to host, whose certificate must be from a CA
+// in the directory dir. An empty host is this one. If dir is empty, clientTLS returns nil, for
+// plain connections.
 func clientTLS(dir, host string) (*tls.Config, error) {
 	if dir == "" {
 		return nil, nil
@@ -104,7 +116,8 @@ func clientTLS(dir, host string) (*tls.Config, error) {
 	return store.HostClient(cmp.Or(host, "localhost")), nil
 }
 
-// untilEnd returns when the cluster must end. Before that, it detaches from the terminal if cfg asks for it.
+// untilEnd returns when the cluster must end. Before that, it detaches from the terminal if cfg
+// asks for it.
 func untilEnd(ctx context.Context, cfg Config, c *cluster.Cluster, printer *report.Printer, logs string) error {
 	if cfg.Detach != nil {
 		select {

@@ -72,7 +72,7 @@ func TestUpServesAndLeavesNothing(t *testing.T) {
 			e, _ := c.events.first(0, report.EventReady)
 			if len(s.Nodes) != nodes || !s.Ready || !s.Temporary || e.Status == nil ||
 				e.Status.Leader == "" || e.Status.Term == s.Term && e.Status.Leader != s.Leader {
-				t.Errorf("%+v; %+v", s, e)
+				t.Errorf("status = %+v, event = %+v; want %d ready nodes, temporary data and the same leader", s, e, nodes)
 			}
 			resp, err := http.Post("http://"+s.Balancer.HTTP+"/kv", "application/json", strings.NewReader(`{"key":"a","value":"b"}`))
 			if err != nil {
@@ -109,7 +109,8 @@ func read(t *testing.T, path string) string {
 	return string(raw)
 }
 
-// closedOutput accepts the table. The next write fails because the disk is full, and all later ones because the reader has gone.
+// closedOutput accepts the table. The next write fails because the disk is full, and all later ones
+// because the reader has gone.
 type closedOutput struct{ ready, full chan struct{} }
 
 func (d closedOutput) Write(p []byte) (int, error) {

@@ -66,32 +66,55 @@ func (a *app) flags() []cli.Flag {
 	env := func(name string) []string { return []string{"DENGINE_UP_" + name} }
 	cfg := &a.config
 	return []cli.Flag{
-		&cli.IntFlag{Name: "nodes", Usage: "number of nodes: 1, 3, 5 or 7", DefaultText: "as many as --data-dir remembers, else 3", Destination: &cfg.Nodes, EnvVars: env("NODES")},
-		&cli.StringFlag{Name: "data-dir", Usage: "directory for data and logs (default: a temporary one, removed at the end)", Destination: &cfg.DataDir, EnvVars: env("DATA_DIR")},
-		&cli.StringFlag{Name: "restore", Usage: "start with the contents of this backup (from dengine-node backup)", Destination: &cfg.Restore, EnvVars: env("RESTORE")},
-		&cli.IntFlag{Name: "port-offset", Usage: "number to add to every port", Destination: &cfg.PortOffset, EnvVars: env("PORT_OFFSET")},
-		&cli.DurationFlag{Name: "wait", Usage: "time limit for nodes and balancer to become ready", Value: cfg.Wait, Destination: &cfg.Wait, EnvVars: env("WAIT")},
-		&cli.StringFlag{Name: "lb", Usage: "balancer: dengine, haproxy or none", Value: cfg.Balancer, Destination: &cfg.Balancer, EnvVars: env("LB")},
-		&cli.BoolFlag{Name: "faults", Usage: "put relays in front of the nodes, for the commands partition and slow", Destination: &cfg.Faults, EnvVars: env("FAULTS")},
-		&cli.BoolFlag{Name: "tls", Usage: "encrypt all connections, with certificates in the directory certs of --data-dir", Destination: &cfg.TLS, EnvVars: env("TLS")},
-		&cli.BoolFlag{Name: "public", Usage: "let other hosts use the balancer's two ports, as published ports of a container require", Destination: &cfg.Public},
-		&cli.StringFlag{Name: "log-level", Usage: "log level of nodes and balancer: debug, info, warn or error", Value: cfg.LogLevel, Destination: &cfg.LogLevel, EnvVars: env("LOG_LEVEL")},
-		&cli.BoolFlag{Name: "json", Usage: "print events and the results of commands as JSON", Destination: &cfg.JSON, EnvVars: env("JSON")},
-		&cli.BoolFlag{Name: "detach", Usage: "return when the cluster is ready, and leave it running until the command down", Destination: &a.detach, EnvVars: env("DETACH")},
-		&cli.StringFlag{Name: "socket", Usage: "make a symbolic link to the control socket at this path; commands find the cluster by it", Destination: &cfg.Socket, EnvVars: env("SOCKET")},
-		&cli.StringFlag{Name: "node-bin", Usage: "path of the dengine-node program (default: beside dengine-up, then PATH)", Destination: &cfg.NodeBin, EnvVars: env("NODE_BIN")},
-		&cli.StringFlag{Name: "node-cmd", Usage: "shell command that runs instead of dengine-node, such as 'node server.js'", Destination: &cfg.NodeCommand, EnvVars: env("NODE_CMD")},
-		&cli.StringFlag{Name: "primary-path", Usage: "the program of --node-cmd has a leader, which answers this path with 200", Destination: &cfg.PrimaryPath, EnvVars: env("PRIMARY_PATH")},
-		&cli.StringFlag{Name: "lb-bin", Usage: "path of the dengine-lb program (default: beside dengine-up, then PATH)", Destination: &cfg.LBBin, EnvVars: env("LB_BIN")},
-		&cli.GenericFlag{Name: "node-arg", Usage: "additional argument for every node, such as --node-arg=--heartbeat-timeout=200ms (may be repeated)", Value: (*arguments)(&cfg.NodeArgs)},
+		&cli.IntFlag{Name: "nodes", DefaultText: "as many as --data-dir remembers, else 3", Destination: &cfg.Nodes, EnvVars: env("NODES"),
+			Usage: "number of nodes: 1, 3, 5 or 7"},
+		&cli.StringFlag{Name: "data-dir", Destination: &cfg.DataDir, EnvVars: env("DATA_DIR"),
+			Usage: "directory for data and logs (default: a temporary one, removed at the end)"},
+		&cli.StringFlag{Name: "restore", Destination: &cfg.Restore, EnvVars: env("RESTORE"),
+			Usage: "start with the contents of this backup (from dengine-node backup)"},
+		&cli.IntFlag{Name: "port-offset", Destination: &cfg.PortOffset, EnvVars: env("PORT_OFFSET"),
+			Usage: "number to add to every port"},
+		&cli.DurationFlag{Name: "wait", Value: cfg.Wait, Destination: &cfg.Wait, EnvVars: env("WAIT"),
+			Usage: "time limit for nodes and balancer to become ready"},
+		&cli.StringFlag{Name: "lb", Value: cfg.Balancer, Destination: &cfg.Balancer, EnvVars: env("LB"),
+			Usage: "balancer: dengine, haproxy or none"},
+		&cli.BoolFlag{Name: "faults", Destination: &cfg.Faults, EnvVars: env("FAULTS"),
+			Usage: "put relays in front of the nodes, for the commands partition and slow"},
+		&cli.BoolFlag{Name: "tls", Destination: &cfg.TLS, EnvVars: env("TLS"),
+			Usage: "encrypt all connections, with certificates in the directory certs of --data-dir"},
+		&cli.BoolFlag{Name: "public", Destination: &cfg.Public,
+			Usage: "let other hosts use the balancer's two ports, as published ports of a container require"},
+		&cli.StringFlag{Name: "log-level", Value: cfg.LogLevel, Destination: &cfg.LogLevel, EnvVars: env("LOG_LEVEL"),
+			Usage: "log level of nodes and balancer: debug, info, warn or error"},
+		&cli.BoolFlag{Name: "json", Destination: &cfg.JSON, EnvVars: env("JSON"),
+			Usage: "print events and the results of commands as JSON"},
+		&cli.BoolFlag{Name: "detach", Destination: &a.detach, EnvVars: env("DETACH"),
+			Usage: "return when the cluster is ready, and leave it running until the command down"},
+		&cli.StringFlag{Name: "socket", Destination: &cfg.Socket, EnvVars: env("SOCKET"),
+			Usage: "make a symbolic link to the control socket at this path; commands find the cluster by it"},
+		&cli.StringFlag{Name: "node-bin", Destination: &cfg.NodeBin, EnvVars: env("NODE_BIN"),
+			Usage: "path of the dengine-node program (default: beside dengine-up, then PATH)"},
+		&cli.StringFlag{Name: "node-cmd", Destination: &cfg.NodeCommand, EnvVars: env("NODE_CMD"),
+			Usage: "shell command that runs instead of dengine-node, such as 'node server.js'"},
+		&cli.StringFlag{Name: "primary-path", Destination: &cfg.PrimaryPath, EnvVars: env("PRIMARY_PATH"),
+			Usage: "the program of --node-cmd has a leader, which answers this path with 200"},
+		&cli.StringFlag{Name: "lb-bin", Destination: &cfg.LBBin, EnvVars: env("LB_BIN"),
+			Usage: "path of the dengine-lb program (default: beside dengine-up, then PATH)"},
+		&cli.GenericFlag{Name: "node-arg", Value: (*arguments)(&cfg.NodeArgs),
+			Usage: "additional argument for every node, such as --node-arg=--heartbeat-timeout=200ms (may be repeated)"},
 	}
 }
 
-// arguments is a flag that may be repeated. The slice flag of package cli would split the values at commas.
+// arguments is a flag that may be repeated. The slice flag of package cli would split the values at
+// commas.
 type arguments []string
 
-func (a *arguments) Set(s string) error { *a = append(*a, s); return nil }
-func (a *arguments) String() string     { return strings.Join(*a, " ") }
+func (a *arguments) Set(s string) error {
+	*a = append(*a, s)
+	return nil
+}
+
+func (a *arguments) String() string { return strings.Join(*a, " ") }
 
 // Processes that commands can name.
 const (
@@ -127,8 +150,10 @@ func (a *app) commands() []*cli.Command {
 	}, a.loadCommand(), {
 		Name: "demo", Usage: "start a cluster, kill its leaders under load, and show what clients notice",
 		Flags: []cli.Flag{
-			&cli.IntFlag{Name: "kills", Usage: "number of leaders to kill", Value: 3},
-			&cli.StringFlag{Name: "node-cmd", Usage: "shell command of a program on node.Main, to run instead of dengine-node", Destination: &a.config.NodeCommand, EnvVars: []string{"DENGINE_UP_NODE_CMD"}},
+			&cli.IntFlag{Name: "kills", Value: 3,
+				Usage: "number of leaders to kill"},
+			&cli.StringFlag{Name: "node-cmd", Destination: &a.config.NodeCommand, EnvVars: []string{"DENGINE_UP_NODE_CMD"},
+				Usage: "shell command of a program on node.Main, to run instead of dengine-node"},
 		},
 		Action: wholeCluster(a.demo),
 	}, {
@@ -157,14 +182,18 @@ func (a *app) commands() []*cli.Command {
 			command.Flags = []cli.Flag{&cli.DurationFlag{Name: "by", Usage: "delay of each round trip", Value: 50 * time.Millisecond}}
 		}
 		command.Action = interruptible(func(ctx context.Context, c *cli.Context) error {
-			isOptional, isList := strings.HasPrefix(action.args, "["), strings.Contains(action.args, "…")
-			if n := c.NArg(); n == 0 && !isOptional || n > 1 && !isList {
+			isOptional := strings.HasPrefix(action.args, "[")
+			isList := strings.Contains(action.args, "…")
+			hasTooFew := c.NArg() == 0 && !isOptional
+			hasTooMany := c.NArg() > 1 && !isList
+			if hasTooFew || hasTooMany {
 				return fmt.Errorf("usage: %s %s   (%s)", action.name, action.args, action.names)
 			}
-			if c.IsSet("by") && c.Duration("by") <= 0 {
-				return fmt.Errorf("--by %v: must be more than 0; to undo a delay, use the command heal", c.Duration("by"))
+			delay := c.Duration("by")
+			if c.IsSet("by") && delay <= 0 {
+				return fmt.Errorf("--by %v: must be more than 0; to undo a delay, use the command heal", delay)
 			}
-			return launcher.SendCommand(ctx, a.config, a.stdout, action.name, c.Args().Slice(), c.Duration("by"))
+			return launcher.SendCommand(ctx, a.config, a.stdout, action.name, c.Args().Slice(), delay)
 		})
 		commands = append(commands, command)
 	}
@@ -194,10 +223,11 @@ func (a *app) logs(ctx context.Context, c *cli.Context) error {
 	if c.NArg() > 1 {
 		return fmt.Errorf("logs got %d names, and takes one, or none for all processes", c.NArg())
 	}
-	if c.Int("lines") < 0 {
-		return fmt.Errorf("--lines %d: must not be negative", c.Int("lines"))
+	lines := c.Int("lines")
+	if lines < 0 {
+		return fmt.Errorf("--lines %d: must not be negative", lines)
 	}
-	return launcher.Logs(ctx, a.config, a.stdout, c.Args().First(), c.Int("lines"), c.Bool("follow"))
+	return launcher.Logs(ctx, a.config, a.stdout, c.Args().First(), lines, c.Bool("follow"))
 }
 
 func (a *app) wait(ctx context.Context, c *cli.Context) error {

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// detachedEnv tells a dengine-up that startDetached has started it, and that it is to continue in the background.
+	// detachedEnv tells a dengine-up that startDetached has started it, and that it is to continue
+	// in the background.
 	detachedEnv = "DENGINE_UP_DETACHED"
 	// readyFile is the file descriptor on which that dengine-up reports that it is ready.
 	readyFile = 3
@@ -23,14 +24,14 @@ const (
 // errReported means that the failed start has already written its error to the terminal.
 var errReported = errors.New("dengine-up did not start")
 
-// startDetached starts this program again in a session of its own, and returns when the cluster is ready. Until then, the new
-// process writes to this terminal.
+// startDetached starts this program again in a session of its own, and returns when the cluster is
+// ready. Until then, the new process writes to this terminal.
 func (a *app) startDetached(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("start in the background: %w", err)
 	}
-	ready, theirs, err := os.Pipe()
+	ready, readyWriter, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("start in the background: %w", err)
 	}
@@ -40,10 +41,12 @@ func (a *app) startDetached(ctx context.Context) error {
 	cmd := exec.Command(self, a.args[1:]...)
 	cmd.Args[0] = a.args[0] // for the commands that the new process shows
 	cmd.Env = append(os.Environ(), detachedEnv+"=1")
-	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdout, os.Stderr, []*os.File{theirs}
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
+	cmd.ExtraFiles = []*os.File{readyWriter}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = cmd.Start()
-	theirs.Close()
+	readyWriter.Close()
 	if err != nil {
 		return fmt.Errorf("start in the background: %w", err)
 	}
@@ -57,8 +60,9 @@ func (a *app) startDetached(ctx context.Context) error {
 	return errors.New("the cluster was ended before it was ready") // an error, so that a script does not continue
 }
 
-// detachFunc returns nil unless startDetached has started this process. The function that it returns replaces stdout and stderr
-// by a log file in the directory logs, and reports that the cluster is ready.
+// detachFunc returns nil unless startDetached has started this process. The function that it
+// returns replaces stdout and stderr by a log file in the directory logs, and reports that the
+// cluster is ready.
 func detachFunc() func(logs string) error {
 	if os.Getenv(detachedEnv) == "" {
 		return nil

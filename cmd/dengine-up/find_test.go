@@ -69,7 +69,8 @@ func (u user) fails(words string, args ...string) string {
 	return string(out)
 }
 
-// up starts a cluster in the background, with another environment than later commands, and returns its port offset.
+// up starts a cluster in the background, with another environment than later commands, and returns
+// its port offset.
 func (u user) up(args ...string) string {
 	u.t.Helper()
 	for range 5 { // another test may take a port meanwhile
@@ -89,7 +90,8 @@ func (u user) up(args ...string) string {
 	return ""
 }
 
-// A command finds the cluster by every path to its data directory. Without a flag, it finds the only cluster of its user.
+// A command finds the cluster by every path to its data directory. Without a flag, it finds the
+// only cluster of its user.
 func TestCommandsReachTheRightCluster(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
@@ -129,8 +131,8 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 	u.fails("no dengine-up is running", "status")
 }
 
-// If a user has several clusters, a command without a flag affects none of them, and lists them. No command affects the clusters
-// of another user, except that root can name their data directory.
+// If a user has several clusters, a command without a flag affects none of them, and lists them. No
+// command affects the clusters of another user, except that root can name their data directory.
 func TestCommandsOfSeveralClusters(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)
@@ -140,7 +142,8 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 		port += 8080
 		described := regexp.MustCompile(fmt.Sprintf(`(?m)^  (--data-dir .*)  ports %d %d %d %d  since 20.*$`, port, port+1, port+2, port+3))
 		var line []string
-		harness.Until(t, "a list with port "+fmt.Sprint(port), func() bool { // on a busy machine, a cluster may respond too late
+		// On a busy machine, a cluster may respond too late.
+		harness.Until(t, "a list with port "+fmt.Sprint(port), func() bool {
 			line = described.FindStringSubmatch(u.fails("several clusters are running: add the flag of the one that you mean\n", "kill", "leader"))
 			return line != nil
 		})
@@ -183,7 +186,8 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 	})
 }
 
-// If several clusters are started at the same time and at the same ports, one of them runs. The others fail and say so.
+// If several clusters are started at the same time and at the same ports, one of them runs. The
+// others fail and say so.
 func TestStartsAtTheSameTime(t *testing.T) {
 	t.Parallel()
 	u := newUser(t)

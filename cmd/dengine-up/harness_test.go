@@ -73,7 +73,8 @@ func start(t *testing.T, args ...string) *program {
 	return p
 }
 
-// up starts a cluster and waits until it is ready. If another test takes a port meanwhile, up tries other ports.
+// up starts a cluster and waits until it is ready. If another test takes a port meanwhile, up tries
+// other ports.
 func up(t *testing.T, args ...string) *program {
 	t.Helper()
 	for range 5 {

@@ -19,18 +19,25 @@ func (a *app) loadCommand() *cli.Command {
 			"With a PATH such as /, load sends GET requests for that path, and shows the statuses of the\n" +
 			"responses. This works with every program that --node-cmd runs.",
 		Flags: []cli.Flag{
-			&cli.IntFlag{Name: "writers", Usage: "number of clients that write, each one request at a time", Value: l.Writers, Destination: &l.Writers},
-			&cli.IntFlag{Name: "readers", Usage: "number of clients that read the written keys, or request PATH", Value: l.Readers, Destination: &l.Readers},
-			&cli.IntFlag{Name: "rate", Usage: "requests per second of all clients together; 0: no limit", Value: l.Rate, Destination: &l.Rate},
-			&cli.DurationFlag{Name: "for", Usage: "stop after this duration", Destination: &l.For},
-			&cli.StringFlag{Name: "at", Usage: "HOST:PORT of another cluster's balancer or leader", Destination: &l.At},
-			&cli.StringFlag{Name: "certs", Usage: "directory with ca.crt, if --at names a port with TLS; the secret of a token is read from DENGINE_TOKEN", Destination: &l.Certs},
+			&cli.IntFlag{Name: "writers", Value: l.Writers, Destination: &l.Writers,
+				Usage: "number of clients that write, each one request at a time"},
+			&cli.IntFlag{Name: "readers", Value: l.Readers, Destination: &l.Readers,
+				Usage: "number of clients that read the written keys, or request PATH"},
+			&cli.IntFlag{Name: "rate", Value: l.Rate, Destination: &l.Rate,
+				Usage: "requests per second of all clients together; 0: no limit"},
+			&cli.DurationFlag{Name: "for", Destination: &l.For,
+				Usage: "stop after this duration"},
+			&cli.StringFlag{Name: "at", Destination: &l.At,
+				Usage: "HOST:PORT of another cluster's balancer or leader"},
+			&cli.StringFlag{Name: "certs", Destination: &l.Certs,
+				Usage: "directory with ca.crt, if --at names a port with TLS; the secret of a token is read from DENGINE_TOKEN"},
 		},
 		Action: interruptible(func(ctx context.Context, c *cli.Context) error {
 			if c.NArg() > 1 {
 				return fmt.Errorf("load got %d paths, and takes one", c.NArg())
 			}
-			l.Path, l.Token = c.Args().First(), os.Getenv("DENGINE_TOKEN")
+			l.Path = c.Args().First()
+			l.Token = os.Getenv("DENGINE_TOKEN")
 			return launcher.Load(ctx, a.config, l, a.stdout)
 		}),
 	}

@@ -1,5 +1,6 @@
-// Command dengine-up runs a local dengine cluster: nodes and a balancer, as child processes. Its other commands, such as status
-// and kill, go to a running cluster. Package launcher does the work; this package has the flags, signals and exit codes.
+// Command dengine-up runs a local dengine cluster: nodes and a balancer, as child processes. Its
+// other commands, such as status and kill, go to a running cluster. Package launcher does the work;
+// this package has the flags, signals and exit codes.
 package main
 
 import (
@@ -16,8 +17,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// exitNoWrites is the exit code of the command status if the cluster runs but accepts no writes. Any error gives 1, and a Go
-// program that panics gives 2.
+// exitNoWrites is the exit code of the command status if the cluster runs but accepts no writes.
+// Any error gives 1, and a Go program that panics gives 2.
 const exitNoWrites = 3
 
 func main() {
@@ -37,7 +38,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return settings.Run(ctx, newApp(args, stdout, stderr).cli, args, commandFlags...)
 }
 
-// up starts a cluster and returns when it has ended. With --detach, up returns when the cluster is ready.
+// up starts a cluster and returns when it has ended. With --detach, up returns when the cluster is
+// ready.
 func (a *app) up(c *cli.Context) error {
 	if c.Args().Present() {
 		return fmt.Errorf("unknown command %q; see dengine-up --help", c.Args().First())
@@ -48,7 +50,8 @@ func (a *app) up(c *cli.Context) error {
 	}
 	defer log.Sync()
 	if a.detach {
-		if a.config.Detach = detachFunc(); a.config.Detach == nil {
+		a.config.Detach = detachFunc()
+		if a.config.Detach == nil {
 			return a.startDetached(c.Context)
 		}
 	}
@@ -59,7 +62,8 @@ func (a *app) up(c *cli.Context) error {
 	return launcher.Run(ctx, a.config, a.stdout, log)
 }
 
-// logger returns the log of the launcher itself. What happens to the cluster is not logged but printed.
+// logger returns the log of the launcher itself. What happens to the cluster is not logged but
+// printed.
 func (a *app) logger() (*zap.Logger, error) {
 	logs := program.LogConfig{Level: "warn", Format: "console"}
 	if a.config.JSON {

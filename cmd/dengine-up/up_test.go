@@ -168,7 +168,8 @@ func TestFailoverIsOneLine(t *testing.T) {
 	if code != 0 || !named || strings.Count(out, "\n") != 1 {
 		t.Errorf("kill leader: exit %d, %s%s", code, out, errs)
 	}
-	// A busy machine may elect more than one leader, or need longer than a second, which is an event of its own.
+	// A busy machine may elect more than one leader, or need longer than a second, which is an
+	// event of its own.
 	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; (no leader yet\n[0-9:]+ )?n[1-3] leads in term \d+; no leader for .+$`)
 	harness.Until(t, "the event", func() bool { return event.MatchString(p.out.String()[before:]) })
 	if n := strings.Count(p.out.String()[before:], leader+" was killed"); n != 1 {
@@ -228,7 +229,8 @@ func TestEventsAsJSON(t *testing.T) {
 			kinds = append(kinds, e.Event)
 		}
 	}
-	// A busy machine may elect more than one leader, or need longer than a second, which is an event of its own.
+	// A busy machine may elect more than one leader, or need longer than a second, which is an
+	// event of its own.
 	if got := strings.Join(slices.Compact(kinds), " "); got != "ready leader stopping stopped" {
 		t.Errorf("events: %s", got)
 	}
@@ -257,8 +259,8 @@ func TestStatusAndLogs(t *testing.T) {
 	}
 }
 
-// With --json, which may come before or after the command, results are JSON. The exit code of status says whether the cluster
-// accepts writes.
+// With --json, which may come before or after the command, results are JSON. The exit code of
+// status says whether the cluster accepts writes.
 func TestResultsForScripts(t *testing.T) {
 	t.Parallel()
 	p := up(t)
@@ -306,7 +308,8 @@ func TestResultsForScripts(t *testing.T) {
 	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := p.ask("status"); return code == 0 })
 }
 
-// A second start at the same ports fails and names the running cluster. If dengine-up is stopped, commands say how to continue it.
+// A second start at the same ports fails and names the running cluster. If dengine-up is stopped,
+// commands say how to continue it.
 func TestSecondStartAndStoppedProcess(t *testing.T) {
 	t.Parallel()
 	p := up(t)
@@ -361,7 +364,9 @@ func TestClientsThatDisconnect(t *testing.T) {
 		if _, err := io.WriteString(c, sent); err != nil {
 			t.Fatal(err)
 		}
-		if sent == request+"G" { // after the extra byte, the server does not notice that the client disconnects, and writes to it
+		// After the extra byte, the server does not notice that the client disconnects, and writes
+		// to it.
+		if sent == request+"G" {
 			if _, err := c.Read(make([]byte, 1)); err != nil {
 				t.Fatal(err)
 			}

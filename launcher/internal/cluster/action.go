@@ -32,30 +32,35 @@ var (
 	networkActions = []string{"partition", "slow", "heal"}
 )
 
-// Act does something to a process, and returns what was done once the effect is there. target is the name of a process, leader or
-// follower; network actions also take several names separated by commas. The events that follow name the cause. delay is how
-// much longer the action slow makes each round trip.
+// Act does something to a process, and returns what was done once the effect is there. target is
+// the name of a process, leader or follower; network actions also take several names separated by
+// commas. The events that follow name the cause. delay is how much longer the action slow makes
+// each round trip.
 func (c *Cluster) Act(ctx context.Context, cause, action, target string, delay time.Duration) (string, error) {
 	if all := slices.Concat(processActions, memberActions, networkActions); !slices.Contains(all, action) {
 		return "", reject("unknown_action", "unknown action %q: must be one of %s", action, strings.Join(all, ", "))
 	}
-	if !c.ready.Load() {
+	if !c.isReady.Load() {
 		return "", reject("not_ready", "the cluster is still starting: try again when it is ready")
 	}
 	if slices.Contains(networkActions, action) {
 		return c.changeNetwork(cause, action, target, delay)
 	}
 	changesMembers := slices.Contains(memberActions, action)
-	if p, _ := c.current(); changesMembers && !datadir.HasNodes(p) {
-		return "", reject("no_members", "%s needs dengine nodes whose data directory is {dir}, and %q starts none: start the cluster with another number of --nodes", action, p.Command)
+	p, _ := c.current()
+	if changesMembers && !datadir.HasNodes(p) {
+		return "", reject("no_members", "%s needs dengine nodes whose data directory is {dir}, and %q starts none: start the cluster with another number of --nodes",
+			action, p.Command)
 	}
 	if changesMembers {
-		c.changing.Lock()
-		defer c.changing.Unlock()
+		c.membersMu.Lock()
+		defer c.membersMu.Unlock()
 	}
-	if p, _ := c.current(); changesMembers || action == "start" || action == "restart" {
-		if now := c.dir.Locate(); now != p.Dir {
-			return "", reject("moved", "the data directory was moved from %s to %s: end the cluster with the command down, and start it with --data-dir %s", p.Dir, now, now)
+	if changesMembers || action == "start" || action == "restart" {
+		// The arguments of the processes have the path that the directory had at the start.
+		if path := c.dir.Locate(); path != p.Dir {
+			return "", reject("moved", "the data directory was moved from %s to %s: end the cluster with the command down, and start it with --data-dir %s",
+				p.Dir, path, path)
 		}
 	}
 	if action == "add" {
@@ -68,34 +73,35 @@ func (c *Cluster) Act(ctx context.Context, cause, action, target string, delay t
 	if err != nil {
 		return "", err
 	}
-	ch.acting.Lock()
-	defer ch.acting.Unlock()
+	ch.actionMu.Lock()
+	defer ch.actionMu.Unlock()
 	if err := c.checkWanted(ctx, action, target); err != nil {
 		return "", err
 	}
 	defer c.monitor.Attribute(ch.Name, cause)()
 	run, err := ch.Running()
+	isRunning := err == nil
+	startHint := c.cfg.Command + " start " + ch.Name
 	switch {
 	case action == "remove":
 		return c.removeNode(cause, ch)
 	case action == "replace":
 		return c.replaceNode(cause, ch)
-	case action == "start" && err == nil:
+	case action == "start" && isRunning:
 		return "", reject("running", "%s is already running (pid %d): restart it, or resume it if it is paused", ch.Name, run.PID)
 	case action == "start":
 		return c.start(ctx, ch, "started")
-	case action == "restart" && err != nil:
+	case action == "restart" && !isRunning:
 		return c.start(ctx, ch, "started (it was not running)")
-	case err != nil:
-		return "", reject("not_running", "%s is not running; start it with: %s start %s", ch.Name, c.cfg.Command, ch.Name)
-	}
-	switch action {
-	case "kill":
+	case !isRunning:
+		return "", reject("not_running", "%s is not running; start it with: %s", ch.Name, startHint)
+	case action == "kill":
 		run.Kill(process.Killed)
-		return fmt.Sprintf("%s (pid %d) was killed; start it again with: %s start %s", ch.Name, run.PID, c.cfg.Command, ch.Name), nil
-	case "stop":
-		return fmt.Sprintf("%s; start it again with: %s start %s", c.stopRun(ch, run), c.cfg.Command, ch.Name), nil
-	case "restart":
+		return fmt.Sprintf("%s (pid %d) was killed; start it again with: %s", ch.Name, run.PID, startHint), nil
+	case action == "stop":
+		stopped := c.stopRun(ch, run)
+		return stopped + "; start it again with: " + startHint, nil
+	case action == "restart":
 		stopped := c.stopRun(ch, run)
 		started, err := c.start(ctx, ch, "started")
 		return stopped + "\n" + started, err
@@ -103,7 +109,8 @@ func (c *Cluster) Act(ctx context.Context, cause, action, target string, delay t
 	return c.pause(ch, run, action == "pause")
 }
 
-// checkWanted returns an error if an action must not begin any more, because it had to wait for another one.
+// checkWanted returns an error if an action must not begin any more, because it had to wait for
+// another one.
 func (c *Cluster) checkWanted(ctx context.Context, action, target string) error {
 	switch {
 	case c.ending.Err() != nil:
@@ -114,15 +121,17 @@ func (c *Cluster) checkWanted(ctx context.Context, action, target string) error 
 	return nil
 }
 
-// find returns the named process. leader and follower stand for processes that are running, so start and resume do not accept
-// them. Neither do the actions on members, which should not affect a node by mistake.
+// find returns the named process. leader and follower stand for processes that are running, so
+// start and resume do not accept them. Neither do the actions on members, which should not affect a
+// node by mistake.
 func (c *Cluster) find(action, target string) (*child, error) {
 	_, children := c.current()
 	var names []string
 	for _, ch := range children {
 		names = append(names, ch.Name)
 	}
-	all, name := strings.Join(names, ", "), target
+	all := strings.Join(names, ", ")
+	name := target
 	if target == "leader" || target == "follower" {
 		if slices.Contains(append(memberActions, "start", "resume", "heal"), action) {
 			return nil, reject("needs_name", "%s needs the name of a process: %s", action, all)
@@ -159,16 +168,19 @@ func (c *Cluster) pause(ch *child, run *process.Run, pause bool) (string, error)
 	case !pause && !paused:
 		return "", reject("not_paused", "%s is not paused", ch.Name)
 	}
-	kind, done := report.EventResume, "resumed"
+	kind := report.EventResume
+	done := "resumed"
 	if pause {
-		kind, done = report.EventPause, fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
+		kind = report.EventPause
+		done = fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
 	}
 	c.monitor.Reach(ch.Name, kind)
-	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, done), run.Pause(pause)
+	err := run.Pause(pause)
+	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, done), err
 }
 
-// start starts a process and waits until it is ready. Without a majority, no node can become ready: it is then enough that the
-// node responds. done says in the result what was done: "restarted".
+// start starts a process and waits until it is ready. Without a majority, no node can become ready:
+// it is then enough that the node responds. done says in the result what was done: "restarted".
 func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, error) {
 	p, _ := c.current()
 	if conflict := process.CheckPorts(p.Addresses(ch.Name, false)); conflict != nil {
@@ -183,17 +195,18 @@ func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, er
 		return "", err
 	}
 	if c.fault(ch.Name).cutOff {
-		return fmt.Sprintf("%s was %s (pid %d); it is cut off, and becomes ready after: %s heal", ch.Name, done, run.PID, c.cfg.Command), nil
+		return fmt.Sprintf("%s was %s (pid %d); it is cut off, and becomes ready after: %s heal",
+			ch.Name, done, run.PID, c.cfg.Command), nil
 	}
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	defer context.AfterFunc(run.Ended, func() { end(process.ErrNotRunning) })()
-	slow := time.AfterFunc(c.cfg.Wait, func() { end(errTooSlow) })
-	defer slow.Stop()
+	timeout := time.AfterFunc(c.cfg.Wait, func() { end(errTooSlow) })
+	defer timeout.Stop()
 	note := ""
 	switch {
 	case ch.Name != plan.BalancerName:
-		note, err = c.awaitNode(ctx, ch.Name, slow)
+		note, err = c.awaitNode(ctx, ch.Name, timeout)
 	case c.monitor.Leader() != "":
 		err = c.awaitBalancer(ctx, healthcheck.PathReady)
 	default:
@@ -208,26 +221,30 @@ func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, er
 	return fmt.Sprintf("%s was %s (pid %d)%s", ch.Name, done, run.PID, note), nil
 }
 
-// awaitNode waits until a node is ready and no longer a learner. Without a majority, it is enough that the node responds. The note
-// about that is for the result. A node that copies the data of the cluster makes progress, which resets the timer slow.
-func (c *Cluster) awaitNode(ctx context.Context, name string, slow *time.Timer) (note string, err error) {
+// awaitNode waits until a node is ready and no longer a learner. Without a majority, it is enough
+// that the node responds. The note about that is for the result. A node that copies the data of the
+// cluster makes progress, which resets the timeout.
+func (c *Cluster) awaitNode(ctx context.Context, name string, timeout *time.Timer) (note string, err error) {
 	var node monitor.Node
 	filled := 0
 	err = c.monitor.Await(ctx, func([]monitor.Node) bool {
 		node = c.monitor.Node(name)
-		if now := node.Report.Filled; now != nil && *now > filled {
-			filled = *now
-			slow.Reset(c.cfg.Wait)
+		if percent := node.Report.Filled; percent != nil && *percent > filled {
+			filled = *percent
+			timeout.Reset(c.cfg.Wait)
 		}
 		if q := c.monitor.Quorum(map[string]bool{name: true}); node.Up && !q.OK {
-			note = fmt.Sprintf("; there is no majority yet: %d of %d voters are running, %d are needed", q.Running, q.Voters, q.Needed)
+			note = fmt.Sprintf("; there is no majority yet: %d of %d voters are running, %d are needed",
+				q.Running, q.Voters, q.Needed)
 		}
 		role := node.Report.Role
-		return note != "" || node.IsReady() && role != healthcheck.RoleLearner || role == healthcheck.RoleStopped
+		isReadyVoter := node.IsReady() && role != healthcheck.RoleLearner
+		return note != "" || isReadyVoter || role == healthcheck.RoleStopped
 	})
 	switch {
 	case err == nil && node.Report.Role == healthcheck.RoleStopped:
-		return "", fmt.Errorf("%s; to start it with an empty data directory, use: %s replace %s", node.Describe(), c.cfg.Command, name)
+		return "", fmt.Errorf("%s; to start it with an empty data directory, use: %s replace %s",
+			node.Describe(), c.cfg.Command, name)
 	case errors.Is(err, errTooSlow):
 		return "", fmt.Errorf("%w (--wait %v): %s", err, c.cfg.Wait, node.Describe())
 	}

@@ -20,7 +20,7 @@ func newCluster(t *testing.T) *Cluster {
 	p := plan.Plan{Options: plan.Options{Dir: dir.Path}, Nodes: []plan.Node{{Program: plan.Program{Name: "n1"}}}}
 	c := New(Config{Emit: func(report.Event) {}}, p, dir, zap.NewNop())
 	t.Cleanup(func() { c.Stop(); dir.Close() })
-	c.ready.Store(true)
+	c.isReady.Store(true)
 	return c
 }
 

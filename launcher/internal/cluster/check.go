@@ -13,13 +13,14 @@ const (
 	requestTimeout = time.Second
 )
 
-// awaitBalancer waits until the balancer, if there is one, responds with 200 to a path of its admin port.
+// awaitBalancer waits until the balancer, if there is one, responds with 200 to a path of its admin
+// port.
 func (c *Cluster) awaitBalancer(ctx context.Context, path string) error {
 	p, _ := c.current()
 	if p.Balancer == nil {
 		return nil
 	}
-	return retry(ctx, func(ctx context.Context) error {
+	return retry(ctx, func() error {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.URL(p.Balancer.Admin)+path, nil)
 		if err != nil {
 			return err
@@ -36,11 +37,12 @@ func (c *Cluster) awaitBalancer(ctx context.Context, path string) error {
 	})
 }
 
-// retry calls f until it returns nil. When ctx ends, retry returns the cause of that and the last error of f.
-func retry(ctx context.Context, f func(context.Context) error) error {
+// retry calls try until it returns nil. When ctx ends, retry returns the cause of that and the last
+// error of try.
+func retry(ctx context.Context, try func() error) error {
 	var last error
 	for {
-		err := f(ctx)
+		err := try()
 		if err == nil {
 			return nil
 		}

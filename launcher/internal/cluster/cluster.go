@@ -1,5 +1,6 @@
-// Package cluster runs the processes of a plan: it starts them and waits until they are ready, carries out commands, adds and
-// removes nodes, and ends everything. The nodes themselves elect their leader and manage the members.
+// Package cluster runs the processes of a plan: it starts them and waits until they are ready,
+// carries out commands, adds and removes nodes, and ends everything. The nodes themselves elect
+// their leader and manage the members.
 package cluster
 
 import (
@@ -51,9 +52,9 @@ type Cluster struct {
 	monitor *monitor.Monitor
 	client  http.Client    // for requests to the cluster
 	relays  *relay.Network // in front of the nodes, if plan.Options.Faults is set
-	ready   atomic.Bool
+	isReady atomic.Bool
 
-	changing sync.Mutex // held while nodes are added, removed or replaced; locked before child.acting
+	membersMu sync.Mutex // held while nodes are added, removed or replaced; locked before child.actionMu
 
 	ending context.Context // ends when the cluster must end: at a command, or when its start has failed
 	end    context.CancelCauseFunc
@@ -66,10 +67,11 @@ type Cluster struct {
 
 type child struct {
 	*process.Child
-	acting sync.Mutex // held during an action
+	actionMu sync.Mutex // held during an action
 }
 
-// startError returns the error of a process that ended during its start, or did not become ready. log has its last lines.
+// startError returns the error of a process that ended during its start, or did not become ready.
+// log has its last lines.
 func startError(name, what string, log []string) error {
 	if len(log) == 0 {
 		return fmt.Errorf("%s %s; it printed nothing", name, what)
@@ -80,8 +82,16 @@ func startError(name, what string, log []string) error {
 // New returns the cluster of a plan whose directories exist. Start must follow, and in any case Stop.
 func New(cfg Config, p plan.Plan, dir *datadir.Dir, log *zap.Logger) *Cluster {
 	c := &Cluster{
-		cfg: cfg, dir: dir, log: log, began: time.Now(), faults: make(faults), spawner: process.NewSpawner(log),
-		client: http.Client{Timeout: requestTimeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: cfg.TLS}},
+		cfg:     cfg,
+		dir:     dir,
+		log:     log,
+		began:   time.Now(),
+		faults:  make(faults),
+		spawner: process.NewSpawner(log),
+		client: http.Client{
+			Timeout:   requestTimeout,
+			Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: cfg.TLS},
+		},
 	}
 	c.ending, c.end = context.WithCancelCause(context.Background())
 	c.monitor = monitor.New(func(e report.Event) {
@@ -94,8 +104,8 @@ func New(cfg Config, p plan.Plan, dir *datadir.Dir, log *zap.Logger) *Cluster {
 	return c
 }
 
-// adopt replaces the plan. Running processes continue unchanged. Processes that start later get the arguments of the new plan,
-// which list all its nodes.
+// adopt replaces the plan. Running processes continue unchanged. Processes that start later get the
+// arguments of the new plan, which list all its nodes.
 func (c *Cluster) adopt(p plan.Plan) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -113,7 +123,8 @@ func (c *Cluster) adopt(p plan.Plan) {
 		ch.SetProgram(program)
 		children = append(children, ch)
 	}
-	c.plan, c.children = p, children
+	c.plan = p
+	c.children = children
 	c.relays.Become(c.faults.links(p.Names()))
 }
 
@@ -132,8 +143,9 @@ func (c *Cluster) watch(n plan.Node, primaryPath string) {
 }
 
 func (c *Cluster) newChild(name string) *process.Child {
-	return c.spawner.NewChild(name, func() { c.monitor.Started(name) }, func(e process.End) {
-		if !c.ready.Load() {
+	started := func() { c.monitor.Started(name) }
+	return c.spawner.NewChild(name, started, func(e process.End) {
+		if !c.isReady.Load() {
 			c.end(startError(name, e.String()+" while starting", e.Log))
 		}
 		c.monitor.Ended(name, e)
@@ -142,8 +154,7 @@ func (c *Cluster) newChild(name string) *process.Child {
 
 // killed reports whether a command has killed a process since its last start.
 func (c *Cluster) killed(name string) bool {
-	_, children := c.current()
-	ch := named(children, name)
+	ch := c.child(name)
 	return ch != nil && ch.Killed()
 }
 
@@ -152,6 +163,12 @@ func (c *Cluster) current() (plan.Plan, []*child) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.plan, c.children
+}
+
+// child returns the named process, or nil.
+func (c *Cluster) child(name string) *child {
+	_, children := c.current()
+	return named(children, name)
 }
 
 func named(children []*child, name string) *child {
@@ -163,8 +180,9 @@ func named(children []*child, name string) *child {
 	return nil
 }
 
-// Start starts every process, and returns when clients can read and write. added are the nodes that the cluster in the data
-// directory does not have yet. If Down was called or ctx has ended meanwhile, the error is process.ErrClosed.
+// Start starts every process, and returns when clients can read and write. added are the nodes that
+// the cluster in the data directory does not have yet. If Down was called or ctx has ended
+// meanwhile, the error is process.ErrClosed.
 func (c *Cluster) Start(ctx context.Context, added []string) error {
 	defer context.AfterFunc(ctx, c.Down)()
 	ctx, cancel := context.WithTimeoutCause(c.ending, c.cfg.Wait, errTooSlow)
@@ -194,7 +212,7 @@ func (c *Cluster) Start(ctx context.Context, added []string) error {
 	}
 	if err == nil {
 		c.monitor.Ready()
-		c.ready.Store(true)
+		c.isReady.Store(true)
 		c.announce()
 	}
 	return err
@@ -236,7 +254,8 @@ func (c *Cluster) awaitReady(ctx context.Context) error {
 		return missing == ""
 	})
 	if err == nil {
-		if err = c.awaitBalancer(ctx, healthcheck.PathReady); err != nil {
+		err = c.awaitBalancer(ctx, healthcheck.PathReady)
+		if err != nil {
 			missing = err.Error()
 		}
 	}
@@ -244,29 +263,29 @@ func (c *Cluster) awaitReady(ctx context.Context) error {
 		missing += "; the program is no dengine node, which demo, --tls, --restore, --node-arg, --lb haproxy, and --faults without {http} need"
 	}
 	if errors.Is(err, errTooSlow) {
-		err = fmt.Errorf("not ready after %v (--wait): %s; to keep the logs in DIR/logs, add --log-level debug --data-dir DIR%s", c.cfg.Wait, missing, c.unready())
+		err = fmt.Errorf("not ready after %v (--wait): %s; to keep the logs in DIR/logs, add --log-level debug --data-dir DIR%s",
+			c.cfg.Wait, missing, c.unready())
 	}
 	return err
 }
 
 // unready describes each node that is not ready, with its last lines.
 func (c *Cluster) unready() string {
-	var b strings.Builder
-	_, children := c.current()
+	var text string
 	for _, n := range c.monitor.Nodes() {
 		if n.IsReady() {
 			continue
 		}
-		b.WriteString("\n" + n.Describe())
-		run, err := named(children, n.Name).Running()
+		text += "\n" + n.Describe()
+		run, err := c.child(n.Name).Running()
 		if err != nil {
 			continue
 		}
 		for _, line := range run.LastLines() {
-			b.WriteString("\n  " + line)
+			text += "\n  " + line
 		}
 	}
-	return b.String()
+	return text
 }
 
 // announce emits the event with all addresses.
@@ -276,13 +295,17 @@ func (c *Cluster) announce() {
 	if len(s.Nodes) > 1 {
 		nodes = fmt.Sprintf("%d nodes are", len(s.Nodes))
 	}
-	leads := ""
+	message := nodes + " ready after " + report.Span(s.At.Sub(c.began))
 	if s.Leader != "" {
-		leads = "; " + s.Leader + " leads" + report.InTerm(s.Term)
+		message += "; " + s.Leader + " leads" + report.InTerm(s.Term)
 	}
 	c.cfg.Emit(report.Event{
-		Time: s.At, Kind: report.EventReady, Leader: s.Leader, Term: s.Term, Status: &s,
-		Message: fmt.Sprintf("%s ready after %s%s", nodes, report.Span(s.At.Sub(c.began)), leads),
+		Time:    s.At,
+		Kind:    report.EventReady,
+		Leader:  s.Leader,
+		Term:    s.Term,
+		Status:  &s,
+		Message: message,
 	})
 }
 
@@ -290,16 +313,36 @@ func (c *Cluster) announce() {
 func (c *Cluster) Status() report.Status {
 	p, children := c.current()
 	s := report.Status{
-		PID: os.Getpid(), Started: c.began, At: time.Now(), Ready: c.ready.Load(), Dir: c.dir.Locate(), Temporary: c.dir.Temporary,
-		Certs: p.CertsDir(), Command: p.Command, Faults: p.Faults, Quorum: c.monitor.Quorum(nil),
+		PID:       os.Getpid(),
+		Started:   c.began,
+		At:        time.Now(),
+		Ready:     c.isReady.Load(),
+		Dir:       c.dir.Locate(),
+		Temporary: c.dir.Temporary,
+		Certs:     p.CertsDir(),
+		Command:   p.Command,
+		Faults:    p.Faults,
+		Quorum:    c.monitor.Quorum(nil),
 	}
 	for i, n := range p.Nodes {
-		known, f := c.monitor.Node(n.Name), c.fault(n.Name)
+		known := c.monitor.Node(n.Name)
+		f := c.fault(n.Name)
 		r := known.Report
 		status := report.NodeStatus{
-			Status: children[i].Status(), HTTP: n.HTTP, Health: n.Health, Raft: n.Raft,
-			Role: string(r.Role), Term: r.Term, Primary: r.Primary, Ready: r.Ready, Applied: r.Applied, Lag: r.Lag(), Filled: r.Filled, Notice: r.Notice,
-			CutOff: f.cutOff, Slower: float64(f.slow) / float64(time.Millisecond),
+			Status:  children[i].Status(),
+			HTTP:    n.HTTP,
+			Health:  n.Health,
+			Raft:    n.Raft,
+			Role:    string(r.Role),
+			Term:    r.Term,
+			Primary: r.Primary,
+			Ready:   r.Ready,
+			Applied: r.Applied,
+			Lag:     r.Lag(),
+			Filled:  r.Filled,
+			Notice:  r.Notice,
+			CutOff:  f.cutOff,
+			Slower:  float64(f.slow) / float64(time.Millisecond),
 		}
 		switch {
 		case known.Err != nil:
@@ -310,13 +353,21 @@ func (c *Cluster) Status() report.Status {
 		if f.cutOff {
 			status.Own = n.Own.HTTP
 		}
-		s.Nodes, s.Term = append(s.Nodes, status), max(s.Term, r.Term)
+		s.Nodes = append(s.Nodes, status)
+		s.Term = max(s.Term, r.Term)
 	}
 	if leader := c.monitor.Node(c.monitor.Leader()); leader.Name != "" {
-		s.Leader, s.Term = leader.Name, leader.Report.Term
+		s.Leader = leader.Name
+		s.Term = leader.Report.Term
 	}
 	if b := p.Balancer; b != nil {
-		s.Balancer = &report.BalancerStatus{Status: children[len(p.Nodes)].Status(), Kind: p.Kind, HTTP: b.HTTP, Admin: b.Admin, Page: b.Page}
+		s.Balancer = &report.BalancerStatus{
+			Status: children[len(p.Nodes)].Status(),
+			Kind:   p.Kind,
+			HTTP:   b.HTTP,
+			Admin:  b.Admin,
+			Page:   b.Page,
+		}
 	}
 	return s
 }
@@ -327,13 +378,13 @@ func (c *Cluster) Down() { c.end(process.ErrClosed) }
 // Ending returns a channel that is closed when the cluster must end.
 func (c *Cluster) Ending() <-chan struct{} { return c.ending.Done() }
 
-// Stop ends every process: first the balancer, while the nodes can still respond to its requests, then all nodes at the same
-// time. The monitor follows, since an open health check ends with its node. The last is the spawner's thread, which takes with
-// it any process that is still running.
+// Stop ends every process: first the balancer, while the nodes can still respond to its requests,
+// then all nodes at the same time. The monitor follows, since an open health check ends with its
+// node. The last is the spawner's thread, which takes with it any process that is still running.
 func (c *Cluster) Stop() {
 	c.Down()
-	c.changing.Lock() // from now on, no process is added
-	defer c.changing.Unlock()
+	c.membersMu.Lock() // from now on, no process is added
+	defer c.membersMu.Unlock()
 	p, children := c.current()
 	for _, ch := range children {
 		ch.Close()
@@ -350,7 +401,11 @@ func (c *Cluster) stop(children []*child) {
 	var wg sync.WaitGroup
 	for _, ch := range children {
 		wg.Go(func() {
-			if run := ch.Close(); run != nil && !run.Stop(c.cfg.Grace, c.cfg.Now) {
+			run := ch.Close()
+			if run == nil {
+				return
+			}
+			if !run.Stop(c.cfg.Grace, c.cfg.Now) {
 				c.log.Warn("process was killed because it did not end in time", zap.String("process", ch.Name))
 			}
 		})

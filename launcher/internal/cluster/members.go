@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/datadir"
@@ -18,9 +19,10 @@ import (
 	"github.com/dengine/dengine/launcher/internal/report"
 )
 
-// Nodes are added, removed and replaced while the other nodes continue. The launcher asks a running node to change the members,
-// through the socket in that node's data directory, and starts and ends the processes. An action that has begun is completed even
-// if its client disconnects, because a half-added node would be neither a member nor gone.
+// Nodes are added, removed and replaced while the other nodes continue. The launcher asks a running
+// node to change the members, through the socket in that node's data directory, and starts and ends
+// the processes. An action that has begun is completed even if its client disconnects, because a
+// half-added node would be neither a member nor gone.
 
 // steps collects what an action has done, for its result.
 type steps struct {
@@ -36,10 +38,13 @@ func (s *steps) add(step string) { s.done = append(s.done, step) }
 func (s *steps) announce(format string, args ...any) {
 	step := fmt.Sprintf(format, args...)
 	s.add(step)
-	s.cluster.cfg.Emit(report.Event{Time: time.Now(), Kind: report.EventMembers, Node: s.node, Message: s.cause + ": " + step})
+	s.cluster.cfg.Emit(report.Event{
+		Time:    time.Now(),
+		Kind:    report.EventMembers,
+		Node:    s.node,
+		Message: s.cause + ": " + step,
+	})
 }
-
-func (s *steps) String() string { return strings.Join(s.done, "\n") }
 
 // addNode starts a new node, and returns when it is a voter.
 func (c *Cluster) addNode(cause, name string) (string, error) {
@@ -74,10 +79,9 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 	if b := p.Balancer; b != nil && b.ConfigFile != "" {
 		s.announce("%s does not use %s until it is restarted: %s restart %s", p.Kind, name, c.cfg.Command, b.Name)
 	}
-	_, children := c.current()
-	ch := named(children, name)
-	ch.acting.Lock()
-	defer ch.acting.Unlock()
+	ch := c.child(name)
+	ch.actionMu.Lock()
+	defer ch.actionMu.Unlock()
 	defer c.monitor.Attribute(name, cause)()
 	return s.startEmpty(ch)
 }
@@ -88,7 +92,8 @@ func (c *Cluster) replaceNode(cause string, ch *child) (string, error) {
 		return "", reject("no_node", "%s is the balancer, which has no data: use the command restart", ch.Name)
 	}
 	if q := c.monitor.Quorum(map[string]bool{ch.Name: false}); !q.OK {
-		return "", reject("no_majority", "the cluster would have no majority without %s: %d of the other voters are running, and %d are needed", ch.Name, q.Running, q.Needed)
+		return "", reject("no_majority", "the cluster would have no majority without %s: %d of the other voters are running, and %d are needed",
+			ch.Name, q.Running, q.Needed)
 	}
 	s := &steps{cluster: c, cause: cause, node: ch.Name}
 	if run, err := ch.Running(); err == nil {
@@ -114,7 +119,7 @@ func (s *steps) startEmpty(ch *child) (string, error) {
 	}
 	s.add(started)
 	s.announce("%s has caught up and votes", s.node)
-	return s.String(), nil
+	return strings.Join(s.done, "\n"), nil
 }
 
 // removeNode removes a member from the cluster, and ends its process.
@@ -123,10 +128,7 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	if name == plan.BalancerName {
 		return "", reject("no_node", "%s is the balancer, and not a member: use the command stop", name)
 	}
-	err := c.changeMembers(c.ending, func(ctx context.Context, a *admin.Client) error {
-		_, err := a.Remove(ctx, name)
-		return err
-	})
+	err := c.changeMembers(c.ending, (*admin.Client).Remove, name)
 	if err != nil && !hasCode(err, admin.CodeNotAMember) {
 		return "", fmt.Errorf("remove %s: %w", name, err)
 	}
@@ -148,37 +150,39 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	c.monitor.Remove(name)
 	c.relays.Remove(name)
 	s.announce("the data directory of %s is kept: %s", name, old.Node(name).DataDir)
-	return s.String(), nil
+	return strings.Join(s.done, "\n"), nil
 }
 
 // admit lets a node with this name and an empty data directory join the cluster.
 func (c *Cluster) admit(ctx context.Context, name string) error {
-	err := c.changeMembers(ctx, func(ctx context.Context, a *admin.Client) error {
-		_, err := a.Add(ctx, name)
-		return err
-	})
+	err := c.changeMembers(ctx, (*admin.Client).Add, name)
 	if hasCode(err, "is_member") { // an earlier "add" was interrupted
 		return nil
 	}
 	return err
 }
 
-// changeMembers sends a change to a node that is ready, until the cluster accepts the change, or rejects it for good. A change that
-// is sent twice has the same effect as one.
-func (c *Cluster) changeMembers(ctx context.Context, change func(context.Context, *admin.Client) error) error {
+// memberChange is a method of admin.Client that adds or removes the named node.
+type memberChange func(*admin.Client, context.Context, string) (healthcheck.Membership, error)
+
+// changeMembers sends a change to a node that is ready, until the cluster accepts the change, or
+// rejects it for good. A change that is sent twice has the same effect as one.
+func (c *Cluster) changeMembers(ctx context.Context, change memberChange, name string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.Wait, errTooSlow)
 	defer cancel()
 	p, _ := c.current()
 	var rejected error
-	err := retry(ctx, func(ctx context.Context) error {
+	err := retry(ctx, func() error {
 		nodes := c.monitor.Nodes()
-		i := slices.IndexFunc(nodes, func(n monitor.Node) bool { return n.IsReady() })
+		i := slices.IndexFunc(nodes, monitor.Node.IsReady)
 		if i < 0 {
 			return errors.New("no node is ready")
 		}
-		err := change(ctx, admin.At(p.Node(nodes[i].Name).DataDir, nil))
+		client := admin.At(p.Node(nodes[i].Name).DataDir, nil)
+		_, err := change(client, ctx, name)
 		var problem *admin.Error
-		if errors.As(err, &problem) && problem.Status < http.StatusInternalServerError && problem.Code != "change_under_way" {
+		isRejected := errors.As(err, &problem) && problem.Status < http.StatusInternalServerError
+		if isRejected && problem.Code != "change_under_way" {
 			rejected = err
 			return nil
 		}

@@ -18,11 +18,12 @@ type fault struct {
 	slow   time.Duration // added to each round trip
 }
 
-// faults are the network faults by node. The nodes that are cut off can still reach each other. The balancer and all clients are on
-// the other side.
+// faults are the network faults by node. The nodes that are cut off can still reach each other. The
+// balancer and all clients are on the other side.
 type faults map[string]fault
 
-// links returns the effect of the faults on the links between the nodes, and between nodes and clients.
+// links returns the effect of the faults on the links between the nodes, and between nodes and
+// clients.
 func (f faults) links(nodes []string) (cut []relay.Link, slow map[relay.Link]time.Duration) {
 	slow = make(map[relay.Link]time.Duration)
 	all := append(slices.Clone(nodes), relay.Clients, relay.Probers)
@@ -57,7 +58,8 @@ func (c *Cluster) fault(node string) fault {
 	return c.faults[node]
 }
 
-// changeNetwork adds or removes network faults of the target, which is one node, or several names separated by commas.
+// changeNetwork adds or removes network faults of the target, which is one node, or several names
+// separated by commas.
 func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duration) (string, error) {
 	p, _ := c.current()
 	if !p.Faults {
@@ -106,7 +108,8 @@ func (f faults) describe(p plan.Plan) string {
 	var cutOff, others, addresses []string
 	for _, n := range p.Nodes {
 		if f[n.Name].cutOff {
-			cutOff, addresses = append(cutOff, n.Name), append(addresses, n.Own.HTTP)
+			cutOff = append(cutOff, n.Name)
+			addresses = append(addresses, n.Own.HTTP)
 		} else {
 			others = append(others, n.Name)
 		}
@@ -118,7 +121,8 @@ func (f faults) describe(p plan.Plan) string {
 	if len(cutOff) > 1 {
 		are = " reach each other, and are"
 	}
-	return fmt.Sprintf("%s%s cut off from %s\nto be a client on that side, use %s", join(cutOff), are, join(append(others, "all clients")), join(addresses))
+	return fmt.Sprintf("%s%s cut off from %s\nto be a client on that side, use %s",
+		join(cutOff), are, join(append(others, "all clients")), join(addresses))
 }
 
 // findNodes returns the names of the nodes that a target stands for.

@@ -8,7 +8,8 @@ import (
 	"github.com/dengine/dengine/internal/relay"
 )
 
-// A node that is cut off reaches only the nodes on its side. Each round trip to a slow node takes longer by the given delay.
+// A node that is cut off reaches only the nodes on its side. Each round trip to a slow node takes
+// longer by the given delay.
 func TestLinksOfFaults(t *testing.T) {
 	t.Parallel()
 	nodes := []string{"n1", "n2", "n3"}

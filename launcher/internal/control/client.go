@@ -23,18 +23,19 @@ var ErrNotRunning = errors.New("no dengine-up is running")
 // Client sends commands to a running dengine-up.
 type Client struct {
 	socket string
-	http   *http.Client
+	http   http.Client
 }
 
 // NewClient returns a client for a control socket, or for a link to one. It does not connect yet.
 func NewClient(socket string) *Client {
 	socket = resolve(socket)
-	return &Client{socket: socket, http: &http.Client{Transport: &http.Transport{
+	transport := &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "unix", socket)
 		},
-	}}}
+	}
+	return &Client{socket: socket, http: http.Client{Transport: transport}}
 }
 
 // Status returns the status of the cluster.
@@ -44,28 +45,30 @@ func (c *Client) Status(ctx context.Context) (report.Status, error) {
 	return s, err
 }
 
-// Send has the cluster do something to the named processes: n1, n2, …, lb, leader or follower. Without names, the action chooses
-// the processes. delay is for the action slow. Send returns a line about what was done, once the effect is there. The action down
-// ends the whole cluster.
+// Send has the cluster do something to the named processes: n1, n2, …, lb, leader or follower.
+// Without names, the action chooses the processes. delay is for the action slow. Send returns a
+// line about what was done, once the effect is there. The action down ends the whole cluster.
 func (c *Client) Send(ctx context.Context, action string, names []string, delay time.Duration) (string, error) {
 	typed := append([]string{"dengine-up", action}, names...)
 	if delay > 0 {
 		typed = append(typed, "--by", delay.String())
 	}
 	target := cmp.Or(strings.Join(names, ","), NoName)
-	q := url.Values{"command": {strings.Join(typed, " ")}, "by": {delay.String()}}
-	var r reply
-	err := c.call(ctx, http.MethodPost, "/processes/"+url.PathEscape(target)+"/"+action+"?"+q.Encode(), &r)
+	query := url.Values{"command": {strings.Join(typed, " ")}, "by": {delay.String()}}
+	var r response
+	err := c.call(ctx, http.MethodPost, "/processes/"+url.PathEscape(target)+"/"+action+"?"+query.Encode(), &r)
 	return r.Message, err
 }
 
 // IsRunning reports whether dengine-up listens on the socket.
 func (c *Client) IsRunning() bool { return accepts(c.socket) }
 
-// call sends a request and decodes the JSON response. For any status but 200, it returns the error in the response.
+// call sends a request and decodes the JSON response. For any status but 200, it returns the error
+// in the response.
 func (c *Client) call(ctx context.Context, method, path string, into any) error {
 	if pid := pid(c.socket); process.IsStopped(pid) {
-		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond: let it continue with \"bg\" in its terminal, or with: kill -CONT %d", pid, pid)
+		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond: let it continue with \"bg\" in its terminal, or with: kill -CONT %d",
+			pid, pid)
 	}
 	req, err := http.NewRequestWithContext(ctx, method, "http://dengine-up"+path, nil)
 	if err != nil {
@@ -79,7 +82,7 @@ func (c *Client) call(ctx context.Context, method, path string, into any) error 
 		return fmt.Errorf("send a command to dengine-up (socket %s): %w", c.socket, err)
 	}
 	defer resp.Body.Close()
-	var failed reply
+	var failed response
 	if resp.StatusCode != http.StatusOK {
 		into = &failed
 	}

@@ -24,14 +24,15 @@ const NoName = "-"
 // Cluster carries out commands. An error with a method Code() string has a code for programs.
 type Cluster interface {
 	Status() report.Status
-	// Act does something to the target: the name of a process, or several names separated by commas. It returns what was done,
-	// once the effect is there. The events of the cluster name the cause.
+	// Act does something to the target: the name of a process, or several names separated by
+	// commas. It returns what was done, once the effect is there. The events of the cluster name
+	// the cause.
 	Act(ctx context.Context, cause, action, target string, delay time.Duration) (string, error)
 	Down() // asks for the end of the cluster
 }
 
-// reply is the response to a command. Error has a code for programs if the command has failed.
-type reply struct {
+// response is the response to a command. Error has a code for programs if the command has failed.
+type response struct {
 	Error   string `json:"error,omitempty"`
 	Message string `json:"message"`
 }
@@ -49,18 +50,22 @@ type Server struct {
 func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 	s := &Server{cluster: c, log: log.Named("control"), ended: make(chan struct{})}
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) { s.respond(w, http.StatusOK, c.Status()) })
+	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
+		s.respond(w, http.StatusOK, c.Status())
+	})
 	mux.HandleFunc("POST /processes/{name}/{action}", s.act)
 	s.http = &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, ErrorLog: zap.NewStdLog(s.log)}
 	s.served.Go(func() {
-		if err := s.http.Serve(connlimit.New(socket.Listener, connlimit.Unbounded, s.log)); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
+		err := s.http.Serve(connlimit.New(socket.Listener, connlimit.Unbounded, s.log))
+		if !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
 			s.log.Error("control socket failed", zap.Error(err))
 		}
 	})
 	return s
 }
 
-// Close responds to the command down, waits for open responses for a moment, and then closes all connections.
+// Close responds to the command down, waits for open responses for a moment, and then closes all
+// connections.
 func (s *Server) Close() {
 	close(s.ended)
 	ctx, cancel := context.WithTimeout(context.Background(), closeGrace)
@@ -72,20 +77,22 @@ func (s *Server) Close() {
 }
 
 func (s *Server) act(w http.ResponseWriter, r *http.Request) {
-	action, name, q := r.PathValue("action"), r.PathValue("name"), r.URL.Query()
+	action := r.PathValue("action")
+	name := r.PathValue("name")
+	query := r.URL.Query()
 	s.log.Info("received a command", zap.String("action", action), zap.String("process", name))
 	if action == "down" {
 		s.cluster.Down()
 		select {
 		case <-s.ended:
-			s.respond(w, http.StatusOK, reply{Message: "everything has ended"})
+			s.respond(w, http.StatusOK, response{Message: "everything has ended"})
 		case <-r.Context().Done():
 		}
 		return
 	}
-	delay, err := time.ParseDuration(cmp.Or(q.Get("by"), "0"))
+	delay, err := time.ParseDuration(cmp.Or(query.Get("by"), "0"))
 	cause := "a button on the balancer's page"
-	if typed := q.Get("command"); typed != "" {
+	if typed := query.Get("command"); typed != "" {
 		cause = "`" + typed + "`"
 	}
 	var message string
@@ -93,15 +100,15 @@ func (s *Server) act(w http.ResponseWriter, r *http.Request) {
 		message, err = s.cluster.Act(r.Context(), cause, action, name, delay)
 	}
 	if err == nil {
-		s.respond(w, http.StatusOK, reply{Message: message})
+		s.respond(w, http.StatusOK, response{Message: message})
 		return
 	}
-	p := reply{"failed", err.Error()}
+	failure := response{"failed", err.Error()}
 	var coded interface{ Code() string }
 	if errors.As(err, &coded) {
-		p.Error = coded.Code()
+		failure.Error = coded.Code()
 	}
-	s.respond(w, http.StatusConflict, p)
+	s.respond(w, http.StatusConflict, failure)
 }
 
 func (s *Server) respond(w http.ResponseWriter, status int, v any) {

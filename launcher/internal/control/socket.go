@@ -1,13 +1,15 @@
-// Package control carries commands to a running dengine-up: HTTP over a Unix socket that only its user can open.
+// Package control carries commands to a running dengine-up: HTTP over a Unix socket that only its
+// user can open.
 //
 //	GET  /status                       report.Status as JSON
 //	POST /processes/{name}/{action}    {"message":"<what was done>"}, once the effect is there; see Client.Send
 //
 // Every error is {"error":"<code>","message":"<what a person can do>"}.
 //
-// The socket is in /tmp/dengine-UID, whatever the environment says, because a command may come from another session than the
-// cluster: from ssh, cron or sudo. The name of the socket is DEVICE-INODE.OFFSET-NETWORK.PID: the device and the inode of the
-// data directory, the port offset, the network namespace, and the process id of dengine-up. So every path to the data directory
+// The socket is in /tmp/dengine-UID, whatever the environment says, because a command may come from
+// another session than the cluster: from ssh, cron or sudo. The name of the socket is
+// DEVICE-INODE.OFFSET-NETWORK.PID: the device and the inode of the data directory, the port offset,
+// the network namespace, and the process id of dengine-up. So every path to the data directory
 // leads to the socket, also after the directory was moved. A copy of the directory does not.
 package control
 
@@ -43,28 +45,31 @@ func pid(socket string) int {
 	return pid
 }
 
-// Find returns the sockets of the selected running clusters. If dataDir is set, it selects the cluster in that directory, which
-// may be another user's if this user is root. Otherwise, portOffset selects one of this user's clusters, and 0 selects them all.
+// Find returns the sockets of the selected running clusters. If dataDir is set, it selects the
+// cluster in that directory, which may be another user's if this user is root. Otherwise,
+// portOffset selects one of this user's clusters, and 0 selects them all.
 func Find(dataDir string, portOffset int) []string {
-	me := os.Getuid()
+	uid := os.Getuid()
 	switch {
 	case dataDir == "" && portOffset == 0:
-		return running(me, "*")
+		return running(uid, "*")
 	case dataDir == "":
-		return running(me, "*."+portsName(portOffset)+".*")
+		return running(uid, "*."+portsName(portOffset)+".*")
 	}
 	info, err := os.Stat(dataDir)
 	if err != nil {
 		return nil
 	}
-	found := running(me, directoryName(info)+".*")
-	if owner := process.FileOwner(info); owner != me {
-		found = append(found, running(owner, directoryName(info)+".*")...)
+	pattern := directoryName(info) + ".*"
+	found := running(uid, pattern)
+	if owner := process.FileOwner(info); owner != uid {
+		found = append(found, running(owner, pattern)...)
 	}
 	return found
 }
 
-// running returns a user's sockets that match the pattern and accept connections. It removes the sockets of killed processes.
+// running returns a user's sockets that match the pattern and accept connections. It removes the
+// sockets of killed processes.
 func running(uid int, pattern string) []string {
 	if checkPrivate(userDir(uid), uid) != nil {
 		return nil // another user may have put sockets there
@@ -89,13 +94,18 @@ func accepts(socket string) bool {
 	return err == nil
 }
 
-// checkPrivate returns an error unless the directory belongs to the user and no other user can replace files in it.
+// checkPrivate returns an error unless the directory belongs to the user and no other user can
+// replace files in it.
 func checkPrivate(dir string, uid int) error {
 	info, err := os.Lstat(dir)
-	if err == nil && (!info.IsDir() || process.FileOwner(info) != uid || info.Mode().Perm()&0o022 != 0) {
-		err = fmt.Errorf("socket directory %s: must belong to you, and no other user may write to it", dir)
+	if err != nil {
+		return err
 	}
-	return err
+	isShared := info.Mode().Perm()&0o022 != 0
+	if !info.IsDir() || process.FileOwner(info) != uid || isShared {
+		return fmt.Errorf("socket directory %s: must belong to you, and no other user may write to it", dir)
+	}
+	return nil
 }
 
 // Socket is the control socket of a cluster.
@@ -105,23 +115,26 @@ type Socket struct {
 	link string // symbolic link to the socket; empty: none
 }
 
-// Listen opens the socket of the cluster with this data directory and port offset. Unless link is empty, it becomes a symbolic
-// link to the socket. If another cluster of this user has the port offset or the link, the error is process.ErrLocked.
+// Listen opens the socket of the cluster with this data directory and port offset. Unless link is
+// empty, it becomes a symbolic link to the socket. If another cluster of this user has the port
+// offset or the link, the error is process.ErrLocked.
 func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	info, err := os.Stat(dataDir)
 	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
-	me, ports := os.Getuid(), portsName(portOffset)
-	unlock, err := lockDir(userDir(me))
+	uid := os.Getuid()
+	ports := portsName(portOffset)
+	unlock, err := lockDir(userDir(uid))
 	if err != nil {
 		return nil, err
 	}
 	defer unlock() // until then, no other cluster of this user can start
-	if others := running(me, "*."+ports+".*"); len(others) > 0 {
+	others := running(uid, "*."+ports+".*")
+	if len(others) > 0 {
 		return nil, fmt.Errorf("the ports are %w", process.ErrLocked)
 	}
-	s := &Socket{Path: fmt.Sprintf("%s/%s.%s.%d", userDir(me), directoryName(info), ports, os.Getpid()), link: link}
+	s := &Socket{Path: fmt.Sprintf("%s/%s.%s.%d", userDir(uid), directoryName(info), ports, os.Getpid()), link: link}
 	_ = os.Remove(s.Path) // in a container, a killed process may have had the same process id
 	l, err := net.Listen("unix", s.Path)
 	if err != nil {

@@ -1,5 +1,5 @@
-// Package datadir manages the directory of a local cluster: its lock, the list of the nodes, and the directories for data and
-// logs. The nodes manage the files in their own directories.
+// Package datadir manages the directory of a local cluster: its lock, the list of the nodes, and
+// the directories for data and logs. The nodes manage the files in their own directories.
 package datadir
 
 import (
@@ -21,7 +21,8 @@ const (
 	tempPrefix = "dengine-up-"
 	lockName   = "dengine-up.lock"
 	stateName  = "dengine-up.json"
-	// temporaryName marks a temporary directory, so that sweep never removes a directory that a user has chosen.
+	// temporaryName marks a temporary directory, so that sweep never removes a directory that a
+	// user has chosen.
 	temporaryName = "dengine-up.temporary"
 	// nodeName is a file that every node has in its own data directory.
 	nodeName = "node.json"
@@ -36,8 +37,8 @@ type Dir struct {
 	lock      *os.File
 }
 
-// state is the content of the file with the list of nodes. The list does not follow from the directories: a node that has lost
-// its directory is still started, and a removed node is not.
+// state is the content of the file with the list of nodes. The list does not follow from the
+// directories: a node that has lost its directory is still started, and a removed node is not.
 type state struct {
 	Names      []string `json:"names"`
 	PortOffset int      `json:"port_offset"`
@@ -45,7 +46,8 @@ type state struct {
 	Nodes int `json:"nodes,omitempty"`
 }
 
-// Open locks the directory at path, and makes it if necessary. If path is empty, Open makes a temporary directory in tempDir.
+// Open locks the directory at path, and makes it if necessary. If path is empty, Open makes a
+// temporary directory in tempDir.
 func Open(path, tempDir string, log *zap.Logger) (*Dir, error) {
 	if path == "" {
 		return openTemporary(cmp.Or(tempDir, os.TempDir()), log)
@@ -64,7 +66,8 @@ func Open(path, tempDir string, log *zap.Logger) (*Dir, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
-	_ = os.Remove(filepath.Join(path, temporaryName)) // the user may have chosen the temporary directory of a killed run
+	// The user may have chosen the temporary directory of a killed run.
+	_ = os.Remove(filepath.Join(path, temporaryName))
 	return &Dir{Path: locate(lock), lock: lock}, nil
 }
 
@@ -74,8 +77,9 @@ func isNode(path string) bool {
 	return err == nil
 }
 
-// HasNodes reports whether a plan has dengine nodes, which manage their members. Options.Command can also start programs with a dengine
-// node inside; each of these uses the data directory of the plan.
+// HasNodes reports whether a plan has dengine nodes, which manage their members. Options.Command
+// can also start programs with a dengine node inside; each of these uses the data directory of the
+// plan.
 func HasNodes(p plan.Plan) bool {
 	return p.Command == "" || slices.ContainsFunc(p.Nodes, func(n plan.Node) bool { return isNode(n.DataDir) })
 }
@@ -89,7 +93,8 @@ func openTemporary(parent string, log *zap.Logger) (*Dir, error) {
 	}
 	lock, err := process.LockFile(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
 	if err == nil {
-		err = os.WriteFile(filepath.Join(path, temporaryName), nil, 0o600) // from now on, only the lock protects the directory from sweep
+		// From now on, only the lock protects the directory from sweep.
+		err = os.WriteFile(filepath.Join(path, temporaryName), nil, 0o600)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("make temporary directory: %w", err)
@@ -99,7 +104,8 @@ func openTemporary(parent string, log *zap.Logger) (*Dir, error) {
 
 // sweep removes temporary directories of this user that no process holds.
 func sweep(parent string, log *zap.Logger) {
-	marks, _ := filepath.Glob(filepath.Join(parent, tempPrefix+"*", temporaryName)) // fails only for a malformed pattern
+	// Fails only for a malformed pattern.
+	marks, _ := filepath.Glob(filepath.Join(parent, tempPrefix+"*", temporaryName))
 	for _, mark := range marks {
 		path := filepath.Dir(mark)
 		info, err := os.Lstat(path)
@@ -118,8 +124,9 @@ func sweep(parent string, log *zap.Logger) {
 	}
 }
 
-// Nodes returns the names of all nodes: those that the directory remembers and, if count is larger, new ones, which are also in
-// added. The error says why the cluster in the directory cannot have this number of nodes or this port offset.
+// Nodes returns the names of all nodes: those that the directory remembers and, if count is larger,
+// new ones, which are also in added. The error says why the cluster in the directory cannot have
+// this number of nodes or this port offset.
 func (d *Dir) Nodes(count, portOffset int) (names, added []string, err error) {
 	file := filepath.Join(d.Path, stateName)
 	var s state
@@ -138,10 +145,12 @@ func (d *Dir) Nodes(count, portOffset int) (names, added []string, err error) {
 		return nil, nil, fmt.Errorf("%s has no valid list of nodes: correct it, or use another --data-dir", file)
 	}
 	if count != 0 && count < len(s.Names) {
-		return nil, nil, fmt.Errorf("data directory %s has a cluster of %d nodes, not %d: leave out --nodes, and use the command remove while the cluster is running", d.Path, len(s.Names), count)
+		return nil, nil, fmt.Errorf("data directory %s has a cluster of %d nodes, not %d: leave out --nodes, and use the command remove while the cluster is running",
+			d.Path, len(s.Names), count)
 	}
 	if portOffset != s.PortOffset {
-		return nil, nil, fmt.Errorf("data directory %s has a cluster with --port-offset %d, not %d: use that offset, or another --data-dir", d.Path, s.PortOffset, portOffset)
+		return nil, nil, fmt.Errorf("data directory %s has a cluster with --port-offset %d, not %d: use that offset, or another --data-dir",
+			d.Path, s.PortOffset, portOffset)
 	}
 	names = plan.Grow(s.Names, count)
 	return names, plan.Free(s.Names)[:len(names)-len(s.Names)], nil
@@ -153,8 +162,9 @@ func (d *Dir) HasCluster() bool {
 	return err == nil
 }
 
-// Prepare makes the directories and files of a plan, and then writes the list of nodes. It must be called right before the first
-// process starts: a start that fails earlier, for example because ports are taken, must not bind the directory to these ports.
+// Prepare makes the directories and files of a plan, and then writes the list of nodes. It must be
+// called right before the first process starts: a start that fails earlier, for example because
+// ports are taken, must not bind the directory to these ports.
 func (d *Dir) Prepare(p plan.Plan) error {
 	dirs := []string{p.LogDir()}
 	for _, n := range p.Nodes {
@@ -182,12 +192,13 @@ func (d *Dir) Prepare(p plan.Plan) error {
 	return nil
 }
 
-// SetAside renames a node's directory and makes an empty one. It returns the new name of the old directory, or "" if there was
-// none or if it was empty.
+// SetAside renames a node's directory and makes an empty one. It returns the new name of the old
+// directory, or "" if there was none or if it was empty.
 func SetAside(dir string, now time.Time) (old string, err error) {
 	_ = os.Remove(dir) // only if it is empty
 	old = dir + ".old-" + now.Format(asideFormat)
-	if err := os.Rename(dir, old); errors.Is(err, os.ErrNotExist) {
+	err = os.Rename(dir, old)
+	if errors.Is(err, os.ErrNotExist) {
 		old = ""
 	} else if err != nil {
 		return "", fmt.Errorf("rename old data directory: %w", err)
@@ -198,10 +209,12 @@ func SetAside(dir string, now time.Time) (old string, err error) {
 	return old, nil
 }
 
-// Locate returns the present path of the directory. It differs from Path after the directory was moved.
+// Locate returns the present path of the directory. It differs from Path after the directory was
+// moved.
 func (d *Dir) Locate() string { return locate(d.lock) }
 
-// locate returns the path of the directory with a lock file. Only Linux can tell it after the directory was moved.
+// locate returns the path of the directory with a lock file. Only Linux can tell it after the
+// directory was moved.
 func locate(lock *os.File) string {
 	path, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", lock.Fd()))
 	if err != nil {

@@ -73,7 +73,8 @@ func TestNodes(t *testing.T) {
 	}
 }
 
-// Any content of the file with the list of nodes is either rejected with its path, or gives a cluster that can be started.
+// Any content of the file with the list of nodes is either rejected with its path, or gives a
+// cluster that can be started.
 func FuzzNodes(f *testing.F) {
 	f.Add([]byte(`{"nodes":5,"port_offset":100}`), 0, 100)
 	f.Add([]byte(`{"nodes":4}`), 4, 0)

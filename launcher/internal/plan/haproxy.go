@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// haproxyConfig returns a configuration that sends writes to the node whose /primary responds with 200, and reads to the nodes whose
-// /readyz does.
+// haproxyConfig returns a configuration that sends writes to the node whose /primary responds with
+// 200, and reads to the nodes whose /readyz does.
 //
-// While there is no leader, HAProxy rejects writes with 503, since it cannot hold them. It retries a write only if the connection
-// to the node has failed.
+// While there is no leader, HAProxy rejects writes with 503, since it cannot hold them. It retries
+// a write only if the connection to the node has failed.
 func haproxyConfig(p Plan) string {
 	var b strings.Builder
-	files, bind := "", ""
+	var files, bind string
 	if p.TLS {
 		files = "\n    default-path config\n    ssl-load-extra-del-ext" // the key is in lb.key
 		bind = " ssl crt certs/lb/lb.crt"

@@ -131,8 +131,8 @@ func TestOffsetsThatShareAPort(t *testing.T) {
 	}
 }
 
-// Any options are either rejected, or give a plan with distinct ports. The name of the directory cannot add lines to the
-// configuration of the balancer.
+// Any options are either rejected, or give a plan with distinct ports. The name of the directory
+// cannot add lines to the configuration of the balancer.
 func FuzzPlan(f *testing.F) {
 	f.Add(3, 0, "dengine", "/tmp/x", "--heartbeat-timeout=1s")
 	f.Add(7, MaxPortOffset, "haproxy", "/tmp/a\nb", "")
@@ -154,7 +154,7 @@ func FuzzPlan(f *testing.F) {
 			seen[a.Addr] = true
 		}
 		if len(p.Nodes) != min(nodes, MaxNodes) || p.Balancer != nil && p.Balancer.ConfigFile != "" && strings.Contains(p.Balancer.Config, dir) && strings.ContainsAny(dir, "\r\n") {
-			t.Errorf("%+v", p)
+			t.Errorf("plan = %+v, want %d nodes and no line break of the path in the configuration", p, min(nodes, MaxNodes))
 		}
 	})
 }

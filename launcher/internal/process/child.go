@@ -1,6 +1,6 @@
-// Package process runs programs as child processes, which end with this process at the latest. It knows whether a process ended by
-// itself or because of a command. Their output goes to log files. The package also finds the ports and lock files
-// that other processes hold.
+// Package process runs programs as child processes, which end with this process at the latest. It
+// knows whether a process ended by itself or because of a command. Their output goes to log files.
+// The package also finds the ports and lock files that other processes hold.
 package process
 
 import (
@@ -19,8 +19,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// groupGrace limits the wait for the end of the processes that a child has started. In a container without an init process, they
-// stay zombies.
+// groupGrace limits the wait for the end of the processes that a child has started. In a container
+// without an init process, they stay zombies.
 const groupGrace = 500 * time.Millisecond
 
 var (
@@ -30,24 +30,24 @@ var (
 	ErrClosed = errors.New("dengine-up is ending")
 )
 
-// Spawner starts all child processes from one operating system thread, which ends with Close. Linux kills a child when the
-// *thread* that started it ends, and the Go runtime may end any other thread at any time.
+// Spawner starts all child processes from one operating system thread, which ends with Close. Linux
+// kills a child when the *thread* that started it ends, and the Go runtime may end any other thread
+// at any time.
 type Spawner struct {
-	log  *zap.Logger
-	jobs chan func()
-	done chan struct{}
+	log    *zap.Logger
+	jobs   chan func()
+	thread sync.WaitGroup
 }
 
 // NewSpawner starts the thread.
 func NewSpawner(log *zap.Logger) *Spawner {
-	s := &Spawner{log: log, jobs: make(chan func()), done: make(chan struct{})}
-	go func() {
-		defer close(s.done)
+	s := &Spawner{log: log, jobs: make(chan func())}
+	s.thread.Go(func() {
 		runtime.LockOSThread() // never unlocked: the thread ends with this goroutine
 		for job := range s.jobs {
 			job()
 		}
-	}()
+	})
 	return s
 }
 
@@ -61,7 +61,7 @@ func (s *Spawner) start(cmd *exec.Cmd) error {
 // Close ends the thread. On Linux, that kills every child that is still running.
 func (s *Spawner) Close() {
 	close(s.jobs)
-	<-s.done
+	s.thread.Wait()
 }
 
 // Child is a program that can be started several times, one process after the other.
@@ -80,13 +80,13 @@ type Child struct {
 
 // Run is one process of a child.
 type Run struct {
-	PID   int
-	Ended context.Context // ends after the process has ended
-	child *Child
-	cmd   *exec.Cmd
-	began time.Time
-	log   string // path of the log file
-	from  int64  // position of its output in that file
+	PID    int
+	Ended  context.Context // ends after the process has ended
+	child  *Child
+	cmd    *exec.Cmd
+	began  time.Time
+	log    string // path of the log file
+	offset int64  // position of its output in that file
 
 	// Guarded by child.mu.
 	paused bool
@@ -94,8 +94,8 @@ type Run struct {
 	end    *End  // nil while the process is running
 }
 
-// NewChild returns a child without a program: SetProgram must follow. started and ended are called once for each run, in this
-// order.
+// NewChild returns a child without a program: SetProgram must follow. started and ended are called
+// once for each run, in this order.
 func (s *Spawner) NewChild(name string, started func(), ended func(End)) *Child {
 	return &Child{Name: name, spawner: s, started: started, ended: ended}
 }
@@ -119,29 +119,36 @@ func (c *Child) Start() (*Run, error) {
 		return nil, fmt.Errorf("open log of %s: %w", c.Name, err)
 	}
 	defer log.Close()
-	from, err := log.Seek(0, io.SeekEnd)
+	offset, err := log.Seek(0, io.SeekEnd)
 	if err != nil {
 		return nil, fmt.Errorf("read the size of the log of %s: %w", c.Name, err)
 	}
 	cmd := exec.Command(c.program.Path, c.program.Args...)
 	cmd.Env = append(os.Environ(), c.program.Env...)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout = log
+	cmd.Stderr = log
 	if err := c.spawner.start(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", c.Name, err)
 	}
 	ended, end := context.WithCancel(context.Background())
-	c.run = &Run{PID: cmd.Process.Pid, Ended: ended, child: c, cmd: cmd, began: time.Now(), log: log.Name(), from: from}
+	c.run = &Run{
+		PID:    cmd.Process.Pid,
+		Ended:  ended,
+		child:  c,
+		cmd:    cmd,
+		began:  time.Now(),
+		log:    log.Name(),
+		offset: offset,
+	}
 	c.spawner.log.Info("process started", zap.String("process", c.Name), zap.Int("pid", c.run.PID))
 	c.started()
-	go func(run *Run) {
-		defer end()
-		run.await()
-	}(c.run)
+	go c.run.await(end)
 	return c.run, nil
 }
 
-// await waits for the end of the process, and reports it.
-func (r *Run) await() {
+// await waits for the end of the process, and reports it. Then it calls done.
+func (r *Run) await(done func()) {
+	defer done()
 	err := r.cmd.Wait()
 	end := End{At: time.Now(), Exit: exitOf(r.cmd.ProcessState), Log: r.LastLines()}
 	// End what the process itself has started, which may still use its ports.
@@ -152,7 +159,8 @@ func (r *Run) await() {
 	c := r.child
 	c.mu.Lock()
 	end.Cause = r.cause
-	r.end, r.paused = &end, false
+	r.end = &end
+	r.paused = false
 	c.mu.Unlock()
 	c.spawner.log.Info("process ended", zap.String("process", c.Name), zap.Int("pid", r.PID), zap.NamedError("exit", err))
 	c.ended(end)
@@ -160,12 +168,14 @@ func (r *Run) await() {
 
 // LastLines returns the lines of the output that say most about the end of the process.
 func (r *Run) LastLines() []string {
-	log, err := OpenLog(r.log, r.from)
+	log, err := OpenLog(r.log, r.offset)
 	if err != nil {
 		return nil
 	}
 	defer log.Close()
-	return lastLines(append(log.Next(), log.Next()...)) // the second call returns a line without its end
+	complete := log.Next()
+	unfinished := log.Next() // a last line without its end
+	return lastLines(append(complete, unfinished...))
 }
 
 // Close prevents further runs. It returns the last run, or nil if there was none.
@@ -193,7 +203,8 @@ func (c *Child) Killed() bool {
 	return c.run != nil && c.run.cause == Killed
 }
 
-// signal calls update, and sends signals to the process and to those that it has started, unless it has ended.
+// signal calls update, and sends signals to the process and to those that it has started, unless it
+// has ended.
 func (r *Run) signal(update func(), signals ...syscall.Signal) error {
 	r.child.mu.Lock()
 	defer r.child.mu.Unlock()
@@ -215,11 +226,15 @@ func (r *Run) Kill(cause Cause) {
 	<-r.Ended.Done()
 }
 
-// Stop ends a process with SIGTERM, and waits for its end. After grace, or when now is closed, Stop sends SIGKILL and returns
-// false.
+// Stop ends a process with SIGTERM, and waits for its end. After grace, or when now is closed, Stop
+// sends SIGKILL and returns false.
 func (r *Run) Stop(grace time.Duration, now <-chan struct{}) bool {
+	markStopped := func() {
+		r.cause = Stopped
+		r.paused = false
+	}
 	// A paused process receives SIGTERM only after SIGCONT.
-	_ = r.signal(func() { r.cause, r.paused = Stopped, false }, syscall.SIGTERM, syscall.SIGCONT)
+	_ = r.signal(markStopped, syscall.SIGTERM, syscall.SIGCONT)
 	select {
 	case <-r.Ended.Done():
 		return true
@@ -256,14 +271,17 @@ func (c *Child) Status() Status {
 		return s
 	}
 	s.Started = r.began
-	switch {
-	case r.end == nil:
-		s.State, s.PID, s.Uptime = StateRunning, r.PID, time.Since(r.began).Seconds()
+	if r.end == nil {
+		s.State = StateRunning
+		s.PID = r.PID
+		s.Uptime = time.Since(r.began).Seconds()
 		if r.paused {
 			s.State = StatePaused
 		}
-	default:
-		s.State, s.Ended, s.Exit = StateExited, &r.end.At, &r.end.Exit
+	} else {
+		s.State = StateExited
+		s.Ended = &r.end.At
+		s.Exit = &r.end.Exit
 		if r.end.Exit.Signal != "" {
 			s.State = StateKilled
 		}

@@ -11,7 +11,8 @@ import (
 // listening is the state of a listening socket in /proc/net/tcp.
 const listening = "0A"
 
-// holders returns which process listens on a TCP port, such as "used by nginx (pid 812)". Only root sees the processes of other users.
+// holders returns which process listens on a TCP port, such as "used by nginx (pid 812)". Only root
+// sees the processes of other users.
 func holders() map[string]string {
 	ports := make(map[string]string) // by the name of the socket in /proc/PID/fd
 	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {

@@ -12,8 +12,8 @@ import (
 // ErrLocked means that another process holds a lock.
 var ErrLocked = errors.New("in use by another process")
 
-// LockFile opens the file at path with these flags of os.OpenFile, and locks it without waiting. Closing the file releases the lock.
-// If another process holds the lock, the error is ErrLocked.
+// LockFile opens the file at path with these flags of os.OpenFile, and locks it without waiting.
+// Closing the file releases the lock. If another process holds the lock, the error is ErrLocked.
 func LockFile(path string, flags int) (*os.File, error) {
 	f, err := os.OpenFile(path, flags|syscall.O_NOFOLLOW, 0o600)
 	if err != nil {

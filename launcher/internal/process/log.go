@@ -12,8 +12,8 @@ const logPart = 1 << 20
 
 // Log reads the lines of a log file, while processes write to it.
 type Log struct {
-	file *os.File
-	at   int64
+	file   *os.File
+	offset int64
 }
 
 // OpenLog opens a log file at a position, or closer to the end if the rest is longer than a megabyte.
@@ -26,13 +26,14 @@ func OpenLog(path string, from int64) (*Log, error) {
 	return &Log{f, max(from, end-logPart)}, nil
 }
 
-// Next returns the lines that were written since the previous call. It returns a line without its end only if no other is new.
+// Next returns the lines that were written since the previous call. It returns a line without its
+// end only if no other is new.
 func (l *Log) Next() []string {
-	b, _ := io.ReadAll(io.NewSectionReader(l.file, l.at, logPart)) // after an error, the next call continues
+	b, _ := io.ReadAll(io.NewSectionReader(l.file, l.offset, logPart)) // after an error, the next call continues
 	if end := bytes.LastIndexByte(b, '\n') + 1; end > 0 {
 		b = b[:end]
 	}
-	l.at += int64(len(b))
+	l.offset += int64(len(b))
 	if len(b) == 0 {
 		return nil
 	}
@@ -45,8 +46,8 @@ func (l *Log) Close() { l.file.Close() }
 // shownLines is the number of lines that lastLines returns.
 const shownLines = 8
 
-// lastLines returns the lines that say why a process ended: its last lines, or the first lines of a Go panic, which ends with the
-// stacks of other goroutines.
+// lastLines returns the lines that say why a process ended: its last lines, or the first lines of a
+// Go panic, which ends with the stacks of other goroutines.
 func lastLines(lines []string) []string {
 	for i, line := range lines {
 		if strings.HasPrefix(line, "panic: ") || strings.HasPrefix(line, "fatal error: ") {

@@ -25,7 +25,8 @@ func CheckPorts(addrs []plan.Address) *PortConflictError {
 	if len(taken) == 0 {
 		return nil
 	}
-	e, holder := &PortConflictError{}, holders()
+	e := &PortConflictError{}
+	holder := holders()
 	for _, c := range taken {
 		_, port, _ := net.SplitHostPort(c.Addr) // the plan has made the address
 		e.Ports = append(e.Ports, fmt.Sprintf("%s (%s): %s", c.Addr, c.Purpose, cmp.Or(holder[port], c.err.Error())))
@@ -51,12 +52,13 @@ func taken(addrs []plan.Address) (out []conflict) {
 	return out
 }
 
-// offsetStep is the distance between the offsets that FreeOffset tries. Two multiples of it share no port, unless they differ by
-// 1000.
+// offsetStep is the distance between the offsets that FreeOffset tries. Two multiples of it share
+// no port, unless they differ by 1000.
 const offsetStep = 100
 
-// FreeOffset returns a flag such as "--port-offset 100", with the lowest offset at which all ports of a cluster are free now. For 0
-// nodes, the cluster may have any size. If there is no such offset, the result is "".
+// FreeOffset returns a flag such as "--port-offset 100", with the lowest offset at which all ports
+// of a cluster are free now. For 0 nodes, the cluster may have any size. If there is no such
+// offset, the result is "".
 func FreeOffset(o plan.Options, nodes int) string {
 	names := plan.Grow(nil, cmp.Or(nodes, plan.MaxNodes))
 	for o.PortOffset = offsetStep; o.PortOffset <= plan.MaxPortOffset; o.PortOffset += offsetStep {

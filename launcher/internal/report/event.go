@@ -1,4 +1,5 @@
-// Package report writes the events, the status and the load of a cluster as text for people and as JSON for programs.
+// Package report writes the events, the status and the load of a cluster as text for people and as
+// JSON for programs.
 package report
 
 import (
@@ -29,8 +30,8 @@ const (
 	EventStopped      EventKind = "stopped" // every process has ended
 )
 
-// Event is something that a user should know. With --json, each event is a line. Later versions may add fields, but change or
-// remove none.
+// Event is something that a user should know. With --json, each event is a line. Later versions may
+// add fields, but change or remove none.
 type Event struct {
 	Time     time.Time     `json:"time"`
 	Kind     EventKind     `json:"event"`

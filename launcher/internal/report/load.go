@@ -19,8 +19,8 @@ const LoadHead = "TIME      REQUESTS  ERRORS       P50       P99       MAX     S
 const shownReasons = 3
 
 // WriteLoad writes what clients noticed in a second, and what changed in the cluster.
-func (t Text) WriteLoad(w io.Writer, at time.Time, f load.Figures, changes []string) error {
-	line := fmt.Sprintf("%s  %8d  %6d  %8s  %8s  %8s  %8s", at.Format(clockFormat), f.Requests, f.Errors,
+func (t Text) WriteLoad(w io.Writer, now time.Time, f load.Figures, changes []string) error {
+	line := fmt.Sprintf("%s  %8d  %6d  %8s  %8s  %8s  %8s", now.Format(clockFormat), f.Requests, f.Errors,
 		Span(f.P50), Span(f.P99), Span(f.Worst.Took), Span(f.Stall))
 	if f.Errors > 0 {
 		line = t.paint(line, color.FgRed)
@@ -34,7 +34,7 @@ func (t Text) WriteLoad(w io.Writer, at time.Time, f load.Figures, changes []str
 		}
 	}
 	writeReasons(&b, f)
-	_, err := w.Write(b.Bytes())
+	_, err := b.WriteTo(w)
 	return err
 }
 
@@ -65,18 +65,21 @@ func (t Text) WriteLoadTotal(w io.Writer, lasted time.Duration, f load.Figures) 
 	if f.Writes == 0 {
 		success = "a success"
 	}
-	fmt.Fprintf(&b, "slowest request: a %s, %s; longest time without %s: %s\n", f.Worst.What, Span(f.Worst.Took), success, Span(f.Stall))
+	fmt.Fprintf(&b, "slowest request: a %s, %s; longest time without %s: %s\n",
+		f.Worst.What, Span(f.Worst.Took), success, Span(f.Stall))
 	switch {
 	case f.Writes == 0:
 	case f.Acked == 0:
 		b.WriteString("no write was acknowledged\n")
-	case f.Consistent():
-		fmt.Fprintf(&b, "%d writes were acknowledged: %s\n", f.Acked, t.paint("each is there, once", color.FgGreen))
 	default:
-		wrong := fmt.Sprintf("%d lost, %d repeated, %d not seen by later reads", f.Lost, f.Doubled, f.Stale)
-		fmt.Fprintf(&b, "%d writes were acknowledged: %s\n", f.Acked, t.paint(wrong, color.FgRed))
+		verdict := t.paint("each is there, once", color.FgGreen)
+		if !f.Consistent() {
+			counts := fmt.Sprintf("%d lost, %d repeated, %d not seen by later reads", f.Lost, f.Doubled, f.Stale)
+			verdict = t.paint(counts, color.FgRed)
+		}
+		fmt.Fprintf(&b, "%d writes were acknowledged: %s\n", f.Acked, verdict)
 	}
-	_, err := w.Write(b.Bytes())
+	_, err := b.WriteTo(w)
 	return err
 }
 
@@ -109,12 +112,21 @@ type loadWrites struct {
 	Stale        int `json:"stale_reads"`
 }
 
-// EncodeLoad writes one second of a load as a line of JSON, or the whole load if lasted is more than 0.
-func EncodeLoad(w io.Writer, at time.Time, lasted time.Duration, f load.Figures, changes []string) error {
+// EncodeLoad writes one second of a load as a line of JSON, or the whole load if lasted is more
+// than 0.
+func EncodeLoad(w io.Writer, now time.Time, lasted time.Duration, f load.Figures, changes []string) error {
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	line := loadLine{
-		Time: at, Lasted: lasted.Seconds(), Requests: f.Requests, Errors: f.Errors, Reasons: f.Reasons,
-		P50: ms(f.P50), P99: ms(f.P99), Max: ms(f.Worst.Took), Stall: ms(f.Stall), Changes: changes,
+		Time:     now,
+		Lasted:   lasted.Seconds(),
+		Requests: f.Requests,
+		Errors:   f.Errors,
+		Reasons:  f.Reasons,
+		P50:      ms(f.P50),
+		P99:      ms(f.P99),
+		Max:      ms(f.Worst.Took),
+		Stall:    ms(f.Stall),
+		Changes:  changes,
 	}
 	if f.Writes > 0 {
 		line.Writes = &loadWrites{f.Acked, f.Lost, f.Doubled, f.Stale}

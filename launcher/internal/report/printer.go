@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// printerQueue is the number of events that wait for a terminal that is slow or stopped. Further events are dropped, because
-	// the cluster must not wait for a terminal.
+	// printerQueue is the number of events that wait for a terminal that is slow or stopped.
+	// Further events are dropped, because the cluster must not wait for a terminal.
 	printerQueue = 1024
 	// printerGrace limits the time for the last events.
 	printerGrace = 2 * time.Second
@@ -30,10 +30,15 @@ type Printer struct {
 	done   chan struct{}
 }
 
-// NewPrinter returns a printer that writes to out, as JSON or text. Only EPIPE closes Broken. Other errors may pass: a full disk may
-// have space again later.
+// NewPrinter returns a printer that writes to out, as JSON or text. Only EPIPE closes Broken. Other
+// errors may pass: a full disk may have space again later.
 func NewPrinter(out io.Writer, asJSON bool, text Text, log *zap.Logger) *Printer {
-	p := &Printer{queue: make(chan Event, printerQueue), done: make(chan struct{}), Broken: make(chan struct{}), Ready: make(chan struct{})}
+	p := &Printer{
+		queue:  make(chan Event, printerQueue),
+		done:   make(chan struct{}),
+		Broken: make(chan struct{}),
+		Ready:  make(chan struct{}),
+	}
 	write := func(e Event) error { return text.WriteEvent(out, e) }
 	if asJSON {
 		write = func(e Event) error {
@@ -74,8 +79,8 @@ func (p *Printer) Print(e Event) {
 	}
 }
 
-// Close returns when all events are written. If the terminal is stopped (Ctrl-S), Close drops them after printerGrace, or when now is
-// closed.
+// Close returns when all events are written. If the terminal is stopped (Ctrl-S), Close drops them
+// after printerGrace, or when now is closed.
 func (p *Printer) Close(now <-chan struct{}) {
 	p.mu.Lock()
 	p.closed = true

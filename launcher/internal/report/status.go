@@ -9,8 +9,8 @@ import (
 	"github.com/dengine/dengine/launcher/internal/process"
 )
 
-// Quorum counts voters. A voter is running if its process runs and is not paused, it is not cut off, and it takes part in
-// elections. A node that has lost its directory does not take part.
+// Quorum counts voters. A voter is running if its process runs and is not paused, it is not cut
+// off, and it takes part in elections. A node that has lost its directory does not take part.
 type Quorum struct {
 	Nodes   int  `json:"nodes"`   // started by dengine-up
 	Voters  int  `json:"voters"`  // as the last leader reported them; other programs may run some of them
@@ -19,25 +19,26 @@ type Quorum struct {
 	OK      bool `json:"ok"`      // there is a majority, or no voter is known, as for other programs than dengine-node
 }
 
-// NodeStatus is the status of a node. While its health port does not respond, Role is empty, and so are the fields that the node
-// reports.
+// NodeStatus is the status of a node. While its health port does not respond, Role is empty, and so
+// are the fields that the node reports.
 type NodeStatus struct {
 	process.Status
-	HTTP    string  `json:"http"` // host:port
-	Health  string  `json:"health"`
-	Raft    string  `json:"raft"`
-	Role    string  `json:"role,omitempty"`
-	Term    uint64  `json:"term,omitempty"`
-	Primary bool    `json:"primary"`             // accepts writes
-	Ready   bool    `json:"ready"`               // can serve clients
-	Applied uint64  `json:"applied"`             // log index
-	Lag     uint64  `json:"lag"`                 // log entries that it has not applied yet
-	Filled  *int    `json:"filled,omitempty"`    // percentage of the data, while it copies them into an empty or old directory
-	Reason  string  `json:"reason,omitempty"`    // why it is not ready
-	Notice  string  `json:"notice,omitempty"`    // a problem that needs attention although the node is ready
-	CutOff  bool    `json:"cut_off,omitempty"`   // clients and the nodes on their side cannot reach it
-	Own     string  `json:"own,omitempty"`       // host:port for clients on its side, if it is cut off
-	Slower  float64 `json:"slower_ms,omitempty"` // added to each round trip
+	HTTP    string `json:"http"` // host:port
+	Health  string `json:"health"`
+	Raft    string `json:"raft"`
+	Role    string `json:"role,omitempty"`
+	Term    uint64 `json:"term,omitempty"`
+	Primary bool   `json:"primary"` // accepts writes
+	Ready   bool   `json:"ready"`   // can serve clients
+	Applied uint64 `json:"applied"` // log index
+	Lag     uint64 `json:"lag"`     // log entries that it has not applied yet
+	// Filled is the percentage of the data, while it copies them into an empty or old directory.
+	Filled *int    `json:"filled,omitempty"`
+	Reason string  `json:"reason,omitempty"`    // why it is not ready
+	Notice string  `json:"notice,omitempty"`    // a problem that needs attention although the node is ready
+	CutOff bool    `json:"cut_off,omitempty"`   // clients and the nodes on their side cannot reach it
+	Own    string  `json:"own,omitempty"`       // host:port for clients on its side, if it is cut off
+	Slower float64 `json:"slower_ms,omitempty"` // added to each round trip
 }
 
 // BalancerStatus is the status of the balancer.
@@ -49,33 +50,37 @@ type BalancerStatus struct {
 	Page  string `json:"page,omitempty"` // URL of the live page, with the token for its buttons
 }
 
-// Status is the status of the cluster, as --json prints it. Later versions may add fields, but change or remove none.
+// Status is the status of the cluster, as --json prints it. Later versions may add fields, but
+// change or remove none.
 type Status struct {
 	PID       int       `json:"pid"` // of dengine-up
 	Started   time.Time `json:"started"`
 	At        time.Time `json:"at"`    // time of this status
 	Ready     bool      `json:"ready"` // the start is complete
 	Dir       string    `json:"dir"`
-	Temporary bool      `json:"temporary"`         // Dir is removed at the end
-	Certs     string    `json:"certs,omitempty"`   // directory with ca.crt, by which clients verify the certificates; empty without TLS
-	Command   string    `json:"command,omitempty"` // runs instead of dengine-node (--node-cmd)
-	Faults    bool      `json:"faults,omitempty"`  // the cluster was started with --faults
-	Leader    string    `json:"leader"`            // the node that accepts writes; empty: none
-	Term      uint64    `json:"term"`              // of the leader; without one, the highest term of a node
-	Quorum    Quorum    `json:"quorum"`
+	Temporary bool      `json:"temporary"` // Dir is removed at the end
+	// Certs is the directory with ca.crt, by which clients verify the certificates; empty without
+	// TLS.
+	Certs   string `json:"certs,omitempty"`
+	Command string `json:"command,omitempty"` // runs instead of dengine-node (--node-cmd)
+	Faults  bool   `json:"faults,omitempty"`  // the cluster was started with --faults
+	Leader  string `json:"leader"`            // the node that accepts writes; empty: none
+	Term    uint64 `json:"term"`              // of the leader; without one, the highest term of a node
+	Quorum  Quorum `json:"quorum"`
 
 	Nodes    []NodeStatus    `json:"nodes"`
 	Balancer *BalancerStatus `json:"balancer,omitempty"`
 }
 
-// API returns the address for clients: that of the balancer, or without a balancer that of the leader. It is empty if there is
-// neither.
+// API returns the address for clients: that of the balancer, or without a balancer that of the
+// leader. It is empty if there is neither.
 func (s Status) API() string {
 	if s.Balancer != nil {
 		return s.Balancer.HTTP
 	}
 	for _, n := range s.Nodes {
-		if n.Name == s.Leader || s.Leader == "" && n.servesAlone() {
+		needsNoLeader := s.Leader == "" && n.servesAlone()
+		if n.Name == s.Leader || needsNoLeader {
 			return n.HTTP
 		}
 	}
@@ -101,7 +106,8 @@ func (s Status) Processes() []NodeStatus {
 	return append(slices.Clip(s.Nodes), NodeStatus{Status: s.Balancer.Status, HTTP: s.Balancer.HTTP})
 }
 
-// AcceptsWrites reports whether there are a majority and a leader, or a node of a service that has no leader.
+// AcceptsWrites reports whether there are a majority and a leader, or a node of a service that has
+// no leader.
 func (s Status) AcceptsWrites() bool {
 	return s.Quorum.OK && (s.Leader != "" || slices.ContainsFunc(s.Nodes, NodeStatus.servesAlone))
 }

@@ -28,11 +28,11 @@ type Text struct {
 }
 
 // paint colours a whole line, which keeps the columns of tables aligned.
-func (t Text) paint(line string, how color.Attribute) string {
-	if !t.Colour || how == color.Reset {
+func (t Text) paint(line string, colour color.Attribute) string {
+	if !t.Colour || colour == color.Reset {
 		return line
 	}
-	c := color.New(how)
+	c := color.New(colour)
 	c.EnableColor()
 	return c.Sprint(line)
 }
@@ -47,8 +47,8 @@ func eventColour(k EventKind) color.Attribute {
 	return color.Reset
 }
 
-// WriteEvent writes an event: a line with the time, and below it the log and a command that helps. For EventReady, it writes tables
-// with all addresses and the most useful commands.
+// WriteEvent writes an event: a line with the time, and below it the log and a command that helps.
+// For EventReady, it writes tables with all addresses and the most useful commands.
 func (t Text) WriteEvent(w io.Writer, e Event) error {
 	var b bytes.Buffer
 	if e.Kind == EventReady && e.Status != nil {
@@ -62,7 +62,7 @@ func (t Text) WriteEvent(w io.Writer, e Event) error {
 			fmt.Fprintf(&b, "         start it again with: %s start %s\n", t.Command, e.Start)
 		}
 	}
-	_, err := w.Write(b.Bytes())
+	_, err := b.WriteTo(w)
 	return err
 }
 
@@ -84,9 +84,11 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 		kept = "temporary: removed at the end"
 	}
 	fmt.Fprintf(b, "\nData and logs: %s (%s)\n\n", s.Dir, kept)
-	url, curl := "localhost:"+port(s.API()), "curl "
+	url := "localhost:" + port(s.API())
+	curl := "curl "
 	if s.Certs != "" {
-		url, curl = "https://"+url, "curl --cacert "+plan.Shell(filepath.Join(s.Certs, "ca.crt"))+" "
+		url = "https://" + url
+		curl = "curl --cacert " + plan.Shell(filepath.Join(s.Certs, "ca.crt")) + " "
 	}
 	table = tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	row := func(name, command string) { fmt.Fprintf(table, "  %s\t%s\n", name, command) }
@@ -137,7 +139,8 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 		if n.Role != "" {
 			lag = strconv.FormatUint(n.Lag, 10)
 		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Name, cmp.Or(n.Role, "-"), n.Describe(), lag, n.HTTP, pid(n.PID), uptime(n.Status))
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+			n.Name, cmp.Or(n.Role, "-"), n.Describe(), lag, n.HTTP, pid(n.PID), uptime(n.Status))
 		colours = append(colours, processColour(n.Status, n.Ready && !n.CutOff))
 	}
 	if b := s.Balancer; b != nil {
@@ -145,6 +148,7 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 		colours = append(colours, processColour(b.Status, true))
 	}
 	table.Flush()
+	// Colours are added afterwards, because the table would count their codes as text.
 	lines := slices.Collect(strings.Lines(b.String()))
 	b.Reset()
 	for i, line := range lines {
@@ -168,7 +172,7 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 			fmt.Fprintf(&b, "%s: %s\n", n.Name, n.Notice)
 		}
 	}
-	_, err := w.Write(b.Bytes())
+	_, err := b.WriteTo(w)
 	return err
 }
 
@@ -204,7 +208,8 @@ func (s Status) Totals() string {
 	case s.Term > 0: // 0 means that no node has responded
 		leader = fmt.Sprintf("no leader (last term %d)", s.Term)
 	}
-	q, majority := s.Quorum, "%d are a majority"
+	q := s.Quorum
+	majority := "%d are a majority"
 	switch {
 	case q.OK && q.Needed == 1:
 		majority = "%d is a majority"
