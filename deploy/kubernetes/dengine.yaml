@@ -11,7 +11,7 @@ data:
   # The nodes that found the cluster. This line stays as it is when the cluster grows.
   DENGINE_CLUSTER: dengine-{0..2}.dengine-nodes
   DENGINE_DATA_DIR: /data
-  DENGINE_LB_BACKEND: dengine-0.dengine-nodes:8081;dengine-1.dengine-nodes:8081;dengine-2.dengine-nodes:8081
+  DENGINE_LB_BACKEND: dengine-{0..2}.dengine-nodes
   DENGINE_LB_LISTEN: ":8080"
   DENGINE_LB_ADMIN: ":8088"
   # For TLS and tokens, create the three Secrets that the pods mount, and enable these lines.
