@@ -32,7 +32,10 @@ func (c *config) applyCluster(ctx context.Context) error {
 		return err
 	}
 	hosts := listed
-	if all := hostlist.Continued(text); all != nil {
+	// With fewer founders, the loss of one or two disks could found a second cluster beside the
+	// nodes that have joined since.
+	const minFounders = 3
+	if all := hostlist.Continued(text); all != nil && len(listed) >= minFounders {
 		hosts = all[:max(len(listed), membership.MaxMembers)]
 	}
 	var members []engine.Member

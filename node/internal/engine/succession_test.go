@@ -53,6 +53,21 @@ func TestBackupTriedBesideTheCluster(t *testing.T) {
 	}
 }
 
+// A restore finds the running members also with TLS, and if the node is no founder.
+func TestRestoreBesideMembersWithTLS(t *testing.T) {
+	t.Parallel()
+	_, tune := withCertificates(t)
+	c := startCluster(t, 4, threeFounders, timeouts10s, tune)
+	c.waitForMember(3, false)
+	backup := c.backup(c.leader())
+	cfg := c.configs[3]
+	cfg.DataDir = t.TempDir()
+	c.stop(3)
+	if _, err := recovery.Restore(cfg, bytes.NewReader(backup), quiet(t)); !errors.Is(err, recovery.ErrMemberAnswers) {
+		t.Errorf("Restore = %v, want ErrMemberAnswers", err)
+	}
+}
+
 // With StateExisting, nodes found no cluster, so no data is lost if their disks are missing at a start.
 func TestExistingClusterIsNotFoundedAnew(t *testing.T) {
 	t.Parallel()

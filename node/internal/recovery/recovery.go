@@ -8,12 +8,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"os"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/node/internal/consensus/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 	"github.com/dengine/dengine/node/internal/consensus/peer"
@@ -75,7 +77,7 @@ func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 //
 // The new cluster succeeds the one of which the backup was taken. Once the new member answers at an address of an old
 // member, the old members accept no more writes. Restore therefore returns ErrMemberAnswers while a node runs that has
-// this member in its settings. To try a backup beside the running cluster, use a name and an address that no member has.
+// this member in its settings or its log. To try a backup beside the running cluster, use a name and an address that no member has.
 func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string, err error) {
 	if err := input.CheckName(cfg.ID); err != nil {
 		return "", err
@@ -107,8 +109,15 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), peer.Timeout(cfg.HeartbeatTimeout))
 	defer cancel()
-	if err := anyAnswers(ctx, slices.Concat(cfg.InitialCluster, cfg.Further), func(i peer.Introduction) bool { return slices.Contains(i.Names, cfg.ID) }); err != nil {
+	knowsThisNode := func(i peer.Introduction) bool {
+		return slices.Contains(slices.AppendSeq(i.Names, maps.Values(i.Members)), cfg.ID)
+	}
+	err = anyAnswers(ctx, cfg, cfg.Further, knowsThisNode)
+	if errors.Is(err, ErrMemberAnswers) {
 		return "", fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; to try the backup beside them, use another name and address", err, cfg.ID)
+	}
+	if err != nil {
+		return "", err
 	}
 	return beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
 }
@@ -246,14 +255,22 @@ func (s *Survivor) Reachable(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, peer.Timeout(s.cfg.HeartbeatTimeout))
 	defer cancel()
-	return anyAnswers(ctx, append(slices.Clone(s.GivenUp), s.cfg.InitialCluster...), func(peer.Introduction) bool { return true })
+	return anyAnswers(ctx, s.cfg, s.GivenUp, func(peer.Introduction) bool { return true })
 }
 
-// anyAnswers asks the nodes at the addresses of members which member they are. It returns an error that names those that have
-// data and for which is returns true.
-func anyAnswers(ctx context.Context, members []engine.Member, is func(peer.Introduction) bool) error {
+// anyAnswers asks the nodes of the initial cluster, and the others, which member they are. It returns
+// an error that names those that have data and for which is returns true.
+func anyAnswers(ctx context.Context, cfg engine.Config, others []engine.Member, is func(peer.Introduction) bool) error {
+	var store *certs.Store
+	if cfg.Certs != "" {
+		var err error
+		store, err = certs.Open(cfg.Certs, certs.Node, time.Now, zap.NewNop())
+		if err != nil {
+			return err
+		}
+	}
 	addrs := make(map[string]bool)
-	for _, m := range members {
+	for _, m := range slices.Concat(cfg.InitialCluster, others) {
 		addrs[m.Raft] = true
 	}
 	delete(addrs, "") // the address of some members is unknown
@@ -262,7 +279,9 @@ func anyAnswers(ctx context.Context, members []engine.Member, is func(peer.Intro
 	var wg sync.WaitGroup
 	for addr := range addrs {
 		wg.Go(func() {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			conn, err := certs.Dial(ctx, store.Client(certs.Node, ""), certs.Both, func(ctx context.Context) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, "tcp", addr)
+			})
 			if err != nil {
 				return
 			}
