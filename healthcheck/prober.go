@@ -43,6 +43,7 @@ type Prober struct {
 
 	isNode     atomic.Bool // the backend has answered as only a dengine node does, or belongs to a cluster of nodes
 	hasAnyPath atomic.Bool // the backend answers paths that it does not know with a 2xx status
+	isNoNode   atomic.Bool // the response to PathAPIRole was no report, and no error of a proxy
 }
 
 // NewProber returns a Prober for the health port at addr (host:port, or https://host:port if the
@@ -110,10 +111,11 @@ func (p *Prober) report(ctx context.Context, scheme, path string, wait time.Dura
 		return r, err
 	case resp.StatusCode == http.StatusBadRequest && protocol.ParseProblem(body).Code == protocol.CodeHTTPSOnly:
 		err = fmt.Errorf("check %s: %w", p.addr, errHTTPSOnly)
-	case resp.StatusCode != http.StatusOK || json.Unmarshal(body, &r) != nil || r.Epoch == "":
+	case resp.StatusCode != http.StatusOK || json.Unmarshal(body, &r) != nil || r.Epoch == "" || r.Role == "":
 		err = fmt.Errorf("%w: %s answers %d", ErrNoRole, PathAPIRole, resp.StatusCode)
 		if resp.Header.Get(HeaderNode) == "" {
 			p.hasAnyPath.Store(isSuccess(resp.StatusCode))
+			p.isNoNode.Store(resp.StatusCode < http.StatusInternalServerError)
 			return r, err
 		}
 	}

@@ -330,8 +330,8 @@ func (w *Watcher) longPolls(ctx context.Context) {
 }
 
 // awaitNextAsk waits until a backend that is no node is to be asked for its role again, and returns
-// the next pause. The backend may have been a proxy whose node was still starting, or a node that
-// hung.
+// the next pause. After a clear response, only a restart is a reason. Otherwise, the backend may
+// have been a proxy whose node was still starting, or a node that hung.
 func (w *Watcher) awaitNextAsk(ctx context.Context, pause time.Duration) time.Duration {
 	if w.checks.Kind() == KindPlain {
 		if resp, _, err := w.prober.get(ctx, w.prober.scheme, PathPrimary, longPollTime); err == nil {
@@ -341,8 +341,12 @@ func (w *Watcher) awaitNextAsk(ctx context.Context, pause time.Duration) time.Du
 		}
 	}
 	w.prober.Close() // as Poll does
+	var retry <-chan time.Time
+	if !w.prober.isNoNode.Swap(false) {
+		retry = time.After(pause)
+	}
 	select {
-	case <-time.After(pause):
+	case <-retry:
 		return 2 * pause
 	case <-w.askAgain:
 		sleep(ctx, w.checks.Interval)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"syscall"
 )
 
 // Reload replaces the configuration without closing a connection. Requests in progress keep the old
@@ -52,7 +53,8 @@ func (b *Balancer) openAccessLog(c *Config) error {
 	case AccessLogStdout:
 		b.traffic.Access.Use(os.Stdout)
 	default:
-		f, err := os.OpenFile(c.AccessLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o640)
+		// Without O_NONBLOCK, a named pipe that has no reader would block the caller.
+		f, err := os.OpenFile(c.AccessLog, os.O_CREATE|os.O_APPEND|os.O_WRONLY|syscall.O_NONBLOCK, 0o640)
 		if err != nil {
 			return fmt.Errorf("open access log: %w", err)
 		}

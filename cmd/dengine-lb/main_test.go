@@ -169,8 +169,8 @@ func TestCheckPrintsTheSettings(t *testing.T) {
 // The balancer takes the text of the nodes' setting cluster, from any source.
 func TestListsOfHosts(t *testing.T) {
 	for text, want := range map[string][]string{
-		"Host1, 10.0.0.2,::1": {"http=host1:8081,health=host1:10001", "http=10.0.0.2:8081,health=10.0.0.2:10001", "http=[::1]:8081,health=[::1]:10001"},
-		"d-{0..1}.nodes":      {"http=d-0.nodes:8081,health=d-0.nodes:10001", "http=d-1.nodes:8081,health=d-1.nodes:10001"},
+		"Host1, 10.0.0.2,::1": {"http=host1:8081", "http=10.0.0.2:8081", "http=[::1]:8081"},
+		"d-{0..1}.nodes":      {"http=d-0.nodes:8081", "http=d-1.nodes:8081"},
 		"web{1..2}:3000":      {"http=web1:3000", "http=web2:3000"},
 	} {
 		for _, args := range [][]string{{text}, {"--backend", text}, {"--cluster", text}, nil} {

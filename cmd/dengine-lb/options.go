@@ -230,10 +230,11 @@ func parseBackends(s string) (all []lb.Backend, err error) {
 	return all, nil
 }
 
-// parseBackend parses one backend. A host without a port is a dengine node with the standard ports.
+// parseBackend parses one backend. A host without a port is a dengine node with the standard
+// API port. Its health port is left out, because the host may be a virtual address of all nodes.
 func parseBackend(s string) (lb.Backend, error) {
 	if hosts, err := hostlist.Parse(s); err == nil {
-		return lb.Backend{HTTP: net.JoinHostPort(hosts[0], "8081"), Health: net.JoinHostPort(hosts[0], "10001")}, nil
+		return lb.Backend{HTTP: net.JoinHostPort(hosts[0], "8081")}, nil
 	}
 	if !strings.Contains(s, "=") {
 		s = "http=" + s

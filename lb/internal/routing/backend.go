@@ -41,7 +41,8 @@ func (a Address) sameAs(o Address) bool {
 // target returns the host:port to connect to for an address of the backend.
 func (a Address) target(addr string) string {
 	host, port, _ := net.SplitHostPort(hostPort(addr)) // the dialer reports a malformed address
-	if !a.IP.IsValid() || host != hostOf(a.HTTP) {
+	isOtherHost := host != hostOf(a.HTTP) && !a.IsShared
+	if !a.IP.IsValid() || isOtherHost {
 		return hostPort(addr)
 	}
 	return net.JoinHostPort(a.IP.String(), port)

@@ -18,10 +18,10 @@ type resolution struct {
 }
 
 // hostName returns the name that must be looked up for a backend of the settings. It returns "" for
-// an IP address, and if the health port is on another host.
+// an IP address.
 func (a Address) hostName() string {
 	host := hostOf(a.HTTP)
-	if _, err := netip.ParseAddr(host); err == nil || host != hostOf(a.Health) {
+	if _, err := netip.ParseAddr(host); err == nil {
 		return ""
 	}
 	return host
@@ -32,6 +32,11 @@ func (a Address) hostName() string {
 func (g *Registry) resolved() (all []Address) {
 	for _, a := range g.cfg.Backends {
 		name := g.names[a.hostName()]
+		// Several instances are checked at their own addresses, whatever host the health port has.
+		if !name.isShared && hostOf(a.HTTP) != hostOf(a.Health) {
+			all = append(all, a)
+			continue
+		}
 		if len(name.ips) == 0 {
 			a.IsUnresolved = a.hostName() != ""
 			all = append(all, a)
