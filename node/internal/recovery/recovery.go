@@ -107,12 +107,10 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 	if err != nil {
 		return "", err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), peer.Timeout(cfg.HeartbeatTimeout))
-	defer cancel()
 	knowsThisNode := func(i peer.Introduction) bool {
 		return slices.Contains(slices.AppendSeq(i.Names, maps.Values(i.Members)), cfg.ID)
 	}
-	err = anyAnswers(ctx, cfg, cfg.Further, knowsThisNode)
+	err = anyAnswers(context.Background(), cfg, cfg.Further, knowsThisNode)
 	if errors.Is(err, ErrMemberAnswers) {
 		return "", fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; to try the backup beside them, use another name and address", err, cfg.ID)
 	}
@@ -253,14 +251,15 @@ func (s *Survivor) Reachable(ctx context.Context) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, peer.Timeout(s.cfg.HeartbeatTimeout))
-	defer cancel()
 	return anyAnswers(ctx, s.cfg, s.GivenUp, func(peer.Introduction) bool { return true })
 }
 
 // anyAnswers asks the nodes of the initial cluster, and the others, which member they are. It returns
 // an error that names those that have data and for which is returns true.
 func anyAnswers(ctx context.Context, cfg engine.Config, others []engine.Member, is func(peer.Introduction) bool) error {
+	// A member on a busy host may answer late. To miss it would cost its cluster's data.
+	ctx, cancel := context.WithTimeout(ctx, max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout)))
+	defer cancel()
 	var store *certs.Store
 	if cfg.Certs != "" {
 		var err error
