@@ -22,7 +22,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// adminServer serves the requests of package admin, on the socket in the data directory and on Config.AdminListen.
+// adminServer serves the requests of package admin, on the socket in the data directory and on
+// Config.AdminListen.
 type adminServer struct {
 	node    *Node
 	servers []*httpserver.Server
@@ -30,7 +31,7 @@ type adminServer struct {
 }
 
 // openAdmin opens the admin ports and starts to serve them.
-func openAdmin(n *Node) (*adminServer, error) {
+func (n *Node) openAdmin() (*adminServer, error) {
 	socket, err := admin.Listen(n.dir.Path)
 	if err != nil {
 		return nil, err
@@ -48,10 +49,31 @@ func openAdmin(n *Node) (*adminServer, error) {
 		config.Mode = n.security.TLS
 		a.servers = append(a.servers, httpserver.NewForOperators(port, config, log))
 	}
+	routes := fasthttpadaptor.NewFastHTTPHandler(a.routes())
+	handler := httpserver.OperatorHandler(onlyAdmins(n.security.Tokens, routes))
+	for _, server := range a.servers {
+		a.serving.Go(func() {
+			if err := server.Serve(handler); err != nil {
+				n.Fail(fmt.Errorf("the admin port failed: %w", err))
+			}
+		})
+	}
+	return a, nil
+}
+
+// routes returns the handler for all requests of package admin.
+func (a *adminServer) routes() http.Handler {
+	n := a.node
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET "+admin.PathMembers, func(w http.ResponseWriter, _ *http.Request) { answerAdmin(w, http.StatusOK, n.Members()) })
-	mux.HandleFunc("POST "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error { return n.AddMember(ctx, r.PathValue("name")) }))
-	mux.HandleFunc("DELETE "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error { return n.RemoveMember(ctx, r.PathValue("name")) }))
+	mux.HandleFunc("GET "+admin.PathMembers, func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, n.Members())
+	})
+	mux.HandleFunc("POST "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error {
+		return n.AddMember(ctx, r.PathValue("name"))
+	}))
+	mux.HandleFunc("DELETE "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error {
+		return n.RemoveMember(ctx, r.PathValue("name"))
+	}))
 	mux.HandleFunc("POST "+admin.PathTransfer, a.serveChange(func(ctx context.Context, r *http.Request) error {
 		return n.TransferLeadership(ctx, r.URL.Query().Get("to"))
 	}))
@@ -62,15 +84,7 @@ func openAdmin(n *Node) (*adminServer, error) {
 		return nil
 	}))
 	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
-	handler := httpserver.OperatorHandler(onlyAdmins(n.security.Tokens, fasthttpadaptor.NewFastHTTPHandler(mux)))
-	for _, server := range a.servers {
-		a.serving.Go(func() {
-			if err := server.Serve(handler); err != nil {
-				n.Fail(fmt.Errorf("the admin port failed: %w", err))
-			}
-		})
-	}
-	return a, nil
+	return mux
 }
 
 // close closes the admin ports. It waits at most limit for open requests.
@@ -92,7 +106,10 @@ func (a *adminServer) close(limit time.Duration) {
 func (a *adminServer) serveChange(do func(context.Context, *http.Request) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Origin") != "" { // any website could make an operator's browser send this request
-			answerAdmin(w, http.StatusForbidden, &admin.Error{Code: "forbidden", Message: "browsers cannot change members: send the request without the header Origin"})
+			writeJSON(w, http.StatusForbidden, &admin.Error{
+				Code:    "forbidden",
+				Message: "browsers cannot change members: send the request without the header Origin",
+			})
 			return
 		}
 		ctx, cancel := context.WithTimeout(r.Context(), a.node.cfg.WriteTimeout)
@@ -100,8 +117,9 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 		if err := do(ctx, r); err != nil {
 			code := roster.ChangeCode(err)
 			refused := changeProblems[code]
-			refused.Code, refused.Message = code, a.node.Explain(refused.Message, err)
-			answerAdmin(w, refused.Status, &refused)
+			refused.Code = code
+			refused.Message = a.node.Explain(refused.Message, err)
+			writeJSON(w, refused.Status, &refused)
 			return
 		}
 		ctx, cancel = context.WithTimeout(ctx, a.node.cfg.HeartbeatTimeout)
@@ -111,16 +129,19 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 			clock.Sleep(ctx, roster.LeaderPause)
 			after = a.node.Members()
 		}
-		answerAdmin(w, http.StatusOK, after)
+		writeJSON(w, http.StatusOK, after)
 	}
 }
 
-// serveBackup streams a backup. If the backup fails, serveBackup closes the connection, so that the client notices that the
-// backup is incomplete.
+// serveBackup streams a backup. If the backup fails, serveBackup closes the connection, so that the
+// client notices that the backup is incomplete.
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 	view, err := a.node.newestState(r.Context())
 	if err != nil {
-		answerAdmin(w, http.StatusServiceUnavailable, &admin.Error{Code: "not_ready", Message: a.node.Explain("this node cannot take a backup now", err)})
+		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
+			Code:    "not_ready",
+			Message: a.node.Explain("this node cannot take a backup now", err),
+		})
 		return
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -132,8 +153,9 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 	a.node.log.Info("a backup was taken", zap.Uint64("index", view.Index()), zap.Int("keys", view.Len()))
 }
 
-// answerAdmin writes v as JSON. It ignores errors, because they only mean that the client has disconnected.
-func answerAdmin(w http.ResponseWriter, status int, v any) {
+// writeJSON writes v as JSON. It ignores errors, because they only mean that the client has
+// disconnected.
+func writeJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(v)

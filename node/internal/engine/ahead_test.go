@@ -10,7 +10,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// tooEarly is how long these tests wait for an event that must not happen. It would take about a millisecond.
+// tooEarly is how long these tests wait for an event that must not happen. It would take about a
+// millisecond.
 const tooEarly = 300 * time.Millisecond
 
 // toleratesHungDisks lets a leader lead on while its disk hangs, also on a slow machine.
@@ -19,8 +20,8 @@ func toleratesHungDisks(cfg *engine.Config) {
 	cfg.DiskTimeout = 10 * harness.Patience
 }
 
-// A leader sends entries before they are on its own disk. It acknowledges a write only after that, because the disk of one
-// follower is no majority of three.
+// A leader sends entries before they are on its own disk. It acknowledges a write only after that,
+// because the disk of one follower is no majority of three.
 func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, toleratesHungDisks)
@@ -61,7 +62,8 @@ func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
 	c.sameState()
 }
 
-// If a leader becomes the only voter, it commits this change and all later entries alone. It must wait for its own disk.
+// If a leader becomes the only voter, it commits this change and all later entries alone. It must
+// wait for its own disk.
 func TestLeaderThatBecomesTheOnlyVoterWaitsForItsDisk(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, toleratesHungDisks)

@@ -9,8 +9,9 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Backup writes the state at one moment to w. The state includes every write that was acknowledged before the call. Writes
-// continue meanwhile. Apart from the values that they replace, Backup needs little memory.
+// Backup writes the state at one moment to w. The state includes every write that was acknowledged
+// before the call. Writes continue meanwhile. Apart from the values that they replace, Backup needs
+// little memory.
 func (n *Node) Backup(ctx context.Context, w io.Writer) error {
 	if w == nil {
 		return fmt.Errorf("backup: %w: the writer is nil", ErrBadInput)
@@ -24,9 +25,8 @@ func (n *Node) Backup(ctx context.Context, w io.Writer) error {
 
 // newestState returns a state that includes every write that was acknowledged before the call.
 func (n *Node) newestState(ctx context.Context) (*kv.View, error) {
-	f, err := n.upToDate(ctx, ReadOptions{Level: Linearizable})
-	if err != nil {
+	if err := n.awaitState(ctx, ReadOptions{Level: Linearizable}); err != nil {
 		return nil, err
 	}
-	return f.View(), nil
+	return n.fsm.View(), nil
 }

@@ -46,7 +46,8 @@ func keysOf(form string) string {
 	return keys
 }
 
-// restored returns a new cluster of n nodes. The first node's data directory is restored from the backup. No node runs yet.
+// restored returns a new cluster of n nodes. The first node's data directory is restored from the
+// backup. No node runs yet.
 func restored(t *testing.T, n int, backup []byte, tune ...func(*engine.Config)) *cluster {
 	t.Helper()
 	c := newCluster(t, n, append(tune, timeouts10s)...)
@@ -66,8 +67,9 @@ func (c *cluster) startAll() {
 	}
 }
 
-// A backup of any node, taken during writes, has all writes that were acknowledged before, and shows one moment: each writer
-// writes a number first under one key and then under another. A restored node can grow into a cluster.
+// A backup of any node, taken during writes, has all writes that were acknowledged before, and
+// shows one moment: each writer writes a number first under one key and then under another. A
+// restored node can grow into a cluster.
 func TestBackupUnderWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)
@@ -136,8 +138,8 @@ func numberIn(t *testing.T, form, key string, writer int) int {
 	return n
 }
 
-// After a restore, clients can still compare: a value keeps its ETag, and a retried write gets its old response. No ETag,
-// index or term is used a second time, even if a backup is restored twice.
+// After a restore, clients can still compare: a value keeps its ETag, and a retried write gets its
+// old response. No ETag, index or term is used a second time, even if a backup is restored twice.
 func TestRestoreRepeatsNoNumber(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, timeouts10s)
@@ -259,8 +261,8 @@ func TestJSONBackup(t *testing.T) {
 	}
 }
 
-// If the majority is lost for good, one survivor becomes a new cluster with all acknowledged writes in its log, and grows
-// again. The nodes of the old cluster cannot take part with their old data.
+// If the majority is lost for good, one survivor becomes a new cluster with all acknowledged writes
+// in its log, and grows again. The nodes of the old cluster cannot take part with their old data.
 func TestRecoverFromLostMajority(t *testing.T) {
 	t.Parallel()
 	for _, store := range []engine.LogStore{engine.LogStoreBolt, engine.LogStoreWAL} {

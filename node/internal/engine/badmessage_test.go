@@ -12,16 +12,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// badMessage is a Raft message that no correct node sends. state follows the message if it is a snapshot.
+// badMessage is a Raft message that no correct node sends. state follows the message if it is a
+// snapshot.
 type badMessage struct {
 	what    string
 	message any
 	state   []byte
 }
 
-// badMessages returns messages for a node whose log ends with an entry of this term. The header from makes them look as if
-// they came from a leader or a candidate of the next term. Only the last message comes from the current leader, and so
-// reaches raft.
+// badMessages returns messages for a node whose log ends with an entry of this term. The header
+// from makes them look as if they came from a leader or a candidate of the next term. Only the last
+// message comes from the current leader, and so reaches raft.
 func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) []badMessage {
 	next := term + 1
 	entry := func(index uint64, kind raft.LogType, data string) *raft.Log {
@@ -76,8 +77,8 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 	}
 }
 
-// A follower rejects invalid messages from a peer. It keeps its log and its data, the cluster keeps its leader, and the
-// follower can restart.
+// A follower rejects invalid messages from a peer. It keeps its log and its data, the cluster keeps
+// its leader, and the follower can restart.
 func TestBadMessagesChangeNothing(t *testing.T) {
 	t.Parallel()
 	for _, store := range []engine.LogStore{engine.LogStoreBolt, engine.LogStoreWAL} {

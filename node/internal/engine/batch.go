@@ -8,12 +8,14 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 )
 
-// ErrBatchFull means that a batch has no room for another write. Execute the batch, and add the write to the next one.
+// ErrBatchFull means that a batch has no room for another write. Execute the batch, and add the
+// write to the next one.
 var ErrBatchFull = errors.New("the batch is full")
 
-// Batch has writes that share log entries, which is much faster than one entry for each. Each write has its own condition,
-// identity and outcome: a batch is no transaction. The writes are executed in the order in which they were added. NewBatch
-// makes a Batch. Only one goroutine at a time can use it. Only the leader executes a batch.
+// Batch has writes that share log entries, which is much faster than one entry for each. Each write
+// has its own condition, identity and outcome: a batch is no transaction. The writes are executed
+// in the order in which they were added. NewBatch makes a Batch. Only one goroutine at a time can
+// use it. Only the leader executes a batch.
 type Batch struct {
 	node     *Node
 	commands batch.Commands
@@ -29,12 +31,12 @@ type Outcome struct {
 // NewBatch returns an empty batch.
 func (n *Node) NewBatch() *Batch { return &Batch{node: n} }
 
-// Add adds a copy of a write. The error is ErrBatchFull, or the one that Node.Do would return for an invalid write. After an
-// error, the batch is unchanged.
+// Add adds a copy of a write. The error is ErrBatchFull, or the one that Node.Do would return for
+// an invalid write. After an error, the batch is unchanged.
 func (b *Batch) Add(w Write) error {
 	cmd, err := b.node.commandOf(&w)
 	if err == nil {
-		err = b.node.checkShare(&cmd)
+		err = b.node.checkKeyShare(&cmd)
 	}
 	if err != nil {
 		return replica.NotApplied(err)
@@ -45,8 +47,9 @@ func (b *Batch) Add(w Write) error {
 	return nil
 }
 
-// Do executes the writes, and returns the outcome of each, in the order in which they were added. The outcomes are valid
-// until the next call of Do. Afterwards, the batch is empty and can be used again.
+// Do executes the writes, and returns the outcome of each, in the order in which they were added.
+// The outcomes are valid until the next call of Do. Afterwards, the batch is empty and can be used
+// again.
 func (b *Batch) Do(ctx context.Context) []Outcome {
 	count := b.commands.Len()
 	if count == 0 {

@@ -29,8 +29,8 @@ func TestLastNodeStopsAtOnce(t *testing.T) {
 	}
 }
 
-// Nodes that are stopped together do not wait for each other to become the leader, even if one of them has begun to take
-// over leadership.
+// Nodes that are stopped together do not wait for each other to become the leader, even if one of
+// them has begun to take over leadership.
 func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 2, timeouts10s, func(cfg *engine.Config) { cfg.ElectionTimeout = harness.Patience }) // otherwise, it would wait for several times this time

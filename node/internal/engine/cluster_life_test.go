@@ -111,7 +111,8 @@ func otherStore(s engine.LogStore) engine.LogStore {
 	return engine.LogStoreBolt
 }
 
-// If the settings name no log store, an existing data directory keeps its log store, and a new one gets the default.
+// If the settings name no log store, an existing data directory keeps its log store, and a new one
+// gets the default.
 func TestDirectoryKeepsItsLogStore(t *testing.T) {
 	t.Parallel()
 	kept := otherStore(engine.DefaultLogStore)
@@ -127,7 +128,8 @@ func TestDirectoryKeepsItsLogStore(t *testing.T) {
 	}
 }
 
-// A new cluster starts once all of its nodes are running. Until then, each node reports which ones it is waiting for.
+// A new cluster starts once all of its nodes are running. Until then, each node reports which ones
+// it is waiting for.
 func TestFirstStartWaitsForAll(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -173,8 +175,8 @@ func TestOneNodeGrowsToThree(t *testing.T) {
 	c.sameState()
 }
 
-// One disk is lost, and the other two nodes never run at the same time before the empty one starts. The write that both had
-// acknowledged must survive.
+// One disk is lost, and the other two nodes never run at the same time before the empty one starts.
+// The write that both had acknowledged must survive.
 func TestOneLostDiskOfThree(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts300ms)
@@ -321,8 +323,9 @@ func snapshotAndTruncation(t *testing.T, c *cluster) {
 	c.sameState()
 }
 
-// A new leader reports that it is primary only after it has applied all writes that were acknowledged before. Each round
-// writes, stops the leader, and reads from the next primary as early as possible.
+// A new leader reports that it is primary only after it has applied all writes that were
+// acknowledged before. Each round writes, stops the leader, and reads from the next primary as
+// early as possible.
 func TestPrimaryHasAppliedEverything(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)

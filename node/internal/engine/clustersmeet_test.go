@@ -8,7 +8,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// If a node's data directory belongs to another cluster than its peers, the node reports both clusters as the cause.
+// If a node's data directory belongs to another cluster than its peers, the node reports both
+// clusters as the cause.
 func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	c, other := startCluster(t, 2, timeouts300ms), startCluster(t, 2, timeouts300ms)

@@ -13,72 +13,82 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Config has the settings of a node. Start from DefaultConfig, and set ID, DataDir and InitialCluster.
+// Config has the settings of a node. Start from DefaultConfig, and set ID, DataDir and
+// InitialCluster.
 type Config struct {
 	// ID is the name of this node. InitialCluster or Further must contain it, and it never changes.
 	ID string
-	// DataDir is the directory for the log, the snapshots and the node's identity. Only one process can use it at a time.
+	// DataDir is the directory for the log, the snapshots and the node's identity. Only one process
+	// can use it at a time.
 	DataDir string
-	// LogStore is the format of the log on disk. It cannot change once the data directory exists. Empty: the format that
-	// the directory has, or DefaultLogStore for a new directory.
+	// LogStore is the format of the log on disk. It cannot change once the data directory exists.
+	// Empty: the format that the directory has, or DefaultLogStore for a new directory.
 	LogStore LogStore
 
-	// InitialCluster lists the nodes that found a cluster together, this node included. The list is the same on all of
-	// them. A node that joins an existing cluster (see Node.AddMember) lists itself and at least one member. Once the node
-	// is a member, the log decides which nodes are members and at which addresses. The node also tries the addresses that
-	// are listed here, so that it finds a member that has moved.
+	// InitialCluster lists the nodes that found a cluster together, this node included. The list is
+	// the same on all of them. A node that joins an existing cluster (see Node.AddMember) lists
+	// itself and at least one member. Once the node is a member, the log decides which nodes are
+	// members and at which addresses. The node also tries the addresses that are listed here, so
+	// that it finds a member that has moved.
 	InitialCluster []Member
-	// Further lists nodes that never found a cluster, and may join from these addresses without AddMember.
+	// Further lists nodes that never found a cluster, and may join from these addresses without
+	// AddMember.
 	Further []Member
-	// InitialClusterState is what a node with an empty data directory may do: StateNew or StateExisting. Empty: StateNew.
+	// InitialClusterState is what a node with an empty data directory may do: StateNew or
+	// StateExisting. Empty: StateNew.
 	InitialClusterState string
-	// Learner keeps a new node a learner, which has all data and never votes. Otherwise, the leader makes the node a voter
-	// as soon as the node has caught up. A voter stays a voter.
+	// Learner keeps a new node a learner, which has all data and never votes. Otherwise, the leader
+	// makes the node a voter as soon as the node has caught up. A voter stays a voter.
 	Learner bool
 
-	// RaftListen is the host:port on which this node listens for the other nodes. Port 0 picks a free port. Empty: the
-	// node's Raft address in InitialCluster. Set RaftListen if this host does not have that address, for example to
-	// ":9081", which listens on all addresses.
+	// RaftListen is the host:port on which this node listens for the other nodes. Port 0 picks a
+	// free port. Empty: the node's Raft address in InitialCluster. Set RaftListen if this host does
+	// not have that address, for example to ":9081", which listens on all addresses.
 	RaftListen string
-	// AdminListen is the host:port of an additional port for changing members and taking backups. Empty: only the socket
-	// in DataDir accepts such requests. Any client that reaches this port can end the cluster.
+	// AdminListen is the host:port of an additional port for changing members and taking backups.
+	// Empty: only the socket in DataDir accepts such requests. Any client that reaches this port
+	// can end the cluster.
 	AdminListen string
 
-	// Certs is the directory with this node's certificates, as "dengine-node certs" writes them. Empty: no TLS.
+	// Certs is the directory with this node's certificates, as "dengine-node certs" writes them.
+	// Empty: no TLS.
 	Certs string
-	// TLS says whether connections are encrypted: "on", "off", or "both" while a cluster changes from one to the other. Empty: on
-	// if there are Certs.
+	// TLS says whether connections are encrypted: "on", "off", or "both" while a cluster changes
+	// from one to the other. Empty: on if there are Certs.
 	TLS string
-	// Tokens is the file with the clients' tokens, as "dengine-node token" writes its lines. Empty: clients need no token.
+	// Tokens is the file with the clients' tokens, as "dengine-node token" writes its lines. Empty:
+	// clients need no token.
 	Tokens string
-	// Insecure turns off the warning that other hosts can use the ports without encryption or a token.
+	// Insecure turns off the warning that other hosts can use the ports without encryption or a
+	// token.
 	Insecure bool
 
-	// HeartbeatTimeout is how long a leader may be silent. Then the followers elect another leader, and a leader that
-	// no majority answers steps down.
+	// HeartbeatTimeout is how long a leader may be silent. Then the followers elect another leader,
+	// and a leader that no majority answers steps down.
 	HeartbeatTimeout time.Duration
-	// DiskTimeout is the longest time that a write to the log may take. After that, the node stops sending heartbeats, so
-	// that another node can lead.
+	// DiskTimeout is the longest time that a write to the log may take. After that, the node stops
+	// sending heartbeats, so that another node can lead.
 	DiskTimeout time.Duration
-	// CrashDetection replaces a leader as soon as its process ends, instead of after HeartbeatTimeout. It needs a majority
-	// of voters with this setting.
+	// CrashDetection replaces a leader as soon as its process ends, instead of after
+	// HeartbeatTimeout. It needs a majority of voters with this setting.
 	CrashDetection bool
 
 	// MaxValueBytes is the maximum length of a value.
 	MaxValueBytes int
-	// MaxDataBytes is the quota for all keys and values; each key counts 128 bytes more. The leader's
-	// setting applies to the whole cluster. 0: a quarter of the smallest memory limit among the voters.
-	// Set it if the program needs much memory of its own.
+	// MaxDataBytes is the quota for all keys and values; each key counts 128 bytes more. The
+	// leader's setting applies to the whole cluster. 0: a quarter of the smallest memory limit
+	// among the voters. Set it if the program needs much memory of its own.
 	MaxDataBytes int64
 	// ReadLevel is the consistency of reads that do not ask for a level.
 	ReadLevel Level
 	// WeakerReads allows reads to ask for a weaker level than ReadLevel.
 	WeakerReads bool
-	// IdempotencyWindow is how long the cluster remembers an idempotency key (see Identity). The leader's setting applies
-	// to the whole cluster.
+	// IdempotencyWindow is how long the cluster remembers an idempotency key (see Identity). The
+	// leader's setting applies to the whole cluster.
 	IdempotencyWindow time.Duration
 
-	// RepeatsUpdates runs the function of each Update twice, so that tests find effects outside its Tx.
+	// RepeatsUpdates runs the function of each Update twice, so that tests find effects outside its
+	// Tx.
 	RepeatsUpdates bool
 
 	tuning
@@ -107,8 +117,8 @@ const (
 	LogStoreWAL  LogStore = raftlog.WAL  // raft-wal: segment files, with one fsync for each append
 )
 
-// DefaultLogStore is the format of the log in a new data directory. raft-wal writes a seventh of the bytes that
-// raft-boltdb writes, and is faster with any number of clients.
+// DefaultLogStore is the format of the log in a new data directory. raft-wal writes a seventh of
+// the bytes that raft-boltdb writes, and is faster with any number of clients.
 const DefaultLogStore LogStore = raftlog.Default
 
 // LogStores returns the names of all formats.
@@ -174,9 +184,10 @@ func (c Config) timeouts() election.Timeouts {
 	return election.Timeouts{Heartbeat: c.HeartbeatTimeout, Election: c.ElectionTimeout, CrashDetection: c.CrashDetection}
 }
 
-// patience returns how long this node supports no other leader after it has accepted an append. 0: the node makes no
-// such promise. Leases are based on this promise: see transport.Contact.LeaseUntil.
-func (c Config) patience() time.Duration {
+// leaseDuration returns how long this node supports no other leader after it has accepted an
+// append. 0: the node makes no such promise. Leases are based on this promise: see
+// transport.Contact.LeaseUntil.
+func (c Config) leaseDuration() time.Duration {
 	if c.CrashDetection {
 		return 0
 	}

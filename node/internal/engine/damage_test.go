@@ -14,8 +14,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// stoppedNode returns a cluster whose only node was stopped after many writes, with snapshots and later log entries on its
-// disk, and its keys.
+// stoppedNode returns a cluster whose only node was stopped after many writes, with snapshots and
+// later log entries on its disk, and its keys.
 func stoppedNode(t *testing.T, store engine.LogStore) (c *cluster, keys string) {
 	c = startCluster(t, 1, func(cfg *engine.Config) {
 		cfg.LogStore = store
@@ -45,9 +45,9 @@ func stoppedNode(t *testing.T, store engine.LogStore) (c *cluster, keys string) 
 	return c, keys
 }
 
-// If a file was truncated or has a flipped bit, the node either has the same keys after its start, or does not start and
-// names the file and the way out. This test damages the snapshots and the identity; storage/damage_internal_test.go damages
-// the log.
+// If a file was truncated or has a flipped bit, the node either has the same keys after its start,
+// or does not start and names the file and the way out. This test damages the snapshots and the
+// identity; storage/damage_internal_test.go damages the log.
 func TestNodeWithDamagedFile(t *testing.T) {
 	t.Parallel()
 	if harness.Race {

@@ -12,8 +12,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// If files of a running node are deleted or replaced, its writes succeed but are lost. The node must stop, and name the
-// missing file.
+// If files of a running node are deleted or replaced, its writes succeed but are lost. The node
+// must stop, and name the missing file.
 func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {

@@ -4,4 +4,17 @@
 // A node acknowledges a write after a majority has it on disk and this node has applied it. Each
 // error of a write states whether the write may have been applied: see ErrNotApplied and ErrUnknown.
 // A node that cannot keep these promises stops, for example because its disk fails.
+//
+// The engine has little logic of its own. It connects the packages below consensus and disk, and
+// decides in which order they start and stop. These files are the ones to read first:
+//
+//   - node.go has the life cycle. New opens the data directory and the Raft port. Start founds or
+//     joins a cluster if necessary, and starts Raft. Drain and Close stop the node.
+//   - raft.go loads the log, starts Raft, and creates the parts that need it.
+//   - write.go validates a write and passes it to the forwarder, which finds the leader. There, the
+//     proposer appends it to the log, and returns the result of the state machine.
+//   - read.go waits until the local state is new enough for the read's Level, and then reads that
+//     state. Reads never enter the log.
+//   - update.go builds optimistic transactions from a read and a conditional write.
+//   - monitor.go has the loop that publishes the node's role and begins each term of a leader.
 package engine

@@ -24,7 +24,8 @@ func earlierFile(t *testing.T, name string) []byte {
 	return b
 }
 
-// A backup of an earlier build is restored with its keys and the responses that it keeps for idempotency keys.
+// A backup of an earlier build is restored with its keys and the responses that it keeps for
+// idempotency keys.
 func TestBackupOfAnEarlierBuild(t *testing.T) {
 	t.Parallel()
 	c := restored(t, 1, earlierFile(t, "backup"))

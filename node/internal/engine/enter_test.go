@@ -12,7 +12,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// startTogether starts nodes at the same time. Open of a node with data returns only after Raft has started.
+// startTogether starts nodes at the same time. Open of a node with data returns only after Raft has
+// started.
 func (c *cluster) startTogether(which ...int) {
 	c.t.Helper()
 	var wg sync.WaitGroup
@@ -30,7 +31,8 @@ func (c *cluster) startTogether(which ...int) {
 	}
 }
 
-// A node with an empty data directory does not found a cluster together with members that are still reading their logs.
+// A node with an empty data directory does not found a cluster together with members that are still
+// reading their logs.
 func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, func(cfg *engine.Config) { cfg.CrashDetection = false }) // such nodes wait before they start Raft: see honourLeases
@@ -48,8 +50,8 @@ func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 	})
 }
 
-// If the first start of a node is interrupted before Raft runs, the next start continues. This applies to founders and to
-// nodes that join.
+// If the first start of a node is interrupted before Raft runs, the next start continues. This
+// applies to founders and to nodes that join.
 func TestInterruptedStart(t *testing.T) {
 	t.Parallel()
 	t.Run("of a founder", func(t *testing.T) {
@@ -76,9 +78,9 @@ func TestInterruptedStart(t *testing.T) {
 	})
 }
 
-// A leader admits a node with an empty data directory, and dies before any other member has this entry. The node has started
-// Raft, but no member knows it. So the node asks to join again, even another cluster. Once its log has an entry, it can no
-// longer change the cluster.
+// A leader admits a node with an empty data directory, and dies before any other member has this
+// entry. The node has started Raft, but no member knows it. So the node asks to join again, even
+// another cluster. Once its log has an entry, it can no longer change the cluster.
 func TestForgottenMemberJoinsAgain(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts300ms)

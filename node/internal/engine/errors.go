@@ -11,7 +11,8 @@ import (
 
 // Outcomes of a write that failed. Each error of a write wraps exactly one of them.
 var (
-	// ErrNotApplied means that the write was not executed, and will not be. It can be sent again, to any node.
+	// ErrNotApplied means that the write was not executed, and will not be. It can be sent again,
+	// to any node.
 	ErrNotApplied = replica.ErrNotApplied
 	// ErrUnknown means that the write may have been executed, or may still be.
 	ErrUnknown = replica.ErrUnknown
@@ -25,17 +26,19 @@ var (
 	ErrClosed     = replica.ErrClosed     // Close or Drain was called: use another node
 	ErrStarting   = replica.ErrStarting   // the node does not serve requests yet: see Node.WaitReady
 	ErrBehind     = replica.ErrBehind     // this node has not applied ReadOptions.MinIndex in time: try again, or use another node
-	// ErrLeaderUnreachable means that this node cannot connect to the leader, and so cannot serve linearizable reads. Use
-	// another node.
+	// ErrLeaderUnreachable means that this node cannot connect to the leader, and so cannot serve
+	// linearizable reads. Use another node.
 	ErrLeaderUnreachable = replica.ErrLeaderUnreachable
-	// ErrOutOfService means that this node must not serve requests, because it was removed from its cluster, or because
-	// another cluster has succeeded its own. Use another node. Report.Reason tells operators what to do.
+	// ErrOutOfService means that this node must not serve requests, because it was removed from its
+	// cluster, or because another cluster has succeeded its own. Use another node. Report.Reason
+	// tells operators what to do.
 	ErrOutOfService = replica.ErrOutOfService
 	// ErrQuotaExceeded means that a write would raise the data beyond Config.MaxDataBytes.
 	ErrQuotaExceeded = errors.New("the quota has no room for this write")
 	// ErrNotANumber means that a transaction adds to a value that is no decimal number, or overflows.
 	ErrNotANumber = errors.New("add needs a decimal number, and a sum that fits in 64 bits")
-	// ErrNotYet is what the function of a transaction returns to wait for a change of what it has read.
+	// ErrNotYet is what the function of a transaction returns to wait for a change of what it has
+	// read.
 	ErrNotYet = errors.New("the transaction waits for a change")
 	// ErrInterrupted is the error of AwaitChange whose caller has interrupted it.
 	ErrInterrupted = fsm.ErrInterrupted
@@ -55,11 +58,12 @@ var (
 	ErrKeyReused        = errors.New("the idempotency key was used for another request")
 )
 
-// Explain returns an error message for clients: msg, followed by the name of this node, its term and the cause.
+// Explain returns an error message for clients: msg, followed by the name of this node, its term
+// and the cause.
 func (n *Node) Explain(msg string, cause error) string {
 	term := uint64(0)
-	if c := n.core.Load(); c != nil {
-		term = c.Raft.CurrentTerm()
+	if n.hasRaft.Load() {
+		term = n.raft.CurrentTerm()
 	}
 	return fmt.Sprintf("%s (node %s, term %d: %v)", msg, n.cfg.ID, term, cause)
 }

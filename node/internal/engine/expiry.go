@@ -17,10 +17,10 @@ const (
 
 // expireKeys moves the cluster clock of an idle leader, because only log entries remove keys. It
 // proposes nothing while no key has a TTL, and returns when the node ends.
-func (c *core) expireKeys() {
-	for clock.Sleep(c.ctx, minTickPause) {
-		for c.needsTick() {
-			if _, err := c.proposeOne(c.ctx, &kv.Command{Op: kv.OpTick}); err != nil {
+func (n *Node) expireKeys() {
+	for clock.Sleep(n.ctx, minTickPause) {
+		for n.needsTick() {
+			if _, err := n.proposeOne(n.ctx, &kv.Command{Op: kv.OpTick}); err != nil {
 				break
 			}
 		}
@@ -28,9 +28,9 @@ func (c *core) expireKeys() {
 }
 
 // needsTick reports whether this node leads, and the log needs an entry for keys to expire in time.
-func (c *core) needsTick() bool {
-	untilNext, sinceEntry, hasTTL := c.FSM.NextExpiry()
-	_, isLeading := c.Leading()
+func (n *Node) needsTick() bool {
+	untilNext, sinceEntry, hasTTL := n.fsm.NextExpiry()
+	_, isLeading := n.replica.Leading()
 	isDue := untilNext == 0 || sinceEntry >= max(min(untilNext, maxTickPause), minTickPause/2)
 	return isLeading && hasTTL && isDue
 }

@@ -25,7 +25,8 @@ type Caller struct {
 	target string
 }
 
-// AsCaller returns what this node claims. The result sends from the node's own port, until its Listen is called.
+// AsCaller returns what this node claims. The result sends from the node's own port, until its
+// Listen is called.
 func (n *Node) AsCaller() Caller {
 	own := n.dir.Identity()
 	return Caller{Cluster: own.Cluster, Key: own.Key, ID: own.Member, Name: n.cfg.ID, Run: n.joiner.Run, Address: n.joiner.Own.Address(), Certs: n.cfg.Certs, port: n.port}
@@ -108,7 +109,8 @@ func (n callerNode) Receive(q peer.Inquiry) peer.Introduction {
 	return i.SignedBy(c.Key, c.Cluster, q.Nonce)
 }
 
-// Watch opens a watch connection to a node, and returns a function that blocks until the connection ends.
+// Watch opens a watch connection to a node, and returns a function that blocks until the connection
+// ends.
 func (c Caller) Watch(t *testing.T, to *Node) (awaitEnd func() error) {
 	t.Helper()
 	conn, err := c.port.Connect(t.Context(), peer.StreamWatch, to.dir.Identity().Member)

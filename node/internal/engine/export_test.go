@@ -22,40 +22,41 @@ import (
 	"go.uber.org/zap"
 )
 
-// HangLog simulates a disk that hangs: no write to the log ends until release is called. Reads continue, because the kernel
-// serves them from memory.
+// HangLog simulates a disk that hangs: no write to the log ends until release is called. Reads
+// continue, because the kernel serves them from memory.
 func (n *Node) HangLog() (release func()) {
-	return harness.Hold(func(write func() error) { _ = n.core.Load().store.Disk.Do("hang", write) })
+	return harness.Hold(func(write func() error) { _ = n.store.Disk.Do("hang", write) })
 }
 
 // HoldSnapshot simulates a snapshot that takes until release is called.
 func (n *Node) HoldSnapshot() (release func()) {
-	return harness.Hold(func(take func() error) { n.core.Load().store.Snapshot(n.ctx, take) })
+	return harness.Hold(func(take func() error) { n.store.Snapshot(n.ctx, take) })
 }
 
-// CrashCounts returns how often the node has suspected its leader, and how many elections it has called because of that.
+// CrashCounts returns how often the node has suspected its leader, and how many elections it has
+// called because of that.
 func (n *Node) CrashCounts() (suspicions, elections int) {
-	e := n.core.Load().elections
+	e := n.elections
 	return int(e.Suspicions.Load()), int(e.CrashElections.Load())
 }
 
 // IsWatching reports whether the node is connected to its leader for crash detection.
-func (n *Node) IsWatching() bool { return n.core.Load().elections.Watching.Load() }
+func (n *Node) IsWatching() bool { return n.elections.Watching.Load() }
 
 // Demote makes a voter a learner.
 func (n *Node) Demote(id string) error {
-	return n.core.Load().Raft.DemoteVoter(n.idOf(id), 0, 0).Error()
+	return n.raft.DemoteVoter(n.idOf(id), 0, 0).Error()
 }
 
-// CallElection makes the node call an election because its leader has crashed, if the node follows this leader in this term.
-// It reports whether the node has done so.
+// CallElection makes the node call an election because its leader has crashed, if the node follows
+// this leader in this term. It reports whether the node has done so.
 func (n *Node) CallElection(leader string, term uint64) bool {
-	return n.core.Load().elections.Campaign(election.Suspicion{Leader: peer.Run{Member: string(n.idOf(leader)), Name: "ended"}, Term: term, Since: time.Now()})
+	return n.elections.Campaign(election.Suspicion{Leader: peer.Run{Member: string(n.idOf(leader)), Name: "ended"}, Term: term, Since: time.Now()})
 }
 
 // Opinion asks the node to support an election of another node, whose log is longer than all others.
 func (n *Node) Opinion(from string) (supports, promised bool, refused string) {
-	o, err := n.core.Load().elections.HandleSupport(membership.Self{ID: string(n.idOf(from)), Name: from}, election.SupportRequest{Rank: election.Rank{Term: 1 << 60}, Promise: true})
+	o, err := n.elections.HandleSupport(membership.Self{ID: string(n.idOf(from)), Name: from}, election.SupportRequest{Rank: election.Rank{Term: 1 << 60}, Promise: true})
 	if err != nil {
 		return false, false, err.Error()
 	}
@@ -66,7 +67,7 @@ func (n *Node) Opinion(from string) (supports, promised bool, refused string) {
 func (n *Node) TimeoutNow() bool {
 	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: n.header()}, RespChan: make(chan raft.RPCResponse, 1)}
 	select {
-	case n.core.Load().trans.RPCs <- rpc:
+	case n.transport.RPCs <- rpc:
 		return true
 	case <-time.After(time.Second):
 		return false
@@ -76,14 +77,14 @@ func (n *Node) TimeoutNow() bool {
 // Follow makes the node's raft name another node as the leader of a term.
 func (n *Node) Follow(leader *Node, term uint64) {
 	answer := make(chan raft.RPCResponse, 1)
-	n.core.Load().trans.RPCs <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: term}, RespChan: answer}
+	n.transport.RPCs <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: term}, RespChan: answer}
 	<-answer
 }
 
 // HoldTurn prevents changes of raft's state until release is called.
 func (n *Node) HoldTurn() (release func()) {
 	return harness.Hold(func(wait func() error) {
-		n.core.Load().trans.CallElection(0, func() bool {
+		n.transport.CallElection(0, func() bool {
 			_ = wait()
 			return false
 		})
@@ -94,37 +95,37 @@ func (n *Node) HoldTurn() (release func()) {
 func (n *Node) HoldApply() (release func()) {
 	released := make(chan struct{})
 	hold := func() { <-released }
-	n.core.Load().FSM.BeforeApply.Store(&hold)
+	n.fsm.BeforeApply.Store(&hold)
 	return sync.OnceFunc(func() { close(released) })
 }
 
 // CheckUnreachable returns an error if the last append reached this member.
 func (n *Node) CheckUnreachable(id string) error {
-	if c := n.core.Load(); !c.trans.IsUnreachable(n.idOf(id)) {
+	if !n.transport.IsUnreachable(n.idOf(id)) {
 		return fmt.Errorf("%s was reached", id)
 	}
 	return nil
 }
 
 // HasWaitingReads reports whether a read waits until the node has applied an index.
-func (n *Node) HasWaitingReads() bool { return n.core.Load().FSM.Awaited.Load() != nil }
+func (n *Node) HasWaitingReads() bool { return n.fsm.Awaited.Load() != nil }
 
 // LeasedReads returns how many reads the node has served under its lease.
-func (n *Node) LeasedReads() uint64 { return n.core.Load().reads.Leased.Load() }
+func (n *Node) LeasedReads() uint64 { return n.reads.Leased.Load() }
 
 // ReadRounds returns how many rounds for reads the node has run as the leader.
-func (n *Node) ReadRounds() uint64 { return n.core.Load().reads.Rounds.Load() }
+func (n *Node) ReadRounds() uint64 { return n.reads.Rounds.Load() }
 
-// TrustVerifyLeader replaces the rounds by raft's VerifyLeader. called is closed when raft has accepted the first call.
+// TrustVerifyLeader replaces the rounds by raft's VerifyLeader. called is closed when raft has
+// accepted the first call.
 func (n *Node) TrustVerifyLeader() (called chan struct{}) {
 	called = make(chan struct{})
 	once := sync.OnceFunc(func() { close(called) })
-	n.core.Load().reads.LeaderRounds.Use(func(r *readindex.Round) {
-		c := n.core.Load()
-		r.Term, r.Index = c.Raft.CurrentTerm(), c.Raft.CommitIndex()
-		future := c.Raft.VerifyLeader()
+	n.reads.LeaderRounds.Use(func(r *readindex.Round) {
+		r.Term, r.Index = n.raft.CurrentTerm(), n.raft.CommitIndex()
+		future := n.raft.VerifyLeader()
 		for range 30 { // raft's main loop selects the next event at random
-			_ = c.Raft.BootstrapCluster(raft.Configuration{}).Error() // fails, because the node has a log
+			_ = n.raft.BootstrapCluster(raft.Configuration{}).Error() // fails, because the node has a log
 		}
 		once()
 		r.Err = future.Error()
@@ -132,57 +133,61 @@ func (n *Node) TrustVerifyLeader() (called chan struct{}) {
 	return called
 }
 
-// Succeeded takes the node out of service, as if another cluster had succeeded its own. An empty reason ends this.
+// Succeeded takes the node out of service, as if another cluster had succeeded its own. An empty
+// reason ends this.
 func (n *Node) Succeeded(reason string) { n.role.SetOutOfService(role.Succeeded, reason) }
 
-// TrustAppliedIndex makes this leader return its applied index to readers, instead of its commit index.
+// TrustAppliedIndex makes this leader return its applied index to readers, instead of its commit
+// index.
 func (n *Node) TrustAppliedIndex() {
-	n.core.Load().reads.LeaderRounds.Use(func(r *readindex.Round) {
-		n.core.Load().reads.Leader.Run(r)
-		r.Index = min(r.Index, n.core.Load().FSM.Index.Load())
+	n.reads.LeaderRounds.Use(func(r *readindex.Round) {
+		n.reads.Leader.Run(r)
+		r.Index = min(r.Index, n.fsm.Index.Load())
 	})
 }
 
 // header returns the header of raft's messages.
 func (n *Node) header() raft.RPCHeader {
 	return raft.RPCHeader{
-		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.core.Load().Self),
-		Addr: n.core.Load().trans.EncodePeer(n.core.Load().Self, ""),
+		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.replica.Self),
+		Addr: n.transport.EncodePeer(n.replica.Self, ""),
 	}
 }
 
-// SendHeartbeat sends another node a heartbeat as the leader of this term, and reports whether the node has accepted it.
+// SendHeartbeat sends another node a heartbeat as the leader of this term, and reports whether the
+// node has accepted it.
 func (n *Node) SendHeartbeat(to string, term uint64) (accepted bool, err error) {
 	var resp raft.AppendEntriesResponse
-	err = n.core.Load().trans.NetworkTransport.AppendEntries(n.idOf(to), "",
+	err = n.transport.NetworkTransport.AppendEntries(n.idOf(to), "",
 		&raft.AppendEntriesRequest{RPCHeader: n.header(), Term: term}, &resp)
 	return resp.Success && resp.Term == term, err
 }
 
 // Heartbeat sends a heartbeat in the same way as raft.
 func (n *Node) Heartbeat(to string, term uint64) error {
-	return n.core.Load().trans.AppendEntries(n.idOf(to), "", &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: term}, new(raft.AppendEntriesResponse))
+	return n.transport.AppendEntries(n.idOf(to), "", &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: term}, new(raft.AppendEntriesResponse))
 }
 
 // SendVote asks another node for its vote, for a log that is longer than all others.
 func (n *Node) SendVote(to string, term uint64) (granted bool, err error) {
 	var resp raft.RequestVoteResponse
-	err = n.core.Load().trans.NetworkTransport.RequestVote(n.idOf(to), "",
+	err = n.transport.NetworkTransport.RequestVote(n.idOf(to), "",
 		&raft.RequestVoteRequest{RPCHeader: n.header(), Term: term, LastLogIndex: 1 << 60, LastLogTerm: term - 1}, &resp)
 	return resp.Granted, err
 }
 
 // SendTimeoutNow sends another node a TimeoutNow, as a leader does to transfer leadership.
 func (n *Node) SendTimeoutNow(to string) error {
-	return n.core.Load().trans.TimeoutNow(n.idOf(to), "", &raft.TimeoutNowRequest{RPCHeader: n.header()}, new(raft.TimeoutNowResponse))
+	return n.transport.TimeoutNow(n.idOf(to), "", &raft.TimeoutNowRequest{RPCHeader: n.header()}, new(raft.TimeoutNowResponse))
 }
 
 // RPCHeader returns the header of this node's Raft messages.
 func (n *Node) RPCHeader() raft.RPCHeader { return n.header() }
 
-// Send sends another node a Raft message, and returns its error. If the message is a snapshot, state follows it.
+// Send sends another node a Raft message, and returns its error. If the message is a snapshot,
+// state follows it.
 func (n *Node) Send(to string, message any, state []byte) error {
-	id, trans := n.idOf(to), n.core.Load().trans.NetworkTransport
+	id, trans := n.idOf(to), n.transport.NetworkTransport
 	switch q := message.(type) {
 	case *raft.AppendEntriesRequest:
 		return trans.AppendEntries(id, "", q, new(raft.AppendEntriesResponse))
@@ -196,12 +201,12 @@ func (n *Node) Send(to string, message any, state []byte) error {
 	return fmt.Errorf("unknown message %T", message)
 }
 
-// RaftIsBusy reports whether raft's main loop accepts no messages. It tries this with a message of an old term, which
-// changes nothing.
+// RaftIsBusy reports whether raft's main loop accepts no messages. It tries this with a message of
+// an old term, which changes nothing.
 func (n *Node) RaftIsBusy() bool {
 	rpc := raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: n.header()}, RespChan: make(chan raft.RPCResponse, 1)}
 	select {
-	case n.core.Load().trans.RPCs <- rpc:
+	case n.transport.RPCs <- rpc:
 		return false
 	case <-time.After(500 * time.Millisecond):
 		return true
@@ -210,7 +215,7 @@ func (n *Node) RaftIsBusy() bool {
 
 // idOf returns the id of the member with this name, or the name if there is no such member.
 func (n *Node) idOf(name string) raft.ServerID {
-	for _, m := range n.core.Load().Replica.Members() {
+	for _, m := range n.replica.Members() {
 		if m.Name == name {
 			return raft.ServerID(m.ID)
 		}
@@ -218,7 +223,8 @@ func (n *Node) idOf(name string) raft.ServerID {
 	return raft.ServerID(name)
 }
 
-// InterruptStart changes the data directory of a stopped node as if its first start had been interrupted before Raft ran.
+// InterruptStart changes the data directory of a stopped node as if its first start had been
+// interrupted before Raft ran.
 func InterruptStart(dir, id string) error {
 	d, err := datadir.Open(dir, id, "")
 	if err != nil {
@@ -227,11 +233,11 @@ func InterruptStart(dir, id string) error {
 	return errors.Join(d.Change(func(i *datadir.Identity) { i.Joined = false }), d.Close())
 }
 
-// AddDuplicate adds a second member with the same name, which never responds. This is the state while an empty data
-// directory replaces a lost one.
+// AddDuplicate adds a second member with the same name, which never responds. This is the state
+// while an empty data directory replaces a lost one.
 func (n *Node) AddDuplicate(name string) error {
 	m := membership.Server{ID: datadir.RandomID(), Attributes: membership.Attributes{Name: name, Raft: "127.0.0.1:1"}}
-	return n.core.Load().Raft.AddNonvoter(raft.ServerID(m.ID), raft.ServerAddress(m.Address()), 0, 0).Error()
+	return n.raft.AddNonvoter(raft.ServerID(m.ID), raft.ServerAddress(m.Address()), 0, 0).Error()
 }
 
 // relays has the relay for each pair of Raft addresses, from the caller to the acceptor.
@@ -277,8 +283,9 @@ func (f founder) Receive(q peer.Inquiry) peer.Introduction {
 	return i.SignedBy(f.key, f.self.Cluster, q.Nonce)
 }
 
-// AdmitToCluster connects to the node at addr by its member id, as a cluster does that has admitted the node. The caller is
-// a member with this name and the Raft address at. It has stopped when AdmitToCluster returns.
+// AdmitToCluster connects to the node at addr by its member id, as a cluster does that has admitted
+// the node. The caller is a member with this name and the Raft address at. It has stopped when
+// AdmitToCluster returns.
 func AdmitToCluster(t testing.TB, addr, cluster, name, at string) error {
 	t.Helper()
 	starts, err := peer.OpenStarts(filepath.Join(t.TempDir(), peer.StartsFile), "run")
@@ -306,17 +313,17 @@ func AdmitToCluster(t testing.TB, addr, cluster, name, at string) error {
 }
 
 // LastIndex returns the index of the last entry in the node's log.
-func (n *Node) LastIndex() uint64 { return n.core.Load().Raft.LastIndex() }
+func (n *Node) LastIndex() uint64 { return n.raft.LastIndex() }
 
 // AckedIndex returns up to which index a peer has acknowledged entries to this leader.
 func (n *Node) AckedIndex(peer string) uint64 {
-	index, _ := n.contact.Matched(n.idOf(peer), n.core.Load().Raft.CurrentTerm())
+	index, _ := n.contact.Matched(n.idOf(peer), n.raft.CurrentTerm())
 	return index
 }
 
 // Quota returns the quota in this node's state.
 func (n *Node) Quota() kv.Quota {
-	_, quota := n.core.Load().FSM.Data()
+	_, quota := n.fsm.Data()
 	return quota
 }
 

@@ -24,8 +24,8 @@ func init() {
 	}
 }
 
-// spoilIdentity removes the identities of writes if DENGINE_FAULT_NO_IDENTITIES is 1. Tests must then notice writes that
-// were executed twice.
+// spoilIdentity removes the identities of writes if DENGINE_FAULT_NO_IDENTITIES is 1. Tests must
+// then notice writes that were executed twice.
 func spoilIdentity(c *kv.Command) {
 	if os.Getenv("DENGINE_FAULT_NO_IDENTITIES") == "1" {
 		c.ID = kv.Identity{}

@@ -11,7 +11,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Only the owner can read the files of a data directory, including those that raft and the log stores create.
+// Only the owner can read the files of a data directory, including those that raft and the log
+// stores create.
 func TestFileModes(t *testing.T) {
 	t.Parallel()
 	for _, store := range []engine.LogStore{engine.LogStoreBolt, engine.LogStoreWAL} {

@@ -14,8 +14,8 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/raftlog"
 )
 
-// A directory with any content in node.json and starts.json is either rejected with an error that names the directory, or
-// has the same content after each start.
+// A directory with any content in node.json and starts.json is either rejected with an error that
+// names the directory, or has the same content after each start.
 func FuzzDataDirectory(f *testing.F) {
 	f.Add([]byte(`{"format":2,"cluster":"dengine","id":"n1","incarnation":"ab","log_store":"bolt","joined":true}`), []byte(`{"own":1,"runs":["a"]}`))
 	f.Add([]byte(`{"format":3,"cluster":"c","member":"m","id":"n1","log_store":"bolt","patience":1000000000}`), []byte(`null`))
@@ -48,7 +48,8 @@ func write(path string, data []byte) error {
 	return os.WriteFile(path, data, 0o600)
 }
 
-// reopen opens a directory in the same way as a node, and returns what must stay the same from one start to the next.
+// reopen opens a directory in the same way as a node, and returns what must stay the same from one
+// start to the next.
 func reopen(path string) ([]byte, error) {
 	d, err := datadir.Open(path, "n1", raftlog.Bolt)
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// raft continues to answer heartbeats while a follower's disk hangs. /replica must not report that the follower is healthy.
+// raft continues to answer heartbeats while a follower's disk hangs. /replica must not report that
+// the follower is healthy.
 func TestFollowerWithHungDiskIsNoReplica(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, toleratesHungDisks) // so the follower does not notice that its disk hangs
@@ -77,8 +78,8 @@ func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 	}
 }
 
-// raft continues to send heartbeats while a leader's disk hangs. The followers must elect another leader nevertheless. All
-// nodes have the same history after the disk has recovered.
+// raft continues to send heartbeats while a leader's disk hangs. The followers must elect another
+// leader nevertheless. All nodes have the same history after the disk has recovered.
 func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, func(cfg *engine.Config) { cfg.DiskTimeout = time.Second })
@@ -130,8 +131,9 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 	}
 }
 
-// A write that waits for a place in the log behind a disk that hangs was not executed. It must be rejected with
-// ErrNotApplied as soon as the node stops sending heartbeats, and not after its timeout.
+// A write that waits for a place in the log behind a disk that hangs was not executed. It must be
+// rejected with ErrNotApplied as soon as the node stops sending heartbeats, and not after its
+// timeout.
 func TestWaitingWritesAreRejected(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(cfg *engine.Config) {
@@ -160,7 +162,8 @@ func TestWaitingWritesAreRejected(t *testing.T) {
 	release()
 }
 
-// A follower that stalls several times gets the missing entries each time. See also TestPipelineEndsWithFirstFailure.
+// A follower that stalls several times gets the missing entries each time. See also
+// TestPipelineEndsWithFirstFailure.
 func TestStalledFollowerIsResumed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s, func(cfg *engine.Config) { cfg.RPCTimeout = 200 * time.Millisecond })
@@ -203,8 +206,8 @@ func TestStalledFollowerIsResumed(t *testing.T) {
 	}
 }
 
-// The leader changes several times while a follower's disk hangs, so heartbeats of several terms wait for the disk. The
-// follower's term must never decrease.
+// The leader changes several times while a follower's disk hangs, so heartbeats of several terms
+// wait for the disk. The follower's term must never decrease.
 func TestTermNeverGoesBack(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 5)

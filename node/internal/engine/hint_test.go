@@ -15,8 +15,8 @@ func timeouts1h(cfg *engine.Config) {
 	timeouts(cfg, time.Hour)
 }
 
-// raft tells followers that an entry is committed only with its next append, here after an hour. A read at a follower gets
-// the commit index from the leader, and does not wait for the append.
+// raft tells followers that an entry is committed only with its next append, here after an hour. A
+// read at a follower gets the commit index from the leader, and does not wait for the append.
 func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s, func(cfg *engine.Config) { cfg.CommitTimeout = time.Hour })
@@ -36,8 +36,8 @@ func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
 	}
 }
 
-// If there are no reads and no other writes, followers ask the leader what is committed. raft's next append comes here after
-// minutes.
+// If there are no reads and no other writes, followers ask the leader what is committed. raft's
+// next append comes here after minutes.
 func TestFollowersLearnOfALoneWrite(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts1h)

@@ -27,52 +27,54 @@ type Session struct {
 	Timeout time.Duration // the session expires if it is not used for this long
 }
 
-// Identity marks the copies of one write. The cluster executes the write once, and each copy gets the same Result. An
-// identity is a sequence number in a session, an idempotency key, or both. Either of them is enough to recognise a copy. A
-// write without an identity is executed each time that it is sent.
+// Identity marks the copies of one write. The cluster executes the write once, and each copy gets
+// the same Result. An identity is a sequence number in a session, an idempotency key, or both.
+// Either of them is enough to recognise a copy. A write without an identity is executed each time
+// that it is sent.
 type Identity struct {
 	Session  SessionID
 	Sequence uint64 // number of the write in the session, from 1 (see kv.Slots); 0: the write belongs to no session
-	// Key is an idempotency key of 1 to 255 bytes, which the cluster remembers for Config.IdempotencyWindow. Empty: the
-	// write has no such key.
+	// Key is an idempotency key of 1 to 255 bytes, which the cluster remembers for
+	// Config.IdempotencyWindow. Empty: the write has no such key.
 	Key []byte
-	// Scope separates the keys of different clients, for example by their credentials. The cluster stores only a hash of it.
-	// All keys with an empty Scope share one name space.
+	// Scope separates the keys of different clients, for example by their credentials. The cluster
+	// stores only a hash of it. All keys with an empty Scope share one name space.
 	Scope []byte
 }
 
-// OpenSession opens a session. An error wraps ErrNotApplied or ErrUnknown. In the second case, the cluster may have opened a
-// session, which expires unused.
+// OpenSession opens a session. An error wraps ErrNotApplied or ErrUnknown. In the second case, the
+// cluster may have opened a session, which expires unused.
 func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 	var id SessionID
 	rand.Read(id[:]) // never returns an error
-	if err := n.session(ctx, kv.OpOpenSession, id); err != nil {
+	if err := n.changeSession(ctx, kv.OpOpenSession, id); err != nil {
 		return Session{}, err
 	}
-	timeout := n.core.Load().FSM.Limits().SessionTimeout // the leader's setting applies, not this node's
+	timeout := n.fsm.Limits().SessionTimeout // the leader's setting applies, not this node's
 	return Session{ID: id, Timeout: time.Duration(timeout)}, nil
 }
 
 // RenewSession marks a session as used, so that it does not expire. If the session has expired, the
 // error wraps ErrSessionUnknown.
 func (n *Node) RenewSession(ctx context.Context, id SessionID) error {
-	return n.session(ctx, kv.OpRenewSession, id)
+	return n.changeSession(ctx, kv.OpRenewSession, id)
 }
 
 // CloseSession closes a session. The cluster rejects all later writes in this session.
 func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
-	return n.session(ctx, kv.OpCloseSession, id)
+	return n.changeSession(ctx, kv.OpCloseSession, id)
 }
 
-// session executes a command that opens, renews or closes a session.
-func (n *Node) session(ctx context.Context, op kv.Op, id SessionID) error {
+// changeSession executes a command that opens, renews or closes a session.
+func (n *Node) changeSession(ctx context.Context, op kv.Op, id SessionID) error {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.WriteTimeout)
 	defer cancel()
 	res, err := n.proposeOne(ctx, &kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID(id)}})
 	switch {
 	case err != nil:
 		return err
-	case res.Status == kv.StatusSessionUnknown: // for a write, the outcome would be unknown: an earlier copy may have been executed
+	case res.Status == kv.StatusSessionUnknown:
+		// resultOf would report an unknown outcome, which is right only for writes.
 		return replica.NotApplied(ErrSessionUnknown)
 	}
 	_, err = n.resultOf(&res)
@@ -119,9 +121,10 @@ func (id *Identity) addTo(c *kv.Command, request []byte) {
 	c.ID.Fingerprint = sum
 }
 
-// fingerprint returns a hash of a write, by which the cluster notices that an idempotency key is used for another write. All
-// versions must compute the same hash, so it does not depend on the format of the log. It covers the operation, the
-// condition with its revisions, the key, the value and any TTL. Numbers take 8 bytes, and the length precedes the key and the value.
+// fingerprint returns a hash of a write, by which the cluster notices that an idempotency key is
+// used for another write. All versions must compute the same hash, so it does not depend on the
+// format of the log. It covers the operation, the condition with its revisions, the key, the value
+// and any TTL. Numbers take 8 bytes, and the length precedes the key and the value.
 func fingerprint(c *kv.Command) kv.Fingerprint {
 	h := sha256.New()
 	head := make([]byte, 0, 64)
@@ -144,7 +147,9 @@ func fingerprint(c *kv.Command) kv.Fingerprint {
 // identityLimits returns the limits that this node sets for the cluster when it leads.
 func (c Config) identityLimits() kv.Limits {
 	limits := kv.DefaultLimits()
-	limits.MaxSessions, limits.SessionTimeout = uint64(c.MaxSessions), uint64(c.SessionTimeout)
-	limits.MaxKeys, limits.KeyWindow = uint64(c.MaxIdempotencyKeys), uint64(c.IdempotencyWindow)
+	limits.MaxSessions = uint64(c.MaxSessions)
+	limits.SessionTimeout = uint64(c.SessionTimeout)
+	limits.MaxKeys = uint64(c.MaxIdempotencyKeys)
+	limits.KeyWindow = uint64(c.IdempotencyWindow)
 	return limits
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// The fingerprint depends on every part of a request, and on where one part ends and the next begins. The last value is
-// golden, because all versions must compute the same fingerprint.
+// The fingerprint depends on every part of a request, and on where one part ends and the next
+// begins. The last value is golden, because all versions must compute the same fingerprint.
 func TestFingerprint(t *testing.T) {
 	t.Parallel()
 	seen := make(map[kv.Fingerprint]string)

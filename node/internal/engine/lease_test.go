@@ -9,7 +9,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A leader has a lease only if a majority of voters, including itself, grants it. Voters with crash detection grant none.
+// A leader has a lease only if a majority of voters, including itself, grants it. Voters with crash
+// detection grant none.
 func TestLeaseNeedsAMajority(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
@@ -61,8 +62,8 @@ func TestLeaseNeedsAMajority(t *testing.T) {
 	}
 }
 
-// When a leader asks a voter to take over leadership, the other voters may vote for it at once. So the leader's lease ends,
-// even if the transfer fails and the leader continues in the same term.
+// When a leader asks a voter to take over leadership, the other voters may vote for it at once. So
+// the leader's lease ends, even if the transfer fails and the leader continues in the same term.
 func TestTransferEndsTheLease(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s, func(cfg *engine.Config) { cfg.CrashDetection = false })
@@ -91,8 +92,8 @@ func TestTransferEndsTheLease(t *testing.T) {
 	}
 }
 
-// A node that has promised a leader not to vote for others keeps this promise after a restart. It waits until the promise
-// has expired, because it no longer knows the leader.
+// A node that has promised a leader not to vote for others keeps this promise after a restart. It
+// waits until the promise has expired, because it no longer knows the leader.
 func TestPromiseOutlivesARestart(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.CrashDetection = false })

@@ -7,20 +7,22 @@ import (
 	"time"
 )
 
-// Level is the consistency of a read. The constants are in order from the strongest to the weakest. Unless
-// Config.WeakerReads is set, no read can ask for a weaker level than Config.ReadLevel.
+// Level is the consistency of a read. The constants are in order from the strongest to the weakest.
+// Unless Config.WeakerReads is set, no read can ask for a weaker level than Config.ReadLevel.
 type Level uint8
 
 const (
 	// LevelDefault is Config.ReadLevel.
 	LevelDefault Level = iota
-	// Linearizable reads see every write that any node acknowledged before the read began (Herlihy and Wing, 1990). They do
-	// not depend on clocks.
+	// Linearizable reads see every write that any node acknowledged before the read began (Herlihy
+	// and Wing, 1990). They do not depend on clocks.
 	Linearizable
-	// Lease reads promise the same as long as all clocks run at about the same speed. A leader with a valid lease serves
-	// them without a message to other nodes. All other nodes treat them as Linearizable.
+	// Lease reads promise the same as long as all clocks run at about the same speed. A leader with
+	// a valid lease serves them without a message to other nodes. All other nodes treat them as
+	// Linearizable.
 	Lease
-	// Eventual reads see a committed state of this node. ReadOptions.MaxStaleness limits the age of this state.
+	// Eventual reads see a committed state of this node. ReadOptions.MaxStaleness limits the age of
+	// this state.
 	Eventual
 )
 
@@ -48,10 +50,12 @@ func (l Level) String() string {
 // ReadOptions states which state a read must see. The zero value asks for Config.ReadLevel.
 type ReadOptions struct {
 	Level Level
-	// MinIndex makes the read wait until this node has applied this log index. After 2 seconds, the read fails with
-	// ErrBehind. With the Index of a Result, a client reads its own write on any node.
+	// MinIndex makes the read wait until this node has applied this log index. After 2 seconds, the
+	// read fails with ErrBehind. With the Index of a Result, a client reads its own write on any
+	// node.
 	MinIndex uint64
-	// MaxStaleness limits the age of the state that an Eventual read sees: the state includes every write that was
-	// acknowledged longer ago. If this node has no such state, the read fails with ErrTooStale. 0: no limit.
+	// MaxStaleness limits the age of the state that an Eventual read sees: the state includes every
+	// write that was acknowledged longer ago. If this node has no such state, the read fails with
+	// ErrTooStale. 0: no limit.
 	MaxStaleness time.Duration
 }

@@ -26,7 +26,8 @@ func (c *cluster) crash(i int) {
 	c.closePorts(i)
 }
 
-// Any two of three voters elect a leader as soon as both run, whatever each of them knew about the last leader.
+// Any two of three voters elect a leader as soon as both run, whatever each of them knew about the
+// last leader.
 func TestMajorityElectsAtOnce(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -75,7 +76,8 @@ func TestNewClusterElectsAtOnce(t *testing.T) {
 	c.leader()
 }
 
-// A candidate without a majority wins as soon as a voter returns. It does not wait for raft's election timeout.
+// A candidate without a majority wins as soon as a voter returns. It does not wait for raft's
+// election timeout.
 func TestCandidateWinsWhenAVoterReturns(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, func(cfg *engine.Config) { cfg.HeartbeatTimeout, cfg.ElectionTimeout = time.Second, harness.Patience })
@@ -96,7 +98,8 @@ func TestCandidateWinsWhenAVoterReturns(t *testing.T) {
 	}
 }
 
-// A voter that has promised its support to one candidate supports the next one as soon as the first one has ended.
+// A voter that has promised its support to one candidate supports the next one as soon as the first
+// one has ended.
 func TestPromiseEndsWithTheProcess(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts30s, func(cfg *engine.Config) { cfg.ElectionTimeout = 2 * harness.Patience })

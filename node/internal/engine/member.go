@@ -14,20 +14,16 @@ import (
 
 // Reasons why a change of the members is rejected.
 var (
-	ErrNotMember      = membership.ErrNotMember
-	ErrLastVoter      = membership.ErrLastVoter
-	ErrNoMajority     = membership.ErrNoMajority
-	ErrChangeUnderWay = membership.ErrNotSettled
-	ErrIsMember       = roster.ErrIsMember
-	ErrOldVersions    = roster.ErrOldVersions
-	ErrTooManyNames   = roster.ErrTooManyNames
-	ErrCannotLead     = election.ErrCannotLead
+	ErrNotMember  = membership.ErrNotMember
+	ErrLastVoter  = membership.ErrLastVoter
+	ErrNoMajority = membership.ErrNoMajority
+	ErrCannotLead = election.ErrCannotLead
 )
 
-// Members returns the members according to this node's log, including changes that are not committed yet. Only the leader
-// knows which members have caught up.
+// Members returns the members according to this node's log, including changes that are not
+// committed yet. Only the leader knows which members have caught up.
 func (n *Node) Members() healthcheck.Membership {
-	r, c := n.Report(), n.core.Load()
+	r := n.Report()
 	out := healthcheck.Membership{Node: n.cfg.ID, Cluster: r.Cluster, Term: r.Term, Reason: r.Reason}
 	for _, m := range r.Members {
 		if m.ID == r.Leader.ID {
@@ -36,25 +32,27 @@ func (n *Node) Members() healthcheck.Membership {
 		state := healthcheck.MemberState{Member: m}
 		if r.Role == healthcheck.RoleLeader {
 			id := raft.ServerID(m.Member)
-			caughtUp := c.roster.CaughtUpWith(id, r.Term, healthcheck.DefaultMaxLag)
+			caughtUp := n.roster.CaughtUpWith(id, r.Term, healthcheck.DefaultMaxLag)
 			state.CaughtUp = &caughtUp
 			if !m.Voter {
-				state.Filled = c.roster.LastStatus(m.Member).Filled
+				state.Filled = n.roster.LastStatus(m.Member).Filled
 			}
 		}
 		out.Members = append(out.Members, state)
 	}
-	if c != nil {
-		out.MayJoin = c.roster.NamesThatMayJoin()
+	if n.hasRaft.Load() {
+		out.MayJoin = n.roster.NamesThatMayJoin()
 	}
 	return out
 }
 
-// AddMember allows a node with this name and an empty data directory to join, regardless of the settings. When the node
-// starts, it becomes a learner, and a voter once it has caught up: see Members. AddMember can be called on any node.
+// AddMember allows a node with this name and an empty data directory to join, regardless of the
+// settings. When the node starts, it becomes a learner, and a voter once it has caught up: see
+// Members. AddMember can be called on any node.
 //
-// An error wraps ErrIsMember, ErrOldVersions, ErrTooManyNames, ErrBadInput, ErrChangeUnderWay, ErrStarting, ErrClosed or
-// ErrOutOfService; ErrNotLeader if no leader was found until ctx ended; or ErrUnknown if the change may still happen.
+// An error wraps roster.ErrIsMember, roster.ErrOldVersions, roster.ErrTooManyNames,
+// membership.ErrNotSettled, ErrBadInput, ErrStarting, ErrClosed or ErrOutOfService; ErrNotLeader if
+// no leader was found until ctx ended; or ErrUnknown if the change may still happen.
 func (n *Node) AddMember(ctx context.Context, name string) error {
 	if err := input.CheckName(name); err != nil {
 		return err
@@ -62,8 +60,9 @@ func (n *Node) AddMember(ctx context.Context, name string) error {
 	return n.changeMembers(ctx, roster.Change{Add: name})
 }
 
-// RemoveMember removes a member, and returns when the change is committed. No node can join with this name until AddMember
-// allows it again. If the member is the leader, it transfers leadership first. RemoveMember can be called on any node.
+// RemoveMember removes a member, and returns when the change is committed. No node can join with
+// this name until AddMember allows it again. If the member is the leader, it transfers leadership
+// first. RemoveMember can be called on any node.
 //
 // An error wraps ErrNotMember, ErrLastVoter, ErrNoMajority, or one of the errors of AddMember.
 func (n *Node) RemoveMember(ctx context.Context, name string) error {
@@ -73,30 +72,30 @@ func (n *Node) RemoveMember(ctx context.Context, name string) error {
 	return n.changeMembers(ctx, roster.Change{Remove: name})
 }
 
-// TransferLeadership makes the member with the name to the leader. If to is empty, the leader chooses the voter with the
-// longest log. TransferLeadership can be called on any node.
+// TransferLeadership transfers leadership to the named member. If the name is empty, the leader
+// chooses the voter with the longest log. TransferLeadership can be called on any node.
 //
-// An error wraps ErrCannotLead if the member is a learner, is down, hangs, lacks a part of the log or cannot connect to a
-// majority, or one of the errors of RemoveMember.
-func (n *Node) TransferLeadership(ctx context.Context, to string) error {
-	return n.changeMembers(ctx, roster.Change{To: to})
+// An error wraps ErrCannotLead if the member is a learner, is down, hangs, lacks a part of the log
+// or cannot connect to a majority, or one of the errors of RemoveMember.
+func (n *Node) TransferLeadership(ctx context.Context, name string) error {
+	return n.changeMembers(ctx, roster.Change{To: name})
 }
 
-func (n *Node) changeMembers(ctx context.Context, q roster.Change) error {
+func (n *Node) changeMembers(ctx context.Context, change roster.Change) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
-	c := n.core.Load()
 	switch {
-	case n.closing.Load():
+	case n.isDraining.Load():
 		return ErrClosed
-	case c == nil:
+	case !n.hasRaft.Load():
 		return n.startingError()
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(n.ctx, cancel)() // a node that ends does not find a leader any more
-	err := c.roster.RequestChange(ctx, q)
+	stop := context.AfterFunc(n.ctx, cancel) // a node that ends does not find a leader any more
+	defer stop()
+	err := n.roster.RequestChange(ctx, change)
 	if n.ctx.Err() != nil && errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrUnknown) {
 		return ErrClosed
 	}

@@ -15,7 +15,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Changes that would lose the majority, or make no sense, are rejected. The error gives the same cause on every node.
+// Changes that would lose the majority, or make no sense, are rejected. The error gives the same
+// cause on every node.
 func TestChangesThatAreRefused(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)
@@ -73,7 +74,8 @@ func TestHealthPortChangesNothing(t *testing.T) {
 	}
 }
 
-// No node can join with the name of a removed member before the name is added again, regardless of the settings.
+// No node can join with the name of a removed member before the name is added again, regardless of
+// the settings.
 func TestRemovedNameIsClosed(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)

@@ -50,7 +50,8 @@ func (c *cluster) remove(i, at int) {
 	}
 }
 
-// waitForMember waits until all running nodes list node i as a voter or as a learner, and the node is ready.
+// waitForMember waits until all running nodes list node i as a voter or as a learner, and the node
+// is ready.
 func (c *cluster) waitForMember(i int, voter bool) {
 	c.t.Helper()
 	harness.Eventually(c.t, fmt.Sprintf("%s to be a voter (%t)", c.configs[i].ID, voter), func() error {
@@ -122,8 +123,8 @@ func TestEmptiedNodeComesBackWhileTheLeaderChanges(t *testing.T) {
 	c.sameState()
 }
 
-// A data directory is emptied while the only other node with the latest write is down. The two remaining nodes must not
-// elect a leader before that node is back.
+// A data directory is emptied while the only other node with the latest write is down. The two
+// remaining nodes must not elect a leader before that node is back.
 func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts300ms)
@@ -145,8 +146,8 @@ func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 	}
 }
 
-// A member's data directory was replaced by an empty one, and is put back later. It must not vote, and the node reports what
-// has happened.
+// A member's data directory was replaced by an empty one, and is put back later. It must not vote,
+// and the node reports what has happened.
 func TestReplacedDirectoryReturns(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts300ms)
@@ -185,8 +186,8 @@ func (c *cluster) changeAddresses(i int) []string {
 	return ports
 }
 
-// A new node replaces a lost host, whose address drops connections instead of refusing them. The new node still reports why
-// it cannot join yet.
+// A new node replaces a lost host, whose address drops connections instead of refusing them. The
+// new node still reports why it cannot join yet.
 func TestReplacementReportsWhyItWaits(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s)
@@ -224,7 +225,8 @@ func TestMemberMoves(t *testing.T) {
 	c.sameState()
 }
 
-// A copy of a member's data directory that runs on other ports takes no part in the cluster, and does not disturb it.
+// A copy of a member's data directory that runs on other ports takes no part in the cluster, and
+// does not disturb it.
 func TestCopyElsewhere(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)
@@ -337,7 +339,8 @@ func TestIdleLeaderSendsNoQuestions(t *testing.T) {
 	})
 }
 
-// Removing a name also removes the second member that has it while an empty data directory replaces a lost one.
+// Removing a name also removes the second member that has it while an empty data directory replaces
+// a lost one.
 func TestRemoveWhileReplaced(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)
@@ -352,7 +355,8 @@ func TestRemoveWhileReplaced(t *testing.T) {
 	}
 }
 
-// A removed node reports that it was removed, whether or not it ran at that time. It does not disturb the cluster.
+// A removed node reports that it was removed, whether or not it ran at that time. It does not
+// disturb the cluster.
 func TestRemovedNodeReportsIt(t *testing.T) {
 	t.Parallel()
 	for _, down := range []bool{false, true} {
@@ -386,7 +390,8 @@ func TestRemovedNodeReportsIt(t *testing.T) {
 	}
 }
 
-// Members lists the names that the settings or AddMember allow, without those of members and those that were removed.
+// Members lists the names that the settings or AddMember allow, without those of members and those
+// that were removed.
 func TestNamesThatMayJoin(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)

@@ -9,8 +9,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// Nodes that start, and followers whose leader is silent, agree on one election long before raft's own timeouts. One log
-// message gives the reason.
+// Nodes that start, and followers whose leader is silent, agree on one election long before raft's
+// own timeouts. One log message gives the reason.
 func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -51,8 +51,8 @@ func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 	}
 }
 
-// A peer that was down for long gets a heartbeat as soon as it is back. raft alone would pause longer after each failed
-// heartbeat.
+// A peer that was down for long gets a heartbeat as soon as it is back. raft alone would pause
+// longer after each failed heartbeat.
 func TestHeartbeatWaitsForAPeerThatIsAway(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)

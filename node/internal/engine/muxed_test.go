@@ -62,8 +62,8 @@ func (c *cluster) readMuxed(r *bufio.Reader) (uint32, response) {
 	return number, response{status: resp.StatusCode, header: resp.Header, body: string(body)}
 }
 
-// Many writes of a session share one connection. Each response has the number of its request, and a retry over another
-// connection gets the stored response.
+// Many writes of a session share one connection. Each response has the number of its request, and a
+// retry over another connection gets the stored response.
 func TestMuxedWrites(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)
@@ -115,7 +115,8 @@ func TestMuxedWrites(t *testing.T) {
 	}
 }
 
-// Close sends the responses of writes in progress, and does not wait for clients that keep an idle connection open.
+// Close sends the responses of writes in progress, and does not wait for clients that keep an idle
+// connection open.
 func TestCloseEndsMuxedConnections(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)

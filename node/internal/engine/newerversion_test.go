@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A follower that receives an entry of a newer version does not store it. The follower continues to run, and reports the
-// cause.
+// A follower that receives an entry of a newer version does not store it. The follower continues to
+// run, and reports the cause.
 func TestEntryOfNewerVersion(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)

@@ -11,47 +11,70 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/node/internal/consensus/batch"
+	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/consensus/forward"
+	"github.com/dengine/dengine/node/internal/consensus/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus/readindex"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/consensus/role"
 	"github.com/dengine/dengine/node/internal/consensus/roster"
 	"github.com/dengine/dengine/node/internal/consensus/transport"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/memlimit"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
 
-// Node is a running node of a cluster. New and Start start it, and Close ends it. All methods can be called from any goroutine.
+// Node is a running node of a cluster. New and Start start it, and Close ends it. All methods can
+// be called from any goroutine.
 type Node struct {
 	cfg Config
 	log *zap.Logger
 
-	dir     *datadir.Dir         // the data directory, with the identity of this node
-	port    *peer.Port           // the Raft port, and the connections to other nodes
-	contact *transport.Contact   // when this node last heard from each of the others
-	joiner  *roster.Joiner       // founds a cluster, or joins one
-	role    *role.Reporter       // reports whether this node leads, and whether it is ready
-	admin   *adminServer         // changes members and takes backups for dengine-node's commands
-	core    atomic.Pointer[core] // the parts that need Raft; nil until Raft runs
+	// These parts work without Raft, so a node reports its status while it looks for its cluster or
+	// loads its log.
+	dir      *datadir.Dir       // the data directory, with the identity of this node
+	security *access.Security   // certificates and tokens
+	port     *peer.Port         // the Raft port, and the connections to other nodes
+	contact  *transport.Contact // when this node last heard from each of the others
+	joiner   *roster.Joiner     // founds a cluster, or joins one
+	role     *role.Reporter     // reports whether this node leads, and whether it is ready
+	admin    *adminServer       // changes members and takes backups; nil before Start
 
-	connections connections
-	successor   successor
-	security    *access.Security
-	lastHash    lastHash
+	// startRaft sets the following parts once, and then hasRaft. It may run in the background, so
+	// other goroutines must see hasRaft before they use one of the parts.
+	hasRaft   atomic.Bool
+	raft      *raft.Raft
+	fsm       *fsm.FSM             // the state machine
+	replica   *replica.Replica     // raft and fsm as the other parts use them
+	store     *storage.Store       // the log and the snapshots
+	transport *transport.Transport // carries Raft's messages
+	proposer  *batch.Proposer      // appends writes to the log of this leader
+	forwarder *forward.Forwarder   // brings writes to the leader, which may be this node
+	reads     *readindex.Reader    // finds the log index that a read must wait for
+	elections *election.Elections  // replaces a crashed leader, and transfers leadership
+	roster    *roster.Roster       // changes the members
+
+	successor   atomic.Value  // the id of a cluster that has succeeded this node's: see standDown
 	refresh     chan struct{} // see refreshRole
+	connections connections   // the cache of Unreachable
+	lastHash    lastHash      // the cache of StateHash
 
-	ctx      context.Context // ends when the node fails or is closed; the cause is the failure, or ErrClosed
-	cancel   context.CancelCauseFunc
-	tasks    replica.Tasks // the goroutines of all parts; Close waits for them
-	draining sync.Once
-	ending   sync.Once
-	closing  atomic.Bool // the node refuses writes
-	closed   atomic.Bool // the node refuses reads too
-	closeErr error       // what Close returned
+	// ctx ends when the node fails or is closed. Its cause is the failure, or ErrClosed.
+	ctx        context.Context
+	cancel     context.CancelCauseFunc
+	tasks      replica.Tasks // the goroutines of all parts; Close waits for them
+	isDraining atomic.Bool   // the node refuses writes
+	isClosed   atomic.Bool   // the node refuses reads too
+	drainOnce  sync.Once
+	closeOnce  sync.Once
+	closeErr   error // what Close returned
 }
 
 // New opens the data directory and the Raft port of a node. Until Start has loaded the log, which can
@@ -64,13 +87,15 @@ func New(cfg Config, log *zap.Logger) (*Node, error) {
 		return nil, fmt.Errorf("settings: %w", err)
 	}
 	n := &Node{
-		cfg: cfg.resolved(), log: cmp.Or(log, zap.NewNop()).With(zap.String("node", cfg.ID)),
-		contact: transport.NewContact(), refresh: make(chan struct{}, 1),
+		cfg:     cfg.resolved(),
+		log:     cmp.Or(log, zap.NewNop()).With(zap.String("node", cfg.ID)),
+		contact: transport.NewContact(),
+		refresh: make(chan struct{}, 1),
 	}
 	n.cfg.MemoryBytes = cmp.Or(cfg.MemoryBytes, memlimit.Apply())
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
-	for _, step := range []func(*Node) error{openDir, openSecurity, openPort} {
-		if err := step(n); err != nil {
+	for _, step := range []func() error{n.openDir, n.openSecurity, n.openPort} {
+		if err := step(); err != nil {
 			return nil, errors.Join(err, n.Close())
 		}
 	}
@@ -78,8 +103,9 @@ func New(cfg Config, log *zap.Logger) (*Node, error) {
 }
 
 // openDir opens the data directory, and checks that the disk has room for a log entry.
-func openDir(n *Node) (err error) {
-	if n.dir, err = datadir.Open(n.cfg.DataDir, n.cfg.ID, string(n.cfg.LogStore)); err != nil {
+func (n *Node) openDir() (err error) {
+	n.dir, err = datadir.Open(n.cfg.DataDir, n.cfg.ID, string(n.cfg.LogStore))
+	if err != nil {
 		return err
 	}
 	own := n.dir.Identity()
@@ -90,40 +116,64 @@ func openDir(n *Node) (err error) {
 	return n.dir.RoomToStart(n.cfg.entryRoom())
 }
 
-// openPort opens the Raft port, and makes the parts that work without Raft. The port accepts connections from Start on.
-func openPort(n *Node) error {
+// openPort opens the Raft port, and makes the parts that work without Raft. The port accepts
+// connections from Start on.
+func (n *Node) openPort() error {
 	run := datadir.RandomID()[:12] // tells this run of the process from others
 	starts, err := peer.OpenStarts(n.dir.File(peer.StartsFile), run)
 	if err != nil {
 		return err
 	}
-	listed, _ := n.cfg.Member(n.cfg.ID)
-	input.WarnIfUnreachable(n.log, "raft-listen", n.cfg.RaftListen, listed.Raft)
+	self, _ := n.cfg.Member(n.cfg.ID)
+	input.WarnIfUnreachable(n.log, "raft-listen", n.cfg.RaftListen, self.Raft)
 	founders := attributes(n.cfg.InitialCluster)
-	shown := founders
-	if slices.Contains(n.cfg.Further, listed) {
-		shown = append(attributes(n.cfg.InitialCluster), listed.attributes())
+	reported := founders
+	if slices.Contains(n.cfg.Further, self) {
+		reported = append(attributes(n.cfg.InitialCluster), self.attributes())
 	}
 	n.role = role.New(role.Config{
-		Name: n.cfg.ID, Run: run, Dir: n.dir, Settings: shown, Contact: n.contact, Heartbeat: n.cfg.HeartbeatTimeout,
-		TLS: n.security.Certs != nil, NeedsToken: n.security.Tokens.AreRequired,
-		Closing: n.closing.Load, SucceededBy: n.successor.Cluster, Log: n.log,
+		Name:        n.cfg.ID,
+		Run:         run,
+		Dir:         n.dir,
+		Settings:    reported,
+		Contact:     n.contact,
+		Heartbeat:   n.cfg.HeartbeatTimeout,
+		TLS:         n.security.Certs != nil,
+		NeedsToken:  n.security.Tokens.AreRequired,
+		Closing:     n.isDraining.Load,
+		SucceededBy: n.successorCluster,
+		Log:         n.log,
 	})
 	n.joiner = roster.NewJoiner(roster.JoinerConfig{
-		Dir: n.dir, Own: membership.Server{ID: n.dir.Identity().Member, Attributes: listed.attributes(), Voter: true}, Run: run, Ctx: n.ctx,
-		Settings: slices.Concat(founders, attributes(n.cfg.Further)), Founders: len(founders),
-		Timeout: n.cfg.RPCTimeout, Heartbeat: n.cfg.HeartbeatTimeout, Phase: n.role.SetPhase, Log: n.log,
-		MayFound: n.cfg.InitialClusterState != StateExisting,
+		Dir:       n.dir,
+		Own:       membership.Server{ID: n.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
+		Run:       run,
+		Ctx:       n.ctx,
+		Settings:  slices.Concat(founders, attributes(n.cfg.Further)),
+		Founders:  len(founders),
+		Timeout:   n.cfg.RPCTimeout,
+		Heartbeat: n.cfg.HeartbeatTimeout,
+		Phase:     n.role.SetPhase,
+		Log:       n.log,
+		MayFound:  n.cfg.InitialClusterState != StateExisting,
 	})
 	n.port, err = peer.Listen(peer.Config{
-		Certs: n.security.Certs, TLS: n.security.TLS,
-		Listen: n.cfg.RaftListen, Run: run, Node: n.joiner, Starts: starts, Memory: n.cfg.MemoryBytes,
-		Answered: func(peer string, v peer.HelloReply) {
-			n.contact.NotePromise(raft.ServerID(peer), v.Run, v.Patience, v.Format, v.Memory)
+		Certs:  n.security.Certs,
+		TLS:    n.security.TLS,
+		Listen: n.cfg.RaftListen,
+		Run:    run,
+		Node:   n.joiner,
+		Starts: starts,
+		Memory: n.cfg.MemoryBytes,
+		Answered: func(member string, reply peer.HelloReply) {
+			n.contact.NotePromise(raft.ServerID(member), reply.Run, reply.Patience, reply.Format, reply.Memory)
 		},
 		Outdated:  func(err error) { n.Fail(fmt.Errorf("data directory %s: %w", n.dir.Path, err)) },
-		Succeeded: func(cluster, addr string) { standDown(n, cluster, addr) },
-		Failed:    n.Fail, Patience: n.cfg.patience(), Timeout: n.cfg.RPCTimeout, Log: n.log,
+		Succeeded: n.standDown,
+		Failed:    n.Fail,
+		Patience:  n.cfg.leaseDuration(),
+		Timeout:   n.cfg.RPCTimeout,
+		Log:       n.log,
 	})
 	n.joiner.Port = n.port
 	return err
@@ -133,11 +183,12 @@ func openPort(n *Node) error {
 // and starts Raft. Otherwise, the node founds a cluster or joins one in the background. If the node
 // fails later, Done is closed, and Err returns the cause.
 func (n *Node) Start() (err error) {
-	if n.closing.Load() {
+	if n.isDraining.Load() {
 		return ErrClosed
 	}
 	n.security.LogProblems()
-	if n.admin, err = openAdmin(n); err != nil {
+	n.admin, err = n.openAdmin()
+	if err != nil {
 		return err
 	}
 	n.port.Serve()
@@ -145,36 +196,45 @@ func (n *Node) Start() (err error) {
 	if err != nil {
 		return err
 	}
-	n.tasks.Go(func() { watchDir(n, watch) })
+	n.tasks.Go(func() { n.watchDir(watch) })
 	if n.dir.Identity().Joined {
-		if err := startRaft(n, nil); err != nil {
+		if err := n.startRaft(nil); err != nil {
 			return err
 		}
 	}
 	n.tasks.Go(func() {
-		if err := run(n); err != nil && n.ctx.Err() == nil {
+		if err := n.run(); err != nil && n.ctx.Err() == nil {
 			n.Fail(err)
 		}
 	})
 	return nil
 }
 
-// run brings a new node into a cluster and starts Raft. Then it keeps the role up to date until the node ends.
-func run(n *Node) error {
-	if n.core.Load() == nil {
+// run brings a new node into a cluster and starts Raft. Then it starts the goroutines of all parts,
+// and monitors the node until it ends.
+func (n *Node) run() error {
+	if !n.hasRaft.Load() {
 		founders, err := n.joiner.FoundOrJoin()
 		if err != nil {
 			return err
 		}
-		if err := startRaft(n, founders); err != nil {
+		if err := n.startRaft(founders); err != nil {
 			return err
 		}
 	}
-	c := n.core.Load()
-	if slices.Equal(c.Voters(), []raft.ServerID{c.Self}) {
-		c.callElection() // the only voter does not need to wait for a leader
+	if slices.Equal(n.replica.Voters(), []raft.ServerID{n.replica.Self}) {
+		// The only voter does not need to wait for a heartbeat timeout: no other node can lead.
+		n.transport.CallElection(n.cfg.HeartbeatTimeout, func() bool {
+			return n.raft.State() == raft.Follower && n.replica.Leader() == ""
+		})
 	}
-	c.run()
+	n.tasks.Go(func() { n.port.KeepConnected(n.ctx, n.replica.Others) })
+	n.elections.Run(n.ctx)
+	n.reads.Run()
+	n.tasks.Go(func() { n.roster.Run(n.ctx) })
+	n.tasks.Go(func() { n.store.TakeSnapshots(n.ctx, n.fsm.Index.Load) })
+	n.tasks.Go(n.expireKeys)
+	n.monitor()
 	return nil
 }
 
@@ -184,8 +244,8 @@ func (n *Node) Config() Config { return n.cfg }
 // RaftAddr returns the address of the Raft port.
 func (n *Node) RaftAddr() string { return n.port.Addr().String() }
 
-// Fail ends the node because of err, for example because the program has lost the port on which it serves the node. Done
-// is closed, and Err returns the first error that Fail was called with.
+// Fail ends the node because of err, for example because the program has lost the port on which it
+// serves the node. Done is closed, and Err returns the first error that Fail was called with.
 func (n *Node) Fail(err error) {
 	if err == nil {
 		err = errors.New("the program ended the node, and gave no cause")
@@ -208,7 +268,8 @@ func (n *Node) ReportRoutes() { n.role.HasRoutes.Store(true) }
 // Done returns a channel that is closed when the node fails or is closed.
 func (n *Node) Done() <-chan struct{} { return n.ctx.Done() }
 
-// Err returns why the node failed. It returns nil while the node runs, and after Close of a node that had not failed.
+// Err returns why the node failed. It returns nil while the node runs, and after Close of a node
+// that had not failed.
 func (n *Node) Err() error {
 	if err := context.Cause(n.ctx); err != nil && !errors.Is(err, ErrClosed) {
 		return err
@@ -216,54 +277,58 @@ func (n *Node) Err() error {
 	return nil
 }
 
-// Time limits for each step of Close. A node that has failed ends sooner, so that the others can elect a leader.
+// Time limits for each step of Close. A node that has failed ends sooner, so that the others can
+// elect a leader.
 const (
 	closeTimeout = 5 * time.Second
 	failTimeout  = 200 * time.Millisecond
 )
 
-// Drain is the first half of Close. A program that serves the node to clients calls Drain, then closes its server, and
-// then calls Close. Drain refuses new writes, tells load balancers, transfers leadership, and ends all requests that
-// still wait. The node continues to answer reads.
+// Drain is the first half of Close. A program that serves the node to clients calls Drain, then
+// closes its server, and then calls Close. Drain refuses new writes, tells load balancers,
+// transfers leadership, and ends all requests that still wait. The node continues to answer reads.
 func (n *Node) Drain() {
-	n.draining.Do(func() {
-		n.closing.Store(true)
+	n.drainOnce.Do(func() {
+		n.isDraining.Store(true)
 		if n.role != nil { // nil if the data directory could not be opened
-			n.Report()
+			n.Report() // publishes the new role to the balancers that wait for a change
 		}
-		if c := n.core.Load(); c != nil {
-			c.proposer.Stop()
+		if n.hasRaft.Load() {
+			n.proposer.Stop()
+			// A transfer spares the cluster an election. A node that has failed does not wait for
+			// one.
 			if n.ctx.Err() == nil {
-				c.elections.TransferLeadership(c.proposer.WaitInFlight)
+				n.elections.TransferLeadership(n.proposer.WaitInFlight)
 			}
-			c.forwarder.Drain(n.cfg.HeartbeatTimeout)
-			c.proposer.Abandon()
+			n.forwarder.Drain(n.cfg.HeartbeatTimeout)
+			n.proposer.Abandon() // the outcome of the remaining writes is unknown
 		}
 		n.cancel(ErrClosed)
 	})
 }
 
-// Close ends the node. It calls Drain, and then closes the admin port, Raft with its port, the log and the data directory,
-// in this order, so that each part can use the next one until its end. Each step has a time limit of some seconds. More
-// calls return what the first one returned.
+// Close ends the node. It calls Drain, and then closes the admin port, Raft with its port, the log
+// and the data directory, in this order, so that each part can use the next one until its end. Each
+// step has a time limit of some seconds. More calls return what the first one returned.
 func (n *Node) Close() error {
-	n.ending.Do(func() {
+	n.closeOnce.Do(func() {
 		n.Drain()
 		limit := closeTimeout
 		if n.Err() != nil {
 			limit = failTimeout
 		}
 		n.admin.close(limit)
-		n.closed.Store(true)
+		n.isClosed.Store(true)
 		var errs []error
-		if c := n.core.Load(); c != nil {
-			errs = append(errs, c.close(limit))
+		stopRaft := sync.OnceValue(func() error { return n.stopRaft(limit) })
+		if n.hasRaft.Load() {
+			errs = append(errs, stopRaft())
 		} else if n.port != nil {
 			errs = append(errs, n.port.Close())
 		}
 		n.tasks.Wait()
-		if c := n.core.Load(); c != nil { // startRaft may have run at the same time as Close
-			errs = append(errs, c.close(limit))
+		if n.hasRaft.Load() { // startRaft may have run at the same time as Close
+			errs = append(errs, stopRaft())
 		}
 		if n.dir != nil {
 			errs = append(errs, n.dir.Close())

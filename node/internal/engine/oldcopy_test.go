@@ -13,9 +13,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A data directory is replaced by a copy from before its last run, and so lacks entries that the node has acknowledged. The
-// node stops and reports the cause, also if the peer that knows the last run starts later. With the newest directory, the
-// node serves again.
+// A data directory is replaced by a copy from before its last run, and so lacks entries that the
+// node has acknowledged. The node stops and reports the cause, also if the peer that knows the last
+// run starts later. With the newest directory, the node serves again.
 func TestOlderCopyOfADirectory(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)
@@ -45,7 +45,8 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 		}
 	}
 
-	// Without a running peer, the node cannot know that its directory is old. It stops when the first peer returns.
+	// Without a running peer, the node cannot know that its directory is old. It stops when the
+	// first peer returns.
 	restore()
 	c.stop(0)
 	c.stop(1)

@@ -10,8 +10,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// A node without a majority logs when that begins, with the causes, and when it ends. In between, raft's repeated messages
-// have level debug.
+// A node without a majority logs when that begins, with the causes, and when it ends. In between,
+// raft's repeated messages have level debug.
 func TestLogOfANodeWithoutAMajority(t *testing.T) {
 	t.Parallel()
 	core, logs := observer.New(zap.DebugLevel)

@@ -10,8 +10,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A leader relies on voters that accept its heartbeat not to vote for another node for a while. raft answers heartbeats
-// outside its main loop, even while the main loop stores a vote for another node.
+// A leader relies on voters that accept its heartbeat not to vote for another node for a while.
+// raft answers heartbeats outside its main loop, even while the main loop stores a vote for another
+// node.
 func TestNoHeartbeatIsAcceptedDuringAVote(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s)
@@ -61,8 +62,8 @@ func TestNoHeartbeatIsAcceptedDuringAVote(t *testing.T) {
 	}
 }
 
-// A leader that was paused during a transfer of leadership may send its TimeoutNow when another node leads with a lease. The
-// receiver must reject it.
+// A leader that was paused during a transfer of leadership may send its TimeoutNow when another
+// node leads with a lease. The receiver must reject it.
 func TestTimeoutNowOfAnotherThanTheLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s, func(cfg *engine.Config) { cfg.CrashDetection = false })

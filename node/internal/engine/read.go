@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Reasons why a read is rejected, besides ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrStarting, ErrClosed and
-// ErrOutOfService.
+// Reasons why a read is rejected, besides ErrNoLeader, ErrLeaderUnreachable, ErrBehind,
+// ErrStarting, ErrClosed and ErrOutOfService.
 var (
 	ErrTooStale   = errors.New("this node cannot confirm that its state is as recent as requested")
 	ErrWeakerRead = errors.New("this node allows no weaker consistency than its default")
@@ -29,119 +29,139 @@ type Value struct {
 	Index  uint64 // log index of the state that was read
 }
 
-// Get reads a key, on any node, from a state that is new enough for o. If the node has no such state within 2 seconds,
-// Get returns ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrTooStale or ErrOutOfService. If the key does not exist,
-// Value.Found is false, and the error is nil.
+// Get reads a key, on any node, from a state that is new enough for o. If the node has no such
+// state within 2 seconds, Get returns ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrTooStale or
+// ErrOutOfService. If the key does not exist, Value.Found is false, and the error is nil.
 func (n *Node) Get(ctx context.Context, key []byte, o ReadOptions) (Value, error) {
 	if err := input.CheckKey(key); err != nil {
 		return Value{}, err
 	}
-	f, err := n.upToDate(ctx, o)
+	state, err := n.Reader(ctx, o)
 	if err != nil {
 		return Value{}, err
 	}
-	return valueOf(f, key), nil
+	return state.Get(key), nil
 }
 
 // Reader reads the state of a node at the time of each call. Node.Reader makes a Reader.
 type Reader struct{ fsm *fsm.FSM }
 
-// Reader waits until the state of this node is new enough for o. All reads through the Reader see such a state,
-// so they share one wait. After 2 s, the error is ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrTooStale or ErrOutOfService.
-func (n *Node) Reader(ctx context.Context, o ReadOptions) (Reader, error) {
-	f, err := n.upToDate(ctx, o)
-	return Reader{f}, err
-}
-
-// Get returns the value of a key.
+// Get returns the current value of a key.
 func (state Reader) Get(key []byte) Value {
-	return valueOf(state.fsm, key)
-}
-
-// valueOf returns the current value of a key.
-func valueOf(f *fsm.FSM, key []byte) Value {
-	it, ok, index, now := f.Get(key)
-	if it.Deadline != 0 {
-		now += f.SinceEntry()
+	item, found, index, now := state.fsm.Get(key)
+	if item.Deadline != 0 {
+		now += state.fsm.SinceEntry() // the cluster clock moves only with log entries
 	}
-	return Value{Value: it.Value, ETag: ETag(it.Rev), Writes: it.Writes, TTL: ttlOf(it, now), Found: ok, Index: index}
+	return Value{
+		Value:  item.Value,
+		ETag:   ETag(item.Rev),
+		Writes: item.Writes,
+		TTL:    ttlOf(item, now),
+		Found:  found,
+		Index:  index,
+	}
 }
 
 // ttlOf returns what is left of an item's TTL at a cluster time. It is 0 only if there is no TTL.
-func ttlOf(it kv.Item, now uint64) time.Duration {
-	if it.Deadline == 0 {
+func ttlOf(item kv.Item, now uint64) time.Duration {
+	if item.Deadline == 0 {
 		return 0
 	}
-	return max(time.Duration(it.Deadline-now), time.Millisecond)
+	return max(time.Duration(item.Deadline-now), time.Millisecond)
 }
 
-// upToDate waits until the state of this node is new enough for o, and returns the state machine. The caller can read it at
-// any time, because it only gets newer. For the most frequent read, which does not wait, upToDate allocates nothing.
-func (n *Node) upToDate(ctx context.Context, o ReadOptions) (*fsm.FSM, error) {
-	if err := input.CheckContext(ctx); err != nil {
-		return nil, err
+// Reader waits until the state of this node is new enough for o. The state only gets newer, so any
+// number of reads through the Reader can share this wait. After 2 s, the error is ErrNoLeader,
+// ErrLeaderUnreachable, ErrBehind, ErrTooStale or ErrOutOfService.
+func (n *Node) Reader(ctx context.Context, o ReadOptions) (Reader, error) {
+	if err := n.awaitState(ctx, o); err != nil {
+		return Reader{}, err
 	}
-	var oldest time.Time // the state must have all writes that were acknowledged before
+	return Reader{n.fsm}, nil
+}
+
+// awaitState waits until the state of this node is new enough for o. If it returns nil, Raft runs.
+// For the most frequent read, which does not wait, awaitState allocates nothing.
+func (n *Node) awaitState(ctx context.Context, o ReadOptions) error {
+	if err := input.CheckContext(ctx); err != nil {
+		return err
+	}
+	var oldest time.Time // the state must have all writes that were acknowledged before this time
 	switch {
 	case o.MaxStaleness < 0:
-		return nil, fmt.Errorf("max staleness: %w: %v is negative", ErrBadInput, o.MaxStaleness)
+		return fmt.Errorf("max staleness: %w: %v is negative", ErrBadInput, o.MaxStaleness)
 	case o.MaxStaleness > 0:
 		oldest = time.Now().Add(-o.MaxStaleness)
 	}
-	c := n.core.Load()
-	if c == nil {
-		return nil, n.startingError()
+	if !n.hasRaft.Load() {
+		return n.startingError()
 	}
-	level, err := n.level(o.Level)
+	level, err := n.resolveLevel(o.Level)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if c.FSM.Index.Load() < o.MinIndex {
-		if c.Raft.State() != raft.Leader {
-			c.reads.LocalRounds.Join() // asks the leader for its commit index, which would otherwise arrive with the next append
+	if n.fsm.Index.Load() < o.MinIndex {
+		if n.raft.State() != raft.Leader {
+			// Ask the leader for its commit index, which would otherwise arrive with the next append.
+			n.reads.LocalRounds.Join()
 		}
-		if err := c.reads.AwaitIndex(ctx, o.MinIndex); err != nil {
-			return nil, err
+		if err := n.reads.AwaitIndex(ctx, o.MinIndex); err != nil {
+			return err
 		}
 	}
-	if level == Eventual && c.reads.Fresh.Covers(oldest) || level == Lease && c.reads.AwaitLeased(ctx) || staleReads() {
-		return c.FSM, nil
+	switch {
+	case level == Eventual && n.reads.Fresh.Covers(oldest):
+		return nil
+	case level == Lease && n.reads.AwaitLeased(ctx):
+		return nil
+	case staleReads():
+		return nil
 	}
-	if err := c.reads.AwaitReadIndex(ctx); err != nil {
-		if out := c.role.OutOfService(); out != nil { // the node may have left service during the wait
-			return nil, out
-		}
-		if level == Eventual && !errors.Is(err, ErrClosed) { // another node may have a newer state
-			return nil, fmt.Errorf("%w: %w", ErrTooStale, err)
-		}
-		return nil, err
+
+	// All other reads wait for a read index (Raft dissertation, section 6.4): the commit index of a
+	// leader that a majority has confirmed after the read began. Even a leader needs that, because
+	// it may have been deposed without knowing it.
+	err = n.reads.AwaitReadIndex(ctx)
+	if err == nil {
+		return nil
 	}
-	return c.FSM, nil
+	if err := n.role.OutOfService(); err != nil { // the node may have left service during the wait
+		return err
+	}
+	if level == Eventual && !errors.Is(err, ErrClosed) { // another node may have a newer state
+		return fmt.Errorf("%w: %w", ErrTooStale, err)
+	}
+	return err
 }
 
-// level returns the level of a read that asks for this level, or an error if this node cannot serve such reads.
+// hasCaughtUp reports whether the node has caught up with a leader once since its start.
+func (n *Node) hasCaughtUp() bool { return n.hasRaft.Load() && n.reads.Fresh.Known() }
+
+// resolveLevel returns the level of a read that asks for this level, or an error if this node
+// cannot serve such reads.
 //
-// After a start, a node serves no Eventual reads until it has caught up with a leader once. The log on disk does not tell
-// which entries are committed, so the state is that of the last snapshot, and may lack writes that were acknowledged long
-// ago. Reads with stronger levels wait until the node has caught up.
-func (n *Node) level(asked Level) (Level, error) {
+// After a start, a node serves no Eventual reads until it has caught up with a leader once. The log
+// on disk does not tell which entries are committed, so the state is that of the last snapshot, and
+// may lack writes that were acknowledged long ago. Reads with stronger levels wait until the node
+// has caught up.
+func (n *Node) resolveLevel(requested Level) (Level, error) {
 	if err := n.role.OutOfService(); err != nil {
 		return 0, err
 	}
-	level := asked
+	level := requested
 	switch {
-	case asked > Eventual:
-		return 0, fmt.Errorf("consistency: %w: %v does not exist", ErrBadInput, asked)
-	case asked == LevelDefault:
+	case requested > Eventual:
+		return 0, fmt.Errorf("consistency: %w: %v does not exist", ErrBadInput, requested)
+	case requested == LevelDefault:
 		level = n.cfg.ReadLevel
-	case asked > n.cfg.ReadLevel && !n.cfg.WeakerReads:
-		return 0, fmt.Errorf("%w: the request asks for %v, and the default is %v", ErrWeakerRead, asked, n.cfg.ReadLevel)
+	case requested > n.cfg.ReadLevel && !n.cfg.WeakerReads:
+		return 0, fmt.Errorf("%w: the request asks for %v, and the default is %v", ErrWeakerRead, requested, n.cfg.ReadLevel)
 	}
 	if level == Eventual {
-		if n.closed.Load() { // the other nodes continue to write, and this state stays as it is
+		if n.isClosed.Load() { // the other nodes continue to write, and this state stays as it is
 			return 0, ErrClosed
 		}
-		if c := n.core.Load(); c == nil || !c.reads.Fresh.Known() {
+		if !n.hasCaughtUp() {
 			return 0, n.startingError()
 		}
 	}

@@ -99,8 +99,9 @@ func TestLinearizableReads(t *testing.T) {
 	}
 }
 
-// The last responses to an old leader are delayed until another node leads. The old leader must not take them for a
-// confirmation that it still leads. With raft's VerifyLeader instead of our rounds, it does.
+// The last responses to an old leader are delayed until another node leads. The old leader must not
+// take them for a confirmation that it still leads. With raft's VerifyLeader instead of our rounds,
+// it does.
 func TestLateAnswerConfirmsNothing(t *testing.T) {
 	t.Parallel()
 	for _, trusting := range []bool{false, true} {
@@ -143,8 +144,8 @@ func lateAnswer(t *testing.T, trusting bool) result {
 	}
 	release := relays[a][b].hold()
 	defer release()
-	// Both the responses to appends and to a heartbeat must be delayed. A later response would name the new leader, and could
-	// arrive first.
+	// Both the responses to appends and to a heartbeat must be delayed. A later response would name
+	// the new leader, and could arrive first.
 	harness.Eventually(t, "delayed responses on both connections", func() error {
 		if n := relays[a][b].heldResponses(); n < 2 {
 			return fmt.Errorf("%d so far", n)
@@ -180,8 +181,8 @@ func lateAnswer(t *testing.T, trusting bool) result {
 	return <-read
 }
 
-// A follower may have applied, and served, an entry that its leader has committed but not applied yet. So the leader's
-// applied index is too low for reads on other nodes.
+// A follower may have applied, and served, an entry that its leader has committed but not applied
+// yet. So the leader's applied index is too low for reads on other nodes.
 func TestLeaderThatAppliesLate(t *testing.T) {
 	t.Parallel()
 	for _, trusting := range []bool{false, true} {
@@ -244,8 +245,8 @@ func TestLeaderThatAppliesLate(t *testing.T) {
 	}
 }
 
-// A leader runs no round for a follower's read if both together are a majority. The check of a learner proves nothing, because a
-// learner does not vote.
+// A leader runs no round for a follower's read if both together are a majority. The check of a
+// learner proves nothing, because a learner does not vote.
 func TestFollowerConfirmsItsLeader(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -276,8 +277,9 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 	}
 }
 
-// raft handles heartbeats beside its main loop, so a follower may still name the old leader after it has voted for a new one.
-// The old leader answers at once, and only the follower's check of its own term prevents a stale read.
+// raft handles heartbeats beside its main loop, so a follower may still name the old leader after
+// it has voted for a new one. The old leader answers at once, and only the follower's check of its
+// own term prevents a stale read.
 func TestFollowerChecksItsTerm(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { cfg.ReadTimeout = 500 * time.Millisecond })
@@ -298,8 +300,8 @@ func TestFollowerChecksItsTerm(t *testing.T) {
 	}
 }
 
-// Reads do not wait for another entry if the last committed one is a change of the members, which the state machine does not
-// execute.
+// Reads do not wait for another entry if the last committed one is a change of the members, which
+// the state machine does not execute.
 func TestReadAfterChangeOfMembers(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { cfg.Learner = true })
@@ -315,7 +317,8 @@ func TestReadAfterChangeOfMembers(t *testing.T) {
 	}
 }
 
-// A node without a connection to the others rejects reads whose consistency it cannot guarantee, and gives the reason.
+// A node without a connection to the others rejects reads whose consistency it cannot guarantee,
+// and gives the reason.
 func TestReadsOfANodeThatIsCutOff(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = 300 * time.Millisecond })
@@ -385,8 +388,8 @@ func TestWeakerReadsCanBeForbidden(t *testing.T) {
 	}
 }
 
-// After a start, a node has an old state, and does not know which later entries are committed. It must not report that it is
-// ready before it has caught up.
+// After a start, a node has an old state, and does not know which later entries are committed. It
+// must not report that it is ready before it has caught up.
 func TestNodeThatStartsIsNotReady(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)

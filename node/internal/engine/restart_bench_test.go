@@ -12,8 +12,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// BenchmarkRestart measures the time from the start of a node with a million keys until it is ready. The keys are in the log
-// or in a snapshot:
+// BenchmarkRestart measures the time from the start of a node with a million keys until it is
+// ready. The keys are in the log or in a snapshot:
 //
 //	go test -run xxx -bench Restart -benchtime 3x ./node
 func BenchmarkRestart(b *testing.B) {

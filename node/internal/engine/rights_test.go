@@ -14,7 +14,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// withCertificates returns the directory with the certificates of n1 to n10, and a function that sets a node's.
+// withCertificates returns the directory with the certificates of n1 to n10, and a function that
+// sets a node's.
 func withCertificates(t *testing.T) (dir string, tune func(*engine.Config)) {
 	t.Helper()
 	dir = t.TempDir()
@@ -144,7 +145,8 @@ func TestAddressesComeFromTheMember(t *testing.T) {
 	never(t, time.Second, "the members have changed", func() bool { return c.nodes[l].LastIndex() > before })
 }
 
-// A node that was away elects a member that has joined meanwhile, although no node that it knows can confirm the member.
+// A node that was away elects a member that has joined meanwhile, although no node that it knows
+// can confirm the member.
 func TestMemberThatJoinedMeanwhileIsAccepted(t *testing.T) {
 	t.Parallel()
 	const first, removed, away, joined = 0, 1, 2, 3

@@ -23,8 +23,10 @@ const (
 // Range selects keys in byte order.
 type Range struct {
 	Prefix []byte // the keys begin with Prefix; empty: all keys
-	Start  []byte // first key, whether it exists or not; it must begin with Prefix. Empty: the first key with Prefix
-	Limit  int    // maximum number of keys, up to MaxReadKeys; 0: 100
+	// Start is the first key, whether it exists or not. It must begin with Prefix. Empty: the first
+	// key with Prefix.
+	Start []byte
+	Limit int // maximum number of keys, up to MaxReadKeys; 0: 100
 }
 
 // Page is the result of Scan or GetMany. All values come from one state.
@@ -32,7 +34,9 @@ type Page struct {
 	Items   []Item
 	Summary kv.Summary // of the whole range of a Scan, also beyond the page
 	Next    []byte     // Start of the next page of a Scan; nil if this is the last page
-	Index   uint64     // log index of the state: use it as MinIndex for the next page, so that no page shows an older state than the one before
+	// Index is the log index of the state. Use it as MinIndex for the next page, so that no page
+	// shows an older state than the one before.
+	Index uint64
 }
 
 // Item is a key with its value. The caller must not change the bytes of the value.
@@ -56,14 +60,14 @@ func (state Reader) Scan(r Range) Page {
 	items := state.fsm.Items()
 	now := items.Now() + state.fsm.SinceEntry()
 	limit := cmp.Or(r.Limit, defaultPageKeys)
-	p := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.all()), Index: items.Index()}
+	page := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.all()), Index: items.Index()}
 	next, more := items.Scan(string(r.Prefix), string(r.Start), limit, maxPageBytes, func(key string, it kv.Item) {
-		p.Items = append(p.Items, itemOf(key, it, true, now))
+		page.Items = append(page.Items, itemOf(key, it, true, now))
 	})
 	if more {
-		p.Next = []byte(next)
+		page.Next = []byte(next)
 	}
-	return p
+	return page
 }
 
 // Summarize returns a check that holds until a key in the range changes, and the state's log index.
@@ -94,28 +98,28 @@ func (r *Range) Validate() error {
 	return nil
 }
 
-// GetMany reads up to MaxReadKeys keys. The page has an item for each element of keys, in the same order. Errors are those of Get.
+// GetMany reads up to MaxReadKeys keys. The page has an item for each element of keys, in the same
+// order. Errors are those of Get.
 func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page, error) {
 	if err := checkKeys(keys); err != nil {
 		return Page{}, err
 	}
-	f, err := n.upToDate(ctx, o)
-	if err != nil {
+	if err := n.awaitState(ctx, o); err != nil {
 		return Page{}, err
 	}
-	return itemsOf(f, keys), nil
+	return itemsOf(n.fsm, keys), nil
 }
 
 // itemsOf returns an item for each key.
 func itemsOf(f *fsm.FSM, keys [][]byte) Page {
 	items := f.Items()
 	now := items.Now() + f.SinceEntry()
-	p := Page{Items: make([]Item, len(keys)), Index: items.Index()}
+	page := Page{Items: make([]Item, len(keys)), Index: items.Index()}
 	for i, key := range keys {
 		it, ok := items.Get(key)
-		p.Items[i] = itemOf(string(key), it, ok, now)
+		page.Items[i] = itemOf(string(key), it, ok, now)
 	}
-	return p
+	return page
 }
 
 func checkKeys(keys [][]byte) error {

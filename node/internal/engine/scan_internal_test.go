@@ -24,8 +24,8 @@ func filled(keys int, value []byte) *fsm.FSM {
 	return f
 }
 
-// One writer writes a, then z, then a, and so on. In each state, a is equal to z, or one ahead. A read must pass many other
-// keys between these two.
+// One writer writes a, then z, then a, and so on. In each state, a is equal to z, or one ahead. A
+// read must pass many other keys between these two.
 func TestOneState(t *testing.T) {
 	t.Parallel()
 	f := filled(500, []byte("v"))

@@ -15,8 +15,9 @@ import (
 func (n *Node) Security() *access.Security { return n.security }
 
 // openSecurity reads the certificates and the tokens.
-func openSecurity(n *Node) (err error) {
-	if n.security, err = access.OpenSecurity(n.cfg.security(""), clock.Now, n.log); err != nil {
+func (n *Node) openSecurity() (err error) {
+	n.security, err = access.OpenSecurity(n.cfg.security(""), clock.Now, n.log)
+	if err != nil {
 		return err
 	}
 	n.tasks.Go(func() { n.security.Watch(n.ctx) })
@@ -32,7 +33,13 @@ func (c Config) CheckSecurity(httpListen string) (warnings []string, err error) 
 // security returns the settings for package access. A running node learns httpListen later.
 func (c Config) security(httpListen string) access.Settings {
 	return access.Settings{
-		Certs: c.Certs, TLS: c.TLS, Tokens: c.Tokens, Insecure: c.Insecure, Kind: certs.Node, Name: c.ID, Others: warnOfPlain,
+		Certs:    c.Certs,
+		TLS:      c.TLS,
+		Tokens:   c.Tokens,
+		Insecure: c.Insecure,
+		Kind:     certs.Node,
+		Name:     c.ID,
+		Others:   plaintextWarnings,
 		// The health port does not count: it changes nothing and shows no keys.
 		Ports: func(s *access.Security) []access.Port {
 			return []access.Port{
@@ -44,8 +51,9 @@ func (c Config) security(httpListen string) access.Settings {
 	}
 }
 
-// warnOfPlain returns a warning if the node accepts plain connections although it has certificates.
-func warnOfPlain(s *access.Security) []string {
+// plaintextWarnings returns a warning if the node accepts plain connections although it has
+// certificates.
+func plaintextWarnings(s *access.Security) []string {
 	if s.TLS != certs.Both {
 		return nil
 	}
@@ -57,8 +65,8 @@ func warnOfPlain(s *access.Security) []string {
 		"The number of plain connections to the HTTP API since the start is %d: change the clients that still use http://, and then set tls to on", plain)}
 }
 
-// onlyAdmins returns a handler that rejects clients without the right admin. Clients of the socket in the data directory need no
-// token, because only the owner of the directory can connect to it.
+// onlyAdmins returns a handler that rejects clients without the right admin. Clients of the socket
+// in the data directory need no token, because only the owner of the directory can connect to it.
 func onlyAdmins(tokens *access.Tokens, next fasthttp.RequestHandler) fasthttp.RequestHandler {
 	return func(ctx *fasthttp.RequestCtx) {
 		if _, isSocket := ctx.LocalAddr().(*net.UnixAddr); !isSocket {

@@ -11,8 +11,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A follower is killed after it has stored a snapshot of the leader, and before it has restored it. The follower's log still
-// ends before the snapshot.
+// A follower is killed after it has stored a snapshot of the leader, and before it has restored it.
+// The follower's log still ends before the snapshot.
 func TestFollowerKilledWhileItInstallsASnapshot(t *testing.T) {
 	t.Parallel()
 	for _, store := range []engine.LogStore{engine.LogStoreBolt, engine.LogStoreWAL} {

@@ -23,8 +23,7 @@ type lastHash struct {
 // A hash reads all data, and any client of the health port can ask for it. So StateHash uses at most
 // a twentieth of one processor, and returns its previous result in the pauses.
 func (n *Node) StateHash() (hash string, index uint64) {
-	c := n.core.Load()
-	if c == nil {
+	if !n.hasRaft.Load() {
 		return "", 0
 	}
 	last := &n.lastHash
@@ -32,7 +31,7 @@ func (n *Node) StateHash() (hash string, index uint64) {
 	defer last.mu.Unlock()
 	began := time.Now()
 	if began.After(last.next) {
-		v := c.FSM.View()
+		v := n.fsm.View()
 		sum := v.Hash()
 		last.hash = hex.EncodeToString(sum[:])
 		last.index = v.Index()

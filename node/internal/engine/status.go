@@ -22,12 +22,13 @@ type Status struct {
 	Log      LogStatus      `json:"log"`
 	Snapshot SnapshotStatus `json:"snapshot"`
 	Kept     KeptStatus     `json:"kept"` // for the identities of writes
-	// Voters is the number of voters. It includes lost voters that are being replaced, which Members omits.
+	// Voters is the number of voters. It includes lost voters that are being replaced, which
+	// Members omits.
 	Voters int `json:"voters"`
 	// InitialCluster has the nodes in this node's settings. They need not be members.
 	InitialCluster []healthcheck.Member `json:"initial_cluster"`
-	// Unreachable has the nodes whose Raft ports this node cannot connect to, by name, each with its address and the cause.
-	// Only /status?connect=true sets it: see Node.Unreachable.
+	// Unreachable has the nodes whose Raft ports this node cannot connect to, by name, each with
+	// its address and the cause. Only /status?connect=true sets it: see Node.Unreachable.
 	Unreachable map[string]string `json:"unreachable,omitempty"`
 	StateHash   string            `json:"state_hash,omitempty"`
 	DataDir     string            `json:"data_dir"`
@@ -36,7 +37,8 @@ type Status struct {
 	TimersLate  string            `json:"timers_late,omitempty"` // longest delay of a timer in the last minute: the process was stopped or not scheduled
 	// Warnings has files that cannot be used, certificates that expire soon, and unprotected ports.
 	Warnings []string `json:"warnings,omitempty"`
-	// Settings has the settings that must be the same on all members, by the names of dengine-node's flags.
+	// Settings has the settings that must be the same on all members, by the names of
+	// dengine-node's flags.
 	Settings map[string]string `json:"settings"`
 }
 
@@ -54,8 +56,8 @@ type DiskStatus struct {
 	Stalls   uint64 `json:"stalls"`              // completed writes that took longer than the disk timeout, since the start
 	Free     uint64 `json:"free"`                // free bytes; 0 if unknown
 	Size     uint64 `json:"size"`                // size in bytes; 0 if unknown
-	// Write is the median duration of the writes to the log in the last 5 minutes, including fsync, and WriteWorst the
-	// maximum. Both are empty if there was none.
+	// Write is the median duration of the writes to the log in the last 5 minutes, including fsync,
+	// and WriteWorst the maximum. Both are empty if there was none.
 	Write      string `json:"write,omitempty"`
 	WriteWorst string `json:"write_worst,omitempty"`
 }
@@ -65,14 +67,15 @@ type LogStatus struct {
 	Store string `json:"store"`
 	First uint64 `json:"first"`
 	Last  uint64 `json:"last"`
-	// LastTerm is the term of the last entry, or of the newest snapshot if the log is empty. Of two members, the one
-	// with the later term has the newer data; if the terms are equal, the one with the longer log.
+	// LastTerm is the term of the last entry, or of the newest snapshot if the log is empty. Of two
+	// members, the one with the later term has the newer data; if the terms are equal, the one with
+	// the longer log.
 	LastTerm uint64 `json:"last_term"`
 	Bytes    uint64 `json:"bytes"` // size of the entries
 }
 
-// KeptStatus counts what the cluster remembers to recognise retried writes. It includes expired sessions and keys that are
-// not removed yet.
+// KeptStatus counts what the cluster remembers to recognise retried writes. It includes expired
+// sessions and keys that are not removed yet.
 type KeptStatus struct {
 	Sessions  int    `json:"sessions"`
 	Responses int    `json:"session_answers"`
@@ -90,47 +93,73 @@ type SnapshotStatus struct {
 
 // Status returns a description of the node. It reads from the disk, unless the disk hangs.
 func (n *Node) Status() Status {
-	s := Status{Report: n.Report(), DataDir: n.cfg.DataDir, Version: buildinfo.Version(), Now: clock.Now(), Settings: n.cfg.shared()}
-	s.InitialCluster, s.Warnings = n.role.InitialCluster(), n.security.Warnings()
+	s := Status{
+		Report:         n.Report(),
+		DataDir:        n.cfg.DataDir,
+		Version:        buildinfo.Version(),
+		Now:            clock.Now(),
+		Settings:       n.cfg.shared(),
+		InitialCluster: n.role.InitialCluster(),
+		Warnings:       n.security.Warnings(),
+	}
 	if n.security.Tokens != nil {
 		s.Settings["tokens"] = n.security.Tokens.Hash()
 	}
-	c := n.core.Load()
-	if c == nil {
+	if !n.hasRaft.Load() {
 		return s
 	}
-	bytes, quota := c.FSM.Data()
+	bytes, quota := n.fsm.Data()
 	s.Data = DataStatus{Bytes: bytes, Quota: quota.MaxDataBytes, Fits: n.cfg.MemoryBytes / kv.DataDivisor}
-	s.Voters = len(c.Voters())
-	s.Keys, s.Lag, s.Kept = c.FSM.Len(), s.Report.Lag(), KeptStatus(c.FSM.Usage())
-	s.Log = LogStatus{Store: string(n.cfg.LogStore), Bytes: c.store.Bytes()}
-	s.TimersLate = text(c.elections.TimerDelay())
-	usual, worst := c.store.Disk.Recent()
-	s.Disk = DiskStatus{Stalls: c.store.Disk.Stalls(), Write: text(usual), WriteWorst: text(worst), StuckFor: text(c.store.Disk.StuckFor())}
-	if s.Disk.Stuck = s.Disk.StuckFor != ""; !s.Disk.Stuck {
-		s.Disk.Size, s.Disk.Free, _ = disk.Size(n.cfg.DataDir)
-		s.Log.First, _ = c.store.FirstIndex() // zero if the store is closed
-		s.Log.Last, _ = c.store.LastIndex()
-		if list, err := c.store.Snapshots.List(); err == nil && len(list) > 0 {
-			s.Snapshot = SnapshotStatus{Index: list[0].Index, Term: list[0].Term, Bytes: list[0].Size, Took: text(c.store.Snapshots.Took())}
-		}
-		term, _ := strconv.ParseUint(c.Raft.Stats()["last_log_term"], 10, 64) // raft formats this number itself
-		s.Log.LastTerm = max(term, s.Snapshot.Term)
+	s.Voters = len(n.replica.Voters())
+	s.Keys = n.fsm.Len()
+	s.Lag = s.Report.Lag()
+	s.Kept = KeptStatus(n.fsm.Usage())
+	s.Log = LogStatus{Store: string(n.cfg.LogStore), Bytes: n.store.Bytes()}
+	s.TimersLate = formatDuration(n.elections.TimerDelay())
+	median, worst := n.store.Disk.Recent()
+	s.Disk = DiskStatus{
+		Stalls:     n.store.Disk.Stalls(),
+		Write:      formatDuration(median),
+		WriteWorst: formatDuration(worst),
+		StuckFor:   formatDuration(n.store.Disk.StuckFor()),
 	}
+	s.Disk.Stuck = s.Disk.StuckFor != ""
+	if s.Disk.Stuck {
+		return s // the calls below would hang too
+	}
+	s.Disk.Size, s.Disk.Free, _ = disk.Size(n.cfg.DataDir)
+	s.Log.First, _ = n.store.FirstIndex() // zero if the store is closed
+	s.Log.Last, _ = n.store.LastIndex()
+	if list, err := n.store.Snapshots.List(); err == nil && len(list) > 0 {
+		s.Snapshot = SnapshotStatus{
+			Index: list[0].Index,
+			Term:  list[0].Term,
+			Bytes: list[0].Size,
+			Took:  formatDuration(n.store.Snapshots.Took()),
+		}
+	}
+	term, _ := strconv.ParseUint(n.raft.Stats()["last_log_term"], 10, 64) // raft formats this number itself
+	s.Log.LastTerm = max(term, s.Snapshot.Term)
 	return s
 }
 
-// shared returns the settings that must be the same on all members, by the names of dengine-node's flags.
+// shared returns the settings that must be the same on all members, by the names of dengine-node's
+// flags.
 func (c Config) shared() map[string]string {
 	return map[string]string{
-		"heartbeat-timeout": c.HeartbeatTimeout.String(), "crash-detection": fmt.Sprint(c.CrashDetection), "disk-timeout": c.DiskTimeout.String(),
-		"max-value-bytes": fmt.Sprint(c.MaxValueBytes), "idempotency-window": c.IdempotencyWindow.String(),
-		"read-consistency": c.ReadLevel.String(), "weaker-reads": fmt.Sprint(c.WeakerReads), "max-data-bytes": fmt.Sprint(c.MaxDataBytes),
+		"heartbeat-timeout":  c.HeartbeatTimeout.String(),
+		"crash-detection":    fmt.Sprint(c.CrashDetection),
+		"disk-timeout":       c.DiskTimeout.String(),
+		"max-value-bytes":    fmt.Sprint(c.MaxValueBytes),
+		"idempotency-window": c.IdempotencyWindow.String(),
+		"read-consistency":   c.ReadLevel.String(),
+		"weaker-reads":       fmt.Sprint(c.WeakerReads),
+		"max-data-bytes":     fmt.Sprint(c.MaxDataBytes),
 	}
 }
 
-// text returns a duration for operators, or "" if it is 0.
-func text(d time.Duration) string {
+// formatDuration returns a duration for operators, or "" if it is 0.
+func formatDuration(d time.Duration) string {
 	if d == 0 {
 		return ""
 	}

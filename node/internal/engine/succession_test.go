@@ -15,8 +15,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A backup is restored for a test, on a node whose settings list the members of the running cluster. This does not affect
-// the cluster, even if its nodes restart meanwhile.
+// A backup is restored for a test, on a node whose settings list the members of the running
+// cluster. This does not affect the cluster, even if its nodes restart meanwhile.
 func TestBackupTriedBesideTheCluster(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)
@@ -94,7 +94,8 @@ func TestExistingClusterIsNotFoundedAnew(t *testing.T) {
 	})
 }
 
-// A new node replaces a member that is down only if it has an address that the cluster knows for this member.
+// A new node replaces a member that is down only if it has an address that the cluster knows for
+// this member.
 func TestOtherHostCannotReplaceAMember(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)
@@ -114,8 +115,8 @@ func TestOtherHostCannotReplaceAMember(t *testing.T) {
 	}
 }
 
-// Any program can ask to join. The leader connects only to addresses that it knows for the name, so that many such requests do not
-// keep its port busy.
+// Any program can ask to join. The leader connects only to addresses that it knows for the name, so
+// that many such requests do not keep its port busy.
 func TestJoinFromAnUnknownAddress(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts10s)

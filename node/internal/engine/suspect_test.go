@@ -13,8 +13,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// watched starts n nodes with relays between them, and waits until all followers are connected to the leader for crash
-// detection.
+// watched starts n nodes with relays between them, and waits until all followers are connected to
+// the leader for crash detection.
 func watched(t *testing.T, n int, tune ...func(*engine.Config)) (*cluster, [][]*relay, int) {
 	t.Helper()
 	c := startCluster(t, n, tune...)
@@ -32,7 +32,8 @@ func watched(t *testing.T, n int, tune ...func(*engine.Config)) (*cluster, [][]*
 	return c, relays, l
 }
 
-// checkLeaderStays checks for a second that the leader stays, and that no node has called an election because of a crash.
+// checkLeaderStays checks for a second that the leader stays, and that no node has called an
+// election because of a crash.
 func (c *cluster) checkLeaderStays(l int) {
 	c.t.Helper()
 	term := c.nodes[l].Report().Term
@@ -43,8 +44,8 @@ func (c *cluster) checkLeaderStays(l int) {
 	c.checkElections(0)
 }
 
-// crashCounts returns how often the running nodes have suspected a leader, and how many elections they have called because
-// of that.
+// crashCounts returns how often the running nodes have suspected a leader, and how many elections
+// they have called because of that.
 func (c *cluster) crashCounts() (suspicions, elections int) {
 	for _, n := range c.nodes {
 		if n != nil {
@@ -63,8 +64,9 @@ func (c *cluster) checkNoSuspicion() {
 	}
 }
 
-// checkElections checks how many elections the nodes have called because of a crash. The number of suspicions does not
-// matter: on a busy machine, late appends of the old leader may end a suspicion, which then begins again.
+// checkElections checks how many elections the nodes have called because of a crash. The number of
+// suspicions does not matter: on a busy machine, late appends of the old leader may end a
+// suspicion, which then begins again.
 func (c *cluster) checkElections(want int) {
 	c.t.Helper()
 	if s, e := c.crashCounts(); e != want {
@@ -87,8 +89,8 @@ func (c *cluster) waitForSuccessor(l int, term uint64, what string) (next uint64
 	return next
 }
 
-// timeouts2s is for tests in which the leader must stay. The default heartbeat timeout may expire on a machine that is busy
-// with tests.
+// timeouts2s is for tests in which the leader must stay. The default heartbeat timeout may expire
+// on a machine that is busy with tests.
 func timeouts2s(cfg *engine.Config) {
 	timeouts(cfg, 2*time.Second)
 	cfg.DiskTimeout = harness.Patience
@@ -116,8 +118,8 @@ func TestCutWatchIsNoCrash(t *testing.T) {
 	c.checkNoSuspicion()
 }
 
-// Dropped packets do not close connections, and do not look like a refused port, even if the connection for crash detection
-// was reset.
+// Dropped packets do not close connections, and do not look like a refused port, even if the
+// connection for crash detection was reset.
 func TestDroppedPacketsAreNoCrash(t *testing.T) {
 	t.Parallel()
 	for _, reset := range []bool{false, true} {
@@ -181,7 +183,8 @@ func TestAppendsShowThatTheLeaderIsAlive(t *testing.T) {
 	c.checkNoSuspicion()
 }
 
-// simulateCrash closes all connections of a node, and makes its port refuse new ones, as if its process had ended.
+// simulateCrash closes all connections of a node, and makes its port refuse new ones, as if its
+// process had ended.
 func (c *cluster) simulateCrash(relays [][]*relay, i int) {
 	for j := range c.nodes {
 		if j != i {
@@ -197,7 +200,8 @@ func (c *cluster) simulateCrash(relays [][]*relay, i int) {
 	}
 }
 
-// After a real crash, the leader is replaced with one election. This is the positive case for the other tests in this file.
+// After a real crash, the leader is replaced with one election. This is the positive case for the
+// other tests in this file.
 func TestCrashIsDetected(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{3, 5} {
@@ -214,7 +218,8 @@ func TestCrashIsDetected(t *testing.T) {
 	}
 }
 
-// A leader may crash before all followers are connected to it for crash detection, for example right after its election.
+// A leader may crash before all followers are connected to it for crash detection, for example
+// right after its election.
 func TestCrashBeforeTheWatch(t *testing.T) {
 	t.Parallel()
 	c, relays, l := watched(t, 3, timeouts2s)
@@ -237,8 +242,8 @@ func TestCrashBeforeTheWatch(t *testing.T) {
 	}
 }
 
-// A leader that fails does not transfer leadership. To the other nodes this is a crash, even if the program continues to
-// run.
+// A leader that fails does not transfer leadership. To the other nodes this is a crash, even if the
+// program continues to run.
 func TestFailedLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s)
@@ -327,7 +332,8 @@ func TestLearnerDoesNotSuspect(t *testing.T) {
 	}
 }
 
-// A node that hears from its leader supports no election. It rejects the requests of nodes that are no voters.
+// A node that hears from its leader supports no election. It rejects the requests of nodes that are
+// no voters.
 func TestOpinionOfALiveLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s)

@@ -8,8 +8,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// raft accepts every TimeoutNow without checks. So a node sends itself one only if its leader and term are still those for
-// which the voters have agreed to an election.
+// raft accepts every TimeoutNow without checks. So a node sends itself one only if its leader and
+// term are still those for which the voters have agreed to an election.
 func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s)
@@ -48,8 +48,8 @@ func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
 	})
 }
 
-// raft's state cannot change between our last check of it and the moment when raft accepts a TimeoutNow, because raft waits
-// for its observer.
+// raft's state cannot change between our last check of it and the moment when raft accepts a
+// TimeoutNow, because raft waits for its observer.
 func TestStateStaysDuringTheTurn(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s)
@@ -73,7 +73,8 @@ func TestStateStaysDuringTheTurn(t *testing.T) {
 	})
 }
 
-// If a leader receives a TimeoutNow nevertheless, this causes an election, but no acknowledged write is lost.
+// If a leader receives a TimeoutNow nevertheless, this causes an election, but no acknowledged
+// write is lost.
 func TestTimeoutNowAtALeader(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s)

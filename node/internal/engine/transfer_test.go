@@ -11,8 +11,9 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A node accepts leadership, but cannot use it because its disk hangs. The leader then transfers leadership to the next
-// node. The leader chooses the first node at random, because the one that hangs has nothing to write and seems healthy.
+// A node accepts leadership, but cannot use it because its disk hangs. The leader then transfers
+// leadership to the next node. The leader chooses the first node at random, because the one that
+// hangs has nothing to write and seems healthy.
 func TestTransferFallsBack(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, timeouts2s)
@@ -22,8 +23,8 @@ func TestTransferFallsBack(t *testing.T) {
 		hung, good := c.others(l)[0], c.others(l)[1]
 		release := c.nodes[hung].HangLog()
 		c.stop(l)
-		// With one node stopped and one hung, no node can win an election. A newer term shows that the leader has transferred
-		// leadership.
+		// With one node stopped and one hung, no node can win an election. A newer term shows that
+		// the leader has transferred leadership.
 		if r := c.nodes[good].Report(); r.Term <= before {
 			t.Errorf("leadership was not transferred to %s: %+v", r.ID, r)
 		}
@@ -34,8 +35,8 @@ func TestTransferFallsBack(t *testing.T) {
 	c.sameState()
 }
 
-// A leader does not transfer leadership to a node that cannot lead. The error gives the reason, and the leader continues in
-// its term.
+// A leader does not transfer leadership to a node that cannot lead. The error gives the reason, and
+// the leader continues in its term.
 func TestTransferToANodeThatCannotLead(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
@@ -79,9 +80,10 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 	}
 }
 
-// If a node crashes while it takes over leadership, the old leader needs at most one election to lead again. It does not wait
-// for raft's election timeout, during which raft rejects all writes. It needs no election if the node crashed before it
-// answered the request to take over, because raft then ends the transfer by itself.
+// If a node crashes while it takes over leadership, the old leader needs at most one election to
+// lead again. It does not wait for raft's election timeout, during which raft rejects all writes.
+// It needs no election if the node crashed before it answered the request to take over, because
+// raft then ends the transfer by itself.
 func TestTransferTargetDies(t *testing.T) {
 	t.Parallel()
 	c, relays, l := watched(t, 3, timeouts30s)

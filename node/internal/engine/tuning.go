@@ -2,9 +2,9 @@ package engine
 
 import "time"
 
-// tuning has the settings that only tests and measuring tools change. The type is not exported, so that the
-// documentation of Config lists only the settings for operators. Tests set the fields through Config, and
-// dengine-node has flags for some of them if it is built with the tag faults.
+// tuning has the settings that only tests and measuring tools change. The type is not exported, so
+// that the documentation of Config lists only the settings for operators. Tests set the fields
+// through Config, and dengine-node has flags for some of them if it is built with the tag faults.
 type tuning struct {
 	ElectionTimeout time.Duration // after which a candidate without a majority tries again; 0: HeartbeatTimeout
 	CommitTimeout   time.Duration // how often a follower asks the leader whether new entries are committed

@@ -17,22 +17,23 @@ type connections struct {
 	failed map[string]string
 }
 
-// Unreachable tries to connect to the Raft ports of all other members, and returns those where that fails, by name,
-// each with its address and the cause. A node that is not a member yet tries the nodes that its settings name.
-// Unreachable takes at most 2 seconds, or twice Config.HeartbeatTimeout if that is longer. Since any client of the health
-// port can cause a call, Unreachable tries once a second at most.
+// Unreachable tries to connect to the Raft ports of all other members, and returns those where that
+// fails, by name, each with its address and the cause. A node that is not a member yet tries the
+// nodes that its settings name. Unreachable takes at most 2 seconds, or twice
+// Config.HeartbeatTimeout if that is longer. Since any client of the health port can cause a call,
+// Unreachable tries once a second at most.
 func (n *Node) Unreachable() map[string]string {
 	n.connections.mu.Lock()
 	defer n.connections.mu.Unlock()
 	if time.Since(n.connections.tried) > time.Second {
-		n.connections.failed = connectToAll(n)
+		n.connections.failed = n.connectToAll()
 		n.connections.tried = time.Now()
 	}
 	return maps.Clone(n.connections.failed)
 }
 
 // connectToAll tries to connect to all other members, and returns what Unreachable does.
-func connectToAll(n *Node) map[string]string {
+func (n *Node) connectToAll() map[string]string {
 	ctx, cancel := context.WithTimeout(n.ctx, n.cfg.RPCTimeout)
 	defer cancel()
 	var mu sync.Mutex
@@ -43,7 +44,7 @@ func connectToAll(n *Node) map[string]string {
 			continue
 		}
 		all.Go(func() {
-			addrs, err := tryToConnect(ctx, n, m)
+			addrs, err := n.tryToConnect(ctx, m)
 			if err == nil {
 				return
 			}
@@ -57,7 +58,7 @@ func connectToAll(n *Node) map[string]string {
 }
 
 // tryToConnect connects to the Raft port of another node, and returns the addresses that it tried.
-func tryToConnect(ctx context.Context, n *Node, m healthcheck.Member) (addrs []string, err error) {
+func (n *Node) tryToConnect(ctx context.Context, m healthcheck.Member) (addrs []string, err error) {
 	if m.Member == "" { // the cluster has not been founded yet
 		_, err = n.port.Inquire(ctx, m.Raft, peer.Inquiry{})
 		return []string{m.Raft}, err

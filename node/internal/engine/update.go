@@ -17,28 +17,31 @@ import (
 // retryPause is the time between two attempts to get a recent state.
 const retryPause = 10 * time.Millisecond
 
-// Update runs f on a recent state and commits its writes, again and again until no other write has
-// changed what f has read. If id is set, request identifies what the client asks for, and a copy of
-// the request gets the stored result without a call of f. An error is that of f, or wraps
-// ErrNotApplied or ErrUnknown.
+// Update runs f on a recent state and commits its writes. If id is set, request identifies what the
+// client asks for, and a copy of the request gets the stored result without a call of f. An error
+// is that of f, or wraps ErrNotApplied or ErrUnknown.
+//
+// The transaction is optimistic: f runs on this node without locks, and the log entry has its
+// writes and a check for each of its reads. If another write has changed what f has read, the state
+// machine reports a conflict, and Update runs f again.
 func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*txn.Tx) error) (Result, error) {
 	if err := id.validate(); err != nil {
 		return Result{}, replica.NotApplied(err)
 	}
 	if id.Sequence != 0 { // a balancer finds the leader faster
-		if _, err := n.leading(); err != nil {
+		if err := n.checkLeader(); err != nil {
 			return Result{}, replica.NotApplied(err)
 		}
 	}
 	u := update{node: n, f: f, command: kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}}
 	id.addTo(&u.command, request)
 	spoilIdentity(&u.command)
-	var giveUp time.Time
+	var deadline time.Time // for conflicts; it starts with the first one
 	for {
 		res, err := u.run(ctx)
 		switch {
 		case errors.Is(err, ErrNotYet):
-			giveUp = time.Time{}
+			deadline = time.Time{}
 			if err := n.AwaitChange(ctx, u.command.Txn.Checks, nil); err != nil {
 				return Result{}, replica.NotApplied(err)
 			}
@@ -48,13 +51,16 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		case res.Status != kv.StatusConflict:
 			return n.resultOf(&res)
 		}
+		// Transactions that conflict over a key take turns, so that they do not defeat each other
+		// again.
 		keys := forward.TurnKeys(u.command.Txn, int(res.Rev))
-		giveUp = cmp.Or(giveUp, time.Now().Add(n.cfg.WriteTimeout))
-		left := time.Until(giveUp)
+		deadline = cmp.Or(deadline, time.Now().Add(n.cfg.WriteTimeout))
+		left := time.Until(deadline)
 		if left <= 0 {
-			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v, at last %.100q", ErrContended, n.cfg.WriteTimeout, keys[0]))
+			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v, at last %.100q",
+				ErrContended, n.cfg.WriteTimeout, keys[0]))
 		}
-		u.ticket = n.core.Load().forwarder.AwaitTurn(ctx, keys, left)
+		u.ticket = n.forwarder.AwaitTurn(ctx, keys, left)
 	}
 }
 
@@ -71,19 +77,20 @@ func (u *update) run(ctx context.Context) (kv.Result, error) {
 	n := u.node
 	defer func() {
 		if u.ticket != 0 {
-			n.core.Load().forwarder.EndTurn(u.ticket)
+			n.forwarder.EndTurn(u.ticket)
 			u.ticket = 0
 		}
 	}()
 	if err := n.awaitRecent(ctx); err != nil {
 		return kv.Result{}, replica.NotApplied(err)
 	}
-	c := n.core.Load()
 	t := u.command.Txn
-	state := c.FSM.Items() // before the search, so that f never sees the effects of a copy
+	// Take the state before looking for a stored result. In the other order, a copy of the request
+	// could commit in between, and f would see its effects.
+	state := n.fsm.Items()
 	hasIdentity := u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0
 	if hasIdentity {
-		if res, found := c.FSM.Stored(&u.command.ID, t.Checksum); found {
+		if res, found := n.fsm.Stored(&u.command.ID, t.Checksum); found {
 			return res, nil
 		}
 	}
@@ -120,38 +127,38 @@ func (u *update) run(ctx context.Context) (kv.Result, error) {
 func (n *Node) awaitRecent(ctx context.Context) error {
 	began := time.Now()
 	for {
-		_, err := n.upToDate(ctx, ReadOptions{Level: Linearizable})
+		err := n.awaitState(ctx, ReadOptions{Level: Linearizable})
 		if err != nil && n.ctx.Err() != nil {
 			return ErrClosed
 		}
-		if !isPassing(err) || time.Since(began) > n.cfg.WriteTimeout || !clock.Sleep(ctx, retryPause) {
+		canRetry := isTransient(err) && time.Since(began) <= n.cfg.WriteTimeout
+		if !canRetry || !clock.Sleep(ctx, retryPause) {
 			return err
 		}
 	}
 }
 
-// isPassing reports whether an error of a read may pass with the next leader.
-func isPassing(err error) bool {
-	return errors.Is(err, ErrNoLeader) || errors.Is(err, ErrLeaderUnreachable) || errors.Is(err, ErrBehind) || errors.Is(err, ErrStarting)
+// isTransient reports whether an error of a read may go away with the next leader.
+func isTransient(err error) bool {
+	return errors.Is(err, ErrNoLeader) || errors.Is(err, ErrLeaderUnreachable) ||
+		errors.Is(err, ErrBehind) || errors.Is(err, ErrStarting)
 }
 
 // View runs f on a state that is new enough for o, and returns what f has read. An error is that of
 // f, or wraps ErrNotApplied.
 func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (*txn.Tx, error) {
-	state, err := n.upToDate(ctx, o)
-	if err != nil {
+	if err := n.awaitState(ctx, o); err != nil {
 		return nil, replica.NotApplied(err)
 	}
-	return view(state.Items(), f)
+	return view(n.fsm.Items(), f)
 }
 
 // ViewLocal runs f on the present state of this node.
 func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
-	c := n.core.Load()
-	if c == nil || !c.reads.Fresh.Known() {
+	if !n.hasCaughtUp() {
 		return replica.NotApplied(n.startingError())
 	}
-	_, err := view(c.FSM.Items(), f)
+	_, err := view(n.fsm.Items(), f)
 	return err
 }
 
@@ -168,7 +175,7 @@ func view(state kv.Items, f func(*txn.Tx) error) (*txn.Tx, error) {
 
 // AwaitStart blocks until the node has caught up once since its start. An error wraps ErrNotApplied.
 func (n *Node) AwaitStart(ctx context.Context) error {
-	if c := n.core.Load(); c != nil && c.reads.Fresh.Known() {
+	if n.hasCaughtUp() {
 		return nil
 	}
 	if err := n.WaitReady(ctx); err != nil {
@@ -183,15 +190,15 @@ func (n *Node) AwaitStart(ctx context.Context) error {
 func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) error {
 	for {
 		err := n.awaitRecent(ctx)
-		if !isOnce && isPassing(err) && ctx.Err() == nil {
+		if !isOnce && isTransient(err) && ctx.Err() == nil {
 			continue
 		}
 		if err != nil {
 			return replica.NotApplied(cmp.Or(context.Cause(ctx), err))
 		}
-		tx, err := view(n.core.Load().FSM.Items(), f)
-		goesOn := errors.Is(err, ErrNotYet) || (err == nil && !isOnce)
-		if !goesOn {
+		tx, err := view(n.fsm.Items(), f)
+		shouldWait := errors.Is(err, ErrNotYet) || (err == nil && !isOnce)
+		if !shouldWait {
 			return err
 		}
 		if err := n.AwaitChange(ctx, tx.Checks(), nil); err != nil {
@@ -205,8 +212,9 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })()
-	return n.core.Load().FSM.AwaitChange(ctx, checks, interrupt)
+	stop := context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })
+	defer stop()
+	return n.fsm.AwaitChange(ctx, checks, interrupt)
 }
 
 // WhileLeading calls f each time that this node becomes the leader, with a context that ends with
@@ -226,7 +234,7 @@ func (n *Node) WhileLeading(f func(context.Context)) {
 			cancel()
 		})
 		f(ctx)
-		<-ctx.Done()
+		<-ctx.Done() // f runs once in a term, even if it returns early
 		cancel()
 	}
 }

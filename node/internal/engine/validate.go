@@ -13,7 +13,8 @@ import (
 	"github.com/dengine/dengine/node/internal/input"
 )
 
-// Validate returns an error that names the first setting that cannot be used, its value and the limit.
+// Validate returns an error that names the first setting that cannot be used, its value and the
+// limit.
 func (c Config) Validate() error {
 	if c.tuning == (tuning{}) {
 		return errors.New("the settings lack the defaults: start from DefaultConfig")
@@ -69,8 +70,8 @@ func (c Config) validateNames() error {
 	return nil
 }
 
-// maxValueBytes is the highest limit for values. Entries of this size still reach other nodes in time, and are well
-// below the maximum of raft-wal, 64 MiB.
+// maxValueBytes is the highest limit for values. Entries of this size still reach other nodes in
+// time, and are well below the maximum of raft-wal, 64 MiB.
 const maxValueBytes = 32 << 20
 
 func (c Config) validateMembers() error {

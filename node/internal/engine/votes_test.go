@@ -7,8 +7,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// electionOrder returns two nodes with equal logs in the order in which they call an election: the one with the smaller
-// member id first.
+// electionOrder returns two nodes with equal logs in the order in which they call an election: the
+// one with the smaller member id first.
 func (c *cluster) electionOrder(a, b int) (first, second int) {
 	c.t.Helper()
 	ids := make(map[string]string)
@@ -21,8 +21,8 @@ func (c *cluster) electionOrder(a, b int) (first, second int) {
 	return b, a
 }
 
-// A node that has led keeps connections in raft's pool. If a peer restarts, these connections are broken, but the node must
-// still get the peer's vote.
+// A node that has led keeps connections in raft's pool. If a peer restarts, these connections are
+// broken, but the node must still get the peer's vote.
 func TestVoteOverAnEndedConnection(t *testing.T) {
 	t.Parallel()
 	c, relays, _ := watched(t, 3, timeouts2s)
