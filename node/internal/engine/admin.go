@@ -133,19 +133,21 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 	}
 }
 
-// serveBackup streams a backup. If the backup fails, serveBackup closes the connection, so that the
-// client notices that the backup is incomplete.
+// serveBackup streams a backup with every write that was acknowledged before the request. Writes
+// continue meanwhile. If the backup fails, serveBackup closes the connection, so that the client
+// notices that the backup is incomplete.
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
-	view, err := a.node.newestState(r.Context())
-	if err != nil {
+	if err := a.node.awaitState(r.Context(), ReadOptions{Level: Linearizable}); err != nil {
 		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
 			Code:    "not_ready",
 			Message: a.node.Explain("this node cannot take a backup now", err),
 		})
 		return
 	}
+	view := a.node.fsm.View()
 	w.Header().Set("Content-Type", "application/octet-stream")
-	_ = http.NewResponseController(w).Flush() // from now on, each Write sends its data instead of keeping them in memory
+	// After a flush, each Write sends its data instead of keeping them in memory.
+	_ = http.NewResponseController(w).Flush()
 	if err := backup.Write(a.node.ctx, w, a.node.dir.Identity().Lineage(), view); err != nil {
 		a.node.log.Info("a backup failed", zap.Uint64("index", view.Index()), zap.Error(err))
 		panic(http.ErrAbortHandler)

@@ -8,9 +8,6 @@ import (
 
 // Reasons why a node cannot use its disk.
 var (
-	// ErrDamaged means that a file in the data directory is damaged. The error that wraps it names
-	// the file and the way out.
-	ErrDamaged = datadir.ErrDamaged
 	// ErrDiskStuck means that a write to the log has taken longer than Config.DiskTimeout so far.
 	ErrDiskStuck = storage.ErrDiskStuck
 	// ErrNoRoom means that the disk has no room for more log entries until the next snapshot is

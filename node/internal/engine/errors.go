@@ -25,7 +25,9 @@ var (
 	ErrOverloaded = replica.ErrOverloaded // too many writes are waiting: try again later
 	ErrClosed     = replica.ErrClosed     // Close or Drain was called: use another node
 	ErrStarting   = replica.ErrStarting   // the node does not serve requests yet: see Node.WaitReady
-	ErrBehind     = replica.ErrBehind     // this node has not applied ReadOptions.MinIndex in time: try again, or use another node
+	// ErrBehind means that this node has not applied ReadOptions.MinIndex in time. Try again, or
+	// use another node.
+	ErrBehind = replica.ErrBehind
 	// ErrLeaderUnreachable means that this node cannot connect to the leader, and so cannot serve
 	// linearizable reads. Use another node.
 	ErrLeaderUnreachable = replica.ErrLeaderUnreachable

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"path/filepath"
 	"sync"
 	"testing"
@@ -15,11 +16,21 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/dengine/dengine/node/internal/consensus/readindex"
 	"github.com/dengine/dengine/node/internal/consensus/role"
+	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
+)
+
+// Errors of other packages that a node passes on.
+var (
+	ErrDamaged    = datadir.ErrDamaged
+	ErrNotMember  = membership.ErrNotMember
+	ErrLastVoter  = membership.ErrLastVoter
+	ErrNoMajority = membership.ErrNoMajority
+	ErrCannotLead = election.ErrCannotLead
 )
 
 // HangLog simulates a disk that hangs: no write to the log ends until release is called. Reads
@@ -368,4 +379,15 @@ func (n *Node) Scan(ctx context.Context, r Range, o ReadOptions) (Page, error) {
 		return Page{}, err
 	}
 	return state.Scan(r), nil
+}
+
+// Backup writes a backup to w, as the admin port does.
+func (n *Node) Backup(ctx context.Context, w io.Writer) error {
+	if w == nil {
+		return fmt.Errorf("backup: %w: the writer is nil", ErrBadInput)
+	}
+	if err := n.awaitState(ctx, ReadOptions{Level: Linearizable}); err != nil {
+		return err
+	}
+	return backup.Write(ctx, w, n.dir.Identity().Lineage(), n.fsm.View())
 }

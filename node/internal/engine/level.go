@@ -36,7 +36,8 @@ func ParseLevel(name string) (Level, error) {
 	if i := slices.Index(levelNames[:], name); i >= int(Linearizable) {
 		return Level(i), nil
 	}
-	return 0, fmt.Errorf("consistency %q: want %s", strings.Clone(name), strings.Join(LevelNames(), " or ")) // the clone lets callers keep name on the stack
+	// The clone lets callers keep name on the stack.
+	return 0, fmt.Errorf("consistency %q: want %s", strings.Clone(name), strings.Join(LevelNames(), " or "))
 }
 
 // String implements fmt.Stringer.

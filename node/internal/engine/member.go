@@ -5,19 +5,9 @@ import (
 	"errors"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/consensus/election"
-	"github.com/dengine/dengine/node/internal/consensus/membership"
 	"github.com/dengine/dengine/node/internal/consensus/roster"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/hashicorp/raft"
-)
-
-// Reasons why a change of the members is rejected.
-var (
-	ErrNotMember  = membership.ErrNotMember
-	ErrLastVoter  = membership.ErrLastVoter
-	ErrNoMajority = membership.ErrNoMajority
-	ErrCannotLead = election.ErrCannotLead
 )
 
 // Members returns the members according to this node's log, including changes that are not
@@ -64,7 +54,8 @@ func (n *Node) AddMember(ctx context.Context, name string) error {
 // this name until AddMember allows it again. If the member is the leader, it transfers leadership
 // first. RemoveMember can be called on any node.
 //
-// An error wraps ErrNotMember, ErrLastVoter, ErrNoMajority, or one of the errors of AddMember.
+// An error wraps membership.ErrNotMember, membership.ErrLastVoter, membership.ErrNoMajority, or one
+// of the errors of AddMember.
 func (n *Node) RemoveMember(ctx context.Context, name string) error {
 	if err := input.CheckName(name); err != nil {
 		return err
@@ -75,8 +66,8 @@ func (n *Node) RemoveMember(ctx context.Context, name string) error {
 // TransferLeadership transfers leadership to the named member. If the name is empty, the leader
 // chooses the voter with the longest log. TransferLeadership can be called on any node.
 //
-// An error wraps ErrCannotLead if the member is a learner, is down, hangs, lacks a part of the log
-// or cannot connect to a majority, or one of the errors of RemoveMember.
+// An error wraps election.ErrCannotLead if the member is a learner, is down, hangs, lacks a part of
+// the log or cannot connect to a majority, or one of the errors of RemoveMember.
 func (n *Node) TransferLeadership(ctx context.Context, name string) error {
 	return n.changeMembers(ctx, roster.Change{To: name})
 }

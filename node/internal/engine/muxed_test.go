@@ -144,7 +144,7 @@ func TestCloseEndsMuxedConnections(t *testing.T) {
 			break
 		}
 		if !strings.HasPrefix(string(block), "HTTP/1.1 200 ") && !strings.Contains(string(block), "Dengine-Outcome: ") {
-			t.Errorf("got %q", block)
+			t.Errorf("got %q, want status 200 or the header Dengine-Outcome", block)
 		}
 	}
 	if _, err := idle.Read(make([]byte, 1)); err == nil {

@@ -33,8 +33,10 @@ type Status struct {
 	StateHash   string            `json:"state_hash,omitempty"`
 	DataDir     string            `json:"data_dir"`
 	Version     string            `json:"version"`
-	Now         time.Time         `json:"now"`                   // this node's clock
-	TimersLate  string            `json:"timers_late,omitempty"` // longest delay of a timer in the last minute: the process was stopped or not scheduled
+	Now         time.Time         `json:"now"` // this node's clock
+	// TimersLate is the longest delay of a timer in the last minute: the process was stopped or not
+	// scheduled.
+	TimersLate string `json:"timers_late,omitempty"`
 	// Warnings has files that cannot be used, certificates that expire soon, and unprotected ports.
 	Warnings []string `json:"warnings,omitempty"`
 	// Settings has the settings that must be the same on all members, by the names of
@@ -51,11 +53,14 @@ type DataStatus struct {
 
 // DiskStatus describes the disk of the data directory, and how long writes to the log take.
 type DiskStatus struct {
-	Stuck    bool   `json:"stuck"`               // a write takes longer than the disk timeout, so the node sends no heartbeats
+	// Stuck is true while a write takes longer than the disk timeout. The node then sends no
+	// heartbeats.
+	Stuck    bool   `json:"stuck"`
 	StuckFor string `json:"stuck_for,omitempty"` // how long this write has taken so far
-	Stalls   uint64 `json:"stalls"`              // completed writes that took longer than the disk timeout, since the start
-	Free     uint64 `json:"free"`                // free bytes; 0 if unknown
-	Size     uint64 `json:"size"`                // size in bytes; 0 if unknown
+	// Stalls counts the completed writes since the start that took longer than the disk timeout.
+	Stalls uint64 `json:"stalls"`
+	Free   uint64 `json:"free"` // free bytes; 0 if unknown
+	Size   uint64 `json:"size"` // size in bytes; 0 if unknown
 	// Write is the median duration of the writes to the log in the last 5 minutes, including fsync,
 	// and WriteWorst the maximum. Both are empty if there was none.
 	Write      string `json:"write,omitempty"`
@@ -88,7 +93,9 @@ type SnapshotStatus struct {
 	Index uint64 `json:"index"`
 	Term  uint64 `json:"term"`
 	Bytes int64  `json:"bytes"`
-	Took  string `json:"took,omitempty"` // time to write the snapshot, or to receive it from the leader; empty if that was before the start
+	// Took is the time to write the snapshot, or to receive it from the leader. It is empty if that
+	// was before the start.
+	Took string `json:"took,omitempty"`
 }
 
 // Status returns a description of the node. It reads from the disk, unless the disk hangs.

@@ -132,7 +132,7 @@ func TestJoinFromAnUnknownAddress(t *testing.T) {
 	}
 	i, err := peer.InquireOver(t.Context(), conn, peer.Inquiry{Join: fmt.Sprintf("new %s %s - -", c.configs[c.others(l)[0]].ID, claimed.Addr())})
 	if err != nil || !i.Leads || !strings.Contains(i.Refused, "is a member already") {
-		t.Errorf("got %+v and error %v", i, err)
+		t.Errorf("got %+v and error %v, want the leader to refuse a name that is a member already", i, err)
 	}
 	if err := claimed.(*net.TCPListener).SetDeadline(time.Now().Add(50 * time.Millisecond)); err != nil {
 		t.Fatal(err)
