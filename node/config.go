@@ -41,7 +41,8 @@ type Config struct {
 	IdempotencyWindow time.Duration // 10 minutes
 
 	Log *zap.Logger // nil: no log. Package slogzap makes one from a slog.Logger
-	// RepeatUpdates runs the function of each Update twice, so that tests find effects outside the Tx.
+	// RepeatUpdates runs the function of each Update twice, so that tests find effects outside the
+	// Tx.
 	RepeatUpdates bool
 }
 

@@ -108,7 +108,7 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 		t.Errorf("a copy of the first request got %+v, want %+v", again, kept)
 	}
 	if a := ask(t, "GET", c.URL+"/count"); a.Body != fmt.Sprint(total.Load()+1) {
-		t.Errorf("got %+v after %d requests", a, total.Load()+1)
+		t.Errorf("got %+v, want the count %d", a, total.Load()+1)
 	}
 }
 
@@ -226,7 +226,7 @@ func TestOrdinaryRoutes(t *testing.T) {
 	})
 	long := strings.Repeat("x", 100_000)
 	if a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/echo", long); a.Body != long || calls.Load() != 1 {
-		t.Errorf("got %d with %d bytes after %d calls, %v", a.Status, len(a.Body), calls.Load(), err)
+		t.Errorf("got %d with %d bytes after %d calls and error %v, want the whole body after 1 call", a.Status, len(a.Body), calls.Load(), err)
 	}
 	awaitLine := func(request, want string) {
 		t.Helper()

@@ -36,7 +36,8 @@ func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 	return err
 }
 
-// View runs f on one state that has all writes that were acknowledged before. It waits as Update does.
+// View runs f on one state that has all writes that were acknowledged before. It waits as Update
+// does.
 func (n *Node) View(ctx context.Context, f func(*Tx) error) error {
 	if err := n.engine.AwaitStart(ctx); err != nil {
 		return err
@@ -63,8 +64,8 @@ func wrap(f func(*Tx) error) func(*txn.Tx) error {
 // time may use it, until the function of the transaction returns.
 //
 // A key has 1 to 4,096 bytes. An Update may read 10,000 keys or ranges, and write 10,000 keys. Its
-// keys may have 1 MiB in total, and its values max-value-bytes. If a write exceeds a limit, or is made
-// in a View, the transaction fails with ErrNotApplied.
+// keys may have 1 MiB in total, and its values max-value-bytes. If a write exceeds a limit, or is
+// made in a View, the transaction fails with ErrNotApplied.
 type Tx struct{ tx *txn.Tx }
 
 // Get returns the value of a key.

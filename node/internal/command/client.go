@@ -98,7 +98,7 @@ func keyPath(key string) string {
 // Each status from 400 on is returned together with an error.
 func (cl *client) do(ctx context.Context, r request) (response, error) {
 	id := rand.Text()
-	var giveUp time.Time
+	var deadline time.Time
 	failure := "no server accepts a connection"
 	for {
 		resp, err := cl.attempt(ctx, r, id)
@@ -110,10 +110,10 @@ func (cl *client) do(ctx context.Context, r request) (response, error) {
 		if !errors.Is(err, syscall.ECONNREFUSED) {
 			failure = "the outcome is unknown"
 		}
-		if giveUp.IsZero() {
-			giveUp = time.Now().Add(cl.retryTimeout)
+		if deadline.IsZero() {
+			deadline = time.Now().Add(cl.retryTimeout)
 		}
-		if ctx.Err() != nil || time.Now().After(giveUp) {
+		if ctx.Err() != nil || time.Now().After(deadline) {
 			return resp, fmt.Errorf("%s: %w; check --url and the cluster", failure, err)
 		}
 		cl.servers = append(cl.servers[1:], cl.servers[0])

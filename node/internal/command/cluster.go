@@ -21,10 +21,11 @@ import (
 // standardDataDir is the data directory of the packages.
 const standardDataDir = "/var/lib/dengine"
 
-// lookupPatience is how long a node waits for DNS to learn its name.
-const lookupPatience = 30 * time.Second
+// lookupTimeout is how long a node waits for DNS to learn its name.
+const lookupTimeout = 30 * time.Second
 
-// applyCluster derives the node's name, the members and the addresses to listen on from the setting cluster.
+// applyCluster derives the node's name, the members and the addresses to listen on from the setting
+// cluster.
 func (c *config) applyCluster(ctx context.Context) error {
 	text := strings.Join(c.cluster, ",")
 	listed, err := hostlist.Parse(text)
@@ -41,7 +42,10 @@ func (c *config) applyCluster(ctx context.Context) error {
 	var members []engine.Member
 	for _, host := range hosts {
 		members = append(members, engine.Member{
-			ID: hostlist.Name(host), Raft: net.JoinHostPort(host, "9081"), HTTP: net.JoinHostPort(host, "8081"), Health: net.JoinHostPort(host, "10001"),
+			ID:     hostlist.Name(host),
+			Raft:   net.JoinHostPort(host, "9081"),
+			HTTP:   net.JoinHostPort(host, "8081"),
+			Health: net.JoinHostPort(host, "10001"),
 		})
 	}
 	founders := members[:len(listed)]
@@ -96,13 +100,14 @@ func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (st
 	if id != "" {
 		return "", fmt.Errorf("id %s is none of %s: list this host, or remove id", id, strings.Join(hosts, ", "))
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookupPatience)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	var own []string
 	for {
 		isResolved := true
 		for i, host := range hosts {
-			// Only an address of this machine can be bound. The systemd unit forbids listing the interfaces.
+			// Only an address of this machine can be bound. The systemd unit forbids listing the
+			// interfaces.
 			socket, err := new(net.ListenConfig).ListenPacket(ctx, "udp", net.JoinHostPort(host, "0"))
 			if err == nil {
 				socket.Close()

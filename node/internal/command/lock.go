@@ -87,7 +87,7 @@ func (l *lock) take(ctx context.Context, wait time.Duration) error {
 		method: http.MethodPut, path: keyPath(l.key) + "ttl=" + l.ttl.String(), ifNoneMatch: "*",
 		body: fmt.Sprintf("process %d on %s", os.Getpid(), host),
 	}
-	giveUp := time.Now().Add(wait)
+	deadline := time.Now().Add(wait)
 	for {
 		l.renewed = time.Now()
 		resp, err := l.client.do(ctx, put)
@@ -101,7 +101,7 @@ func (l *lock) take(ctx context.Context, wait time.Duration) error {
 		if resp.status != http.StatusPreconditionFailed {
 			return err
 		}
-		left := time.Until(giveUp).Truncate(time.Millisecond)
+		left := time.Until(deadline).Truncate(time.Millisecond)
 		if left <= 0 {
 			return exitError{exitLockHeld, fmt.Sprintf("another client holds %s: --wait sets how long to wait for it", l.key)}
 		}
@@ -180,7 +180,8 @@ func (l *lock) run(ctx context.Context, cmd *exec.Cmd) error {
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, func() { send(syscall.SIGTERM) })()
+	stop := context.AfterFunc(ctx, func() { send(syscall.SIGTERM) })
+	defer stop()
 
 	running, ended := context.WithCancel(context.Background())
 	go func() {

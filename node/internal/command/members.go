@@ -53,66 +53,91 @@ func adminAt(c *cli.Context) (*admin.Client, error) {
 	return client, nil
 }
 
+// memberAction sends the request of a command to a node. It returns the members afterwards, and a
+// message to print above them.
+type memberAction func(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error)
+
 // memberCommands returns the commands that list and change the members of a running cluster.
 func memberCommands(out io.Writer) []*cli.Command {
-	command := func(name, operands, usage, at string, do func(ctx context.Context, node *admin.Client, operand string) (m healthcheck.Membership, message string, err error)) *cli.Command {
-		return &cli.Command{
-			Name: name, Usage: usage, ArgsUsage: operands,
-			Flags: []cli.Flag{
-				atFlag(at),
-				&cli.DurationFlag{Name: "timeout", Usage: "stop after this duration", Value: 15 * time.Second},
-				&cli.BoolFlag{Name: "json", Usage: "print JSON"}, certsFlag,
-			},
-			Action: func(c *cli.Context) error {
-				optional, most := strings.HasPrefix(operands, "["), len(strings.Fields(operands))
-				if c.NArg() > most || c.NArg() < most && !optional {
-					return fmt.Errorf("usage: dengine-node %s", strings.Join(strings.Fields(name+" "+operands+" --at …"), " "))
-				}
-				ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
-				defer cancel()
-				node, err := adminAt(c)
-				if err != nil {
-					return err
-				}
-				m, message, err := do(ctx, node, c.Args().First())
-				if err != nil {
-					return err
-				}
-				if !c.Bool("json") && message != "" {
-					fmt.Fprintln(out, message)
-				}
-				return printMembers(out, admin.FromLeader(ctx, m), c.Bool("json"))
-			},
-		}
-	}
 	return []*cli.Command{
-		command("members", "", "list the members of a cluster", anyNode, func(ctx context.Context, node *admin.Client, _ string) (healthcheck.Membership, string, error) {
-			m, err := node.Members(ctx)
-			return m, "", err
-		}),
-		command("add", "NAME", "allow a node to join: start it with an empty data directory, this name, and the other nodes in its settings", control, func(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
-			m, err := node.Add(ctx, name)
-			return m, name + " may join now: it becomes a member when you start it with an empty data directory. The settings of all other nodes should name it too, so that a node that loses its data directory finds it", err
-		}),
-		command("remove", "NAME", "remove a member; no node can join with its name until the name is added again", control, func(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
-			m, err := node.Remove(ctx, name)
-			if err != nil {
-				return m, "", err
-			}
-			m = admin.FromLeader(ctx, m)
-			return m, name + " was removed: stop it. To bring it back, add it and start it with an empty data directory" + redundancyWarning(m), nil
-		}),
-		command("transfer", "[NAME]", "transfer leadership to this member, or to the most up-to-date one", control, func(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
-			m, err := node.Transfer(ctx, name)
-			return m, "", err
-		}),
+		memberCommand(out, "members", "", anyNode, listMembers,
+			"list the members of a cluster"),
+		memberCommand(out, "add", "NAME", control, addMember,
+			"allow a node to join: start it with an empty data directory, this name, and the other nodes in its settings"),
+		memberCommand(out, "remove", "NAME", control, removeMember,
+			"remove a member; no node can join with its name until the name is added again"),
+		memberCommand(out, "transfer", "[NAME]", control, transferLeadership,
+			"transfer leadership to this member, or to the most up-to-date one"),
 	}
 }
 
-// redundancyWarning returns a line for operators if the failure of one more voter would stop all writes, and else "". Voters
-// that have not caught up with the leader count as failed.
+// memberCommand returns a command that runs action and prints the members. atUsage is the help text
+// of --at.
+func memberCommand(out io.Writer, name, operands, atUsage string, action memberAction, usage string) *cli.Command {
+	return &cli.Command{
+		Name: name, Usage: usage, ArgsUsage: operands,
+		Flags: []cli.Flag{
+			atFlag(atUsage),
+			&cli.DurationFlag{Name: "timeout", Usage: "stop after this duration", Value: 15 * time.Second},
+			&cli.BoolFlag{Name: "json", Usage: "print JSON"},
+			certsFlag,
+		},
+		Action: func(c *cli.Context) error {
+			maxArgs := len(strings.Fields(operands))
+			lacksOperand := c.NArg() < maxArgs && !strings.HasPrefix(operands, "[")
+			if c.NArg() > maxArgs || lacksOperand {
+				return fmt.Errorf("usage: dengine-node %s --at …", strings.TrimSpace(name+" "+operands))
+			}
+			ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
+			defer cancel()
+			node, err := adminAt(c)
+			if err != nil {
+				return err
+			}
+			m, message, err := action(ctx, node, c.Args().First())
+			if err != nil {
+				return err
+			}
+			if c.Bool("json") {
+				return printJSON(out, admin.FromLeader(ctx, m))
+			}
+			if message != "" {
+				fmt.Fprintln(out, message)
+			}
+			return printMembers(out, admin.FromLeader(ctx, m))
+		},
+	}
+}
+
+func listMembers(ctx context.Context, node *admin.Client, _ string) (healthcheck.Membership, string, error) {
+	m, err := node.Members(ctx)
+	return m, "", err
+}
+
+func addMember(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
+	m, err := node.Add(ctx, name)
+	return m, name + " may join now: it becomes a member when you start it with an empty data directory. " +
+		"The settings of all other nodes should name it too, so that a node that loses its data directory finds it", err
+}
+
+func removeMember(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
+	m, err := node.Remove(ctx, name)
+	if err != nil {
+		return m, "", err
+	}
+	m = admin.FromLeader(ctx, m)
+	return m, name + " was removed: stop it. To bring it back, add it and start it with an empty data directory" + redundancyWarning(m), nil
+}
+
+func transferLeadership(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
+	m, err := node.Transfer(ctx, name)
+	return m, "", err
+}
+
+// redundancyWarning returns a line for operators if the failure of one more voter would stop all
+// writes, and else "". Voters that have not caught up with the leader count as failed.
 func redundancyWarning(m healthcheck.Membership) string {
-	voters, running := 0, 0
+	var voters, running int
 	for _, one := range m.Members {
 		if one.Voter {
 			voters++
@@ -128,13 +153,15 @@ func redundancyWarning(m healthcheck.Membership) string {
 	return fmt.Sprintf("\nThe cluster can survive no further failure: writes need %d of %d voters, and %d can take part. Add a member, or start the voters that are down", majority, voters, running)
 }
 
-// printMembers writes the members as a table, or as JSON.
-func printMembers(out io.Writer, m healthcheck.Membership, asJSON bool) error {
-	if asJSON {
-		enc := json.NewEncoder(out)
-		enc.SetIndent("", "  ")
-		return enc.Encode(m)
-	}
+// printJSON writes v as indented JSON.
+func printJSON(out io.Writer, v any) error {
+	enc := json.NewEncoder(out)
+	enc.SetIndent("", "  ")
+	return enc.Encode(v)
+}
+
+// printMembers writes the members as a table.
+func printMembers(out io.Writer, m healthcheck.Membership) error {
 	switch {
 	case m.Cluster == "":
 		_, err := fmt.Fprintf(out, "%s is no member of a cluster yet: %s\n", m.Node, m.Reason)
@@ -145,18 +172,21 @@ func printMembers(out io.Writer, m healthcheck.Membership, asJSON bool) error {
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "ID\tROLE\tCAUGHT UP\tRAFT\tHTTP\tHEALTH")
 	for _, one := range m.Members {
-		role, caughtUp := "learner", "unknown"
+		role := "learner"
 		switch {
 		case one.ID == m.Leader.ID:
 			role = "leader"
 		case one.Voter:
 			role = "voter"
 		}
-		if one.CaughtUp != nil {
-			caughtUp = map[bool]string{true: "yes", false: "no"}[*one.CaughtUp]
-		}
-		if one.Filled != nil {
+		caughtUp := "no"
+		switch {
+		case one.Filled != nil:
 			caughtUp = fmt.Sprintf("%d %%", *one.Filled)
+		case one.CaughtUp == nil:
+			caughtUp = "unknown"
+		case *one.CaughtUp:
+			caughtUp = "yes"
 		}
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", one.ID, role, caughtUp, one.Raft, one.HTTP, one.Health)
 	}

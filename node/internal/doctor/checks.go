@@ -31,25 +31,35 @@ const (
 	lateTimers = 0.5                   // of the heartbeat timeout
 )
 
-// Examine runs all checks on the answers.
-func Examine(a Answers) []Check {
+// Examine runs all checks on the responses.
+func Examine(a Responses) []Check {
 	c := clusterOf(a)
 	a.Members = c.members
-	return []Check{c.checkMembers(), c.checkAddresses(), a.clocks(), a.disks(), a.quota(), a.timers(), a.settings(), a.security(), a.versions()}
+	return []Check{
+		c.checkMembers(),
+		c.checkAddresses(),
+		a.clocks(),
+		a.disks(),
+		a.quota(),
+		a.timers(),
+		a.settings(),
+		a.security(),
+		a.versions(),
+	}
 }
 
 func (c *Check) found(problem, consequence, remedy string) {
 	c.Findings = append(c.Findings, Finding{problem, consequence, remedy})
 }
 
-// answered returns the members that have sent their status.
-func (a Answers) answered() []Answer {
-	return slices.DeleteFunc(slices.Clone(a.Members), func(m Answer) bool { return m.Status == nil })
+// withStatus returns the members that have sent their status.
+func (a Responses) withStatus() []Response {
+	return slices.DeleteFunc(slices.Clone(a.Members), func(m Response) bool { return m.Status == nil })
 }
 
-// clocks compares the clocks of the members. Each clock was read between the request and the response, so its
-// difference to the asking program's clock is known as a range.
-func (a Answers) clocks() Check {
+// clocks compares the clocks of the members. Each clock was read between the request and the
+// response, so its difference to the asking program's clock is known as a range.
+func (a Responses) clocks() Check {
 	c := Check{Name: "clocks"}
 	type clock struct {
 		id          string
@@ -58,7 +68,7 @@ func (a Answers) clocks() Check {
 	byLeast := func(x, y clock) int { return cmp.Compare(x.least, y.least) }
 	byMost := func(x, y clock) int { return cmp.Compare(x.most, y.most) }
 	var all []clock
-	for _, m := range a.answered() {
+	for _, m := range a.withStatus() {
 		if now := m.Status.Now; !now.IsZero() {
 			all = append(all, clock{m.ID, now.Sub(m.Answered), now.Sub(m.Asked)})
 		}
@@ -71,32 +81,40 @@ func (a Answers) clocks() Check {
 	slices.SortFunc(all, byMost)
 	middle := all[len(all)/2] // the median: a single wrong clock is not taken as the reference
 	for _, one := range all {
-		gap, where := one.least-middle.most, "ahead of"
+		gap := one.least - middle.most
+		direction := "ahead of"
 		if behind := middle.least - one.most; behind > gap {
-			gap, where = behind, "behind"
+			gap = behind
+			direction = "behind"
 		}
 		if gap > clockGap {
-			c.found(fmt.Sprintf("the clock of %s is %s %s that of %s", one.id, short(gap), where, middle.id),
-				"Reads and writes do not depend on clocks, but the order of events in the logs of several nodes is unclear.", "Synchronise the clock of its host with chrony or systemd-timesyncd.")
+			c.found(fmt.Sprintf("the clock of %s is %s %s that of %s", one.id, short(gap), direction, middle.id),
+				"Reads and writes do not depend on clocks, but the order of events in the logs of several nodes is unclear.",
+				"Synchronise the clock of its host with chrony or systemd-timesyncd.")
 		}
 	}
 	return c
 }
 
 // disks looks for disks that are slow, hang, or are nearly full.
-func (a Answers) disks() Check {
+func (a Responses) disks() Check {
 	c := Check{Name: "disks"}
-	slowest, least, known := time.Duration(0), 1.0, false
-	for _, m := range a.answered() {
+	var slowest time.Duration
+	least := 1.0 // the smallest share of free space
+	isKnown := false
+	for _, m := range a.withStatus() {
 		d := m.Status.Disk
-		usual, worst, timeout := parse(d.Write), parse(d.WriteWorst), parse(m.Status.Settings["disk-timeout"])
-		slowest = max(slowest, usual)
+		median := parse(d.Write)
+		worst := parse(d.WriteWorst)
+		timeout := parse(m.Status.Settings["disk-timeout"])
+		slowest = max(slowest, median)
 		switch {
 		case d.Stuck:
-			c.found(fmt.Sprintf("the disk of %s hangs: a write has taken %s so far", m.ID, d.StuckFor), "The node sends no heartbeats and no votes meanwhile, and another node leads.",
+			c.found(fmt.Sprintf("the disk of %s hangs: a write has taken %s so far", m.ID, d.StuckFor),
+				"The node sends no heartbeats and no votes meanwhile, and another node leads.",
 				"Look for disk errors in the kernel's log (dmesg), and replace the disk.")
-		case usual > slowWrite:
-			c.found(fmt.Sprintf("the disk of %s is slow: it takes %s to write to the log", m.ID, short(usual)),
+		case median > slowWrite:
+			c.found(fmt.Sprintf("the disk of %s is slow: it takes %s to write to the log", m.ID, short(median)),
 				"Each write waits for the disks of a majority. If this node leads or is needed for a majority, all writes take that long.",
 				"Look for other programs that write to this disk (iostat -x 1), and put data_dir on an SSD, best with power-loss protection.")
 		case timeout > 0 && worst > timeout/2:
@@ -107,32 +125,34 @@ func (a Answers) disks() Check {
 		if d.Size == 0 {
 			continue
 		}
-		known = true
+		isKnown = true
 		free := float64(d.Free) / float64(d.Size)
-		if least = min(least, free); free < leastFree && d.Free < muchFree {
+		least = min(least, free)
+		if free < leastFree && d.Free < muchFree {
 			c.found(fmt.Sprintf("the disk of %s is nearly full: %.0f %% are free (%d MiB)", m.ID, 100*free, d.Free>>20),
 				"A leader without free space rejects writes (no_room). A node that cannot write its log exits.",
 				"Delete other files on the disk of "+m.Status.DataDir+", or enlarge it. Delete nothing in that directory.")
 		}
 	}
 	c.Summary = "unknown: no node uses its disk yet"
-	if known {
+	if isKnown {
 		c.Summary = fmt.Sprintf("at worst, %s for a write to the log and %.0f %% free", short(slowest), 100*least)
 	}
 	return c
 }
 
 // quota looks for data that nearly fills the quota, and for nodes with too little memory for it.
-func (a Answers) quota() Check {
+func (a Responses) quota() Check {
 	c := Check{Name: "quota", Summary: "unknown"}
 	var newest engine.Status
-	for _, m := range a.answered() {
+	for _, m := range a.withStatus() {
 		if m.Status.Applied >= newest.Applied {
 			newest = *m.Status
 		}
 		if d := m.Status.Data; max(d.Bytes, d.Quota) > d.Fits {
 			c.found(fmt.Sprintf("%s has memory for only %d MiB of data", m.ID, d.Fits>>20),
-				"The node may run out of memory before writes are refused.", "Give the node more memory, or delete keys and lower max_data_bytes.")
+				"The node may run out of memory before writes are refused.",
+				"Give the node more memory, or delete keys and lower max_data_bytes.")
 		}
 	}
 	d := newest.Data
@@ -141,18 +161,22 @@ func (a Answers) quota() Check {
 	}
 	c.Summary = fmt.Sprintf("the data takes %d %% of %d MiB", 100*d.Bytes/d.Quota, d.Quota>>20)
 	if float64(d.Bytes) >= fullQuota*float64(d.Quota) {
-		c.found(c.Summary, "At 100 %, writes that add data are refused (quota_exceeded).", "Delete keys, or give the nodes more memory and raise max_data_bytes.")
+		c.found(c.Summary,
+			"At 100 %, writes that add data are refused (quota_exceeded).",
+			"Delete keys, or give the nodes more memory and raise max_data_bytes.")
 	}
 	return c
 }
 
 // timers looks for processes that were not scheduled in time.
-func (a Answers) timers() Check {
+func (a Responses) timers() Check {
 	c := Check{Name: "timers"}
-	worst := time.Duration(0)
-	for _, m := range a.answered() {
-		late, heartbeat := parse(m.Status.TimersLate), parse(m.Status.Settings["heartbeat-timeout"])
-		if worst = max(worst, late); heartbeat > 0 && late.Seconds() > lateTimers*heartbeat.Seconds() {
+	var worst time.Duration
+	for _, m := range a.withStatus() {
+		late := parse(m.Status.TimersLate)
+		heartbeat := parse(m.Status.Settings["heartbeat-timeout"])
+		worst = max(worst, late)
+		if heartbeat > 0 && late.Seconds() > lateTimers*heartbeat.Seconds() {
 			c.found(fmt.Sprintf("%s did not run for %s within the last minute", m.ID, short(late)),
 				fmt.Sprintf("If a leader sends nothing for %s (heartbeat_timeout), the other nodes elect another one.", short(heartbeat)),
 				"Look for programs that use the processor of its host (top), for other virtual machines that do (column st of vmstat 1), and whether the host was suspended.")
@@ -162,8 +186,8 @@ func (a Answers) timers() Check {
 	return c
 }
 
-// differ has the consequence of a setting that is not the same on all members.
-var differ = map[string]string{
+// consequences has the consequence of a setting that is not the same on all members.
+var consequences = map[string]string{
 	"heartbeat-timeout":  "The member with the shortest timeout starts elections while the others still accept the leader.",
 	"crash-detection":    "A crashed leader is replaced at once only if a majority has this setting on.",
 	"max-value-bytes":    "One leader accepts a value that the next leader rejects.",
@@ -174,29 +198,30 @@ var differ = map[string]string{
 }
 
 // settings compares the settings that should be the same on all members.
-func (a Answers) settings() Check {
+func (a Responses) settings() Check {
 	c := Check{Name: "settings", Summary: "the same on all"}
 	names := make(map[string]bool)
-	for _, m := range a.answered() {
+	for _, m := range a.withStatus() {
 		for name := range m.Status.Settings {
 			names[name] = true
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		values := a.by(func(m Answer) []string { return []string{m.Status.Settings[name]} })
+		values := a.groupBy(func(m Response) []string { return []string{m.Status.Settings[name]} })
 		if len(values) < 2 {
 			continue
 		}
-		c.found(strings.ReplaceAll(name, "-", "_")+" differs: "+values.String(), cmp.Or(differ[name], "The behaviour that clients see depends on which node answers or leads."),
+		c.found(strings.ReplaceAll(name, "-", "_")+" differs: "+values.String(),
+			cmp.Or(consequences[name], "The behaviour that clients see depends on which node answers or leads."),
 			"Use the same value on all nodes, and restart those that you change, one at a time.")
 	}
 	return c
 }
 
 // security has the members' own warnings about their ports and certificates.
-func (a Answers) security() Check {
+func (a Responses) security() Check {
 	c := Check{Name: "security", Summary: "no warnings"}
-	warnings := a.by(func(m Answer) []string { return m.Status.Warnings })
+	warnings := a.groupBy(func(m Response) []string { return m.Status.Warnings })
 	for _, w := range slices.Sorted(maps.Keys(warnings)) {
 		problem, remedy, _ := strings.Cut(w, ": ")
 		c.found(strings.Join(warnings[w], " and ")+": "+problem, "", remedy)
@@ -204,11 +229,12 @@ func (a Answers) security() Check {
 	return c
 }
 
-func (a Answers) versions() Check {
+func (a Responses) versions() Check {
 	c := Check{Name: "versions"}
-	values := a.by(func(m Answer) []string { return []string{m.Status.Version} })
+	values := a.groupBy(func(m Response) []string { return []string{m.Status.Version} })
 	if len(values) > 1 {
-		c.found("they run different versions: "+values.String(), "That is fine during an upgrade. New features start when all members run the new version.",
+		c.found("they run different versions: "+values.String(),
+			"That is fine during an upgrade. New features start when all members run the new version.",
 			"Upgrade the remaining nodes, one at a time.")
 	}
 	for version := range values {
@@ -220,11 +246,12 @@ func (a Answers) versions() Check {
 // membersByValue has the names of the members that sent each text.
 type membersByValue map[string][]string
 
-// by groups the members by the texts that they sent. Members of an earlier version, which do not send a value, are left out.
-func (a Answers) by(of func(Answer) []string) membersByValue {
+// groupBy groups the members by the texts that they sent. Members of an earlier version, which do
+// not send a value, are left out.
+func (a Responses) groupBy(texts func(Response) []string) membersByValue {
 	out := make(membersByValue)
-	for _, m := range a.answered() {
-		for _, s := range of(m) {
+	for _, m := range a.withStatus() {
+		for _, s := range texts(m) {
 			if s != "" {
 				out[s] = append(out[s], m.ID)
 			}

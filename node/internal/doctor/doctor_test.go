@@ -15,9 +15,9 @@ import (
 )
 
 // healthy returns answers of size members without a finding. n1 leads.
-func healthy(size int) doctor.Answers {
+func healthy(size int) doctor.Responses {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	a := doctor.Answers{Taken: at, Cluster: "c"}
+	a := doctor.Responses{Taken: at, Cluster: "c"}
 	var members []healthcheck.Member
 	for i := range size {
 		id, host := fmt.Sprintf("n%d", i+1), fmt.Sprintf("10.0.0.%d", i+1)
@@ -35,26 +35,26 @@ func healthy(size int) doctor.Answers {
 		if i == 0 {
 			s.Role = healthcheck.RoleLeader
 		}
-		a.Members = append(a.Members, doctor.Answer{Member: m, Asked: at, Answered: at.Add(3 * time.Millisecond), Status: s})
+		a.Members = append(a.Members, doctor.Response{Member: m, Asked: at, Answered: at.Add(3 * time.Millisecond), Status: s})
 	}
 	return a
 }
 
-// TestFindings compares the output for each problem with a golden file. The answers go through JSON first, as in a
-// saved file.
+// TestFindings compares the output for each problem with a golden file. The answers go through JSON
+// first, as in a saved file.
 func TestFindings(t *testing.T) {
 	t.Parallel()
-	silent := func(m *doctor.Answer) { m.Status, m.Answered, m.Silent = nil, time.Time{}, "connection refused" }
-	follows := func(m *doctor.Answer) { // no leader
+	silent := func(m *doctor.Response) { m.Status, m.Answered, m.Silent = nil, time.Time{}, "connection refused" }
+	follows := func(m *doctor.Response) { // no leader
 		m.Status.Role, m.Status.Ready, m.Status.Reason = healthcheck.RoleFollower, false, "it knows no leader"
 	}
-	emptied := func(m *doctor.Answer) {
+	emptied := func(m *doctor.Response) {
 		s := m.Status
 		m.Status = &engine.Status{Report: healthcheck.Report{
 			ID: m.ID, Member: "new-" + s.Member, Role: healthcheck.RoleStarting, Reason: "its directory is empty, and it waits for a leader to let it in",
 		}, Version: s.Version, Now: s.Now, Settings: s.Settings}
 	}
-	removed := func(m *doctor.Answer, from []doctor.Answer) {
+	removed := func(m *doctor.Response, from []doctor.Response) {
 		for _, o := range from {
 			o.Status.Members = slices.DeleteFunc(slices.Clone(o.Status.Members), func(x healthcheck.Member) bool { return x.ID == m.ID })
 			o.Status.Voters = len(o.Status.Members)
@@ -64,107 +64,107 @@ func TestFindings(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		size int
-		hurt func(m []doctor.Answer)
+		hurt func(m []doctor.Response)
 		want int
 	}{
-		{"all is well", 3, func([]doctor.Answer) {}, 0},
-		{"the quota is nearly full", 3, func(m []doctor.Answer) {
+		{"all is well", 3, func([]doctor.Response) {}, 0},
+		{"the quota is nearly full", 3, func(m []doctor.Response) {
 			m[1].Status.Applied++
 			m[1].Status.Data.Bytes = 800 << 20
 		}, 1},
-		{"one has too little memory", 3, func(m []doctor.Answer) { m[2].Status.Data.Fits = 900 << 20 }, 1},
-		{"one is down", 3, func(m []doctor.Answer) { silent(&m[2]) }, 1},
-		{"the majority is down", 3, func(m []doctor.Answer) {
+		{"one has too little memory", 3, func(m []doctor.Response) { m[2].Status.Data.Fits = 900 << 20 }, 1},
+		{"one is down", 3, func(m []doctor.Response) { silent(&m[2]) }, 1},
+		{"the majority is down", 3, func(m []doctor.Response) {
 			silent(&m[0])
 			silent(&m[1])
 			follows(&m[2])
 		}, 1},
-		{"only one health port can be reached", 3, func(m []doctor.Answer) {
+		{"only one health port can be reached", 3, func(m []doctor.Response) {
 			for i := range 2 {
 				silent(&m[i])
 				m[i].Silent = "no answer in time"
 			}
 			m[2].Status.Following, m[2].Status.Leader.ID = true, "n1"
 		}, 1},
-		{"the leader's health port cannot be reached", 3, func(m []doctor.Answer) {
+		{"the leader's health port cannot be reached", 3, func(m []doctor.Response) {
 			silent(&m[0])
 			m[1].Status.Following, m[1].Status.Leader.ID = true, "n1"
 		}, 1},
-		{"a host that is cut off", 3, func(m []doctor.Answer) {
+		{"a host that is cut off", 3, func(m []doctor.Response) {
 			for i := range 2 {
 				silent(&m[i])
 				m[i].Silent = "no route to host"
 			}
 			follows(&m[2])
 		}, 1},
-		{"one is down, and one has lost its data", 3, func(m []doctor.Answer) {
+		{"one is down, and one has lost its data", 3, func(m []doctor.Response) {
 			follows(&m[0])
 			emptied(&m[1])
 			silent(&m[2])
 		}, 1},
-		{"the majority has lost its data", 3, func(m []doctor.Answer) {
+		{"the majority has lost its data", 3, func(m []doctor.Response) {
 			follows(&m[0])
 			emptied(&m[1])
 			emptied(&m[2])
 		}, 1},
-		{"two of five have lost their data", 5, func(m []doctor.Answer) {
+		{"two of five have lost their data", 5, func(m []doctor.Response) {
 			emptied(&m[3])
 			emptied(&m[4])
 		}, 2},
-		{"no member leads", 3, func(m []doctor.Answer) {
+		{"no member leads", 3, func(m []doctor.Response) {
 			follows(&m[0])
 			follows(&m[1])
 			follows(&m[2])
 		}, 1},
-		{"a member is starting", 3, func(m []doctor.Answer) {
+		{"a member is starting", 3, func(m []doctor.Response) {
 			m[2].Status.Role, m[2].Status.Ready, m[2].Status.Reason = healthcheck.RoleStarting, false, "it reads its log"
 		}, 1},
-		{"a first start", 3, func(m []doctor.Answer) {
+		{"a first start", 3, func(m []doctor.Response) {
 			for i := range m {
 				emptied(&m[i])
 				m[i].Member.Member, m[i].Status.Reason = "", "a new cluster begins when all of n1, n2, n3 have been up together, and it waits for n3"
 			}
 			m[0].Status.Unreachable = map[string]string{"n3": "10.0.0.33:9081: no route to host"}
 		}, 4},
-		{"connections that fail, also to one that is down", 3, func(m []doctor.Answer) {
+		{"connections that fail, also to one that is down", 3, func(m []doctor.Response) {
 			m[0].Status.Unreachable = map[string]string{"n2": "10.0.0.2:9081: i/o timeout"}
 			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: i/o timeout", "n3": "10.0.0.3:9081: connect: connection refused"}
 			m[1].NoAPI = "no answer in time"
 			silent(&m[2])
 		}, 3},
-		{"a removed node still runs", 3, func(m []doctor.Answer) {
+		{"a removed node still runs", 3, func(m []doctor.Response) {
 			removed(&m[2], m[:2])
 			m[2].Status.Role, m[2].Status.Ready, m[2].Status.Reason = healthcheck.RoleStopped, false, "it was removed from the cluster"
 		}, 1},
-		{"a recovered node beside old ones", 3, func(m []doctor.Answer) {
+		{"a recovered node beside old ones", 3, func(m []doctor.Response) {
 			removed(&m[1], m[:1])
 			removed(&m[2], m[:1])
 			m[0].Status.Cluster, m[0].Status.After = "d", []string{"c"}
 			m[1].Status.Role, m[1].Status.Primary = healthcheck.RoleLeader, true
 		}, 1},
-		{"a successor that does not answer", 3, func(m []doctor.Answer) {
+		{"a successor that does not answer", 3, func(m []doctor.Response) {
 			silent(&m[0])
 			for _, o := range m[1:] {
 				o.Status.Role, o.Status.Ready, o.Status.SucceededBy = healthcheck.RoleStopped, false, "d"
 			}
 		}, 1},
-		{"nodes of two clusters", 3, func(m []doctor.Answer) {
+		{"nodes of two clusters", 3, func(m []doctor.Response) {
 			removed(&m[2], m[:2])
 			m[2].Status.Cluster = "d"
 		}, 1},
-		{"another clock", 3, func(m []doctor.Answer) { m[1].Status.Now = m[1].Status.Now.Add(-5 * time.Minute) }, 1},
-		{"disks", 3, func(m []doctor.Answer) {
+		{"another clock", 3, func(m []doctor.Response) { m[1].Status.Now = m[1].Status.Now.Add(-5 * time.Minute) }, 1},
+		{"disks", 3, func(m []doctor.Response) {
 			m[0].Status.Disk.Write, m[0].Status.Disk.Free = "52.3ms", 2<<30
 			m[1].Status.Disk.Stuck, m[1].Status.Disk.StuckFor = true, "3.1s"
 			m[2].Status.Disk.WriteWorst = "700ms"
 		}, 4},
-		{"a busy host", 3, func(m []doctor.Answer) { m[2].Status.TimersLate = "730.4ms" }, 1},
-		{"settings", 3, func(m []doctor.Answer) { m[2].Status.Settings["heartbeat-timeout"] = "300ms" }, 1},
-		{"open ports, and a certificate that expires", 3, func(m []doctor.Answer) {
+		{"a busy host", 3, func(m []doctor.Response) { m[2].Status.TimersLate = "730.4ms" }, 1},
+		{"settings", 3, func(m []doctor.Response) { m[2].Status.Settings["heartbeat-timeout"] = "300ms" }, 1},
+		{"open ports, and a certificate that expires", 3, func(m []doctor.Response) {
 			open := "connections are not encrypted: create certificates"
 			m[0].Status.Warnings, m[1].Status.Warnings = []string{open}, []string{open, "/etc/dengine/certs/node.crt is valid until 2026-12-31T00:00:00Z: replace the file"}
 		}, 2},
-		{"an upgrade from a version that tells less", 3, func(m []doctor.Answer) {
+		{"an upgrade from a version that tells less", 3, func(m []doctor.Response) {
 			m[2].Status.Version, m[2].Status.Settings, m[2].Status.Now, m[2].Status.TimersLate = "v1.1.0", nil, time.Time{}, ""
 		}, 1},
 	} {
@@ -177,7 +177,7 @@ func TestFindings(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var read doctor.Answers
+		var read doctor.Responses
 		if err := json.Unmarshal(text, &read); err != nil {
 			t.Fatal(err)
 		}
@@ -194,7 +194,8 @@ func TestFindings(t *testing.T) {
 	golden.Compare(t, "testdata/answers.json", string(text)+"\n")
 }
 
-// A saved file may come from a stranger. Its texts must not contain escape sequences for the terminal.
+// A saved file may come from a stranger. Its texts must not contain escape sequences for the
+// terminal.
 func TestAnswersAreText(t *testing.T) {
 	t.Parallel()
 	a := healthy(3)

@@ -14,22 +14,24 @@ import (
 
 // cluster is one cluster as its own nodes describe it.
 type cluster struct {
-	id      string         // empty: no cluster has been founded yet
-	leader  *engine.Status // nil: no leader answers
-	leads   string         // the leader that a majority follows, as the leader or a follower reports; empty: there is none
-	newest  *engine.Status // status of the member with the newest data; nil: no member answers
-	members []Answer       // according to the leader, or without one to the member with the newest data
-	strays  []Answer       // nodes that answer and are not members
-	voters  int            // including lost ones; 0: unknown
-	running int            // voters that answer and have their data
+	id     string         // empty: no cluster has been founded yet
+	leader *engine.Status // nil: no leader answers
+	// leaderName is the leader that a majority follows, as the leader or a follower reports. Empty:
+	// there is none.
+	leaderName string
+	newest     *engine.Status // status of the member with the newest data; nil: no member answers
+	members    []Response     // according to the leader, or without one to the member with the newest data
+	strays     []Response     // nodes that answer and are not members
+	voters     int            // including lost ones; 0: unknown
+	running    int            // voters that answer and have their data
 }
 
-// clusterOf finds the members of the cluster that was asked for. If that cluster was restored or recovered into
-// another one, clusterOf finds the members of the latter.
-func clusterOf(a Answers) cluster {
-	answered := a.answered()
-	c := cluster{}
-	if slices.ContainsFunc(answered, func(m Answer) bool { return m.Status.Cluster == a.Cluster }) {
+// clusterOf finds the members of the cluster that was asked for. If that cluster was restored or
+// recovered into another one, clusterOf finds the members of the latter.
+func clusterOf(a Responses) cluster {
+	answered := a.withStatus()
+	var c cluster
+	if slices.ContainsFunc(answered, func(m Response) bool { return m.Status.Cluster == a.Cluster }) {
 		c.id = a.Cluster
 	}
 	for range answered { // each pass follows at least one step from a cluster to its successor
@@ -44,14 +46,16 @@ func clusterOf(a Answers) cluster {
 		if c.id == "" || s.Cluster != c.id || s.Role == healthcheck.RoleStarting {
 			continue
 		}
-		if c.newest == nil || cmp.Or(cmp.Compare(s.Log.LastTerm, c.newest.Log.LastTerm), cmp.Compare(s.Log.Last, c.newest.Log.Last)) > 0 {
+		// The last term decides which log is newer, and then the length (Raft paper, section 5.4.1).
+		if c.newest == nil ||
+			cmp.Or(cmp.Compare(s.Log.LastTerm, c.newest.Log.LastTerm), cmp.Compare(s.Log.Last, c.newest.Log.Last)) > 0 {
 			c.newest = s
 		}
 		if s.Role == healthcheck.RoleLeader && (c.leader == nil || s.Term > c.leader.Term) {
 			c.leader = s
 		}
 		if s.Primary || s.Following {
-			c.leads = s.Leader.ID
+			c.leaderName = s.Leader.ID
 		}
 	}
 	source := cmp.Or(c.leader, c.newest)
@@ -61,12 +65,12 @@ func clusterOf(a Answers) cluster {
 	}
 	listed := make(map[string]bool) // names and member ids
 	for _, m := range source.Members {
-		listed[m.ID], listed[m.Member] = true, true
-		one := Answer{Member: m, Silent: "no request was sent to it"}
-		i := slices.IndexFunc(answered, func(a Answer) bool { return a.Status.Member == m.Member })
-		if i >= 0 {
+		listed[m.ID] = true
+		listed[m.Member] = true
+		one := Response{Member: m, Silent: "no request was sent to it"}
+		if i := slices.IndexFunc(answered, func(a Response) bool { return a.Status.Member == m.Member }); i >= 0 {
 			one = answered[i]
-		} else if i = slices.IndexFunc(a.Members, func(a Answer) bool { return a.ID == m.ID }); i >= 0 {
+		} else if i := slices.IndexFunc(a.Members, func(a Response) bool { return a.ID == m.ID }); i >= 0 {
 			one = a.Members[i]
 		}
 		one.Member = m
@@ -88,22 +92,24 @@ func clusterOf(a Answers) cluster {
 	return c
 }
 
-// hasData reports whether the node answers with the member's own data directory, not an emptied one. Before a cluster
-// has been founded, there are no members, and hasData reports whether the node answers.
-func (a Answer) hasData() bool {
+// hasData reports whether the node answers with the member's own data directory, not an emptied
+// one. Before a cluster has been founded, there are no members, and hasData reports whether the
+// node answers.
+func (a Response) hasData() bool {
 	return a.Status != nil && (a.Member.Member == "" || a.Member.Member == a.Status.Member)
 }
 
-// checkMembers looks for members that do not answer, have lost their data or do not serve, and for nodes that are not
-// members.
+// checkMembers looks for members that do not answer, have lost their data or do not serve, and for
+// nodes that are not members.
 func (c cluster) checkMembers() Check {
 	out := Check{Name: "members"}
 	var silent, lost, removals []string
 	unreachable := 0 // silent voters that may run
 	for _, m := range c.members {
-		switch at := cmp.Or(m.Health, "its health port"); {
+		switch {
 		case m.Status == nil:
-			silent = append(silent, fmt.Sprintf("%s does not answer at %s: %s", m.ID, at, m.Silent))
+			addr := cmp.Or(m.Health, "its health port")
+			silent = append(silent, fmt.Sprintf("%s does not answer at %s: %s", m.ID, addr, m.Silent))
 			removals = append(removals, `"dengine-node remove `+m.ID+`"`)
 			if m.Voter && m.Silent != syscall.ECONNREFUSED.Error() {
 				unreachable++
@@ -116,25 +122,30 @@ func (c cluster) checkMembers() Check {
 		}
 	}
 	majority := c.voters/2 + 1
-	i := slices.IndexFunc(c.members, func(m Answer) bool { return m.Status != nil && m.Status.SucceededBy != "" })
+	i := slices.IndexFunc(c.members, func(m Response) bool { return m.Status != nil && m.Status.SucceededBy != "" })
 	switch {
 	case i >= 0:
 		out.found(fmt.Sprintf("cluster %s was restored or recovered into cluster %s, of which no node answers", c.id, c.members[i].Status.SucceededBy),
-			"The nodes that answer must not accept writes.", "Start the nodes of the new cluster, and run this command with the address of one of them.")
+			"The nodes that answer must not accept writes.",
+			"Start the nodes of the new cluster, and run this command with the address of one of them.")
 		return out
-	case c.voters > 0 && c.running < majority && c.leads == "":
-		means, steps := "The majority is lost", ""
+	case c.voters > 0 && c.running < majority && c.leaderName == "":
+		consequence := "The majority is lost"
+		steps := ""
 		if unreachable >= majority { // the same is seen from a host that is cut off
-			means, steps = "The majority is lost, or it runs and this host cannot reach it", "Run this command on the hosts of the silent members first. "
+			consequence = "The majority is lost, or it runs and this host cannot reach it"
+			steps = "Run this command on the hosts of the silent members first. "
 		}
 		out.found(strings.Join(append(silent, lost...), ", and "),
-			fmt.Sprintf("%s (%d of %d voters with data, %d needed). Nothing can be written here, and at most eventual reads are served.", means, c.running, c.voters, majority),
+			fmt.Sprintf("%s (%d of %d voters with data, %d needed). Nothing can be written here, and at most eventual reads are served.", consequence, c.running, c.voters, majority),
 			steps+c.remedy(len(silent) >= majority-c.running))
 	default:
 		if len(silent) > 0 {
-			out.found(strings.Join(silent, ", and "), c.margin(), "If the connection is refused, start the node. If it exits again, the last line of its log names the reason. "+
-				"Otherwise its host is off, a firewall blocks the connection, or the process hangs. A node that was taken away for good, as by \"kubectl scale\", "+
-				"stays a member until you run "+strings.Join(removals, " and ")+".")
+			out.found(strings.Join(silent, ", and "),
+				c.margin(),
+				"If the connection is refused, start the node. If it exits again, the last line of its log names the reason. "+
+					"Otherwise its host is off, a firewall blocks the connection, or the process hangs. A node that was taken away for good, as by \"kubectl scale\", "+
+					"stays a member until you run "+strings.Join(removals, " and ")+".")
 		}
 		c.checkReady(&out)
 	}
@@ -148,13 +159,13 @@ func (c cluster) margin() string {
 		return "Writes start when a majority runs. In a new cluster, all nodes must have run at the same time once."
 	}
 	if c.running < c.voters/2+1 {
-		return fmt.Sprintf("A majority runs, because %s leads, but this host cannot reach all of their health ports.", c.leads)
+		return fmt.Sprintf("A majority runs, because %s leads, but this host cannot reach all of their health ports.", c.leaderName)
 	}
 	return fmt.Sprintf("At least %d of %d voters run with their data. Writes need %d.", c.running, c.voters, c.voters/2+1)
 }
 
-// remedy returns what to do when the majority is lost. If mayReturn is true, the silent members may still have their
-// data, and would be enough for a majority.
+// remedy returns what to do when the majority is lost. If mayReturn is true, the silent members may
+// still have their data, and would be enough for a majority.
 func (c cluster) remedy(mayReturn bool) string {
 	steps := ""
 	if mayReturn {
@@ -167,37 +178,50 @@ func (c cluster) remedy(mayReturn bool) string {
 // checkReady looks for members that answer but do not serve.
 func (c cluster) checkReady(out *Check) {
 	for _, m := range c.members {
-		switch s := m.Status; {
-		case s == nil:
-		case !s.Ready && (c.leader != nil || c.leads != "" || s.Role == healthcheck.RoleStarting || s.Role == healthcheck.RoleStopped): // without a leader, followers are never ready
-			means := "Balancers send it no requests until it is ready."
+		s := m.Status
+		if s == nil {
+			continue
+		}
+		// Without a leader, followers are never ready. That is one finding, and not one for each.
+		hasLeader := c.leader != nil || c.leaderName != ""
+		switch {
+		case !s.Ready && (hasLeader || s.Role == healthcheck.RoleStarting || s.Role == healthcheck.RoleStopped):
+			consequence := "Balancers send it no requests until it is ready."
 			if !m.hasData() || !m.Voter {
-				means += " " + c.margin()
+				consequence += " " + c.margin()
 			}
-			out.found(fmt.Sprintf("%s does not serve: %s", m.ID, cmp.Or(s.Reason, string(s.Role))), means, "See the table of messages in docs/operations.md.")
+			out.found(fmt.Sprintf("%s does not serve: %s", m.ID, cmp.Or(s.Reason, string(s.Role))),
+				consequence,
+				"See the table of messages in docs/operations.md.")
 		case s.Notice != "":
-			out.found(m.ID+": "+s.Notice, "It serves now, but may fail to after other nodes are lost.", "Change its settings, and restart it.")
+			out.found(m.ID+": "+s.Notice,
+				"It serves now, but may fail to after other nodes are lost.",
+				"Change its settings, and restart it.")
 		}
 	}
 	switch {
 	case c.leader != nil:
 		out.Summary = fmt.Sprintf("%d of %d serve, and %s leads in term %d", len(c.members), len(c.members), c.leader.ID, c.leader.Term)
-	case c.voters > 0 && c.leads == "":
-		out.found("no member leads", "Writes and linearizable reads wait for a leader.",
+	case c.voters > 0 && c.leaderName == "":
+		out.found("no member leads",
+			"Writes and linearizable reads wait for a leader.",
 			"An election usually takes less than a second: run this command again. If there is still no leader, read the findings under \"addresses\", and the logs of the members.")
 	}
 }
 
-// checkStrays looks for nodes that are not members: they were removed, wait to join, or belong to another cluster.
+// checkStrays looks for nodes that are not members: they were removed, wait to join, or belong to
+// another cluster.
 func (c cluster) checkStrays(out *Check) {
-	others := make(map[string][]Answer) // by cluster
+	others := make(map[string][]Response) // by cluster
 	for _, m := range c.strays {
 		switch s := m.Status; s.Cluster {
 		case c.id:
-			out.found(fmt.Sprintf("%s at %s is no longer a member, and still runs", m.ID, m.Health), "Clients that use its address get errors.",
+			out.found(fmt.Sprintf("%s at %s is no longer a member, and still runs", m.ID, m.Health),
+				"Clients that use its address get errors.",
 				fmt.Sprintf("Stop this process. To add the node again, run \"dengine-node add %s\", empty its data directory and start it.", m.ID))
 		case "":
-			out.found(fmt.Sprintf("%s runs, and is not a member: %s", m.ID, s.Reason), "It does not serve until it has joined the cluster.",
+			out.found(fmt.Sprintf("%s runs, and is not a member: %s", m.ID, s.Reason),
+				"It does not serve until it has joined the cluster.",
 				fmt.Sprintf("To let it join, run \"dengine-node add %s\". Otherwise stop it.", m.ID))
 		default:
 			others[s.Cluster] = append(others[s.Cluster], m)
@@ -208,24 +232,27 @@ func (c cluster) checkStrays(out *Check) {
 	}
 }
 
-// compare describes another cluster whose nodes are named in the settings of this cluster's nodes, or the reverse.
-func (c cluster) compare(out *Check, id string, nodes []Answer) {
-	own := slices.DeleteFunc(slices.Clone(c.members), func(m Answer) bool { return !m.hasData() })
+// compare describes another cluster whose nodes are named in the settings of this cluster's nodes,
+// or the reverse.
+func (c cluster) compare(out *Check, id string, nodes []Response) {
+	own := slices.DeleteFunc(slices.Clone(c.members), func(m Response) bool { return !m.hasData() })
 	others := names(nodes)
-	means := fmt.Sprintf("Clients that use the addresses of %s get errors or old data.", others)
-	if slices.ContainsFunc(nodes, func(m Answer) bool { return m.Status.Primary }) {
-		means = "Both clusters accept writes, and neither has the writes of the other."
+	consequence := fmt.Sprintf("Clients that use the addresses of %s get errors or old data.", others)
+	if slices.ContainsFunc(nodes, func(m Response) bool { return m.Status.Primary }) {
+		consequence = "Both clusters accept writes, and neither has the writes of the other."
 	}
-	do := "Decide which cluster to keep. Stop the nodes of the other one, move their data directories aside, and start them with empty ones. " +
+	remedy := "Decide which cluster to keep. Stop the nodes of the other one, move their data directories aside, and start them with empty ones. " +
 		"To keep both, make sure that no initial_cluster names nodes of both."
-	if slices.ContainsFunc(own, func(m Answer) bool { return slices.Contains(m.Status.After, id) }) {
-		means = "The first one was restored or recovered from the other one. " + means
-		do = fmt.Sprintf("Stop %s. Move each old data directory aside, and start the node with an empty one: it receives the data of the first cluster.", others)
+	if slices.ContainsFunc(own, func(m Response) bool { return slices.Contains(m.Status.After, id) }) {
+		consequence = "The first one was restored or recovered from the other one. " + consequence
+		remedy = fmt.Sprintf("Stop %s. Move each old data directory aside, and start the node with an empty one: it receives the data of the first cluster.", others)
 	}
-	out.found(fmt.Sprintf("there are two clusters: one on %s (%s), and one on %s (%s)", names(own), c.id, others, id), means, do)
+	out.found(fmt.Sprintf("there are two clusters: one on %s (%s), and one on %s (%s)", names(own), c.id, others, id),
+		consequence,
+		remedy)
 }
 
-func names(nodes []Answer) string {
+func names(nodes []Response) string {
 	var out []string
 	for _, m := range nodes {
 		out = append(out, m.ID)
@@ -233,7 +260,8 @@ func names(nodes []Answer) string {
 	return strings.Join(out, " and ")
 }
 
-// checkAddresses looks for running members whose ports cannot be reached from this host or from another member.
+// checkAddresses looks for running members whose ports cannot be reached from this host or from
+// another member.
 func (c cluster) checkAddresses() Check {
 	out := Check{Name: "addresses", Summary: "all answer"}
 	for i, m := range c.members {
@@ -242,19 +270,22 @@ func (c cluster) checkAddresses() Check {
 			continue
 		}
 		if m.NoAPI != "" {
-			out.found(fmt.Sprintf("the HTTP API of %s does not answer at %s: %s", m.ID, m.HTTP, m.NoAPI), "Clients and balancers on this host cannot reach it.",
+			out.found(fmt.Sprintf("the HTTP API of %s does not answer at %s: %s", m.ID, m.HTTP, m.NoAPI),
+				"Clients and balancers on this host cannot reach it.",
 				"Compare its http_listen with its address in initial_cluster, and look for a firewall.")
 		}
 		for _, o := range c.members[i+1:] {
 			var failed []string
-			for _, way := range [][2]Answer{{m, o}, {o, m}} {
-				from, to := way[0], way[1]
+			for _, way := range [][2]Response{{m, o}, {o, m}} {
+				from := way[0]
+				to := way[1]
 				if from.hasData() && to.hasData() && from.Status.Unreachable[to.ID] != "" {
 					failed = append(failed, fmt.Sprintf("%s cannot connect to %s at %s", from.ID, to.ID, from.Status.Unreachable[to.ID]))
 				}
 			}
 			if len(failed) > 0 {
-				out.found(strings.Join(failed, ", and "), "Members need connections to each other in both directions, for writes, elections and linearizable reads.",
+				out.found(strings.Join(failed, ", and "),
+					"Members need connections to each other in both directions, for writes, elections and linearizable reads.",
 					"Open these Raft ports in all firewalls between the hosts, and compare raft_listen of each node with its address in initial_cluster.")
 			}
 		}

@@ -13,8 +13,8 @@ const (
 	width  = 80
 )
 
-// Print writes one line for each check without findings, and each finding with its consequence and remedy. It returns
-// the number of findings.
+// Print writes one line for each check without findings, and each finding with its consequence and
+// remedy. It returns the number of findings.
 func Print(out io.Writer, checks []Check) (findings int, err error) {
 	var b strings.Builder
 	for _, c := range checks {
@@ -30,12 +30,13 @@ func Print(out io.Writer, checks []Check) (findings int, err error) {
 			b.WriteString(wrap("→ " + f.Remedy))
 		}
 	}
-	_, err = io.WriteString(out, strings.Map(harmless, b.String()))
+	_, err = io.WriteString(out, strings.Map(dropControl, b.String()))
 	return findings, err
 }
 
-// harmless drops control characters, which a terminal would execute: a file of answers may come from a stranger.
-func harmless(r rune) rune {
+// dropControl drops control characters, which a terminal would execute: a file of responses may
+// come from a stranger.
+func dropControl(r rune) rune {
 	if unicode.IsControl(r) && r != '\n' {
 		return -1
 	}
@@ -45,22 +46,22 @@ func harmless(r rune) rune {
 // wrap breaks text into indented lines.
 func wrap(text string) string {
 	var b strings.Builder
-	at := 0
+	column := 0
 	for word := range strings.FieldsSeq(text) {
 		n := utf8.RuneCountInString(word)
 		switch {
-		case at == 0:
+		case column == 0:
 			b.WriteString(strings.Repeat(" ", indent))
-			at = indent
-		case at+1+n > width:
+			column = indent
+		case column+1+n > width:
 			b.WriteString("\n" + strings.Repeat(" ", indent))
-			at = indent
+			column = indent
 		default:
 			b.WriteByte(' ')
-			at++
+			column++
 		}
 		b.WriteString(word)
-		at += n
+		column += n
 	}
 	return b.String() + "\n"
 }

@@ -1,5 +1,6 @@
-// Package recovery works on the data directories of nodes that are not running. Restore founds a cluster from a backup, and
-// Survivor recovers the data of a cluster that has lost its majority for good.
+// Package recovery works on the data directories of nodes that are not running. Restore founds a
+// cluster from a backup, and Survivor recovers the data of a cluster that has lost its majority for
+// good.
 package recovery
 
 import (
@@ -34,7 +35,7 @@ import (
 // ErrBadBackup means that the input is not a backup, or that a part is missing or damaged.
 var ErrBadBackup = backup.ErrBad
 
-var errNothing = fmt.Errorf("%w: the reader is nil", ErrBadBackup)
+var errNilReader = fmt.Errorf("%w: the reader is nil", ErrBadBackup)
 
 // BackupInfo describes a backup.
 type BackupInfo struct {
@@ -45,13 +46,15 @@ type BackupInfo struct {
 	Version string    `json:"version"` // of the node that wrote it
 }
 
-// CopyBackup copies a backup to dst and returns its description. With asJSON, it writes JSON instead: one line that
-// describes the backup, and one for each key. The error wraps ErrBadBackup if the backup is damaged or incomplete.
+// CopyBackup copies a backup to dst and returns its description. With asJSON, it writes JSON
+// instead: one line that describes the backup, and one for each key. The error wraps ErrBadBackup
+// if the backup is damaged or incomplete.
 //
-// If dst is a file, CopyBackup limits its rate to that of the disk, so that a log on the same disk is not delayed.
+// If dst is a file, CopyBackup limits its rate to that of the disk, so that a log on the same disk
+// is not delayed.
 func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 	if src == nil {
-		return BackupInfo{}, errNothing
+		return BackupInfo{}, errNilReader
 	}
 	if f, ok := dst.(*os.File); ok {
 		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
@@ -71,13 +74,14 @@ func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 	return BackupInfo{b.Cluster, b.Index, b.Keys, b.Time, b.Version}, b.Finish(err)
 }
 
-// Restore founds a new cluster of one member from a backup, in a directory that has no data, and returns the cluster's
-// id. It uses the node's name and addresses in cfg, and the settings of the directory. Other nodes join with empty
-// directories.
+// Restore founds a new cluster of one member from a backup, in a directory that has no data, and
+// returns the cluster's id. It uses the node's name and addresses in cfg, and the settings of the
+// directory. Other nodes join with empty directories.
 //
-// The new cluster succeeds the one of which the backup was taken. Once the new member answers at an address of an old
-// member, the old members accept no more writes. Restore therefore returns ErrMemberAnswers while a node runs that has
-// this member in its settings or its log. To try a backup beside the running cluster, use a name and an address that no member has.
+// The new cluster succeeds the one of which the backup was taken. Once the new member answers at an
+// address of an old member, the old members accept no more writes. Restore therefore returns
+// ErrMemberAnswers while a node runs that has this member in its settings or its log. To try a
+// backup beside the running cluster, use a name and an address that no member has.
 func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string, err error) {
 	if err := input.CheckName(cfg.ID); err != nil {
 		return "", err
@@ -87,7 +91,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 		return "", fmt.Errorf("initial cluster does not name this node, %s, so the other nodes could not find it", cfg.ID)
 	}
 	if from == nil {
-		return "", errNothing
+		return "", errNilReader
 	}
 	d, err := datadir.Lock(cfg.DataDir)
 	if err != nil {
@@ -97,9 +101,11 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 	if d.Used() {
 		return "", fmt.Errorf("data directory %s is in use by a node already: use another directory, or empty this one", d.Path)
 	}
-	if other, err := d.ForeignEntry(); err != nil {
+	other, err := d.ForeignEntry()
+	if err != nil {
 		return "", err
-	} else if other != "" { // for example the directory of dengine-up, which has a subdirectory for each node
+	}
+	if other != "" { // for example the directory of dengine-up, which has a subdirectory for each node
 		return "", fmt.Errorf("data directory %s is not empty: %s is in it, which no node created: use another directory", d.Path, other)
 	}
 	memlimit.Apply()
@@ -110,7 +116,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 	knowsThisNode := func(i peer.Introduction) bool {
 		return slices.Contains(slices.AppendSeq(i.Names, maps.Values(i.Members)), cfg.ID)
 	}
-	err = anyAnswers(context.Background(), cfg, cfg.Further, knowsThisNode)
+	err = checkStopped(context.Background(), cfg, cfg.Further, knowsThisNode)
 	if errors.Is(err, ErrMemberAnswers) {
 		return "", fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; to try the backup beside them, use another name and address", err, cfg.ID)
 	}
@@ -120,8 +126,8 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 	return beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
 }
 
-// beginNewCluster makes a directory that of the only member of a new cluster. The cluster has the state of m, and succeeds
-// the clusters in after. beginNewCluster returns the cluster's id.
+// beginNewCluster makes a directory that of the only member of a new cluster. The cluster has the
+// state of m, and succeeds the clusters in after. beginNewCluster returns the cluster's id.
 func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string, after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
 	return d.BecomeNewCluster(attrs.Name, store, after, func(next *datadir.Dir) error {
 		if _, err := peer.OpenStarts(next.File(peer.StartsFile), datadir.RandomID()); err != nil {
@@ -131,8 +137,8 @@ func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes,
 	})
 }
 
-// attributesOf returns a node's attributes according to its settings. If the initial cluster does not list the node, the
-// Raft address is the one that it listens on.
+// attributesOf returns a node's attributes according to its settings. If the initial cluster does
+// not list the node, the Raft address is the one that it listens on.
 func attributesOf(c engine.Config) membership.Attributes {
 	m, listed := c.Member(c.ID)
 	if !listed {
@@ -141,11 +147,13 @@ func attributesOf(c engine.Config) membership.Attributes {
 	return membership.Attributes{Name: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
 }
 
-// Survivor is the locked data directory of a stopped member whose cluster has lost its majority for good.
+// Survivor is the locked data directory of a stopped member whose cluster has lost its majority for
+// good.
 type Survivor struct {
 	Name    string
 	Cluster string
-	// Index and Term are those of the last entry in the log. Later entries are lost, even if they were acknowledged.
+	// Index and Term are those of the last entry in the log. Later entries are lost, even if they
+	// were acknowledged.
 	Index, Term uint64
 	Time        time.Time // when the leader logged the last entry; zero if unknown
 	Keys        int
@@ -159,11 +167,12 @@ type Survivor struct {
 	closed  bool
 }
 
-// OpenSurvivor locks and reads the data directory of a stopped member. From cfg, it uses the directory, the node's name, the
-// log store, the addresses of the initial cluster and the RPC timeout.
+// OpenSurvivor locks and reads the data directory of a stopped member. From cfg, it uses the
+// directory, the node's name, the log store, the addresses of the initial cluster and the RPC
+// timeout.
 //
-// It applies every entry of the log. The last entries may never have been committed, but only the lost majority knew which
-// ones were. Dropping them could lose an acknowledged write.
+// It applies every entry of the log. The last entries may never have been committed, but only the
+// lost majority knew which ones were. Dropping them could lose an acknowledged write.
 func OpenSurvivor(cfg engine.Config, log *zap.Logger) (s *Survivor, err error) {
 	if _, err := os.Stat(cfg.DataDir); err != nil { // datadir.Lock would create the directory
 		return nil, fmt.Errorf("open the data directory: %w", err)
@@ -191,7 +200,8 @@ func (s *Survivor) open() error {
 	if !own.Joined {
 		return fmt.Errorf("data directory %s is of a node that never joined a cluster: there is nothing to recover", d.Path)
 	}
-	s.Name, s.Cluster = own.Name, own.Cluster
+	s.Name = own.Name
+	s.Cluster = own.Cluster
 	if err := s.read(); err != nil {
 		return err
 	}
@@ -218,7 +228,8 @@ func (s *Survivor) read() error {
 		return err
 	}
 	if len(list) > 0 {
-		s.Index, s.Term = list[0].Index, list[0].Term
+		s.Index = list[0].Index
+		s.Term = list[0].Term
 		s.members = replica.ServersOf(list[0].Configuration)
 	}
 	if err := store.Load(state.Restore, func(*raft.Log) {}); err != nil {
@@ -226,17 +237,20 @@ func (s *Survivor) read() error {
 	}
 	last, err := store.LastIndex()
 	for index := s.Index + 1; err == nil && failed == nil && index <= last; index++ {
-		var l raft.Log
-		if err = store.GetLog(index, &l); err != nil {
+		var entry raft.Log
+		err = store.GetLog(index, &entry)
+		if err != nil {
 			break
 		}
-		switch l.Type {
+		switch entry.Type {
 		case raft.LogConfiguration:
-			s.members = replica.ServersOf(raft.DecodeConfiguration(l.Data))
+			s.members = replica.ServersOf(raft.DecodeConfiguration(entry.Data))
 		case raft.LogCommand:
-			state.Apply(&l)
+			state.Apply(&entry)
 		}
-		s.Index, s.Term, s.Time = l.Index, l.Term, l.AppendedAt
+		s.Index = entry.Index
+		s.Term = entry.Term
+		s.Time = entry.AppendedAt
 	}
 	s.machine = state.Machine
 	s.machine.Advance(s.Index, s.Term)
@@ -244,19 +258,19 @@ func (s *Survivor) read() error {
 	return errors.Join(err, failed)
 }
 
-// Reachable returns an error that names the nodes with data that answer at the addresses of the old cluster's members. They are
-// members themselves, or another survivor was recovered before. It tries the addresses in the log and in the settings. The
-// error wraps ErrMemberAnswers.
+// Reachable returns an error that names the nodes with data that answer at the addresses of the old
+// cluster's members. They are members themselves, or another survivor was recovered before. It
+// tries the addresses in the log and in the settings. The error wraps ErrMemberAnswers.
 func (s *Survivor) Reachable(ctx context.Context) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
-	return anyAnswers(ctx, s.cfg, s.GivenUp, func(peer.Introduction) bool { return true })
+	return checkStopped(ctx, s.cfg, s.GivenUp, func(peer.Introduction) bool { return true })
 }
 
-// anyAnswers asks the nodes of the initial cluster, and the others, which member they are. It returns
-// an error that names those that have data and for which is returns true.
-func anyAnswers(ctx context.Context, cfg engine.Config, others []engine.Member, is func(peer.Introduction) bool) error {
+// checkStopped asks the nodes of the initial cluster, and the others, which member they are. It
+// returns an error that names those that have data and for which matches returns true.
+func checkStopped(ctx context.Context, cfg engine.Config, others []engine.Member, matches func(peer.Introduction) bool) error {
 	// A member on a busy host may answer late. To miss it would cost its cluster's data.
 	ctx, cancel := context.WithTimeout(ctx, max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout)))
 	defer cancel()
@@ -284,7 +298,8 @@ func anyAnswers(ctx context.Context, cfg engine.Config, others []engine.Member, 
 			if err != nil {
 				return
 			}
-			if i, err := peer.InquireOver(ctx, conn, peer.Inquiry{}); err == nil && i.Cluster != "" && is(i) {
+			i, err := peer.InquireOver(ctx, conn, peer.Inquiry{})
+			if err == nil && i.Cluster != "" && matches(i) {
 				mu.Lock()
 				defer mu.Unlock()
 				found = append(found, fmt.Errorf("%w: %s answers at %s, with data of cluster %s", ErrMemberAnswers, i.Name, addr, i.Cluster))
@@ -295,13 +310,13 @@ func anyAnswers(ctx context.Context, cfg engine.Config, others []engine.Member, 
 	return errors.Join(found...)
 }
 
-// ErrMemberAnswers means that a node with data is running at the address of an old member, so a new cluster must not replace
-// the old one.
+// ErrMemberAnswers means that a node with data is running at the address of an old member, so a new
+// cluster must not replace the old one.
 var ErrMemberAnswers = errors.New("a member of the old cluster or of its successor still runs")
 
-// Recover founds a new cluster with the survivor's data, whose only member is this data directory. It returns the
-// cluster's id. Old members that return later cannot join the new cluster with their old data. If one of them is still
-// running, Recover returns an error that wraps ErrMemberAnswers.
+// Recover founds a new cluster with the survivor's data, whose only member is this data directory.
+// It returns the cluster's id. Old members that return later cannot join the new cluster with their
+// old data. If one of them is still running, Recover returns an error that wraps ErrMemberAnswers.
 func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {
 	if s.closed { // another process may use the directory now
 		return "", fmt.Errorf("data directory %s was closed: open it again", s.dir.Path)
@@ -310,11 +325,11 @@ func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {
 		return "", err
 	}
 	attrs := attributesOf(s.cfg)
-	if own, listed := s.members.Find(s.dir.Identity().Member); listed {
-		attrs = own.Attributes
+	own := s.dir.Identity()
+	if member, isListed := s.members.Find(own.Member); isListed {
+		attrs = member.Attributes
 	}
 	attrs.Name = s.Name
-	own := s.dir.Identity()
 	return beginNewCluster(s.dir, s.machine, attrs, own.LogStore, own.Lineage(), s.log)
 }
 

@@ -1,6 +1,6 @@
-// Package doctor finds out why a cluster is slow or does not serve. It asks all members for their status, compares the
-// answers, and explains each finding and its remedy. The answers can be saved in a file, so that other people can
-// examine them.
+// Package doctor finds out why a cluster is slow or does not serve. It asks all members for their
+// status, compares the responses, and explains each finding and its remedy. The responses can be
+// saved in a file, so that other people can examine them.
 package doctor
 
 import (
@@ -19,16 +19,17 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// Answers are the responses of the nodes of a cluster. They contain no keys, no values and no secrets.
-type Answers struct {
-	Taken   time.Time `json:"taken"`
-	By      string    `json:"by"`      // version of the program that asked
-	Cluster string    `json:"cluster"` // id of the cluster that was asked for; empty: no cluster has been founded yet
-	Members []Answer  `json:"members"` // the members, then other nodes that their settings name
+// Responses are the responses of the nodes of a cluster. They contain no keys, no values and no
+// secrets.
+type Responses struct {
+	Taken   time.Time  `json:"taken"`
+	By      string     `json:"by"`      // version of the program that asked
+	Cluster string     `json:"cluster"` // id of the cluster that was asked for; empty: no cluster has been founded yet
+	Members []Response `json:"members"` // the members, then other nodes that their settings name
 }
 
-// Answer is the status of one node, or the reason why there is none.
-type Answer struct {
+// Response is the status of one node, or the reason why there is none.
+type Response struct {
 	healthcheck.Member
 	Asked    time.Time      `json:"asked"` // Asked and Answered are times of the clock of the program that asked
 	Answered time.Time      `json:"answered,omitzero"`
@@ -37,30 +38,32 @@ type Answer struct {
 	NoAPI    string         `json:"no_api,omitempty"` // why the port of the node's HTTP API cannot be reached
 }
 
-// Ask requests the status of the members, of the node that returned m, and of the other nodes that their settings name:
-// after a restore or a recovery, these may belong to the old cluster. Each node has the time limit to respond.
-func Ask(ctx context.Context, m healthcheck.Membership, limit time.Duration) Answers {
+// Ask requests the status of the members, of the node that returned m, and of the other nodes that
+// their settings name: after a restore or a recovery, these may belong to the old cluster. Each
+// node has the time limit to respond.
+func Ask(ctx context.Context, m healthcheck.Membership, limit time.Duration) Responses {
 	first := m
 	m = admin.FromLeader(ctx, m)
-	out := Answers{Taken: time.Now(), By: buildinfo.Version(), Cluster: m.Cluster}
+	out := Responses{Taken: time.Now(), By: buildinfo.Version(), Cluster: m.Cluster}
 	asked := make(map[string]bool) // by health address and name
 	askAll := func(nodes []healthcheck.Member) {
 		nodes = slices.DeleteFunc(nodes, func(m healthcheck.Member) bool {
-			known := asked[m.Health+" "+m.ID]
-			asked[m.Health+" "+m.ID] = true
-			return known
+			key := m.Health + " " + m.ID
+			wasAsked := asked[key]
+			asked[key] = true
+			return wasAsked
 		})
-		answers := make([]Answer, len(nodes))
+		responses := make([]Response, len(nodes))
 		var all sync.WaitGroup
 		for i, one := range nodes {
 			all.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, limit)
 				defer cancel()
-				answers[i] = ask(ctx, one)
+				responses[i] = ask(ctx, one)
 			})
 		}
 		all.Wait()
-		out.Members = append(out.Members, answers...)
+		out.Members = append(out.Members, responses...)
 	}
 	var members, named []healthcheck.Member
 	for _, one := range m.Members {
@@ -72,15 +75,15 @@ func Ask(ctx context.Context, m healthcheck.Membership, limit time.Duration) Ans
 		}
 	}
 	askAll(members)
-	for _, a := range out.answered() {
-		named = append(append(named, a.Status.Members...), a.Status.InitialCluster...)
+	for _, a := range out.withStatus() {
+		named = slices.Concat(named, a.Status.Members, a.Status.InitialCluster)
 	}
 	askAll(named)
 	return out
 }
 
-func ask(ctx context.Context, m healthcheck.Member) Answer {
-	a := Answer{Member: m}
+func ask(ctx context.Context, m healthcheck.Member) Response {
+	a := Response{Member: m}
 	var port sync.WaitGroup
 	port.Go(func() {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", m.HTTP)
@@ -96,8 +99,11 @@ func ask(ctx context.Context, m healthcheck.Member) Answer {
 	}
 	a.Silent = reason(ctx, err)
 	if err == nil {
-		a.Status, a.Answered = status, time.Now()
-		if s, err := statusOf(ctx, m.Health, "?connect=true"); err == nil { // a request of its own, because it may take seconds
+		a.Status = status
+		a.Answered = time.Now()
+		// Connecting to the other nodes may take seconds, which would spoil the comparison of the
+		// clocks. So it has a request of its own.
+		if s, err := statusOf(ctx, m.Health, "?connect=true"); err == nil {
 			a.Status.Unreachable = s.Unreachable
 		}
 	}
@@ -115,7 +121,8 @@ func statusOf(ctx context.Context, addr, query string) (*engine.Status, error) {
 	return s, err
 }
 
-// reason returns the text of an error without addresses, which the output shows already, and "" for nil.
+// reason returns the text of an error without addresses, which the output shows already, and "" for
+// nil.
 func reason(ctx context.Context, err error) string {
 	switch {
 	case err == nil:
