@@ -58,7 +58,7 @@ func TestRestoreBesideMembersWithTLS(t *testing.T) {
 	t.Parallel()
 	_, tune := withCertificates(t)
 	c := startCluster(t, 4, threeFounders, timeouts10s, tune)
-	c.waitForMember(3, false)
+	c.waitForMember(3, true)
 	backup := c.backup(c.leader())
 	cfg := c.configs[3]
 	cfg.DataDir = t.TempDir()
