@@ -313,7 +313,7 @@ func TestLateResponseToALongPollIsDiscarded(t *testing.T) {
 				<-late
 			}
 		}
-		ctx.SetBodyString(`{"epoch":"` + epoch + `"}`)
+		ctx.SetBodyString(`{"role":"follower","epoch":"` + epoch + `"}`)
 	}}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(ln) }()
@@ -355,7 +355,7 @@ func TestLongPollRestartsAfterALostResponse(t *testing.T) {
 		} else if len(polled) > 0 {
 			now = "e2"
 		}
-		ctx.SetBodyString(`{"epoch":"` + now + `"}`)
+		ctx.SetBodyString(`{"role":"follower","epoch":"` + now + `"}`)
 	}}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = srv.Serve(ln) }()
