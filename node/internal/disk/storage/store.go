@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"sync"
@@ -166,7 +167,15 @@ func DropUnjoined(d *datadir.Dir) error {
 	if d.Identity().Joined {
 		return nil
 	}
-	return os.RemoveAll(d.File(snapshotsDir))
+	// The directory itself stays, because it may be a mount point.
+	entries, err := os.ReadDir(d.File(snapshotsDir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, e := range entries {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(d.File(snapshotsDir), e.Name())))
+	}
+	return err
 }
 
 // Files returns the files that must be in the data directory now.
