@@ -117,7 +117,7 @@ func TestVersion(t *testing.T) {
 	if _, err := harness.Version("sh", "-c", "exit 1"); err == nil || !strings.Contains(err.Error(), "prints nothing") {
 		t.Errorf("a program that prints nothing: %v", err)
 	}
-	if _, err := harness.Version("no-such-program"); err == nil || !strings.Contains(err.Error(), "install the Debian package no-such-program") {
+	if _, err := harness.Version("no-such-program"); err == nil || !strings.Contains(err.Error(), "no-such-program is not installed") {
 		t.Errorf("a program that is not installed: %v", err)
 	}
 }
