@@ -121,7 +121,7 @@ func TestRolesAreNames(t *testing.T) {
 	if none, late := c.events.first(from, report.EventNoLeader); late { // on a busy machine
 		died, message = none, strings.TrimSuffix(none.Message, "no leader yet")+e.Message
 	}
-	if e.From != leader || e.Leader == leader || e.Leader == "" || died.Exit == nil || died.Exit.Signal != "SIGKILL" {
+	if e.PreviousLeader != leader || e.Leader == leader || e.Leader == "" || died.Exit == nil || died.Exit.Signal != "SIGKILL" {
 		t.Errorf("event = %+v, want another leader after SIGKILL of %s", e, leader)
 	}
 	if !strings.HasPrefix(message, leader+" was killed by `dengine-up kill leader`; "+e.Leader+" leads in term ") || !strings.Contains(message, "; no leader for ") {

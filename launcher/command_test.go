@@ -115,7 +115,7 @@ func TestProgramsWithALeader(t *testing.T) {
 	}
 	before := c.leader()
 	c.do("kill", "leader")
-	if e := c.event(0, report.EventLeader); e.From != before || e.Leader == before {
+	if e := c.event(0, report.EventLeader); e.PreviousLeader != before || e.Leader == before {
 		t.Errorf("event = %+v, want another leader after %s", e, before)
 	}
 	c.do("replace", before)

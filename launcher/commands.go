@@ -33,7 +33,7 @@ var ErrNoWrites = errors.New("the cluster accepts no writes")
 // started with Config.Faults. Without a name, add uses the lowest free name, and heal affects every
 // node. delay is how much longer slow makes each round trip. down ends the whole cluster.
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
-	return cfg.ask(ctx, func(c *control.Client) error {
+	return cfg.withClient(ctx, func(c *control.Client) error {
 		message, err := c.Send(ctx, command, names, delay)
 		if err != nil {
 			return err
@@ -65,11 +65,11 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 		}
 		switch {
 		case err == nil && s.Ready && s.AcceptsWrites():
-			return cfg.writeMessage(out, s.Totals())
+			return cfg.writeMessage(out, s.Summary())
 		case err == nil && !s.Ready:
 			missing = errors.New("the cluster is still starting")
 		case err == nil:
-			missing = errors.New(s.Totals())
+			missing = errors.New(s.Summary())
 		case waiting.Err() == nil:
 			missing = err
 		}
@@ -99,7 +99,7 @@ func Probe(addr string) error {
 // Status writes the state of every process. If the cluster accepts no writes, the error is
 // ErrNoWrites.
 func Status(ctx context.Context, cfg Config, out io.Writer) error {
-	return cfg.ask(ctx, func(c *control.Client) error {
+	return cfg.withClient(ctx, func(c *control.Client) error {
 		return cfg.writeStatus(ctx, c, out, cfg.text(out), "  ")
 	})
 }
@@ -111,7 +111,7 @@ func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 		return errNoContext
 	}
 	tick := time.Tick(watchInterval)
-	return cfg.ask(ctx, func(c *control.Client) error {
+	return cfg.withClient(ctx, func(c *control.Client) error {
 		for before := clearScreen; ; before = "" {
 			var frame bytes.Buffer
 			err := cfg.writeStatus(ctx, c, &frame, cfg.text(out), "")

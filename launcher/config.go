@@ -48,8 +48,8 @@ type Config struct {
 	// Detach, unless it is nil, is called when the cluster is ready. Its argument is the directory
 	// of the logs. After that, no person reads the output.
 	Detach func(logs string) error
-	// Now, once closed, ends processes with SIGKILL instead of waiting for them.
-	Now <-chan struct{}
+	// SkipGrace, once closed, ends processes with SIGKILL instead of waiting for them.
+	SkipGrace <-chan struct{}
 
 	onEvent func(report.Event) // gets the events instead of the output
 }
@@ -72,7 +72,7 @@ func (c Config) options() (plan.Options, error) {
 		PortOffset:   c.PortOffset,
 		LogLevel:     c.LogLevel,
 		NodeArgs:     c.NodeArgs,
-		Kind:         c.Balancer,
+		BalancerKind: c.Balancer,
 		Faults:       c.Faults,
 		TLS:          c.TLS,
 		Command:      c.NodeCommand,

@@ -73,7 +73,7 @@ func TestFindProgram(t *testing.T) {
 func TestShell(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{"./bin/x-y_1": "./bin/x-y_1", "a b": "'a b'", "it's": `'it'\''s'`, "": "''", "$x": "'$x'"} {
-		if got := plan.Shell(in); got != want {
+		if got := plan.QuoteShell(in); got != want {
 			t.Errorf("%q: %s, want %s", in, got, want)
 		}
 	}

@@ -95,7 +95,7 @@ func demo(ctx context.Context, cfg Config, p load.Profile, kills int, out io.Wri
 			err = killLeader(ctx, client, clients, out)
 		}
 		var checkErr error
-		total, checkErr = clients.Stop(checkTime(err))
+		total, checkErr = clients.Stop(verifyTimeout(err))
 		err = cmp.Or(err, checkErr)
 	}
 	if ctx.Err() != nil { // Ctrl-C
@@ -126,7 +126,7 @@ func killLeader(ctx context.Context, client *control.Client, clients *load.Load,
 		return err
 	}
 	pause()
-	if err := report.WriteNoticed(out, clients.Second()); err != nil {
+	if err := report.WriteFaultResult(out, clients.Second()); err != nil {
 		return err
 	}
 	_, err = client.Send(ctx, "start", []string{s.Leader}, 0)

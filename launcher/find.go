@@ -38,8 +38,8 @@ func (c Config) client() (*control.Client, error) {
 	return nil, errSeveral
 }
 
-// ask calls command with a client for the selected cluster. Its errors say what the user can do.
-func (c Config) ask(ctx context.Context, command func(*control.Client) error) error {
+// withClient calls command with a client for the selected cluster. Its errors say what the user can do.
+func (c Config) withClient(ctx context.Context, command func(*control.Client) error) error {
 	client, err := c.client()
 	if err == nil {
 		err = command(client)
@@ -56,22 +56,22 @@ func (c Config) explain(ctx context.Context, err error) error {
 		err = fmt.Errorf("%w: add the flag of the one that you mean", err)
 	case errors.Is(err, control.ErrNotRunning):
 		flags := c.flags()
-		selection := cmp.Or(plan.Shell(flags...), "user id "+strconv.Itoa(os.Getuid()))
+		selection := cmp.Or(plan.QuoteShell(flags...), "user id "+strconv.Itoa(os.Getuid()))
 		err = fmt.Errorf("%w with %s; start one with: %s", err, selection, c.commandLine(flags))
 	case errors.Is(err, process.ErrLocked):
-		o := plan.Options{Kind: c.Balancer, LogLevel: c.LogLevel, Faults: c.Faults}
+		o := plan.Options{BalancerKind: c.Balancer, LogLevel: c.LogLevel, Faults: c.Faults}
 		other := cmp.Or(process.FreeOffset(o, c.Nodes), "another --port-offset")
 		err = fmt.Errorf("%w: end the running cluster with the command down, or start another one with %s, and a --data-dir and a --socket of its own",
 			err, other)
 	default:
 		return err
 	}
-	return fmt.Errorf("%w%s", err, list(ctx))
+	return fmt.Errorf("%w%s", err, describeRunning(ctx))
 }
 
-// list describes the running clusters of the user. Each line starts with the flag that selects the
+// describeRunning describes the running clusters of the user. Each line starts with the flag that selects the
 // cluster.
-func list(ctx context.Context) string {
+func describeRunning(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	sockets := control.Find("", 0)
@@ -84,7 +84,7 @@ func list(ctx context.Context) string {
 				texts[i] = fmt.Sprintf("\n  --socket %s  %v", socket, err)
 			} else {
 				texts[i] = fmt.Sprintf("\n  %s  ports %s  since %s  pid %d",
-					plan.Shell("--data-dir", s.Dir), strings.Join(s.Ports(), " "),
+					plan.QuoteShell("--data-dir", s.Dir), strings.Join(s.Ports(), " "),
 					s.Started.Local().Format(time.DateTime), s.PID)
 			}
 		})
@@ -106,7 +106,7 @@ func (c Config) command() string {
 
 // commandLine returns the call of dengine-up with these flags, quoted for a shell.
 func (c Config) commandLine(flags []string) string {
-	return plan.Shell(append([]string{c.Program}, flags...)...)
+	return plan.QuoteShell(append([]string{c.Program}, flags...)...)
 }
 
 // flags returns the flags that select this cluster, each followed by its value.

@@ -89,7 +89,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 		return text.WriteLoad(out, time.Now(), f, changes)
 	})
 	lasted := time.Since(began)
-	total, checkErr := clients.Stop(checkTime(err))
+	total, checkErr := clients.Stop(verifyTimeout(err))
 	switch {
 	case errors.Is(err, control.ErrNotRunning):
 		return errors.New("the cluster ended during the load, so its writes could not be checked")
@@ -123,7 +123,7 @@ func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encr
 		encryption, err = clientTLS(l.Certs, host)
 		return l.At, encryption, func(context.Context) (s report.Status, err error) { return s, nil }, err
 	}
-	err = c.ask(ctx, func(client *control.Client) error {
+	err = c.withClient(ctx, func(client *control.Client) error {
 		status = client.Status
 		s, err := status(ctx)
 		if err != nil {
@@ -159,9 +159,9 @@ func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command strin
 		command, noretry.Reason(r, err))
 }
 
-// checkTime returns how long the cluster may take to return its data after the load: no time if the
+// verifyTimeout returns how long the cluster may take to return its data after the load: no time if the
 // load has failed.
-func checkTime(loadErr error) time.Duration {
+func verifyTimeout(loadErr error) time.Duration {
 	if loadErr != nil {
 		return 0
 	}

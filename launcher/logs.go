@@ -21,7 +21,7 @@ const logInterval = 100 * time.Millisecond
 // Logs writes the last lines that a process has printed, or all processes if name is empty. With
 // follow, Logs continues with new lines until the cluster or ctx ends, which is not an error.
 func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int, follow bool) error {
-	return cfg.ask(ctx, func(c *control.Client) error {
+	return cfg.withClient(ctx, func(c *control.Client) error {
 		s, err := c.Status(ctx)
 		if err != nil {
 			return err

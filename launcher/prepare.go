@@ -47,7 +47,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 	}
 	if p.TLS {
 		hosts := []certs.Host{{Kind: certs.Balancer, Name: plan.BalancerName}}
-		for _, name := range plan.Grow(nil, plan.MaxNodes) { // also for nodes that the command add starts later
+		for _, name := range plan.GrowNames(nil, plan.MaxNodes) { // also for nodes that the command add starts later
 			hosts = append(hosts, certs.Host{Kind: certs.Node, Name: name})
 		}
 		if _, err := certs.Issue(p.CertsDir(), time.Now(), false, hosts...); err != nil {
@@ -62,7 +62,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 			return p, nil, err
 		}
 	}
-	if !datadir.HasNodes(p) {
+	if !datadir.RunsDengineNodes(p) {
 		added = nil // only dengine nodes need to join a cluster
 	}
 	return p, added, dir.Prepare(p)

@@ -69,7 +69,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 	}
 
 	printer := report.NewPrinter(out, cfg.JSON, cfg.text(out), log)
-	defer printer.Close(cfg.Now)
+	defer printer.Close(cfg.SkipGrace)
 	emit := printer.Print
 	if cfg.onEvent != nil {
 		emit = cfg.onEvent
@@ -80,17 +80,17 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		return err
 	}
 	c := cluster.New(cluster.Config{
-		TLS:     encryption,
-		Wait:    cfg.Wait,
-		Grace:   cfg.Grace,
-		Now:     cfg.Now,
-		Command: cfg.command(),
-		Emit:    emit,
+		TLS:       encryption,
+		Wait:      cfg.Wait,
+		Grace:     cfg.Grace,
+		SkipGrace: cfg.SkipGrace,
+		Command:   cfg.command(),
+		Emit:      emit,
 	}, p, dir, log)
 	server = control.Serve(socket, c, log)
 	err = c.Start(ctx, added)
 	if err == nil {
-		err = untilEnd(ctx, cfg, c, printer, p.LogDir())
+		err = awaitEnd(ctx, cfg, c, printer, p.LogDir())
 	}
 	c.Stop()
 	if errors.Is(err, process.ErrClosed) {
@@ -116,9 +116,9 @@ func clientTLS(dir, host string) (*tls.Config, error) {
 	return store.HostClient(cmp.Or(host, "localhost")), nil
 }
 
-// untilEnd returns when the cluster must end. Before that, it detaches from the terminal if cfg
+// awaitEnd returns when the cluster must end. Before that, it detaches from the terminal if cfg
 // asks for it.
-func untilEnd(ctx context.Context, cfg Config, c *cluster.Cluster, printer *report.Printer, logs string) error {
+func awaitEnd(ctx context.Context, cfg Config, c *cluster.Cluster, printer *report.Printer, logs string) error {
 	if cfg.Detach != nil {
 		select {
 		case <-printer.Ready:
@@ -133,7 +133,7 @@ func untilEnd(ctx context.Context, cfg Config, c *cluster.Cluster, printer *repo
 	case <-ctx.Done():
 	case <-c.Ending():
 		message = "`dengine-up down`: stopping"
-	case <-printer.Broken:
+	case <-printer.OutputClosed:
 	}
 	printer.Print(report.Event{Time: time.Now(), Kind: report.EventStopping, Message: message})
 	return nil

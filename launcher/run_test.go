@@ -310,7 +310,7 @@ func TestNowEndsWithoutGrace(t *testing.T) {
 	c := up(t, func(cfg *launcher.Config) {
 		cfg.NodeCommand = harness.StubbornNode(t)
 		cfg.Grace = 3600e9
-		cfg.Now = now
+		cfg.SkipGrace = now
 	})
 	s := c.status()
 	c.cancel()

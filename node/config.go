@@ -73,7 +73,7 @@ func (c *Config) split() (e engine.Config, ports httpapi.Config, err error) {
 	e.MaxDataBytes = c.MaxDataBytes
 	e.WeakerReads = !c.NoWeakerReads
 	e.IdempotencyWindow = cmp.Or(c.IdempotencyWindow, e.IdempotencyWindow)
-	e.RepeatsUpdates = c.RepeatUpdates
+	e.RepeatUpdates = c.RepeatUpdates
 	e.ReadLevel, err = engine.ParseLevel(cmp.Or(c.ReadConsistency, e.ReadLevel.String()))
 	own, _ := e.Member(c.ID)
 	return e, httpapi.Config{

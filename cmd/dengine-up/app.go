@@ -118,26 +118,26 @@ func (a *arguments) String() string { return strings.Join(*a, " ") }
 
 // Processes that commands can name.
 const (
-	running = "n1, n2, …, lb, leader or follower"
-	stopped = "n1, n2, … or lb"
-	member  = "n1, n2, …"
-	nodes   = "n1, n2, …, leader or follower"
+	runningNames = "n1, n2, …, lb, leader or follower"
+	stoppedNames = "n1, n2, … or lb"
+	memberNames  = "n1, n2, …"
+	nodeNames    = "n1, n2, …, leader or follower"
 )
 
 // actions are the commands that do something to the named processes.
 var actions = []struct{ name, usage, args, names string }{
-	{"kill", "end a process at once (SIGKILL), like a crash", "NAME", running},
-	{"stop", "end a process in good order (SIGTERM)", "NAME", running},
-	{"start", "start a process that is not running, and wait until it is ready", "NAME", stopped},
-	{"restart", "stop a process, and start it again", "NAME", running},
-	{"pause", "freeze a process (SIGSTOP), like a hang", "NAME", running},
-	{"resume", "let a paused process continue (SIGCONT)", "NAME", stopped},
+	{"kill", "end a process at once (SIGKILL), like a crash", "NAME", runningNames},
+	{"stop", "end a process in good order (SIGTERM)", "NAME", runningNames},
+	{"start", "start a process that is not running, and wait until it is ready", "NAME", stoppedNames},
+	{"restart", "stop a process, and start it again", "NAME", runningNames},
+	{"pause", "freeze a process (SIGSTOP), like a hang", "NAME", runningNames},
+	{"resume", "let a paused process continue (SIGCONT)", "NAME", stoppedNames},
 	{"add", "start one more node, and wait until it is a voter", "[NAME]", "n1 to n7; default: the lowest free name"},
-	{"remove", "remove a node from the cluster, and end its process; its data directory is kept", "NAME", member},
-	{"replace", "start a node again with an empty data directory; the old one is renamed", "NAME", member},
-	{"partition", "cut nodes off from the other nodes and from clients (needs --faults)", "NAME…", nodes},
-	{"slow", "delay each round trip to nodes (needs --faults)", "NAME…", nodes},
-	{"heal", "undo partition and slow", "[NAME…]", member + "; default: every node"},
+	{"remove", "remove a node from the cluster, and end its process; its data directory is kept", "NAME", memberNames},
+	{"replace", "start a node again with an empty data directory; the old one is renamed", "NAME", memberNames},
+	{"partition", "cut nodes off from the other nodes and from clients (needs --faults)", "NAME…", nodeNames},
+	{"slow", "delay each round trip to nodes (needs --faults)", "NAME…", nodeNames},
+	{"heal", "undo partition and slow", "[NAME…]", memberNames + "; default: every node"},
 }
 
 func (a *app) commands() []*cli.Command {

@@ -58,7 +58,7 @@ func (a *app) up(c *cli.Context) error {
 	program.IgnoreBrokenPipe() // launcher.Run ends the cluster when the reader of its output has gone
 	ctx, now, stop := program.TwoStageContext(c.Context)
 	defer stop()
-	a.config.Now = now
+	a.config.SkipGrace = now
 	return launcher.Run(ctx, a.config, a.stdout, log)
 }
 

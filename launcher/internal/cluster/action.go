@@ -32,11 +32,11 @@ var (
 	networkActions = []string{"partition", "slow", "heal"}
 )
 
-// Act does something to a process, and returns what was done once the effect is there. target is
+// RunAction does something to a process, and returns what was done once the effect is there. target is
 // the name of a process, leader or follower; network actions also take several names separated by
 // commas. The events that follow name the cause. delay is how much longer the action slow makes
 // each round trip.
-func (c *Cluster) Act(ctx context.Context, cause, action, target string, delay time.Duration) (string, error) {
+func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error) {
 	if all := slices.Concat(processActions, memberActions, networkActions); !slices.Contains(all, action) {
 		return "", reject("unknown_action", "unknown action %q: must be one of %s", action, strings.Join(all, ", "))
 	}
@@ -48,7 +48,7 @@ func (c *Cluster) Act(ctx context.Context, cause, action, target string, delay t
 	}
 	changesMembers := slices.Contains(memberActions, action)
 	p, _ := c.current()
-	if changesMembers && !datadir.HasNodes(p) {
+	if changesMembers && !datadir.RunsDengineNodes(p) {
 		return "", reject("no_members", "%s needs dengine nodes whose data directory is {dir}, and %q starts none: start the cluster with another number of --nodes",
 			action, p.Command)
 	}
@@ -64,7 +64,7 @@ func (c *Cluster) Act(ctx context.Context, cause, action, target string, delay t
 		}
 	}
 	if action == "add" {
-		if err := c.checkWanted(ctx, action, target); err != nil {
+		if err := c.checkNotCanceled(ctx, action, target); err != nil {
 			return "", err
 		}
 		return c.addNode(cause, target)
@@ -75,10 +75,10 @@ func (c *Cluster) Act(ctx context.Context, cause, action, target string, delay t
 	}
 	ch.actionMu.Lock()
 	defer ch.actionMu.Unlock()
-	if err := c.checkWanted(ctx, action, target); err != nil {
+	if err := c.checkNotCanceled(ctx, action, target); err != nil {
 		return "", err
 	}
-	defer c.monitor.Attribute(ch.Name, cause)()
+	defer c.monitor.SetCause(ch.Name, cause)()
 	run, err := ch.Running()
 	isRunning := err == nil
 	startHint := c.cfg.Command + " start " + ch.Name
@@ -109,9 +109,9 @@ func (c *Cluster) Act(ctx context.Context, cause, action, target string, delay t
 	return c.pause(ch, run, action == "pause")
 }
 
-// checkWanted returns an error if an action must not begin any more, because it had to wait for
+// checkNotCanceled returns an error if an action must not begin any more, because it had to wait for
 // another one.
-func (c *Cluster) checkWanted(ctx context.Context, action, target string) error {
+func (c *Cluster) checkNotCanceled(ctx context.Context, action, target string) error {
 	switch {
 	case c.ending.Err() != nil:
 		return reject("stopping", "%v", process.ErrClosed)
@@ -144,7 +144,7 @@ func (c *Cluster) find(action, target string) (*child, error) {
 			return nil, reject("no_"+target, "there is no %s at the moment: use the name of a process: %s", target, all)
 		}
 	}
-	if ch := named(children, name); ch != nil {
+	if ch := findChild(children, name); ch != nil {
 		return ch, nil
 	}
 	return nil, reject("unknown_name", "unknown process %q: must be one of %s, leader, follower", target, all)
@@ -154,7 +154,7 @@ func (c *Cluster) find(action, target string) (*child, error) {
 func (c *Cluster) stopRun(ch *child, run *process.Run) string {
 	c.monitor.Stopping(ch.Name)
 	done := fmt.Sprintf("%s (pid %d) was stopped", ch.Name, run.PID)
-	if !run.Stop(c.cfg.Grace, c.cfg.Now) {
+	if !run.Stop(c.cfg.Grace, c.cfg.SkipGrace) {
 		done += fmt.Sprintf(" (by SIGKILL, because it did not end within %v)", c.cfg.Grace)
 	}
 	return done
@@ -174,7 +174,7 @@ func (c *Cluster) pause(ch *child, run *process.Run, pause bool) (string, error)
 		kind = report.EventPause
 		done = fmt.Sprintf("paused; resume it with: %s resume %s", c.cfg.Command, ch.Name)
 	}
-	c.monitor.Reach(ch.Name, kind)
+	c.monitor.SetReachability(ch.Name, kind)
 	err := run.Pause(pause)
 	return fmt.Sprintf("%s (pid %d) was %s", ch.Name, run.PID, done), err
 }

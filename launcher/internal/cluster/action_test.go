@@ -30,7 +30,7 @@ func TestActionOfADisconnectedClient(t *testing.T) {
 	c := newCluster(t)
 	ctx, disconnect := context.WithCancel(t.Context())
 	disconnect()
-	if _, err := c.Act(ctx, "a test", "start", "n1", 0); err == nil || !strings.Contains(err.Error(), "the client has disconnected") {
+	if _, err := c.RunAction(ctx, "a test", "start", "n1", 0); err == nil || !strings.Contains(err.Error(), "the client has disconnected") {
 		t.Errorf("start: %v", err)
 	}
 }
@@ -41,7 +41,7 @@ func TestStartOfARemovedNode(t *testing.T) {
 	c := newCluster(t)
 	_, children := c.current()
 	children[0].Close() // the last step of a removal
-	if _, err := c.Act(t.Context(), "a test", "start", "n1", 0); err == nil || err.Error() != "n1 was removed meanwhile" {
+	if _, err := c.RunAction(t.Context(), "a test", "start", "n1", 0); err == nil || err.Error() != "n1 was removed meanwhile" {
 		t.Errorf("start: %v", err)
 	}
 }

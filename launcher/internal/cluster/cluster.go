@@ -34,12 +34,12 @@ var errTooSlow = errors.New("not ready within the time limit")
 
 // Config has the time limits of a cluster, and the receiver of its events.
 type Config struct {
-	Wait    time.Duration      // for nodes and balancer to become ready
-	Grace   time.Duration      // between SIGTERM and SIGKILL
-	Now     <-chan struct{}    // once closed, Grace is 0
-	Command string             // how the user calls dengine-up, for the commands in messages
-	Emit    func(report.Event) // must not block
-	TLS     *tls.Config        // for requests to the cluster; nil without TLS
+	Wait      time.Duration      // for nodes and balancer to become ready
+	Grace     time.Duration      // between SIGTERM and SIGKILL
+	SkipGrace <-chan struct{}    // once closed, Grace is 0
+	Command   string             // how the user calls dengine-up, for the commands in messages
+	Emit      func(report.Event) // must not block
+	TLS       *tls.Config        // for requests to the cluster; nil without TLS
 }
 
 // Cluster is a set of running processes.
@@ -100,23 +100,23 @@ func New(cfg Config, p plan.Plan, dir *datadir.Dir, log *zap.Logger) *Cluster {
 		}
 	})
 	c.relays = relay.New(c.killed)
-	c.adopt(p)
+	c.setPlan(p)
 	return c
 }
 
-// adopt replaces the plan. Running processes continue unchanged. Processes that start later get the
+// setPlan replaces the plan. Running processes continue unchanged. Processes that start later get the
 // arguments of the new plan, which list all its nodes.
-func (c *Cluster) adopt(p plan.Plan) {
+func (c *Cluster) setPlan(p plan.Plan) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var children []*child
 	for _, program := range p.Programs() {
-		ch := named(c.children, program.Name)
+		ch := findChild(c.children, program.Name)
 		if ch == nil {
 			ch = &child{Child: c.newChild(program.Name)}
 			if n := p.Node(program.Name); n != nil {
 				c.watch(*n, p.PrimaryPath)
-				c.connect(*n)
+				c.addRelays(*n)
 				delete(c.faults, n.Name) // of a removed node with this name
 			}
 		}
@@ -136,9 +136,9 @@ func (c *Cluster) watch(n plan.Node, primaryPath string) {
 		checks.PrimaryPath = cmp.Or(primaryPath, healthcheck.PathPrimary)
 		checks.Interval = checkInterval
 	}
-	c.monitor.Add(n.Name, n.Own.Health, checks)
-	if n.Health != n.HTTP && n.Own != n.Ports {
-		c.relays.Add(n.Name, relay.Probers, n.Health, n.Own.Health)
+	c.monitor.Add(n.Name, n.Listen.Health, checks)
+	if n.Health != n.HTTP && n.Listen != n.Ports {
+		c.relays.Add(n.Name, relay.Probers, n.Health, n.Listen.Health)
 	}
 }
 
@@ -168,10 +168,10 @@ func (c *Cluster) current() (plan.Plan, []*child) {
 // child returns the named process, or nil.
 func (c *Cluster) child(name string) *child {
 	_, children := c.current()
-	return named(children, name)
+	return findChild(children, name)
 }
 
-func named(children []*child, name string) *child {
+func findChild(children []*child, name string) *child {
 	for _, ch := range children {
 		if ch.Name == name {
 			return ch
@@ -199,7 +199,7 @@ func (c *Cluster) Start(ctx context.Context, added []string) error {
 	}
 	err := c.recognizeNodes(ctx, p)
 	if err == nil && p.Balancer != nil { // only now are its arguments known
-		_, err = named(children, plan.BalancerName).Start()
+		_, err = findChild(children, plan.BalancerName).Start()
 	}
 	for _, name := range added { // the cluster rejects the name of a removed node until the name is added again
 		err = errors.Join(err, c.admit(ctx, name))
@@ -213,7 +213,7 @@ func (c *Cluster) Start(ctx context.Context, added []string) error {
 	if err == nil {
 		c.monitor.Ready()
 		c.isReady.Store(true)
-		c.announce()
+		c.emitReady()
 	}
 	return err
 }
@@ -237,7 +237,7 @@ func (c *Cluster) recognizeNodes(ctx context.Context, p plan.Plan) error {
 	if err != nil {
 		return err
 	}
-	c.adopt(p)
+	c.setPlan(p)
 	for _, n := range p.Nodes {
 		c.monitor.Remove(n.Name)
 		c.watch(n, p.PrimaryPath)
@@ -250,7 +250,7 @@ func (c *Cluster) recognizeNodes(ctx context.Context, p plan.Plan) error {
 func (c *Cluster) awaitReady(ctx context.Context) error {
 	var missing string
 	err := c.monitor.Await(ctx, func(nodes []monitor.Node) bool {
-		missing = monitor.Missing(nodes)
+		missing = monitor.WhyNotReady(nodes)
 		return missing == ""
 	})
 	if err == nil {
@@ -259,18 +259,18 @@ func (c *Cluster) awaitReady(ctx context.Context) error {
 			missing = err.Error()
 		}
 	}
-	if p, _ := c.current(); p.IsNode && !datadir.HasNodes(p) {
+	if p, _ := c.current(); p.IsNode && !datadir.RunsDengineNodes(p) {
 		missing += "; the program is no dengine node, which demo, --tls, --restore, --node-arg, --lb haproxy, and --faults without {http} need"
 	}
 	if errors.Is(err, errTooSlow) {
 		err = fmt.Errorf("not ready after %v (--wait): %s; to keep the logs in DIR/logs, add --log-level debug --data-dir DIR%s",
-			c.cfg.Wait, missing, c.unready())
+			c.cfg.Wait, missing, c.describeUnready())
 	}
 	return err
 }
 
-// unready describes each node that is not ready, with its last lines.
-func (c *Cluster) unready() string {
+// describeUnready describes each node that is not ready, with its last lines.
+func (c *Cluster) describeUnready() string {
 	var text string
 	for _, n := range c.monitor.Nodes() {
 		if n.IsReady() {
@@ -288,14 +288,14 @@ func (c *Cluster) unready() string {
 	return text
 }
 
-// announce emits the event with all addresses.
-func (c *Cluster) announce() {
+// emitReady emits the event with all addresses.
+func (c *Cluster) emitReady() {
 	s := c.Status()
 	nodes := "1 node is"
 	if len(s.Nodes) > 1 {
 		nodes = fmt.Sprintf("%d nodes are", len(s.Nodes))
 	}
-	message := nodes + " ready after " + report.Span(s.At.Sub(c.began))
+	message := nodes + " ready after " + report.FormatDuration(s.At.Sub(c.began))
 	if s.Leader != "" {
 		message += "; " + s.Leader + " leads" + report.InTerm(s.Term)
 	}
@@ -329,20 +329,20 @@ func (c *Cluster) Status() report.Status {
 		f := c.fault(n.Name)
 		r := known.Report
 		status := report.NodeStatus{
-			Status:  children[i].Status(),
-			HTTP:    n.HTTP,
-			Health:  n.Health,
-			Raft:    n.Raft,
-			Role:    string(r.Role),
-			Term:    r.Term,
-			Primary: r.Primary,
-			Ready:   r.Ready,
-			Applied: r.Applied,
-			Lag:     r.Lag(),
-			Filled:  r.Filled,
-			Notice:  r.Notice,
-			CutOff:  f.cutOff,
-			Slower:  float64(f.slow) / float64(time.Millisecond),
+			Status:       children[i].Status(),
+			HTTP:         n.HTTP,
+			Health:       n.Health,
+			Raft:         n.Raft,
+			Role:         string(r.Role),
+			Term:         r.Term,
+			Primary:      r.Primary,
+			Ready:        r.Ready,
+			Applied:      r.Applied,
+			Lag:          r.Lag(),
+			Filled:       r.Filled,
+			Notice:       r.Notice,
+			CutOff:       f.cutOff,
+			ExtraDelayMS: float64(f.slow) / float64(time.Millisecond),
 		}
 		switch {
 		case known.Err != nil:
@@ -351,7 +351,7 @@ func (c *Cluster) Status() report.Status {
 			status.Reason = r.Reason
 		}
 		if f.cutOff {
-			status.Own = n.Own.HTTP
+			status.DirectAddr = n.Listen.HTTP
 		}
 		s.Nodes = append(s.Nodes, status)
 		s.Term = max(s.Term, r.Term)
@@ -363,7 +363,7 @@ func (c *Cluster) Status() report.Status {
 	if b := p.Balancer; b != nil {
 		s.Balancer = &report.BalancerStatus{
 			Status: children[len(p.Nodes)].Status(),
-			Kind:   p.Kind,
+			Kind:   p.BalancerKind,
 			HTTP:   b.HTTP,
 			Admin:  b.Admin,
 			Page:   b.Page,
@@ -405,7 +405,7 @@ func (c *Cluster) stop(children []*child) {
 			if run == nil {
 				return
 			}
-			if !run.Stop(c.cfg.Grace, c.cfg.Now) {
+			if !run.Stop(c.cfg.Grace, c.cfg.SkipGrace) {
 				c.log.Warn("process was killed because it did not end in time", zap.String("process", ch.Name))
 			}
 		})

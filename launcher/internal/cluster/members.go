@@ -54,7 +54,7 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 		return "", reject("too_many", "the cluster has %d nodes, which is the maximum", plan.MaxNodes)
 	}
 	if name == control.NoName {
-		name = plan.Free(names)[0]
+		name = plan.FreeNames(names)[0]
 	}
 	if slices.Contains(names, name) {
 		return "", reject("exists", "%s is already a member; start it with: %s start %s", name, c.cfg.Command, name)
@@ -75,14 +75,14 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 	if err := c.dir.Prepare(p); err != nil {
 		return "", err
 	}
-	c.adopt(p)
+	c.setPlan(p)
 	if b := p.Balancer; b != nil && b.ConfigFile != "" {
-		s.announce("%s does not use %s until it is restarted: %s restart %s", p.Kind, name, c.cfg.Command, b.Name)
+		s.announce("%s does not use %s until it is restarted: %s restart %s", p.BalancerKind, name, c.cfg.Command, b.Name)
 	}
 	ch := c.child(name)
 	ch.actionMu.Lock()
 	defer ch.actionMu.Unlock()
-	defer c.monitor.Attribute(name, cause)()
+	defer c.monitor.SetCause(name, cause)()
 	return s.startEmpty(ch)
 }
 
@@ -145,7 +145,7 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	c.adopt(p)
+	c.setPlan(p)
 	ch.Close()
 	c.monitor.Remove(name)
 	c.relays.Remove(name)

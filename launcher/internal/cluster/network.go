@@ -42,13 +42,13 @@ func (f faults) links(nodes []string) (cut []relay.Link, slow map[relay.Link]tim
 	return cut, slow
 }
 
-// connect puts relays in front of a new node.
-func (c *Cluster) connect(n plan.Node) {
-	if n.Own == n.Ports {
+// addRelays puts relays in front of a new node.
+func (c *Cluster) addRelays(n plan.Node) {
+	if n.Listen == n.Ports {
 		return
 	}
-	c.relays.Add(n.Name, "", n.Raft, n.Own.Raft)
-	c.relays.Add(n.Name, relay.Clients, n.HTTP, n.Own.HTTP)
+	c.relays.Add(n.Name, "", n.Raft, n.Listen.Raft)
+	c.relays.Add(n.Name, relay.Clients, n.HTTP, n.Listen.HTTP)
 }
 
 // fault returns the network fault of a node.
@@ -72,19 +72,19 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range names {
-		defer c.monitor.Attribute(name, cause)()
+		defer c.monitor.SetCause(name, cause)()
 		f := c.faults[name]
 		switch action {
 		case "partition":
 			if !f.cutOff {
-				c.monitor.Reach(name, report.EventPartition)
+				c.monitor.SetReachability(name, report.EventPartition)
 			}
 			f.cutOff = true
 		case "slow":
 			f.slow = delay
 		default:
 			if f.cutOff {
-				c.monitor.Reach(name, report.EventHeal)
+				c.monitor.SetReachability(name, report.EventHeal)
 			}
 			f = fault{}
 		}
@@ -92,11 +92,11 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 	}
 	c.relays.Become(c.faults.links(p.Names()))
 	if action == "heal" {
-		return "the network of " + join(names) + " has no faults", nil
+		return "the network of " + joinWords(names) + " has no faults", nil
 	}
 	undo := "\nundo this with: " + c.cfg.Command + " heal"
 	if action == "slow" {
-		effect := fmt.Sprintf("each round trip to %s takes %v longer", join(names), delay)
+		effect := fmt.Sprintf("each round trip to %s takes %v longer", joinWords(names), delay)
 		c.cfg.Emit(report.Event{Time: time.Now(), Kind: report.EventSlow, Message: cause + ": " + effect})
 		return effect + undo, nil
 	}
@@ -109,7 +109,7 @@ func (f faults) describe(p plan.Plan) string {
 	for _, n := range p.Nodes {
 		if f[n.Name].cutOff {
 			cutOff = append(cutOff, n.Name)
-			addresses = append(addresses, n.Own.HTTP)
+			addresses = append(addresses, n.Listen.HTTP)
 		} else {
 			others = append(others, n.Name)
 		}
@@ -122,7 +122,7 @@ func (f faults) describe(p plan.Plan) string {
 		are = " reach each other, and are"
 	}
 	return fmt.Sprintf("%s%s cut off from %s\nto be a client on that side, use %s",
-		join(cutOff), are, join(append(others, "all clients")), join(addresses))
+		joinWords(cutOff), are, joinWords(append(others, "all clients")), joinWords(addresses))
 }
 
 // findNodes returns the names of the nodes that a target stands for.
@@ -144,8 +144,8 @@ func (c *Cluster) findNodes(action, target string, p plan.Plan) ([]string, error
 	return out, nil
 }
 
-// join joins words with commas and "and".
-func join(words []string) string {
+// joinWords joins words with commas and "and".
+func joinWords(words []string) string {
 	last := len(words) - 1
 	if last < 1 {
 		return strings.Join(words, "")

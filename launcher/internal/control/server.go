@@ -24,10 +24,10 @@ const NoName = "-"
 // Cluster carries out commands. An error with a method Code() string has a code for programs.
 type Cluster interface {
 	Status() report.Status
-	// Act does something to the target: the name of a process, or several names separated by
+	// RunAction does something to the target: the name of a process, or several names separated by
 	// commas. It returns what was done, once the effect is there. The events of the cluster name
 	// the cause.
-	Act(ctx context.Context, cause, action, target string, delay time.Duration) (string, error)
+	RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error)
 	Down() // asks for the end of the cluster
 }
 
@@ -53,7 +53,7 @@ func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
 		s.respond(w, http.StatusOK, c.Status())
 	})
-	mux.HandleFunc("POST /processes/{name}/{action}", s.act)
+	mux.HandleFunc("POST /processes/{name}/{action}", s.serveAction)
 	s.http = &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second, ErrorLog: zap.NewStdLog(s.log)}
 	s.served.Go(func() {
 		err := s.http.Serve(connlimit.New(socket.Listener, connlimit.Unbounded, s.log))
@@ -76,7 +76,7 @@ func (s *Server) Close() {
 	s.served.Wait()
 }
 
-func (s *Server) act(w http.ResponseWriter, r *http.Request) {
+func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 	action := r.PathValue("action")
 	name := r.PathValue("name")
 	query := r.URL.Query()
@@ -97,7 +97,7 @@ func (s *Server) act(w http.ResponseWriter, r *http.Request) {
 	}
 	var message string
 	if err == nil {
-		message, err = s.cluster.Act(r.Context(), cause, action, name, delay)
+		message, err = s.cluster.RunAction(r.Context(), cause, action, name, delay)
 	}
 	if err == nil {
 		s.respond(w, http.StatusOK, response{Message: message})

@@ -77,10 +77,10 @@ func isNode(path string) bool {
 	return err == nil
 }
 
-// HasNodes reports whether a plan has dengine nodes, which manage their members. Options.Command
+// RunsDengineNodes reports whether a plan has dengine nodes, which manage their members. Options.Command
 // can also start programs with a dengine node inside; each of these uses the data directory of the
 // plan.
-func HasNodes(p plan.Plan) bool {
+func RunsDengineNodes(p plan.Plan) bool {
 	return p.Command == "" || slices.ContainsFunc(p.Nodes, func(n plan.Node) bool { return isNode(n.DataDir) })
 }
 
@@ -132,16 +132,16 @@ func (d *Dir) Nodes(count, portOffset int) (names, added []string, err error) {
 	var s state
 	raw, err := os.ReadFile(file)
 	if errors.Is(err, os.ErrNotExist) {
-		return plan.Grow(nil, cmp.Or(count, 3)), nil, nil
+		return plan.GrowNames(nil, cmp.Or(count, 3)), nil, nil
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the list of nodes: %w", err)
 	}
 	err = json.Unmarshal(raw, &s)
 	if s.Nodes > 0 && len(s.Names) == 0 && plan.CheckCount(s.Nodes) == nil {
-		s.Names = plan.Grow(nil, s.Nodes)
+		s.Names = plan.GrowNames(nil, s.Nodes)
 	}
-	if err != nil || !plan.AreNames(s.Names) {
+	if err != nil || !plan.AreValidNames(s.Names) {
 		return nil, nil, fmt.Errorf("%s has no valid list of nodes: correct it, or use another --data-dir", file)
 	}
 	if count != 0 && count < len(s.Names) {
@@ -152,8 +152,8 @@ func (d *Dir) Nodes(count, portOffset int) (names, added []string, err error) {
 		return nil, nil, fmt.Errorf("data directory %s has a cluster with --port-offset %d, not %d: use that offset, or another --data-dir",
 			d.Path, s.PortOffset, portOffset)
 	}
-	names = plan.Grow(s.Names, count)
-	return names, plan.Free(s.Names)[:len(names)-len(s.Names)], nil
+	names = plan.GrowNames(s.Names, count)
+	return names, plan.FreeNames(s.Names)[:len(names)-len(s.Names)], nil
 }
 
 // HasCluster reports whether the directory already has a cluster. Its ports cannot change.

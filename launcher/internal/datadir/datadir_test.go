@@ -91,7 +91,7 @@ func FuzzNodes(f *testing.F) {
 		case err != nil && !strings.Contains(err.Error(), dir):
 			t.Errorf("%q: the error does not have the path: %v", text, err)
 		case err != nil:
-		case !plan.AreNames(names) || nodes > 0 && len(names) != min(nodes, plan.MaxNodes) || len(grown) >= len(names):
+		case !plan.AreValidNames(names) || nodes > 0 && len(names) != min(nodes, plan.MaxNodes) || len(grown) >= len(names):
 			t.Errorf("%q with %d: %q, of which %q are new", text, nodes, names, grown)
 		}
 	})

@@ -123,17 +123,17 @@ func (m *Monitor) Ended(name string, end process.End) {
 	m.tracker.ended(name, end)
 }
 
-// Reach reports that a process is about to be paused (report.EventPause), resumed, cut off from
+// SetReachability reports that a process is about to be paused (report.EventPause), resumed, cut off from
 // clients or reconnected.
-func (m *Monitor) Reach(name string, kind report.EventKind) {
+func (m *Monitor) SetReachability(name string, kind report.EventKind) {
 	m.mu.Lock()
 	defer m.notifyAndUnlock()
-	m.tracker.reach(time.Now(), name, kind)
+	m.tracker.setReachability(time.Now(), name, kind)
 }
 
-// Attribute names the cause of the following events of a process, such as a command, until end is
+// SetCause names the cause of the following events of a process, such as a command, until end is
 // called.
-func (m *Monitor) Attribute(name, cause string) (end func()) {
+func (m *Monitor) SetCause(name, cause string) (end func()) {
 	set := func(cause string) {
 		m.mu.Lock()
 		defer m.notifyAndUnlock()

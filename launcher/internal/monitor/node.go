@@ -19,7 +19,7 @@ type Node struct {
 	paused   bool
 	cutOff   bool // from clients and the other nodes, but not from the monitor
 	stopping bool // a command is stopping it
-	votes    bool // its last role takes part in elections
+	isVoter  bool // its last role takes part in elections
 
 	primarySince time.Time // start of its present term as the leader
 	seenPrimary  time.Time // when it last reported that it accepts writes
@@ -51,9 +51,9 @@ func (n Node) Describe() string {
 	return s
 }
 
-// Missing returns what is missing until every node is ready and follows the same leader in the same
+// WhyNotReady returns what is missing until every node is ready and follows the same leader in the same
 // term, or "". A service need not have a leader.
-func Missing(nodes []Node) string {
+func WhyNotReady(nodes []Node) string {
 	for _, n := range nodes {
 		if !n.IsReady() {
 			return n.Describe()

@@ -37,7 +37,7 @@ func TestMissing(t *testing.T) {
 	} {
 		nodes := fresh()
 		tc.change(nodes)
-		if missing := Missing(nodes); (missing == "") != (tc.missing == "") || !strings.Contains(missing, tc.missing) {
+		if missing := WhyNotReady(nodes); (missing == "") != (tc.missing == "") || !strings.Contains(missing, tc.missing) {
 			t.Errorf("%s: missing %q", name, missing)
 		}
 	}

@@ -22,11 +22,11 @@ const (
 // tracker turns observations of nodes into the few events that matter to a user. It has no clock
 // and does no I/O: every method gets the time of the observation.
 type tracker struct {
-	emit   func(report.Event)
-	nodes  []*Node
-	voters []string          // as the last leader reported them
-	causes map[string]string // by process: the cause of its next events
-	isLive bool              // the cluster is ready, so changes are events
+	emit           func(report.Event)
+	nodes          []*Node
+	voters         []string          // as the last leader reported them
+	causes         map[string]string // by process: the cause of its next events
+	isClusterReady bool              // the cluster is ready, so changes are events
 
 	leader         string // the last known leader
 	term           uint64
@@ -61,7 +61,7 @@ func (t *tracker) node(name string) *Node {
 
 // ready ends the start of the cluster: from now on, changes are events.
 func (t *tracker) ready() {
-	t.isLive = true
+	t.isClusterReady = true
 	if n := t.primary(); n != nil {
 		t.leader = n.Name
 		t.term = n.Report.Term
@@ -72,13 +72,13 @@ func (t *tracker) started(now time.Time, name string) {
 	if n := t.node(name); n != nil {
 		*n = Node{Name: name, running: true, cutOff: n.cutOff}
 	}
-	if !t.isLive {
+	if !t.isClusterReady {
 		return
 	}
 	if t.isPending(name) { // report the end of a process before its start
 		t.reportNoLeader(now)
 	}
-	message := name + " was started" + t.by(name)
+	message := name + " was started" + t.causeSuffix(name)
 	t.emit(report.Event{Time: now, Kind: report.EventStart, Node: name, Message: message})
 	t.checkMajority(now)
 }
@@ -90,7 +90,7 @@ func (t *tracker) ended(name string, end process.End) {
 	if n := t.node(name); n != nil {
 		*n = Node{Name: name, seenPrimary: n.seenPrimary, cutOff: n.cutOff}
 	}
-	if !t.isLive {
+	if !t.isClusterReady {
 		return
 	}
 	e := report.Event{
@@ -104,15 +104,15 @@ func (t *tracker) ended(name string, end process.End) {
 		e.Log = end.Log
 		e.Start = name
 	} else {
-		e.Message += t.by(name)
+		e.Message += t.causeSuffix(name)
 	}
 	t.emitOrHold(e)
 	t.checkMajority(end.At)
 	t.checkLeader(end.At)
 }
 
-// by returns the cause of an event, if it is known: " by `dengine-up kill leader`".
-func (t *tracker) by(name string) string {
+// causeSuffix returns the cause of an event, if it is known: " by `dengine-up kill leader`".
+func (t *tracker) causeSuffix(name string) string {
 	if t.causes[name] == "" {
 		return ""
 	}
@@ -132,16 +132,16 @@ func (t *tracker) emitOrHold(e report.Event) {
 	t.emit(e)
 }
 
-// reachText has the text for each change of whether a running process can be reached.
-var reachText = map[report.EventKind]string{
+// reachabilityText has the text for each change of whether a running process can be reached.
+var reachabilityText = map[report.EventKind]string{
 	report.EventPause:     " was paused",
 	report.EventResume:    " was resumed",
 	report.EventPartition: " was cut off",
 	report.EventHeal:      " was reconnected",
 }
 
-// reach handles a change of whether a running process can be reached. kind is a key of reachText.
-func (t *tracker) reach(now time.Time, name string, kind report.EventKind) {
+// setReachability handles a change of whether a running process can be reached. kind is a key of reachabilityText.
+func (t *tracker) setReachability(now time.Time, name string, kind report.EventKind) {
 	if n := t.node(name); n != nil {
 		switch kind {
 		case report.EventPause:
@@ -158,7 +158,7 @@ func (t *tracker) reach(now time.Time, name string, kind report.EventKind) {
 			n.seenPrimary = now
 		}
 	}
-	e := report.Event{Time: now, Kind: kind, Node: name, Message: name + reachText[kind] + t.by(name)}
+	e := report.Event{Time: now, Kind: kind, Node: name, Message: name + reachabilityText[kind] + t.causeSuffix(name)}
 	if kind == report.EventPause || kind == report.EventPartition {
 		t.emitOrHold(e)
 	} else {
@@ -191,7 +191,7 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 	n.Report = o.Report
 	n.Err = o.Err
 	if n.Up && !n.stopping { // a node that stops counts as a voter until its process ends
-		n.votes = n.Report.Role != healthcheck.RoleStarting && n.Report.Role != healthcheck.RoleStopped
+		n.isVoter = n.Report.Role != healthcheck.RoleStarting && n.Report.Role != healthcheck.RoleStopped
 	}
 	if voters := voters(n.Report.Members); n == t.primary() && len(voters) > 0 {
 		t.voters = voters
@@ -228,7 +228,7 @@ func (t *tracker) noteLoss(since, now time.Time) {
 
 // checkLeader compares the present leader with the last known one.
 func (t *tracker) checkLeader(now time.Time) {
-	if !t.isLive {
+	if !t.isClusterReady {
 		return
 	}
 	n := t.primary()
@@ -278,9 +278,9 @@ func (t *tracker) cause() (string, bool) {
 	case t.isLossReported:
 		return "", true // the previous event has the cause
 	case old == nil:
-		return t.leader + " was removed" + t.by(t.leader), true
+		return t.leader + " was removed" + t.causeSuffix(t.leader), true
 	case old.stopping:
-		return old.Name + " is being stopped" + t.by(old.Name), false
+		return old.Name + " is being stopped" + t.causeSuffix(old.Name), false
 	case !old.Up:
 		return old.Name + " does not respond", false
 	case !old.Report.Primary:
@@ -295,7 +295,7 @@ func (t *tracker) reportNoLeader(now time.Time) {
 	e := t.takePending()
 	e.Time = now
 	e.Kind = report.EventNoLeader
-	e.From = t.leader
+	e.PreviousLeader = t.leader
 	e.Term = t.term
 	e.Message = cause + "; no leader yet"
 	t.emit(e)
@@ -318,11 +318,11 @@ func (t *tracker) reportLeader(n *Node, cause string) {
 	e := t.takePending()
 	e.Time = n.primarySince
 	e.Kind = report.EventLeader
-	e.From = t.leader
+	e.PreviousLeader = t.leader
 	e.Leader = n.Name
 	e.Term = n.Report.Term
-	e.NoLeader = float64(gap.Microseconds()) / 1000
-	e.Message = leads + report.InTerm(e.Term) + "; no leader for " + report.Span(gap)
+	e.NoLeaderMS = float64(gap.Microseconds()) / 1000
+	e.Message = leads + report.InTerm(e.Term) + "; no leader for " + report.FormatDuration(gap)
 	t.emit(e)
 
 	t.leader = e.Leader
@@ -336,7 +336,7 @@ func (t *tracker) reportLeader(n *Node, cause string) {
 // checkMajority emits an event if the majority was lost or is back.
 func (t *tracker) checkMajority(now time.Time) {
 	q := t.quorum(nil)
-	if !t.isLive || q.OK == t.hasMajority {
+	if !t.isClusterReady || q.OK == t.hasMajority {
 		return
 	}
 	t.hasMajority = q.OK
@@ -362,7 +362,7 @@ func (t *tracker) quorum(assume map[string]bool) report.Quorum {
 		isRunning, isAssumed := assume[name]
 		if n := t.node(name); !isAssumed {
 			isForeign := n == nil // another program runs this voter
-			isRunning = isForeign || (n.isReachable() && n.votes)
+			isRunning = isForeign || (n.isReachable() && n.isVoter)
 		}
 		if isRunning {
 			q.Running++

@@ -156,23 +156,23 @@ func TestTracker(t *testing.T) {
 			s.ends(3000, "n1", process.Stopped, code0)
 		}, []string{"n1 is being stopped; n2 leads in term 4; no leader for 7.0 ms", "n1 was stopped"}},
 		{"the leader is cut off, and still reports for a while that it leads", three, func(s *script) {
-			s.t.reach(s.at(1000), "n1", report.EventPartition)
+			s.t.setReachability(s.at(1000), "n1", report.EventPartition)
 			s.leads(1500, "n1", "n1", 3)
 			s.leads(2200, "n2", "n2", 5)
 			s.leads(3000, "n1", "", 3)
-			s.t.reach(s.at(4000), "n1", report.EventHeal)
+			s.t.setReachability(s.at(4000), "n1", report.EventHeal)
 			s.leads(4100, "n1", "n2", 5)
 			s.tick(6000)
 		}, []string{"n1 was cut off; n2 leads in term 5; no leader for 1.2 s", "n1 was reconnected"}},
 		{"the leader is reconnected before another node leads", three, func(s *script) {
-			s.t.reach(s.at(1000), "n1", report.EventPartition)
-			s.t.reach(s.at(1300), "n1", report.EventHeal)
+			s.t.setReachability(s.at(1000), "n1", report.EventPartition)
+			s.t.setReachability(s.at(1300), "n1", report.EventHeal)
 			s.leads(1350, "n1", "n1", 3)
 		}, []string{"n1 was cut off", "n1 was reconnected", "n1 leads again in term 3; no leader for 300 ms"}},
 		{"a majority is cut off", three, func(s *script) {
-			s.t.reach(s.at(1000), "n2", report.EventPartition)
-			s.t.reach(s.at(1000), "n3", report.EventPartition)
-			s.t.reach(s.at(2000), "n3", report.EventHeal)
+			s.t.setReachability(s.at(1000), "n2", report.EventPartition)
+			s.t.setReachability(s.at(1000), "n3", report.EventPartition)
+			s.t.setReachability(s.at(2000), "n3", report.EventHeal)
 		}, []string{
 			"n2 was cut off",
 			"n3 was cut off",
@@ -181,10 +181,10 @@ func TestTracker(t *testing.T) {
 			"the majority is back: 2 of 3 voters run",
 		}},
 		{"the leader is paused", three, func(s *script) {
-			s.t.reach(s.at(1000), "n1", report.EventPause)
+			s.t.setReachability(s.at(1000), "n1", report.EventPause)
 			s.leads(1001, "n1", "n1", 3) // late
 			s.leads(1300, "n2", "n2", 5)
-			s.t.reach(s.at(2000), "n1", report.EventResume)
+			s.t.setReachability(s.at(2000), "n1", report.EventResume)
 			s.leads(2001, "n1", "n1", 3) // it does not know the new leader yet
 			s.leads(2010, "n1", "n2", 5)
 		}, []string{"n1 was paused; n2 leads in term 5; no leader for 300 ms", "n1 was resumed"}},
@@ -233,10 +233,10 @@ func TestTracker(t *testing.T) {
 		}},
 		{"the majority is lost while the leader lives", three, func(s *script) {
 			s.ends(1000, "n2", process.Killed, sigkill)
-			s.t.reach(s.at(1100), "n3", report.EventPause)
+			s.t.setReachability(s.at(1100), "n3", report.EventPause)
 			s.leads(1200, "n1", "", 3)
 			s.tick(3000)
-			s.t.reach(s.at(4000), "n3", report.EventResume)
+			s.t.setReachability(s.at(4000), "n3", report.EventResume)
 			s.leads(4200, "n1", "n1", 4)
 		}, []string{
 			"n2 was killed",
@@ -251,7 +251,7 @@ func TestTracker(t *testing.T) {
 			s.ends(1000, "n2", process.Killed, sigkill)
 			s.t.started(s.at(2000), "n2")
 			s.says(2100, "n2", healthcheck.RoleStopped)
-			s.t.reach(s.at(3000), "n3", report.EventPause)
+			s.t.setReachability(s.at(3000), "n3", report.EventPause)
 		}, []string{
 			"n2 was killed",
 			"n2 was started",
@@ -260,8 +260,8 @@ func TestTracker(t *testing.T) {
 		}},
 		{"a node that was removed is no voter", three, func(s *script) {
 			s.has(1000, "n1", "n1", "n3")
-			s.t.reach(s.at(2000), "n2", report.EventPause)
-			s.t.reach(s.at(3000), "n3", report.EventPause)
+			s.t.setReachability(s.at(2000), "n2", report.EventPause)
+			s.t.setReachability(s.at(3000), "n3", report.EventPause)
 		}, []string{
 			"n2 was paused",
 			"n3 was paused",
@@ -269,8 +269,8 @@ func TestTracker(t *testing.T) {
 		}},
 		{"a node that was added without dengine-up is a voter", three, func(s *script) {
 			s.has(1000, "n1", "n1", "n2", "n3", "mine")
-			s.t.reach(s.at(2000), "n2", report.EventPause)
-			s.t.reach(s.at(3000), "n3", report.EventPause)
+			s.t.setReachability(s.at(2000), "n2", report.EventPause)
+			s.t.setReachability(s.at(3000), "n3", report.EventPause)
 		}, []string{
 			"n2 was paused",
 			"n3 was paused",
@@ -334,7 +334,7 @@ func TestLeaderEventHasItsParts(t *testing.T) {
 		t.Fatalf("%d events: %v", len(s.last), s.lines)
 	}
 	e := s.last[0]
-	if e.Kind != report.EventLeader || e.From != "n1" || e.Leader != "n3" || e.Term != 4 || e.NoLeader != 38 || e.Exit == nil || *e.Exit != sigkill {
+	if e.Kind != report.EventLeader || e.PreviousLeader != "n1" || e.Leader != "n3" || e.Term != 4 || e.NoLeaderMS != 38 || e.Exit == nil || *e.Exit != sigkill {
 		t.Errorf("event = %+v, want n3 to lead in term 4, 38 ms after SIGKILL of n1", e)
 	}
 }

@@ -48,7 +48,7 @@ backend writes
     http-check expect status 200
     default-server inter 100ms rise 1 fall 1
 `, files, p.Balancer.HTTP, bind)
-	servers(&b, p)
+	writeServers(&b, p)
 	b.WriteString(`
 backend reads
     balance roundrobin
@@ -58,7 +58,7 @@ backend reads
     http-check expect status 200
     default-server inter 100ms rise 1 fall 2
 `)
-	servers(&b, p)
+	writeServers(&b, p)
 	fmt.Fprintf(&b, `
 frontend admin
     bind %s%s
@@ -72,7 +72,7 @@ frontend admin
 	return b.String()
 }
 
-func servers(b *strings.Builder, p Plan) {
+func writeServers(b *strings.Builder, p Plan) {
 	for _, n := range p.Nodes {
 		encrypt := ""
 		if p.TLS {

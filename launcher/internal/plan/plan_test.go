@@ -12,7 +12,7 @@ import (
 
 // options returns the options of a cluster without flags.
 func options() Options {
-	return Options{Dir: "/data", LogLevel: "info", Kind: Dengine, NodeBin: "/bin/dengine-node", BalancerBin: "/bin/front"}
+	return Options{Dir: "/data", LogLevel: "info", BalancerKind: Dengine, NodeBin: "/bin/dengine-node", BalancerBin: "/bin/front"}
 }
 
 // planText returns a plan as readable text.
@@ -52,19 +52,19 @@ func TestPlan(t *testing.T) {
 		"3":       func(*Options) int { return 3 },
 		"5":       func(*Options) int { return 5 },
 		"7":       func(*Options) int { return 7 },
-		"1-none":  func(o *Options) int { o.Kind = None; return 1 },
+		"1-none":  func(o *Options) int { o.BalancerKind = None; return 1 },
 		"offset":  func(o *Options) int { o.PortOffset, o.LogLevel = 100, "debug"; return 3 },
 		"faults":  func(o *Options) int { o.Faults = true; return 3 },
 		"public":  func(o *Options) int { o.Public = true; return 1 },
-		"haproxy": func(o *Options) int { o.Kind = HAProxy; return 3 },
-		"tls":     func(o *Options) int { o.TLS, o.Kind = true, HAProxy; return 1 },
+		"haproxy": func(o *Options) int { o.BalancerKind = HAProxy; return 3 },
+		"tls":     func(o *Options) int { o.TLS, o.BalancerKind = true, HAProxy; return 1 },
 		"command": func(o *Options) int { o.Command, o.Dir = "bin/web --port {port} {dir}", "/my data"; return 2 },
 		"args":    func(o *Options) int { o.NodeArgs = []string{"--heartbeat-timeout=1s", "--tick"}; return 3 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o := options()
-			p, err := New(o, Grow(nil, change(&o)))
+			p, err := New(o, GrowNames(nil, change(&o)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -78,7 +78,7 @@ func TestPlanHasNoPortTwice(t *testing.T) {
 	for _, nodes := range []int{1, 3, 5, 7} {
 		o := options()
 		o.PortOffset = MaxPortOffset
-		p, err := New(o, Grow(nil, nodes))
+		p, err := New(o, GrowNames(nil, nodes))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -98,7 +98,7 @@ func TestOffsetsThatShareAPort(t *testing.T) {
 	at := func(offset int) map[string]bool {
 		o := options()
 		o.PortOffset = offset
-		p, err := New(o, Grow(nil, 3))
+		p, err := New(o, GrowNames(nil, 3))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -140,8 +140,8 @@ func FuzzPlan(f *testing.F) {
 	f.Fuzz(func(t *testing.T, nodes, offset int, balancer, dir, arg string) {
 		dir = "/the-directory" + dir // a string that the configuration does not contain by chance
 		o := options()
-		o.Dir, o.PortOffset, o.Kind, o.NodeArgs = dir, offset, balancer, []string{arg}
-		p, err := New(o, Grow(nil, nodes))
+		o.Dir, o.PortOffset, o.BalancerKind, o.NodeArgs = dir, offset, balancer, []string{arg}
+		p, err := New(o, GrowNames(nil, nodes))
 		if err != nil {
 			return
 		}

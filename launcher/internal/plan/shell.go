@@ -8,8 +8,8 @@ import (
 
 var plainWord = regexp.MustCompile(`^[\w./:=@%+,-]+$`)
 
-// Shell quotes words for a shell where necessary, and joins them.
-func Shell(words ...string) string {
+// QuoteShell quotes words for a shell where necessary, and joins them.
+func QuoteShell(words ...string) string {
 	quoted := slices.Clone(words)
 	for i, w := range words {
 		if !plainWord.MatchString(w) {

@@ -60,7 +60,7 @@ const offsetStep = 100
 // of a cluster are free now. For 0 nodes, the cluster may have any size. If there is no such
 // offset, the result is "".
 func FreeOffset(o plan.Options, nodes int) string {
-	names := plan.Grow(nil, cmp.Or(nodes, plan.MaxNodes))
+	names := plan.GrowNames(nil, cmp.Or(nodes, plan.MaxNodes))
 	for o.PortOffset = offsetStep; o.PortOffset <= plan.MaxPortOffset; o.PortOffset += offsetStep {
 		if p, err := plan.New(o, names); err == nil && len(taken(p.Addresses("", true))) == 0 {
 			return fmt.Sprintf("--port-offset %d", o.PortOffset)

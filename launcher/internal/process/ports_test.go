@@ -11,14 +11,14 @@ import (
 // All ports at the offset are free: if one of them is taken, the result is another offset.
 func TestFreeOffset(t *testing.T) {
 	t.Parallel()
-	o := plan.Options{Kind: plan.Dengine, LogLevel: "info"}
+	o := plan.Options{BalancerKind: plan.Dengine, LogLevel: "info"}
 	for range 5 { // another test may take the port meanwhile
 		first := FreeOffset(o, 0)
 		taken := o
 		if _, err := fmt.Sscanf(first, "--port-offset %d", &taken.PortOffset); err != nil {
 			t.Fatalf("%q: %v", first, err)
 		}
-		p, err := plan.New(taken, plan.Grow(nil, 3))
+		p, err := plan.New(taken, plan.GrowNames(nil, 3))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,9 +14,9 @@ type DemoColumn struct {
 	load.Figures
 }
 
-// WriteNoticed writes what clients noticed of one fault.
-func WriteNoticed(w io.Writer, f load.Figures) error {
-	_, err := fmt.Fprintf(w, "         of %d requests, %s; the slowest took %s\n", f.Requests, failed(f.Errors), Span(f.Worst.Took))
+// WriteFaultResult writes what clients noticed of one fault.
+func WriteFaultResult(w io.Writer, f load.Figures) error {
+	_, err := fmt.Fprintf(w, "         of %d requests, %s; the slowest took %s\n", f.Requests, failed(f.Errors), FormatDuration(f.Worst.Took))
 	return err
 }
 
@@ -27,7 +27,7 @@ func WriteDemo(w io.Writer, columns []DemoColumn) error {
 		rows[i] = fmt.Sprintf("%-28s", name)
 	}
 	for _, c := range columns {
-		for i, cell := range []any{c.Title, c.Requests, c.Errors, Span(c.Worst.Took), Span(c.Stall), c.Lost, c.Doubled} {
+		for i, cell := range []any{c.Title, c.Requests, c.Errors, FormatDuration(c.Worst.Took), FormatDuration(c.Stall), c.Lost, c.Doubled} {
 			rows[i] += fmt.Sprintf("%12v", cell)
 		}
 	}

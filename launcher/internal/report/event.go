@@ -33,22 +33,22 @@ const (
 // Event is something that a user should know. With --json, each event is a line. Later versions may
 // add fields, but change or remove none.
 type Event struct {
-	Time     time.Time     `json:"time"`
-	Kind     EventKind     `json:"event"`
-	Message  string        `json:"message"` // one line for people
-	Node     string        `json:"node,omitempty"`
-	From     string        `json:"from,omitempty"`         // the previous leader
-	Leader   string        `json:"leader,omitempty"`       // the new leader
-	Term     uint64        `json:"term,omitempty"`         // of the new leader
-	NoLeader float64       `json:"no_leader_ms,omitempty"` // how long no node accepted writes
-	Exit     *process.Exit `json:"exit,omitempty"`
-	Log      []string      `json:"log,omitempty"`    // last lines of a process that ended by itself
-	Start    string        `json:"start,omitempty"`  // the process to start again with "dengine-up start"
-	Status   *Status       `json:"status,omitempty"` // of EventReady
+	Time           time.Time     `json:"time"`
+	Kind           EventKind     `json:"event"`
+	Message        string        `json:"message"` // one line for people
+	Node           string        `json:"node,omitempty"`
+	PreviousLeader string        `json:"from,omitempty"`         // the previous leader
+	Leader         string        `json:"leader,omitempty"`       // the new leader
+	Term           uint64        `json:"term,omitempty"`         // of the new leader
+	NoLeaderMS     float64       `json:"no_leader_ms,omitempty"` // how long no node accepted writes
+	Exit           *process.Exit `json:"exit,omitempty"`
+	Log            []string      `json:"log,omitempty"`    // last lines of a process that ended by itself
+	Start          string        `json:"start,omitempty"`  // the process to start again with "dengine-up start"
+	Status         *Status       `json:"status,omitempty"` // of EventReady
 }
 
-// Span formats a duration for people: "0.4 ms", "38 ms", "2.3 s".
-func Span(d time.Duration) string {
+// FormatDuration formats a duration for people: "0.4 ms", "38 ms", "2.3 s".
+func FormatDuration(d time.Duration) string {
 	switch {
 	case d < 10*time.Millisecond:
 		return fmt.Sprintf("%.1f ms", float64(d)/float64(time.Millisecond))

@@ -21,7 +21,7 @@ const shownReasons = 3
 // WriteLoad writes what clients noticed in a second, and what changed in the cluster.
 func (t Text) WriteLoad(w io.Writer, now time.Time, f load.Figures, changes []string) error {
 	line := fmt.Sprintf("%s  %8d  %6d  %8s  %8s  %8s  %8s", now.Format(clockFormat), f.Requests, f.Errors,
-		Span(f.P50), Span(f.P99), Span(f.Worst.Took), Span(f.Stall))
+		FormatDuration(f.P50), FormatDuration(f.P99), FormatDuration(f.Worst.Took), FormatDuration(f.Stall))
 	if f.Errors > 0 {
 		line = t.paint(line, color.FgRed)
 	}
@@ -30,7 +30,7 @@ func (t Text) WriteLoad(w io.Writer, now time.Time, f load.Figures, changes []st
 	if len(changes) > 0 {
 		fmt.Fprintf(&b, "          %s\n", strings.Join(changes, "; "))
 		if f.Worst.Took > 0 {
-			fmt.Fprintf(&b, "          slowest request: a %s, %s, %s\n", f.Worst.What, Span(f.Worst.Took), result(f.Worst))
+			fmt.Fprintf(&b, "          slowest request: a %s, %s, %s\n", f.Worst.What, FormatDuration(f.Worst.Took), result(f.Worst))
 		}
 	}
 	writeReasons(&b, f)
@@ -59,14 +59,14 @@ func writeReasons(b *bytes.Buffer, f load.Figures) {
 // WriteLoadTotal writes what clients noticed during the whole load.
 func (t Text) WriteLoadTotal(w io.Writer, lasted time.Duration, f load.Figures) error {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "\n%d requests in %s: %s\n", f.Requests, Span(lasted), failed(f.Errors))
+	fmt.Fprintf(&b, "\n%d requests in %s: %s\n", f.Requests, FormatDuration(lasted), failed(f.Errors))
 	writeReasons(&b, f)
 	success := "a write"
 	if f.Writes == 0 {
 		success = "a success"
 	}
 	fmt.Fprintf(&b, "slowest request: a %s, %s; longest time without %s: %s\n",
-		f.Worst.What, Span(f.Worst.Took), success, Span(f.Stall))
+		f.Worst.What, FormatDuration(f.Worst.Took), success, FormatDuration(f.Stall))
 	switch {
 	case f.Writes == 0:
 	case f.Acked == 0:

@@ -21,8 +21,8 @@ const (
 
 // Printer writes events in a goroutine.
 type Printer struct {
-	Broken chan struct{} // closed when the reader of the output has gone
-	Ready  chan struct{} // closed after EventReady was written
+	OutputClosed chan struct{} // closed when the reader of the output has gone
+	Ready        chan struct{} // closed after EventReady was written
 
 	mu     sync.Mutex
 	closed bool
@@ -34,10 +34,10 @@ type Printer struct {
 // errors may pass: a full disk may have space again later.
 func NewPrinter(out io.Writer, asJSON bool, text Text, log *zap.Logger) *Printer {
 	p := &Printer{
-		queue:  make(chan Event, printerQueue),
-		done:   make(chan struct{}),
-		Broken: make(chan struct{}),
-		Ready:  make(chan struct{}),
+		queue:        make(chan Event, printerQueue),
+		done:         make(chan struct{}),
+		OutputClosed: make(chan struct{}),
+		Ready:        make(chan struct{}),
 	}
 	write := func(e Event) error { return text.WriteEvent(out, e) }
 	if asJSON {
@@ -55,7 +55,7 @@ func NewPrinter(out io.Writer, asJSON bool, text Text, log *zap.Logger) *Printer
 				close(p.Ready)
 			}
 			if errors.Is(err, syscall.EPIPE) {
-				close(p.Broken)
+				close(p.OutputClosed)
 				return
 			}
 			if err != nil {

@@ -88,7 +88,7 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	curl := "curl "
 	if s.Certs != "" {
 		url = "https://" + url
-		curl = "curl --cacert " + plan.Shell(filepath.Join(s.Certs, "ca.crt")) + " "
+		curl = "curl --cacert " + plan.QuoteShell(filepath.Join(s.Certs, "ca.crt")) + " "
 	}
 	table = tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	row := func(name, command string) { fmt.Fprintf(table, "  %s\t%s\n", name, command) }
@@ -154,16 +154,16 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 	for i, line := range lines {
 		b.WriteString(t.paint(strings.TrimSuffix(line, "\n"), colours[i]) + "\n")
 	}
-	b.WriteString("\n" + s.Totals() + "\n")
+	b.WriteString("\n" + s.Summary() + "\n")
 	if !s.Quorum.OK {
 		b.WriteString(t.paint("writes fail until the majority is back", color.FgRed) + "\n")
 	}
 	for _, n := range s.Nodes {
 		if n.CutOff {
-			fmt.Fprintf(&b, "%s is cut off; to be a client on its side, use %s\n", n.Name, n.Own)
+			fmt.Fprintf(&b, "%s is cut off; to be a client on its side, use %s\n", n.Name, n.DirectAddr)
 		}
-		if n.Slower > 0 {
-			fmt.Fprintf(&b, "each round trip to %s takes %v ms longer\n", n.Name, n.Slower)
+		if n.ExtraDelayMS > 0 {
+			fmt.Fprintf(&b, "each round trip to %s takes %v ms longer\n", n.Name, n.ExtraDelayMS)
 		}
 		if n.State == process.StateRunning && !n.Ready && n.Reason != "" {
 			fmt.Fprintf(&b, "%s is not ready: %s\n", n.Name, n.Reason)
@@ -186,8 +186,8 @@ func processColour(p process.Status, ready bool) color.Attribute {
 	return color.FgYellow
 }
 
-// Totals returns a summary of the cluster in one line.
-func (s Status) Totals() string {
+// Summary returns a summary of the cluster in one line.
+func (s Status) Summary() string {
 	if s.Quorum.Voters == 0 {
 		running := 0
 		for _, n := range s.Nodes {

@@ -57,7 +57,7 @@ func wide() Status {
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
 		n.Role, n.State, n.PID, n.Uptime, n.HTTP, n.Lag = "candidate", process.StatePaused, 4194304, 3600*24*99, "127.0.0.1:65087", 1234567
-		n.Ready, n.CutOff, n.Own, n.Slower = false, true, "127.0.0.2:65087", 50
+		n.Ready, n.CutOff, n.DirectAddr, n.ExtraDelayMS = false, true, "127.0.0.2:65087", 50
 	}
 	s.Nodes[0].Exit = &process.Exit{Signal: "SIGKILL"}
 	s.Nodes[0].State = process.StateKilled

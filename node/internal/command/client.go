@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	longestWait = 25 * time.Second // nodes shorten longer waits
-	retryPause  = 50 * time.Millisecond
+	maxWait    = 25 * time.Second // nodes shorten longer waits
+	retryPause = 50 * time.Millisecond
 )
 
 // clientFlags returns the flags that newClient reads, followed by more.

@@ -53,7 +53,7 @@ func (c *config) applyCluster(ctx context.Context) error {
 		return errors.New("initial-cluster is set too: remove one of the two settings")
 	}
 	c.node.InitialCluster = founders
-	c.node.Further = members[len(listed):]
+	c.node.FutureMembers = members[len(listed):]
 	c.node.DataDir = cmp.Or(c.node.DataDir, standardDataDir)
 
 	host, err := findOwnHost(ctx, hosts, len(listed), c.node.ID)

@@ -146,7 +146,7 @@ func (cl *client) show(ctx context.Context, out io.Writer, key string, isPrefix,
 		}
 		fmt.Fprintln(out)
 		r.ifNoneMatch = resp.etag
-		r.wait = longestWait
+		r.wait = maxWait
 	}
 }
 
@@ -165,7 +165,7 @@ func (cl *client) printList(ctx context.Context, out io.Writer, body []byte) err
 			return fmt.Errorf("read the list: %w", err)
 		}
 		for _, item := range page.Items {
-			_, err := fmt.Fprintf(out, "%s\t%s\n", field(item.Key+string(item.KeyBytes)), field(item.Value+string(item.ValueBytes)))
+			_, err := fmt.Fprintf(out, "%s\t%s\n", quoteIfUnsafe(item.Key+string(item.KeyBytes)), quoteIfUnsafe(item.Value+string(item.ValueBytes)))
 			if err != nil {
 				return err
 			}
@@ -181,8 +181,8 @@ func (cl *client) printList(ctx context.Context, out io.Writer, body []byte) err
 	}
 }
 
-// field returns s, in quotes and with escapes if it could break a line or control a terminal.
-func field(s string) string {
+// quoteIfUnsafe returns s, in quotes and with escapes if it could break a line or control a terminal.
+func quoteIfUnsafe(s string) string {
 	isUnsafe := func(r rune) bool { return !strconv.IsPrint(r) || r == '\uFFFD' } // not UTF-8
 	if strings.ContainsFunc(s, isUnsafe) || strings.HasPrefix(s, `"`) {
 		return strconv.Quote(s)

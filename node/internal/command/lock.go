@@ -41,7 +41,7 @@ func lockCommand(stdout, stderr io.Writer) *cli.Command {
 			l := &lock{client: cl, key: "locks/" + args[0], ttl: c.Duration("ttl")}
 			// A server that hangs must leave time to renew the lock at another one.
 			cl.attemptTimeout = min(cl.attemptTimeout, max(l.ttl, time.Second)/4)
-			if err := l.take(c.Context, c.Duration("wait")); err != nil {
+			if err := l.acquire(c.Context, c.Duration("wait")); err != nil {
 				return err
 			}
 			cmd := exec.Command(args[2], args[3:]...)
@@ -68,8 +68,8 @@ type lock struct {
 	renewed time.Time
 }
 
-// after returns the time at which this percentage of the TTL has passed.
-func (l *lock) after(percent time.Duration) time.Time {
+// timeAtPercent returns the time at which this percentage of the TTL has passed.
+func (l *lock) timeAtPercent(percent time.Duration) time.Time {
 	return l.renewed.Add(l.ttl / 100 * percent)
 }
 
@@ -80,8 +80,8 @@ const (
 	killAt      = 95
 )
 
-// take returns once this process holds the lock, or another client has held it for all of wait.
-func (l *lock) take(ctx context.Context, wait time.Duration) error {
+// acquire returns once this process holds the lock, or another client has held it for all of wait.
+func (l *lock) acquire(ctx context.Context, wait time.Duration) error {
 	host, _ := os.Hostname()
 	put := request{
 		method: http.MethodPut, path: keyPath(l.key) + "ttl=" + l.ttl.String(), ifNoneMatch: "*",
@@ -92,7 +92,7 @@ func (l *lock) take(ctx context.Context, wait time.Duration) error {
 		l.renewed = time.Now()
 		resp, err := l.client.do(ctx, put)
 		l.etag = resp.etag
-		if err == nil && time.Now().After(l.after(renewAt)) {
+		if err == nil && time.Now().After(l.timeAtPercent(renewAt)) {
 			// Retries have used up time that the command needs, or even the whole TTL.
 			inTime, cancel := context.WithTimeout(ctx, l.ttl/2)
 			defer cancel()
@@ -105,7 +105,7 @@ func (l *lock) take(ctx context.Context, wait time.Duration) error {
 		if left <= 0 {
 			return exitError{exitLockHeld, fmt.Sprintf("another client holds %s: --wait sets how long to wait for it", l.key)}
 		}
-		resp, err = l.client.do(ctx, request{method: http.MethodGet, path: keyPath(l.key) + "raw", ifNoneMatch: resp.etag, wait: min(left, longestWait)})
+		resp, err = l.client.do(ctx, request{method: http.MethodGet, path: keyPath(l.key) + "raw", ifNoneMatch: resp.etag, wait: min(left, maxWait)})
 		if err != nil && !resp.isMissingKey() {
 			return err
 		}
@@ -127,16 +127,16 @@ func (l *lock) renew(ctx context.Context) error {
 	return err
 }
 
-// keep renews the lock until ctx ends, or until it fails to do so in time. It returns the reason.
-func (l *lock) keep(ctx context.Context) error {
+// keepAlive renews the lock until ctx ends, or until it fails to do so in time. It returns the reason.
+func (l *lock) keepAlive(ctx context.Context) error {
 	l.client.retryTimeout = l.ttl
 	for {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(time.Until(l.after(renewAt))):
+		case <-time.After(time.Until(l.timeAtPercent(renewAt))):
 		}
-		inTime, cancel := context.WithDeadline(ctx, l.after(terminateAt))
+		inTime, cancel := context.WithDeadline(ctx, l.timeAtPercent(terminateAt))
 		err := l.renew(inTime)
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -188,10 +188,10 @@ func (l *lock) run(ctx context.Context, cmd *exec.Cmd) error {
 		_ = cmd.Wait() // ProcessState has the result
 		ended()
 	}()
-	err := l.keep(running)
+	err := l.keepAlive(running)
 	if running.Err() == nil {
 		send(syscall.SIGTERM)
-		kill := time.AfterFunc(time.Until(l.after(killAt)), func() { send(syscall.SIGKILL) })
+		kill := time.AfterFunc(time.Until(l.timeAtPercent(killAt)), func() { send(syscall.SIGKILL) })
 		defer kill.Stop()
 		<-running.Done()
 		return exitError{exitLockLost, "the lock was lost, and the command was ended: " + err.Error()}

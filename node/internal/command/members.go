@@ -20,11 +20,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// control describes where a node accepts admin requests, for help texts and errors.
-const control = "the data directory of a node that runs on this host, or the HOST:PORT of a node's admin-listen"
+// atAdminUsage describes where a node accepts admin requests, for help texts and errors.
+const atAdminUsage = "the data directory of a node that runs on this host, or the HOST:PORT of a node's admin-listen"
 
-// anyNode describes where a node lists the members, for help texts and errors.
-const anyNode = "the HOST:PORT of any node's health port, or its data directory"
+// atAnyNodeUsage describes where a node lists the members, for help texts and errors.
+const atAnyNodeUsage = "the HOST:PORT of any node's health port, or its data directory"
 
 // certsFlag is for commands that connect to a node's admin-listen.
 var certsFlag = &cli.StringFlag{Name: "certs", Usage: "directory with ca.crt, for an admin-listen with TLS; the secret of a token is read from DENGINE_TOKEN"}
@@ -60,13 +60,13 @@ type memberAction func(ctx context.Context, node *admin.Client, name string) (he
 // memberCommands returns the commands that list and change the members of a running cluster.
 func memberCommands(out io.Writer) []*cli.Command {
 	return []*cli.Command{
-		memberCommand(out, "members", "", anyNode, listMembers,
+		memberCommand(out, "members", "", atAnyNodeUsage, listMembers,
 			"list the members of a cluster"),
-		memberCommand(out, "add", "NAME", control, addMember,
+		memberCommand(out, "add", "NAME", atAdminUsage, addMember,
 			"allow a node to join: start it with an empty data directory, this name, and the other nodes in its settings"),
-		memberCommand(out, "remove", "NAME", control, removeMember,
+		memberCommand(out, "remove", "NAME", atAdminUsage, removeMember,
 			"remove a member; no node can join with its name until the name is added again"),
-		memberCommand(out, "transfer", "[NAME]", control, transferLeadership,
+		memberCommand(out, "transfer", "[NAME]", atAdminUsage, transferLeadership,
 			"transfer leadership to this member, or to the most up-to-date one"),
 	}
 }

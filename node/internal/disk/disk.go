@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FullBelow is the free space, in bytes, below which a disk counts as full.
-const FullBelow = 256 << 10
+// MinFreeBytes is the free space, in bytes, below which a disk counts as full.
+const MinFreeBytes = 256 << 10
 
 // Size returns the size in bytes of the file system that holds dir, and how many bytes an
 // unprivileged process may still write to it. known is false if the file system reports no size.
@@ -42,7 +42,7 @@ func Remedy(file string, err error) string {
 	dir := filepath.Dir(file)
 	_, free, known := Size(dir)
 	switch {
-	case known && free < FullBelow, errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+	case known && free < MinFreeBytes, errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return fmt.Sprintf("the disk is full (%s free for %s): make room", MiB(free), dir)
 	case errors.Is(err, syscall.EROFS):
 		return "the file system is read-only: remount it read-write"

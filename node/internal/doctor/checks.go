@@ -23,12 +23,12 @@ type Finding struct{ Problem, Consequence, Remedy string }
 
 // Limits beyond which a value becomes a finding.
 const (
-	clockGap   = 500 * time.Millisecond
-	slowWrite  = 50 * time.Millisecond // median time to write to the log
-	leastFree  = 0.1                   // share of the disk that should be free, unless muchFree is free
-	muchFree   = 10 << 30              // bytes that are enough on any disk
-	fullQuota  = 0.8                   // share of the quota that the data may take
-	lateTimers = 0.5                   // of the heartbeat timeout
+	maxClockSkew       = 500 * time.Millisecond
+	slowWrite          = 50 * time.Millisecond // median time to write to the log
+	minFreeShare       = 0.1                   // share of the disk that should be free, unless ampleFreeBytes is free
+	ampleFreeBytes     = 10 << 30              // bytes that are enough on any disk
+	maxQuotaShare      = 0.8                   // share of the quota that the data may take
+	maxTimerDelayShare = 0.5                   // of the heartbeat timeout
 )
 
 // Examine runs all checks on the responses.
@@ -38,17 +38,17 @@ func Examine(a Responses) []Check {
 	return []Check{
 		c.checkMembers(),
 		c.checkAddresses(),
-		a.clocks(),
-		a.disks(),
-		a.quota(),
-		a.timers(),
-		a.settings(),
-		a.security(),
-		a.versions(),
+		a.checkClocks(),
+		a.checkDisks(),
+		a.checkQuota(),
+		a.checkTimers(),
+		a.checkSettings(),
+		a.checkSecurity(),
+		a.checkVersions(),
 	}
 }
 
-func (c *Check) found(problem, consequence, remedy string) {
+func (c *Check) addFinding(problem, consequence, remedy string) {
 	c.Findings = append(c.Findings, Finding{problem, consequence, remedy})
 }
 
@@ -57,9 +57,9 @@ func (a Responses) withStatus() []Response {
 	return slices.DeleteFunc(slices.Clone(a.Members), func(m Response) bool { return m.Status == nil })
 }
 
-// clocks compares the clocks of the members. Each clock was read between the request and the
+// checkClocks compares the clocks of the members. Each clock was read between the request and the
 // response, so its difference to the asking program's clock is known as a range.
-func (a Responses) clocks() Check {
+func (a Responses) checkClocks() Check {
 	c := Check{Name: "clocks"}
 	type clock struct {
 		id          string
@@ -77,7 +77,7 @@ func (a Responses) clocks() Check {
 		c.Summary = "no member has sent its time"
 		return c
 	}
-	c.Summary = "at most " + short(slices.MaxFunc(all, byMost).most-slices.MinFunc(all, byLeast).least) + " apart"
+	c.Summary = "at most " + formatDuration(slices.MaxFunc(all, byMost).most-slices.MinFunc(all, byLeast).least) + " apart"
 	slices.SortFunc(all, byMost)
 	middle := all[len(all)/2] // the median: a single wrong clock is not taken as the reference
 	for _, one := range all {
@@ -87,8 +87,8 @@ func (a Responses) clocks() Check {
 			gap = behind
 			direction = "behind"
 		}
-		if gap > clockGap {
-			c.found(fmt.Sprintf("the clock of %s is %s %s that of %s", one.id, short(gap), direction, middle.id),
+		if gap > maxClockSkew {
+			c.addFinding(fmt.Sprintf("the clock of %s is %s %s that of %s", one.id, formatDuration(gap), direction, middle.id),
 				"Reads and writes do not depend on clocks, but the order of events in the logs of several nodes is unclear.",
 				"Synchronise the clock of its host with chrony or systemd-timesyncd.")
 		}
@@ -96,30 +96,30 @@ func (a Responses) clocks() Check {
 	return c
 }
 
-// disks looks for disks that are slow, hang, or are nearly full.
-func (a Responses) disks() Check {
+// checkDisks looks for disks that are slow, hang, or are nearly full.
+func (a Responses) checkDisks() Check {
 	c := Check{Name: "disks"}
 	var slowest time.Duration
 	least := 1.0 // the smallest share of free space
 	isKnown := false
 	for _, m := range a.withStatus() {
 		d := m.Status.Disk
-		median := parse(d.Write)
-		worst := parse(d.WriteWorst)
-		timeout := parse(m.Status.Settings["disk-timeout"])
+		median := parseDuration(d.Write)
+		worst := parseDuration(d.WriteWorst)
+		timeout := parseDuration(m.Status.Settings["disk-timeout"])
 		slowest = max(slowest, median)
 		switch {
 		case d.Stuck:
-			c.found(fmt.Sprintf("the disk of %s hangs: a write has taken %s so far", m.ID, d.StuckFor),
+			c.addFinding(fmt.Sprintf("the disk of %s hangs: a write has taken %s so far", m.ID, d.StuckFor),
 				"The node sends no heartbeats and no votes meanwhile, and another node leads.",
 				"Look for disk errors in the kernel's log (dmesg), and replace the disk.")
 		case median > slowWrite:
-			c.found(fmt.Sprintf("the disk of %s is slow: it takes %s to write to the log", m.ID, short(median)),
+			c.addFinding(fmt.Sprintf("the disk of %s is slow: it takes %s to write to the log", m.ID, formatDuration(median)),
 				"Each write waits for the disks of a majority. If this node leads or is needed for a majority, all writes take that long.",
 				"Look for other programs that write to this disk (iostat -x 1), and put data_dir on an SSD, best with power-loss protection.")
 		case timeout > 0 && worst > timeout/2:
-			c.found(fmt.Sprintf("a write to the log of %s took %s within the last minutes", m.ID, short(worst)),
-				fmt.Sprintf("After %s (disk_timeout), the node stops sending heartbeats and votes, and another node leads.", short(timeout)),
+			c.addFinding(fmt.Sprintf("a write to the log of %s took %s within the last minutes", m.ID, formatDuration(worst)),
+				fmt.Sprintf("After %s (disk_timeout), the node stops sending heartbeats and votes, and another node leads.", formatDuration(timeout)),
 				"Look for other programs that write to this disk (iostat -x 1): backups, logs, virtual machines on the same storage.")
 		}
 		if d.Size == 0 {
@@ -128,29 +128,29 @@ func (a Responses) disks() Check {
 		isKnown = true
 		free := float64(d.Free) / float64(d.Size)
 		least = min(least, free)
-		if free < leastFree && d.Free < muchFree {
-			c.found(fmt.Sprintf("the disk of %s is nearly full: %.0f %% are free (%d MiB)", m.ID, 100*free, d.Free>>20),
+		if free < minFreeShare && d.Free < ampleFreeBytes {
+			c.addFinding(fmt.Sprintf("the disk of %s is nearly full: %.0f %% are free (%d MiB)", m.ID, 100*free, d.Free>>20),
 				"A leader without free space rejects writes (no_room). A node that cannot write its log exits.",
 				"Delete other files on the disk of "+m.Status.DataDir+", or enlarge it. Delete nothing in that directory.")
 		}
 	}
 	c.Summary = "unknown: no node uses its disk yet"
 	if isKnown {
-		c.Summary = fmt.Sprintf("at worst, %s for a write to the log and %.0f %% free", short(slowest), 100*least)
+		c.Summary = fmt.Sprintf("at worst, %s for a write to the log and %.0f %% free", formatDuration(slowest), 100*least)
 	}
 	return c
 }
 
-// quota looks for data that nearly fills the quota, and for nodes with too little memory for it.
-func (a Responses) quota() Check {
+// checkQuota looks for data that nearly fills the quota, and for nodes with too little memory for it.
+func (a Responses) checkQuota() Check {
 	c := Check{Name: "quota", Summary: "unknown"}
 	var newest engine.Status
 	for _, m := range a.withStatus() {
 		if m.Status.Applied >= newest.Applied {
 			newest = *m.Status
 		}
-		if d := m.Status.Data; max(d.Bytes, d.Quota) > d.Fits {
-			c.found(fmt.Sprintf("%s has memory for only %d MiB of data", m.ID, d.Fits>>20),
+		if d := m.Status.Data; max(d.Bytes, d.Quota) > d.MaxQuota {
+			c.addFinding(fmt.Sprintf("%s has memory for only %d MiB of data", m.ID, d.MaxQuota>>20),
 				"The node may run out of memory before writes are refused.",
 				"Give the node more memory, or delete keys and lower max_data_bytes.")
 		}
@@ -160,29 +160,29 @@ func (a Responses) quota() Check {
 		return c
 	}
 	c.Summary = fmt.Sprintf("the data takes %d %% of %d MiB", 100*d.Bytes/d.Quota, d.Quota>>20)
-	if float64(d.Bytes) >= fullQuota*float64(d.Quota) {
-		c.found(c.Summary,
+	if float64(d.Bytes) >= maxQuotaShare*float64(d.Quota) {
+		c.addFinding(c.Summary,
 			"At 100 %, writes that add data are refused (quota_exceeded).",
 			"Delete keys, or give the nodes more memory and raise max_data_bytes.")
 	}
 	return c
 }
 
-// timers looks for processes that were not scheduled in time.
-func (a Responses) timers() Check {
+// checkTimers looks for processes that were not scheduled in time.
+func (a Responses) checkTimers() Check {
 	c := Check{Name: "timers"}
 	var worst time.Duration
 	for _, m := range a.withStatus() {
-		late := parse(m.Status.TimersLate)
-		heartbeat := parse(m.Status.Settings["heartbeat-timeout"])
+		late := parseDuration(m.Status.TimersLate)
+		heartbeat := parseDuration(m.Status.Settings["heartbeat-timeout"])
 		worst = max(worst, late)
-		if heartbeat > 0 && late.Seconds() > lateTimers*heartbeat.Seconds() {
-			c.found(fmt.Sprintf("%s did not run for %s within the last minute", m.ID, short(late)),
-				fmt.Sprintf("If a leader sends nothing for %s (heartbeat_timeout), the other nodes elect another one.", short(heartbeat)),
+		if heartbeat > 0 && late.Seconds() > maxTimerDelayShare*heartbeat.Seconds() {
+			c.addFinding(fmt.Sprintf("%s did not run for %s within the last minute", m.ID, formatDuration(late)),
+				fmt.Sprintf("If a leader sends nothing for %s (heartbeat_timeout), the other nodes elect another one.", formatDuration(heartbeat)),
 				"Look for programs that use the processor of its host (top), for other virtual machines that do (column st of vmstat 1), and whether the host was suspended.")
 		}
 	}
-	c.Summary = "at most " + short(worst) + " late in the last minute"
+	c.Summary = "at most " + formatDuration(worst) + " late in the last minute"
 	return c
 }
 
@@ -197,8 +197,8 @@ var consequences = map[string]string{
 	"idempotency-window": "The leader's setting applies to the whole cluster, and changes when another node leads.",
 }
 
-// settings compares the settings that should be the same on all members.
-func (a Responses) settings() Check {
+// checkSettings compares the settings that should be the same on all members.
+func (a Responses) checkSettings() Check {
 	c := Check{Name: "settings", Summary: "the same on all"}
 	names := make(map[string]bool)
 	for _, m := range a.withStatus() {
@@ -211,29 +211,29 @@ func (a Responses) settings() Check {
 		if len(values) < 2 {
 			continue
 		}
-		c.found(strings.ReplaceAll(name, "-", "_")+" differs: "+values.String(),
+		c.addFinding(strings.ReplaceAll(name, "-", "_")+" differs: "+values.String(),
 			cmp.Or(consequences[name], "The behaviour that clients see depends on which node answers or leads."),
 			"Use the same value on all nodes, and restart those that you change, one at a time.")
 	}
 	return c
 }
 
-// security has the members' own warnings about their ports and certificates.
-func (a Responses) security() Check {
+// checkSecurity has the members' own warnings about their ports and certificates.
+func (a Responses) checkSecurity() Check {
 	c := Check{Name: "security", Summary: "no warnings"}
 	warnings := a.groupBy(func(m Response) []string { return m.Status.Warnings })
 	for _, w := range slices.Sorted(maps.Keys(warnings)) {
 		problem, remedy, _ := strings.Cut(w, ": ")
-		c.found(strings.Join(warnings[w], " and ")+": "+problem, "", remedy)
+		c.addFinding(strings.Join(warnings[w], " and ")+": "+problem, "", remedy)
 	}
 	return c
 }
 
-func (a Responses) versions() Check {
+func (a Responses) checkVersions() Check {
 	c := Check{Name: "versions"}
 	values := a.groupBy(func(m Response) []string { return []string{m.Status.Version} })
 	if len(values) > 1 {
-		c.found("they run different versions: "+values.String(),
+		c.addFinding("they run different versions: "+values.String(),
 			"That is fine during an upgrade. New features start when all members run the new version.",
 			"Upgrade the remaining nodes, one at a time.")
 	}
@@ -269,14 +269,14 @@ func (s membersByValue) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// parse returns a duration that a node has sent, or 0 if there is none.
-func parse(s string) time.Duration {
+// parseDuration returns a duration that a node has sent, or 0 if there is none.
+func parseDuration(s string) time.Duration {
 	d, _ := time.ParseDuration(s)
 	return d
 }
 
-// short returns a duration rounded for people.
-func short(d time.Duration) string {
+// formatDuration returns a duration rounded for people.
+func formatDuration(d time.Duration) string {
 	switch {
 	case d >= time.Second:
 		return d.Round(100 * time.Millisecond).String()

@@ -28,7 +28,7 @@ func healthy(size int) doctor.Responses {
 			Report: healthcheck.Report{ID: m.ID, Member: m.Member, Cluster: "c", Role: healthcheck.RoleFollower, Term: 7, Ready: true, Members: members},
 			Voters: size, Log: engine.LogStatus{Last: uint64(100 + i), LastTerm: 7},
 			Version: "v1.2.0", Now: at.Add(2 * time.Millisecond), TimersLate: "1.2ms", DataDir: "/var/lib/dengine",
-			Data:     engine.DataStatus{Bytes: 799 << 20, Quota: 1000 << 20, Fits: 1000 << 20},
+			Data:     engine.DataStatus{Bytes: 799 << 20, Quota: 1000 << 20, MaxQuota: 1000 << 20},
 			Disk:     engine.DiskStatus{Free: 40 << 30, Size: 100 << 30, Write: "312µs", WriteWorst: "4ms"},
 			Settings: map[string]string{"heartbeat-timeout": "1s", "disk-timeout": "1s", "max-value-bytes": "1048576"},
 		}
@@ -72,7 +72,7 @@ func TestFindings(t *testing.T) {
 			m[1].Status.Applied++
 			m[1].Status.Data.Bytes = 800 << 20
 		}, 1},
-		{"one has too little memory", 3, func(m []doctor.Response) { m[2].Status.Data.Fits = 900 << 20 }, 1},
+		{"one has too little memory", 3, func(m []doctor.Response) { m[2].Status.Data.MaxQuota = 900 << 20 }, 1},
 		{"one is down", 3, func(m []doctor.Response) { silent(&m[2]) }, 1},
 		{"the majority is down", 3, func(m []doctor.Response) {
 			silent(&m[0])

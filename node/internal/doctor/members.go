@@ -21,7 +21,7 @@ type cluster struct {
 	leaderName string
 	newest     *engine.Status // status of the member with the newest data; nil: no member answers
 	members    []Response     // according to the leader, or without one to the member with the newest data
-	strays     []Response     // nodes that answer and are not members
+	nonMembers []Response     // nodes that answer and are not members
 	voters     int            // including lost ones; 0: unknown
 	running    int            // voters that answer and have their data
 }
@@ -86,7 +86,7 @@ func clusterOf(a Responses) cluster {
 	for _, m := range answered {
 		if !listed[m.Status.Member] && (m.Status.Cluster != "" || !listed[m.ID]) {
 			listed[m.Status.Member] = true
-			c.strays = append(c.strays, m)
+			c.nonMembers = append(c.nonMembers, m)
 		}
 	}
 	return c
@@ -125,7 +125,7 @@ func (c cluster) checkMembers() Check {
 	i := slices.IndexFunc(c.members, func(m Response) bool { return m.Status != nil && m.Status.SucceededBy != "" })
 	switch {
 	case i >= 0:
-		out.found(fmt.Sprintf("cluster %s was restored or recovered into cluster %s, of which no node answers", c.id, c.members[i].Status.SucceededBy),
+		out.addFinding(fmt.Sprintf("cluster %s was restored or recovered into cluster %s, of which no node answers", c.id, c.members[i].Status.SucceededBy),
 			"The nodes that answer must not accept writes.",
 			"Start the nodes of the new cluster, and run this command with the address of one of them.")
 		return out
@@ -136,25 +136,25 @@ func (c cluster) checkMembers() Check {
 			consequence = "The majority is lost, or it runs and this host cannot reach it"
 			steps = "Run this command on the hosts of the silent members first. "
 		}
-		out.found(strings.Join(append(silent, lost...), ", and "),
+		out.addFinding(strings.Join(append(silent, lost...), ", and "),
 			fmt.Sprintf("%s (%d of %d voters with data, %d needed). Nothing can be written here, and at most eventual reads are served.", consequence, c.running, c.voters, majority),
 			steps+c.remedy(len(silent) >= majority-c.running))
 	default:
 		if len(silent) > 0 {
-			out.found(strings.Join(silent, ", and "),
-				c.margin(),
+			out.addFinding(strings.Join(silent, ", and "),
+				c.describeQuorum(),
 				"If the connection is refused, start the node. If it exits again, the last line of its log names the reason. "+
 					"Otherwise its host is off, a firewall blocks the connection, or the process hangs. A node that was taken away for good, as by \"kubectl scale\", "+
 					"stays a member until you run "+strings.Join(removals, " and ")+".")
 		}
 		c.checkReady(&out)
 	}
-	c.checkStrays(&out)
+	c.checkNonMembers(&out)
 	return out
 }
 
-// margin describes how many voters run, and how many are needed.
-func (c cluster) margin() string {
+// describeQuorum describes how many voters run, and how many are needed.
+func (c cluster) describeQuorum() string {
 	if c.voters == 0 {
 		return "Writes start when a majority runs. In a new cluster, all nodes must have run at the same time once."
 	}
@@ -188,13 +188,13 @@ func (c cluster) checkReady(out *Check) {
 		case !s.Ready && (hasLeader || s.Role == healthcheck.RoleStarting || s.Role == healthcheck.RoleStopped):
 			consequence := "Balancers send it no requests until it is ready."
 			if !m.hasData() || !m.Voter {
-				consequence += " " + c.margin()
+				consequence += " " + c.describeQuorum()
 			}
-			out.found(fmt.Sprintf("%s does not serve: %s", m.ID, cmp.Or(s.Reason, string(s.Role))),
+			out.addFinding(fmt.Sprintf("%s does not serve: %s", m.ID, cmp.Or(s.Reason, string(s.Role))),
 				consequence,
 				"See the table of messages in docs/operations.md.")
 		case s.Notice != "":
-			out.found(m.ID+": "+s.Notice,
+			out.addFinding(m.ID+": "+s.Notice,
 				"It serves now, but may fail to after other nodes are lost.",
 				"Change its settings, and restart it.")
 		}
@@ -203,24 +203,24 @@ func (c cluster) checkReady(out *Check) {
 	case c.leader != nil:
 		out.Summary = fmt.Sprintf("%d of %d serve, and %s leads in term %d", len(c.members), len(c.members), c.leader.ID, c.leader.Term)
 	case c.voters > 0 && c.leaderName == "":
-		out.found("no member leads",
+		out.addFinding("no member leads",
 			"Writes and linearizable reads wait for a leader.",
 			"An election usually takes less than a second: run this command again. If there is still no leader, read the findings under \"addresses\", and the logs of the members.")
 	}
 }
 
-// checkStrays looks for nodes that are not members: they were removed, wait to join, or belong to
+// checkNonMembers looks for nodes that are not members: they were removed, wait to join, or belong to
 // another cluster.
-func (c cluster) checkStrays(out *Check) {
+func (c cluster) checkNonMembers(out *Check) {
 	others := make(map[string][]Response) // by cluster
-	for _, m := range c.strays {
+	for _, m := range c.nonMembers {
 		switch s := m.Status; s.Cluster {
 		case c.id:
-			out.found(fmt.Sprintf("%s at %s is no longer a member, and still runs", m.ID, m.Health),
+			out.addFinding(fmt.Sprintf("%s at %s is no longer a member, and still runs", m.ID, m.Health),
 				"Clients that use its address get errors.",
 				fmt.Sprintf("Stop this process. To add the node again, run \"dengine-node add %s\", empty its data directory and start it.", m.ID))
 		case "":
-			out.found(fmt.Sprintf("%s runs, and is not a member: %s", m.ID, s.Reason),
+			out.addFinding(fmt.Sprintf("%s runs, and is not a member: %s", m.ID, s.Reason),
 				"It does not serve until it has joined the cluster.",
 				fmt.Sprintf("To let it join, run \"dengine-node add %s\". Otherwise stop it.", m.ID))
 		default:
@@ -228,13 +228,13 @@ func (c cluster) checkStrays(out *Check) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(others)) {
-		c.compare(out, id, others[id])
+		c.reportOtherCluster(out, id, others[id])
 	}
 }
 
-// compare describes another cluster whose nodes are named in the settings of this cluster's nodes,
+// reportOtherCluster describes another cluster whose nodes are named in the settings of this cluster's nodes,
 // or the reverse.
-func (c cluster) compare(out *Check, id string, nodes []Response) {
+func (c cluster) reportOtherCluster(out *Check, id string, nodes []Response) {
 	own := slices.DeleteFunc(slices.Clone(c.members), func(m Response) bool { return !m.hasData() })
 	others := names(nodes)
 	consequence := fmt.Sprintf("Clients that use the addresses of %s get errors or old data.", others)
@@ -247,7 +247,7 @@ func (c cluster) compare(out *Check, id string, nodes []Response) {
 		consequence = "The first one was restored or recovered from the other one. " + consequence
 		remedy = fmt.Sprintf("Stop %s. Move each old data directory aside, and start the node with an empty one: it receives the data of the first cluster.", others)
 	}
-	out.found(fmt.Sprintf("there are two clusters: one on %s (%s), and one on %s (%s)", names(own), c.id, others, id),
+	out.addFinding(fmt.Sprintf("there are two clusters: one on %s (%s), and one on %s (%s)", names(own), c.id, others, id),
 		consequence,
 		remedy)
 }
@@ -270,7 +270,7 @@ func (c cluster) checkAddresses() Check {
 			continue
 		}
 		if m.NoAPI != "" {
-			out.found(fmt.Sprintf("the HTTP API of %s does not answer at %s: %s", m.ID, m.HTTP, m.NoAPI),
+			out.addFinding(fmt.Sprintf("the HTTP API of %s does not answer at %s: %s", m.ID, m.HTTP, m.NoAPI),
 				"Clients and balancers on this host cannot reach it.",
 				"Compare its http_listen with its address in initial_cluster, and look for a firewall.")
 		}
@@ -284,7 +284,7 @@ func (c cluster) checkAddresses() Check {
 				}
 			}
 			if len(failed) > 0 {
-				out.found(strings.Join(failed, ", and "),
+				out.addFinding(strings.Join(failed, ", and "),
 					"Members need connections to each other in both directions, for writes, elections and linearizable reads.",
 					"Open these Raft ports in all firewalls between the hosts, and compare raft_listen of each node with its address in initial_cluster.")
 			}

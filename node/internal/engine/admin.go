@@ -116,7 +116,7 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 		defer cancel()
 		if err := do(ctx, r); err != nil {
 			code := roster.ChangeCode(err)
-			refused := changeProblems[code]
+			refused := changeErrors[code]
 			refused.Code = code
 			refused.Message = a.node.Explain(refused.Message, err)
 			writeJSON(w, refused.Status, &refused)
@@ -126,7 +126,7 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 		defer cancel()
 		after := a.node.Members()
 		for after.Leader.ID == "" && ctx.Err() == nil { // after a transfer of leadership, or the removal of the leader
-			clock.Sleep(ctx, roster.LeaderPause)
+			clock.Sleep(ctx, roster.LeaderRetryPause)
 			after = a.node.Members()
 		}
 		writeJSON(w, http.StatusOK, after)
@@ -163,8 +163,8 @@ func writeJSON(w http.ResponseWriter, status int, v any) {
 	_ = json.NewEncoder(w).Encode(v)
 }
 
-// changeProblems has the response for each error code of a change (roster.ChangeCode).
-var changeProblems = map[string]admin.Error{
+// changeErrors has the response for each error code of a change (roster.ChangeCode).
+var changeErrors = map[string]admin.Error{
 	"bad_request":      {Status: http.StatusBadRequest, Message: "the request is invalid"},
 	"not_a_member":     {Status: http.StatusNotFound, Message: "there is no such member"},
 	"is_member":        {Status: http.StatusConflict, Message: "nothing was changed"},

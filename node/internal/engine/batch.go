@@ -36,7 +36,7 @@ func (n *Node) NewBatch() *Batch { return &Batch{node: n} }
 func (b *Batch) Add(w Write) error {
 	cmd, err := b.node.commandOf(&w)
 	if err == nil {
-		err = b.node.checkKeyShare(&cmd)
+		err = b.node.checkIdempotencyShare(&cmd)
 	}
 	if err != nil {
 		return replica.NotApplied(err)
@@ -57,7 +57,7 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 	}
 	ctx, cancel := context.WithTimeout(ctx, b.node.cfg.WriteTimeout)
 	defer cancel()
-	results, err := b.node.propose(ctx, &b.commands)
+	results, err := b.node.proposeBatch(ctx, &b.commands)
 	b.commands.Reset()
 	b.outcomes = b.outcomes[:0]
 	for i := range count {

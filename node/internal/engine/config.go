@@ -31,9 +31,9 @@ type Config struct {
 	// members and at which addresses. The node also tries the addresses that are listed here, so
 	// that it finds a member that has moved.
 	InitialCluster []Member
-	// Further lists nodes that never found a cluster, and may join from these addresses without
+	// FutureMembers lists nodes that never found a cluster, and may join from these addresses without
 	// AddMember.
-	Further []Member
+	FutureMembers []Member
 	// InitialClusterState is what a node with an empty data directory may do: StateNew or
 	// StateExisting. Empty: StateNew.
 	InitialClusterState string
@@ -87,9 +87,9 @@ type Config struct {
 	// leader's setting applies to the whole cluster.
 	IdempotencyWindow time.Duration
 
-	// RepeatsUpdates runs the function of each Update twice, so that tests find effects outside its
+	// RepeatUpdates runs the function of each Update twice, so that tests find effects outside its
 	// Tx.
-	RepeatsUpdates bool
+	RepeatUpdates bool
 
 	tuning
 }
@@ -147,8 +147,8 @@ func DefaultConfig() Config {
 	}
 }
 
-// resolved returns c with the settings that default to other settings.
-func (c Config) resolved() Config {
+// withDefaults returns c with the settings that default to other settings.
+func (c Config) withDefaults() Config {
 	own, _ := c.Member(c.ID)
 	c.RaftListen = cmp.Or(c.RaftListen, own.Raft)
 	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, c.HeartbeatTimeout)
@@ -158,7 +158,7 @@ func (c Config) resolved() Config {
 
 // Member returns the node of InitialCluster or Further with this ID, and whether there is one.
 func (c Config) Member(id string) (Member, bool) {
-	for _, m := range slices.Concat(c.InitialCluster, c.Further) {
+	for _, m := range slices.Concat(c.InitialCluster, c.FutureMembers) {
 		if m.ID == id {
 			return m, true
 		}
@@ -179,8 +179,8 @@ func attributes(nodes []Member) (out []membership.Attributes) {
 	return out
 }
 
-// timeouts returns the timeouts of elections.
-func (c Config) timeouts() election.Timeouts {
+// electionTimeouts returns the timeouts of elections.
+func (c Config) electionTimeouts() election.Timeouts {
 	return election.Timeouts{Heartbeat: c.HeartbeatTimeout, Election: c.ElectionTimeout, CrashDetection: c.CrashDetection}
 }
 

@@ -15,8 +15,8 @@ var (
 	ErrNoRoom = storage.ErrNoRoom
 )
 
-// entryRoom returns the disk space that the largest log entry needs, with a reserve.
-func (c Config) entryRoom() uint64 { return uint64(max(c.MaxEntryBytes, c.MaxValueBytes)) + 1<<20 }
+// entryDiskBytes returns the disk space that the largest log entry needs, with a reserve.
+func (c Config) entryDiskBytes() uint64 { return uint64(max(c.MaxEntryBytes, c.MaxValueBytes)) + 1<<20 }
 
 // watchDir ends the node if files of the data directory were deleted or replaced. Otherwise, the
 // node would continue to write to files that no longer exist.

@@ -8,17 +8,17 @@ import (
 )
 
 const (
-	// minTickPause is the time between two ticks of an idle leader, unless more keys are due.
-	minTickPause = 100 * time.Millisecond
-	// maxTickPause is the longest time without an entry while a key has a TTL. A new leader continues
+	// minTickInterval is the time between two ticks of an idle leader, unless more keys are due.
+	minTickInterval = 100 * time.Millisecond
+	// maxTickInterval is the longest time without an entry while a key has a TTL. A new leader continues
 	// the cluster clock from the last entry, so a failover delays expiry by this much more.
-	maxTickPause = 900 * time.Millisecond
+	maxTickInterval = 900 * time.Millisecond
 )
 
 // expireKeys moves the cluster clock of an idle leader, because only log entries remove keys. It
 // proposes nothing while no key has a TTL, and returns when the node ends.
 func (n *Node) expireKeys() {
-	for clock.Sleep(n.ctx, minTickPause) {
+	for clock.Sleep(n.ctx, minTickInterval) {
 		for n.needsTick() {
 			if _, err := n.proposeOne(n.ctx, &kv.Command{Op: kv.OpTick}); err != nil {
 				break
@@ -31,6 +31,6 @@ func (n *Node) expireKeys() {
 func (n *Node) needsTick() bool {
 	untilNext, sinceEntry, hasTTL := n.fsm.NextExpiry()
 	_, isLeading := n.replica.Leading()
-	isDue := untilNext == 0 || sinceEntry >= max(min(untilNext, maxTickPause), minTickPause/2)
+	isDue := untilNext == 0 || sinceEntry >= max(min(untilNext, maxTickInterval), minTickInterval/2)
 	return isLeading && hasTTL && isDue
 }

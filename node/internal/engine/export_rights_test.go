@@ -29,7 +29,7 @@ type Caller struct {
 // Listen is called.
 func (n *Node) AsCaller() Caller {
 	own := n.dir.Identity()
-	return Caller{Cluster: own.Cluster, Key: own.Key, ID: own.Member, Name: n.cfg.ID, Run: n.joiner.Run, Address: n.joiner.Own.Address(), Certs: n.cfg.Certs, port: n.port}
+	return Caller{Cluster: own.Cluster, Key: own.Key, ID: own.Member, Name: n.cfg.ID, Run: n.joiner.RunID, Address: n.joiner.Own.Address(), Certs: n.cfg.Certs, port: n.port}
 }
 
 // Listen returns the caller with a port of its own, which sends to the node to.

@@ -122,17 +122,17 @@ func (n *Node) CheckUnreachable(id string) error {
 func (n *Node) HasWaitingReads() bool { return n.fsm.Awaited.Load() != nil }
 
 // LeasedReads returns how many reads the node has served under its lease.
-func (n *Node) LeasedReads() uint64 { return n.reads.Leased.Load() }
+func (n *Node) LeasedReads() uint64 { return n.reads.LeaseReadCount.Load() }
 
 // ReadRounds returns how many rounds for reads the node has run as the leader.
-func (n *Node) ReadRounds() uint64 { return n.reads.Rounds.Load() }
+func (n *Node) ReadRounds() uint64 { return n.reads.QuorumRoundCount.Load() }
 
 // TrustVerifyLeader replaces the rounds by raft's VerifyLeader. called is closed when raft has
 // accepted the first call.
 func (n *Node) TrustVerifyLeader() (called chan struct{}) {
 	called = make(chan struct{})
 	once := sync.OnceFunc(func() { close(called) })
-	n.reads.LeaderRounds.Use(func(r *readindex.Round) {
+	n.reads.QuorumRounds.Use(func(r *readindex.Round) {
 		r.Term, r.Index = n.raft.CurrentTerm(), n.raft.CommitIndex()
 		future := n.raft.VerifyLeader()
 		for range 30 { // raft's main loop selects the next event at random
@@ -146,12 +146,12 @@ func (n *Node) TrustVerifyLeader() (called chan struct{}) {
 
 // Succeeded takes the node out of service, as if another cluster had succeeded its own. An empty
 // reason ends this.
-func (n *Node) Succeeded(reason string) { n.role.SetOutOfService(role.Succeeded, reason) }
+func (n *Node) Succeeded(reason string) { n.role.SetOutOfService(role.Superseded, reason) }
 
 // TrustAppliedIndex makes this leader return its applied index to readers, instead of its commit
 // index.
 func (n *Node) TrustAppliedIndex() {
-	n.reads.LeaderRounds.Use(func(r *readindex.Round) {
+	n.reads.QuorumRounds.Use(func(r *readindex.Round) {
 		n.reads.Leader.Run(r)
 		r.Index = min(r.Index, n.fsm.Index.Load())
 	})
@@ -334,7 +334,7 @@ func (n *Node) AckedIndex(peer string) uint64 {
 
 // Quota returns the quota in this node's state.
 func (n *Node) Quota() kv.Quota {
-	_, quota := n.fsm.Data()
+	_, quota := n.fsm.DataAndQuota()
 	return quota
 }
 

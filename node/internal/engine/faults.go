@@ -24,18 +24,18 @@ func init() {
 	}
 }
 
-// spoilIdentity removes the identities of writes if DENGINE_FAULT_NO_IDENTITIES is 1. Tests must
+// faultDropIdentity removes the identities of writes if DENGINE_FAULT_NO_IDENTITIES is 1. Tests must
 // then notice writes that were executed twice.
-func spoilIdentity(c *kv.Command) {
+func faultDropIdentity(c *kv.Command) {
 	if os.Getenv("DENGINE_FAULT_NO_IDENTITIES") == "1" {
 		c.ID = kv.Identity{}
 	}
 }
 
-// staleReads reports whether all reads see the current state of the node, regardless of their level
+// faultStaleReads reports whether all reads see the current state of the node, regardless of their level
 // (DENGINE_FAULT_STALE_READS=1). Tests must then notice stale reads.
-func staleReads() bool { return os.Getenv("DENGINE_FAULT_STALE_READS") == "1" }
+func faultStaleReads() bool { return os.Getenv("DENGINE_FAULT_STALE_READS") == "1" }
 
-// resendsBlindly reports whether a follower sends a write again when its connection to the leader
+// faultBlindResend reports whether a follower sends a write again when its connection to the leader
 // breaks (DENGINE_FAULT_BLIND_RESEND=1). Tests must then notice writes that were executed twice.
-func resendsBlindly() bool { return os.Getenv("DENGINE_FAULT_BLIND_RESEND") == "1" }
+func faultBlindResend() bool { return os.Getenv("DENGINE_FAULT_BLIND_RESEND") == "1" }

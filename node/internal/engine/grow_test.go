@@ -19,7 +19,7 @@ import (
 
 // threeFounders makes all nodes after the third continue the pattern.
 func threeFounders(cfg *engine.Config) {
-	cfg.Further = cfg.InitialCluster[3:]
+	cfg.FutureMembers = cfg.InitialCluster[3:]
 	cfg.InitialCluster = cfg.InitialCluster[:3]
 }
 

@@ -144,8 +144,8 @@ func fingerprint(c *kv.Command) kv.Fingerprint {
 	return kv.Fingerprint(h.Sum(nil))
 }
 
-// identityLimits returns the limits that this node sets for the cluster when it leads.
-func (c Config) identityLimits() kv.Limits {
+// dedupLimits returns the limits that this node sets for the cluster when it leads.
+func (c Config) dedupLimits() kv.Limits {
 	limits := kv.DefaultLimits()
 	limits.MaxSessions = uint64(c.MaxSessions)
 	limits.SessionTimeout = uint64(c.SessionTimeout)

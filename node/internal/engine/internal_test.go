@@ -45,12 +45,12 @@ func TestLimitsOfSettings(t *testing.T) {
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)
 	}
-	if good.identityLimits() != kv.DefaultLimits() {
-		t.Errorf("the defaults of a node are %+v, and those of the state machine %+v", good.identityLimits(), kv.DefaultLimits())
+	if good.dedupLimits() != kv.DefaultLimits() {
+		t.Errorf("the defaults of a node are %+v, and those of the state machine %+v", good.dedupLimits(), kv.DefaultLimits())
 	}
 	distant := good
 	distant.HeartbeatTimeout = 3 * time.Second
-	if near, far := good.resolved().RPCTimeout, distant.resolved().RPCTimeout; near != 2*time.Second || far != 6*time.Second {
+	if near, far := good.withDefaults().RPCTimeout, distant.withDefaults().RPCTimeout; near != 2*time.Second || far != 6*time.Second {
 		t.Errorf("requests between nodes end after %v, and after %v with a heartbeat timeout of 3s", near, far)
 	}
 	for want, change := range map[string]func(*Config){

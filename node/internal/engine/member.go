@@ -22,7 +22,7 @@ func (n *Node) Members() healthcheck.Membership {
 		state := healthcheck.MemberState{Member: m}
 		if r.Role == healthcheck.RoleLeader {
 			id := raft.ServerID(m.Member)
-			caughtUp := n.roster.CaughtUpWith(id, r.Term, healthcheck.DefaultMaxLag)
+			caughtUp := n.roster.IsCaughtUp(id, r.Term, healthcheck.DefaultMaxLag)
 			state.CaughtUp = &caughtUp
 			if !m.Voter {
 				state.Filled = n.roster.LastStatus(m.Member).Filled
@@ -69,7 +69,7 @@ func (n *Node) RemoveMember(ctx context.Context, name string) error {
 // An error wraps election.ErrCannotLead if the member is a learner, is down, hangs, lacks a part of
 // the log or cannot connect to a majority, or one of the errors of RemoveMember.
 func (n *Node) TransferLeadership(ctx context.Context, name string) error {
-	return n.changeMembers(ctx, roster.Change{To: name})
+	return n.changeMembers(ctx, roster.Change{TransferTo: name})
 }
 
 func (n *Node) changeMembers(ctx context.Context, change roster.Change) error {

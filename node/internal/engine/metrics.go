@@ -33,10 +33,10 @@ func (n *Node) Collect(out chan<- prometheus.Metric) {
 		gauge("cluster_info", "Always 1. The label has the id of the cluster that this node belongs to.",
 			1, "cluster_id", s.Cluster)
 	}
-	gauge("primary", "1 while /primary answers 200.", boolean(s.Primary))
-	gauge("replica", "1 while /replica answers 200.", boolean(s.Replica))
-	gauge("ready", "1 while /readyz answers 200.", boolean(s.Ready))
-	gauge("leader", "1 while this node is the Raft leader.", boolean(s.Role == healthcheck.RoleLeader))
+	gauge("primary", "1 while /primary answers 200.", oneIf(s.Primary))
+	gauge("replica", "1 while /replica answers 200.", oneIf(s.Replica))
+	gauge("ready", "1 while /readyz answers 200.", oneIf(s.Ready))
+	gauge("leader", "1 while this node is the Raft leader.", oneIf(s.Role == healthcheck.RoleLeader))
 	gauge("term", "Current Raft term.", float64(s.Term))
 	gauge("applied_index", "Log index of the last entry that this node has applied.", float64(s.Applied))
 	gauge("commit_index", "Highest log index known to be committed.", float64(s.Commit))
@@ -44,15 +44,15 @@ func (n *Node) Collect(out chan<- prometheus.Metric) {
 	gauge("disk_free_bytes", "Free space on the disk of the data directory, in bytes; 0 if unknown.",
 		float64(s.Disk.Free))
 	gauge("disk_size_bytes", "Size of the disk of the data directory, in bytes; 0 if unknown.", float64(s.Disk.Size))
-	gauge("disk_stuck", "1 while a write to the log takes longer than the disk timeout.", boolean(s.Disk.Stuck))
+	gauge("disk_stuck", "1 while a write to the log takes longer than the disk timeout.", oneIf(s.Disk.Stuck))
 	gauge("snapshot_index", "Log index of the newest snapshot.", float64(s.Snapshot.Index))
 	gauge("keys", "Keys in the state machine.", float64(s.Keys))
 	gauge("data_bytes", "Size of all keys and values, as the quota counts it.", float64(s.Data.Bytes))
 	gauge("data_quota_bytes", "Quota for the data (max-data-bytes); 0 if unknown.", float64(s.Data.Quota))
-	gauge("sessions", "Open sessions.", float64(s.Kept.Sessions))
-	gauge("session_answers", "Responses that the cluster keeps for retries in sessions.", float64(s.Kept.Responses))
-	gauge("idempotency_keys", "Idempotency keys that the cluster remembers.", float64(s.Kept.Keys))
-	gauge("idempotency_bytes", "Memory for idempotency keys, in bytes.", float64(s.Kept.KeyBytes))
+	gauge("sessions", "Open sessions.", float64(s.Dedup.Sessions))
+	gauge("session_answers", "Responses that the cluster keeps for retries in sessions.", float64(s.Dedup.Responses))
+	gauge("idempotency_keys", "Idempotency keys that the cluster remembers.", float64(s.Dedup.Keys))
+	gauge("idempotency_bytes", "Memory for idempotency keys, in bytes.", float64(s.Dedup.KeyBytes))
 	if !n.hasRaft.Load() {
 		return
 	}
@@ -72,26 +72,26 @@ func (n *Node) Collect(out chan<- prometheus.Metric) {
 				max(0, float64(n.raft.LastIndex())-float64(index)), "peer", m.ID)
 		}
 	}
-	n.store.Disk.Took.Collect(out)
+	n.store.Disk.WriteDuration.Collect(out)
 	n.proposer.CommitDuration.Collect(out)
 	n.fsm.ApplyDuration.Collect(out)
 	gauge("snapshot_seconds", "Time that it took to write the newest snapshot, or to receive it from the leader; 0 if that was before the start.",
-		n.store.Snapshots.Took().Seconds())
+		n.store.Snapshots.LastDuration().Seconds())
 	gauge("timers_late_seconds", "Longest delay of a timer in the last minute. Long delays mean that the process was stopped or not scheduled.",
 		n.elections.TimerDelay().Seconds())
 	gauge("watching", "1 while this node is connected to its leader for crash detection.",
-		boolean(n.elections.Watching.Load()))
+		oneIf(n.elections.Watching.Load()))
 	emit(counter, "reads_leased_total", "Reads that this node served under its lease as leader.",
-		float64(n.reads.Leased.Load()))
+		float64(n.reads.LeaseReadCount.Load()))
 	emit(counter, "read_rounds_total", "Rounds in which this leader asked the voters whether it still leads. Reads that arrive together share a round.",
-		float64(n.reads.Rounds.Load()))
+		float64(n.reads.QuorumRoundCount.Load()))
 	emit(counter, "suspicions_total", "Times that this node suspected that its leader had crashed.",
 		float64(n.elections.Suspicions.Load()))
 	emit(counter, "crash_elections_total", "Elections that this node called because its leader had crashed.",
 		float64(n.elections.CrashElections.Load()))
 }
 
-func boolean(b bool) float64 {
+func oneIf(b bool) float64 {
 	if b {
 		return 1
 	}

@@ -12,14 +12,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// reportTick is the maximum time between two updates of the role. Leases and timeouts expire
+// monitorInterval is the maximum time between two updates of the role. Leases and timeouts expire
 // without an event that would cause an update.
-const reportTick = 100 * time.Millisecond
+const monitorInterval = 100 * time.Millisecond
 
 // monitor keeps the role up to date until the node ends. It also begins each term of this leader,
 // closes the connections of removed members, and logs outages.
 func (n *Node) monitor() {
-	tick := time.NewTicker(min(reportTick, n.cfg.HeartbeatTimeout/10))
+	tick := time.NewTicker(min(monitorInterval, n.cfg.HeartbeatTimeout/10))
 	defer tick.Stop()
 	var (
 		isProposing   atomic.Bool   // startTerm runs; if it fails, the next round calls it again
@@ -38,7 +38,7 @@ func (n *Node) monitor() {
 					startedTerm.Store(term)
 				}
 				isProposing.Store(false)
-				n.refreshRole()
+				n.wakeMonitor()
 			})
 		}
 		n.port.Recheck()
@@ -49,15 +49,15 @@ func (n *Node) monitor() {
 		case <-n.ctx.Done():
 			return
 		case <-tick.C:
-		case <-n.refresh:
+		case <-n.monitorWakeup:
 		}
 	}
 }
 
-// refreshRole makes monitor update the reported role now, instead of at its next tick.
-func (n *Node) refreshRole() {
+// wakeMonitor makes monitor update the reported role now, instead of at its next tick.
+func (n *Node) wakeMonitor() {
 	select {
-	case n.refresh <- struct{}{}:
+	case n.monitorWakeup <- struct{}{}:
 	default: // an update is due already
 	}
 }
@@ -70,7 +70,7 @@ func (n *Node) refreshRole() {
 // that earlier leaders have acknowledged.
 func (n *Node) startTerm() bool {
 	began := clock.Now()
-	if err := n.proposer.ProposeTermStart(n.cfg.identityLimits(), n.cfg.WriteTimeout); err != nil {
+	if err := n.proposer.ProposeTermStart(n.cfg.dedupLimits(), n.cfg.WriteTimeout); err != nil {
 		n.log.Debug("the first command of the new term failed", zap.Error(err))
 		return false
 	}
@@ -99,5 +99,5 @@ func (n *Node) rejectIfBlocked(wasBlocked bool) bool {
 // diskRecovered logs that a write to the disk has ended that took longer than Config.DiskTimeout.
 func (n *Node) diskRecovered(took time.Duration, write string) {
 	n.log.Warn("the disk answers again", zap.String("write", write), zap.Duration("took", took))
-	n.refreshRole()
+	n.wakeMonitor()
 }

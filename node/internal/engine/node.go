@@ -61,10 +61,10 @@ type Node struct {
 	elections *election.Elections  // replaces a crashed leader, and transfers leadership
 	roster    *roster.Roster       // changes the members
 
-	successor   atomic.Value  // the id of a cluster that has succeeded this node's: see standDown
-	refresh     chan struct{} // see refreshRole
-	connections connections   // the cache of Unreachable
-	lastHash    lastHash      // the cache of StateHash
+	successor     atomic.Value     // the id of a cluster that has succeeded this node's: see fence
+	monitorWakeup chan struct{}    // see wakeMonitor
+	unreachable   unreachableCache // the cache of Unreachable
+	lastHash      hashCache        // the cache of StateHash
 
 	// ctx ends when the node fails or is closed. Its cause is the failure, or ErrClosed.
 	ctx        context.Context
@@ -87,10 +87,10 @@ func New(cfg Config, log *zap.Logger) (*Node, error) {
 		return nil, fmt.Errorf("settings: %w", err)
 	}
 	n := &Node{
-		cfg:     cfg.resolved(),
-		log:     cmp.Or(log, zap.NewNop()).With(zap.String("node", cfg.ID)),
-		contact: transport.NewContact(),
-		refresh: make(chan struct{}, 1),
+		cfg:           cfg.withDefaults(),
+		log:           cmp.Or(log, zap.NewNop()).With(zap.String("node", cfg.ID)),
+		contact:       transport.NewContact(),
+		monitorWakeup: make(chan struct{}, 1),
 	}
 	n.cfg.MemoryBytes = cmp.Or(cfg.MemoryBytes, memlimit.Apply())
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
@@ -111,9 +111,9 @@ func (n *Node) openDir() (err error) {
 	own := n.dir.Identity()
 	n.cfg.LogStore = LogStore(own.LogStore)
 	if own.Joined {
-		return n.dir.RoomToStart(disk.FullBelow)
+		return n.dir.CheckFreeSpace(disk.MinFreeBytes)
 	}
-	return n.dir.RoomToStart(n.cfg.entryRoom())
+	return n.dir.CheckFreeSpace(n.cfg.entryDiskBytes())
 }
 
 // openPort opens the Raft port, and makes the parts that work without Raft. The port accepts
@@ -128,34 +128,34 @@ func (n *Node) openPort() error {
 	input.WarnIfUnreachable(n.log, "raft-listen", n.cfg.RaftListen, self.Raft)
 	founders := attributes(n.cfg.InitialCluster)
 	reported := founders
-	if slices.Contains(n.cfg.Further, self) {
+	if slices.Contains(n.cfg.FutureMembers, self) {
 		reported = append(attributes(n.cfg.InitialCluster), self.attributes())
 	}
 	n.role = role.New(role.Config{
-		Name:        n.cfg.ID,
-		Run:         run,
-		Dir:         n.dir,
-		Settings:    reported,
-		Contact:     n.contact,
-		Heartbeat:   n.cfg.HeartbeatTimeout,
-		TLS:         n.security.Certs != nil,
-		NeedsToken:  n.security.Tokens.AreRequired,
-		Closing:     n.isDraining.Load,
-		SucceededBy: n.successorCluster,
-		Log:         n.log,
+		Name:             n.cfg.ID,
+		RunID:            run,
+		Dir:              n.dir,
+		ListedNodes:      reported,
+		Contact:          n.contact,
+		HeartbeatTimeout: n.cfg.HeartbeatTimeout,
+		TLS:              n.security.Certs != nil,
+		NeedsToken:       n.security.Tokens.AreRequired,
+		IsDraining:       n.isDraining.Load,
+		Successor:        n.successorCluster,
+		Log:              n.log,
 	})
 	n.joiner = roster.NewJoiner(roster.JoinerConfig{
-		Dir:       n.dir,
-		Own:       membership.Server{ID: n.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
-		Run:       run,
-		Ctx:       n.ctx,
-		Settings:  slices.Concat(founders, attributes(n.cfg.Further)),
-		Founders:  len(founders),
-		Timeout:   n.cfg.RPCTimeout,
-		Heartbeat: n.cfg.HeartbeatTimeout,
-		Phase:     n.role.SetPhase,
-		Log:       n.log,
-		MayFound:  n.cfg.InitialClusterState != StateExisting,
+		Dir:              n.dir,
+		Own:              membership.Server{ID: n.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
+		RunID:            run,
+		Ctx:              n.ctx,
+		ListedNodes:      slices.Concat(founders, attributes(n.cfg.FutureMembers)),
+		FounderCount:     len(founders),
+		Timeout:          n.cfg.RPCTimeout,
+		HeartbeatTimeout: n.cfg.HeartbeatTimeout,
+		SetWaitReason:    n.role.SetWaitReason,
+		Log:              n.log,
+		MayFound:         n.cfg.InitialClusterState != StateExisting,
 	})
 	n.port, err = peer.Listen(peer.Config{
 		Certs:  n.security.Certs,
@@ -166,10 +166,10 @@ func (n *Node) openPort() error {
 		Starts: starts,
 		Memory: n.cfg.MemoryBytes,
 		Answered: func(member string, reply peer.HelloReply) {
-			n.contact.NotePromise(raft.ServerID(member), reply.Run, reply.Patience, reply.Format, reply.Memory)
+			n.contact.NoteHandshake(raft.ServerID(member), reply.Run, reply.Patience, reply.Format, reply.Memory)
 		},
 		Outdated:  func(err error) { n.Fail(fmt.Errorf("data directory %s: %w", n.dir.Path, err)) },
-		Succeeded: n.standDown,
+		Succeeded: n.fence,
 		Failed:    n.Fail,
 		Patience:  n.cfg.leaseDuration(),
 		Timeout:   n.cfg.RPCTimeout,
@@ -203,16 +203,16 @@ func (n *Node) Start() (err error) {
 		}
 	}
 	n.tasks.Go(func() {
-		if err := n.run(); err != nil && n.ctx.Err() == nil {
+		if err := n.joinAndMonitor(); err != nil && n.ctx.Err() == nil {
 			n.Fail(err)
 		}
 	})
 	return nil
 }
 
-// run brings a new node into a cluster and starts Raft. Then it starts the goroutines of all parts,
+// joinAndMonitor brings a new node into a cluster and starts Raft. Then it starts the goroutines of all parts,
 // and monitors the node until it ends.
-func (n *Node) run() error {
+func (n *Node) joinAndMonitor() error {
 	if !n.hasRaft.Load() {
 		founders, err := n.joiner.FoundOrJoin()
 		if err != nil {
@@ -230,7 +230,7 @@ func (n *Node) run() error {
 	}
 	n.tasks.Go(func() { n.port.KeepConnected(n.ctx, n.replica.Others) })
 	n.elections.Run(n.ctx)
-	n.reads.Run()
+	n.reads.Start()
 	n.tasks.Go(func() { n.roster.Run(n.ctx) })
 	n.tasks.Go(func() { n.store.TakeSnapshots(n.ctx, n.fsm.Index.Load) })
 	n.tasks.Go(n.expireKeys)
@@ -262,8 +262,8 @@ func (n *Node) Context() context.Context { return n.ctx }
 // Log returns the node's logger.
 func (n *Node) Log() *zap.Logger { return n.log }
 
-// ReportRoutes makes the node report that its program has routes of its own.
-func (n *Node) ReportRoutes() { n.role.HasRoutes.Store(true) }
+// SetHasRoutes makes the node report that its program has routes of its own.
+func (n *Node) SetHasRoutes() { n.role.HasRoutes.Store(true) }
 
 // Done returns a channel that is closed when the node fails or is closed.
 func (n *Node) Done() <-chan struct{} { return n.ctx.Done() }

@@ -9,8 +9,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// outageSummaryPause is the time between two log messages about the same outage.
-const outageSummaryPause = time.Minute
+// outageLogInterval is the time between two log messages about the same outage.
+const outageLogInterval = time.Minute
 
 // outage is a time in which this node knows no leader with a majority.
 type outage struct {
@@ -32,7 +32,7 @@ func (n *Node) logOutage(o *outage, r healthcheck.Report) {
 		*o = outage{}
 	case o.began.IsZero():
 		o.began = now
-	case now.Sub(o.began) > 2*n.cfg.HeartbeatTimeout && now.Sub(o.logged) > outageSummaryPause:
+	case now.Sub(o.began) > 2*n.cfg.HeartbeatTimeout && now.Sub(o.logged) > outageLogInterval:
 		o.logged = now
 		n.tasks.Go(func() {
 			log.Warn("no leader with a majority is known: this node accepts no writes",

@@ -35,33 +35,33 @@ func (n *Node) startRaft(founders membership.Configuration) error {
 	if err != nil {
 		return err
 	}
-	if err := n.honourLeases(); err != nil {
+	if err := n.awaitEarlierLeases(); err != nil {
 		return err
 	}
-	if err := storage.DropUnjoined(n.dir); err != nil {
+	if err := storage.RemoveInterruptedRestore(n.dir); err != nil {
 		return err
 	}
 	n.store, err = storage.Open(storage.Config{
 		Dir:               n.dir,
 		Logger:            cfg.Logger,
-		Failed:            n.Fail,
+		OnFailure:         n.Fail,
 		CacheBytes:        n.cfg.logCacheBytes(),
-		EntryBytes:        n.cfg.entryRoom(),
-		Timeout:           n.cfg.DiskTimeout,
-		Unstuck:           n.diskRecovered,
+		MaxEntryBytes:     n.cfg.entryDiskBytes(),
+		DiskTimeout:       n.cfg.DiskTimeout,
+		OnRecovered:       n.diskRecovered,
 		SnapshotInterval:  n.cfg.SnapshotInterval,
 		SnapshotThreshold: n.cfg.SnapshotThreshold,
 		SnapshotBytes:     uint64(n.cfg.SnapshotBytes),
 		TrailingLogs:      n.cfg.TrailingLogs,
-		Applying:          &n.fsm.Applying,
+		ApplyingIndex:     &n.fsm.ApplyingIndex,
 		BacklogBytes:      n.cfg.MemoryBytes / 16,
-		Slowest:           n.contact.Slowest,
-		Silence:           n.cfg.HeartbeatTimeout,
+		MinMatchIndex:     n.contact.MinMatchIndex,
+		FollowerTimeout:   n.cfg.HeartbeatTimeout,
 	})
 	if err != nil {
 		return err
 	}
-	if err := n.assemble(cfg, founders); err != nil {
+	if err := n.startRaftOnStore(cfg, founders); err != nil {
 		return errors.Join(err, n.store.Close())
 	}
 	n.openToPeers()
@@ -85,14 +85,14 @@ func (n *Node) openToPeers() {
 	})
 	n.joiner.Roster.Store(n.roster)
 	n.hasRaft.Store(true)
-	n.role.Start(&role.Parts{
+	n.role.SetParts(&role.Parts{
 		Replica:           n.replica,
-		CaughtUp:          n.reads.Fresh.Known,
+		HasCaughtUp:       n.reads.Freshness.HasCaughtUp,
 		LeaderUnreachable: n.reads.LeaderUnreachable,
-		Disk:              n.store.Disk.Check,
+		CheckDisk:         n.store.Disk.Check,
 		SlowestWrite:      n.store.Disk.SlowestInTerm,
-		Incoming:          n.transport.Incoming.Load,
-		Changed:           n.elections.Wake,
+		IncomingSnapshot:  n.transport.IncomingSnapshot.Load,
+		OnRoleChange:      n.elections.Wake,
 	})
 	// If the data directory is an older copy, a member that knows a newer one refuses this node
 	// now, before Raft can send or receive anything. A member that does not answer must not delay
@@ -100,7 +100,7 @@ func (n *Node) openToPeers() {
 	n.port.Refill(n.ctx, n.replica.Others(), n.cfg.HeartbeatTimeout/4)
 	if n.ctx.Err() == nil && n.successorCluster() == "" {
 		n.port.RaftOpen.Store(true)
-		n.refreshRole()
+		n.wakeMonitor()
 	}
 }
 
@@ -111,7 +111,7 @@ func (n *Node) loadLog() error {
 	var unreadable error
 	err := n.store.Load(n.fsm.Restore, func(entry *raft.Log) {
 		if unreadable == nil {
-			unreadable = n.fsm.Check(entry)
+			unreadable = n.fsm.CheckReadable(entry)
 		}
 	})
 	if err != nil {
@@ -120,17 +120,17 @@ func (n *Node) loadLog() error {
 	if unreadable != nil {
 		return fmt.Errorf("data directory %s: %w", n.dir.Path, unreadable)
 	}
-	return n.store.MakeRoom(n.ctx)
+	return n.store.FreeDiskSpace(n.ctx)
 }
 
-// assemble loads the log, starts Raft, and creates the parts that use it. After an error, the
+// startRaftOnStore loads the log, starts Raft, and creates the parts that use it. After an error, the
 // caller must close the store.
-func (n *Node) assemble(cfg *raft.Config, founders membership.Configuration) error {
+func (n *Node) startRaftOnStore(cfg *raft.Config, founders membership.Configuration) error {
 	if err := n.loadLog(); err != nil {
 		return err
 	}
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		ServerAddressProvider:   addresses{},
+		ServerAddressProvider:   idAsAddress{},
 		Logger:                  cfg.Logger,
 		Stream:                  n.port,
 		MaxPool:                 transport.MaxPool,
@@ -142,14 +142,14 @@ func (n *Node) assemble(cfg *raft.Config, founders membership.Configuration) err
 		MemberName:      n.memberName,
 		Contact:         n.contact,
 		Log:             n.store,
-		Disk:            raftGate{n},
+		Gate:            raftGate{n},
 		MaxBytes:        maxAppendBytes,
 		GrantsLeases:    n.cfg.leaseDuration() > 0,
 		TransferTimeout: n.cfg.HeartbeatTimeout,
-		Closing:         n.isDraining.Load,
+		IsDraining:      n.isDraining.Load,
 		Logger:          n.log,
 	})
-	if err := n.initDirectory(cfg, founders); err != nil {
+	if err := n.bootstrap(cfg, founders); err != nil {
 		return errors.Join(err, n.transport.Close())
 	}
 	if err := n.newRaft(cfg); err != nil {
@@ -168,18 +168,18 @@ func (n *Node) assemble(cfg *raft.Config, founders membership.Configuration) err
 		case raft.LeaderObservation, raft.RaftState:
 			n.elections.Observe(o)
 		}
-		n.refreshRole()
+		n.wakeMonitor()
 		return false
 	}))
 	return nil
 }
 
-// initDirectory marks the data directory as one that takes part in Raft. For the founders of a
+// bootstrap marks the data directory as one that takes part in Raft. For the founders of a
 // cluster, it first writes the list of members into the log. It removes the files of an interrupted
 // start.
-func (n *Node) initDirectory(cfg *raft.Config, founders membership.Configuration) error {
+func (n *Node) bootstrap(cfg *raft.Config, founders membership.Configuration) error {
 	if !n.dir.Identity().Joined {
-		if err := n.store.Clear(); err != nil {
+		if err := n.store.ResetLog(); err != nil {
 			return err
 		}
 	}
@@ -195,11 +195,11 @@ func (n *Node) initDirectory(cfg *raft.Config, founders membership.Configuration
 	return n.dir.Change(func(i *datadir.Identity) { i.Joined = true })
 }
 
-// createParts creates the parts that use a running Raft. Node.run starts their goroutines.
+// createParts creates the parts that use a running Raft. Node.joinAndMonitor starts their goroutines.
 func (n *Node) createParts() {
-	timeouts := n.cfg.timeouts()
+	timeouts := n.cfg.electionTimeouts()
 	n.proposer = batch.New(n.raft, batch.Config{
-		LacksRoom: n.store.HoldsWrites,
+		MustHoldWrites: n.store.MustHoldWrites,
 		CheckFormat: func(format uint64) error {
 			return n.roster.CheckFormat(format) // no method value: the roster does not exist yet
 		},
@@ -207,14 +207,14 @@ func (n *Node) createParts() {
 		Log:      n.log.Named("proposer"),
 	})
 	n.forwarder = forward.New(forward.Config{
-		Replica:        n.replica,
-		Port:           n.port,
-		Transport:      n.transport,
-		Tasks:          &n.tasks,
-		Ctx:            n.ctx,
-		Propose:        n.proposeOne,
-		ResendsBlindly: resendsBlindly(),
-		Check:          n.checkWritable,
+		Replica:          n.replica,
+		Port:             n.port,
+		Transport:        n.transport,
+		Tasks:            &n.tasks,
+		Ctx:              n.ctx,
+		Propose:          n.proposeOne,
+		FaultBlindResend: faultBlindResend(),
+		CheckWritable:    n.checkWritable,
 	})
 	n.reads = readindex.New(readindex.Config{
 		Replica:       n.replica,
@@ -226,7 +226,7 @@ func (n *Node) createParts() {
 		ProbeTimeout:  n.cfg.HeartbeatTimeout,
 		CommitTimeout: n.cfg.CommitTimeout,
 		Contact:       n.contact,
-		CaughtUp:      n.refreshRole,
+		OnCaughtUp:    n.wakeMonitor,
 	})
 	n.elections = election.New(election.Config{
 		Replica:   n.replica,
@@ -247,23 +247,23 @@ func (n *Node) createParts() {
 		Contact:      n.contact,
 		Elections:    n.elections,
 		Proposer:     n.proposer,
-		Learner:      n.cfg.Learner,
+		StaysLearner: n.cfg.Learner,
 		WriteTimeout: n.cfg.WriteTimeout,
 		Role:         n.role,
 		Log:          n.log,
-		Memory:       n.cfg.MemoryBytes,
+		MemoryBytes:  n.cfg.MemoryBytes,
 		MaxDataBytes: uint64(n.cfg.MaxDataBytes),
 	})
 }
 
-// honourLeases waits until all leases have expired that an earlier run of this node has granted,
+// awaitEarlierLeases waits until all leases have expired that an earlier run of this node has granted,
 // and stores the lease duration of this run.
 //
 // A follower that accepts an append promises not to vote for another leader for that long, and the
 // leader serves reads on the strength of the promise (transport.Contact.LeaseUntil). A restarted
 // node does not know when it made its last promise, so it waits for the whole duration before Raft
 // starts.
-func (n *Node) honourLeases() error {
+func (n *Node) awaitEarlierLeases() error {
 	earlier := n.dir.Identity().LeaseDuration
 	if earlier > 0 && !clock.Sleep(n.ctx, earlier) {
 		return ErrClosed
@@ -277,7 +277,7 @@ func (n *Node) newRaft(cfg *raft.Config) error {
 	err := errors.New("its term cannot be written") // remains if the goroutine ends early
 	var started sync.WaitGroup
 	started.Go(func() {
-		n.raft, err = raft.NewRaft(cfg, n.fsm, n.store, n.store.Votes(), n.store.Snapshots, n.transport)
+		n.raft, err = raft.NewRaft(cfg, n.fsm, n.store, n.store.StableStore(), n.store.Snapshots, n.transport)
 	})
 	started.Wait()
 	return err
@@ -287,7 +287,7 @@ func (n *Node) newRaft(cfg *raft.Config) error {
 func (n *Node) raftConfig() (*raft.Config, error) {
 	cfg := raft.DefaultConfig()
 	cfg.LocalID = n.replica.Self
-	timeouts := n.cfg.timeouts()
+	timeouts := n.cfg.electionTimeouts()
 	cfg.HeartbeatTimeout = timeouts.RaftTimeout(timeouts.Heartbeat)
 	cfg.ElectionTimeout = timeouts.RaftTimeout(timeouts.Election)
 	// A leader steps down when its followers may elect another one, and not later.
@@ -323,12 +323,12 @@ func (n *Node) memberName(id raft.ServerID) string {
 	return n.replica.NameOf(id)
 }
 
-// addresses is a raft.ServerAddressProvider that returns a member's id instead of its address.
+// idAsAddress is a raft.ServerAddressProvider that returns a member's id instead of its address.
 // raft's connections then belong to a member, and peer.Port finds the address.
-type addresses struct{}
+type idAsAddress struct{}
 
 // ServerAddr implements raft.ServerAddressProvider.
-func (addresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
+func (idAsAddress) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return raft.ServerAddress(id), nil
 }
 

@@ -50,7 +50,7 @@ type Reader struct{ fsm *fsm.FSM }
 func (state Reader) Get(key []byte) Value {
 	item, found, index, now := state.fsm.Get(key)
 	if item.Deadline != 0 {
-		now += state.fsm.SinceEntry() // the cluster clock moves only with log entries
+		now += state.fsm.SinceLastEntry() // the cluster clock moves only with log entries
 	}
 	return Value{
 		Value:  item.Value,
@@ -103,18 +103,18 @@ func (n *Node) awaitState(ctx context.Context, o ReadOptions) error {
 	if n.fsm.Index.Load() < o.MinIndex {
 		if n.raft.State() != raft.Leader {
 			// Ask the leader for its commit index, which would otherwise arrive with the next append.
-			n.reads.LocalRounds.Join()
+			n.reads.ReadIndexRounds.Join()
 		}
 		if err := n.reads.AwaitIndex(ctx, o.MinIndex); err != nil {
 			return err
 		}
 	}
 	switch {
-	case level == Eventual && n.reads.Fresh.Covers(oldest):
+	case level == Eventual && n.reads.Freshness.HasWritesBefore(oldest):
 		return nil
-	case level == Lease && n.reads.AwaitLeased(ctx):
+	case level == Lease && n.reads.AwaitLeaseRead(ctx):
 		return nil
-	case staleReads():
+	case faultStaleReads():
 		return nil
 	}
 
@@ -135,7 +135,7 @@ func (n *Node) awaitState(ctx context.Context, o ReadOptions) error {
 }
 
 // hasCaughtUp reports whether the node has caught up with a leader once since its start.
-func (n *Node) hasCaughtUp() bool { return n.hasRaft.Load() && n.reads.Fresh.Known() }
+func (n *Node) hasCaughtUp() bool { return n.hasRaft.Load() && n.reads.Freshness.HasCaughtUp() }
 
 // resolveLevel returns the level of a read that asks for this level, or an error if this node
 // cannot serve such reads.

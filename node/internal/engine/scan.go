@@ -58,9 +58,9 @@ func itemOf(key string, it kv.Item, found bool, now uint64) Item {
 // because the state machine never changes their bytes.
 func (state Reader) Scan(r Range) Page {
 	items := state.fsm.Items()
-	now := items.Now() + state.fsm.SinceEntry()
+	now := items.Now() + state.fsm.SinceLastEntry()
 	limit := cmp.Or(r.Limit, defaultPageKeys)
-	page := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.all()), Index: items.Index()}
+	page := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.withoutLimit()), Index: items.Index()}
 	next, more := items.Scan(string(r.Prefix), string(r.Start), limit, maxPageBytes, func(key string, it kv.Item) {
 		page.Items = append(page.Items, itemOf(key, it, true, now))
 	})
@@ -72,14 +72,14 @@ func (state Reader) Scan(r Range) Page {
 
 // Summarize returns a check that holds until a key in the range changes, and the state's log index.
 func (state Reader) Summarize(r Range) (kv.Check, uint64) {
-	c := kv.Check{Range: r.all()}
+	c := kv.Check{Range: r.withoutLimit()}
 	var index uint64
 	c.Summary, index = state.fsm.Summarize(c.Range)
 	return c, index
 }
 
-// all returns the range without its limit.
-func (r *Range) all() kv.Range {
+// withoutLimit returns the range without its limit.
+func (r *Range) withoutLimit() kv.Range {
 	return kv.Range{Key: string(r.Prefix), IsPrefix: true, Start: string(r.Start)}
 }
 
@@ -113,7 +113,7 @@ func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page,
 // itemsOf returns an item for each key.
 func itemsOf(f *fsm.FSM, keys [][]byte) Page {
 	items := f.Items()
-	now := items.Now() + f.SinceEntry()
+	now := items.Now() + f.SinceLastEntry()
 	page := Page{Items: make([]Item, len(keys)), Index: items.Index()}
 	for i, key := range keys {
 		it, ok := items.Get(key)

@@ -16,7 +16,7 @@ func (n *Node) Security() *access.Security { return n.security }
 
 // openSecurity reads the certificates and the tokens.
 func (n *Node) openSecurity() (err error) {
-	n.security, err = access.OpenSecurity(n.cfg.security(""), clock.Now, n.log)
+	n.security, err = access.OpenSecurity(n.cfg.securitySettings(""), clock.Now, n.log)
 	if err != nil {
 		return err
 	}
@@ -27,11 +27,11 @@ func (n *Node) openSecurity() (err error) {
 // CheckSecurity reads the certificates and the tokens. It returns an error if a node could not use
 // them, and otherwise the warnings of the node's Status. httpListen is the address of the HTTP API.
 func (c Config) CheckSecurity(httpListen string) (warnings []string, err error) {
-	return access.Check(c.security(httpListen))
+	return access.Check(c.securitySettings(httpListen))
 }
 
-// security returns the settings for package access. A running node learns httpListen later.
-func (c Config) security(httpListen string) access.Settings {
+// securitySettings returns the settings for package access. A running node learns httpListen later.
+func (c Config) securitySettings(httpListen string) access.Settings {
 	return access.Settings{
 		Certs:    c.Certs,
 		TLS:      c.TLS,

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// hashPause is how many times as long as the last hash took StateHash waits before the next one.
-const hashPause = 20
+// hashPauseFactor is how many times as long as the last hash took StateHash waits before the next one.
+const hashPauseFactor = 20
 
-// lastHash is the last result of Node.StateHash.
-type lastHash struct {
+// hashCache is the last result of Node.StateHash.
+type hashCache struct {
 	mu    sync.Mutex
 	hash  string
 	index uint64
@@ -35,7 +35,7 @@ func (n *Node) StateHash() (hash string, index uint64) {
 		sum := v.Hash()
 		last.hash = hex.EncodeToString(sum[:])
 		last.index = v.Index()
-		last.next = time.Now().Add(hashPause * time.Since(began))
+		last.next = time.Now().Add(hashPauseFactor * time.Since(began))
 	}
 	return last.hash, last.index
 }

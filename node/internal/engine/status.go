@@ -21,7 +21,7 @@ type Status struct {
 	Disk     DiskStatus     `json:"disk"`
 	Log      LogStatus      `json:"log"`
 	Snapshot SnapshotStatus `json:"snapshot"`
-	Kept     KeptStatus     `json:"kept"` // for the identities of writes
+	Dedup    DedupStatus    `json:"kept"` // for the identities of writes
 	// Voters is the number of voters. It includes lost voters that are being replaced, which
 	// Members omits.
 	Voters int `json:"voters"`
@@ -46,9 +46,9 @@ type Status struct {
 
 // DataStatus compares the data with its quota. All sizes are in bytes.
 type DataStatus struct {
-	Bytes uint64 `json:"bytes"` // all keys and values, as the quota counts them
-	Quota uint64 `json:"quota"` // 0 until the first leader has set it
-	Fits  uint64 `json:"fits"`  // the highest quota for which this node has enough memory
+	Bytes    uint64 `json:"bytes"` // all keys and values, as the quota counts them
+	Quota    uint64 `json:"quota"` // 0 until the first leader has set it
+	MaxQuota uint64 `json:"fits"`  // the highest quota for which this node has enough memory
 }
 
 // DiskStatus describes the disk of the data directory, and how long writes to the log take.
@@ -79,9 +79,9 @@ type LogStatus struct {
 	Bytes    uint64 `json:"bytes"` // size of the entries
 }
 
-// KeptStatus counts what the cluster remembers to recognise retried writes. It includes expired
+// DedupStatus counts what the cluster remembers to recognise retried writes. It includes expired
 // sessions and keys that are not removed yet.
-type KeptStatus struct {
+type DedupStatus struct {
 	Sessions  int    `json:"sessions"`
 	Responses int    `json:"session_answers"`
 	Keys      int    `json:"idempotency_keys"`
@@ -105,7 +105,7 @@ func (n *Node) Status() Status {
 		DataDir:        n.cfg.DataDir,
 		Version:        buildinfo.Version(),
 		Now:            clock.Now(),
-		Settings:       n.cfg.shared(),
+		Settings:       n.cfg.clusterWideSettings(),
 		InitialCluster: n.role.InitialCluster(),
 		Warnings:       n.security.Warnings(),
 	}
@@ -115,12 +115,12 @@ func (n *Node) Status() Status {
 	if !n.hasRaft.Load() {
 		return s
 	}
-	bytes, quota := n.fsm.Data()
-	s.Data = DataStatus{Bytes: bytes, Quota: quota.MaxDataBytes, Fits: n.cfg.MemoryBytes / kv.DataDivisor}
+	bytes, quota := n.fsm.DataAndQuota()
+	s.Data = DataStatus{Bytes: bytes, Quota: quota.MaxDataBytes, MaxQuota: n.cfg.MemoryBytes / kv.DataDivisor}
 	s.Voters = len(n.replica.Voters())
 	s.Keys = n.fsm.Len()
 	s.Lag = s.Report.Lag()
-	s.Kept = KeptStatus(n.fsm.Usage())
+	s.Dedup = DedupStatus(n.fsm.Usage())
 	s.Log = LogStatus{Store: string(n.cfg.LogStore), Bytes: n.store.Bytes()}
 	s.TimersLate = formatDuration(n.elections.TimerDelay())
 	median, worst := n.store.Disk.Recent()
@@ -142,7 +142,7 @@ func (n *Node) Status() Status {
 			Index: list[0].Index,
 			Term:  list[0].Term,
 			Bytes: list[0].Size,
-			Took:  formatDuration(n.store.Snapshots.Took()),
+			Took:  formatDuration(n.store.Snapshots.LastDuration()),
 		}
 	}
 	term, _ := strconv.ParseUint(n.raft.Stats()["last_log_term"], 10, 64) // raft formats this number itself
@@ -150,9 +150,9 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// shared returns the settings that must be the same on all members, by the names of dengine-node's
+// clusterWideSettings returns the settings that must be the same on all members, by the names of dengine-node's
 // flags.
-func (c Config) shared() map[string]string {
+func (c Config) clusterWideSettings() map[string]string {
 	return map[string]string{
 		"heartbeat-timeout":  c.HeartbeatTimeout.String(),
 		"crash-detection":    fmt.Sprint(c.CrashDetection),

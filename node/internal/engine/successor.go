@@ -8,23 +8,23 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/role"
 )
 
-// errSucceeded says that this node's cluster has a successor.
-var errSucceeded = errors.New("this node's cluster was succeeded by another one")
+// errSuperseded says that this node's cluster has a successor.
+var errSuperseded = errors.New("this node's cluster was succeeded by another one")
 
-// standDown keeps this node out of elections and writes for as long as its process runs, because
+// fence keeps this node out of elections and writes for as long as its process runs, because
 // the node at a member's address has proven to belong to a successor of this node's cluster.
 // Otherwise the old members that return after a recovery would elect a leader, and two clusters
 // would take writes.
 //
 // The address decides: a backup that is restored for a test at an address that no member has
 // changes nothing here.
-func (n *Node) standDown(cluster, addr string) {
+func (n *Node) fence(cluster, addr string) {
 	isFirst := n.successor.CompareAndSwap(nil, cluster)
 	if isFirst {
-		n.role.SetOutOfService(role.Succeeded, fmt.Sprintf("%v: the node at %s belongs to cluster %s, which was recovered or restored from cluster %s. "+
+		n.role.SetOutOfService(role.Superseded, fmt.Sprintf("%v: the node at %s belongs to cluster %s, which was recovered or restored from cluster %s. "+
 			"To have this node join the new cluster, stop it, empty its data directory %s and start it. "+
 			"To keep the old cluster instead, stop the new one, and then restart the old nodes",
-			errSucceeded, addr, cluster, n.dir.Identity().Cluster, n.dir.Path))
+			errSuperseded, addr, cluster, n.dir.Identity().Cluster, n.dir.Path))
 	}
 }
 
@@ -36,7 +36,7 @@ func (n *Node) successorCluster() string {
 }
 
 // raftGate keeps a node out of Raft while its disk hangs or has failed, and once its cluster has a
-// successor. It implements transport.Disk.
+// successor. It implements transport.Gate.
 //
 // raft sends heartbeats without touching the disk. Without the gate, a leader whose disk hangs
 // would stay the leader, and commit nothing.
@@ -52,5 +52,5 @@ func (g raftGate) checkSuccessor() error {
 	if g.node.successorCluster() == "" {
 		return nil
 	}
-	return errSucceeded
+	return errSuperseded
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/peer"
 )
 
-// connections is what the last call of Node.Unreachable that tried to connect has found.
-type connections struct {
+// unreachableCache is what the last call of Node.Unreachable that tried to connect has found.
+type unreachableCache struct {
 	mu     sync.Mutex
 	tried  time.Time
 	failed map[string]string
@@ -23,13 +23,13 @@ type connections struct {
 // Config.HeartbeatTimeout if that is longer. Since any client of the health port can cause a call,
 // Unreachable tries once a second at most.
 func (n *Node) Unreachable() map[string]string {
-	n.connections.mu.Lock()
-	defer n.connections.mu.Unlock()
-	if time.Since(n.connections.tried) > time.Second {
-		n.connections.failed = n.connectToAll()
-		n.connections.tried = time.Now()
+	n.unreachable.mu.Lock()
+	defer n.unreachable.mu.Unlock()
+	if time.Since(n.unreachable.tried) > time.Second {
+		n.unreachable.failed = n.connectToAll()
+		n.unreachable.tried = time.Now()
 	}
-	return maps.Clone(n.connections.failed)
+	return maps.Clone(n.unreachable.failed)
 }
 
 // connectToAll tries to connect to all other members, and returns what Unreachable does.

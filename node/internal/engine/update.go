@@ -35,10 +35,10 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 	}
 	u := update{node: n, f: f, command: kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}}
 	id.addTo(&u.command, request)
-	spoilIdentity(&u.command)
+	faultDropIdentity(&u.command)
 	var deadline time.Time // for conflicts; it starts with the first one
 	for {
-		res, err := u.run(ctx)
+		res, err := u.attempt(ctx)
 		switch {
 		case errors.Is(err, ErrNotYet):
 			deadline = time.Time{}
@@ -72,8 +72,8 @@ type update struct {
 	ticket  forward.Ticket // of the turn that the next run has
 }
 
-// run runs the function once, and commits its writes.
-func (u *update) run(ctx context.Context) (kv.Result, error) {
+// attempt runs the function once, and commits its writes.
+func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	n := u.node
 	defer func() {
 		if u.ticket != 0 {
@@ -81,7 +81,7 @@ func (u *update) run(ctx context.Context) (kv.Result, error) {
 			u.ticket = 0
 		}
 	}()
-	if err := n.awaitRecent(ctx); err != nil {
+	if err := n.awaitLinearizable(ctx); err != nil {
 		return kv.Result{}, replica.NotApplied(err)
 	}
 	t := u.command.Txn
@@ -90,11 +90,11 @@ func (u *update) run(ctx context.Context) (kv.Result, error) {
 	state := n.fsm.Items()
 	hasIdentity := u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0
 	if hasIdentity {
-		if res, found := n.fsm.Stored(&u.command.ID, t.Checksum); found {
+		if res, found := n.fsm.StoredResult(&u.command.ID, t.Checksum); found {
 			return res, nil
 		}
 	}
-	if n.cfg.RepeatsUpdates {
+	if n.cfg.RepeatUpdates {
 		_ = u.f(txn.New(state, n.cfg.MaxValueBytes))
 	}
 	tx := txn.New(state, n.cfg.MaxValueBytes)
@@ -119,12 +119,12 @@ func (u *update) run(ctx context.Context) (kv.Result, error) {
 	}
 	ticket := u.ticket
 	u.ticket = 0 // the proposal ends the turn
-	return n.commit(ctx, &u.command, ticket)
+	return n.commitViaLeader(ctx, &u.command, ticket)
 }
 
-// awaitRecent waits until this node has all writes that were acknowledged before. Without a leader,
+// awaitLinearizable waits until this node has all writes that were acknowledged before. Without a leader,
 // it waits as long as a write does.
-func (n *Node) awaitRecent(ctx context.Context) error {
+func (n *Node) awaitLinearizable(ctx context.Context) error {
 	began := time.Now()
 	for {
 		err := n.awaitState(ctx, ReadOptions{Level: Linearizable})
@@ -189,7 +189,7 @@ func (n *Node) AwaitStart(ctx context.Context) error {
 // waits for a leader without a time limit.
 func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) error {
 	for {
-		err := n.awaitRecent(ctx)
+		err := n.awaitLinearizable(ctx)
 		if !isOnce && isTransient(err) && ctx.Err() == nil {
 			continue
 		}

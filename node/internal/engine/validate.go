@@ -19,7 +19,7 @@ func (c Config) Validate() error {
 	if c.tuning == (tuning{}) {
 		return errors.New("the settings lack the defaults: start from DefaultConfig")
 	}
-	c = c.resolved()
+	c = c.withDefaults()
 	if err := c.validateNames(); err != nil {
 		return err
 	}

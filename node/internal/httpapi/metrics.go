@@ -27,7 +27,7 @@ var requestsDesc = prometheus.NewDesc("dengine_node_requests_total",
 
 // collectors returns the metrics of the API.
 func (a *api) collectors() []prometheus.Collector {
-	out := []prometheus.Collector{&a.responseCounts, unchecked{a.routes.Metrics}}
+	out := []prometheus.Collector{&a.responseCounts, uncheckedCollector{a.routes.Metrics}}
 	if a.server != nil && a.security.Certs != nil {
 		out = append(out, prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "dengine_plain_connections_total",
@@ -51,8 +51,8 @@ func (r *responseCounts) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// unchecked is a collector without descriptions, so that a program can register metrics at any time.
-type unchecked struct{ prometheus.Collector }
+// uncheckedCollector is a collector without descriptions, so that a program can register metrics at any time.
+type uncheckedCollector struct{ prometheus.Collector }
 
 // Describe implements prometheus.Collector.
-func (unchecked) Describe(chan<- *prometheus.Desc) {}
+func (uncheckedCollector) Describe(chan<- *prometheus.Desc) {}

@@ -80,7 +80,7 @@ func (b *batch) serve(stream uint32) {
 	a := b.api
 	x := b.frames.Exchange()
 	r := &stateOf(x).request
-	err := a.read(r, &x.Head)
+	err := a.parseAndAuthorize(r, &x.Head)
 	var resp response
 	switch {
 	case err != nil:
@@ -88,7 +88,7 @@ func (b *batch) serve(stream uint32) {
 	case r.route.class == classWrite && len(x.Body) > maxMuxedTxn && string(r.key) == "txn":
 		resp = sendAlone
 	case r.route.class == classWrite:
-		w, err := r.write(x.Body)
+		w, err := r.parseWrite(x.Body)
 		if err != nil {
 			resp = a.refuse(err)
 			break

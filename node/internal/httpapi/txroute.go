@@ -18,8 +18,8 @@ import (
 
 // Limits of a route that runs in a transaction.
 const (
-	maxKeptResponse = 64 << 10
-	txTimeout       = 25 * time.Second
+	maxStoredResponse = 64 << 10
+	txTimeout         = 25 * time.Second
 	// maxStuck is how many handlers of a route may be abandoned. Each keeps an old state in memory.
 	maxStuck = 64
 )
@@ -73,8 +73,8 @@ func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request) res
 	if err != nil {
 		return a.refuse(err)
 	}
-	result, err := a.node.Update(ctx, id, a.routes.describe(req, body), func(tx *txn.Tx) (err error) {
-		tx.Response, err = a.runHandler(tx, req, body, maxKeptResponse)
+	result, err := a.node.Update(ctx, id, a.routes.fingerprintInput(req, body), func(tx *txn.Tx) (err error) {
+		tx.Response, err = a.runHandler(tx, req, body, maxStoredResponse)
 		if err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request) res
 	if err == nil {
 		resp.status = statusOf(result.Response)
 		resp.message = result.Response
-		resp.tag = 0
+		resp.etag = 0
 	}
 	return resp
 }
@@ -115,9 +115,9 @@ func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
 	return messageResponse(string(message), tx.Index())
 }
 
-// describe returns all that two copies of a request have in common. A client whose request differs
+// fingerprintInput returns all that two copies of a request have in common. A client whose request differs
 // never gets the kept response.
-func (s *Routes) describe(req *http.Request, body []byte) []byte {
+func (s *Routes) fingerprintInput(req *http.Request, body []byte) []byte {
 	b := fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
 	words := strings.Fields(req.Pattern)
 	// The host counts only if the pattern has one, because copies may go to different nodes.

@@ -63,7 +63,7 @@ func (a *api) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 			began:         now,
 			deadline:      now.Add(wait),
 		}
-		return a.suspend(x, func(ctx context.Context) { a.confirm(ctx, w) })
+		return a.suspend(x, func(ctx context.Context) { a.awaitReadIndex(ctx, w) })
 	}
 	if w.err != nil {
 		return a.fail(w.err, false)
@@ -75,7 +75,7 @@ func (a *api) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 	return a.suspend(x, func(ctx context.Context) {
 		w.err = a.awaitChange(ctx, w, seen)
 		if errors.Is(w.err, engine.ErrInterrupted) {
-			a.confirm(ctx, w)
+			a.awaitReadIndex(ctx, w)
 		}
 	})
 }
@@ -94,10 +94,10 @@ func (a *api) suspend(x *httpserver.Exchange, wait func(context.Context)) respon
 	return suspended
 }
 
-// confirm waits until the leader has confirmed the node's state. A read does this at its beginning,
+// awaitReadIndex waits until the leader has confirmed the node's state. A read does this at its beginning,
 // at its end, and whenever the node's role or leader changes. So a node that is cut off fails,
 // instead of staying silent.
-func (a *api) confirm(ctx context.Context, w *waitingRead) {
+func (a *api) awaitReadIndex(ctx context.Context, w *waitingRead) {
 	w.isLast = !time.Now().Before(w.deadline)
 	// The channel comes first, so that a change of leaders during the confirmation is not missed.
 	w.roleChanged = a.node.Changed(a.node.Report().Epoch)
@@ -190,7 +190,7 @@ func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
 func (l *sharedList) get(tag string, since time.Time, build func() response) response {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.response.listTag != tag || !l.builtAt.After(since) {
+	if l.response.listETag != tag || !l.builtAt.After(since) {
 		l.builtAt = time.Now()
 		l.response = build()
 	}

@@ -90,7 +90,7 @@ func TestCopiesOfATxn(t *testing.T) {
 	s.want(copyOf("first"), kv.StatusOK, false)
 	s.m = restored(t, s.m)
 	for _, c := range []kv.Command{copyOf("second"), stale, in(optimistic("third"), 1, 1), under(optimistic("fourth"), "id")} {
-		stored, _ := s.m.Stored(&c.ID, 1)
+		stored, _ := s.m.StoredResult(&c.ID, 1)
 		if r := s.want(c, kv.StatusOK, true); r.Response != "first" || r != stored {
 			t.Errorf("a copy gets %+v, and Stored returns %+v, want the first response", r, stored)
 		}

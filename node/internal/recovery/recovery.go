@@ -98,7 +98,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 		return "", err
 	}
 	defer d.Close()
-	if d.Used() {
+	if d.HasNode() {
 		return "", fmt.Errorf("data directory %s is in use by a node already: use another directory, or empty this one", d.Path)
 	}
 	other, err := d.ForeignEntry()
@@ -116,7 +116,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 	knowsThisNode := func(i peer.Introduction) bool {
 		return slices.Contains(slices.AppendSeq(i.Names, maps.Values(i.Members)), cfg.ID)
 	}
-	err = checkStopped(context.Background(), cfg, cfg.Further, knowsThisNode)
+	err = checkStopped(context.Background(), cfg, cfg.FutureMembers, knowsThisNode)
 	if errors.Is(err, ErrMemberAnswers) {
 		return "", fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; to try the backup beside them, use another name and address", err, cfg.ID)
 	}
@@ -190,7 +190,7 @@ func OpenSurvivor(cfg engine.Config, log *zap.Logger) (s *Survivor, err error) {
 
 func (s *Survivor) open() error {
 	d := s.dir
-	if !d.Used() {
+	if !d.HasNode() {
 		return fmt.Errorf("%s is not the data directory of a node", d.Path)
 	}
 	if err := d.Identify(s.cfg.ID, string(s.cfg.LogStore)); err != nil {

@@ -81,7 +81,7 @@ type Proposer struct {
 
 // Config has what a Proposer needs from its node.
 type Config struct {
-	LacksRoom func() bool // reports whether the log must not grow for the moment
+	MustHoldWrites func() bool // reports whether the log must not grow for the moment
 	// CheckFormat returns an error if the state does not have a format yet. Some members could then
 	// not read an operation that the format introduced.
 	CheckFormat func(format uint64) error
@@ -242,7 +242,7 @@ const (
 // awaitRoom blocks until the log may grow. After roomTimeout it returns an error, and rejects all
 // waiting proposals.
 func (p *Proposer) awaitRoom() error {
-	for began := time.Now(); p.cfg.LacksRoom(); {
+	for began := time.Now(); p.cfg.MustHoldWrites(); {
 		if time.Since(began) > roomTimeout {
 			p.RejectWaiting(storage.ErrNoRoom)
 			return storage.ErrNoRoom

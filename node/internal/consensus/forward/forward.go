@@ -35,10 +35,10 @@ type Config struct {
 	// Propose puts a command into the log if this node leads. Unless ctx ends, its outcome is
 	// unknown only if the node has stopped leading.
 	Propose func(ctx context.Context, c *kv.Command) (kv.Result, error)
-	// Check returns an error if this node takes no more writes.
-	Check func() error
-	// ResendsBlindly breaks the Forwarder on purpose: it repeats an attempt that may be executed.
-	ResendsBlindly bool
+	// CheckWritable returns an error if this node takes no more writes.
+	CheckWritable func() error
+	// FaultBlindResend breaks the Forwarder on purpose: it repeats an attempt that may be executed.
+	FaultBlindResend bool
 }
 
 // Forwarder sends this node's writes to the leader. While the node leads, it receives those of the
@@ -48,17 +48,17 @@ type Forwarder struct {
 	turns    turns
 	inFlight atomic.Int64 // calls of Commit
 
-	mu     sync.Mutex
-	link   *link              // to the leader of the newest term; nil before the first one
-	served map[string]*served // the newest connection of each follower, by member id
+	mu          sync.Mutex
+	link        *link                  // to the leader of the newest term; nil before the first one
+	linkServers map[string]*linkServer // the newest connection of each follower, by member id
 }
 
 // New returns a Forwarder. Its goroutines end with cfg.Ctx.
 func New(cfg Config) *Forwarder {
 	return &Forwarder{
-		cfg:    cfg,
-		turns:  turns{queues: make(map[string][]*turn), held: make(map[Ticket]*turn)},
-		served: make(map[string]*served),
+		cfg:         cfg,
+		turns:       turns{queues: make(map[string][]*turn), held: make(map[Ticket]*turn)},
+		linkServers: make(map[string]*linkServer),
 	}
 }
 
@@ -98,7 +98,7 @@ func keepDoubt(err error, isInDoubt bool) error {
 
 // attempt sends a write to the present leader, and waits until its outcome is certain.
 func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, ticket Ticket) (kv.Result, error) {
-	if err := f.cfg.Check(); err != nil {
+	if err := f.cfg.CheckWritable(); err != nil {
 		return kv.Result{}, replica.NotApplied(err)
 	}
 	r := f.cfg.Replica
@@ -146,16 +146,16 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 	}
 	r, err = l.propose(ctx, p, f.cfg.Port.Timeout)
 	if err == nil {
-		f.cfg.Transport.Hint(leader, term, r.Index) // raft would learn it only with the next append
+		f.cfg.Transport.HintCommitIndex(leader, term, r.Index) // raft would learn it only with the next append
 		return r
 	}
-	if f.cfg.ResendsBlindly {
+	if f.cfg.FaultBlindResend {
 		return Reply{IsLost: true}
 	}
 	for clock.Sleep(ctx, maxPause) { // the attempt ends ctx if a new leader decides it first
 		next, err := f.connect(ctx, leader, term)
 		if err == nil {
-			f.cfg.Transport.Hint(leader, term, next.settled)
+			f.cfg.Transport.HintCommitIndex(leader, term, next.settled)
 			// If the log has the proposal up to this index, attempt prefers that outcome.
 			err = f.cfg.Replica.FSM.Await(ctx, next.settled)
 			return Reply{IsLost: err == nil}

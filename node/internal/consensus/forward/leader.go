@@ -84,8 +84,8 @@ func (f *Forwarder) propose(ctx context.Context, c *kv.Command, ticket Ticket) R
 	return Reply{Refusal: err.Error(), Cause: cause}
 }
 
-// served is the leader's end of a link. Package rpc calls its exported methods.
-type served struct {
+// linkServer is the leader's end of a link. Package rpc calls its exported methods.
+type linkServer struct {
 	f     *Forwarder
 	conn  *endingConn
 	ended chan struct{} // closed when all calls have returned
@@ -109,13 +109,13 @@ func (c *endingConn) Read(p []byte) (int, error) {
 // Serve serves a member's link until it ends. First, it closes the member's previous link, and waits
 // until each proposal on that one is committed or has failed.
 func (f *Forwarder) Serve(conn net.Conn, member string) {
-	s := &served{f: f, conn: &endingConn{Conn: conn}, ended: make(chan struct{})}
+	s := &linkServer{f: f, conn: &endingConn{Conn: conn}, ended: make(chan struct{})}
 	s.conn.ctx, s.conn.end = context.WithCancel(f.cfg.Ctx)
 	defer s.conn.end()
 	defer close(s.ended)
 	f.mu.Lock()
-	previous := f.served[member]
-	f.served[member] = s
+	previous := f.linkServers[member]
+	f.linkServers[member] = s
 	f.mu.Unlock()
 	if previous != nil {
 		previous.conn.Close()
@@ -130,7 +130,7 @@ func (f *Forwarder) Serve(conn net.Conn, member string) {
 
 // Settle returns the commit index, if this node has led without a pause since term began. All
 // proposals on earlier links then have a certain outcome, at or before that index.
-func (s *served) Settle(term uint64, index *uint64) error {
+func (s *linkServer) Settle(term uint64, index *uint64) error {
 	r := s.f.cfg.Replica
 	isElected := func() bool { return r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term }
 	// A new leader is about to commit its first entry. An error would cost the follower a handshake.
@@ -138,14 +138,14 @@ func (s *served) Settle(term uint64, index *uint64) error {
 	}
 	*index = r.Raft.CommitIndex()
 	led, isLeading := r.Leading()
-	if !isLeading || led != term || s.f.cfg.Check() != nil {
+	if !isLeading || led != term || s.f.cfg.CheckWritable() != nil {
 		return replica.ErrNotLeader
 	}
 	return nil
 }
 
 // Propose returns when a write is committed or has failed, even if the link has ended.
-func (s *served) Propose(p *Proposal, r *Reply) error {
+func (s *linkServer) Propose(p *Proposal, r *Reply) error {
 	c, err := kv.DecodeWrite(p.Command)
 	if err != nil {
 		*r = Reply{Refusal: replica.NotApplied(err).Error(), Cause: -1}
@@ -162,7 +162,7 @@ type TurnRequest struct {
 }
 
 // AwaitTurn returns 0 if the turn has not come in time.
-func (s *served) AwaitTurn(q *TurnRequest, ticket *Ticket) error {
+func (s *linkServer) AwaitTurn(q *TurnRequest, ticket *Ticket) error {
 	ctx, cancel := context.WithTimeout(s.conn.ctx, q.Timeout)
 	defer cancel()
 	*ticket = s.f.turns.await(ctx, q.Keys)
@@ -170,7 +170,7 @@ func (s *served) AwaitTurn(q *TurnRequest, ticket *Ticket) error {
 }
 
 // EndTurn ends a turn without a proposal.
-func (s *served) EndTurn(ticket Ticket, _ *bool) error {
+func (s *linkServer) EndTurn(ticket Ticket, _ *bool) error {
 	s.f.turns.release(ticket)
 	return nil
 }

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// longestTurn is how long a transaction can make others wait.
-	longestTurn = 250 * time.Millisecond
-	// leaderCheckPause is how often a transaction that waits for its turn looks for a new leader.
-	leaderCheckPause = 100 * time.Millisecond
+	// maxTurnDuration is how long a transaction can make others wait.
+	maxTurnDuration = 250 * time.Millisecond
+	// leaderCheckInterval is how often a transaction that waits for its turn looks for a new leader.
+	leaderCheckInterval = 100 * time.Millisecond
 )
 
 // Ticket identifies a turn. 0 stands for none.
@@ -30,7 +30,7 @@ func (f *Forwarder) AwaitTurn(ctx context.Context, keys []string, timeout time.D
 	r := f.cfg.Replica
 	term := r.Raft.CurrentTerm()
 	f.cfg.Tasks.Go(func() {
-		for clock.Sleep(ctx, leaderCheckPause) && r.Raft.CurrentTerm() == term && f.cfg.Ctx.Err() == nil {
+		for clock.Sleep(ctx, leaderCheckInterval) && r.Raft.CurrentTerm() == term && f.cfg.Ctx.Err() == nil {
 		}
 		cancel()
 	})
@@ -56,7 +56,7 @@ func (f *Forwarder) EndTurn(ticket Ticket) {
 	if leader, isOther := f.cfg.Replica.OtherLeader(); isOther {
 		f.cfg.Tasks.Go(func() {
 			if l, err := f.connect(f.cfg.Ctx, leader, term); err == nil {
-				_, _ = call[bool](l.ctx, l, "Leader.EndTurn", ticket) // otherwise, the turn ends after longestTurn
+				_, _ = call[bool](l.ctx, l, "Leader.EndTurn", ticket) // otherwise, the turn ends after maxTurnDuration
 			}
 		})
 	}
@@ -101,7 +101,7 @@ func (t *turns) await(ctx context.Context, keys []string) Ticket {
 func (t *turns) tryBegin(own *turn) {
 	isBehind := func(key string) bool { return t.queues[key][0] != own }
 	if own.expiry == nil && !slices.ContainsFunc(own.keys, isBehind) {
-		own.expiry = time.AfterFunc(longestTurn, func() { t.release(own.ticket) })
+		own.expiry = time.AfterFunc(maxTurnDuration, func() { t.release(own.ticket) })
 		close(own.begun)
 	}
 }

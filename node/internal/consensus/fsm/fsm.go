@@ -28,8 +28,8 @@ type FSM struct {
 
 	// Index, Term and Format are those of Machine, for callers that must not wait for the lock.
 	Index, Term, Format atomic.Uint64
-	// Applying is the index of the entry that is being applied, or 0 between two batches.
-	Applying atomic.Uint64
+	// ApplyingIndex is the index of the entry that is being applied, or 0 between two batches.
+	ApplyingIndex atomic.Uint64
 	// Awaited is closed when the next entries have been applied. It is nil if no call of Await has
 	// begun to wait since the last ones.
 	Awaited atomic.Pointer[chan struct{}]
@@ -78,10 +78,10 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	}
 	out := make([]any, len(logs))
 	for i, l := range logs {
-		f.Applying.Store(l.Index)
+		f.ApplyingIndex.Store(l.Index)
 		out[i] = f.applyLog(l)
 	}
-	f.Applying.Store(0)
+	f.ApplyingIndex.Store(0)
 	f.publish()
 	return out
 }
@@ -113,9 +113,9 @@ func (f *FSM) applyLog(l *raft.Log) any {
 	return Applied{Results: results, Began: f.appliedAt}
 }
 
-// Check returns an error if this version cannot read a log entry. It may be called only before raft
+// CheckReadable returns an error if this version cannot read a log entry. It may be called only before raft
 // runs.
-func (f *FSM) Check(l *raft.Log) error {
+func (f *FSM) CheckReadable(l *raft.Log) error {
 	if l.Type != raft.LogCommand {
 		return nil
 	}
@@ -175,11 +175,11 @@ func (f *FSM) ReplaceState(m *kv.Machine) {
 	f.waiters.wakeAll()
 }
 
-// Stored calls kv.Machine.Stored.
-func (f *FSM) Stored(id *kv.Identity, checksum uint32) (kv.Result, bool) {
+// StoredResult calls kv.Machine.StoredResult.
+func (f *FSM) StoredResult(id *kv.Identity, checksum uint32) (kv.Result, bool) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return f.Machine.Stored(id, checksum)
+	return f.Machine.StoredResult(id, checksum)
 }
 
 // Summarize returns the summary of a range, and the log index of the state.
@@ -189,9 +189,9 @@ func (f *FSM) Summarize(r kv.Range) (kv.Summary, uint64) {
 	return f.Machine.Summarize(r), f.Machine.Index()
 }
 
-// SinceEntry estimates by how many nanoseconds the next entry will move the cluster clock. Only what
+// SinceLastEntry estimates by how many nanoseconds the next entry will move the cluster clock. Only what
 // clients are told about a TTL depends on it. Without a leader, the clock stands still.
-func (f *FSM) SinceEntry() uint64 {
+func (f *FSM) SinceLastEntry() uint64 {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return uint64(min(time.Since(f.appliedAt), time.Second))
@@ -264,8 +264,8 @@ func (f *FSM) Usage() kv.Usage {
 	return f.Machine.Usage()
 }
 
-// Data returns the size of the data, and the quota that limits it.
-func (f *FSM) Data() (bytes uint64, quota kv.Quota) {
+// DataAndQuota returns the size of the data, and the quota that limits it.
+func (f *FSM) DataAndQuota() (bytes uint64, quota kv.Quota) {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.Machine.DataBytes(), f.Machine.Quota()

@@ -12,9 +12,9 @@ import (
 type State struct {
 	Self   string // the leader's member id
 	Latest Configuration
-	// Settled reports whether the latest configuration and an entry of the leader's own term are
+	// IsSettled reports whether the latest configuration and an entry of the leader's own term are
 	// committed.
-	Settled bool
+	IsSettled bool
 	// Applicants are nodes with an empty data directory that ask to join, the newest one for each
 	// name.
 	Applicants []Server
@@ -32,9 +32,9 @@ type State struct {
 	// NameAllowed reports whether a node may join with a name that no member has. The settings or
 	// "add" allow a name, and "remove" forbids it.
 	NameAllowed func(name string) bool
-	// Expected reports whether an applicant has an address that the cluster knows for its name.
+	// IsExpected reports whether an applicant has an address that the cluster knows for its name.
 	// This keeps strangers from taking the place of a member that is down.
-	Expected func(a Server) bool
+	IsExpected func(a Server) bool
 }
 
 // Action is the kind of a Change.
@@ -75,7 +75,7 @@ func (c Change) String() string {
 // With two voters, both are needed for a majority. A cluster with one voter therefore waits until
 // all of its learners have caught up, and promotes them right after each other.
 func Next(s State) Change {
-	if !s.Settled {
+	if !s.IsSettled {
 		return Change{}
 	}
 	for _, m := range s.Latest {
@@ -167,7 +167,7 @@ func (s State) Admit(a Server) error {
 				m.Name, m.Raft, m.Name)
 		}
 	}
-	if !s.Expected(a) {
+	if !s.IsExpected(a) {
 		return fmt.Errorf("%s asks to join from %s, but the leader's settings have another address for it: correct the address, or remove %s and add it again",
 			a.Name, a.Raft, a.Name)
 	}
@@ -189,7 +189,7 @@ func (s State) Removal(name string) (Change, error) {
 	switch {
 	case len(named) == 0:
 		return Change{}, fmt.Errorf("%s: %w", name, ErrNotMember)
-	case !s.Settled:
+	case !s.IsSettled:
 		return Change{}, ErrNotSettled
 	}
 	m := named[0]

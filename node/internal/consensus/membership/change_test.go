@@ -56,11 +56,11 @@ func TestNext(t *testing.T) {
 		{"the only learner has caught up with a single voter", membership.State{Latest: members("a", "b?"), CaughtUp: set("B"), Follows: set("A", "B")}, "promote b (B)"},
 		{"a member with new addresses", membership.State{Latest: members("a", "b", "c"), Moved: map[string]membership.Server{"B": moved}}, "change addresses of b (B)"},
 	} {
-		c.state.Settled = c.state.Self != "unsettled"
+		c.state.IsSettled = c.state.Self != "unsettled"
 		if c.state.NameAllowed == nil {
 			c.state.NameAllowed = anyName
 		}
-		c.state.Expected = func(a membership.Server) bool { return a.Raft != "unexpected:1" }
+		c.state.IsExpected = func(a membership.Server) bool { return a.Raft != "unexpected:1" }
 		if got := membership.Next(c.state); got.String() != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
@@ -86,12 +86,12 @@ func TestRemoval(t *testing.T) {
 		{"the last voter", "a", members("a", "b?"), set("A", "B"), membership.ErrLastVoter},
 		{"an unknown name", "x", members("a", "b", "c"), set("A", "B", "C"), membership.ErrNotMember},
 	} {
-		s := membership.State{Self: "A", Settled: true, Latest: c.latest, Follows: c.follows}
+		s := membership.State{Self: "A", IsSettled: true, Latest: c.latest, Follows: c.follows}
 		got, err := s.Removal(c.remove)
 		if !errors.Is(err, c.want) || err == nil && got.Server.Name != c.remove {
 			t.Errorf("%s: got change %q and error %v, want error %v", c.name, got, err, c.want)
 		}
-		if s.Settled = false; err == nil {
+		if s.IsSettled = false; err == nil {
 			if _, err := s.Removal(c.remove); !errors.Is(err, membership.ErrNotSettled) {
 				t.Errorf("%s, during another change: %v", c.name, err)
 			}
@@ -103,7 +103,7 @@ func TestFirstStep(t *testing.T) {
 	t.Parallel()
 	names := []string{"a", "b", "c"}
 	directory := func(name, cluster string, names ...string) membership.Directory {
-		return membership.Directory{Self: membership.Self{ID: name, Name: name, Cluster: cluster}, Empty: cluster == "", Names: names}
+		return membership.Directory{Self: membership.Self{ID: name, Name: name, Cluster: cluster}, Empty: cluster == "", Founders: names}
 	}
 	for _, c := range []struct {
 		name    string

@@ -11,13 +11,13 @@ import (
 // cluster.
 type Directory struct {
 	Self
-	Empty bool     // the log has no entries, so the node has acknowledged nothing
-	Names []string // the founders that the node's settings list
+	Empty    bool     // the log has no entries, so the node has acknowledged nothing
+	Founders []string // the founders that the node's settings list
 }
 
 // lists reports whether the node's settings list exactly these sorted names.
 func (d Directory) lists(names []string) bool {
-	return slices.Equal(slices.Sorted(slices.Values(d.Names)), names)
+	return slices.Equal(slices.Sorted(slices.Values(d.Founders)), names)
 }
 
 // Step is what a node with an empty data directory does next.
@@ -42,7 +42,7 @@ const (
 // data count if it lists the same names. Otherwise it is a neighbour: n{1..3} and n{4..6} can be
 // two clusters.
 func FirstStep(self Directory, others map[string]Directory, mayFound bool) (Step, string) {
-	names := slices.Sorted(slices.Values(self.Names))
+	names := slices.Sorted(slices.Values(self.Founders))
 	var withData Directory
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		other := others[name]
@@ -72,7 +72,7 @@ func FirstStep(self Directory, others map[string]Directory, mayFound bool) (Step
 	for _, name := range names {
 		if other, isOther := others[name]; isOther && !other.lists(names) {
 			return Wait, fmt.Sprintf("the initial cluster of %s is %s, and that of %s is %s: give all the same list",
-				self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(other.Names)), ", "))
+				self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(other.Founders)), ", "))
 		}
 	}
 	if names[0] != self.Name {

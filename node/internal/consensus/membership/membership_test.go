@@ -77,7 +77,7 @@ func TestEveryRuleIsNeeded(t *testing.T) {
 					}
 					names = append(names, name)
 				}
-				if len(names) <= len(self.Names)/2 {
+				if len(names) <= len(self.Founders)/2 {
 					return membership.Wait, ""
 				}
 				return membership.Found, ""

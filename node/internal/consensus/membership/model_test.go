@@ -408,7 +408,7 @@ func (w *world) firstStart(m *machine) {
 
 func (w *world) describe(m *machine) membership.Directory {
 	f := m.directory
-	return membership.Directory{Self: f.self(), Empty: len(f.log) == 0, Names: w.names}
+	return membership.Directory{Self: f.self(), Empty: len(f.log) == 0, Founders: w.names}
 }
 
 // changeMembers lets a leader make the next change. If remove is a name, an operator asks to remove
@@ -419,9 +419,9 @@ func (w *world) changeMembers(m *machine, remove string) {
 	}
 	latest, index := m.directory.latest()
 	s := membership.State{
-		Self: m.directory.id, Latest: latest, Settled: w.overlapping || index <= m.commit && m.commit >= m.first,
+		Self: m.directory.id, Latest: latest, IsSettled: w.overlapping || index <= m.commit && m.commit >= m.first,
 		Follows: map[string]bool{m.directory.id: true}, Gone: map[string]bool{}, CaughtUp: map[string]bool{},
-		NameAllowed: func(name string) bool { return !w.closed[name] }, Expected: func(membership.Server) bool { return true },
+		NameAllowed: func(name string) bool { return !w.closed[name] }, IsExpected: func(membership.Server) bool { return true },
 	}
 	for _, o := range latest {
 		at := w.at[o.Raft]

@@ -22,17 +22,17 @@ type follower struct {
 	response chan peer.Answer // to that probe
 }
 
-// The pause after a failed attempt begins with minAskPause and doubles up to maxAskPause.
+// The pause after a failed attempt begins with minRetryPause and doubles up to maxRetryPause.
 const (
-	minAskPause = time.Millisecond
-	maxAskPause = 20 * time.Millisecond
+	minRetryPause = time.Millisecond
+	maxRetryPause = 20 * time.Millisecond
 )
 
 // run runs one round: it gets the read index from the leader, on this node or another one. If the
 // leader changes meanwhile, run asks the next one, for as long as a read may take. It fails at once
 // if this node cannot connect to the leader.
 func (f *follower) run(round *Round) {
-	for pause := minAskPause; ; pause = min(2*pause, maxAskPause) {
+	for pause := minRetryPause; ; pause = min(2*pause, maxRetryPause) {
 		round.Err = f.attempt(round)
 		if round.Err == nil || errors.Is(round.Err, replica.ErrLeaderUnreachable) || round.isOverdue() {
 			return
@@ -67,7 +67,7 @@ func (f *follower) attempt(round *Round) error {
 	}
 	round.Index = resp.Index
 	round.Term = resp.Term
-	r.Transport.Hint(leader, resp.Term, resp.Index)
+	r.Transport.HintCommitIndex(leader, resp.Term, resp.Index)
 	return nil
 }
 
@@ -91,7 +91,7 @@ func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.Answer, er
 			return resp, nil
 		case <-r.Ctx.Done():
 			return none, errNotConfirmed
-		case <-time.After(repeatPause):
+		case <-time.After(probeInterval):
 		}
 		if r.Replica.Leader() != leader || round.isOverdue() {
 			return none, errNotConfirmed

@@ -9,9 +9,9 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/replica"
 )
 
-// repeatPause is the time after which a round repeats its unanswered probes, and checks whether it
+// probeInterval is the time after which a round repeats its unanswered probes, and checks whether it
 // can still succeed.
-const repeatPause = 20 * time.Millisecond
+const probeInterval = 20 * time.Millisecond
 
 // leader runs the leader's rounds. A round reads the commit index, and then asks each voter for its
 // current term. If a majority, this node included, is still in this leader's term, no later leader
@@ -37,7 +37,7 @@ func (l *leader) Run(round *Round) {
 		round.Err = errNotConfirmed
 		return
 	}
-	r.Rounds.Add(1)
+	r.QuorumRoundCount.Add(1)
 	round.Term = claim.term
 	round.Index = claim.index
 	number, confirmed := l.begin(claim)
@@ -52,7 +52,7 @@ func (l *leader) Run(round *Round) {
 		case <-r.Ctx.Done():
 			round.Err = replica.ErrClosed
 			return
-		case <-time.After(repeatPause):
+		case <-time.After(probeInterval):
 		}
 		if term, ok := r.Replica.Leading(); !ok || term != claim.term || round.isOverdue() {
 			round.Err = errNotConfirmed
@@ -111,7 +111,7 @@ func (r *Reader) claimCommit() (c commitClaim, ok bool) {
 
 // confirmLeadership returns the next round of this leader, once it has a result.
 func (r *Reader) confirmLeadership() *Round {
-	round := r.LeaderRounds.Join()
+	round := r.QuorumRounds.Join()
 	<-round.done // also closed when the node ends
 	return round
 }

@@ -10,12 +10,12 @@ import (
 // reads require no clock. A lease ends before a transfer of leadership begins
 // (transport.Contact.EndLeases).
 
-// AwaitLeased waits until this node's state has all writes that were acknowledged before the call,
+// AwaitLeaseRead waits until this node's state has all writes that were acknowledged before the call,
 // if this node has a lease. It returns false if the node has none.
 //
 // The lease may end before the caller reads the state. All writes that another leader acknowledges
 // then are concurrent with the read, so the read need not see them.
-func (r *Reader) AwaitLeased(ctx context.Context) bool {
+func (r *Reader) AwaitLeaseRead(ctx context.Context) bool {
 	term, isLeading := r.Replica.Leading()
 	if !isLeading || !clock.Now().Before(r.Contact.LeaseUntil(r.Replica.Voters(), r.Replica.Self, term)) {
 		return false
@@ -24,6 +24,6 @@ func (r *Reader) AwaitLeased(ctx context.Context) bool {
 	if err := r.AwaitIndex(ctx, r.Replica.Raft.CommitIndex()); err != nil {
 		return false
 	}
-	r.Leased.Add(1)
+	r.LeaseReadCount.Add(1)
 	return true
 }

@@ -10,28 +10,28 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// reachChecks is how many checks in a row the leader must leave unanswered before it counts as
+// maxUnansweredChecks is how many checks in a row the leader must leave unanswered before it counts as
 // unreachable. They take as long as Config.ProbeTimeout. Each costs an idle leader more than its
 // few bytes suggest, since it wakes the process.
-const reachChecks = 3
+const maxUnansweredChecks = 3
 
-// reach checks whether this node can connect to its leader, without which it serves no linearizable
+// reachability checks whether this node can connect to its leader, without which it serves no linearizable
 // reads. Appends do not show that: they come over connections that the leader opens.
-type reach struct {
+type reachability struct {
 	reader       *Reader
 	probes       *peer.Probes
 	hasResponded atomic.Bool                   // since the last check
 	failed       atomic.Pointer[raft.ServerID] // the leader that cannot be reached, or nil
 }
 
-func (c *reach) handleResponse(string, peer.Answer) { c.hasResponded.Store(true) }
+func (c *reachability) handleResponse(string, peer.Answer) { c.hasResponded.Store(true) }
 
 // run checks the leader until the node ends. An unanswered check counts only if an append has
 // arrived since the previous check. So a leader that hangs, or that a busy machine does not
 // schedule, is left to the elections.
-func (c *reach) run() {
+func (c *reachability) run() {
 	r := c.reader
-	tick := time.NewTicker(r.ProbeTimeout / reachChecks)
+	tick := time.NewTicker(r.ProbeTimeout / maxUnansweredChecks)
 	defer tick.Stop()
 	var leader raft.ServerID
 	var previousAppend time.Time
@@ -53,7 +53,7 @@ func (c *reach) run() {
 			unanswered++
 		}
 		previousAppend = lastAppend
-		if unanswered >= reachChecks {
+		if unanswered >= maxUnansweredChecks {
 			c.failed.Store(new(leader))
 		}
 		if isFollowing {
@@ -73,10 +73,10 @@ func (unreachable) Unwrap() error   { return replica.ErrLeaderUnreachable }
 // to its leader, although the leader's appends reach this node. Otherwise it returns nil.
 func (r *Reader) LeaderUnreachable() error {
 	leader := r.Replica.Leader()
-	if failed := r.reach.failed.Load(); failed == nil || *failed != leader {
+	if failed := r.reachability.failed.Load(); failed == nil || *failed != leader {
 		return nil
 	}
-	cause := r.reach.probes.DialError(string(leader))
+	cause := r.reachability.probes.DialError(string(leader))
 	if cause == nil {
 		cause = fmt.Errorf("no answer for %v", r.ProbeTimeout)
 	}

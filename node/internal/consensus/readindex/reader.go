@@ -3,7 +3,7 @@
 // names a log index. The read waits until this node has applied that index (ReadIndex in Ongaro's
 // thesis, 6.4). Package engine then reads the state.
 //
-// To add a consistency level, add a method to Reader, next to AwaitReadIndex and AwaitLeased, and
+// To add a consistency level, add a method to Reader, next to AwaitReadIndex and AwaitLeaseRead, and
 // the name of the level to level.go in package engine.
 package readindex
 
@@ -27,14 +27,14 @@ import (
 // for each of the two rounds, and one for each connection to a peer.
 type Reader struct {
 	Config
-	LeaderRounds *rounds // rounds in which this node, as the leader, asks the voters
-	LocalRounds  *rounds // rounds in which this node asks the leader, which may be this node
-	Leader       leader
-	follower     follower
-	reach        reach
-	Fresh        freshness
+	QuorumRounds    *rounds // rounds in which this node, as the leader, asks the voters
+	ReadIndexRounds *rounds // rounds in which this node asks the leader, which may be this node
+	Leader          leader
+	follower        follower
+	reachability    reachability
+	Freshness       freshness
 
-	Rounds, Leased atomic.Uint64 // for metrics: rounds that asked the voters, and reads under a lease
+	QuorumRoundCount, LeaseReadCount atomic.Uint64 // for metrics: rounds that asked the voters, and reads under a lease
 }
 
 // Config has the dependencies and settings of a Reader.
@@ -48,7 +48,7 @@ type Config struct {
 	Timeout       time.Duration   // how long a read may wait for a state that is new enough
 	ProbeTimeout  time.Duration   // after this time without a response, a probe gets a new connection
 	CommitTimeout time.Duration   // see learnCommits
-	CaughtUp      func()          // called when this node has first caught up
+	OnCaughtUp    func()          // called when this node has first caught up
 }
 
 // New returns a Reader; Run starts its goroutines.
@@ -58,25 +58,25 @@ func New(cfg Config) *Reader {
 	r.Leader.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, r.Leader.handleResponse)
 	r.follower.reader = r
 	r.follower.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamIndex, r.follower.handleResponse)
-	r.reach.reader = r
-	r.reach.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, r.reach.handleResponse)
-	r.LeaderRounds = &rounds{reader: r, run: r.Leader.Run}
-	r.LocalRounds = &rounds{reader: r, run: r.follower.run}
+	r.reachability.reader = r
+	r.reachability.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, r.reachability.handleResponse)
+	r.QuorumRounds = &rounds{reader: r, run: r.Leader.Run}
+	r.ReadIndexRounds = &rounds{reader: r, run: r.follower.run}
 	return r
 }
 
-// Run starts to keep the state up to date, until Ctx ends.
-func (r *Reader) Run() {
+// Start starts to keep the state up to date, until Ctx ends.
+func (r *Reader) Start() {
 	r.Tasks.Go(r.catchUp)
 	r.Tasks.Go(r.learnCommits)
-	r.Tasks.Go(r.reach.run)
+	r.Tasks.Go(r.reachability.run)
 }
 
 // Close closes the connections to peers. The goroutines end with Ctx.
 func (r *Reader) Close() {
 	r.Leader.probes.Close()
 	r.follower.probes.Close()
-	r.reach.probes.Close()
+	r.reachability.probes.Close()
 }
 
 // AwaitIndex waits until this node has applied an index. It returns ErrBehind after Config.Timeout.
@@ -100,14 +100,14 @@ func (r *Reader) AwaitIndex(ctx context.Context, index uint64) error {
 // AwaitReadIndex waits until this node has applied all writes that were acknowledged before the
 // call. It returns ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrClosed or the cause of ctx.
 func (r *Reader) AwaitReadIndex(ctx context.Context) error {
-	return r.LocalRounds.Join().await(ctx)
+	return r.ReadIndexRounds.Join().await(ctx)
 }
 
 // catchUp runs rounds until one succeeds. A node that has just started may have an old state, and
 // the leader's appends do not show that.
 func (r *Reader) catchUp() {
 	for r.AwaitReadIndex(r.Ctx) != nil { // reads and the health port report the error
-		if !clock.Sleep(r.Ctx, maxAskPause) {
+		if !clock.Sleep(r.Ctx, maxRetryPause) {
 			return
 		}
 	}
@@ -115,9 +115,9 @@ func (r *Reader) catchUp() {
 
 // NoteFresh records that this node's state has all writes that were acknowledged before a moment.
 func (r *Reader) NoteFresh(since time.Time) {
-	isFirst := r.Fresh.advance(since)
+	isFirst := r.Freshness.advance(since)
 	if isFirst {
-		r.CaughtUp()
+		r.OnCaughtUp()
 	}
 }
 
@@ -133,7 +133,7 @@ func (r *Reader) learnCommits() {
 	for {
 		var last uint64
 		select {
-		case last = <-r.Transport.Received:
+		case last = <-r.Transport.ReceivedIndex:
 		case <-r.Ctx.Done():
 			return
 		}
@@ -169,11 +169,11 @@ func (f *freshness) advance(to time.Time) (isFirst bool) {
 	}
 }
 
-// Known reports whether there is such a moment.
-func (f *freshness) Known() bool { return f.since.Load() != nil }
+// HasCaughtUp reports whether there is such a moment.
+func (f *freshness) HasCaughtUp() bool { return f.since.Load() != nil }
 
-// Covers reports whether the state has all writes that were acknowledged before t.
-func (f *freshness) Covers(t time.Time) bool {
+// HasWritesBefore reports whether the state has all writes that were acknowledged before t.
+func (f *freshness) HasWritesBefore(t time.Time) bool {
 	since := f.since.Load()
 	return since != nil && !since.Before(t)
 }

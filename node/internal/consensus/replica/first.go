@@ -15,8 +15,8 @@ import (
 // OpenStopped opens the store in a directory on which raft is not running.
 func OpenStopped(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.Store, error) {
 	return storage.Open(storage.Config{
-		Dir: d, Logger: NewRaftLogger(log), Failed: failed,
-		Timeout: time.Hour, Unstuck: func(time.Duration, string) {},
+		Dir: d, Logger: NewRaftLogger(log), OnFailure: failed,
+		DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
 	})
 }
 

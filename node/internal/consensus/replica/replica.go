@@ -58,8 +58,8 @@ func (r *Replica) Members() membership.Configuration {
 	return ServersOf(r.Raft.GetConfiguration().Configuration())
 }
 
-// Lists reports whether this node's log has a member with this id. It is cheaper than Members.
-func (r *Replica) Lists(id raft.ServerID) bool {
+// HasMember reports whether this node's log has a member with this id. It is cheaper than Members.
+func (r *Replica) HasMember(id raft.ServerID) bool {
 	return slices.ContainsFunc(r.Raft.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
 }
 

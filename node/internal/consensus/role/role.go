@@ -25,65 +25,65 @@ import (
 type Reporter struct {
 	HasRoutes atomic.Bool // for healthcheck.Report.Routes
 	Config
-	parts atomic.Pointer[Parts]  // nil until raft runs
-	phase atomic.Pointer[string] // see SetPhase
+	parts      atomic.Pointer[Parts]  // nil until raft runs
+	waitReason atomic.Pointer[string] // see SetWaitReason
 	// outOfService has the reason for operators by Cause, or nil if the cause does not apply.
 	outOfService [len(refusals)]atomic.Pointer[string]
 
-	mu       sync.Mutex // held by Report, so that reports have the order in which they are made
-	observed time.Time  // when the last report was made
-	resumed  time.Time  // when this process last continued after a pause
-	report   healthcheck.Report
-	count    uint64        // number of epochs
-	changed  chan struct{} // closed when the next epoch begins
+	mu         sync.Mutex // held by Report, so that reports have the order in which they are made
+	observed   time.Time  // when the last report was made
+	resumed    time.Time  // when this process last continued after a pause
+	report     healthcheck.Report
+	epochCount uint64        // number of epochs
+	changed    chan struct{} // closed when the next epoch begins
 }
 
 // Config has the dependencies and settings that a Reporter needs before raft runs.
 type Config struct {
-	Name       string
-	Run        string // random name of this run of the process, for epochs
-	Dir        *datadir.Dir
-	Settings   []membership.Attributes // the nodes that the settings name
-	Contact    *transport.Contact
-	Heartbeat  time.Duration
-	TLS        bool        // the node accepts encrypted connections
-	NeedsToken func() bool // see access.Tokens.AreRequired
-	Closing    func() bool // reports whether the node is stopping
-	// SucceededBy returns the cluster that has proven that it succeeds this node's cluster, or "".
-	SucceededBy func() string
-	Log         *zap.Logger
+	Name             string
+	RunID            string // random name of this run of the process, for epochs
+	Dir              *datadir.Dir
+	ListedNodes      []membership.Attributes // the nodes that the settings name
+	Contact          *transport.Contact
+	HeartbeatTimeout time.Duration
+	TLS              bool        // the node accepts encrypted connections
+	NeedsToken       func() bool // see access.Tokens.AreRequired
+	IsDraining       func() bool // reports whether the node is stopping
+	// Successor returns the cluster that has proven that it succeeds this node's cluster, or "".
+	Successor func() string
+	Log       *zap.Logger
 }
 
 // Parts has what a Reporter needs once raft runs.
 type Parts struct {
 	Replica *replica.Replica
-	// CaughtUp reports whether the node has caught up with the leader since it started.
-	CaughtUp func() bool
+	// HasCaughtUp reports whether the node has caught up with the leader since it started.
+	HasCaughtUp func() bool
 	// LeaderUnreachable is readindex.Reader.LeaderUnreachable.
 	LeaderUnreachable func() error
-	// Disk returns an error while the disk hangs or has failed.
-	Disk func() error
+	// CheckDisk returns an error while the disk hangs or has failed.
+	CheckDisk func() error
 	// SlowestWrite returns the longest write of the log, the term or the vote in the current term.
 	SlowestWrite func() time.Duration
-	// Incoming returns the snapshot that the leader is sending, or nil.
-	Incoming func() *transport.IncomingSnapshot
-	// Changed is called after a change of the role, the term or the leader.
-	Changed func()
+	// IncomingSnapshot returns the snapshot that the leader is sending, or nil.
+	IncomingSnapshot func() *transport.IncomingSnapshot
+	// OnRoleChange is called after a change of the role, the term or the leader.
+	OnRoleChange func()
 }
 
 // New returns a Reporter for a node that is starting.
 func New(cfg Config) *Reporter {
 	f := &Reporter{Config: cfg, changed: make(chan struct{})}
-	f.SetPhase("it is starting")
+	f.SetWaitReason("it is starting")
 	return f
 }
 
-// Start gives the Reporter a running raft.
-func (f *Reporter) Start(p *Parts) { f.parts.Store(p) }
+// SetParts gives the Reporter a running raft.
+func (f *Reporter) SetParts(p *Parts) { f.parts.Store(p) }
 
-// SetPhase sets the text that tells operators what this starting node is waiting for.
-func (f *Reporter) SetPhase(s string) {
-	f.phase.Store(&s)
+// SetWaitReason sets the text that tells operators what this starting node is waiting for.
+func (f *Reporter) SetWaitReason(s string) {
+	f.waitReason.Store(&s)
 	f.Report()
 }
 
@@ -106,14 +106,14 @@ func (f *Reporter) Report() healthcheck.Report {
 	defer f.mu.Unlock()
 	r := f.observe(clock.Now())
 	if !sameEpoch(f.report, r) {
-		f.count++
+		f.epochCount++
 		close(f.changed)
 		f.changed = make(chan struct{})
 		if !sameRole(f.report, r) {
 			f.noteRoleChange(r)
 		}
 	}
-	r.Epoch = f.Run + "-" + strconv.FormatUint(f.count, 10)
+	r.Epoch = f.RunID + "-" + strconv.FormatUint(f.epochCount, 10)
 	f.report = r
 	return r
 }
@@ -121,7 +121,7 @@ func (f *Reporter) Report() healthcheck.Report {
 func (f *Reporter) noteRoleChange(r healthcheck.Report) {
 	log := f.Log
 	if p := f.parts.Load(); p != nil {
-		p.Changed()
+		p.OnRoleChange()
 		log = log.With(zap.Duration("slowest_write", p.SlowestWrite()))
 	}
 	log.Info("role changed",
@@ -142,7 +142,7 @@ func sameEpoch(a, b healthcheck.Report) bool {
 func (f *Reporter) observe(now time.Time) healthcheck.Report {
 	// After a long time without a report, this process was probably paused. The appends in its
 	// sockets may then be old.
-	if !f.observed.IsZero() && now.Sub(f.observed) >= f.Heartbeat {
+	if !f.observed.IsZero() && now.Sub(f.observed) >= f.HeartbeatTimeout {
 		f.resumed = now
 	}
 	f.observed = now
@@ -151,21 +151,21 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 		ID:          f.Name,
 		Member:      own.Member,
 		Cluster:     own.Cluster,
-		After:       own.After(),
-		SucceededBy: f.SucceededBy(),
+		After:       own.PredecessorIDs(),
+		SucceededBy: f.Successor(),
 		TLS:         f.TLS,
 		Tokens:      f.NeedsToken(),
 		Routes:      f.HasRoutes.Load(),
 	}
 	stopReason, _ := f.outOfServiceNow()
 	if p := f.parts.Load(); p != nil {
-		if f.Closing() {
+		if f.IsDraining() {
 			stopReason = "it is shutting down"
 		}
 		f.describeRaft(p, &out, stopReason != "", now)
 	} else {
 		out.Role = healthcheck.RoleStarting
-		out.Reason = *f.phase.Load()
+		out.Reason = *f.waitReason.Load()
 		out.Members = f.InitialCluster()
 	}
 	if stopReason != "" {
@@ -194,7 +194,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		leader, _ := members.Find(string(id))
 		out.Leader = healthcheck.Leader{ID: leader.Name, HTTP: leader.HTTP}
 	}
-	if len(f.Settings) == 1 && len(members) > 1 {
+	if len(f.ListedNodes) == 1 && len(members) > 1 {
 		out.Notice = "its settings name only itself: add the other members to initial-cluster. " +
 			"Otherwise this node founds a new cluster if its data directory is lost"
 	}
@@ -216,7 +216,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		out.Reason = "raft has stopped"
 		return
 	}
-	switch err := p.Disk(); {
+	switch err := p.CheckDisk(); {
 	case err != nil:
 		out.Reason = err.Error()
 	case state == raft.Leader:
@@ -227,13 +227,13 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		out.Reason = "it asks for votes"
 	default:
 		f.describeFollower(p, out, lastAppend, now)
-		f.describeFilling(p, out, lastAppend, now)
+		f.describeCatchUp(p, out, lastAppend, now)
 	}
 }
 
 // InitialCluster returns the nodes that the settings name.
 func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
-	for _, m := range f.Settings {
+	for _, m := range f.ListedNodes {
 		out = append(out, healthcheck.Member{ID: m.Name, HTTP: m.HTTP, Health: m.Health, Raft: m.Raft, Voter: true})
 	}
 	return out
@@ -248,11 +248,11 @@ func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, 
 	if p.Replica.FSM.Term.Load() != term {
 		return "it has not applied the entries from before its term yet"
 	}
-	if !p.CaughtUp() { // lasts only a moment after the first entry of the term was applied
+	if !p.HasCaughtUp() { // lasts only a moment after the first entry of the term was applied
 		return "it has not caught up since it started"
 	}
-	if sent := f.Contact.QuorumSent(voters, p.Replica.Self, term, now); now.Sub(sent) >= f.Heartbeat {
-		return fmt.Sprintf("no majority has responded to it for %v", f.Heartbeat)
+	if sent := f.Contact.QuorumSent(voters, p.Replica.Self, term, now); now.Sub(sent) >= f.HeartbeatTimeout {
+		return fmt.Sprintf("no majority has responded to it for %v", f.HeartbeatTimeout)
 	}
 	return ""
 }
@@ -265,13 +265,13 @@ func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppen
 		out.Reason = "it knows no leader"
 	case lastAppend.Unreadable != nil:
 		out.Reason = fmt.Sprintf("it cannot read what leader %s sends: %v", out.Leader.ID, lastAppend.Unreadable)
-	case lastAppend.Term != out.Term || now.Sub(lastAppend.At) >= f.Heartbeat:
+	case lastAppend.Term != out.Term || now.Sub(lastAppend.At) >= f.HeartbeatTimeout:
 		out.Reason = fmt.Sprintf("no append from leader %s in term %d reaches it", out.Leader.ID, out.Term)
 	case unreachable != nil: // appends may still arrive, over connections that the leader has opened
 		out.Reason = unreachable.Error()
-	case !p.CaughtUp():
+	case !p.HasCaughtUp():
 		out.Reason = "it has not caught up with the leader since it started"
-	case now.Sub(f.resumed) < f.Heartbeat/3:
+	case now.Sub(f.resumed) < f.HeartbeatTimeout/3:
 		out.Reason = "it was paused, and has just resumed"
 	default:
 		out.Following = true
@@ -296,10 +296,10 @@ func percentFilled(applied, commit uint64, snapshot *transport.IncomingSnapshot)
 	return min(99, int(100*have/all))
 }
 
-// describeFilling sets how much of the state a learner has, or a node that receives a snapshot.
-func (f *Reporter) describeFilling(p *Parts, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
-	snapshot := p.Incoming()
-	isLearning := out.Role == healthcheck.RoleLearner && now.Sub(lastAppend.At) < f.Heartbeat
+// describeCatchUp sets how much of the state a learner has, or a node that receives a snapshot.
+func (f *Reporter) describeCatchUp(p *Parts, out *healthcheck.Report, lastAppend transport.LastAppend, now time.Time) {
+	snapshot := p.IncomingSnapshot()
+	isLearning := out.Role == healthcheck.RoleLearner && now.Sub(lastAppend.At) < f.HeartbeatTimeout
 	if out.Ready || out.Leader.ID == "" || (snapshot == nil && !isLearning) {
 		return
 	}

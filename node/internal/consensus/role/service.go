@@ -12,14 +12,14 @@ type Cause int
 
 // The causes. A node may have several at once.
 const (
-	Removed   Cause = iota // the node is no longer a member of its cluster
-	Succeeded              // another cluster has succeeded the node's own
+	Removed    Cause = iota // the node is no longer a member of its cluster
+	Superseded              // another cluster has succeeded the node's own
 )
 
 // refusals are the errors that clients get, by Cause.
 var refusals = [...]error{
-	Removed:   fmt.Errorf("%w: it was removed from the cluster", replica.ErrOutOfService),
-	Succeeded: fmt.Errorf("%w: another cluster has succeeded its own", replica.ErrOutOfService),
+	Removed:    fmt.Errorf("%w: it was removed from the cluster", replica.ErrOutOfService),
+	Superseded: fmt.Errorf("%w: another cluster has succeeded its own", replica.ErrOutOfService),
 }
 
 // SetOutOfService takes the node out of service: from now on every read and every write is refused,

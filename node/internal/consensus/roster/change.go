@@ -27,9 +27,9 @@ var (
 
 // Change is a change that an operator has requested. Any node accepts it and passes it to the leader.
 type Change struct {
-	Add    string `json:"add,omitempty"`
-	Remove string `json:"remove,omitempty"`
-	To     string `json:"to,omitempty"` // without Add and Remove: the next leader; "" lets the leader choose
+	Add        string `json:"add,omitempty"`
+	Remove     string `json:"remove,omitempty"`
+	TransferTo string `json:"to,omitempty"` // without Add and Remove: the next leader; "" lets the leader choose
 }
 
 // changeResponse is the leader's response to a Change. Code is empty if the change was made.
@@ -80,7 +80,7 @@ func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 		if !errors.Is(err, replica.ErrNotLeader) || errors.Is(err, replica.ErrUnknown) {
 			return err
 		}
-		if !clock.Sleep(ctx, LeaderPause) {
+		if !clock.Sleep(ctx, LeaderRetryPause) {
 			return replica.ErrNotLeader
 		}
 	}
@@ -158,7 +158,7 @@ func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 	case req.Remove != "":
 		return r.remove(ctx, req.Remove)
 	}
-	return r.transfer(req.To)
+	return r.transfer(req.TransferTo)
 }
 
 // settleTime is how long a new leader waits for its followers before it rejects a removal because
@@ -185,7 +185,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 			return change, err
 		})
 		mayFindMajority := errors.Is(err, membership.ErrNoMajority) && time.Since(r.Elections.ElectedAt()) < settleTime
-		if mayFindMajority && clock.Sleep(ctx, LeaderPause) {
+		if mayFindMajority && clock.Sleep(ctx, LeaderRetryPause) {
 			continue
 		}
 		if err != nil {
@@ -249,7 +249,7 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 	defer cancel()
 	dir := r.Joiner.Dir.Path
 	askStatus.AskAll(ctx, r.Port, r.Others(), struct{}{}, func(_ string, status Status, err error) {
-		isCurrentLeader := err == nil && status.Leads && status.Term >= r.Raft.CurrentTerm()
+		isCurrentLeader := err == nil && status.IsLeader && status.Term >= r.Raft.CurrentTerm()
 		if !isCurrentLeader || slices.Contains(status.Members, string(r.Self)) {
 			return
 		}
@@ -264,9 +264,9 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 	})
 }
 
-// CaughtUpWith reports, on a leader, whether a member has responded recently and lacks at most
+// IsCaughtUp reports, on a leader, whether a member has responded recently and lacks at most
 // maxLag entries of the log.
-func (r *Roster) CaughtUpWith(id raft.ServerID, term, maxLag uint64) bool {
+func (r *Roster) IsCaughtUp(id raft.ServerID, term, maxLag uint64) bool {
 	if id == r.Self {
 		return true
 	}

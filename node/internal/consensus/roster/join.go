@@ -34,17 +34,17 @@ type Joiner struct {
 
 // JoinerConfig has the dependencies and settings of a Joiner.
 type JoinerConfig struct {
-	Dir       *datadir.Dir
-	Own       membership.Server       // this node as an entry of a configuration
-	Settings  []membership.Attributes // the nodes in the settings, including this one
-	Founders  int                     // so many of the first Settings found a cluster; the rest continue their pattern
-	MayFound  bool                    // an empty directory may found a cluster; otherwise it only joins one
-	Run       string                  // random name of this run of the process
-	Ctx       context.Context         // ends with the node
-	Timeout   time.Duration           // for the response to an inquiry
-	Heartbeat time.Duration
-	Phase     func(string) // called with a text for operators: what this node is waiting for
-	Log       *zap.Logger
+	Dir              *datadir.Dir
+	Own              membership.Server       // this node as an entry of a configuration
+	ListedNodes      []membership.Attributes // the nodes in the settings, including this one
+	FounderCount     int                     // so many of the first Settings found a cluster; the rest continue their pattern
+	MayFound         bool                    // an empty directory may found a cluster; otherwise it only joins one
+	RunID            string                  // random name of this run of the process
+	Ctx              context.Context         // ends with the node
+	Timeout          time.Duration           // for the response to an inquiry
+	HeartbeatTimeout time.Duration
+	SetWaitReason    func(string) // called with a text for operators: what this node is waiting for
+	Log              *zap.Logger
 }
 
 // NewJoiner returns the Joiner of a data directory. Its Port must be set before the port serves.
@@ -54,11 +54,11 @@ func NewJoiner(cfg JoinerConfig) *Joiner {
 
 // indexOf returns the position of a name in the settings, or -1.
 func (j *Joiner) indexOf(name string) int {
-	return slices.IndexFunc(j.Settings, func(a membership.Attributes) bool { return a.Name == name })
+	return slices.IndexFunc(j.ListedNodes, func(a membership.Attributes) bool { return a.Name == name })
 }
 
-// continuesPattern reports whether the settings have a name, but not as that of a founder.
-func (j *Joiner) continuesPattern(name string) bool { return j.indexOf(name) >= j.Founders }
+// isFutureMember reports whether the settings have a name, but not as that of a founder.
+func (j *Joiner) isFutureMember(name string) bool { return j.indexOf(name) >= j.FounderCount }
 
 // Identity implements peer.Node.
 func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
@@ -71,7 +71,7 @@ func (j *Joiner) Receive(inquiry peer.Inquiry) peer.Introduction {
 		Cluster: self.Cluster,
 		Member:  self.ID,
 		Name:    self.Name,
-		Run:     j.Run,
+		Run:     j.RunID,
 		Address: j.Own.Address(),
 		Names:   j.founderNames(),
 		Format:  kv.ReadableFormat,
@@ -91,7 +91,7 @@ func (j *Joiner) Receive(inquiry peer.Inquiry) peer.Introduction {
 
 // founderNames returns the names of the nodes that found a cluster.
 func (j *Joiner) founderNames() (names []string) {
-	for _, m := range j.Settings[:j.Founders] {
+	for _, m := range j.ListedNodes[:j.FounderCount] {
 		names = append(names, m.Name)
 	}
 	return names
@@ -134,7 +134,7 @@ func (j *Joiner) AddressesOf(id string) []string {
 func (j *Joiner) addresses(m membership.Server) (addrs []string) {
 	var inSettings string
 	if i := j.indexOf(m.Name); i >= 0 {
-		inSettings = j.Settings[i].Raft
+		inSettings = j.ListedNodes[i].Raft
 	}
 	for _, addr := range []string{j.Port.LastLocation(m.ID).Addr, inSettings, m.Raft} {
 		if addr != "" && !slices.Contains(addrs, addr) {
@@ -166,7 +166,7 @@ func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
 				why = fmt.Sprintf("its directory is empty, and leader %s does not let it in: %s", leader.Name, leader.Refused)
 			}
 		}
-		j.Phase(why)
+		j.SetWaitReason(why)
 		if why != logged {
 			j.Log.Info("waiting for peers", zap.String("phase", why))
 			logged = why
@@ -189,12 +189,12 @@ func (j *Joiner) firstStep(mayFound bool) (step membership.Step, why string, met
 	others := make(map[string]membership.Directory)
 	for name, intro := range met {
 		others[name] = membership.Directory{
-			Self:  membership.Self{Cluster: intro.Cluster, ID: intro.Member, Name: name},
-			Empty: intro.Cluster == "",
-			Names: intro.Names,
+			Self:     membership.Self{Cluster: intro.Cluster, ID: intro.Member, Name: name},
+			Empty:    intro.Cluster == "",
+			Founders: intro.Names,
 		}
 	}
-	own := membership.Directory{Self: j.Self(), Empty: true, Names: j.founderNames()}
+	own := membership.Directory{Self: j.Self(), Empty: true, Founders: j.founderNames()}
 	step, why = membership.FirstStep(own, others, mayFound)
 	return step, why, met
 }
@@ -205,7 +205,7 @@ func (j *Joiner) inquire(join string) map[string]peer.Introduction {
 	ctx, cancel := context.WithTimeout(j.Ctx, j.Timeout)
 	defer cancel()
 	names := make(map[string]string) // by address
-	for _, m := range j.Settings {
+	for _, m := range j.ListedNodes {
 		if m.Name != j.Own.Name {
 			names[m.Raft] = m.Name
 		}
@@ -227,7 +227,7 @@ func (j *Joiner) inquire(join string) map[string]peer.Introduction {
 // cluster has admitted it in the meantime.
 func (j *Joiner) found(met map[string]peer.Introduction) (membership.Configuration, error) {
 	members := membership.Configuration{j.Own}
-	for _, m := range j.Settings[:j.Founders] {
+	for _, m := range j.ListedNodes[:j.FounderCount] {
 		intro, isOther := met[m.Name]
 		if !isOther {
 			continue

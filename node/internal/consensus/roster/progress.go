@@ -14,13 +14,13 @@ import (
 
 // Status is a member's response to the question for its status.
 type Status struct {
-	Name    string `json:"name"`
-	Leads   bool   `json:"leads"`   // the member is the primary
-	Follows string `json:"follows"` // member id of the leader whose appends it receives; "" if there is none
-	Term    uint64 `json:"term"`
-	Applied uint64 `json:"applied"`
-	Learner bool   `json:"learner"`          // the member stays a learner
-	Filled  *int   `json:"filled,omitempty"` // see healthcheck.Report
+	Name         string `json:"name"`
+	IsLeader     bool   `json:"leads"`   // the member is the primary
+	Follows      string `json:"follows"` // member id of the leader whose appends it receives; "" if there is none
+	Term         uint64 `json:"term"`
+	Applied      uint64 `json:"applied"`
+	StaysLearner bool   `json:"learner"`          // the member stays a learner
+	Filled       *int   `json:"filled,omitempty"` // see healthcheck.Report
 	// Members has the ids of the members, according to its log.
 	Members     []string `json:"members"`
 	IsNameTaken bool     `json:"taken"` // another member has the name of the node that asks
@@ -32,12 +32,12 @@ var askStatus = peer.Question[struct{}, Status]{Asks: "progress", Answers: "prog
 func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) {
 	report := r.Role.Report()
 	status := Status{
-		Name:    r.Joiner.Own.Name,
-		Leads:   report.Primary,
-		Term:    report.Term,
-		Applied: report.Applied,
-		Learner: r.Learner,
-		Filled:  report.Filled,
+		Name:         r.Joiner.Own.Name,
+		IsLeader:     report.Primary,
+		Term:         report.Term,
+		Applied:      report.Applied,
+		StaysLearner: r.StaysLearner,
+		Filled:       report.Filled,
 	}
 	if report.Following {
 		status.Follows = string(r.Leader())
@@ -81,7 +81,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 		Self:   self,
 		Latest: members,
 		// raft itself holds a change back while an earlier one is not committed.
-		Settled:      r.FSM.Term.Load() == term,
+		IsSettled:    r.FSM.Term.Load() == term,
 		Applicants:   r.currentApplicants(),
 		Follows:      map[string]bool{self: true},
 		Gone:         map[string]bool{},
@@ -89,7 +89,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 		CaughtUp:     map[string]bool{},
 		StaysLearner: map[string]bool{},
 		NameAllowed:  r.nameAllowed,
-		Expected:     r.isExpected,
+		IsExpected:   r.isExpected,
 	}
 	var mu sync.Mutex // guards the maps of s
 	var wg sync.WaitGroup
@@ -123,7 +123,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 			s.Follows[m.ID] = follows
 			s.Gone[m.ID] = isGone
 			s.CaughtUp[m.ID] = isCaughtUp
-			s.StaysLearner[m.ID] = follows && status.Learner
+			s.StaysLearner[m.ID] = follows && status.StaysLearner
 		})
 	}
 	wg.Wait()
@@ -145,7 +145,7 @@ func (r *Roster) catchesUp(ctx context.Context, m membership.Server, term uint64
 			return false
 		case status.Applied >= target:
 			return true
-		case !clock.Sleep(ctx, progressPause):
+		case !clock.Sleep(ctx, progressInterval):
 			return false
 		}
 	}

@@ -13,8 +13,8 @@ func (r *Roster) adjustQuota(ctx context.Context) {
 	if _, leads := r.Leading(); !leads {
 		return
 	}
-	_, current := r.FSM.Data()
-	memory := r.Memory
+	_, current := r.FSM.DataAndQuota()
+	memory := r.MemoryBytes
 	for _, id := range r.Voters() {
 		if id != r.Self {
 			// A voter that this node has never reached may be the one with the least memory.

@@ -48,7 +48,7 @@ func (j *Joiner) Restore() error {
 }
 
 // foundFromBackup writes the backup's state, and then the identity that makes it count. After a
-// crash in between, the directory is still empty: see storage.DropUnjoined.
+// crash in between, the directory is still empty: see storage.RemoveInterruptedRestore.
 func (j *Joiner) foundFromBackup() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -64,13 +64,13 @@ func (j *Joiner) foundFromBackup() error {
 	if err != nil {
 		return err
 	}
-	if err := storage.DropUnjoined(j.Dir); err != nil {
+	if err := storage.RemoveInterruptedRestore(j.Dir); err != nil {
 		return err
 	}
 	if err := replica.WriteFirstState(j.Dir, state, j.Own.Attributes, j.Log); err != nil {
 		return fmt.Errorf("write the state: %w", err)
 	}
-	if err := j.Dir.Change(datadir.Succeeding(info.Lineage)); err != nil {
+	if err := j.Dir.Change(datadir.SuccessorOf(info.Lineage)); err != nil {
 		return err
 	}
 	j.Log.Info("restored a backup", zap.String("cluster", j.Identity().Cluster))

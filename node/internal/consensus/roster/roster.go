@@ -27,9 +27,9 @@ import (
 )
 
 const (
-	memberCheckPause = 250 * time.Millisecond // between two checks of the members
-	LeaderPause      = 50 * time.Millisecond  // between two attempts to find the leader
-	progressPause    = 10 * time.Millisecond  // between two requests for a learner's progress
+	memberCheckInterval = 250 * time.Millisecond // between two checks of the members
+	LeaderRetryPause    = 50 * time.Millisecond  // between two attempts to find the leader
+	progressInterval    = 10 * time.Millisecond  // between two requests for a learner's progress
 )
 
 // Roster changes the members while this node leads. On other nodes, it notices that this node was
@@ -37,7 +37,7 @@ const (
 type Roster struct {
 	Config
 	changing   chan struct{} // has an element while this leader changes the members or the format
-	check      chan struct{} // has an element if Run must check the members now
+	wakeup     chan struct{} // has an element if Run must check the members now
 	applicants sync.Map      // the last applicant with each name
 	statuses   sync.Map      // the last status of each member, by id
 	// checking has the applicants that noteApplicant checks, by name, or by id if they are members.
@@ -55,8 +55,8 @@ type Config struct {
 	Contact      *transport.Contact
 	Elections    *election.Elections
 	Proposer     *batch.Proposer
-	Learner      bool   // this node stays a learner
-	Memory       uint64 // this node's memory limit in bytes
+	StaysLearner bool   // this node stays a learner
+	MemoryBytes  uint64 // this node's memory limit in bytes
 	MaxDataBytes uint64 // the quota while this node leads; 0: it follows from the voters' memory
 	WriteTimeout time.Duration
 	Role         *role.Reporter
@@ -65,7 +65,7 @@ type Config struct {
 
 // New returns a Roster for a running raft. It changes members only while Run runs.
 func New(cfg Config) *Roster {
-	return &Roster{Config: cfg, changing: make(chan struct{}, 1), check: make(chan struct{}, 1)}
+	return &Roster{Config: cfg, changing: make(chan struct{}, 1), wakeup: make(chan struct{}, 1)}
 }
 
 // Handlers returns the handlers for the questions of other members.
@@ -78,7 +78,7 @@ func (r *Roster) Handlers() map[string]peer.Handler {
 
 // Run checks the members regularly, and makes the changes that they need, until ctx ends.
 func (r *Roster) Run(ctx context.Context) {
-	tick := time.NewTicker(memberCheckPause)
+	tick := time.NewTicker(memberCheckInterval)
 	defer tick.Stop()
 	lastAsked := time.Now() // when this node last asked whether it was removed
 	for {
@@ -86,7 +86,7 @@ func (r *Roster) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-		case <-r.check:
+		case <-r.wakeup:
 		}
 		// A leader stops sending appends to a member when it removes it. raft notices that only
 		// after its own timeouts.
@@ -140,7 +140,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 	if _, isMember := members.Find(s.ID); !isMember {
 		checkKey = s.Name
 		if !r.isExpected(s) { // the leader does not connect to an address that a stranger has chosen
-			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, Expected: r.isExpected}
+			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, IsExpected: r.isExpected}
 			return rules.Admit(s).Error()
 		}
 	}
@@ -154,7 +154,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 	defer cancel()
 	sender, readable, why := r.identify(ctx, s)
 	message := peer.Join
-	if r.Joiner.continuesPattern(s.Name) {
+	if r.Joiner.isFutureMember(s.Name) {
 		message = peer.Grow
 	}
 	if sender.Check(message) != nil {
@@ -178,7 +178,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 // CheckNow makes Run check the members now, instead of at its next tick.
 func (r *Roster) CheckNow() {
 	select {
-	case r.check <- struct{}{}:
+	case r.wakeup <- struct{}{}:
 	default:
 	}
 }
@@ -216,7 +216,7 @@ func (r *Roster) isSteady(term uint64) bool {
 	for _, m := range r.Members() {
 		last := r.LastStatus(m.ID)
 		id := raft.ServerID(m.ID)
-		mayBePromoted := !m.Voter && (!last.Learner || last.Term != term)
+		mayBePromoted := !m.Voter && (!last.StaysLearner || last.Term != term)
 		isSilent := id != r.Self && time.Since(r.Contact.LastAck(id, term)) > r.Heartbeat
 		if mayBePromoted || isSilent {
 			return false
@@ -302,7 +302,7 @@ func (r *Roster) nameAllowed(name string) bool {
 func (r *Roster) NamesThatMayJoin() []string {
 	names := r.FSM.AddedNames()
 	members := r.Members()
-	for _, s := range r.Joiner.Settings {
+	for _, s := range r.Joiner.ListedNodes {
 		names = append(names, s.Name)
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {
@@ -317,11 +317,11 @@ func (r *Roster) NamesThatMayJoin() []string {
 // unless the name continues the pattern.
 func (r *Roster) isExpected(applicant membership.Server) bool {
 	named := r.Members().Named(applicant.Name)
-	if wasAdded, _ := r.FSM.NameAllowed(applicant.Name); wasAdded && len(named) == 0 && !r.Joiner.continuesPattern(applicant.Name) {
+	if wasAdded, _ := r.FSM.NameAllowed(applicant.Name); wasAdded && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
 		return true
 	}
 	i := r.Joiner.indexOf(applicant.Name)
-	isAsInSettings := i >= 0 && r.Joiner.Settings[i].Raft == applicant.Raft
+	isAsInSettings := i >= 0 && r.Joiner.ListedNodes[i].Raft == applicant.Raft
 	return isAsInSettings || slices.ContainsFunc(named, func(m membership.Server) bool { return m.Raft == applicant.Raft })
 }
 
@@ -341,7 +341,7 @@ func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error
 		r.CheckNow() // the format can perhaps be raised now
 		behind, allRespond := r.membersWithout(kv.OpMemberName.Introduced())
 		needsUpgrade := len(behind) > 0 && allRespond
-		if needsUpgrade || time.Since(began) > r.Heartbeat || !clock.Sleep(ctx, LeaderPause) {
+		if needsUpgrade || time.Since(began) > r.Heartbeat || !clock.Sleep(ctx, LeaderRetryPause) {
 			return err
 		}
 	}

@@ -18,12 +18,12 @@ import (
 // member that it knows. Otherwise, the members may have changed while this node was away.
 func (j *Joiner) Excludes(id string) bool {
 	r := j.Roster.Load()
-	if r == nil || r.Lists(raft.ServerID(id)) {
+	if r == nil || r.HasMember(raft.ServerID(id)) {
 		return false
 	}
 	leader := r.Leader()
 	isInContact := leader == r.Self || time.Since(r.Raft.LastContact()) < r.Heartbeat
-	return isInContact && r.Lists(leader)
+	return isInContact && r.HasMember(leader)
 }
 
 // IsMember implements peer.Node.
@@ -40,7 +40,7 @@ func (j *Joiner) IsMember(caller membership.Self, key string) bool {
 func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 	members := j.members()
 	r := j.Roster.Load()
-	nodes := slices.Clone(j.Settings)
+	nodes := slices.Clone(j.ListedNodes)
 	for _, m := range members {
 		nodes = append(nodes, m.Attributes)
 	}

@@ -33,7 +33,7 @@ func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 	log := slowLog{make(chan struct{})}
 	release := sync.OnceFunc(func() { close(log.written) })
 	defer release()
-	trans := New(f.from, Config{Self: "b", MemberName: idOnly, Contact: NewContact(), Log: log, Disk: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	trans := New(f.from, Config{Self: "b", MemberName: idOnly, Contact: NewContact(), Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
 	answered := make(chan error, 1)
 	go func() {
 		req := &raft.AppendEntriesRequest{RPCHeader: f.header(), Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: []*raft.Log{entry(2, 2, "a")}}

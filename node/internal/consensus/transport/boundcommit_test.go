@@ -35,7 +35,7 @@ func startFollower(t *testing.T, logs ...*raft.Log) *follower {
 	t.Helper()
 	store := openStore(t)
 	inner, sender := tcp(t), tcp(t)
-	trans := New(inner, Config{Self: "a", MemberName: idOnly, Contact: NewContact(), Log: store, Disk: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	trans := New(inner, Config{Self: "a", MemberName: idOnly, Contact: NewContact(), Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop()})
 	cfg := raft.DefaultConfig()
 	cfg.LocalID, cfg.Logger = "a", hclog.NewNullLogger()
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout = time.Minute, time.Minute // it must not call an election
@@ -81,7 +81,7 @@ func openStore(t *testing.T) *storage.Store {
 		t.Fatal(err)
 	}
 	s, err := storage.Open(storage.Config{
-		Dir: dir, Logger: hclog.NewNullLogger(), Failed: func(err error) { t.Error(err) }, Timeout: time.Hour, Unstuck: func(time.Duration, string) {},
+		Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Error(err) }, DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -17,11 +17,11 @@ import (
 // Contact records what each peer has acknowledged to this node as leader, and the last append that
 // this node received from a leader. All times are monotonic.
 type Contact struct {
-	mu         sync.Mutex
-	acked      map[raft.ServerID]ack
-	grants     map[raft.ServerID]grant
-	lastAppend LastAppend
-	noLease    uint64 // the last term that was passed to EndLeases
+	mu              sync.Mutex
+	acked           map[raft.ServerID]ack
+	handshakes      map[raft.ServerID]handshake
+	lastAppend      LastAppend
+	leasesEndedTerm uint64 // the last term that was passed to EndLeases
 }
 
 // ack is what a peer has acknowledged in a term. The times are those at which the messages were
@@ -50,7 +50,7 @@ type LastAppend struct {
 
 // NewContact returns an empty Contact.
 func NewContact() *Contact {
-	return &Contact{acked: make(map[raft.ServerID]ack), grants: make(map[raft.ServerID]grant)}
+	return &Contact{acked: make(map[raft.ServerID]ack), handshakes: make(map[raft.ServerID]handshake)}
 }
 
 // note records what a peer has acknowledged. Responses may arrive out of order.
@@ -70,10 +70,10 @@ func (c *Contact) note(peer raft.ServerID, a ack) {
 	c.acked[peer] = a
 }
 
-// Slowest returns the last log index of the peer that is furthest behind, of the peers that have
+// MinMatchIndex returns the last log index of the peer that is furthest behind, of the peers that have
 // acknowledged a message of this term that was sent at since or later. It returns the largest
 // number if there is no such peer.
-func (c *Contact) Slowest(term uint64, since time.Time) uint64 {
+func (c *Contact) MinMatchIndex(term uint64, since time.Time) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	index := uint64(math.MaxUint64)
@@ -199,22 +199,22 @@ func quorum(voters []raft.ServerID, self raft.ServerID, own time.Time, timeOf fu
 // different speeds.
 const leaseMargin = 10
 
-// grant has the promises from the peer.HelloReply of one run of a peer's process.
-type grant struct {
-	run      string
-	since    time.Time     // when this node first connected to the run
-	duration time.Duration // after each append that it accepts, the peer elects no other node for this long
-	format   uint64        // the newest format of the state that the peer can read
-	memory   uint64        // the peer's memory limit in bytes
+// handshake has the promises from the peer.HelloReply of one run of a peer's process.
+type handshake struct {
+	run           string
+	since         time.Time     // when this node first connected to the run
+	leaseDuration time.Duration // after each append that it accepts, the peer elects no other node for this long
+	format        uint64        // the newest format of the state that the peer can read
+	memory        uint64        // the peer's memory limit in bytes
 }
 
-// NotePromise records the promises of a peer. The caller calls it for each new connection, before
+// NoteHandshake records the promises of a peer. The caller calls it for each new connection, before
 // it sends anything over it.
-func (c *Contact) NotePromise(peer raft.ServerID, run string, duration time.Duration, format, memory uint64) {
+func (c *Contact) NoteHandshake(peer raft.ServerID, run string, duration time.Duration, format, memory uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.grants[peer].run != run {
-		c.grants[peer] = grant{run, clock.Now(), duration, format, memory}
+	if c.handshakes[peer].run != run {
+		c.handshakes[peer] = handshake{run, clock.Now(), duration, format, memory}
 	}
 }
 
@@ -222,7 +222,7 @@ func (c *Contact) NotePromise(peer raft.ServerID, run string, duration time.Dura
 func (c *Contact) EndLeases(term uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.noLease = max(c.noLease, term)
+	c.leasesEndedTerm = max(c.leasesEndedTerm, term)
 }
 
 // LeaseUntil returns when this leader's lease ends, or the zero time if it has none. Until then, a
@@ -230,18 +230,18 @@ func (c *Contact) EndLeases(term uint64) {
 func (c *Contact) LeaseUntil(voters []raft.ServerID, self raft.ServerID, term uint64) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if term <= c.noLease {
+	if term <= c.leasesEndedTerm {
 		return time.Time{}
 	}
 	unlimited := clock.Now().Add(time.Hour) // the lease of an only voter
 	return quorum(voters, self, unlimited, func(v raft.ServerID) time.Time {
 		a := c.acked[v]
-		g := c.grants[v]
+		g := c.handshakes[v]
 		// An earlier process of the peer may have promised less than this one.
-		if a.term != term || g.duration == 0 || a.accepted.Before(g.since) {
+		if a.term != term || g.leaseDuration == 0 || a.accepted.Before(g.since) {
 			return time.Time{}
 		}
-		return a.accepted.Add(g.duration - g.duration/leaseMargin)
+		return a.accepted.Add(g.leaseDuration - g.leaseDuration/leaseMargin)
 	})
 }
 
@@ -250,7 +250,7 @@ func (c *Contact) Forget(peer raft.ServerID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.acked, peer)
-	delete(c.grants, peer)
+	delete(c.handshakes, peer)
 }
 
 // ReadableFormat returns the newest format of the state that a peer can read, or 0 if that is
@@ -258,12 +258,12 @@ func (c *Contact) Forget(peer raft.ServerID) {
 func (c *Contact) ReadableFormat(peer raft.ServerID) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.grants[peer].format
+	return c.handshakes[peer].format
 }
 
 // Memory returns a peer's memory limit in bytes, or 0 if this node has never connected to the peer.
 func (c *Contact) Memory(peer raft.ServerID) uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.grants[peer].memory
+	return c.handshakes[peer].memory
 }

@@ -102,10 +102,10 @@ func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
 
 // takeOver makes raft call an election, because the leader transfers its leadership to this node.
 func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
-	if t.cfg.Closing() {
+	if t.cfg.IsDraining() {
 		return errors.New("it is stopping too")
 	}
-	isValid := func() bool { return t.position().check(req) == nil }
+	isValid := func() bool { return t.localState().check(req) == nil }
 	if !t.CallElection(takeOverTimeout, isValid) {
 		return errors.New("its raft is busy")
 	}
@@ -115,7 +115,7 @@ func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
 // TimeoutNow implements raft.Transport. It ends the leases of this term before it sends the
 // message. After an error, the peer may still become the leader.
 func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
-	if err := t.cfg.Disk.Check(); err != nil {
+	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
 	term := t.raft.Load().CurrentTerm()

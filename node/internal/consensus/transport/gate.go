@@ -11,7 +11,7 @@ import (
 // accepts reports whether an RPC may be passed to raft. Otherwise, accepts responds to it with an
 // error.
 func (t *Transport) accepts(rpc raft.RPC) bool {
-	p := t.position()
+	p := t.localState()
 	err := p.check(rpc.Command)
 	if err == nil {
 		return true
@@ -26,9 +26,9 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 	return false
 }
 
-// position returns the present state of this node, for checks.
-func (t *Transport) position() position {
-	p := position{self: t.cfg.Self, log: t.cfg.Log, entry: &t.entry}
+// localState returns the present state of this node, for checks.
+func (t *Transport) localState() localState {
+	p := localState{self: t.cfg.Self, log: t.cfg.Log, entry: &t.entry}
 	if r := t.raft.Load(); r != nil {
 		// The term comes first, because raft clears its leader before it changes the term.
 		p.term = r.CurrentTerm()

@@ -10,9 +10,9 @@ type commitHint struct {
 	term, index uint64
 }
 
-// Hint tells raft that the leader of a term has committed an index. Of two hints that wait, the
+// HintCommitIndex tells raft that the leader of a term has committed an index. Of two hints that wait, the
 // higher index counts.
-func (t *Transport) Hint(leader raft.ServerID, term, index uint64) {
+func (t *Transport) HintCommitIndex(leader raft.ServerID, term, index uint64) {
 	if index <= t.raft.Load().AppliedIndex() {
 		return
 	}

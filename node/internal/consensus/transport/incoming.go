@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// forward passes RPCs and hints to raft, one at a time, until the transport closes.
-func (t *Transport) forward() {
+// dispatch passes RPCs and hints to raft, one at a time, until the transport closes.
+func (t *Transport) dispatch() {
 	for {
 		select {
 		case rpc := <-t.NetworkTransport.Consumer():
@@ -64,10 +64,10 @@ func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 	t.lastAppended = appended{req.Term, lastIndexOf(req)}
 	if len(req.Entries) > 0 {
 		select {
-		case <-t.Received: // an older index that was not read
+		case <-t.ReceivedIndex: // an older index that was not read
 		default:
 		}
-		t.Received <- t.lastAppended.index // does not block, since there is no other sender
+		t.ReceivedIndex <- t.lastAppended.index // does not block, since there is no other sender
 	}
 }
 
@@ -103,14 +103,14 @@ func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	})
 }
 
-// diskCheckPause is the time between two checks of the disk while an RPC waits for raft.
-const diskCheckPause = 20 * time.Millisecond
+// diskCheckInterval is the time between two checks of the disk while an RPC waits for raft.
+const diskCheckInterval = 20 * time.Millisecond
 
 // deliver waits until raft accepts an RPC, and reports whether it did. While the disk hangs,
 // deliver responds to the RPC with an error. Otherwise, the requests of callers that have timed out
 // would accumulate here, each with a connection. Once the disk has failed, raft gets no RPC.
 func (t *Transport) deliver(rpc raft.RPC) bool {
-	for err := t.cfg.Disk.Failure(); ; err = t.cfg.Disk.Check() {
+	for err := t.cfg.Gate.Failure(); ; err = t.cfg.Gate.Check() {
 		if err != nil {
 			respondAfterBody(rpc, nil, err)
 			return false
@@ -120,7 +120,7 @@ func (t *Transport) deliver(rpc raft.RPC) bool {
 			return true
 		case <-t.ctx.Done():
 			return false
-		case <-time.After(diskCheckPause):
+		case <-time.After(diskCheckInterval):
 		}
 	}
 }

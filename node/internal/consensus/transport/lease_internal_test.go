@@ -12,49 +12,51 @@ func TestLeaseUntil(t *testing.T) {
 	now := time.Now()
 	const s = time.Second
 	ago := func(d time.Duration) time.Time { return now.Add(-d) }
-	patient := func(met time.Duration) grant { return grant{run: "run", since: ago(met), duration: 10 * s} }
+	patient := func(met time.Duration) handshake {
+		return handshake{run: "run", since: ago(met), leaseDuration: 10 * s}
+	}
 	voters := []raft.ServerID{"a", "b", "c"}
 	five := append([]raft.ServerID{"d", "e"}, voters...)
 	for _, tt := range []struct {
 		name   string
 		voters []raft.ServerID
 		acked  map[raft.ServerID]ack
-		grants map[raft.ServerID]grant
+		grants map[raft.ServerID]handshake
 		left   time.Duration // of the lease; 0 if there is none
 	}{
 		{"no answer", voters, nil, nil, 0},
 		{
 			"one of two other voters", voters, map[raft.ServerID]ack{"b": {term: 7, accepted: ago(s)}},
-			map[raft.ServerID]grant{"b": patient(2 * s)}, 8 * s, // nine tenths of its duration
+			map[raft.ServerID]handshake{"b": patient(2 * s)}, 8 * s, // nine tenths of its duration
 		},
 		{
 			"answer of an earlier term", voters, map[raft.ServerID]ack{"b": {term: 6, accepted: ago(s)}},
-			map[raft.ServerID]grant{"b": patient(2 * s)}, 0,
+			map[raft.ServerID]handshake{"b": patient(2 * s)}, 0,
 		},
 		{
 			"answer of an earlier run", voters, map[raft.ServerID]ack{"b": {term: 7, accepted: ago(2 * s)}},
-			map[raft.ServerID]grant{"b": patient(s)}, 0,
+			map[raft.ServerID]handshake{"b": patient(s)}, 0,
 		},
 		{
 			"answered but not accepted", voters, map[raft.ServerID]ack{"b": {term: 7, sent: ago(s)}},
-			map[raft.ServerID]grant{"b": patient(2 * s)}, 0,
+			map[raft.ServerID]handshake{"b": patient(2 * s)}, 0,
 		},
 		{
 			"a voter without a promise", voters, map[raft.ServerID]ack{"b": {term: 7, accepted: ago(s)}},
-			map[raft.ServerID]grant{"b": {run: "run", since: ago(2 * s)}}, 0,
+			map[raft.ServerID]handshake{"b": {run: "run", since: ago(2 * s)}}, 0,
 		},
 		{
 			"a learner", voters, map[raft.ServerID]ack{"x": {term: 7, accepted: ago(s)}},
-			map[raft.ServerID]grant{"x": patient(2 * s)}, 0,
+			map[raft.ServerID]handshake{"x": patient(2 * s)}, 0,
 		},
 		{
 			"the longer of two promises", voters, map[raft.ServerID]ack{"b": {term: 7, accepted: ago(s)}, "c": {term: 7, accepted: ago(3 * s)}},
-			map[raft.ServerID]grant{"b": patient(4 * s), "c": patient(4 * s)}, 8 * s,
+			map[raft.ServerID]handshake{"b": patient(4 * s), "c": patient(4 * s)}, 8 * s,
 		},
 		{
 			"five voters: the second longest promise", five,
 			map[raft.ServerID]ack{"b": {term: 7, accepted: ago(s)}, "c": {term: 7, accepted: ago(3 * s)}, "d": {term: 7, accepted: ago(5 * s)}},
-			map[raft.ServerID]grant{"b": patient(9 * s), "c": patient(9 * s), "d": patient(9 * s)}, 6 * s,
+			map[raft.ServerID]handshake{"b": patient(9 * s), "c": patient(9 * s), "d": patient(9 * s)}, 6 * s,
 		},
 	} {
 		c := NewContact()
@@ -62,7 +64,7 @@ func TestLeaseUntil(t *testing.T) {
 			c.acked[id] = a
 		}
 		for id, g := range tt.grants {
-			c.grants[id] = g
+			c.handshakes[id] = g
 		}
 		until := c.LeaseUntil(tt.voters, "a", 7)
 		if left := until.Sub(now); (tt.left == 0) != until.IsZero() || (tt.left > 0 && left != tt.left) {
@@ -75,17 +77,17 @@ func TestLeaseUntil(t *testing.T) {
 func TestRestartedPeerEndsLease(t *testing.T) {
 	t.Parallel()
 	c := NewContact()
-	c.NotePromise("b", "1", time.Hour, 0, 0)
+	c.NoteHandshake("b", "1", time.Hour, 0, 0)
 	c.noteResponse("b", &raft.AppendEntriesRequest{Term: 7}, &raft.AppendEntriesResponse{Term: 7, Success: true}, time.Now())
 	voters := []raft.ServerID{"a", "b", "c"}
 	if c.LeaseUntil(voters, "a", 7).IsZero() {
 		t.Error("no lease")
 	}
-	c.NotePromise("b", "1", time.Hour, 0, 0) // another connection
+	c.NoteHandshake("b", "1", time.Hour, 0, 0) // another connection
 	if c.LeaseUntil(voters, "a", 7).IsZero() {
 		t.Error("no lease after another connection from the same run")
 	}
-	c.NotePromise("b", "2", time.Hour, 0, 0)
+	c.NoteHandshake("b", "2", time.Hour, 0, 0)
 	if !c.LeaseUntil(voters, "a", 7).IsZero() {
 		t.Error("the lease still counts the answer of an earlier run")
 	}
@@ -122,7 +124,7 @@ func TestQuorumSent(t *testing.T) {
 func TestEndLeases(t *testing.T) {
 	t.Parallel()
 	c, voters, now := NewContact(), []raft.ServerID{"a", "b", "c"}, time.Now()
-	c.grants["b"] = grant{run: "run", since: now.Add(-time.Minute), duration: 10 * time.Second}
+	c.handshakes["b"] = handshake{run: "run", since: now.Add(-time.Minute), leaseDuration: 10 * time.Second}
 	holds := func(term uint64) bool {
 		c.note("b", ack{term: term, accepted: time.Now()})
 		return c.LeaseUntil(voters, "a", term).After(time.Now())

@@ -9,7 +9,7 @@ import (
 
 // AppendEntriesPipeline implements raft.Transport.
 func (t *Transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) (raft.AppendPipeline, error) {
-	if err := t.cfg.Disk.Check(); err != nil {
+	if err := t.cfg.Gate.Check(); err != nil {
 		return nil, err
 	}
 	inner, err := t.NetworkTransport.AppendEntriesPipeline(id, addr)
@@ -74,7 +74,7 @@ func (p *pipeline) record(f raft.AppendFuture) error {
 // are no more writes. AppendEntries returns the future of the last request, and raft gets all
 // futures from Consumer.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if err := p.t.cfg.Disk.Check(); err != nil {
+	if err := p.t.cfg.Gate.Check(); err != nil {
 		return nil, err
 	}
 	entries, err := p.t.entriesFor(p.id, args)

@@ -36,8 +36,8 @@ const (
 	maxStoredEntry = segment.MaxEntrySize - 1<<10
 )
 
-// position is the state of this node when a message arrives.
-type position struct {
+// localState is the state of this node when a message arrives.
+type localState struct {
 	self   raft.ServerID
 	term   uint64
 	leader raft.ServerID // of the term; "" if it is unknown
@@ -47,7 +47,7 @@ type position struct {
 }
 
 // check returns an error if no correct peer would send the message in this position.
-func (p position) check(message any) error {
+func (p localState) check(message any) error {
 	m, ok := message.(raft.WithRPCHeader)
 	if !ok {
 		return fmt.Errorf("unknown type %T", message)
@@ -74,7 +74,7 @@ func (p position) check(message any) error {
 	return nil
 }
 
-func (p position) checkSender(h raft.RPCHeader) error {
+func (p localState) checkSender(h raft.RPCHeader) error {
 	switch {
 	case h.ProtocolVersion != raft.ProtocolVersionMax:
 		return fmt.Errorf("the message has version %d of raft's protocol, this node supports version %d",
@@ -97,21 +97,21 @@ func checkTerm(current, term uint64) error {
 
 // checkLeader checks the sender of a leader's message. A term has at most one leader (Raft, figure
 // 3: Election Safety).
-func (p position) checkLeader(id []byte, term uint64) error {
+func (p localState) checkLeader(id []byte, term uint64) error {
 	if term == p.term && p.leader != "" && p.leader != raft.ServerID(id) {
 		return fmt.Errorf("%s leads in term %d, not %s", p.leader, term, id)
 	}
 	return checkTerm(p.term, term)
 }
 
-func (p position) checkCandidate(term, lastTerm, lastIndex uint64) error {
+func (p localState) checkCandidate(term, lastTerm, lastIndex uint64) error {
 	if lastTerm >= term || lastIndex > maxLogIndex {
 		return fmt.Errorf("no candidate of term %d can have entry %d of term %d", term, lastIndex, lastTerm)
 	}
 	return checkTerm(p.term, term)
 }
 
-func (p position) checkAppend(req *raft.AppendEntriesRequest) error {
+func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 	if req.PrevLogEntry > maxLogIndex || req.PrevLogTerm > req.Term {
 		return fmt.Errorf("no leader of term %d can have entry %d of term %d", req.Term, req.PrevLogEntry, req.PrevLogTerm)
 	}
@@ -140,7 +140,7 @@ func (p position) checkAppend(req *raft.AppendEntriesRequest) error {
 
 // checkCommitted returns an error if the entry would replace a committed one. Each later leader has
 // all committed entries (Raft, figure 3: Leader Completeness).
-func (p position) checkCommitted(e *raft.Log) error {
+func (p localState) checkCommitted(e *raft.Log) error {
 	if e.Index > p.commit {
 		return nil
 	}
@@ -153,7 +153,7 @@ func (p position) checkCommitted(e *raft.Log) error {
 }
 
 // checkEntry returns an error if this node could not store the entry, read it again or apply it.
-func (p position) checkEntry(e *raft.Log) error {
+func (p localState) checkEntry(e *raft.Log) error {
 	if size := entrySize(e); size > maxStoredEntry {
 		return fmt.Errorf("the entry has %d bytes, limit is %d", size, maxStoredEntry)
 	}
@@ -170,7 +170,7 @@ func (p position) checkEntry(e *raft.Log) error {
 	return fmt.Errorf("unknown entry type %d", e.Type)
 }
 
-func (p position) checkSnapshot(req *raft.InstallSnapshotRequest) error {
+func (p localState) checkSnapshot(req *raft.InstallSnapshotRequest) error {
 	isValidEnd := req.LastLogIndex > 0 && req.LastLogIndex <= maxLogIndex && req.LastLogTerm > 0 && req.LastLogTerm <= req.Term
 	isFromLeader := req.Term == p.term && p.leader == raft.ServerID(req.ID)
 	switch {

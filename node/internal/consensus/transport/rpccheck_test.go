@@ -14,7 +14,7 @@ import (
 
 // here returns the position of node a, which follows b in term 5. Its log has entries 1 to 4 of
 // term 2 and 5 to 8 of term 5. Entries up to 6 are committed.
-func here(t testing.TB) position {
+func here(t testing.TB) localState {
 	log := raft.NewInmemStore()
 	for i := uint64(1); i <= 8; i++ {
 		term := uint64(2)
@@ -25,7 +25,7 @@ func here(t testing.TB) position {
 			t.Fatal(err)
 		}
 	}
-	return position{self: "a", term: 5, leader: "b", commit: 6, log: log, entry: new(kv.Entry)}
+	return localState{self: "a", term: 5, leader: "b", commit: 6, log: log, entry: new(kv.Entry)}
 }
 
 func head(id string) raft.RPCHeader {

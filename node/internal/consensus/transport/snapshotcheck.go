@@ -23,7 +23,7 @@ var errSilentSender = errors.New("the sender stopped in the middle of the snapsh
 // state machine reads it, and the node could not start again.
 func (t *Transport) install(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 	incoming := &IncomingSnapshot{Index: req.LastLogIndex, Size: req.Size}
-	t.Incoming.Store(incoming)
+	t.IncomingSnapshot.Store(incoming)
 	checked, toRaft := io.Pipe()
 	raftResponse := make(chan raft.RPCResponse, 1)
 	// This goroutine ends with the connection at the latest. It holds raft's response back until
@@ -38,7 +38,7 @@ func (t *Transport) install(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 		_, _ = io.Copy(io.Discard, rpc.Reader)
 		select {
 		case r := <-raftResponse:
-			t.Incoming.CompareAndSwap(incoming, nil)
+			t.IncomingSnapshot.CompareAndSwap(incoming, nil)
 			rpc.RespChan <- r
 		case <-t.ctx.Done():
 		}

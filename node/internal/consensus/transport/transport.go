@@ -23,11 +23,11 @@ import (
 type Transport struct {
 	*raft.NetworkTransport // embedded, because raft calls those of its methods that need no check
 
-	RPCs     chan raft.RPC                    // the incoming messages that raft gets
-	Incoming atomic.Pointer[IncomingSnapshot] // the snapshot that a leader is sending, or nil
-	// Received has the index of the last received entry. readindex.Reader asks the leader whether
+	RPCs             chan raft.RPC                    // the incoming messages that raft gets
+	IncomingSnapshot atomic.Pointer[IncomingSnapshot] // the snapshot that a leader is sending, or nil
+	// ReceivedIndex has the index of the last received entry. readindex.Reader asks the leader whether
 	// it is committed.
-	Received chan uint64
+	ReceivedIndex chan uint64
 
 	cfg         Config
 	raft        atomic.Pointer[raft.Raft] // nil until raft runs
@@ -56,14 +56,14 @@ type Config struct {
 	MemberName func(raft.ServerID) string // for logs
 	Contact    *Contact
 	Log        Log
-	Disk       Disk
+	Gate       Gate
 	// MaxBytes limits the entries in one AppendEntries request. A larger entry is sent alone.
 	MaxBytes int
 	// GrantsLeases means that this node votes for no other node for a while after each append that
 	// it accepts.
 	GrantsLeases    bool
 	TransferTimeout time.Duration // for a peer to accept leadership
-	Closing         func() bool   // reports whether the node is stopping
+	IsDraining      func() bool   // reports whether the node is stopping
 	Logger          *zap.Logger
 }
 
@@ -74,8 +74,8 @@ type Log interface {
 	LacksRoom() bool
 }
 
-// Disk is the part of storage.DiskWatch that a transport needs.
-type Disk interface {
+// Gate is the part of storage.DiskWatch that a transport needs.
+type Gate interface {
 	Check() error   // returns an error while the disk hangs or has failed
 	Failure() error // returns an error once the disk has failed
 }
@@ -93,13 +93,13 @@ func New(inner *raft.NetworkTransport, cfg Config) *Transport {
 	t := &Transport{
 		NetworkTransport: inner,
 		RPCs:             make(chan raft.RPC),
-		Received:         make(chan uint64, 1),
+		ReceivedIndex:    make(chan uint64, 1),
 		cfg:              cfg,
 		readTimeout:      snapshotReadTimeout,
 		hints:            make(chan commitHint, 1),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
-	t.wg.Go(t.forward)
+	t.wg.Go(t.dispatch)
 	return t
 }
 
@@ -114,7 +114,7 @@ func (t *Transport) Close() error {
 
 // AppendEntries implements raft.Transport.
 func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if err := t.cfg.Disk.Check(); err != nil {
+	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
 	// Otherwise, raft's shutdown would wait for peers that hang.
@@ -146,14 +146,14 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 		if !isHeartbeat || !clock.Sleep(t.ctx, heartbeatRetryPause) {
 			return err
 		}
-		if !t.leadsTo(id, args.Term) || t.cfg.Disk.Check() != nil {
+		if !t.isLeaderOf(id, args.Term) || t.cfg.Gate.Check() != nil {
 			return err
 		}
 	}
 }
 
 const (
-	awaitPause          = 5 * time.Millisecond  // between two checks whether a peer is back
+	peerCheckInterval   = 5 * time.Millisecond  // between two checks whether a peer is back
 	heartbeatRetryPause = 50 * time.Millisecond // between a failed heartbeat and the next one
 )
 
@@ -173,12 +173,12 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 	if !failed || last.term != term {
 		return
 	}
-	for !t.cfg.Contact.LastAck(id, term).After(last.at) && t.leadsTo(id, term) && clock.Sleep(t.ctx, awaitPause) {
+	for !t.cfg.Contact.LastAck(id, term).After(last.at) && t.isLeaderOf(id, term) && clock.Sleep(t.ctx, peerCheckInterval) {
 	}
 }
 
-// leadsTo reports whether this node leads in the term, and the peer is a member.
-func (t *Transport) leadsTo(id raft.ServerID, term uint64) bool {
+// isLeaderOf reports whether this node leads in the term, and the peer is a member.
+func (t *Transport) isLeaderOf(id raft.ServerID, term uint64) bool {
 	r := t.raft.Load()
 	if r == nil || r.State() != raft.Leader || r.CurrentTerm() != term {
 		return false
@@ -204,7 +204,7 @@ func (t *Transport) noteReplication(id raft.ServerID, term uint64, err error) {
 
 // InstallSnapshot implements raft.Transport.
 func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if err := t.cfg.Disk.Check(); err != nil {
+	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
 	t.awaitPeer(id, args.Term)

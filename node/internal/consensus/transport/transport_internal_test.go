@@ -22,7 +22,7 @@ func TestStuckDiskSilencesTransport(t *testing.T) {
 	defer harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })()
 	for disk.StuckFor() == 0 { // until the clock has advanced
 	}
-	tr := &Transport{cfg: Config{Contact: NewContact(), Disk: disk, MaxBytes: 1}}
+	tr := &Transport{cfg: Config{Contact: NewContact(), Gate: disk, MaxBytes: 1}}
 	for what, send := range map[string]func() error{
 		"append":    func() error { return tr.AppendEntries("b", "", new(raft.AppendEntriesRequest), nil) },
 		"heartbeat": func() error { return tr.AppendEntries("b", "", &raft.AppendEntriesRequest{Term: 1}, nil) },
@@ -80,7 +80,7 @@ func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	inner := &brokenPipe{answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
 	p := &pipeline{
 		inner: inner, id: "b", done: make(chan raft.AppendFuture),
-		t: &Transport{cfg: Config{Contact: NewContact(), Log: slowLog{}, Disk: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1}},
+		t: &Transport{cfg: Config{Contact: NewContact(), Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1}},
 	}
 	p.ctx, p.cancel = context.WithCancel(t.Context())
 	p.wg.Go(p.watch)
@@ -119,7 +119,7 @@ func (p *recorder) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.AppendEnt
 func TestPipelineSendsWhatDoesNotFitInOneRequest(t *testing.T) {
 	t.Parallel()
 	inner := new(recorder)
-	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: Config{Log: slowLog{}, Disk: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}}}
+	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: Config{Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}}}
 	req := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 9}
 	for i, size := range []int{60, 30, 200, 50, 50, 1} {
 		req.Entries = append(req.Entries, &raft.Log{Index: uint64(11 + i), Term: 3, Data: make([]byte, size)})
@@ -174,7 +174,7 @@ func TestStuckDiskRejectsRPCs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disk := storage.NewDiskWatch(time.Second, func(time.Duration, string) {})
-		tr := &Transport{cfg: Config{Disk: disk}, RPCs: make(chan raft.RPC), ctx: t.Context()}
+		tr := &Transport{cfg: Config{Gate: disk}, RPCs: make(chan raft.RPC), ctx: t.Context()}
 		offer := func() (taken bool, err error) {
 			answer := make(chan raft.RPCResponse, 1)
 			if tr.deliver(raft.RPC{Command: new(raft.AppendEntriesRequest), RespChan: answer}) {

@@ -18,7 +18,7 @@ const MaxPool = 3
 // RequestVote implements raft.Transport. It fails while the disk hangs, because this node could not
 // lead.
 func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	if err := t.cfg.Disk.Check(); err != nil {
+	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
 	t.tally.noteRequest(args.Term)
@@ -71,7 +71,7 @@ func (t *Transport) MayWin(calledAt time.Time, voters int, timeout time.Duration
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if err := t.cfg.Disk.Check(); err != nil {
+	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
 	err := retryStaleConn(func() error { return t.NetworkTransport.RequestPreVote(id, addr, args, resp) })

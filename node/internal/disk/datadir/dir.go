@@ -82,8 +82,8 @@ func (i Identity) Lineage() []Predecessor {
 	return append([]Predecessor{{i.Cluster, i.Key}}, i.Predecessors...)
 }
 
-// After returns the ids of the predecessors, the latest first.
-func (i Identity) After() (ids []string) {
+// PredecessorIDs returns the ids of the predecessors, the latest first.
+func (i Identity) PredecessorIDs() (ids []string) {
 	for _, p := range i.Predecessors {
 		ids = append(ids, p.Cluster)
 	}
@@ -219,8 +219,8 @@ func (d *Dir) Change(change func(*Identity)) error {
 	return nil
 }
 
-// Used reports whether the directory belongs to a node.
-func (d *Dir) Used() bool {
+// HasNode reports whether the directory belongs to a node.
+func (d *Dir) HasNode() bool {
 	_, err := os.Stat(d.File(identityFile))
 	return err == nil || d.hasLog()
 }
@@ -265,10 +265,10 @@ func RandomID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// RoomToStart returns an error unless the disk has need bytes free, the size of the largest
+// CheckFreeSpace returns an error unless the disk has need bytes free, the size of the largest
 // possible log entry. Without this check, a node would start, stop at its first write, and be
 // restarted again and again.
-func (d *Dir) RoomToStart(need uint64) error {
+func (d *Dir) CheckFreeSpace(need uint64) error {
 	free := disk.Free(d.Path)
 	if free >= need {
 		return nil

@@ -40,7 +40,7 @@ func (d *Dir) BecomeNewCluster(
 	}
 	err = fill(next)
 	if err == nil {
-		err = next.Change(Succeeding(after))
+		err = next.Change(SuccessorOf(after))
 	}
 	if err := errors.Join(err, next.Close()); err != nil {
 		_ = os.RemoveAll(path) // frees the space on a full disk
@@ -54,9 +54,9 @@ func (d *Dir) BecomeNewCluster(
 	return next.Identity().Cluster, errors.Join(syncErr, installErr)
 }
 
-// Succeeding returns the change of an identity that founds a cluster with the data of the clusters
+// SuccessorOf returns the change of an identity that founds a cluster with the data of the clusters
 // in after.
-func Succeeding(after []Predecessor) func(*Identity) {
+func SuccessorOf(after []Predecessor) func(*Identity) {
 	return func(i *Identity) {
 		i.Cluster = RandomID()
 		i.Key = NewKey()

@@ -22,12 +22,12 @@ import (
 // their directories. If the directories of a majority disappear within the same second, the writes
 // of that second can be lost.
 
-// watchPause is the time between two checks. A missing file must still be missing after lossPause:
+// watchInterval is the time between two checks. A missing file must still be missing after recheckDelay:
 // the log lists a new segment before it creates the file, and a removed segment until it has
 // deleted the file.
 const (
-	watchPause = time.Second
-	lossPause  = 100 * time.Millisecond
+	watchInterval = time.Second
+	recheckDelay  = 100 * time.Millisecond
 )
 
 // File is a file that must exist in a data directory.
@@ -60,7 +60,7 @@ func (d *Dir) Watch() (*Watch, error) {
 // ends. files returns the files that must exist now, except for the lock and the identity, which
 // Run adds.
 func (w *Watch) Run(ctx context.Context, files func() []File) error {
-	for pause := watchPause; clock.Sleep(ctx, pause); {
+	for pause := watchInterval; clock.Sleep(ctx, pause); {
 		checked := make(chan error, 1)
 		go func() { checked <- w.check(files()) }() // may outlive ctx if the disk hangs
 		var err error
@@ -71,9 +71,9 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 		}
 		switch {
 		case err == nil:
-			pause = watchPause
-		case pause == watchPause:
-			pause = lossPause
+			pause = watchInterval
+		case pause == watchInterval:
+			pause = recheckDelay
 		default:
 			return fmt.Errorf("the data directory %s has lost files (%w): the node stops, since its acknowledged writes would be lost; "+
 				"put back what was removed, moved or unmounted, and start the node again; "+

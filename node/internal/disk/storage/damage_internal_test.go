@@ -85,7 +85,7 @@ func writeStore(t *testing.T, kind, path string) {
 	add(1, 150, 1)
 	err := errors.Join(s.DeleteRange(1, 40), s.DeleteRange(141, 150))
 	add(141, 160, 7)
-	votes := s.Votes()
+	votes := s.StableStore()
 	if err := errors.Join(err, s.SetTerm(7), votes.SetUint64([]byte("LastVoteTerm"), 7), votes.Set([]byte("LastVoteCand"), []byte("n2")),
 		s.Close(), s.cfg.Dir.Change(func(i *datadir.Identity) { i.Joined = true }), s.cfg.Dir.Close()); err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func readStore(kind, path string) (out persisted, err error) {
 	if err := s.check(50, func(*raft.Log) {}); err != nil {
 		return out, err
 	}
-	votes := s.Votes()
+	votes := s.StableStore()
 	term, err1 := votes.GetUint64([]byte("CurrentTerm"))
 	voteTerm, err2 := votes.GetUint64([]byte("LastVoteTerm"))
 	vote, err3 := votes.Get([]byte("LastVoteCand"))

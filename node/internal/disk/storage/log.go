@@ -32,7 +32,7 @@ func (s *Store) write(what string, do func() error) error {
 		return do()
 	})
 	if err != nil {
-		s.cfg.Failed(fmt.Errorf("the log %s cannot be written (%w): "+
+		s.cfg.OnFailure(fmt.Errorf("the log %s cannot be written (%w): "+
 			"the node stops, because it can no longer store what it acknowledges; %s%s, then start it again",
 			s.files.Path, err, disk.Remedy(s.files.Path, err), s.Snapshots.roomHint()))
 	}
@@ -59,7 +59,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}
-	s.cfg.Failed(s.files.Damaged(index, err))
+	s.cfg.OnFailure(s.files.Damaged(index, err))
 	runtime.Goexit()
 	return err
 }
@@ -68,10 +68,10 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 // queues 128 batches of any size for the state machine, so after a start it would hold the whole log
 // in memory. An idle state machine delays nothing, since it may be waiting for this very entry.
 func (s *Store) exceedsBacklog(index uint64) bool {
-	if s.cfg.Applying == nil {
+	if s.cfg.ApplyingIndex == nil {
 		return false
 	}
-	applying := s.cfg.Applying.Load()
+	applying := s.cfg.ApplyingIndex.Load()
 	if applying == 0 {
 		return false
 	}
@@ -246,10 +246,10 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 // SetTerm sets raft's current term. Call it only before raft runs.
 func (s *Store) SetTerm(term uint64) error { return s.SetUint64([]byte(keyTerm), term) }
 
-// Votes returns the StableStore for a running raft. If a write fails, it ends the calling goroutine
+// StableStore returns the StableStore for a running raft. If a write fails, it ends the calling goroutine
 // instead of returning an error: raft would panic, and with it the whole program. By then, the
 // failed write has already stopped the node.
-func (s *Store) Votes() raft.StableStore { return votes{s} }
+func (s *Store) StableStore() raft.StableStore { return votes{s} }
 
 type votes struct{ *Store }
 

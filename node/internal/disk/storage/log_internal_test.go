@@ -23,8 +23,8 @@ var kinds = raftlog.Names()
 // openDir opens a Store in dir. change can modify its Config.
 func openDir(dir *datadir.Dir, change ...func(*Config)) (*Store, error) {
 	cfg := Config{
-		Dir: dir, Logger: hclog.NewNullLogger(), Failed: func(error) {}, CacheBytes: 1 << 20,
-		Timeout: time.Minute, Unstuck: func(time.Duration, string) {},
+		Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(error) {}, CacheBytes: 1 << 20,
+		DiskTimeout: time.Minute, OnRecovered: func(time.Duration, string) {},
 	}
 	for _, c := range change {
 		c(&cfg)
@@ -40,7 +40,7 @@ func openIn(t testing.TB, path, kind string, change ...func(*Config)) *Store {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := openDir(dir, append([]func(*Config){func(c *Config) { c.Failed = func(err error) { t.Error(err) } }}, change...)...)
+	s, err := openDir(dir, append([]func(*Config){func(c *Config) { c.OnFailure = func(err error) { t.Error(err) } }}, change...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,7 +110,7 @@ func checkAgainstDisk(t *testing.T, s *Store) {
 func TestFailedWriteEndsTheNode(t *testing.T) {
 	t.Parallel()
 	var cause error
-	s := openIn(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.Failed = func(err error) { cause = err } })
+	s := openIn(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.OnFailure = func(err error) { cause = err } })
 	if err := s.logDisk.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +140,7 @@ func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {
 	if err := errors.Join(raw.StoreLog(&raft.Log{Index: 2, Term: 1, Data: []byte("other")}), raw.Close()); err != nil {
 		t.Fatal(err)
 	}
-	s := openIn(t, path, raftlog.Bolt, func(c *Config) { c.Failed = func(err error) { cause = err } })
+	s := openIn(t, path, raftlog.Bolt, func(c *Config) { c.OnFailure = func(err error) { cause = err } })
 	returned := false
 	done := make(chan struct{})
 	go func() {
@@ -192,7 +192,7 @@ func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 	t.Parallel()
 	var applying atomic.Uint64
 	s := openIn(t, t.TempDir(), raftlog.WAL, func(c *Config) {
-		c.Applying = &applying
+		c.ApplyingIndex = &applying
 		c.BacklogBytes = 3 * logSizeStep
 	})
 	logs := entries(1, 8)

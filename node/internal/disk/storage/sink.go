@@ -119,7 +119,7 @@ func (s *Snapshots) checkRoom(state io.WriterTo) error {
 	size, err := state.WriteTo(io.Discard) // only measures the state
 	s.unwritten.Store(size)
 	free := disk.Free(s.path)
-	need := uint64(size) + disk.FullBelow
+	need := uint64(size) + disk.MinFreeBytes
 	if err != nil || need <= free {
 		return err
 	}

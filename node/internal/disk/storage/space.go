@@ -27,7 +27,7 @@ const (
 	minLogBytes = 256 << 20
 	// minGrowth is how much the log must grow between two snapshots even if the disk lacks space.
 	minGrowth = 1 << 20
-	// removalPoll is how often MakeRoom checks whether removed segments have freed enough space.
+	// removalPoll is how often FreeDiskSpace checks whether removed segments have freed enough space.
 	removalPoll = 5 * time.Millisecond
 	// applyPoll is how often a node that has just started checks whether it has applied enough
 	// entries for an overdue snapshot.
@@ -77,17 +77,17 @@ func (s *Store) removable(last uint64) uint64 {
 	usualBytes := min(s.maxGrowth(), free/4)
 	maxBytes := min(4*s.maxGrowth(), free/2)
 	index := max(last-min(last, s.cfg.TrailingLogs), s.size.cutoff(usualBytes))
-	if slowest := s.slowest(); slowest < index {
+	if slowest := s.minMatchIndex(); slowest < index {
 		index = max(slowest, s.size.cutoff(maxBytes))
 	}
 	return index
 }
 
-// slowest returns the last index that all reachable followers have, or the maximum if this node is
+// minMatchIndex returns the last index that all reachable followers have, or the maximum if this node is
 // not leader.
-func (s *Store) slowest() uint64 {
+func (s *Store) minMatchIndex() uint64 {
 	if r := s.raft.Load(); r != nil && r.State() == raft.Leader {
-		return s.cfg.Slowest(r.CurrentTerm(), clock.Now().Add(-s.cfg.Silence))
+		return s.cfg.MinMatchIndex(r.CurrentTerm(), clock.Now().Add(-s.cfg.FollowerTimeout))
 	}
 	return math.MaxUint64
 }
@@ -118,10 +118,10 @@ func (s *Store) LacksRoom() bool {
 	return (s.snapshotting.Load() > 0 || s.files.IsFreeingSpace()) && s.belowReserve()
 }
 
-// HoldsWrites reports whether a leader must hold its writes. That is the case if LacksRoom, and
+// MustHoldWrites reports whether a leader must hold its writes. That is the case if LacksRoom, and
 // after a start if a snapshot of the earlier log is overdue. Followers accept entries in the latter
 // case: they may need them to learn what is committed.
-func (s *Store) HoldsWrites() bool {
+func (s *Store) MustHoldWrites() bool {
 	needsSnapshotFirst := s.isOverdue.Load() && s.snapshotDue(0) && s.belowReserve()
 	return needsSnapshotFirst || s.LacksRoom()
 }

@@ -28,14 +28,14 @@ import (
 
 // Config configures a Store.
 type Config struct {
-	Dir        *datadir.Dir // its Identity names the log store
-	Logger     hclog.Logger
-	Failed     func(error)   // called if the log cannot be written or read: the node must stop
-	CacheBytes int           // size of the newest entries that stay in memory
-	EntryBytes uint64        // size of the largest entry on disk
-	Timeout    time.Duration // a write that takes longer counts as stuck
-	// Unstuck is called when a stuck write has completed or failed.
-	Unstuck func(took time.Duration, write string)
+	Dir           *datadir.Dir // its Identity names the log store
+	Logger        hclog.Logger
+	OnFailure     func(error)   // called if the log cannot be written or read: the node must stop
+	CacheBytes    int           // size of the newest entries that stay in memory
+	MaxEntryBytes uint64        // size of the largest entry on disk
+	DiskTimeout   time.Duration // a write that takes longer counts as stuck
+	// OnRecovered is called when a stuck write has completed or failed.
+	OnRecovered func(took time.Duration, write string)
 
 	// SnapshotInterval is how often to check whether a snapshot is due. It is randomised up to
 	// twice this.
@@ -48,15 +48,15 @@ type Config struct {
 	// TrailingLogs is the maximum number of entries to keep after a snapshot.
 	TrailingLogs uint64
 
-	// Slowest returns the last log index of the follower that lags most, among those that have
+	// MinMatchIndex returns the last log index of the follower that lags most, among those that have
 	// acknowledged an append in the given term since the given time. It returns math.MaxUint64 if
 	// there is no such follower.
-	Slowest func(term uint64, since time.Time) uint64
-	// Silence is the time without acknowledgements after which a follower counts as unreachable.
-	Silence time.Duration
+	MinMatchIndex func(term uint64, since time.Time) uint64
+	// FollowerTimeout is the time without acknowledgements after which a follower counts as unreachable.
+	FollowerTimeout time.Duration
 
-	Applying     *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
-	BacklogBytes uint64         // how far GetLog may be ahead of that entry
+	ApplyingIndex *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
+	BacklogBytes  uint64         // how far GetLog may be ahead of that entry
 }
 
 // Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method Votes
@@ -93,10 +93,10 @@ func Open(cfg Config) (*Store, error) {
 	}
 	s := &Store{
 		logDisk: files,
-		Disk:    NewDiskWatch(cfg.Timeout, cfg.Unstuck),
+		Disk:    NewDiskWatch(cfg.DiskTimeout, cfg.OnRecovered),
 		cfg:     cfg,
 		files:   files,
-		reserve: 2*cfg.EntryBytes + files.ReserveBytes(),
+		reserve: 2*cfg.MaxEntryBytes + files.ReserveBytes(),
 		grew:    make(chan struct{}, 1),
 		cache:   logCache{max: cfg.CacheBytes},
 	}
@@ -121,9 +121,9 @@ func (s *Store) Load(restore func(io.ReadCloser) error, visit func(*raft.Log)) e
 	return cmp.Or(err, restoreErr)
 }
 
-// MakeRoom removes log entries and snapshots that need not be kept, and returns an error if the
+// FreeDiskSpace removes log entries and snapshots that need not be kept, and returns an error if the
 // disk still lacks the space to start. Call it after Load and before raft starts.
-func (s *Store) MakeRoom(ctx context.Context) error {
+func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	if err := s.Snapshots.removeOld(); err != nil {
 		return fmt.Errorf("remove old snapshots: %w", err)
 	}
@@ -134,7 +134,7 @@ func (s *Store) MakeRoom(ctx context.Context) error {
 		// The order matters: once the removal has ended, the check sees all the space that it has
 		// freed.
 		isFreeing := s.files.IsFreeingSpace()
-		err := s.cfg.Dir.RoomToStart(s.cfg.EntryBytes)
+		err := s.cfg.Dir.CheckFreeSpace(s.cfg.MaxEntryBytes)
 		if err == nil || !isFreeing {
 			return err
 		}
@@ -148,9 +148,9 @@ func (s *Store) MakeRoom(ctx context.Context) error {
 // before it returns.
 func (s *Store) SetRaft(r *raft.Raft) { s.raft.Store(r) }
 
-// Clear removes all log entries and resets the term. It is for a node that was stopped while it
+// ResetLog removes all log entries and resets the term. It is for a node that was stopped while it
 // founded a cluster, before raft ran for the first time.
-func (s *Store) Clear() error {
+func (s *Store) ResetLog() error {
 	last, err := s.LastIndex()
 	if err == nil && last > 0 {
 		err = s.DeleteRange(1, last)
@@ -161,9 +161,9 @@ func (s *Store) Clear() error {
 	return s.SetTerm(0)
 }
 
-// DropUnjoined removes the snapshots of a directory that has never taken part in Raft. Only an
+// RemoveInterruptedRestore removes the snapshots of a directory that has never taken part in Raft. Only an
 // interrupted restore leaves them. Call it before Open.
-func DropUnjoined(d *datadir.Dir) error {
+func RemoveInterruptedRestore(d *datadir.Dir) error {
 	if d.Identity().Joined {
 		return nil
 	}

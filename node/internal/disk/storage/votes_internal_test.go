@@ -59,7 +59,7 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 			t.Parallel()
 			path, failer := t.TempDir(), new(voteFailer)
 			open := func() *Store {
-				s := openIn(t, path, kind, func(c *Config) { c.Failed = func(error) {} })
+				s := openIn(t, path, kind, func(c *Config) { c.OnFailure = func(error) {} })
 				failer.logDisk = s.logDisk
 				s.logDisk = failer
 				return s
@@ -96,7 +96,7 @@ func TestHalfWrittenVoteElectsNoOtherCandidate(t *testing.T) {
 				var r *raft.Raft
 				var err error
 				var wg sync.WaitGroup
-				wg.Go(func() { r, err = raft.NewRaft(cfg, nullFSM{}, s, s.Votes(), snaps, tr) })
+				wg.Go(func() { r, err = raft.NewRaft(cfg, nullFSM{}, s, s.StableStore(), snaps, tr) })
 				wg.Wait()
 				if err != nil {
 					t.Fatal(err)

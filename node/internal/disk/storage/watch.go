@@ -24,17 +24,17 @@ var ErrDiskStuck = errors.New("the disk does not answer")
 // DiskWatch never abandons a write that hangs. The write may still complete, and then the log would
 // hold entries that raft does not know of.
 type DiskWatch struct {
-	timeout time.Duration
-	unstuck func(took time.Duration, write string)
+	timeout     time.Duration
+	onRecovered func(took time.Duration, write string)
 
 	writing sync.Mutex                // serialises the writes, so that current is the write that hangs
 	current atomic.Pointer[diskWrite] // nil if there is none
 	stalls  atomic.Uint64
 	failed  atomic.Pointer[error] // the first failure
 
-	// Took measures the duration of the writes, including their fsync.
-	Took   prometheus.Histogram
-	recent recentWrites
+	// WriteDuration measures the duration of the writes, including their fsync.
+	WriteDuration prometheus.Histogram
+	recent        recentWrites
 	// slowestInTerm is the duration of the slowest write since BeginTerm, in ns.
 	slowestInTerm atomic.Int64
 }
@@ -51,7 +51,7 @@ func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write 
 		Help:    "Duration of writes of log entries, the term and votes, including their fsync.",
 		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // to 6.5 s
 	})
-	return &DiskWatch{timeout: timeout, unstuck: unstuck, Took: took}
+	return &DiskWatch{timeout: timeout, onRecovered: unstuck, WriteDuration: took}
 }
 
 // Do calls write as soon as all earlier writes have ended, and returns its error. what describes
@@ -72,11 +72,11 @@ func (w *DiskWatch) Do(what string, write func() error) error {
 	w.slowestInTerm.Store(max(w.slowestInTerm.Load(), int64(took)))
 	w.current.Store(nil)
 	w.writing.Unlock()
-	w.Took.Observe(took.Seconds())
+	w.WriteDuration.Observe(took.Seconds())
 	w.recent.add(took)
 	if took >= w.timeout {
 		w.stalls.Add(1)
-		w.unstuck(took, what)
+		w.onRecovered(took, what)
 	}
 	return err
 }
