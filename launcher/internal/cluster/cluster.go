@@ -132,13 +132,13 @@ func (c *Cluster) setPlan(p plan.Plan) {
 func (c *Cluster) watch(n plan.Node, primaryPath string) {
 	checks := healthcheck.DefaultChecks()
 	checks.PrimaryPath = primaryPath
-	if n.Health != n.HTTP { // only a health port gets many checks
+	if n.Advertised.Health != n.Advertised.HTTP { // only a health port gets many checks
 		checks.PrimaryPath = cmp.Or(primaryPath, healthcheck.PathPrimary)
 		checks.Interval = checkInterval
 	}
 	c.monitor.Add(n.Name, n.Listen.Health, checks)
-	if n.Health != n.HTTP && n.Listen != n.Ports {
-		c.relays.Add(n.Name, relay.Probers, n.Health, n.Listen.Health)
+	if n.Advertised.Health != n.Advertised.HTTP && n.Listen != n.Advertised {
+		c.relays.Add(n.Name, relay.Probers, n.Advertised.Health, n.Listen.Health)
 	}
 }
 
@@ -330,9 +330,9 @@ func (c *Cluster) Status() report.Status {
 		r := known.Report
 		status := report.NodeStatus{
 			Status:       children[i].Status(),
-			HTTP:         n.HTTP,
-			Health:       n.Health,
-			Raft:         n.Raft,
+			HTTP:         n.Advertised.HTTP,
+			Health:       n.Advertised.Health,
+			Raft:         n.Advertised.Raft,
 			Role:         string(r.Role),
 			Term:         r.Term,
 			Primary:      r.Primary,

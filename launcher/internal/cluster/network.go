@@ -44,11 +44,11 @@ func (f faults) links(nodes []string) (cut []relay.Link, slow map[relay.Link]tim
 
 // addRelays puts relays in front of a new node.
 func (c *Cluster) addRelays(n plan.Node) {
-	if n.Listen == n.Ports {
+	if n.Listen == n.Advertised {
 		return
 	}
-	c.relays.Add(n.Name, "", n.Raft, n.Listen.Raft)
-	c.relays.Add(n.Name, relay.Clients, n.HTTP, n.Listen.HTTP)
+	c.relays.Add(n.Name, "", n.Advertised.Raft, n.Listen.Raft)
+	c.relays.Add(n.Name, relay.Clients, n.Advertised.HTTP, n.Listen.HTTP)
 }
 
 // fault returns the network fault of a node.

@@ -110,7 +110,7 @@ func checkPrivate(dir string, uid int) error {
 
 // Socket is the control socket of a cluster.
 type Socket struct {
-	net.Listener
+	Listener net.Listener
 	Path string
 	link string // symbolic link to the socket; empty: none
 }

@@ -78,7 +78,7 @@ func writeServers(b *strings.Builder, p Plan) {
 		if p.TLS {
 			encrypt = " ssl verify required ca-file certs/ca.crt verifyhost " + n.Name + ".node.dengine"
 		}
-		_, port, _ := net.SplitHostPort(n.Health) // plan.New has made the address
-		fmt.Fprintf(b, "    server %s %s%s check addr %s port %s\n", n.Name, n.HTTP, encrypt, host, port)
+		_, port, _ := net.SplitHostPort(n.Advertised.Health) // plan.New has made the address
+		fmt.Fprintf(b, "    server %s %s%s check addr %s port %s\n", n.Name, n.Advertised.HTTP, encrypt, host, port)
 	}
 }

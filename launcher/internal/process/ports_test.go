@@ -22,13 +22,13 @@ func TestFreeOffset(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		l, err := net.Listen("tcp", p.Nodes[2].Raft)
+		l, err := net.Listen("tcp", p.Nodes[2].Advertised.Raft)
 		if err != nil {
 			continue
 		}
 		defer l.Close()
 		if second := FreeOffset(o, 0); second == first || second == "" {
-			t.Errorf("%s again, although %s is taken", first, p.Nodes[2].Raft)
+			t.Errorf("%s again, although %s is taken", first, p.Nodes[2].Advertised.Raft)
 		}
 		return
 	}

@@ -24,7 +24,7 @@ type Batch struct {
 
 // Outcome is the result of one write, as Node.Do returns it.
 type Outcome struct {
-	Result
+	Result Result
 	Err error
 }
 

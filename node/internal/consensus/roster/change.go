@@ -89,7 +89,7 @@ func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 // askLeader lets the current leader, which may be this node, make a change. If the error is exactly
 // replica.ErrNotLeader, the caller can try again.
 func (r *Roster) askLeader(ctx context.Context, req Change) error {
-	leader, isOther := r.OtherLeader()
+	leader, isOther := r.Replica.OtherLeader()
 	if !isOther {
 		return r.changeAsLeader(ctx, req)
 	}
@@ -138,12 +138,12 @@ func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 	if err := r.Role.OutOfService(); err != nil {
 		return err
 	}
-	if _, leads := r.Leading(); !leads {
+	if _, leads := r.Replica.Leading(); !leads {
 		return replica.ErrNotLeader
 	}
 	switch {
 	case req.Add != "":
-		if len(r.Members().Named(req.Add)) > 0 {
+		if len(r.Replica.Members().Named(req.Add)) > 0 {
 			return fmt.Errorf("%s: %w", req.Add, ErrIsMember)
 		}
 		return r.allowName(ctx, req.Add, true)
@@ -192,7 +192,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 			return err
 		}
 		r.Log.Info("member removed", zap.Stringer("change", change))
-		if len(r.Members().Named(name)) == 0 {
+		if len(r.Replica.Members().Named(name)) == 0 {
 			break
 		}
 	}
@@ -216,7 +216,7 @@ func (r *Roster) transfer(to string) error {
 	defer cancel()
 	var target raft.ServerID
 	if to != "" {
-		named := r.Members().Named(to)
+		named := r.Replica.Members().Named(to)
 		if len(named) == 0 {
 			return fmt.Errorf("%s: %w", to, membership.ErrNotMember)
 		}
@@ -225,7 +225,7 @@ func (r *Roster) transfer(to string) error {
 			return fmt.Errorf("%s %w: it is a learner, which has no vote", to, election.ErrCannotLead)
 		}
 		target = raft.ServerID(named[0].ID)
-		if target == r.Self {
+		if target == r.Replica.Self {
 			return nil
 		}
 	}
@@ -248,9 +248,9 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.Port.Timeout)
 	defer cancel()
 	dir := r.Joiner.Dir.Path
-	askStatus.AskAll(ctx, r.Port, r.Others(), struct{}{}, func(_ string, status Status, err error) {
-		isCurrentLeader := err == nil && status.IsLeader && status.Term >= r.Raft.CurrentTerm()
-		if !isCurrentLeader || slices.Contains(status.Members, string(r.Self)) {
+	askStatus.AskAll(ctx, r.Port, r.Replica.Others(), struct{}{}, func(_ string, status Status, err error) {
+		isCurrentLeader := err == nil && status.IsLeader && status.Term >= r.Replica.Raft.CurrentTerm()
+		if !isCurrentLeader || slices.Contains(status.Members, string(r.Replica.Self)) {
 			return
 		}
 		reason := fmt.Sprintf("it was removed from the cluster, as leader %s reports in term %d: stop it. "+
@@ -267,9 +267,9 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 // IsCaughtUp reports, on a leader, whether a member has responded recently and lacks at most
 // maxLag entries of the log.
 func (r *Roster) IsCaughtUp(id raft.ServerID, term, maxLag uint64) bool {
-	if id == r.Self {
+	if id == r.Replica.Self {
 		return true
 	}
 	index, sent := r.Contact.Matched(id, term)
-	return index+maxLag >= r.Raft.LastIndex() && time.Since(sent) < r.Heartbeat
+	return index+maxLag >= r.Replica.Raft.LastIndex() && time.Since(sent) < r.Heartbeat
 }

@@ -19,7 +19,7 @@ var ErrOldVersions = errors.New("not every member can read this command")
 // CheckFormat returns an error if the state does not have a format yet. The error wraps
 // ErrOldVersions, and names the members that keep the leader from raising the format.
 func (r *Roster) CheckFormat(format uint64) error {
-	if r.FSM.Format.Load() >= format {
+	if r.Replica.FSM.Format.Load() >= format {
 		return nil
 	}
 	behind, _ := r.membersWithout(format)
@@ -33,16 +33,16 @@ func (r *Roster) CheckFormat(format uint64) error {
 // allRespond reports whether every member has responded to this leader recently. The version of the
 // others is unknown.
 func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool) {
-	term := r.Raft.CurrentTerm()
+	term := r.Replica.Raft.CurrentTerm()
 	allRespond = true
-	for _, m := range r.Members() {
+	for _, m := range r.Replica.Members() {
 		id := raft.ServerID(m.ID)
 		switch {
-		case id == r.Self && kv.ReadableFormat >= format:
-		case id != r.Self && time.Since(r.Contact.LastAck(id, term)) > r.Heartbeat:
+		case id == r.Replica.Self && kv.ReadableFormat >= format:
+		case id != r.Replica.Self && time.Since(r.Contact.LastAck(id, term)) > r.Heartbeat:
 			allRespond = false
 			behind = append(behind, m.Name+" does not answer")
-		case id == r.Self || r.Contact.ReadableFormat(id) < format:
+		case id == r.Replica.Self || r.Contact.ReadableFormat(id) < format:
 			behind = append(behind, m.Name+" runs an older version")
 		}
 	}
@@ -53,8 +53,8 @@ func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool
 // raiseFormat raises the format of the state to the newest one that every member can read, learners
 // included. Members cannot change in the meantime, because a new member could run an older version.
 func (r *Roster) raiseFormat(ctx context.Context) {
-	current := r.FSM.Format.Load()
-	if _, leads := r.Leading(); !leads || current >= kv.ReadableFormat {
+	current := r.Replica.FSM.Format.Load()
+	if _, leads := r.Replica.Leading(); !leads || current >= kv.ReadableFormat {
 		return
 	}
 	select {

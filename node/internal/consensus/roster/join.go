@@ -78,10 +78,10 @@ func (j *Joiner) Receive(inquiry peer.Inquiry) peer.Introduction {
 	}
 	if r := j.Roster.Load(); r != nil {
 		intro.Members = make(map[string]string)
-		for _, m := range r.Members() {
+		for _, m := range r.Replica.Members() {
 			intro.Members[m.ID] = m.Name
 		}
-		if _, leads := r.Leading(); leads && inquiry.Join != "" {
+		if _, leads := r.Replica.Leading(); leads && inquiry.Join != "" {
 			intro.Leads = true
 			intro.Refused = r.noteApplicant(inquiry.Join)
 		}
@@ -103,7 +103,7 @@ func (j *Joiner) Self() membership.Self {
 	self := membership.Self{ID: j.Own.ID, Name: j.Own.Name}
 	isEmpty := !j.Identity().Joined
 	if r := j.Roster.Load(); r != nil {
-		isEmpty = r.Raft.LastIndex() == 0
+		isEmpty = r.Replica.Raft.LastIndex() == 0
 	}
 	if !isEmpty {
 		self.Cluster = j.Identity().Cluster
@@ -114,7 +114,7 @@ func (j *Joiner) Self() membership.Self {
 // members returns the members in this node's log, or nil if raft does not run yet.
 func (j *Joiner) members() membership.Configuration {
 	if r := j.Roster.Load(); r != nil {
-		return r.Members()
+		return r.Replica.Members()
 	}
 	return nil
 }

@@ -40,9 +40,9 @@ func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) 
 		Filled:       report.Filled,
 	}
 	if report.Following {
-		status.Follows = string(r.Leader())
+		status.Follows = string(r.Replica.Leader())
 	}
-	for _, m := range r.Members() {
+	for _, m := range r.Replica.Members() {
 		status.Members = append(status.Members, m.ID)
 		if m.Name == from.Name && m.ID != from.ID {
 			status.IsNameTaken = true
@@ -74,14 +74,14 @@ func (r *Roster) LastStatus(id string) Status {
 
 // surveyMembers asks all members for their progress, and returns what this leader then knows.
 func (r *Roster) surveyMembers(ctx context.Context) membership.State {
-	self := string(r.Self)
-	members := r.Members()
-	term := r.Raft.CurrentTerm()
+	self := string(r.Replica.Self)
+	members := r.Replica.Members()
+	term := r.Replica.Raft.CurrentTerm()
 	s := membership.State{
 		Self:   self,
 		Latest: members,
 		// raft itself holds a change back while an earlier one is not committed.
-		IsSettled:    r.FSM.Term.Load() == term,
+		IsSettled:    r.Replica.FSM.Term.Load() == term,
 		Applicants:   r.currentApplicants(),
 		Follows:      map[string]bool{self: true},
 		Gone:         map[string]bool{},
@@ -135,13 +135,13 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 // needed, the cluster has no majority for no longer than during an election (Ongaro's thesis,
 // 4.2.1). Otherwise, there will be another round.
 func (r *Roster) catchesUp(ctx context.Context, m membership.Server, term uint64) bool {
-	target := r.Raft.LastIndex()
+	target := r.Replica.Raft.LastIndex()
 	ctx, cancel := context.WithTimeout(ctx, r.Election)
 	defer cancel()
 	for {
 		status, responds := r.statusOf(ctx, m)
 		switch {
-		case !responds, status.Follows != string(r.Self), status.Term != term:
+		case !responds, status.Follows != string(r.Replica.Self), status.Term != term:
 			return false
 		case status.Applied >= target:
 			return true
@@ -178,7 +178,7 @@ func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Ser
 	switch {
 	case m.Attributes == to.Attributes:
 		return false
-	case m.ID == string(r.Self):
+	case m.ID == string(r.Replica.Self):
 		return to.Attributes == r.Joiner.Own.Attributes
 	}
 	lastAddr := cmp.Or(r.Port.LastLocation(m.ID).Addr, m.Raft)

@@ -10,13 +10,13 @@ import (
 
 // adjustQuota makes the quota in the state follow this leader's setting and the voters' memory.
 func (r *Roster) adjustQuota(ctx context.Context) {
-	if _, leads := r.Leading(); !leads {
+	if _, leads := r.Replica.Leading(); !leads {
 		return
 	}
-	_, current := r.FSM.DataAndQuota()
+	_, current := r.Replica.FSM.DataAndQuota()
 	memory := r.MemoryBytes
-	for _, id := range r.Voters() {
-		if id != r.Self {
+	for _, id := range r.Replica.Voters() {
+		if id != r.Replica.Self {
 			// A voter that this node has never reached may be the one with the least memory.
 			memory = min(memory, cmp.Or(r.Contact.Memory(id), current.Memory, memory))
 		}

@@ -48,7 +48,7 @@ type Roster struct {
 
 // Config has the dependencies and settings of a Roster.
 type Config struct {
-	*replica.Replica
+	Replica *replica.Replica
 	election.Timeouts
 	Joiner       *Joiner
 	Port         *peer.Port
@@ -93,7 +93,7 @@ func (r *Roster) Run(ctx context.Context) {
 		lastAppend := r.Contact.LastAppend().At
 		maxSilence := max(time.Second, r.Heartbeat)
 		switch {
-		case r.Raft.State() == raft.Leader || time.Since(lastAppend) < maxSilence:
+		case r.Replica.Raft.State() == raft.Leader || time.Since(lastAppend) < maxSilence:
 			r.Role.SetOutOfService(role.Removed, "")
 		case time.Since(lastAsked) >= maxSilence:
 			r.askWhetherRemoved(ctx)
@@ -112,13 +112,13 @@ func (r *Roster) Run(ctx context.Context) {
 // the only log entry about that.
 func (r *Roster) announceAddresses() {
 	own := r.Joiner.Own
-	listed, isMember := r.Members().Find(own.ID)
+	listed, isMember := r.Replica.Members().Find(own.ID)
 	isUpToDate := isMember && listed.Attributes == own.Attributes
-	isUnlisted := !isMember && r.Raft.LastIndex() > 0 // removed, or still receiving the log
+	isUnlisted := !isMember && r.Replica.Raft.LastIndex() > 0 // removed, or still receiving the log
 	if isUpToDate || isUnlisted {
 		return
 	}
-	if _, leads := r.Leading(); leads {
+	if _, leads := r.Replica.Leading(); leads {
 		r.applicants.Store(own.Name, applicant{own, kv.ReadableFormat, clock.Now()})
 		return
 	}
@@ -135,7 +135,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 	if err != nil {
 		return err.Error()
 	}
-	members := r.Members()
+	members := r.Replica.Members()
 	checkKey := s.ID
 	if _, isMember := members.Find(s.ID); !isMember {
 		checkKey = s.Name
@@ -160,7 +160,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 	if sender.Check(message) != nil {
 		return why
 	}
-	if format := r.FSM.Format.Load(); readable < format {
+	if format := r.Replica.FSM.Format.Load(); readable < format {
 		return fmt.Sprintf("%s runs an older version: it reads formats up to %d, and the data of this cluster has format %d: install the version of the members",
 			s.Name, readable, format)
 	}
@@ -186,7 +186,7 @@ func (r *Roster) CheckNow() {
 // makeNextChange makes the next change that the members need (membership.Next), and reports whether
 // it made one.
 func (r *Roster) makeNextChange(ctx context.Context) bool {
-	term, leads := r.Leading()
+	term, leads := r.Replica.Leading()
 	if !leads || r.isSteady(term) {
 		return false
 	}
@@ -213,11 +213,11 @@ func (r *Roster) isSteady(term uint64) bool {
 	if len(r.currentApplicants()) > 0 {
 		return false
 	}
-	for _, m := range r.Members() {
+	for _, m := range r.Replica.Members() {
 		last := r.LastStatus(m.ID)
 		id := raft.ServerID(m.ID)
 		mayBePromoted := !m.Voter && (!last.StaysLearner || last.Term != term)
-		isSilent := id != r.Self && time.Since(r.Contact.LastAck(id, term)) > r.Heartbeat
+		isSilent := id != r.Replica.Self && time.Since(r.Contact.LastAck(id, term)) > r.Heartbeat
 		if mayBePromoted || isSilent {
 			return false
 		}
@@ -228,7 +228,7 @@ func (r *Roster) isSteady(term uint64) bool {
 // change makes the change that decide returns, if any, and returns it once it is committed. Only
 // one change at a time is in progress, so decide always gets the present members.
 func (r *Roster) change(ctx context.Context, decide func(membership.State) (membership.Change, error)) (membership.Change, error) {
-	term, leads := r.Leading()
+	term, leads := r.Replica.Leading()
 	if !leads {
 		return membership.Change{}, replica.ErrNotLeader
 	}
@@ -248,7 +248,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 	if change.Action == membership.Remove {
 		r.Contact.Forget(raft.ServerID(change.Server.ID))
 	}
-	if termNow, leads := r.Leading(); !leads || termNow != term {
+	if termNow, leads := r.Replica.Leading(); !leads || termNow != term {
 		return change, replica.Unknown(errors.New("this node lost its leadership in the meantime"))
 	}
 	return change, nil
@@ -264,11 +264,11 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 	go func() { // ends when this node loses its leadership, at the latest
 		switch {
 		case change.Action == membership.Remove:
-			done <- r.Raft.RemoveServer(id, 0, enqueueTimeout).Error()
+			done <- r.Replica.Raft.RemoveServer(id, 0, enqueueTimeout).Error()
 		case change.Server.Voter:
-			done <- r.Raft.AddVoter(id, address, 0, enqueueTimeout).Error()
+			done <- r.Replica.Raft.AddVoter(id, address, 0, enqueueTimeout).Error()
 		default:
-			done <- r.Raft.AddNonvoter(id, address, 0, enqueueTimeout).Error()
+			done <- r.Replica.Raft.AddNonvoter(id, address, 0, enqueueTimeout).Error()
 		}
 	}()
 	select {
@@ -292,7 +292,7 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 // nameAllowed reports whether a node may join under a name that no member has: one that was added,
 // or one that this node's settings name and that was not removed.
 func (r *Roster) nameAllowed(name string) bool {
-	if isAllowed, isDecided := r.FSM.NameAllowed(name); isDecided {
+	if isAllowed, isDecided := r.Replica.FSM.NameAllowed(name); isDecided {
 		return isAllowed
 	}
 	return r.Joiner.indexOf(name) >= 0
@@ -300,8 +300,8 @@ func (r *Roster) nameAllowed(name string) bool {
 
 // NamesThatMayJoin returns the names that nameAllowed allows and that no member has, sorted.
 func (r *Roster) NamesThatMayJoin() []string {
-	names := r.FSM.AddedNames()
-	members := r.Members()
+	names := r.Replica.FSM.AddedNames()
+	members := r.Replica.Members()
 	for _, s := range r.Joiner.ListedNodes {
 		names = append(names, s.Name)
 	}
@@ -316,8 +316,8 @@ func (r *Roster) NamesThatMayJoin() []string {
 // with its address. A node whose name was added, and that no member has, may join from any address,
 // unless the name continues the pattern.
 func (r *Roster) isExpected(applicant membership.Server) bool {
-	named := r.Members().Named(applicant.Name)
-	if wasAdded, _ := r.FSM.NameAllowed(applicant.Name); wasAdded && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
+	named := r.Replica.Members().Named(applicant.Name)
+	if wasAdded, _ := r.Replica.FSM.NameAllowed(applicant.Name); wasAdded && len(named) == 0 && !r.Joiner.isFutureMember(applicant.Name) {
 		return true
 	}
 	i := r.Joiner.indexOf(applicant.Name)
@@ -362,7 +362,7 @@ const applicationExpiry = 3 * time.Second
 func (r *Roster) currentApplicants() (out []membership.Server) {
 	for _, v := range r.applicants.Range {
 		a := v.(applicant)
-		if time.Since(a.asked) <= applicationExpiry && a.format >= r.FSM.Format.Load() {
+		if time.Since(a.asked) <= applicationExpiry && a.format >= r.Replica.FSM.Format.Load() {
 			out = append(out, a.server)
 		}
 	}

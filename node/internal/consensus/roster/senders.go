@@ -18,12 +18,12 @@ import (
 // member that it knows. Otherwise, the members may have changed while this node was away.
 func (j *Joiner) Excludes(id string) bool {
 	r := j.Roster.Load()
-	if r == nil || r.HasMember(raft.ServerID(id)) {
+	if r == nil || r.Replica.HasMember(raft.ServerID(id)) {
 		return false
 	}
-	leader := r.Leader()
-	isInContact := leader == r.Self || time.Since(r.Raft.LastContact()) < r.Heartbeat
-	return isInContact && r.HasMember(leader)
+	leader := r.Replica.Leader()
+	isInContact := leader == r.Replica.Self || time.Since(r.Replica.Raft.LastContact()) < r.Heartbeat
+	return isInContact && r.Replica.HasMember(leader)
 }
 
 // IsMember implements peer.Node.
@@ -74,10 +74,10 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 // not have the removal before there is a leader, so the names of earlier peers count too. r is nil
 // before raft runs.
 func (r *Roster) isRemoved(name string) bool {
-	if r == nil || len(r.Members()) == 0 || len(r.Members().Named(name)) > 0 {
+	if r == nil || len(r.Replica.Members()) == 0 || len(r.Replica.Members().Named(name)) > 0 {
 		return false
 	}
-	if isAllowed, decided := r.FSM.NameAllowed(name); decided {
+	if isAllowed, decided := r.Replica.FSM.NameAllowed(name); decided {
 		return !isAllowed
 	}
 	return r.Port.Starts.KnowsName(name)
@@ -89,7 +89,7 @@ func (r *Roster) isRemoved(name string) bool {
 func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer.Sender, format uint64, why string) {
 	found := r.nodeAt(ctx, s.ID, s.Raft)
 	own := r.Joiner.Identity()
-	m, isListed := r.Members().Find(s.ID)
+	m, isListed := r.Replica.Members().Find(s.ID)
 	switch {
 	case found.Address != s.Address() || found.Name != s.Name:
 		return peer.Stranger, 0, fmt.Sprintf("%s does not respond at its own raft address %s", s.Name, s.Raft)
