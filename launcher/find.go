@@ -38,7 +38,8 @@ func (c Config) client() (*control.Client, error) {
 	return nil, errSeveral
 }
 
-// withClient calls command with a client for the selected cluster. Its errors say what the user can do.
+// withClient calls command with a client for the selected cluster. Its errors say what the user can
+// do.
 func (c Config) withClient(ctx context.Context, command func(*control.Client) error) error {
 	client, err := c.client()
 	if err == nil {
@@ -69,8 +70,8 @@ func (c Config) explain(ctx context.Context, err error) error {
 	return fmt.Errorf("%w%s", err, describeRunning(ctx))
 }
 
-// describeRunning describes the running clusters of the user. Each line starts with the flag that selects the
-// cluster.
+// describeRunning describes the running clusters of the user. Each line starts with the flag that
+// selects the cluster.
 func describeRunning(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()

@@ -159,8 +159,8 @@ func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command strin
 		command, noretry.Reason(r, err))
 }
 
-// verifyTimeout returns how long the cluster may take to return its data after the load: no time if the
-// load has failed.
+// verifyTimeout returns how long the cluster may take to return its data after the load: no time if
+// the load has failed.
 func verifyTimeout(loadErr error) time.Duration {
 	if loadErr != nil {
 		return 0

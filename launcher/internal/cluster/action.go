@@ -32,9 +32,9 @@ var (
 	networkActions = []string{"partition", "slow", "heal"}
 )
 
-// RunAction does something to a process, and returns what was done once the effect is there. target is
-// the name of a process, leader or follower; network actions also take several names separated by
-// commas. The events that follow name the cause. delay is how much longer the action slow makes
+// RunAction does something to a process, and returns what was done once the effect is there. target
+// is the name of a process, leader or follower; network actions also take several names separated
+// by commas. The events that follow name the cause. delay is how much longer the action slow makes
 // each round trip.
 func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error) {
 	if all := slices.Concat(processActions, memberActions, networkActions); !slices.Contains(all, action) {

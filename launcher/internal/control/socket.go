@@ -111,8 +111,8 @@ func checkPrivate(dir string, uid int) error {
 // Socket is the control socket of a cluster.
 type Socket struct {
 	Listener net.Listener
-	Path string
-	link string // symbolic link to the socket; empty: none
+	Path     string
+	link     string // symbolic link to the socket; empty: none
 }
 
 // Listen opens the socket of the cluster with this data directory and port offset. Unless link is

@@ -77,9 +77,9 @@ func isNode(path string) bool {
 	return err == nil
 }
 
-// RunsDengineNodes reports whether a plan has dengine nodes, which manage their members. Options.Command
-// can also start programs with a dengine node inside; each of these uses the data directory of the
-// plan.
+// RunsDengineNodes reports whether a plan has dengine nodes, which manage their members.
+// Options.Command can also start programs with a dengine node inside; each of these uses the data
+// directory of the plan.
 func RunsDengineNodes(p plan.Plan) bool {
 	return p.Command == "" || slices.ContainsFunc(p.Nodes, func(n plan.Node) bool { return isNode(n.DataDir) })
 }

@@ -123,8 +123,8 @@ func (m *Monitor) Ended(name string, end process.End) {
 	m.tracker.ended(name, end)
 }
 
-// SetReachability reports that a process is about to be paused (report.EventPause), resumed, cut off from
-// clients or reconnected.
+// SetReachability reports that a process is about to be paused (report.EventPause), resumed, cut
+// off from clients or reconnected.
 func (m *Monitor) SetReachability(name string, kind report.EventKind) {
 	m.mu.Lock()
 	defer m.notifyAndUnlock()
@@ -166,7 +166,7 @@ func (m *Monitor) Nodes() []Node {
 	return nodes
 }
 
-// nodes also returns a channel that is closed at the next change.
+// nodes is Nodes, and also returns a channel that is closed at the next change.
 func (m *Monitor) nodes() ([]Node, <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -51,8 +51,8 @@ func (n Node) Describe() string {
 	return s
 }
 
-// WhyNotReady returns what is missing until every node is ready and follows the same leader in the same
-// term, or "". A service need not have a leader.
+// WhyNotReady returns what is missing until every node is ready and follows the same leader in the
+// same term, or "". A service need not have a leader.
 func WhyNotReady(nodes []Node) string {
 	for _, n := range nodes {
 		if !n.IsReady() {

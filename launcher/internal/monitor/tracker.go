@@ -140,7 +140,8 @@ var reachabilityText = map[report.EventKind]string{
 	report.EventHeal:      " was reconnected",
 }
 
-// setReachability handles a change of whether a running process can be reached. kind is a key of reachabilityText.
+// setReachability handles a change of whether a running process can be reached. kind is a key of
+// reachabilityText.
 func (t *tracker) setReachability(now time.Time, name string, kind report.EventKind) {
 	if n := t.node(name); n != nil {
 		switch kind {

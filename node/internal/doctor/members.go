@@ -232,8 +232,8 @@ func (c cluster) checkNonMembers(out *Check) {
 	}
 }
 
-// reportOtherCluster describes another cluster whose nodes are named in the settings of this cluster's nodes,
-// or the reverse.
+// reportOtherCluster describes another cluster whose nodes are named in the settings of this
+// cluster's nodes, or the reverse.
 func (c cluster) reportOtherCluster(out *Check, id string, nodes []Response) {
 	own := slices.DeleteFunc(slices.Clone(c.members), func(m Response) bool { return !m.hasData() })
 	others := names(nodes)

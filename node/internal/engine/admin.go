@@ -77,6 +77,8 @@ func (a *adminServer) routes() http.Handler {
 	mux.HandleFunc("POST "+admin.PathTransfer, a.serveChange(func(ctx context.Context, r *http.Request) error {
 		return n.TransferLeadership(ctx, r.URL.Query().Get("to"))
 	}))
+	// The client has put the backup into the data directory of this empty node (admin.BackupFile).
+	// The node founds a new cluster from it, as the only member, and the other nodes join.
 	mux.HandleFunc("POST "+admin.PathRestore, a.serveChange(func(context.Context, *http.Request) error {
 		if err := n.joiner.Restore(); err != nil {
 			return fmt.Errorf("%w: %w", roster.ErrNotRestored, err)

@@ -25,7 +25,7 @@ type Batch struct {
 // Outcome is the result of one write, as Node.Do returns it.
 type Outcome struct {
 	Result Result
-	Err error
+	Err    error
 }
 
 // NewBatch returns an empty batch.

@@ -16,7 +16,8 @@ import (
 // Config has the settings of a node. Start from DefaultConfig, and set ID, DataDir and
 // InitialCluster.
 type Config struct {
-	// ID is the name of this node. InitialCluster or Further must contain it, and it never changes.
+	// ID is the name of this node. InitialCluster or FutureMembers must contain it, and it never
+	// changes.
 	ID string
 	// DataDir is the directory for the log, the snapshots and the node's identity. Only one process
 	// can use it at a time.
@@ -31,8 +32,8 @@ type Config struct {
 	// members and at which addresses. The node also tries the addresses that are listed here, so
 	// that it finds a member that has moved.
 	InitialCluster []Member
-	// FutureMembers lists nodes that never found a cluster, and may join from these addresses without
-	// AddMember.
+	// FutureMembers lists nodes that may join from these addresses without AddMember, and never found
+	// a cluster. If the setting cluster is the pattern n{1..3}, these are n4, n5 and so on.
 	FutureMembers []Member
 	// InitialClusterState is what a node with an empty data directory may do: StateNew or
 	// StateExisting. Empty: StateNew.
@@ -70,7 +71,8 @@ type Config struct {
 	// sending heartbeats, so that another node can lead.
 	DiskTimeout time.Duration
 	// CrashDetection replaces a leader as soon as its process ends, instead of after
-	// HeartbeatTimeout. It needs a majority of voters with this setting.
+	// HeartbeatTimeout. It needs a majority of voters with this setting. Such nodes grant no
+	// leases, so Lease reads then cost as much as Linearizable ones.
 	CrashDetection bool
 
 	// MaxValueBytes is the maximum length of a value.
@@ -91,7 +93,26 @@ type Config struct {
 	// Tx.
 	RepeatUpdates bool
 
-	tuning
+	// Only tests and measuring tools change the remaining settings. dengine-node has flags for some
+	// of them if it is built with the tag faults.
+
+	ElectionTimeout time.Duration // after which a candidate without a majority tries again; 0: HeartbeatTimeout
+	CommitTimeout   time.Duration // after which a follower asks the leader whether new entries are committed
+	RPCTimeout      time.Duration // for connecting to another node, and for a request and its response; 0: peer.Timeout
+	WriteTimeout    time.Duration // after which an undecided write returns ErrUnknown
+	ReadTimeout     time.Duration // how long a read waits for a state that is new enough
+
+	SnapshotThreshold uint64        // number of log entries after which a snapshot is due
+	SnapshotInterval  time.Duration // how often to check whether a snapshot is due; randomised up to twice this
+	SnapshotBytes     int           // size of the log after which a snapshot is due; 0: see storage.Config
+	TrailingLogs      uint64        // maximum number of log entries to keep after a snapshot
+	MaxEntryBytes     int           // maximum size of a log entry with several writes; a larger write has its own entry
+
+	MemoryBytes uint64 // the node's memory limit; 0: that of the process
+
+	SessionTimeout     time.Duration // how long the cluster keeps a session that is not used
+	MaxSessions        int           // maximum number of sessions; each may keep 1,024 responses
+	MaxIdempotencyKeys int           // maximum number of idempotency keys
 }
 
 // Member is a node as Config.InitialCluster lists it.
@@ -108,14 +129,8 @@ const (
 	StateExisting = "existing" // only join a cluster: use this once the cluster has data
 )
 
-// LogStore is a format of the log on disk.
+// LogStore is a format of the log on disk: one of LogStores.
 type LogStore string
-
-// The formats of the log.
-const (
-	LogStoreBolt LogStore = raftlog.Bolt // raft-boltdb: a B+tree in one file, with two fsyncs for each append
-	LogStoreWAL  LogStore = raftlog.WAL  // raft-wal: segment files, with one fsync for each append
-)
 
 // DefaultLogStore is the format of the log in a new data directory. raft-wal writes a seventh of
 // the bytes that raft-boltdb writes, and is faster with any number of clients.
@@ -143,7 +158,17 @@ func DefaultConfig() Config {
 		ReadLevel:         Linearizable,
 		WeakerReads:       true,
 		IdempotencyWindow: 10 * time.Minute,
-		tuning:            defaultTuning(),
+
+		CommitTimeout:      5 * time.Millisecond,
+		WriteTimeout:       10 * time.Second,
+		ReadTimeout:        2 * time.Second,
+		SnapshotThreshold:  8192,
+		SnapshotInterval:   10 * time.Second,
+		TrailingLogs:       10240,
+		MaxEntryBytes:      512 << 10,
+		SessionTimeout:     60 * time.Second,
+		MaxSessions:        256,
+		MaxIdempotencyKeys: 1_000_000,
 	}
 }
 
@@ -156,7 +181,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Member returns the node of InitialCluster or Further with this ID, and whether there is one.
+// Member returns the node of InitialCluster or FutureMembers with this ID, and whether there is one.
 func (c Config) Member(id string) (Member, bool) {
 	for _, m := range slices.Concat(c.InitialCluster, c.FutureMembers) {
 		if m.ID == id {
@@ -193,3 +218,9 @@ func (c Config) leaseDuration() time.Duration {
 	}
 	return c.HeartbeatTimeout
 }
+
+// logCacheBytes returns the size of the recent log entries that are kept in memory for followers.
+func (c Config) logCacheBytes() int { return int(min(32<<20, c.MemoryBytes/32)) }
+
+// entryDiskBytes returns the disk space that the largest log entry needs, with a reserve.
+func (c Config) entryDiskBytes() uint64 { return uint64(max(c.MaxEntryBytes, c.MaxValueBytes)) + 1<<20 }

@@ -15,6 +15,21 @@
 //     proposer appends it to the log, and returns the result of the state machine.
 //   - read.go waits until the local state is new enough for the read's Level, and then reads that
 //     state. Reads never enter the log.
-//   - update.go builds optimistic transactions from a read and a conditional write.
+//   - transaction.go builds optimistic transactions from a read and a conditional write.
 //   - monitor.go has the loop that publishes the node's role and begins each term of a leader.
+//   - gate.go keeps a node out of Raft while it must not take part.
+//
+// # Terms
+//
+// A member is one data directory. Its member id is random, and is its server id in Raft. Its name,
+// such as n1, is what operators use: Config.ID, Member.ID and healthcheck.Member.ID are names.
+//
+// The identity of a write (Identity) lets the cluster deduplicate retries. It has nothing to do with
+// the identity of a data directory (datadir.Identity), which names the member and its cluster.
+//
+// # Goroutines
+//
+// Node.tasks has the goroutines that New, Start and joinAndMonitor start, and the short ones of
+// requests. The admin ports, the Raft port, the transport, the proposer and raft itself each wait for
+// their own goroutines. Close ends all of them.
 package engine

@@ -6,6 +6,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/consensus/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/input"
 )
 
@@ -20,7 +21,7 @@ var (
 
 // Reasons why a node rejects a request.
 var (
-	ErrNotLeader  = replica.ErrNotLeader  // only the leader accepts writes: Node.Report names it
+	ErrNotLeader  = replica.ErrNotLeader  // only the leader accepts this request: Node.Report names it
 	ErrNoLeader   = replica.ErrNoLeader   // there is no leader, or it reaches no majority: try again shortly
 	ErrOverloaded = replica.ErrOverloaded // too many writes are waiting: try again later
 	ErrClosed     = replica.ErrClosed     // Close or Drain was called: use another node
@@ -42,12 +43,21 @@ var (
 	// ErrNotYet is what the function of a transaction returns to wait for a change of what it has
 	// read.
 	ErrNotYet = errors.New("the transaction waits for a change")
-	// ErrInterrupted is the error of AwaitChange whose caller has interrupted it.
+	// ErrInterrupted means that the caller of AwaitChange has interrupted the wait.
 	ErrInterrupted = fsm.ErrInterrupted
 	// ErrContended means that a transaction has had conflicts for too long.
 	ErrContended = errors.New("other writes have changed what the transaction read")
 	ErrBadInput  = input.ErrBadInput // an argument is invalid; the message names it
 	ErrTooLarge  = input.ErrTooLarge // a key, a value or a list exceeds its limit; the message has both
+)
+
+// Reasons why a node cannot use its disk.
+var (
+	// ErrDiskStuck means that a write to the log has taken longer than Config.DiskTimeout so far.
+	ErrDiskStuck = storage.ErrDiskStuck
+	// ErrNoRoom means that the disk has no room for more log entries until the next snapshot is
+	// written.
+	ErrNoRoom = storage.ErrNoRoom
 )
 
 // Reasons why the cluster rejects a write because of its identity.
@@ -56,7 +66,7 @@ var (
 	ErrSequenceAnswered = errors.New("the cluster no longer has the response to this sequence number")
 	ErrSequenceReused   = errors.New("the sequence number was used for another write")
 	ErrIdentitiesFull   = errors.New("the cluster has reached its limit for sessions, idempotency keys or kept responses")
-	ErrKeyShare         = replica.ErrKeyShare
+	ErrKeyShare         = replica.ErrKeyShare // one client has too many of the idempotency keys
 	ErrKeyReused        = errors.New("the idempotency key was used for another request")
 )
 

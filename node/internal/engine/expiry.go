@@ -10,13 +10,15 @@ import (
 const (
 	// minTickInterval is the time between two ticks of an idle leader, unless more keys are due.
 	minTickInterval = 100 * time.Millisecond
-	// maxTickInterval is the longest time without an entry while a key has a TTL. A new leader continues
-	// the cluster clock from the last entry, so a failover delays expiry by this much more.
+	// maxTickInterval is the longest time without an entry while a key has a TTL. A new leader
+	// continues the cluster clock from the last entry, so a failover delays expiry by this much
+	// more.
 	maxTickInterval = 900 * time.Millisecond
 )
 
-// expireKeys moves the cluster clock of an idle leader, because only log entries remove keys. It
-// proposes nothing while no key has a TTL, and returns when the node ends.
+// expireKeys proposes ticks on an idle leader. Only log entries move the cluster clock, and so
+// remove expired keys. Until then, reads still find these keys. expireKeys proposes nothing while
+// no key has a TTL, and returns when the node ends.
 func (n *Node) expireKeys() {
 	for clock.Sleep(n.ctx, minTickInterval) {
 		for n.needsTick() {
@@ -31,6 +33,11 @@ func (n *Node) expireKeys() {
 func (n *Node) needsTick() bool {
 	untilNext, sinceEntry, hasTTL := n.fsm.NextExpiry()
 	_, isLeading := n.replica.Leading()
-	isDue := untilNext == 0 || sinceEntry >= max(min(untilNext, maxTickInterval), minTickInterval/2)
+	// An entry is due when the next key expires. The lower bound lets keys that expire in quick
+	// succession share an entry.
+	interval := max(min(untilNext, maxTickInterval), minTickInterval/2)
+	// An entry removes a limited number of keys. untilNext is 0 if the last one has left expired
+	// keys.
+	isDue := untilNext == 0 || sinceEntry >= interval
 	return isLeading && hasTTL && isDue
 }

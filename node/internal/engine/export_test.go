@@ -18,10 +18,17 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/role"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
+)
+
+// The formats of the log.
+const (
+	LogStoreBolt LogStore = raftlog.Bolt
+	LogStoreWAL  LogStore = raftlog.WAL
 )
 
 // Errors of other packages that a node passes on.

@@ -27,10 +27,10 @@ type Session struct {
 	Timeout time.Duration // the session expires if it is not used for this long
 }
 
-// Identity marks the copies of one write. The cluster executes the write once, and each copy gets
-// the same Result. An identity is a sequence number in a session, an idempotency key, or both.
-// Either of them is enough to recognise a copy. A write without an identity is executed each time
-// that it is sent.
+// Identity lets the cluster recognise the retries of a write. It executes the write once, and each
+// retry gets the same Result. An identity is a sequence number in a session, an idempotency key, or
+// both. Either of them is enough to recognise a retry. A write without an identity is executed each
+// time that it is sent.
 type Identity struct {
 	Session  SessionID
 	Sequence uint64 // number of the write in the session, from 1 (see kv.Slots); 0: the write belongs to no session
@@ -94,8 +94,9 @@ func (id *Identity) validate() error {
 	return nil
 }
 
-// addTo sets the identity of a command. request is what the client of an optimistic transaction has
-// asked for, since the transaction itself may differ between copies.
+// addTo sets the identity of a command, and a hash by which the cluster notices that the identity is
+// reused for another write. An optimistic transaction may differ between retries. So Update passes
+// the client's request for the hash, and a transaction that is still empty.
 func (id *Identity) addTo(c *kv.Command, request []byte) {
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return
@@ -105,20 +106,19 @@ func (id *Identity) addTo(c *kv.Command, request []byte) {
 		c.Txn.Checksum = 0 // an earlier call for the same write has set it
 		all := sha256.Sum256(kv.AppendCommand(request, c))
 		sum = kv.Fingerprint(all[:])
-		c.Txn.Checksum = max(1, binary.BigEndian.Uint32(sum[:]))
+		c.Txn.Checksum = max(1, binary.BigEndian.Uint32(sum[:])) // a session stores only these 4 bytes
+	} else if len(id.Key) > 0 {
+		sum = fingerprint(c)
 	}
 	c.ID = kv.Identity{Session: kv.SessionID(id.Session), Sequence: id.Sequence, Key: id.Key}
 	if len(id.Key) == 0 {
 		return
 	}
+	c.ID.Fingerprint = sum
 	if len(id.Scope) > 0 {
 		scope := sha256.Sum256(id.Scope)
 		c.ID.Scope = kv.Scope(scope[:])
 	}
-	if c.Op != kv.OpTxn {
-		sum = fingerprint(c)
-	}
-	c.ID.Fingerprint = sum
 }
 
 // fingerprint returns a hash of a write, by which the cluster notices that an idempotency key is

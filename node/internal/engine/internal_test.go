@@ -56,7 +56,7 @@ func TestLimitsOfSettings(t *testing.T) {
 	for want, change := range map[string]func(*Config){
 		"heartbeat timeout is 1ns": func(c *Config) { c.HeartbeatTimeout = 1 }, "disk timeout is 0s": func(c *Config) { c.DiskTimeout = 0 },
 		"idempotency window is -1ns": func(c *Config) { c.IdempotencyWindow = -1 }, "max value bytes is 0": func(c *Config) { c.MaxValueBytes = 0 },
-		"start from DefaultConfig": func(c *Config) { c.tuning = tuning{} },
+		"start from DefaultConfig": func(c *Config) { *c = Config{ID: c.ID, DataDir: c.DataDir, InitialCluster: c.InitialCluster} },
 	} {
 		bad := good
 		change(&bad)

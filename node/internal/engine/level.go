@@ -19,7 +19,7 @@ const (
 	Linearizable
 	// Lease reads promise the same as long as all clocks run at about the same speed. A leader with
 	// a valid lease serves them without a message to other nodes. All other nodes treat them as
-	// Linearizable.
+	// Linearizable. There are leases only if Config.CrashDetection is off.
 	Lease
 	// Eventual reads see a committed state of this node. ReadOptions.MaxStaleness limits the age of
 	// this state.

@@ -17,7 +17,7 @@ func (n *Node) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector.
 func (n *Node) Collect(out chan<- prometheus.Metric) {
 	s := n.Status()
-	// labels has the names of the labels, and then their values.
+	// labels has the names of all labels, and then all values: "a", "b", valueOfA, valueOfB.
 	emit := func(kind prometheus.ValueType, name, help string, v float64, labels ...string) {
 		count := len(labels) / 2
 		desc := prometheus.NewDesc("dengine_node_"+name, help, labels[:count], nil)

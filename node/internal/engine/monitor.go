@@ -1,13 +1,10 @@
 package engine
 
 import (
-	"cmp"
-	"errors"
 	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -41,7 +38,8 @@ func (n *Node) monitor() {
 				n.wakeMonitor()
 			})
 		}
-		n.port.Recheck()
+		n.port.Recheck() // closes the connections of removed members
+		// Making a report publishes it to the health checks that wait for a change.
 		n.logOutage(&currentOutage, n.role.Report())
 		isBlocked = n.rejectIfBlocked(isBlocked)
 		n.logSilentMembers(&members, term, isLeader)
@@ -67,7 +65,8 @@ func (n *Node) wakeMonitor() {
 //
 // A new leader has all committed entries, but knows which ones they are only when it has committed
 // an entry of its own term (Raft paper, section 8). Once this command is applied, so are all writes
-// that earlier leaders have acknowledged.
+// that earlier leaders have acknowledged. Linearizable reads and the role primary wait for that.
+// Writes do not, because the log orders them.
 func (n *Node) startTerm() bool {
 	began := clock.Now()
 	if err := n.proposer.ProposeTermStart(n.cfg.dedupLimits(), n.cfg.WriteTimeout); err != nil {
@@ -78,26 +77,4 @@ func (n *Node) startTerm() bool {
 	n.reads.NoteFresh(began)
 	n.roster.CheckNow()
 	return true
-}
-
-// rejectIfBlocked reports whether raftGate keeps this node out of Raft. If so, it rejects the
-// writes that wait for a place in the log, so that their clients can try another node. wasBlocked
-// is its last result: a disk that hangs is logged only once.
-func (n *Node) rejectIfBlocked(wasBlocked bool) bool {
-	cause := raftGate{n}.Check()
-	if cause == nil {
-		return false
-	}
-	if errors.Is(cause, ErrDiskStuck) && !wasBlocked {
-		n.log.Error("the disk hangs: this node stops sending heartbeats, so that another node can lead",
-			zap.String("log", n.store.Path()), zap.Uint64("term", n.raft.CurrentTerm()), zap.Error(cause))
-	}
-	n.proposer.RejectWaiting(cmp.Or(n.role.OutOfService(), replica.NoLeader(cause)))
-	return true
-}
-
-// diskRecovered logs that a write to the disk has ended that took longer than Config.DiskTimeout.
-func (n *Node) diskRecovered(took time.Duration, write string) {
-	n.log.Warn("the disk answers again", zap.String("write", write), zap.Duration("took", took))
-	n.wakeMonitor()
 }

@@ -102,7 +102,8 @@ func New(cfg Config, log *zap.Logger) (*Node, error) {
 	return n, nil
 }
 
-// openDir opens the data directory, and checks that the disk has room for a log entry.
+// openDir opens the data directory, and checks that the disk has room for a log entry. A node that
+// has a log needs less for now: loadLog compacts the log, and then checks again.
 func (n *Node) openDir() (err error) {
 	n.dir, err = datadir.Open(n.cfg.DataDir, n.cfg.ID, string(n.cfg.LogStore))
 	if err != nil {
@@ -110,7 +111,7 @@ func (n *Node) openDir() (err error) {
 	}
 	own := n.dir.Identity()
 	n.cfg.LogStore = LogStore(own.LogStore)
-	if own.Joined {
+	if own.Joined { // the node has run Raft with this directory before
 		return n.dir.CheckFreeSpace(disk.MinFreeBytes)
 	}
 	return n.dir.CheckFreeSpace(n.cfg.entryDiskBytes())
@@ -127,7 +128,7 @@ func (n *Node) openPort() error {
 	self, _ := n.cfg.Member(n.cfg.ID)
 	input.WarnIfUnreachable(n.log, "raft-listen", n.cfg.RaftListen, self.Raft)
 	founders := attributes(n.cfg.InitialCluster)
-	reported := founders
+	reported := founders // until Raft runs, reports list these nodes as the members
 	if slices.Contains(n.cfg.FutureMembers, self) {
 		reported = append(attributes(n.cfg.InitialCluster), self.attributes())
 	}
@@ -182,6 +183,10 @@ func (n *Node) openPort() error {
 // Start accepts connections from other nodes. If the node was a member before, Start loads the log
 // and starts Raft. Otherwise, the node founds a cluster or joins one in the background. If the node
 // fails later, Done is closed, and Err returns the cause.
+//
+// Only the node with the first name of InitialCluster founds a cluster, once all of these nodes have
+// responded that they are empty. Each of the others waits for a member to connect to it, and then
+// starts Raft with an empty log: see roster.Joiner.
 func (n *Node) Start() (err error) {
 	if n.isDraining.Load() {
 		return ErrClosed
@@ -210,8 +215,8 @@ func (n *Node) Start() (err error) {
 	return nil
 }
 
-// joinAndMonitor brings a new node into a cluster and starts Raft. Then it starts the goroutines of all parts,
-// and monitors the node until it ends.
+// joinAndMonitor brings a new node into a cluster and starts Raft. Then it starts the goroutines of
+// all parts, and monitors the node until it ends.
 func (n *Node) joinAndMonitor() error {
 	if !n.hasRaft.Load() {
 		founders, err := n.joiner.FoundOrJoin()
@@ -236,6 +241,25 @@ func (n *Node) joinAndMonitor() error {
 	n.tasks.Go(n.expireKeys)
 	n.monitor()
 	return nil
+}
+
+// watchDir ends the node if files of the data directory were deleted or replaced. Otherwise, the
+// node would continue to write to files that no longer exist.
+func (n *Node) watchDir(w *datadir.Watch) {
+	err := w.Run(n.ctx, func() []datadir.File {
+		files := []datadir.File{{Name: peer.StartsFile, MayBeNew: true}}
+		if n.hasRaft.Load() {
+			files = append(files, n.store.Files()...)
+		}
+		return files
+	})
+	if err == nil {
+		return
+	}
+	if n.hasRaft.Load() {
+		n.store.Disk.Fail(err)
+	}
+	n.Fail(err)
 }
 
 // Config returns the settings of the node, with the defaults that it chose.

@@ -25,9 +25,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// startRaft opens the log and the snapshots, and starts Raft. founders are the members of a new
-// cluster, with which its log begins. It is nil if the node has a log, or will receive one from
-// another member.
+// maxAppendBytes limits the entries in one message to a follower. A larger entry is sent alone.
+const maxAppendBytes = 4 << 20
+
+// startRaft opens the log and the snapshots, and starts Raft. On the one node that founds a cluster,
+// founders has the first configuration. It is nil on all others: they have a log, or will receive one
+// from the leader.
 func (n *Node) startRaft(founders membership.Configuration) error {
 	n.fsm = fsm.New(n.Fail)
 	n.replica = &replica.Replica{FSM: n.fsm, Self: raft.ServerID(n.dir.Identity().Member)}
@@ -68,59 +71,51 @@ func (n *Node) startRaft(founders membership.Configuration) error {
 	return context.Cause(n.ctx) // nil unless the node has ended meanwhile
 }
 
-// openToPeers accepts Raft connections and requests from the other members.
-func (n *Node) openToPeers() {
-	questions := n.roster.Handlers()
-	questions[election.AskSupport.Asks] = election.AskSupport.HandledBy(n.elections.HandleSupport)
-	questions[election.AskStops.Asks] = election.AskStops.HandledBy(n.elections.HandleStops)
-	questions[election.AskConnected.Asks] = election.AskConnected.HandledBy(n.elections.HandleConnected)
-	n.port.Handlers.Store(&peer.Handlers{
-		Questions: questions,
-		Probes: map[byte]func(string) peer.Answer{
-			peer.StreamTerm:  n.reads.HandleTermProbe,
-			peer.StreamIndex: n.reads.HandleIndexProbe,
-		},
-		Forward: n.forwarder.Serve,
-		Ended:   n.elections.Wake,
-	})
-	n.joiner.Roster.Store(n.roster)
-	n.hasRaft.Store(true)
-	n.role.SetParts(&role.Parts{
-		Replica:           n.replica,
-		HasCaughtUp:       n.reads.Freshness.HasCaughtUp,
-		LeaderUnreachable: n.reads.LeaderUnreachable,
-		CheckDisk:         n.store.Disk.Check,
-		SlowestWrite:      n.store.Disk.SlowestInTerm,
-		IncomingSnapshot:  n.transport.IncomingSnapshot.Load,
-		OnRoleChange:      n.elections.Wake,
-	})
-	// If the data directory is an older copy, a member that knows a newer one refuses this node
-	// now, before Raft can send or receive anything. A member that does not answer must not delay
-	// an election for long: it refuses an older copy later too, at each connection.
-	n.port.Refill(n.ctx, n.replica.Others(), n.cfg.HeartbeatTimeout/4)
-	if n.ctx.Err() == nil && n.successorCluster() == "" {
-		n.port.RaftOpen.Store(true)
-		n.wakeMonitor()
+// raftConfig returns the settings of hashicorp/raft.
+func (n *Node) raftConfig() (*raft.Config, error) {
+	cfg := raft.DefaultConfig()
+	cfg.LocalID = n.replica.Self
+	timeouts := n.cfg.electionTimeouts()
+	cfg.HeartbeatTimeout = timeouts.RaftTimeout(timeouts.Heartbeat)
+	cfg.ElectionTimeout = timeouts.RaftTimeout(timeouts.Election)
+	// A leader steps down when its followers may elect another one, and not later.
+	cfg.LeaderLeaseTimeout = cfg.HeartbeatTimeout
+	// This is how often raft sends appends without entries. /replica depends on them, because
+	// heartbeats do not show whether a follower is stuck on its disk. Followers that need the
+	// commit index sooner ask for it (readindex.Reader).
+	cfg.CommitTimeout = max(n.cfg.CommitTimeout, n.cfg.HeartbeatTimeout/10)
+	// raft takes no snapshots by itself: storage.Store.TakeSnapshots decides when one is due.
+	cfg.SnapshotInterval = 24 * time.Hour
+	cfg.SnapshotThreshold = math.MaxUint64
+	// storage.Store.DeleteRange keeps more entries than this. With 0, raft would ask it to delete
+	// all entries, which it takes for a reset of the log instead of a compaction.
+	cfg.TrailingLogs = 1
+	cfg.BatchApplyCh = true
+	// raft reads this many entries for one message. Package transport removes those beyond
+	// maxAppendBytes, so reading more would be a waste. A few entries are enough, because each can
+	// have many writes.
+	cfg.MaxAppendEntries = min(64, max(1, 2*maxAppendBytes/max(n.cfg.MaxEntryBytes, n.cfg.MaxValueBytes)))
+	cfg.NoSnapshotRestoreOnStart = true // storage.Store.Load restores the snapshot
+	cfg.Logger = replica.NewRaftLogger(n.log)
+	if err := raft.ValidateConfig(cfg); err != nil {
+		return nil, fmt.Errorf("settings: %w", err)
 	}
+	return cfg, nil
 }
 
-// loadLog restores the newest snapshot, and checks that this version can read the log. It applies
-// no entries: the log does not record which of them are committed, so Raft applies them once a
-// leader has told it.
-func (n *Node) loadLog() error {
-	var unreadable error
-	err := n.store.Load(n.fsm.Restore, func(entry *raft.Log) {
-		if unreadable == nil {
-			unreadable = n.fsm.CheckReadable(entry)
-		}
-	})
-	if err != nil {
-		return err
+// awaitEarlierLeases waits until all leases have expired that an earlier run of this node has
+// granted, and stores the lease duration of this run.
+//
+// A follower that accepts an append promises not to vote for another leader for that long, and the
+// leader serves reads on the strength of the promise (transport.Contact.LeaseUntil). A restarted
+// node does not know when it made its last promise, so it waits for the whole duration before Raft
+// starts.
+func (n *Node) awaitEarlierLeases() error {
+	earlier := n.dir.Identity().LeaseDuration
+	if earlier > 0 && !clock.Sleep(n.ctx, earlier) {
+		return ErrClosed
 	}
-	if unreadable != nil {
-		return fmt.Errorf("data directory %s: %w", n.dir.Path, unreadable)
-	}
-	return n.store.FreeDiskSpace(n.ctx)
+	return n.dir.Change(func(i *datadir.Identity) { i.LeaseDuration = n.cfg.leaseDuration() })
 }
 
 // startRaftOnStore loads the log, starts Raft, and creates the parts that use it. After an error, the
@@ -174,9 +169,28 @@ func (n *Node) startRaftOnStore(cfg *raft.Config, founders membership.Configurat
 	return nil
 }
 
-// bootstrap marks the data directory as one that takes part in Raft. For the founders of a
-// cluster, it first writes the list of members into the log. It removes the files of an interrupted
-// start.
+// loadLog restores the newest snapshot, and checks that this version can read the log. It applies
+// no entries: the log does not record which of them are committed, so Raft applies them once a
+// leader has told it.
+func (n *Node) loadLog() error {
+	var unreadable error
+	err := n.store.Load(n.fsm.Restore, func(entry *raft.Log) {
+		if unreadable == nil {
+			unreadable = n.fsm.CheckReadable(entry)
+		}
+	})
+	if err != nil {
+		return err
+	}
+	if unreadable != nil {
+		return fmt.Errorf("data directory %s: %w", n.dir.Path, unreadable)
+	}
+	return n.store.FreeDiskSpace(n.ctx)
+}
+
+// bootstrap marks the data directory as one that takes part in Raft (Joined). If this node founds a
+// cluster, bootstrap first writes the configuration into the log. Until the directory is marked, its
+// log can only be left from an interrupted founding, and is discarded.
 func (n *Node) bootstrap(cfg *raft.Config, founders membership.Configuration) error {
 	if !n.dir.Identity().Joined {
 		if err := n.store.ResetLog(); err != nil {
@@ -193,6 +207,18 @@ func (n *Node) bootstrap(cfg *raft.Config, founders membership.Configuration) er
 		}
 	}
 	return n.dir.Change(func(i *datadir.Identity) { i.Joined = true })
+}
+
+// newRaft starts Raft on a separate goroutine, because a term that cannot be written ends the
+// goroutine that writes it.
+func (n *Node) newRaft(cfg *raft.Config) error {
+	err := errors.New("its term cannot be written") // remains if the goroutine ends early
+	var started sync.WaitGroup
+	started.Go(func() {
+		n.raft, err = raft.NewRaft(cfg, n.fsm, n.store, n.store.StableStore(), n.store.Snapshots, n.transport)
+	})
+	started.Wait()
+	return err
 }
 
 // createParts creates the parts that use a running Raft. Node.joinAndMonitor starts their goroutines.
@@ -256,63 +282,42 @@ func (n *Node) createParts() {
 	})
 }
 
-// awaitEarlierLeases waits until all leases have expired that an earlier run of this node has granted,
-// and stores the lease duration of this run.
-//
-// A follower that accepts an append promises not to vote for another leader for that long, and the
-// leader serves reads on the strength of the promise (transport.Contact.LeaseUntil). A restarted
-// node does not know when it made its last promise, so it waits for the whole duration before Raft
-// starts.
-func (n *Node) awaitEarlierLeases() error {
-	earlier := n.dir.Identity().LeaseDuration
-	if earlier > 0 && !clock.Sleep(n.ctx, earlier) {
-		return ErrClosed
-	}
-	return n.dir.Change(func(i *datadir.Identity) { i.LeaseDuration = n.cfg.leaseDuration() })
-}
-
-// newRaft starts Raft on a separate goroutine, because a term that cannot be written ends the
-// goroutine that writes it.
-func (n *Node) newRaft(cfg *raft.Config) error {
-	err := errors.New("its term cannot be written") // remains if the goroutine ends early
-	var started sync.WaitGroup
-	started.Go(func() {
-		n.raft, err = raft.NewRaft(cfg, n.fsm, n.store, n.store.StableStore(), n.store.Snapshots, n.transport)
+// openToPeers publishes the running Raft to the other goroutines of this node (hasRaft). Then it lets
+// the other members connect to Raft.
+func (n *Node) openToPeers() {
+	questions := n.roster.Handlers()
+	questions[election.AskSupport.Asks] = election.AskSupport.HandledBy(n.elections.HandleSupport)
+	questions[election.AskStops.Asks] = election.AskStops.HandledBy(n.elections.HandleStops)
+	questions[election.AskConnected.Asks] = election.AskConnected.HandledBy(n.elections.HandleConnected)
+	n.port.Handlers.Store(&peer.Handlers{
+		Questions: questions,
+		Probes: map[byte]func(string) peer.Answer{
+			peer.StreamTerm:  n.reads.HandleTermProbe,
+			peer.StreamIndex: n.reads.HandleIndexProbe,
+		},
+		Forward: n.forwarder.Serve,
+		Ended:   n.elections.Wake,
 	})
-	started.Wait()
-	return err
-}
-
-// raftConfig returns the settings of hashicorp/raft.
-func (n *Node) raftConfig() (*raft.Config, error) {
-	cfg := raft.DefaultConfig()
-	cfg.LocalID = n.replica.Self
-	timeouts := n.cfg.electionTimeouts()
-	cfg.HeartbeatTimeout = timeouts.RaftTimeout(timeouts.Heartbeat)
-	cfg.ElectionTimeout = timeouts.RaftTimeout(timeouts.Election)
-	// A leader steps down when its followers may elect another one, and not later.
-	cfg.LeaderLeaseTimeout = cfg.HeartbeatTimeout
-	// This is how often raft sends appends without entries. /replica depends on them, because
-	// heartbeats do not show whether a follower is stuck on its disk. Followers that need the
-	// commit index sooner ask for it (readindex.Reader).
-	cfg.CommitTimeout = max(n.cfg.CommitTimeout, n.cfg.HeartbeatTimeout/10)
-	// raft takes no snapshots by itself: storage.Store.TakeSnapshots decides when one is due.
-	cfg.SnapshotInterval = 24 * time.Hour
-	cfg.SnapshotThreshold = math.MaxUint64
-	// storage.Store.DeleteRange keeps more entries than this. With 0, raft would ask it to delete
-	// all entries, which it takes for a reset of the log instead of a compaction.
-	cfg.TrailingLogs = 1
-	cfg.BatchApplyCh = true
-	// raft reads this many entries for one message. Package transport removes those beyond
-	// maxAppendBytes, so reading more would be a waste. A few entries are enough, because each can
-	// have many writes.
-	cfg.MaxAppendEntries = min(64, max(1, 2*maxAppendBytes/max(n.cfg.MaxEntryBytes, n.cfg.MaxValueBytes)))
-	cfg.NoSnapshotRestoreOnStart = true // storage.Store.Load restores the snapshot
-	cfg.Logger = replica.NewRaftLogger(n.log)
-	if err := raft.ValidateConfig(cfg); err != nil {
-		return nil, fmt.Errorf("settings: %w", err)
+	n.joiner.Roster.Store(n.roster)
+	n.hasRaft.Store(true)
+	n.role.SetParts(&role.Parts{
+		Replica:           n.replica,
+		HasCaughtUp:       n.reads.Freshness.HasCaughtUp,
+		LeaderUnreachable: n.reads.LeaderUnreachable,
+		CheckDisk:         n.store.Disk.Check,
+		SlowestWrite:      n.store.Disk.SlowestInTerm,
+		IncomingSnapshot:  n.transport.IncomingSnapshot.Load,
+		OnRoleChange:      n.elections.Wake,
+	})
+	// Connect to all members. If the data directory is an older copy, a member that knows a newer
+	// one refuses this node now, before Raft can send or receive anything. A member that does not
+	// answer must not delay an election for long: it refuses an older copy later too, at each
+	// connection.
+	n.port.Refill(n.ctx, n.replica.Others(), n.cfg.HeartbeatTimeout/4)
+	if n.ctx.Err() == nil && n.successorCluster() == "" {
+		n.port.RaftOpen.Store(true)
+		n.wakeMonitor()
 	}
-	return cfg, nil
 }
 
 // memberName returns the name of the member with this id, or the id if Raft does not run yet.

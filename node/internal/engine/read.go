@@ -86,7 +86,7 @@ func (n *Node) awaitState(ctx context.Context, o ReadOptions) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
-	var oldest time.Time // the state must have all writes that were acknowledged before this time
+	var oldest time.Time // the state must have all writes that were acknowledged before this time; zero: any state
 	switch {
 	case o.MaxStaleness < 0:
 		return fmt.Errorf("max staleness: %w: %v is negative", ErrBadInput, o.MaxStaleness)
@@ -103,7 +103,7 @@ func (n *Node) awaitState(ctx context.Context, o ReadOptions) error {
 	if n.fsm.Index.Load() < o.MinIndex {
 		if n.raft.State() != raft.Leader {
 			// Ask the leader for its commit index, which would otherwise arrive with the next append.
-			n.reads.ReadIndexRounds.Join()
+			n.reads.ReadIndexRounds.Join() // starts a round, and does not wait for it
 		}
 		if err := n.reads.AwaitIndex(ctx, o.MinIndex); err != nil {
 			return err
@@ -134,9 +134,6 @@ func (n *Node) awaitState(ctx context.Context, o ReadOptions) error {
 	return err
 }
 
-// hasCaughtUp reports whether the node has caught up with a leader once since its start.
-func (n *Node) hasCaughtUp() bool { return n.hasRaft.Load() && n.reads.Freshness.HasCaughtUp() }
-
 // resolveLevel returns the level of a read that asks for this level, or an error if this node
 // cannot serve such reads.
 //
@@ -154,7 +151,7 @@ func (n *Node) resolveLevel(requested Level) (Level, error) {
 		return 0, fmt.Errorf("consistency: %w: %v does not exist", ErrBadInput, requested)
 	case requested == LevelDefault:
 		level = n.cfg.ReadLevel
-	case requested > n.cfg.ReadLevel && !n.cfg.WeakerReads:
+	case requested > n.cfg.ReadLevel && !n.cfg.WeakerReads: // a higher Level is weaker
 		return 0, fmt.Errorf("%w: the request asks for %v, and the default is %v", ErrWeakerRead, requested, n.cfg.ReadLevel)
 	}
 	if level == Eventual {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// hashPauseFactor is how many times as long as the last hash took StateHash waits before the next one.
+// hashPauseFactor is the pause after a hash, as a multiple of the time that the hash took.
 const hashPauseFactor = 20
 
 // hashCache is the last result of Node.StateHash.

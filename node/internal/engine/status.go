@@ -21,7 +21,7 @@ type Status struct {
 	Disk     DiskStatus     `json:"disk"`
 	Log      LogStatus      `json:"log"`
 	Snapshot SnapshotStatus `json:"snapshot"`
-	Dedup    DedupStatus    `json:"kept"` // for the identities of writes
+	Dedup    DedupStatus    `json:"kept"`
 	// Voters is the number of voters. It includes lost voters that are being replaced, which
 	// Members omits.
 	Voters int `json:"voters"`
@@ -150,8 +150,8 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// clusterWideSettings returns the settings that must be the same on all members, by the names of dengine-node's
-// flags.
+// clusterWideSettings returns the settings that must be the same on all members, by the names of
+// dengine-node's flags.
 func (c Config) clusterWideSettings() map[string]string {
 	return map[string]string{
 		"heartbeat-timeout":  c.HeartbeatTimeout.String(),

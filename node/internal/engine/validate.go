@@ -16,7 +16,7 @@ import (
 // Validate returns an error that names the first setting that cannot be used, its value and the
 // limit.
 func (c Config) Validate() error {
-	if c.tuning == (tuning{}) {
+	if c.WriteTimeout == 0 {
 		return errors.New("the settings lack the defaults: start from DefaultConfig")
 	}
 	c = c.withDefaults()

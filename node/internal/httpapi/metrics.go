@@ -51,7 +51,8 @@ func (r *responseCounts) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// uncheckedCollector is a collector without descriptions, so that a program can register metrics at any time.
+// uncheckedCollector is a collector without descriptions, so that a program can register metrics at
+// any time.
 type uncheckedCollector struct{ prometheus.Collector }
 
 // Describe implements prometheus.Collector.

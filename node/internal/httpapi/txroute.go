@@ -115,8 +115,8 @@ func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
 	return messageResponse(string(message), tx.Index())
 }
 
-// fingerprintInput returns all that two copies of a request have in common. A client whose request differs
-// never gets the kept response.
+// fingerprintInput returns all that two copies of a request have in common. A client whose request
+// differs never gets the kept response.
 func (s *Routes) fingerprintInput(req *http.Request, body []byte) []byte {
 	b := fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
 	words := strings.Fields(req.Pattern)

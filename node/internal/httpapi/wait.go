@@ -94,9 +94,9 @@ func (a *api) suspend(x *httpserver.Exchange, wait func(context.Context)) respon
 	return suspended
 }
 
-// awaitReadIndex waits until the leader has confirmed the node's state. A read does this at its beginning,
-// at its end, and whenever the node's role or leader changes. So a node that is cut off fails,
-// instead of staying silent.
+// awaitReadIndex waits until the leader has confirmed the node's state. A read does this at its
+// beginning, at its end, and whenever the node's role or leader changes. So a node that is cut off
+// fails, instead of staying silent.
 func (a *api) awaitReadIndex(ctx context.Context, w *waitingRead) {
 	w.isLast = !time.Now().Before(w.deadline)
 	// The channel comes first, so that a change of leaders during the confirmation is not missed.

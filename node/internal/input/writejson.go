@@ -52,9 +52,6 @@ func FieldLen(name string, value []byte) int {
 	return n
 }
 
-// AppendString appends s, which must be UTF-8, as a JSON string.
-func AppendString(b, s []byte) []byte { return appendEnd(append(b, '"'), s) }
-
 // appendEnd appends the end of a JSON string, with the quote.
 func appendEnd(b, s []byte) []byte {
 	for {

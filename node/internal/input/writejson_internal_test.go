@@ -24,7 +24,7 @@ func TestJSONStringsEscapeWhatTheyMust(t *testing.T) {
 func checkJSONString(t *testing.T, s []byte) {
 	t.Helper()
 	var back string
-	got := AppendString(nil, s)
+	got := appendEnd([]byte(`"`), s)
 	if err := json.Unmarshal(got, &back); err != nil || back != string(s) {
 		t.Fatalf("%q is %s, which is %q, %v", s, got, back, err)
 	}

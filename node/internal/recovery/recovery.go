@@ -38,13 +38,7 @@ var ErrBadBackup = backup.ErrBad
 var errNilReader = fmt.Errorf("%w: the reader is nil", ErrBadBackup)
 
 // BackupInfo describes a backup.
-type BackupInfo struct {
-	Cluster string    `json:"cluster"` // the cluster of which the backup was taken
-	Index   uint64    `json:"index"`   // log index of the state
-	Keys    int       `json:"keys"`
-	Time    time.Time `json:"time"`
-	Version string    `json:"version"` // of the node that wrote it
-}
+type BackupInfo = backup.Info
 
 // CopyBackup copies a backup to dst and returns its description. With asJSON, it writes JSON
 // instead: one line that describes the backup, and one for each key. The error wraps ErrBadBackup
@@ -71,7 +65,7 @@ func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 	if asJSON {
 		err = b.WriteJSON(dst)
 	}
-	return BackupInfo{b.Cluster, b.Index, b.Keys, b.Time, b.Version}, b.Finish(err)
+	return b.Info, b.Finish(err)
 }
 
 // Restore founds a new cluster of one member from a backup, in a directory that has no data, and

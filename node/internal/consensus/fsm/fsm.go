@@ -113,8 +113,8 @@ func (f *FSM) applyLog(l *raft.Log) any {
 	return Applied{Results: results, Began: f.appliedAt}
 }
 
-// CheckReadable returns an error if this version cannot read a log entry. It may be called only before raft
-// runs.
+// CheckReadable returns an error if this version cannot read a log entry. It may be called only
+// before raft runs.
 func (f *FSM) CheckReadable(l *raft.Log) error {
 	if l.Type != raft.LogCommand {
 		return nil
@@ -189,8 +189,8 @@ func (f *FSM) Summarize(r kv.Range) (kv.Summary, uint64) {
 	return f.Machine.Summarize(r), f.Machine.Index()
 }
 
-// SinceLastEntry estimates by how many nanoseconds the next entry will move the cluster clock. Only what
-// clients are told about a TTL depends on it. Without a leader, the clock stands still.
+// SinceLastEntry estimates by how many nanoseconds the next entry will move the cluster clock. Only
+// what clients are told about a TTL depends on it. Without a leader, the clock stands still.
 func (f *FSM) SinceLastEntry() uint64 {
 	f.mu.RLock()
 	defer f.mu.RUnlock()

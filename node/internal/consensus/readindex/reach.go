@@ -10,13 +10,13 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxUnansweredChecks is how many checks in a row the leader must leave unanswered before it counts as
-// unreachable. They take as long as Config.ProbeTimeout. Each costs an idle leader more than its
+// maxUnansweredChecks is how many checks in a row the leader must leave unanswered before it counts
+// as unreachable. They take as long as Config.ProbeTimeout. Each costs an idle leader more than its
 // few bytes suggest, since it wakes the process.
 const maxUnansweredChecks = 3
 
-// reachability checks whether this node can connect to its leader, without which it serves no linearizable
-// reads. Appends do not show that: they come over connections that the leader opens.
+// reachability checks whether this node can connect to its leader, without which it serves no
+// linearizable reads. Appends do not show that: they come over connections that the leader opens.
 type reachability struct {
 	reader       *Reader
 	probes       *peer.Probes

@@ -23,8 +23,8 @@ import (
 
 // Reader waits until this node's state is new enough for a read.
 //
-// Its goroutines are catchUp, learnCommits and reach.run. While there are reads, there is also one
-// for each of the two rounds, and one for each connection to a peer.
+// Its goroutines are catchUp, learnCommits and reachability.run. While there are reads, there is
+// also one for each of the two rounds, and one for each connection to a peer.
 type Reader struct {
 	Config
 	QuorumRounds    *rounds // rounds in which this node, as the leader, asks the voters
@@ -51,7 +51,7 @@ type Config struct {
 	OnCaughtUp    func()          // called when this node has first caught up
 }
 
-// New returns a Reader; Run starts its goroutines.
+// New returns a Reader; Start starts its goroutines.
 func New(cfg Config) *Reader {
 	r := &Reader{Config: cfg}
 	r.Leader.reader = r
@@ -65,7 +65,7 @@ func New(cfg Config) *Reader {
 	return r
 }
 
-// Start starts to keep the state up to date, until Ctx ends.
+// Start starts the goroutines that keep the state up to date, until Ctx ends.
 func (r *Reader) Start() {
 	r.Tasks.Go(r.catchUp)
 	r.Tasks.Go(r.learnCommits)
@@ -169,7 +169,7 @@ func (f *freshness) advance(to time.Time) (isFirst bool) {
 	}
 }
 
-// HasCaughtUp reports whether there is such a moment.
+// HasCaughtUp reports whether the state was complete at some moment since the node started.
 func (f *freshness) HasCaughtUp() bool { return f.since.Load() != nil }
 
 // HasWritesBefore reports whether the state has all writes that were acknowledged before t.

@@ -271,5 +271,5 @@ func (r *Roster) IsCaughtUp(id raft.ServerID, term, maxLag uint64) bool {
 		return true
 	}
 	index, sent := r.Contact.Matched(id, term)
-	return index+maxLag >= r.Replica.Raft.LastIndex() && time.Since(sent) < r.Heartbeat
+	return index+maxLag >= r.Replica.Raft.LastIndex() && time.Since(sent) < r.Timeouts.Heartbeat
 }

@@ -37,7 +37,7 @@ type JoinerConfig struct {
 	Dir              *datadir.Dir
 	Own              membership.Server       // this node as an entry of a configuration
 	ListedNodes      []membership.Attributes // the nodes in the settings, including this one
-	FounderCount     int                     // so many of the first Settings found a cluster; the rest continue their pattern
+	FounderCount     int                     // the first ListedNodes found a cluster; the rest join later
 	MayFound         bool                    // an empty directory may found a cluster; otherwise it only joins one
 	RunID            string                  // random name of this run of the process
 	Ctx              context.Context         // ends with the node
@@ -57,7 +57,7 @@ func (j *Joiner) indexOf(name string) int {
 	return slices.IndexFunc(j.ListedNodes, func(a membership.Attributes) bool { return a.Name == name })
 }
 
-// isFutureMember reports whether the settings have a name, but not as that of a founder.
+// isFutureMember reports whether the settings list a name, but not among the founders.
 func (j *Joiner) isFutureMember(name string) bool { return j.indexOf(name) >= j.FounderCount }
 
 // Identity implements peer.Node.

@@ -53,7 +53,7 @@ func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) 
 
 // statusOf asks a member for its status. ok is false if the member does not respond.
 func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, ok bool) {
-	ctx, cancel := context.WithTimeout(ctx, r.Election)
+	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
 	s, err := askStatus.Ask(ctx, r.Port, m.ID, struct{}{})
 	if err != nil { // the member may start again with other settings, but with the same data
@@ -110,7 +110,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 		}
 		wg.Go(func() {
 			checkGone := sync.OnceValue(func() bool { return r.isGone(ctx, m) })
-			if r.silentFor(m, term) > r.Heartbeat {
+			if r.silentFor(m, term) > r.Timeouts.Heartbeat {
 				// Both questions may take their whole time limit, so they run at the same time.
 				wg.Go(func() { checkGone() })
 			}
@@ -136,7 +136,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 // 4.2.1). Otherwise, there will be another round.
 func (r *Roster) catchesUp(ctx context.Context, m membership.Server, term uint64) bool {
 	target := r.Replica.Raft.LastIndex()
-	ctx, cancel := context.WithTimeout(ctx, r.Election)
+	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
 	for {
 		status, responds := r.statusOf(ctx, m)
@@ -158,7 +158,7 @@ const moveAfter = 3 * time.Second
 // nodeAt asks the nodes at several addresses for their identity. It returns the member if it
 // responds, else another node that does, else the zero value.
 func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.Introduction) {
-	ctx, cancel := context.WithTimeout(ctx, r.Heartbeat)
+	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Heartbeat)
 	defer cancel()
 	r.Port.InquireEach(ctx, addresses, peer.Inquiry{}, func(_ string, intro peer.Introduction) {
 		if found.Member != member {

@@ -48,8 +48,8 @@ type Roster struct {
 
 // Config has the dependencies and settings of a Roster.
 type Config struct {
-	Replica *replica.Replica
-	election.Timeouts
+	Replica      *replica.Replica
+	Timeouts     election.Timeouts
 	Joiner       *Joiner
 	Port         *peer.Port
 	Contact      *transport.Contact
@@ -91,7 +91,7 @@ func (r *Roster) Run(ctx context.Context) {
 		// A leader stops sending appends to a member when it removes it. raft notices that only
 		// after its own timeouts.
 		lastAppend := r.Contact.LastAppend().At
-		maxSilence := max(time.Second, r.Heartbeat)
+		maxSilence := max(time.Second, r.Timeouts.Heartbeat)
 		switch {
 		case r.Replica.Raft.State() == raft.Leader || time.Since(lastAppend) < maxSilence:
 			r.Role.SetOutOfService(role.Removed, "")
@@ -217,7 +217,7 @@ func (r *Roster) isSteady(term uint64) bool {
 		last := r.LastStatus(m.ID)
 		id := raft.ServerID(m.ID)
 		mayBePromoted := !m.Voter && (!last.StaysLearner || last.Term != term)
-		isSilent := id != r.Replica.Self && time.Since(r.Contact.LastAck(id, term)) > r.Heartbeat
+		isSilent := id != r.Replica.Self && time.Since(r.Contact.LastAck(id, term)) > r.Timeouts.Heartbeat
 		if mayBePromoted || isSilent {
 			return false
 		}
@@ -341,7 +341,7 @@ func (r *Roster) allowName(ctx context.Context, name string, allowed bool) error
 		r.CheckNow() // the format can perhaps be raised now
 		behind, allRespond := r.membersWithout(kv.OpMemberName.Introduced())
 		needsUpgrade := len(behind) > 0 && allRespond
-		if needsUpgrade || time.Since(began) > r.Heartbeat || !clock.Sleep(ctx, LeaderRetryPause) {
+		if needsUpgrade || time.Since(began) > r.Timeouts.Heartbeat || !clock.Sleep(ctx, LeaderRetryPause) {
 			return err
 		}
 	}

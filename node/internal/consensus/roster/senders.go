@@ -22,7 +22,7 @@ func (j *Joiner) Excludes(id string) bool {
 		return false
 	}
 	leader := r.Replica.Leader()
-	isInContact := leader == r.Replica.Self || time.Since(r.Replica.Raft.LastContact()) < r.Heartbeat
+	isInContact := leader == r.Replica.Self || time.Since(r.Replica.Raft.LastContact()) < r.Timeouts.Heartbeat
 	return isInContact && r.Replica.HasMember(leader)
 }
 

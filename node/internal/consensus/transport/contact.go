@@ -70,8 +70,8 @@ func (c *Contact) note(peer raft.ServerID, a ack) {
 	c.acked[peer] = a
 }
 
-// MinMatchIndex returns the last log index of the peer that is furthest behind, of the peers that have
-// acknowledged a message of this term that was sent at since or later. It returns the largest
+// MinMatchIndex returns the last log index of the peer that is furthest behind, of the peers that
+// have acknowledged a message of this term that was sent at since or later. It returns the largest
 // number if there is no such peer.
 func (c *Contact) MinMatchIndex(term uint64, since time.Time) uint64 {
 	c.mu.Lock()
@@ -199,7 +199,7 @@ func quorum(voters []raft.ServerID, self raft.ServerID, own time.Time, timeOf fu
 // different speeds.
 const leaseMargin = 10
 
-// handshake has the promises from the peer.HelloReply of one run of a peer's process.
+// handshake has what one run of a peer's process has stated in its peer.HelloReply.
 type handshake struct {
 	run           string
 	since         time.Time     // when this node first connected to the run
@@ -208,8 +208,8 @@ type handshake struct {
 	memory        uint64        // the peer's memory limit in bytes
 }
 
-// NoteHandshake records the promises of a peer. The caller calls it for each new connection, before
-// it sends anything over it.
+// NoteHandshake records the lease duration, the format and the memory limit of a peer. The caller
+// calls it for each new connection, before it sends anything over it.
 func (c *Contact) NoteHandshake(peer raft.ServerID, run string, duration time.Duration, format, memory uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -70,7 +70,7 @@ var localHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 // sendToRaft sends raft the message that choose returns, and returns true when raft has responded.
 // It returns false if choose returns nil, or if raft accepts no message within timeout.
 //
-// It isJustified stateMu only for short attempts, and calls choose anew for each one, because raft
+// It holds stateMu only for short attempts, and calls choose anew for each one, because raft
 // may be waiting for stateMu itself, after a change that makes the message wrong.
 func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
 	response := make(chan raft.RPCResponse, 1)

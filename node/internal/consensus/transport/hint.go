@@ -10,8 +10,8 @@ type commitHint struct {
 	term, index uint64
 }
 
-// HintCommitIndex tells raft that the leader of a term has committed an index. Of two hints that wait, the
-// higher index counts.
+// HintCommitIndex tells raft that the leader of a term has committed an index. Of two hints that
+// wait, the higher index counts.
 func (t *Transport) HintCommitIndex(leader raft.ServerID, term, index uint64) {
 	if index <= t.raft.Load().AppliedIndex() {
 		return

@@ -25,18 +25,18 @@ type Transport struct {
 
 	RPCs             chan raft.RPC                    // the incoming messages that raft gets
 	IncomingSnapshot atomic.Pointer[IncomingSnapshot] // the snapshot that a leader is sending, or nil
-	// ReceivedIndex has the index of the last received entry. readindex.Reader asks the leader whether
-	// it is committed.
+	// ReceivedIndex has the index of the last received entry. readindex.Reader asks the leader
+	// whether it is committed.
 	ReceivedIndex chan uint64
 
 	cfg         Config
 	raft        atomic.Pointer[raft.Raft] // nil until raft runs
 	readTimeout time.Duration             // snapshotReadTimeout, except in tests
-	hints       chan commitHint           // has the newest hint that forward has not read yet
+	hints       chan commitHint           // has the newest hint that dispatch has not read yet
 	tally       tally
 	failures    sync.Map // by peer id: the last failure of replication, until one succeeds
 
-	// Only the goroutine of forward uses these fields.
+	// Only the goroutine of dispatch uses these fields.
 	entry        kv.Entry   // buffer for checks
 	hint         commitHint // the newest one
 	lastAppended appended
@@ -74,10 +74,11 @@ type Log interface {
 	LacksRoom() bool
 }
 
-// Gate is the part of storage.DiskWatch that a transport needs.
+// Gate decides whether this node may take part in Raft. It may not while its disk hangs or has
+// failed, or once its cluster has a successor.
 type Gate interface {
-	Check() error   // returns an error while the disk hangs or has failed
-	Failure() error // returns an error once the disk has failed
+	Check() error   // returns an error while the node must not take part
+	Failure() error // returns an error once the node will never take part again
 }
 
 // raft finds these interfaces by type assertion. Without raft.WithPreVote, it would silently turn

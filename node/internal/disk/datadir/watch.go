@@ -22,9 +22,9 @@ import (
 // their directories. If the directories of a majority disappear within the same second, the writes
 // of that second can be lost.
 
-// watchInterval is the time between two checks. A missing file must still be missing after recheckDelay:
-// the log lists a new segment before it creates the file, and a removed segment until it has
-// deleted the file.
+// watchInterval is the time between two checks. A missing file must still be missing after
+// recheckDelay: the log lists a new segment before it creates the file, and a removed segment until
+// it has deleted the file.
 const (
 	watchInterval = time.Second
 	recheckDelay  = 100 * time.Millisecond

@@ -246,9 +246,9 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 // SetTerm sets raft's current term. Call it only before raft runs.
 func (s *Store) SetTerm(term uint64) error { return s.SetUint64([]byte(keyTerm), term) }
 
-// StableStore returns the StableStore for a running raft. If a write fails, it ends the calling goroutine
-// instead of returning an error: raft would panic, and with it the whole program. By then, the
-// failed write has already stopped the node.
+// StableStore returns the StableStore for a running raft. If a write fails, it ends the calling
+// goroutine instead of returning an error: raft would panic, and with it the whole program. By
+// then, the failed write has already stopped the node.
 func (s *Store) StableStore() raft.StableStore { return votes{s} }
 
 type votes struct{ *Store }

@@ -211,7 +211,8 @@ func (s *Snapshots) load(restore func(io.ReadCloser) error) error {
 	return nil
 }
 
-// LastDuration returns how long the last complete snapshot took, or 0 if none was taken since the start.
+// LastDuration returns how long the last complete snapshot took, or 0 if none was taken since the
+// start.
 func (s *Snapshots) LastDuration() time.Duration { return time.Duration(s.took.Load()) }
 
 func (s *Snapshots) isAbandoned() bool { return s.ctx.Err() != nil }

@@ -83,8 +83,8 @@ func (s *Store) removable(last uint64) uint64 {
 	return index
 }
 
-// minMatchIndex returns the last index that all reachable followers have, or the maximum if this node is
-// not leader.
+// minMatchIndex returns the last index that all reachable followers have, or the maximum if this
+// node is not leader.
 func (s *Store) minMatchIndex() uint64 {
 	if r := s.raft.Load(); r != nil && r.State() == raft.Leader {
 		return s.cfg.MinMatchIndex(r.CurrentTerm(), clock.Now().Add(-s.cfg.FollowerTimeout))

@@ -52,7 +52,8 @@ type Config struct {
 	// acknowledged an append in the given term since the given time. It returns math.MaxUint64 if
 	// there is no such follower.
 	MinMatchIndex func(term uint64, since time.Time) uint64
-	// FollowerTimeout is the time without acknowledgements after which a follower counts as unreachable.
+	// FollowerTimeout is the time without acknowledgements after which a follower counts as
+	// unreachable.
 	FollowerTimeout time.Duration
 
 	ApplyingIndex *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
@@ -161,8 +162,8 @@ func (s *Store) ResetLog() error {
 	return s.SetTerm(0)
 }
 
-// RemoveInterruptedRestore removes the snapshots of a directory that has never taken part in Raft. Only an
-// interrupted restore leaves them. Call it before Open.
+// RemoveInterruptedRestore removes the snapshots of a directory that has never taken part in Raft.
+// Only an interrupted restore leaves them. Call it before Open.
 func RemoveInterruptedRestore(d *datadir.Dir) error {
 	if d.Identity().Joined {
 		return nil

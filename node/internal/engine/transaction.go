@@ -14,12 +14,12 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// retryPause is the time between two attempts to get a recent state.
+// retryPause is the time between two attempts of awaitLinearizable.
 const retryPause = 10 * time.Millisecond
 
-// Update runs f on a recent state and commits its writes. If id is set, request identifies what the
-// client asks for, and a copy of the request gets the stored result without a call of f. An error
-// is that of f, or wraps ErrNotApplied or ErrUnknown.
+// Update runs f on a linearizable state and commits its writes. If id is set, request identifies
+// what the client asks for, and a retry of the request gets the stored result without a call of f.
+// An error is that of f, or wraps ErrNotApplied or ErrUnknown.
 //
 // The transaction is optimistic: f runs on this node without locks, and the log entry has its
 // writes and a check for each of its reads. If another write has changed what f has read, the state
@@ -28,7 +28,7 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 	if err := id.validate(); err != nil {
 		return Result{}, replica.NotApplied(err)
 	}
-	if id.Sequence != 0 { // a balancer finds the leader faster
+	if id.Sequence != 0 { // not forwarded: see Do
 		if err := n.checkLeader(); err != nil {
 			return Result{}, replica.NotApplied(err)
 		}
@@ -51,8 +51,8 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		case res.Status != kv.StatusConflict:
 			return n.resultOf(&res)
 		}
-		// Transactions that conflict over a key take turns, so that they do not defeat each other
-		// again.
+		// Transactions that conflict over a key queue at the leader and take turns, so that they do
+		// not conflict again. After a conflict, Rev is the position of the check that has failed.
 		keys := forward.TurnKeys(u.command.Txn, int(res.Rev))
 		deadline = cmp.Or(deadline, time.Now().Add(n.cfg.WriteTimeout))
 		left := time.Until(deadline)
@@ -64,12 +64,12 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 	}
 }
 
-// update is a call of Update.
+// update has the state of one call of Update across its attempts.
 type update struct {
 	node    *Node
 	f       func(*txn.Tx) error
 	command kv.Command
-	ticket  forward.Ticket // of the turn that the next run has
+	ticket  forward.Ticket // proves to the leader that it is the next attempt's turn; 0 before a conflict
 }
 
 // attempt runs the function once, and commits its writes.
@@ -85,7 +85,7 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 		return kv.Result{}, replica.NotApplied(err)
 	}
 	t := u.command.Txn
-	// Take the state before looking for a stored result. In the other order, a copy of the request
+	// Take the state before looking for a stored result. In the other order, a retry of the request
 	// could commit in between, and f would see its effects.
 	state := n.fsm.Items()
 	hasIdentity := u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0
@@ -99,7 +99,8 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	}
 	tx := txn.New(state, n.cfg.MaxValueBytes)
 	err := u.f(tx)
-	if err != nil && !errors.Is(err, ErrNotYet) { // f may have left a goroutine behind that uses tx
+	if err != nil && !errors.Is(err, ErrNotYet) {
+		// tx must not be read: a handler that has timed out may still be using it.
 		return kv.Result{}, err
 	}
 	t.Checks = tx.Checks()
@@ -108,8 +109,8 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	if invalid := cmp.Or(tx.Err(), context.Cause(ctx)); invalid != nil {
 		return kv.Result{}, replica.NotApplied(invalid)
 	}
-	// With an identity, even a transaction without writes enters the log. Otherwise, this copy could
-	// answer "no funds" while an earlier one is still on its way, and commits later.
+	// With an identity, even a transaction without writes enters the log. Otherwise, a retry could
+	// answer "no funds" while the original request is still on its way, and commits later.
 	isRead := len(t.Changes) == 0 && !hasIdentity
 	if err != nil || isRead {
 		return kv.Result{Index: state.Index(), Response: string(tx.Response)}, err
@@ -122,8 +123,8 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	return n.commitViaLeader(ctx, &u.command, ticket)
 }
 
-// awaitLinearizable waits until this node has all writes that were acknowledged before. Without a leader,
-// it waits as long as a write does.
+// awaitLinearizable waits until this node has applied all writes that were acknowledged before the
+// call. Without a leader, it tries again for Config.WriteTimeout, which is longer than a read waits.
 func (n *Node) awaitLinearizable(ctx context.Context) error {
 	began := time.Now()
 	for {
@@ -162,7 +163,7 @@ func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 	return err
 }
 
-// view runs f on a state.
+// view runs f in a read-only transaction on a state.
 func view(state kv.Items, f func(*txn.Tx) error) (*txn.Tx, error) {
 	tx := txn.NewReadOnly(state)
 	err := f(tx)
@@ -173,20 +174,11 @@ func view(state kv.Items, f func(*txn.Tx) error) (*txn.Tx, error) {
 	return tx, err
 }
 
-// AwaitStart blocks until the node has caught up once since its start. An error wraps ErrNotApplied.
-func (n *Node) AwaitStart(ctx context.Context) error {
-	if n.hasCaughtUp() {
-		return nil
-	}
-	if err := n.WaitReady(ctx); err != nil {
-		return replica.NotApplied(err)
-	}
-	return nil
-}
-
-// Watch runs f on a recent state, and again whenever what it has read changes. It ends when f
-// returns another error than ErrNotYet. If isOnce, it also ends when f returns nil. Otherwise, it
-// waits for a leader without a time limit.
+// Watch runs f on a linearizable state, and again whenever what f has read changes. It ends when f
+// returns another error than ErrNotYet.
+//
+// With isOnce, Watch also ends when f returns nil, or when there is no leader for
+// Config.WriteTimeout. Without isOnce, it outlasts any time without a leader.
 func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) error {
 	for {
 		err := n.awaitLinearizable(ctx)
@@ -215,34 +207,4 @@ func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-c
 	stop := context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })
 	defer stop()
 	return n.fsm.AwaitChange(ctx, checks, interrupt)
-}
-
-// WhileLeading calls f each time that this node becomes the leader, with a context that ends with
-// its leadership. It returns when the node ends.
-func (n *Node) WhileLeading(f func(context.Context)) {
-	for n.ctx.Err() == nil {
-		r := n.Report()
-		if !r.Primary {
-			n.awaitReport(n.ctx, r.Epoch)
-			continue
-		}
-		ctx, cancel := context.WithCancel(n.ctx)
-		n.tasks.Go(func() {
-			for now := r; now.Primary && now.Term == r.Term && ctx.Err() == nil; now = n.Report() {
-				n.awaitReport(ctx, now.Epoch)
-			}
-			cancel()
-		})
-		f(ctx)
-		<-ctx.Done() // f runs once in a term, even if it returns early
-		cancel()
-	}
-}
-
-// awaitReport blocks until the node's report has another epoch, or ctx ends.
-func (n *Node) awaitReport(ctx context.Context, epoch string) {
-	select {
-	case <-n.Changed(epoch):
-	case <-ctx.Done():
-	}
 }
