@@ -37,7 +37,7 @@ func (c Caller) Listen(t *testing.T, addr string, to *Node) Caller {
 	t.Helper()
 	c.target = to.RaftAddr()
 	c.Address = membership.Server{ID: c.ID, Attributes: membership.Attributes{Name: c.Name, Raft: addr}}.Address()
-	cfg := peer.Config{Listen: addr, Run: c.Run, Node: callerNode{c, to.cfg.ID}, Timeout: time.Minute, Outdated: func(error) {}, Log: zap.NewNop()}
+	cfg := peer.Config{Listen: addr, Run: c.Run, Node: callerNode{c, to.cfg.ID}, Timeout: time.Minute, OnOlderCopy: func(error) {}, Log: zap.NewNop()}
 	var err error
 	cfg.Starts, err = peer.OpenStarts(filepath.Join(t.TempDir(), peer.StartsFile), c.Run)
 	if err == nil && c.Certs != "" {
@@ -75,8 +75,8 @@ func (c Caller) Send(t *testing.T, to *Node, message string) error {
 		}
 		return conn.Close()
 	}
-	question := peer.Question[any, json.RawMessage]{Asks: message, Answers: message}
-	_, err := question.Ask(t.Context(), c.port, id, map[string]string{"add": "n99"})
+	rpc := peer.RPC[any, json.RawMessage]{Name: message, ResponseField: message}
+	_, err := rpc.Call(t.Context(), c.port, id, map[string]string{"add": "n99"})
 	if errors.As(err, new(*json.SyntaxError)) { // the response is in a field with another name
 		return nil
 	}

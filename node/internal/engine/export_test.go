@@ -69,7 +69,7 @@ func (n *Node) Demote(id string) error {
 // CallElection makes the node call an election because its leader has crashed, if the node follows
 // this leader in this term. It reports whether the node has done so.
 func (n *Node) CallElection(leader string, term uint64) bool {
-	return n.elections.Campaign(election.Suspicion{Leader: peer.Run{Member: string(n.idOf(leader)), Name: "ended"}, Term: term, Since: time.Now()})
+	return n.elections.Campaign(election.Suspicion{Leader: peer.Process{Member: string(n.idOf(leader)), Run: "ended"}, Term: term, Since: time.Now()})
 }
 
 // Opinion asks the node to support an election of another node, whose log is longer than all others.

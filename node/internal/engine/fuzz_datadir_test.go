@@ -59,6 +59,6 @@ func reopen(path string) ([]byte, error) {
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
-	text, err := json.Marshal([]any{d.Identity(), s.Kept.Members})
+	text, err := json.Marshal([]any{d.Identity(), s.Stored.Members})
 	return text, errors.Join(err, d.Close())
 }

@@ -166,15 +166,15 @@ func (n *Node) openPort() error {
 		Node:   n.joiner,
 		Starts: starts,
 		Memory: n.cfg.MemoryBytes,
-		Answered: func(member string, reply peer.HelloReply) {
-			n.contact.NoteHandshake(raft.ServerID(member), reply.Run, reply.Patience, reply.Format, reply.Memory)
+		OnRaftDial: func(member string, reply peer.HelloReply) {
+			n.contact.NoteHandshake(raft.ServerID(member), reply.Run, reply.LeaseDuration, reply.Format, reply.Memory)
 		},
-		Outdated:  func(err error) { n.Fail(fmt.Errorf("data directory %s: %w", n.dir.Path, err)) },
-		Succeeded: n.fence,
-		Failed:    n.Fail,
-		Patience:  n.cfg.leaseDuration(),
-		Timeout:   n.cfg.RPCTimeout,
-		Log:       n.log,
+		OnOlderCopy:   func(err error) { n.Fail(fmt.Errorf("data directory %s: %w", n.dir.Path, err)) },
+		OnSuccessor:   n.fence,
+		OnFailure:     n.Fail,
+		LeaseDuration: n.cfg.leaseDuration(),
+		Timeout:       n.cfg.RPCTimeout,
+		Log:           n.log,
 	})
 	n.joiner.Port = n.port
 	return err
@@ -322,7 +322,7 @@ func (n *Node) Drain() {
 			// A transfer spares the cluster an election. A node that has failed does not wait for
 			// one.
 			if n.ctx.Err() == nil {
-				n.elections.TransferLeadership(n.proposer.WaitInFlight)
+				n.elections.TransferBeforeStop(n.proposer.WaitInFlight)
 			}
 			n.forwarder.Drain(n.cfg.HeartbeatTimeout)
 			n.proposer.Abandon() // the outcome of the remaining writes is unknown

@@ -285,18 +285,18 @@ func (n *Node) createParts() {
 // openToPeers publishes the running Raft to the other goroutines of this node (hasRaft). Then it lets
 // the other members connect to Raft.
 func (n *Node) openToPeers() {
-	questions := n.roster.Handlers()
-	questions[election.AskSupport.Asks] = election.AskSupport.HandledBy(n.elections.HandleSupport)
-	questions[election.AskStops.Asks] = election.AskStops.HandledBy(n.elections.HandleStops)
-	questions[election.AskConnected.Asks] = election.AskConnected.HandledBy(n.elections.HandleConnected)
+	handlers := n.roster.Handlers()
+	handlers[election.SupportRPC.Name] = election.SupportRPC.HandledBy(n.elections.HandleSupport)
+	handlers[election.StoppingRPC.Name] = election.StoppingRPC.HandledBy(n.elections.HandleStopping)
+	handlers[election.ConnectedRPC.Name] = election.ConnectedRPC.HandledBy(n.elections.HandleConnected)
 	n.port.Handlers.Store(&peer.Handlers{
-		Questions: questions,
-		Probes: map[byte]func(string) peer.Answer{
+		RPCs: handlers,
+		Probes: map[byte]func(string) peer.ProbeResponse{
 			peer.StreamTerm:  n.reads.HandleTermProbe,
 			peer.StreamIndex: n.reads.HandleIndexProbe,
 		},
-		Forward: n.forwarder.Serve,
-		Ended:   n.elections.Wake,
+		Forward:         n.forwarder.Serve,
+		OnRaftStreamEnd: n.elections.Wake,
 	})
 	n.joiner.Roster.Store(n.roster)
 	n.hasRaft.Store(true)

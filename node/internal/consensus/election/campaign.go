@@ -139,7 +139,7 @@ func (e *Elections) poll(ctx context.Context, voters []string, needed int, req S
 	responses := make(chan *Rank, len(voters)) // nil stands for a refusal or an error
 	for _, id := range voters {
 		wg.Go(func() {
-			resp, err := AskSupport.Ask(ctx, e.cfg.Port, id, req)
+			resp, err := SupportRPC.Call(ctx, e.cfg.Port, id, req)
 			if err != nil || !resp.Supports || (req.Promise && !resp.Promised) {
 				responses <- nil
 				return

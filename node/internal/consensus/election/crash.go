@@ -26,7 +26,7 @@ const (
 // watch is a connection to another member that carries no data. When the member's process ends, the
 // kernel of its host closes the connection at once. Lost packets do not end it.
 type watch struct {
-	process peer.Run // its Name is empty if the member was never reached
+	process peer.Process // its Run is empty if the member was never reached
 	conn    net.Conn
 	addr    string // remote address of conn
 }
@@ -43,7 +43,7 @@ func (e *Elections) watchLeader(ctx context.Context) {
 		w, err := e.dialWatch(ctx, leader, "", e.cfg.Port.Timeout)
 		switch {
 		case errors.Is(err, syscall.ECONNREFUSED): // the leader ended before this node had a watch
-			w = e.investigate(ctx, &watch{process: peer.Run{Member: leader}})
+			w = e.investigate(ctx, &watch{process: peer.Process{Member: leader}})
 		case err != nil:
 			name := e.replica.NameOf(raft.ServerID(leader))
 			e.cfg.Log.Debug("cannot watch the leader", zap.String("leader", name), zap.Error(err))
@@ -94,7 +94,7 @@ func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
 		// Only the old address counts, since the member's name may also resolve to another host.
 		w, err := e.dialWatch(ctx, leader.Member, old.addr, e.timeouts.Heartbeat)
 		if err == nil {
-			if w.process == leader || leader.Name == "" {
+			if w.process == leader || leader.Run == "" {
 				return w
 			}
 			w.conn.Close()
@@ -123,7 +123,7 @@ func (e *Elections) dialWatch(ctx context.Context, id, addr string, timeout time
 	if err != nil {
 		return nil, err
 	}
-	process := peer.Run{Member: id, Name: conn.Reply.Run}
+	process := peer.Process{Member: id, Run: conn.Reply.Run}
 	return &watch{process: process, conn: conn, addr: conn.RemoteAddr().String()}, nil
 }
 

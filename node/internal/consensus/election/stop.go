@@ -17,17 +17,17 @@ const (
 	// stopTimeout limits the transfer of a leader that stops. It is enough for one target that
 	// hangs, and for a second one.
 	stopTimeout = 5 * time.Second
-	// askStopsPause is the pause before each AskStops. Most transfers take less time.
-	askStopsPause = 50 * time.Millisecond
+	// stoppingRPCPause is the pause before each StoppingRPC. Most transfers take less time.
+	stoppingRPCPause = 50 * time.Millisecond
 )
 
-// TransferLeadership makes another voter the leader before this node stops. It does nothing if this
+// TransferBeforeStop makes another voter the leader before this node stops. It does nothing if this
 // node does not lead. The transfer takes at most stopTimeout, or five election timeouts if that is
 // more.
 //
 // awaitWrites must return once raft has committed or rejected all its entries, because a transfer
 // would leave their outcome unknown.
-func (e *Elections) TransferLeadership(awaitWrites func(limit time.Duration)) {
+func (e *Elections) TransferBeforeStop(awaitWrites func(limit time.Duration)) {
 	const failed = "leadership is not transferred: the other voters must elect a leader"
 	if e.raft.State() != raft.Leader {
 		return
@@ -48,7 +48,7 @@ func (e *Elections) TransferLeadership(awaitWrites func(limit time.Duration)) {
 	defer cancel()
 	// If the whole cluster stops, no voter accepts leadership, and waiting for one is pointless.
 	e.cfg.Tasks.Go(func() {
-		for clock.Sleep(ctx, askStopsPause) && e.isAnotherVoterRunning(ctx) {
+		for clock.Sleep(ctx, stoppingRPCPause) && e.isAnotherVoterRunning(ctx) {
 		}
 		cancel()
 	})
@@ -67,11 +67,13 @@ func (e *Elections) TransferLeadership(awaitWrites func(limit time.Duration)) {
 	}
 }
 
-// AskStops is the question whether another voter is stopping too.
-var AskStops = peer.Question[struct{}, bool]{Asks: "stops", Answers: "stops"}
+// StoppingRPC asks whether another voter is stopping too.
+var StoppingRPC = peer.RPC[struct{}, bool]{Name: "stops", ResponseField: "stops"}
 
-// HandleStops responds to AskStops.
-func (e *Elections) HandleStops(membership.Self, struct{}) (bool, error) { return e.cfg.Closing(), nil }
+// HandleStopping responds to StoppingRPC.
+func (e *Elections) HandleStopping(membership.Self, struct{}) (bool, error) {
+	return e.cfg.Closing(), nil
+}
 
 // isAnotherVoterRunning reports whether another voter runs and is not stopping. A voter that cannot
 // be dialled for a heartbeat timeout counts as stopped, because it could not get this node's vote.
@@ -79,7 +81,7 @@ func (e *Elections) isAnotherVoterRunning(ctx context.Context) (isRunning bool) 
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
 	others, _ := e.replica.OtherVoters()
-	AskStops.AskAll(ctx, e.cfg.Port, others, struct{}{}, func(_ string, isStopping bool, err error) {
+	StoppingRPC.CallAll(ctx, e.cfg.Port, others, struct{}{}, func(_ string, isStopping bool, err error) {
 		var opErr *net.OpError
 		isGone := errors.As(err, &opErr) && opErr.Op == "dial"
 		if !isStopping && !isGone {

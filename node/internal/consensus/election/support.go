@@ -16,9 +16,9 @@ import (
 // voters do not notice the end of a leader at the same moment.
 const suspicionWait = 20 * time.Millisecond
 
-// AskSupport is the question with which a voter prepares an election. Unlike a vote, it changes no
+// SupportRPC is the request with which a voter prepares an election. Unlike a vote, it changes no
 // term and writes nothing to a disk, so a voter that is wrong about the leader disturbs no other.
-var AskSupport = peer.Question[SupportRequest, supportResponse]{Asks: "election", Answers: "opinion"}
+var SupportRPC = peer.RPC[SupportRequest, supportResponse]{Name: "election", ResponseField: "opinion"}
 
 // SupportRequest asks a voter whether it has no living leader either.
 type SupportRequest struct {
@@ -33,7 +33,7 @@ type supportResponse struct {
 	Promised bool `json:"promised"` // the voter leaves the election to the sender
 }
 
-// HandleSupport responds to AskSupport. It returns an error if this node takes no part in such
+// HandleSupport responds to SupportRPC. It returns an error if this node takes no part in such
 // elections or could not vote, or if the sender is not a voter.
 func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (resp supportResponse, err error) {
 	if !e.timeouts.CrashDetection {

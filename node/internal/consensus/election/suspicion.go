@@ -14,9 +14,9 @@ import (
 // Suspicion is this voter's belief that it has no living leader. It is never withdrawn. Instead,
 // each use checks it against the present state (stillHolds), so any sign of a leader ends it.
 type Suspicion struct {
-	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Name, which
-	// identifies one process of that member, is set only after a crash.
-	Leader peer.Run
+	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Run is set
+	// only after a crash.
+	Leader peer.Process
 	Term   uint64    // of that leader
 	Since  time.Time // contact with a leader after this moment ends the suspicion
 
@@ -34,7 +34,7 @@ var (
 // newSuspicion returns a suspicion against a leader of the current term. leader is empty if raft
 // knows none.
 func (e *Elections) newSuspicion(leader string, since time.Time, cause error) Suspicion {
-	return Suspicion{Leader: peer.Run{Member: leader}, Term: e.raft.CurrentTerm(), Since: since, cause: cause}
+	return Suspicion{Leader: peer.Process{Member: leader}, Term: e.raft.CurrentTerm(), Since: since, cause: cause}
 }
 
 // suspectNoLeader stores a suspicion if raft knows no leader.

@@ -187,7 +187,7 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*wat
 func (e *Elections) awaitReady(ctx context.Context, target raft.ServerID, term, lastIndex uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
-	if _, err := AskConnected.Ask(ctx, e.cfg.Port, string(target), struct{}{}); err != nil {
+	if _, err := ConnectedRPC.Call(ctx, e.cfg.Port, string(target), struct{}{}); err != nil {
 		if ctx.Err() != nil {
 			return fmt.Errorf("it has not answered for %v", e.timeouts.Heartbeat)
 		}
@@ -209,11 +209,11 @@ func (e *Elections) awaitReady(ctx context.Context, target raft.ServerID, term, 
 	}
 }
 
-// AskConnected asks whether a voter can connect to a majority of the voters, without which it would
+// ConnectedRPC asks whether a voter can connect to a majority of the voters, without which it would
 // win no election. The response is an error if it cannot.
-var AskConnected = peer.Question[struct{}, struct{}]{Asks: "connected", Answers: "connected"}
+var ConnectedRPC = peer.RPC[struct{}, struct{}]{Name: "connected", ResponseField: "connected"}
 
-// HandleConnected responds to AskConnected. It opens new connections, because a leader needs more
+// HandleConnected responds to ConnectedRPC. It opens new connections, because a leader needs more
 // than the spare ones that are open already.
 func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
 	others, needed := e.replica.OtherVoters()

@@ -115,7 +115,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 	creds := credentials{Proof: prove(key, byCaller, transcript...), Ticket: p.ticketFor(h.To)}
 	switch {
 	case c.Successor != "" && proves(c.Proof, key, bySuccessor+c.Successor, transcript...):
-		p.Succeeded(c.Successor, addr)
+		p.OnSuccessor(c.Successor, addr)
 		return creds, fmt.Errorf("%w, which succeeds this node's cluster %s: %s",
 			membership.ErrOtherCluster, h.Cluster, c.Successor)
 	case c.Error != "":

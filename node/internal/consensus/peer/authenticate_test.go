@@ -35,10 +35,10 @@ func TestHandshake(t *testing.T) {
 			a.Node.(*fakeNode).lineage, b.Node.(*fakeNode).lineage = c.acceptor, c.caller
 			a.Handlers.Store(testHandlers())
 			var successor string
-			b.Succeeded = func(cluster, _ string) { successor = cluster }
+			b.OnSuccessor = func(cluster, _ string) { successor = cluster }
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			conn, err := b.connectTo(ctx, streamCluster, "a", a.Addr().String())
+			conn, err := b.connectTo(ctx, streamRPC, "a", a.Addr().String())
 			if conn != nil {
 				conn.Close()
 			}
@@ -65,7 +65,7 @@ func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 	a.Handlers.Store(testHandlers())
 	for _, want := range []error{nil, ErrNoKey} {
 		a.Node.(*fakeNode).lineage = nil
-		conn, err := b.connectTo(t.Context(), streamCluster, "a", a.Addr().String())
+		conn, err := b.connectTo(t.Context(), streamRPC, "a", a.Addr().String())
 		if conn != nil {
 			conn.Close()
 		}

@@ -84,7 +84,7 @@ func firstOf[T any](ctx context.Context, addrs []string, try func(context.Contex
 
 // DescribeFailure returns a short text for operators: the addresses at which a node could not be
 // reached, and one cause. The cause that a node gave takes precedence over those of addresses at
-// which no node answers.
+// which no node responds.
 func DescribeFailure(addrs []string, err error) string {
 	var several interface{ Unwrap() []error }
 	if errors.As(err, &several) { // err has one error for each address
@@ -103,7 +103,7 @@ func DescribeFailure(addrs []string, err error) string {
 var Relay = func(_ *Port, addr string) string { return addr }
 
 // dial connects to the node with this name at an address. If the name is "", any node of the CA can
-// answer.
+// respond.
 func (p *Port) dial(ctx context.Context, name, addr string) (net.Conn, error) {
 	return certs.Dial(ctx, p.Certs.Client(certs.Node, name), p.TLS, func(ctx context.Context) (net.Conn, error) {
 		return healthcheck.Dial(ctx, Relay(p, addr))
@@ -175,7 +175,7 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 		return reply, err
 	case reply.Older:
 		err = fmt.Errorf("%w: %s", ErrOlderCopy, strings.TrimPrefix(reply.Error, ErrOlderCopy.Error()+": "))
-		p.Outdated(err)
+		p.OnOlderCopy(err)
 		return reply, err
 	case reply.Error != "":
 		return reply, errors.New(reply.Error)
@@ -189,8 +189,8 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 }
 
 // Dial connects raft to a member. It implements raft.StreamLayer, but raft passes the member's id
-// as the address (see package engine). Answered is called before raft sends anything, so that the
-// peer's promises are known in time.
+// as the address (see package engine). OnRaftDial is called before raft sends anything, so that the
+// peer's lease duration is known in time.
 func (p *Port) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	if !p.RaftOpen.Load() {
 		return nil, errors.New("this node does not take part in Raft yet")
@@ -201,6 +201,6 @@ func (p *Port) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, err
 	if err != nil {
 		return nil, err
 	}
-	p.Answered(string(id), c.Reply)
+	p.OnRaftDial(string(id), c.Reply)
 	return c, nil
 }

@@ -28,19 +28,19 @@ func frames(f *testing.F, values ...any) []byte {
 }
 
 var (
-	askName  = Question[struct{}, string]{"progress", "named"}
-	askCount = Question[[]string, int]{"change", "counted"}
+	nameRPC  = RPC[struct{}, string]{"progress", "named"}
+	countRPC = RPC[[]string, int]{"change", "counted"}
 )
 
 // testHandlers returns handlers that need no node.
 func testHandlers() *Handlers {
 	return &Handlers{
-		Questions: map[string]Handler{
-			askName.Asks:  askName.HandledBy(func(from membership.Self, _ struct{}) (string, error) { return from.Name, nil }),
-			askCount.Asks: askCount.HandledBy(func(membership.Self, []string) (int, error) { return 0, errors.New("none") }),
+		RPCs: map[string]Handler{
+			nameRPC.Name:  nameRPC.HandledBy(func(from membership.Self, _ struct{}) (string, error) { return from.Name, nil }),
+			countRPC.Name: countRPC.HandledBy(func(membership.Self, []string) (int, error) { return 0, errors.New("none") }),
 		},
-		Probes: map[byte]func(string) Answer{StreamTerm: func(string) Answer { return Answer{OK: true, Term: 3} }, StreamIndex: func(string) Answer { return Answer{} }},
-		Ended:  func() {},
+		Probes:          map[byte]func(string) ProbeResponse{StreamTerm: func(string) ProbeResponse { return ProbeResponse{OK: true, Term: 3} }, StreamIndex: func(string) ProbeResponse { return ProbeResponse{} }},
+		OnRaftStreamEnd: func() {},
 	}
 }
 
@@ -48,13 +48,13 @@ func testHandlers() *Handlers {
 // and the connection ends.
 func FuzzRaftPort(f *testing.F) {
 	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}
-	kinds := []byte{StreamRaft, streamCluster, StreamWatch, StreamTerm, StreamIndex, 'X'}
+	kinds := []byte{StreamRaft, streamRPC, StreamWatch, StreamTerm, StreamIndex, 'X'}
 	for _, kind := range kinds {
 		f.Add(append([]byte{kind}, frames(f, h, credentials{}, map[string]any{"progress": struct{}{}})...))
 	}
-	f.Add(append([]byte{streamCluster}, frames(f, h, credentials{Lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}})...))
-	f.Add(append([]byte{streamCluster}, frames(f, Hello{Cluster: "other", To: "m1"})...))
-	f.Add([]byte{streamCluster, 0xff, 0xff, 0xff, 0xff})
+	f.Add(append([]byte{streamRPC}, frames(f, h, credentials{Lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}})...))
+	f.Add(append([]byte{streamRPC}, frames(f, Hello{Cluster: "other", To: "m1"})...))
+	f.Add([]byte{streamRPC, 0xff, 0xff, 0xff, 0xff})
 	p := openPort(f, "n1", "run")
 	p.Handlers.Store(testHandlers())
 	p.RaftOpen.Store(true)
@@ -64,41 +64,41 @@ func FuzzRaftPort(f *testing.F) {
 		}
 		conn := fuzzing.NewConn(in)
 		go p.handle(&inbound{Conn: conn, raw: conn, port: p})
-		answers := bytes.NewReader(conn.Answered(t))
-		if answers.Len() == 0 {
+		responses := bytes.NewReader(conn.Answered(t))
+		if responses.Len() == 0 {
 			return
 		}
 		var c challenge
-		if err := ReadFrame(answers, &c); err != nil || c.NeedsKey {
+		if err := ReadFrame(responses, &c); err != nil || c.NeedsKey {
 			t.Fatalf("response to %q is challenge %+v, error %v", in, c, err)
 		}
-		if answers.Len() == 0 {
+		if responses.Len() == 0 {
 			return
 		}
 		var v HelloReply
-		if err := ReadFrame(answers, &v); err != nil || v.Error == "" || answers.Len() > 0 {
-			t.Fatalf("response to %q is %+v, error %v, and %d more bytes", in, v, err, answers.Len())
+		if err := ReadFrame(responses, &v); err != nil || v.Error == "" || responses.Len() > 0 {
+			t.Fatalf("response to %q is %+v, error %v, and %d more bytes", in, v, err, responses.Len())
 		}
 	})
 }
 
-// packed returns an answer as it is sent.
-func packed(a Answer) []byte {
+// packed returns a response as it is sent.
+func packed(a ProbeResponse) []byte {
 	b, _ := binary.Append(nil, binary.BigEndian, a) // fails only for types without a fixed size
 	return b
 }
 
-// Whatever a member sends, it receives one response for each complete question, and nothing else.
+// Whatever a member sends, it receives one response for each complete request, and nothing else.
 func FuzzMember(f *testing.F) {
 	type asks = map[string]any
-	f.Add(byte(streamCluster), frames(f, asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
+	f.Add(byte(streamRPC), frames(f, asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
 	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
 	f.Add(byte(StreamWatch), []byte("more"))
 	p := openPort(f, "n1", "run")
 	p.Handlers.Store(testHandlers())
 	f.Fuzz(func(t *testing.T, kind byte, in []byte) {
 		switch kind {
-		case streamCluster, StreamTerm, StreamWatch:
+		case streamRPC, StreamTerm, StreamWatch:
 		default:
 			return
 		}
@@ -108,41 +108,41 @@ func FuzzMember(f *testing.F) {
 			p.serve(c, kind, caller{Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}, Member})
 			c.Close()
 		}()
-		checkAnswers(t, kind, in, conn.Answered(t))
+		checkResponses(t, kind, in, conn.Answered(t))
 	})
 }
 
-// checkAnswers checks that out has the right response to each question in in.
-func checkAnswers(t *testing.T, kind byte, in, out []byte) {
+// checkResponses checks that out has the right response to each request in in.
+func checkResponses(t *testing.T, kind byte, in, out []byte) {
 	t.Helper()
-	questions, answers := bytes.NewReader(in), bytes.NewReader(out)
+	requests, responses := bytes.NewReader(in), bytes.NewReader(out)
 	switch kind {
 	case StreamWatch:
-		if answers.Len() > 0 {
+		if responses.Len() > 0 {
 			t.Errorf("response on a watch connection: %q", out)
 		}
 	case StreamTerm:
 		var want []byte
 		for number := make([]byte, probeBytes); ; {
-			if _, err := io.ReadFull(questions, number); err != nil {
+			if _, err := io.ReadFull(requests, number); err != nil {
 				break
 			}
-			b := Answer{OK: true, Term: 3, Number: binary.BigEndian.Uint64(number)}
+			b := ProbeResponse{OK: true, Term: 3, Number: binary.BigEndian.Uint64(number)}
 			want = append(want, packed(b)...)
 		}
 		if !bytes.Equal(out, want) {
 			t.Errorf("response to %q is %q, want %q", in, out, want)
 		}
 	default:
-		for answers.Len() > 0 {
-			if rest := in[len(in)-questions.Len():]; len(rest) > 0 && rest[0] == StreamTerm {
-				checkAnswers(t, StreamTerm, rest[1:], out[len(out)-answers.Len():])
+		for responses.Len() > 0 {
+			if rest := in[len(in)-requests.Len():]; len(rest) > 0 && rest[0] == StreamTerm {
+				checkResponses(t, StreamTerm, rest[1:], out[len(out)-responses.Len():])
 				return
 			} else if len(rest) > 0 && rest[0] == StreamIndex {
 				return
 			}
 			var q, r frame
-			if err := errors.Join(ReadFrame(questions, &q), ReadFrame(answers, &r)); err != nil {
+			if err := errors.Join(ReadFrame(requests, &q), ReadFrame(responses, &r)); err != nil {
 				t.Errorf("response to %q is %q: %v", in, out, err)
 				return
 			}
@@ -153,7 +153,7 @@ func checkAnswers(t *testing.T, kind byte, in, out []byte) {
 // Any input is either rejected as a frame, or means the same after it was written again.
 func FuzzFrame(f *testing.F) {
 	for _, v := range []any{
-		Hello{Cluster: "c", From: "a", Run: "r"}, HelloReply{Error: "no", Patience: time.Second},
+		Hello{Cluster: "c", From: "a", Run: "r"}, HelloReply{Error: "no", LeaseDuration: time.Second},
 		Introduction{Member: "m"}, Inquiry{Join: "j"}, challenge{Nonce: "n", NeedsKey: true}, credentials{Proof: "p"},
 	} {
 		var b bytes.Buffer
@@ -179,12 +179,12 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
-// Whatever a peer sends, a probe accepts each complete answer, and sends one question for it.
+// Whatever a peer sends, a probe accepts each complete response, and sends one request for it.
 func FuzzBriefAnswers(f *testing.F) {
-	f.Add(packed(Answer{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
-	f.Add(append(packed(Answer{Number: 1}), packed(Answer{Number: 1 << 63})...))
+	f.Add(packed(ProbeResponse{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
+	f.Add(append(packed(ProbeResponse{Number: 1}), packed(ProbeResponse{Number: 1 << 63})...))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		var got []Answer
+		var got []ProbeResponse
 		conn := fuzzing.NewConn(in)
 		p, l := &Probes{timeout: time.Minute}, &prober{conn: conn, stopAfterFunc: func() bool { return true }}
 		for l.conn != nil {
@@ -192,15 +192,15 @@ func FuzzBriefAnswers(f *testing.F) {
 				got = append(got, b)
 			}
 		}
-		questions := conn.Answered(t)
-		if len(got) != len(in)/responseBytes || len(questions) != (1+len(got))*probeBytes {
-			t.Errorf("%q: %d answers, %d bytes of questions", in, len(got), len(questions))
+		requests := conn.Answered(t)
+		if len(got) != len(in)/responseBytes || len(requests) != (1+len(got))*probeBytes {
+			t.Errorf("%q: %d responses, %d bytes of requests", in, len(got), len(requests))
 		}
 		for i, b := range got {
 			again := packed(b)
 			again[0] = in[i*responseBytes] // any value but 0 means true
 			if !bytes.Equal(again, in[i*responseBytes:][:responseBytes]) {
-				t.Errorf("%q: answer %d is read as %+v", in, i, b)
+				t.Errorf("%q: response %d is read as %+v", in, i, b)
 			}
 		}
 	})

@@ -47,7 +47,7 @@ func (i Introduction) SignedBy(key, cluster, nonce string) Introduction {
 	return i
 }
 
-// Knows reports whether the node that answered Port.Inquire has proven that it knows the key of a
+// Knows reports whether the node that responded to Port.Inquire has proven that it knows the key of a
 // cluster.
 func (i Introduction) Knows(key, cluster string) bool {
 	return proves(i.Proof, key, byIntroduction, i.nonce, cluster, i.Member, i.Run, i.Address)
@@ -77,7 +77,7 @@ func (p *Port) Inquire(ctx context.Context, addr string, inquiry Inquiry) (intro
 // with each response. Calls of handle never overlap.
 func (p *Port) InquireEach(ctx context.Context, addrs []string, inquiry Inquiry, handle func(addr string, intro Introduction)) {
 	ask := func(addr string) (Introduction, error) { return p.Inquire(ctx, addr, inquiry) }
-	forAll(addrs, ask, func(addr string, intro Introduction, err error) {
+	callAll(addrs, ask, func(addr string, intro Introduction, err error) {
 		if err == nil {
 			handle(addr, intro)
 		} else {

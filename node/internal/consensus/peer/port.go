@@ -1,6 +1,6 @@
 // Package peer has a node's port for the other members. On each connection, both sides first prove
-// that they are members (authenticate.go). The connections carry raft's RPCs, the requests of other
-// packages (Question), and probes, for which JSON would be too slow. rights.go lists all messages,
+// that they are members (authenticate.go). The connections carry raft's RPCs, those of other
+// packages (rpc.go), and probes, for which JSON would be too slow. rights.go lists all messages,
 // and the senders that may send each.
 package peer
 
@@ -27,7 +27,7 @@ import (
 // The kinds of connections. The kind is the first byte that the caller sends.
 const (
 	StreamRaft    = 'R' // raft's RPCs
-	streamCluster = 'C' // Questions and their responses in JSON frames, until the byte of another kind follows
+	streamRPC     = 'C' // requests and responses of RPCs in JSON frames, until the byte of another kind follows
 	StreamWatch   = 'W' // no data: the end of the connection shows that the process has ended
 	StreamTerm    = 'T' // probes for the node's term
 	StreamIndex   = 'I' // probes for the log index that a read must wait for
@@ -54,9 +54,9 @@ type Hello struct {
 type HelloReply struct {
 	Error string `json:"error,omitempty"`
 	Run   string `json:"run"` // as in Hello, but of the acceptor
-	// Patience is for how long the acceptor promises not to elect another leader after it has
-	// accepted an append. 0 means no promise: see transport.Contact.LeaseUntil.
-	Patience time.Duration `json:"patience,omitempty"`
+	// LeaseDuration is for how long the acceptor votes for no other candidate after it has accepted
+	// an append. 0 means that it grants no leases: see transport.Contact.LeaseUntil.
+	LeaseDuration time.Duration `json:"patience,omitempty"`
 	// Format is the newest format of the state that the acceptor can read; 0 means the first format.
 	Format uint64 `json:"format,omitempty"`
 	// Memory is the acceptor's memory limit in bytes, from which the leader derives the quota.
@@ -66,7 +66,7 @@ type HelloReply struct {
 	Seal  string `json:"seal,omitempty"`  // of the acceptor's ticket for the caller
 }
 
-// Port is a node's port for the other members. It implements raft.StreamLayer, and answers the
+// Port is a node's port for the other members. It implements raft.StreamLayer, and serves the
 // cluster's other requests on the same port, as Consul and rqlite do. It is open before raft runs,
 // since new nodes ask each other which member they are. Until then, it refuses raft's connections.
 type Port struct {
@@ -91,22 +91,26 @@ type Port struct {
 
 // Config has the settings of a Port. The port calls its functions from any goroutine.
 type Config struct {
-	Listen   string // host:port
-	Run      string // random name of this run of the node's process
-	Node     Node
-	Starts   *Starts
-	Answered func(peer string, v HelloReply) // a member has accepted a connection for raft, which has not been used yet
-	Outdated func(error)                     // a member reports that this node's data directory is an older copy
-	// Succeeded is called when the node at a member's address has proven that its cluster succeeds
-	// this node's.
-	Succeeded func(cluster, addr string)
-	Failed    func(error)   // the port cannot accept connections any more
-	Patience  time.Duration // for HelloReply.Patience
-	Memory    uint64        // for HelloReply.Memory
-	Timeout   time.Duration // for connecting, and for a request and its response
-	Certs     *certs.Store  // nil if TLS is off
-	TLS       certs.Mode
-	Log       *zap.Logger
+	Listen        string // host:port
+	Run           string // random name of this run of the node's process
+	Node          Node
+	Starts        *Starts
+	LeaseDuration time.Duration // for HelloReply.LeaseDuration
+	Memory        uint64        // for HelloReply.Memory
+	Timeout       time.Duration // for connecting, and for a request and its response
+	Certs         *certs.Store  // nil if TLS is off
+	TLS           certs.Mode
+	Log           *zap.Logger
+
+	// OnRaftDial is called when a member has accepted a connection for raft, before raft uses it.
+	OnRaftDial func(member string, reply HelloReply)
+	// OnOlderCopy is called when a member reports that this node's data directory is an older copy.
+	OnOlderCopy func(error)
+	// OnSuccessor is called when the node at a member's address has proven that its cluster
+	// succeeds this node's.
+	OnSuccessor func(cluster, addr string)
+	// OnFailure is called when the port cannot accept connections any more.
+	OnFailure func(error)
 }
 
 // Timeout returns the time limit for connecting to another node, and for a request and its
@@ -114,16 +118,16 @@ type Config struct {
 // for requests too.
 func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 2*heartbeat) }
 
-// Handlers answer the requests that need raft.
+// Handlers respond to the requests that need raft.
 type Handlers struct {
-	Questions map[string]Handler
-	Probes    map[byte]func(member string) Answer // by kind of stream; the argument is the asker
-	Forward   func(c net.Conn, member string)     // serves a StreamForward until it ends
-	Ended     func()                              // called when a connection that a peer has opened for raft ends
+	RPCs            map[string]Handler
+	Probes          map[byte]func(member string) ProbeResponse // by kind of stream; member is the sender
+	Forward         func(c net.Conn, member string)            // serves a StreamForward until it ends
+	OnRaftStreamEnd func()                                     // called when a connection that a peer has opened for raft ends
 }
 
 // Location is the address at which a member was reached last, and the run and the seal of its
-// process that answered there.
+// process that responded there.
 type Location struct{ Addr, Run, Seal string }
 
 // Node is what the port needs to know about its node.
@@ -139,8 +143,8 @@ type Node interface {
 	// Excludes reports whether the node is certain that no member has this id. It returns at once.
 	Excludes(member string) bool
 	AddressesOf(member string) []string
-	NameOf(member string) string // "" if the node does not know the member
-	Receive(q Inquiry) Introduction
+	NameOf(member string) string  // "" if the node does not know the member
+	Receive(Inquiry) Introduction // returns the response to an inquiry
 }
 
 // Listen opens the port. Serve must be called to accept connections.
@@ -172,7 +176,7 @@ func (p *Port) Serve() {
 			c, err := p.ln.Accept()
 			if err != nil {
 				if !errors.Is(err, net.ErrClosed) {
-					p.Failed(fmt.Errorf("the raft port failed: %w", err))
+					p.OnFailure(fmt.Errorf("the raft port failed: %w", err))
 				}
 				return
 			}
@@ -208,7 +212,7 @@ func (c *inbound) Close() error {
 	delete(c.port.open, c)
 	c.port.mu.Unlock()
 	if h := c.port.Handlers.Load(); h != nil && group.kind == StreamRaft {
-		h.Ended()
+		h.OnRaftStreamEnd()
 	}
 	return err
 }
@@ -237,13 +241,13 @@ func (p *Port) handle(c *inbound) {
 	c.Close()
 }
 
-// serve answers the caller's requests until the connection ends. It returns true at once if raft
+// serve responds to the caller's requests until the connection ends. It returns true at once if raft
 // has taken over the connection.
 func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	if from.sender == Member { // other callers remain under the limits for strangers
 		p.ln.Release(&c.Client)
 		c.member = from.Member
-		group := streamGroup{Run{from.Member, from.Run}, kind}
+		group := streamGroup{Process{from.Member, from.Run}, kind}
 		if c.SetDeadline(time.Time{}) != nil || p.register(c, group) != nil {
 			return false
 		}
@@ -265,8 +269,8 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 		p.serveProbes(c, from.Member, p.Handlers.Load().Probes[kind])
 	case StreamForward:
 		p.Handlers.Load().Forward(c, from.Member)
-	case streamCluster:
-		next, err := p.serveQuestions(c, from)
+	case streamRPC:
+		next, err := p.serveRPCs(c, from)
 		if err == nil && next != kind && p.mayOpen(next, from.sender) == nil {
 			return p.serve(c, next, from) // a spare connection becomes a stream of another kind
 		}
@@ -275,7 +279,7 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 }
 
 // handshake authenticates the caller of a connection, and returns the connection's kind. It also
-// answers an Inquiry.
+// responds to an Inquiry.
 func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if err := c.SetDeadline(time.Now().Add(p.Timeout)); err != nil {
 		return 0, from, err
@@ -323,13 +327,13 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 		refusal = p.mayOpen(kind, from.sender)
 	}
 	reply := HelloReply{
-		Run:          p.self.Run,
-		Patience:     p.Patience,
-		Format:       kv.ReadableFormat,
-		Memory:       p.Memory,
-		startHistory: p.self.startHistory,
-		Older:        errors.Is(refusal, ErrOlderCopy),
-		Seal:         seal(p.ticketFor(hello.Member)),
+		Run:           p.self.Run,
+		LeaseDuration: p.LeaseDuration,
+		Format:        kv.ReadableFormat,
+		Memory:        p.Memory,
+		startHistory:  p.self.startHistory,
+		Older:         errors.Is(refusal, ErrOlderCopy),
+		Seal:          seal(p.ticketFor(hello.Member)),
 	}
 	if refusal != nil {
 		reply.Error = refusal.Error()
@@ -388,7 +392,7 @@ func (p *Port) awaitRaft() bool {
 	return p.RaftOpen.Load()
 }
 
-// verifyCaller checks that the caller's process is the one that answers at the member's address.
+// verifyCaller checks that the caller's process is the one that responds at the member's address.
 // Otherwise, a copy of a data directory that runs elsewhere, or a removed member, could act as the
 // member. sealed is the seal of the caller's ticket. If this node knows no address of the member,
 // isProven is false.
@@ -465,16 +469,19 @@ func (p *Port) Close() error {
 	return nil
 }
 
-// Run identifies one run of a peer's process, by the member id and the name of the run.
-type Run struct{ Member, Name string }
-
-// streamGroup identifies the connections of one kind that one run of a peer has opened.
-type streamGroup struct {
-	Run
-	kind byte
+// Process identifies a process of a member. After a restart, the member has another Run.
+type Process struct {
+	Member string // member id
+	Run    string // see Config.Run
 }
 
-// maxStreams limits the connections of one kind from one run of a peer. So a faulty member cannot
+// streamGroup identifies the connections of one kind that one process of a peer has opened.
+type streamGroup struct {
+	process Process
+	kind    byte
+}
+
+// maxStreams limits the connections of one kind from one process of a peer. So a faulty member cannot
 // use up this node's file descriptors. A correct member has at most 8 spare connections, and 3 in
 // raft's pool.
 const maxStreams = 32
@@ -494,21 +501,21 @@ func (p *Port) register(c *inbound, group streamGroup) error {
 	case p.ctx.Err() != nil:
 		return net.ErrClosed
 	case group.kind != 0 && same >= maxStreams:
-		return fmt.Errorf("member %s has %d connections of kind %q open, the limit", group.Member, maxStreams, group.kind)
+		return fmt.Errorf("member %s has %d connections of kind %q open, the limit", group.process.Member, maxStreams, group.kind)
 	}
 	p.open[c] = group
 	return nil
 }
 
-// HasRaftStreamsOf reports whether a peer has a connection for raft open to this node. If peer.Name
+// HasRaftStreamsOf reports whether a peer has a connection for raft open to this node. If peer.Run
 // is empty, any run of the member counts, and if peer.Member is empty, any peer. Whatever raft
 // received over earlier connections is in the log.
-func (p *Port) HasRaftStreamsOf(peer Run) bool {
+func (p *Port) HasRaftStreamsOf(peer Process) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, group := range p.open {
-		isSameMember := peer.Member == "" || peer.Member == group.Member
-		isSameRun := peer.Name == "" || peer.Name == group.Name
+		isSameMember := peer.Member == "" || peer.Member == group.process.Member
+		isSameRun := peer.Run == "" || peer.Run == group.process.Run
 		if group.kind == StreamRaft && isSameMember && isSameRun {
 			return true
 		}

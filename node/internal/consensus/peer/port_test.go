@@ -28,7 +28,7 @@ func openPort(t testing.TB, id, run string, other ...func(*Config)) *Port {
 	}
 	cfg := Config{
 		Listen: "127.0.0.1:0", Run: run, Node: &fakeNode{id: id, run: run, lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}}, Starts: known, Timeout: 2 * time.Second,
-		Answered: func(string, HelloReply) {}, Outdated: func(error) {}, Failed: func(error) {}, Log: zap.NewNop(),
+		OnRaftDial: func(string, HelloReply) {}, OnOlderCopy: func(error) {}, OnFailure: func(error) {}, Log: zap.NewNop(),
 	}
 	for _, f := range other {
 		f(&cfg)
@@ -124,12 +124,12 @@ func TestStreamsAreCounted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	peer := Run{"b", "2"}
-	anyRun := Run{Member: peer.Member}
+	peer := Process{"b", "2"}
+	anyRun := Process{Member: peer.Member}
 	if !a.HasRaftStreamsOf(peer) || !a.HasRaftStreamsOf(anyRun) {
 		t.Error("the open connection does not count")
 	}
-	if a.HasRaftStreamsOf(Run{"b", "1"}) {
+	if a.HasRaftStreamsOf(Process{"b", "1"}) {
 		t.Error("the connection counts for another run")
 	}
 	for range 2 {

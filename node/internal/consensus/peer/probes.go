@@ -14,38 +14,39 @@ import (
 )
 
 // A probe is a short request that a node sends for every few reads, so neither JSON nor reflection
-// encodes it. It is a number of eight bytes, big-endian. The response is an Answer: a byte that is
-// not 0 if it is OK, and then the numbers.
+// encodes it. It is a number of eight bytes, big-endian. The response is a ProbeResponse: a byte
+// that is not 0 if it is OK, and then the numbers.
 const (
 	probeBytes    = 8
 	responseBytes = 25
 )
 
-// Answer is the response to a probe.
-type Answer struct {
-	OK          bool   // the peer could answer
+// ProbeResponse is the response to a probe.
+type ProbeResponse struct {
+	OK          bool   // the peer could serve the probe
 	Number      uint64 // the probe's number
 	Term, Index uint64 // Index is only set on StreamIndex
 }
 
-func (a Answer) encode() []byte {
+func (r ProbeResponse) encode() []byte {
 	b := make([]byte, 1, responseBytes)
-	if a.OK {
+	if r.OK {
 		b[0] = 1
 	}
-	for _, n := range []uint64{a.Number, a.Term, a.Index} {
+	for _, n := range []uint64{r.Number, r.Term, r.Index} {
 		b = binary.BigEndian.AppendUint64(b, n)
 	}
 	return b
 }
 
-func decodeResponse(b []byte) Answer {
+func decodeResponse(b []byte) ProbeResponse {
 	number := binary.BigEndian.Uint64
-	return Answer{OK: b[0] != 0, Number: number(b[1:]), Term: number(b[9:]), Index: number(b[17:])}
+	return ProbeResponse{OK: b[0] != 0, Number: number(b[1:]), Term: number(b[9:]), Index: number(b[17:])}
 }
 
-// serveProbes answers a member's probes on a connection until it ends, or carries none for probeIdle.
-func (p *Port) serveProbes(c net.Conn, member string, respond func(member string) Answer) {
+// serveProbes responds to a member's probes on a connection until it ends, or carries none for
+// probeIdle.
+func (p *Port) serveProbes(c net.Conn, member string, respond func(member string) ProbeResponse) {
 	var in [probeBytes]byte
 	for {
 		if err := c.SetReadDeadline(time.Now().Add(probeIdle)); err != nil {
@@ -70,7 +71,7 @@ type Probes struct {
 	tasks      *replica.Tasks
 	timeout    time.Duration // for connecting, and for a response
 	kind       byte          // StreamTerm or StreamIndex
-	onResponse func(peer string, resp Answer)
+	onResponse func(peer string, resp ProbeResponse)
 
 	mu      sync.Mutex
 	probers map[string]*prober // by member id
@@ -79,18 +80,18 @@ type Probes struct {
 
 // prober sends the probes to one peer, in a goroutine of its own.
 type prober struct {
-	next   chan uint64           // has the number of the newest probe that was not sent yet
-	asked  atomic.Uint64         // number of the probe that waits for its response; 0 if there is none
-	failed atomic.Pointer[error] // result of the last attempt to connect; nil before the first one
-	end    context.CancelFunc    // ends the goroutine, and closes the connection
-	conn   net.Conn              // nil if there is no connection
+	next     chan uint64           // has the number of the newest probe that was not sent yet
+	inFlight atomic.Uint64         // number of the probe that waits for its response; 0 if there is none
+	dialErr  atomic.Pointer[error] // result of the last attempt to connect; nil before the first one
+	end      context.CancelFunc    // ends the goroutine, and closes the connection
+	conn     net.Conn              // nil if there is no connection
 	// stopAfterFunc undoes the registration that closes conn when the goroutine ends.
 	stopAfterFunc func() bool
 }
 
 // NewProbes returns a Probes for one kind of connection, StreamTerm or StreamIndex. timeout limits
 // connecting, and the wait for a response. onResponse is called for each response.
-func NewProbes(port *Port, tasks *replica.Tasks, timeout time.Duration, kind byte, onResponse func(peer string, resp Answer)) *Probes {
+func NewProbes(port *Port, tasks *replica.Tasks, timeout time.Duration, kind byte, onResponse func(peer string, resp ProbeResponse)) *Probes {
 	return &Probes{
 		port:       port,
 		tasks:      tasks,
@@ -101,10 +102,10 @@ func NewProbes(port *Port, tasks *replica.Tasks, timeout time.Duration, kind byt
 	}
 }
 
-// Ask sends a probe to a peer without waiting for the response. The numbers for a peer are not 0
+// Send sends a probe to a peer without waiting for the response. The numbers for a peer are not 0
 // and never decrease. A probe may get lost. The caller can then send it again under the same
 // number.
-func (p *Probes) Ask(peer string, number uint64) {
+func (p *Probes) Send(peer string, number uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
@@ -117,7 +118,7 @@ func (p *Probes) Ask(peer string, number uint64) {
 		p.probers[peer] = link
 		p.tasks.Go(func() { p.run(ctx, peer, link) })
 	}
-	if link.asked.Load() == number {
+	if link.inFlight.Load() == number {
 		return
 	}
 	select {
@@ -132,13 +133,13 @@ func (p *Probes) run(ctx context.Context, peer string, link *prober) {
 	for {
 		select {
 		case number := <-link.next:
-			link.asked.Store(number)
+			link.inFlight.Store(number)
 			isReused := link.conn != nil
 			resp, err := p.exchange(ctx, peer, link, number)
 			if err != nil && isReused { // the peer may have restarted, or closed the idle connection
 				resp, err = p.exchange(ctx, peer, link, number)
 			}
-			link.asked.Store(0)
+			link.inFlight.Store(0)
 			if err == nil {
 				p.onResponse(peer, resp)
 			}
@@ -149,12 +150,12 @@ func (p *Probes) run(ctx context.Context, peer string, link *prober) {
 }
 
 // exchange sends a probe and returns the response. It opens a connection if there is none.
-func (p *Probes) exchange(ctx context.Context, peer string, link *prober, number uint64) (resp Answer, err error) {
+func (p *Probes) exchange(ctx context.Context, peer string, link *prober, number uint64) (resp ProbeResponse, err error) {
 	if link.conn == nil {
 		dialing, cancel := context.WithTimeout(ctx, p.timeout)
 		conn, err := p.port.Connect(dialing, p.kind, peer)
 		cancel()
-		link.failed.Store(&err)
+		link.dialErr.Store(&err)
 		if err != nil {
 			return resp, err
 		}
@@ -184,7 +185,7 @@ func (p *Probes) DialError(peer string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if link := p.probers[peer]; link != nil {
-		if err := link.failed.Load(); err != nil {
+		if err := link.dialErr.Load(); err != nil {
 			return *err
 		}
 	}

@@ -30,13 +30,13 @@ const (
 )
 
 // rights lists all messages at the Raft port, and the senders that may send each. The port refuses
-// a message that is missing here. Streams are listed by their first byte, and questions by
-// Question.Asks.
+// a message that is missing here. Streams are listed by their first byte, and RPCs by
+// RPC.Name.
 var rights = map[string]Sender{
 	string(StreamInquiry): Stranger | Applicant | Removed | Member,
 	Join:                  Applicant | Member,
 	Grow:                  Applicant | Member,
-	string(streamCluster): Removed | Member,
+	string(streamRPC):     Removed | Member,
 	"progress":            Removed | Member, // a removed node learns of its removal in this way
 	"change":              Member,
 	"election":            Member,
@@ -78,7 +78,7 @@ func (p *Port) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for c, group := range p.open {
-		if group.Member != "" && p.Node.Excludes(group.Member) {
+		if group.process.Member != "" && p.Node.Excludes(group.process.Member) {
 			c.raw.Close()
 		}
 	}

@@ -87,7 +87,7 @@ func TestRemovalEndsConnections(t *testing.T) {
 	}
 }
 
-// A removed node may open a connection for questions, but cannot turn it into a stream of another
+// A removed node may open a connection for requests, but cannot turn it into a stream of another
 // kind.
 func TestSpareConnectionGivesNoRights(t *testing.T) {
 	t.Parallel()
@@ -104,7 +104,7 @@ func TestSpareConnectionGivesNoRights(t *testing.T) {
 	checkEnded(t, c)
 }
 
-// Questions and raft need no new connection, and a question leaves its connection for the next one.
+// RPCs and raft need no new connection, and a request leaves its connection for the next one.
 func TestSpareConnectionsAreUsed(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t)
@@ -113,7 +113,7 @@ func TestSpareConnectionsAreUsed(t *testing.T) {
 	}
 	a.ln.Close()
 	for range 2 * wantedSpares {
-		if name, err := askName.Ask(t.Context(), b, "a", struct{}{}); name != "b" || err != nil {
+		if name, err := nameRPC.Call(t.Context(), b, "a", struct{}{}); name != "b" || err != nil {
 			t.Fatalf("response = %q with error %v, want b", name, err)
 		}
 	}
@@ -127,7 +127,7 @@ func TestSpareConnectionsAreUsed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer accepted.Close()
-	if !a.HasRaftStreamsOf(Run{"b", "2"}) {
+	if !a.HasRaftStreamsOf(Process{"b", "2"}) {
 		t.Error("the connection does not count as one for raft")
 	}
 }

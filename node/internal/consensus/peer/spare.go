@@ -15,10 +15,10 @@ import (
 
 // A new connection costs four round trips, and a failover needs several connections between nodes
 // that had nothing to tell each other before. So each node keeps spare connections to every member.
-// A spare connection carries one question after the other, or becomes a stream of another kind.
+// A spare connection carries one RPC after the other, or becomes a stream of another kind.
 
 const (
-	// wantedSpares is enough for a new leader's heartbeats and appends, and for two questions or
+	// wantedSpares is enough for a new leader's heartbeats and appends, and for two RPCs or
 	// probes.
 	wantedSpares = 4
 	refillPause  = 250 * time.Millisecond
@@ -56,7 +56,7 @@ func (c *Outbound) Close() error {
 	return c.raw.Close()
 }
 
-// release makes a connection for questions a spare one. A goroutine closes it if the peer does.
+// release makes a connection for RPCs a spare one. A goroutine closes it if the peer does.
 func (c *Outbound) release() {
 	p := c.port
 	p.mu.Lock()
@@ -142,10 +142,10 @@ func (p *Port) Refill(ctx context.Context, members []string, timeout time.Durati
 	}
 	p.mu.Unlock()
 	connect := func(member string) (*Outbound, error) {
-		return p.ConnectAt(ctx, streamCluster, member, p.Node.AddressesOf(member))
+		return p.ConnectAt(ctx, streamRPC, member, p.Node.AddressesOf(member))
 	}
 	isComplete = true
-	forAll(missing, connect, func(_ string, c *Outbound, err error) {
+	callAll(missing, connect, func(_ string, c *Outbound, err error) {
 		if err != nil { // the member is down, or has refused this node, which greet has handled
 			isComplete = false
 			return

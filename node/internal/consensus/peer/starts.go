@@ -61,8 +61,8 @@ func (h startHistory) follows(s start) bool {
 type Starts struct {
 	path string
 
-	mu   sync.Mutex
-	Kept struct {
+	mu     sync.Mutex
+	Stored struct {
 		Own     uint64           `json:"own"`
 		Runs    []string         `json:"runs"`
 		Members map[string]start `json:"members"` // by member id
@@ -73,33 +73,33 @@ type Starts struct {
 // name run.
 func OpenStarts(path, run string) (*Starts, error) {
 	s := &Starts{path: path}
-	if err := datadir.ReadJSON(filepath.Dir(path), path, &s.Kept); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := datadir.ReadJSON(filepath.Dir(path), path, &s.Stored); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	if s.Kept.Members == nil {
-		s.Kept.Members = map[string]start{}
+	if s.Stored.Members == nil {
+		s.Stored.Members = map[string]start{}
 	}
-	s.Kept.Own++
-	s.Kept.Runs = append(s.Kept.Runs, run)
-	s.Kept.Runs = s.Kept.Runs[max(0, len(s.Kept.Runs)-keptRuns):]
-	return s, datadir.WriteJSON(path, s.Kept)
+	s.Stored.Own++
+	s.Stored.Runs = append(s.Stored.Runs, run)
+	s.Stored.Runs = s.Stored.Runs[max(0, len(s.Stored.Runs)-keptRuns):]
+	return s, datadir.WriteJSON(path, s.Stored)
 }
 
 // history returns what this node states about its own starts.
-func (s *Starts) history() startHistory { return startHistory{s.Kept.Own, s.Kept.Runs} }
+func (s *Starts) history() startHistory { return startHistory{s.Stored.Own, s.Stored.Runs} }
 
 // knows reports whether a member has stated a start to this node before.
 func (s *Starts) knows(member string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.Kept.Members[member].Number > 0
+	return s.Stored.Members[member].Number > 0
 }
 
 // KnowsName reports whether a member with this name has stated a start to this node before.
 func (s *Starts) KnowsName(name string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, known := range s.Kept.Members {
+	for _, known := range s.Stored.Members {
 		if known.Name == name {
 			return true
 		}
@@ -118,7 +118,7 @@ func (s *Starts) noteStart(member, name string, history startHistory, isProven b
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	known := s.Kept.Members[member]
+	known := s.Stored.Members[member]
 	stated := start{history.Start, history.Runs[len(history.Runs)-1], name}
 	switch {
 	case stated == known:
@@ -129,10 +129,10 @@ func (s *Starts) noteStart(member, name string, history startHistory, isProven b
 	case !isProven:
 		return nil
 	}
-	s.Kept.Members[member] = stated
-	err := datadir.WriteJSON(s.path, s.Kept)
+	s.Stored.Members[member] = stated
+	err := datadir.WriteJSON(s.path, s.Stored)
 	if err != nil {
-		s.Kept.Members[member] = known
+		s.Stored.Members[member] = known
 	}
 	return err
 }

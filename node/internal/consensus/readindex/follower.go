@@ -18,8 +18,8 @@ type follower struct {
 	probes *peer.Probes
 
 	mu       sync.Mutex
-	number   uint64           // of the present probe, or of the last one
-	response chan peer.Answer // to that probe
+	number   uint64                  // of the present probe, or of the last one
+	response chan peer.ProbeResponse // to that probe
 }
 
 // The pause after a failed attempt begins with minRetryPause and doubles up to maxRetryPause.
@@ -72,9 +72,9 @@ func (f *follower) attempt(round *Round) error {
 }
 
 // ask repeats a probe until the leader responds, loses its leadership or cannot be reached.
-func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.Answer, err error) {
+func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ProbeResponse, err error) {
 	r := f.reader
-	response := make(chan peer.Answer, 1)
+	response := make(chan peer.ProbeResponse, 1)
 	f.mu.Lock()
 	f.number++
 	number := f.number
@@ -85,7 +85,7 @@ func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.Answer, er
 		if err := r.LeaderUnreachable(); err != nil {
 			return none, err
 		}
-		f.probes.Ask(string(leader), number)
+		f.probes.Send(string(leader), number)
 		select {
 		case resp := <-response:
 			return resp, nil
@@ -100,7 +100,7 @@ func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.Answer, er
 }
 
 // handleResponse passes the leader's response to ask, unless it belongs to an earlier probe.
-func (f *follower) handleResponse(_ string, resp peer.Answer) {
+func (f *follower) handleResponse(_ string, resp peer.ProbeResponse) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if resp.Number == f.number && len(f.response) == 0 {

@@ -44,7 +44,7 @@ func (l *leader) Run(round *Round) {
 	l.probes.Keep(claim.voters...)
 	for {
 		for _, voter := range claim.voters {
-			l.probes.Ask(voter, number)
+			l.probes.Send(voter, number)
 		}
 		select {
 		case <-confirmed:
@@ -77,7 +77,7 @@ func (l *leader) begin(claim commitClaim) (number uint64, confirmed chan struct{
 
 // handleResponse counts a voter's confirmation, once. It ignores responses to the probes of earlier
 // rounds, which were sent before the reads arrived.
-func (l *leader) handleResponse(voter string, resp peer.Answer) {
+func (l *leader) handleResponse(voter string, resp peer.ProbeResponse) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	i := slices.Index(l.pending.voters, voter)
@@ -119,18 +119,18 @@ func (r *Reader) confirmLeadership() *Round {
 // HandleTermProbe returns this node's response to a probe for its term. raft shows a new term only
 // once it is on the disk, and votes after that. So a node that has voted for another leader never
 // reports the earlier term again.
-func (r *Reader) HandleTermProbe(string) peer.Answer {
-	return peer.Answer{OK: true, Term: r.Replica.Raft.CurrentTerm()}
+func (r *Reader) HandleTermProbe(string) peer.ProbeResponse {
+	return peer.ProbeResponse{OK: true, Term: r.Replica.Raft.CurrentTerm()}
 }
 
 // HandleIndexProbe returns the leader's response to a follower's probe for the read index. If the
 // follower is a majority together with the leader, its check of its own term in follower.attempt
 // completes the proof that leader.Run needs. So the leader responds at once. Otherwise it responds
 // after a round.
-func (r *Reader) HandleIndexProbe(member string) peer.Answer {
+func (r *Reader) HandleIndexProbe(member string) peer.ProbeResponse {
 	if c, ok := r.claimCommit(); ok && c.needed <= 1 && slices.Contains(c.voters, member) {
-		return peer.Answer{OK: true, Term: c.term, Index: c.index}
+		return peer.ProbeResponse{OK: true, Term: c.term, Index: c.index}
 	}
 	round := r.confirmLeadership()
-	return peer.Answer{OK: round.Err == nil, Term: round.Term, Index: round.Index}
+	return peer.ProbeResponse{OK: round.Err == nil, Term: round.Term, Index: round.Index}
 }

@@ -24,7 +24,7 @@ type reachability struct {
 	failed       atomic.Pointer[raft.ServerID] // the leader that cannot be reached, or nil
 }
 
-func (c *reachability) handleResponse(string, peer.Answer) { c.hasResponded.Store(true) }
+func (c *reachability) handleResponse(string, peer.ProbeResponse) { c.hasResponded.Store(true) }
 
 // run checks the leader until the node ends. An unanswered check counts only if an append has
 // arrived since the previous check. So a leader that hangs, or that a busy machine does not
@@ -58,7 +58,7 @@ func (c *reachability) run() {
 		}
 		if isFollowing {
 			c.probes.Keep(string(leader))
-			c.probes.Ask(string(leader), number)
+			c.probes.Send(string(leader), number)
 		}
 	}
 }

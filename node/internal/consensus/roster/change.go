@@ -38,7 +38,7 @@ type changeResponse struct {
 	Message string `json:"message,omitempty"`
 }
 
-var askChange = peer.Question[Change, changeResponse]{Asks: "change", Answers: "changed"}
+var changeRPC = peer.RPC[Change, changeResponse]{Name: "change", ResponseField: "changed"}
 
 // changeCodes has the machine-readable code of each error. Nodes and clients use the same codes.
 var changeCodes = []struct {
@@ -93,7 +93,7 @@ func (r *Roster) askLeader(ctx context.Context, req Change) error {
 	if !isOther {
 		return r.changeAsLeader(ctx, req)
 	}
-	resp, err := askChange.Ask(ctx, r.Port, string(leader), req)
+	resp, err := changeRPC.Call(ctx, r.Port, string(leader), req)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return replica.Unknown(err)
@@ -248,7 +248,7 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, r.Port.Timeout)
 	defer cancel()
 	dir := r.Joiner.Dir.Path
-	askStatus.AskAll(ctx, r.Port, r.Replica.Others(), struct{}{}, func(_ string, status Status, err error) {
+	statusRPC.CallAll(ctx, r.Port, r.Replica.Others(), struct{}{}, func(_ string, status Status, err error) {
 		isCurrentLeader := err == nil && status.IsLeader && status.Term >= r.Replica.Raft.CurrentTerm()
 		if !isCurrentLeader || slices.Contains(status.Members, string(r.Replica.Self)) {
 			return

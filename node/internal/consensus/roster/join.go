@@ -290,7 +290,7 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 	case j.hasFounded:
 		return fmt.Errorf("%w: %s has just founded cluster %s, and %s belongs to cluster %s",
 			membership.ErrOtherCluster, j.Own.Name, own, h.From.Name, adopt)
-	case j.Port.HasRaftStreamsOf(peer.Run{}):
+	case j.Port.HasRaftStreamsOf(peer.Process{}):
 		return fmt.Errorf("%w: members of cluster %s are connected to %s, and %s belongs to cluster %s",
 			membership.ErrOtherCluster, own, j.Own.Name, h.From.Name, adopt)
 	case lineage == nil:

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Status is a member's response to the question for its status.
+// Status is a member's response to statusRPC.
 type Status struct {
 	Name         string `json:"name"`
 	IsLeader     bool   `json:"leads"`   // the member is the primary
@@ -26,7 +26,7 @@ type Status struct {
 	IsNameTaken bool     `json:"taken"` // another member has the name of the node that asks
 }
 
-var askStatus = peer.Question[struct{}, Status]{Asks: "progress", Answers: "progress"}
+var statusRPC = peer.RPC[struct{}, Status]{Name: "progress", ResponseField: "progress"}
 
 // handleStatus returns this node's status to another member.
 func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) {
@@ -55,7 +55,7 @@ func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) 
 func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Election)
 	defer cancel()
-	s, err := askStatus.Ask(ctx, r.Port, m.ID, struct{}{})
+	s, err := statusRPC.Call(ctx, r.Port, m.ID, struct{}{})
 	if err != nil { // the member may start again with other settings, but with the same data
 		r.statuses.Store(m.ID, Status{Filled: r.LastStatus(m.ID).Filled})
 		return s, false
@@ -65,7 +65,7 @@ func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, o
 }
 
 // LastStatus returns the last status that a member has reported to this node, or the zero value.
-// After a question without a response, only Filled is left.
+// After a request without a response, only Filled is left.
 func (r *Roster) LastStatus(id string) Status {
 	stored, _ := r.statuses.Load(id)
 	status, _ := stored.(Status)
@@ -111,7 +111,7 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 		wg.Go(func() {
 			checkGone := sync.OnceValue(func() bool { return r.isGone(ctx, m) })
 			if r.silentFor(m, term) > r.Timeouts.Heartbeat {
-				// Both questions may take their whole time limit, so they run at the same time.
+				// Both requests may take their whole time limit, so they run at the same time.
 				wg.Go(func() { checkGone() })
 			}
 			status, responds := r.statusOf(ctx, m)

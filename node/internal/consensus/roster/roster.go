@@ -68,11 +68,11 @@ func New(cfg Config) *Roster {
 	return &Roster{Config: cfg, changing: make(chan struct{}, 1), wakeup: make(chan struct{}, 1)}
 }
 
-// Handlers returns the handlers for the questions of other members.
+// Handlers returns the handlers for the RPCs of other members.
 func (r *Roster) Handlers() map[string]peer.Handler {
 	return map[string]peer.Handler{
-		askStatus.Asks: askStatus.HandledBy(r.handleStatus),
-		askChange.Asks: askChange.HandledBy(r.handleChange),
+		statusRPC.Name: statusRPC.HandledBy(r.handleStatus),
+		changeRPC.Name: changeRPC.HandledBy(r.handleChange),
 	}
 }
 
