@@ -54,7 +54,7 @@ func TestPromotion(t *testing.T) {
 		t.Helper()
 		replicaStatus = status
 		if r, err := w.check(t.Context()); err != nil || r.Primary != isPrimary || r.Replica == isPrimary || !r.Ready {
-			t.Errorf("%s: got %+v and error %v", when, r, err)
+			t.Errorf("%s: got %+v and error %v, want ready, with Primary %t and Replica %t", when, r, err, isPrimary, !isPrimary)
 		}
 	}
 	check("both paths", 200, false)
@@ -102,10 +102,10 @@ func TestInvalidCertificateInAPlainService(t *testing.T) {
 	c := DefaultChecks()
 	c.Timeout = time.Minute
 	if _, err := NewProber(s.URL, c).Poll(t.Context()); !isBadCertificate(err) {
-		t.Errorf("got error %v", err)
+		t.Errorf("Poll: got error %v, want an error about the certificate", err)
 	}
 	c.TLS = s.Client().Transport.(*http.Transport).TLSClientConfig
 	if r, err := NewProber(s.URL, c).Poll(t.Context()); err != nil || r.Kind != KindPlain || !r.Ready {
-		t.Errorf("with a valid certificate: %+v and error %v", r, err)
+		t.Errorf("with a valid certificate: %+v and error %v, want a plain service that is ready", r, err)
 	}
 }

@@ -238,7 +238,7 @@ func TestRoleByStatuses(t *testing.T) {
 		c.Timeout = patience
 		o := until(t, watch(t, b.addr, c), "the first check", func(healthcheck.Observation) bool { return true })
 		if o.Report.Role != tt.want || o.Report.Ready != (tt.want != "") {
-			t.Errorf("%+v: got %+v", tt, o)
+			t.Errorf("%+v: got %+v, want role %q, and ready only with a role", tt, o, tt.want)
 		}
 	}
 }

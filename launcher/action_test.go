@@ -55,15 +55,15 @@ func TestStopAndRestart(t *testing.T) {
 		c.do("restart", name)
 		after := c.process(name)
 		if harness.Lives(before.PID) || !harness.Lives(after.PID) || after.PID == before.PID {
-			t.Errorf("restart: %+v, then %+v", before, after)
+			t.Errorf("restart: %+v, then %+v, want the old process ended and a new one running", before, after)
 		}
 		c.do("stop", name)
 		if p := c.process(name); harness.Lives(after.PID) || p.State != process.StateExited || p.Exit.Code != 0 {
-			t.Errorf("stop: %+v", p)
+			t.Errorf("stop: got %+v, want a process that exited with code 0", p)
 		}
 		c.do("restart", name)
 		if p := c.process(name); p.State != process.StateRunning {
-			t.Errorf("restart of a stopped process: %+v", p)
+			t.Errorf("restart of a stopped process: got %+v, want state running", p)
 		}
 	}
 }
@@ -76,14 +76,14 @@ func TestPausedProcesses(t *testing.T) {
 		before := c.process(name)
 		c.do("pause", name)
 		if p := c.process(name); p.State != process.StatePaused || p.PID != before.PID {
-			t.Errorf("paused: %+v", p)
+			t.Errorf("paused: got %+v, want state paused and pid %d", p, before.PID)
 		}
 		harness.Until(t, "the kernel has stopped the process", func() bool { return process.IsStopped(before.PID) })
 		c.refused("pause", name, "already paused", "resume "+name)
 		c.refused("start", name, "already running")
 		c.do("resume", name)
 		if p := c.process(name); p.State != process.StateRunning {
-			t.Errorf("resumed: %+v", p)
+			t.Errorf("resumed: got %+v, want state running", p)
 		}
 		harness.Until(t, "the process continues", func() bool { return !process.IsStopped(before.PID) })
 	}
@@ -92,7 +92,7 @@ func TestPausedProcesses(t *testing.T) {
 		c.do("pause", name)
 		pid := c.process(name).PID
 		if m := c.do(action, name); harness.Lives(pid) || strings.Contains(m, "SIGKILL") {
-			t.Errorf("%s of paused %s: lives: %v; %s", action, name, harness.Lives(pid), m)
+			t.Errorf("%s of paused %s: lives: %v; %s, want it to end without SIGKILL", action, name, harness.Lives(pid), m)
 		}
 	}
 	c.do("pause", "n5")
@@ -125,7 +125,7 @@ func TestRolesAreNames(t *testing.T) {
 		t.Errorf("event = %+v, want another leader after SIGKILL of %s", e, leader)
 	}
 	if !strings.HasPrefix(message, leader+" was killed by `dengine-up kill leader`; "+e.Leader+" leads in term ") || !strings.Contains(message, "; no leader for ") {
-		t.Errorf("the line is %q", message)
+		t.Errorf("the line is %q, want the killed %s, the new leader %s and the time without a leader", message, leader, e.Leader)
 	}
 	if now := c.leader(); now != e.Leader {
 		t.Errorf("the event names %s, and the status %s", e.Leader, now)
@@ -153,7 +153,7 @@ func TestMajorityLostAndBack(t *testing.T) {
 	}
 	c.do("kill", "n3")
 	if m := c.do("start", "n3"); !strings.Contains(m, "no majority yet: 1 of 3 voters are running, 2 are needed") {
-		t.Errorf("a start without a majority says %q", m)
+		t.Errorf("a start without a majority says %q, want that 1 of 3 voters are running and 2 are needed", m)
 	}
 	c.do("start", "n1")
 	c.event(from, report.EventMajorityBack)

@@ -41,7 +41,7 @@ func TestWebApplications(t *testing.T) {
 		body, _ := io.ReadAll(resp.Body)
 		pid, err := strconv.Atoi(string(body))
 		if err != nil {
-			t.Fatalf("%s responds with %s, %q", addr, resp.Status, body)
+			t.Fatalf("%s responds with %s, %q, want its pid", addr, resp.Status, body)
 		}
 		return pid
 	}
@@ -61,11 +61,11 @@ func TestWebApplications(t *testing.T) {
 	var out bytes.Buffer
 	l := launcher.DefaultLoadConfig()
 	if err := launcher.Load(t.Context(), c.cfg, l, &out); err == nil || !strings.Contains(err.Error(), "name a path to request, such as /") {
-		t.Errorf("load without a path: %v", err)
+		t.Errorf("load without a path: got %v, want an error that asks for one", err)
 	}
 	l.Path, l.For = "/", time.Second
 	if err := launcher.Load(t.Context(), c.cfg, l, &out); err != nil || !strings.Contains(out.String(), "GET: status 404") {
-		t.Errorf("load of a path: %v, %s", err, &out)
+		t.Errorf("load of a path: got %v, %s, want a report with status 404", err, &out)
 	}
 	isPaused := func() bool { return process.IsStopped(pid) }
 	c.do("pause", "n1")
@@ -111,7 +111,7 @@ func TestProgramsWithALeader(t *testing.T) {
 	l.For = time.Second
 	var out bytes.Buffer
 	if err := launcher.Load(t.Context(), c.cfg, l, &out); err != nil || !strings.Contains(out.String(), `"acknowledged":`) {
-		t.Errorf("load: %v, %s", err, &out)
+		t.Errorf("load: got %v, %s, want a report of acknowledged writes", err, &out)
 	}
 	before := c.leader()
 	c.do("kill", "leader")
@@ -138,12 +138,12 @@ func TestProgramsOnNodeMain(t *testing.T) {
 	client := noretry.Client{Addr: s.API(), Timeout: deadline}
 	defer client.Close()
 	if r, err := client.Do(http.MethodPost, "/greet", nil); err != nil || string(r.Body) != "hello true" {
-		t.Errorf("the program's route: %+v, %v", r, err)
+		t.Errorf("the program's route: got %+v, %v, want body \"hello true\"", r, err)
 	}
 	l := launcher.DefaultLoadConfig()
 	l.For = time.Millisecond
 	if err := launcher.Load(t.Context(), c.cfg, l, io.Discard); err == nil || !strings.Contains(err.Error(), "--node-arg=--kv-api") {
-		t.Errorf("load while /kv is closed: %v", err)
+		t.Errorf("load while /kv is closed: got %v, want an error that suggests --node-arg=--kv-api", err)
 	}
 
 	backup := filepath.Join(t.TempDir(), "backup")
@@ -159,6 +159,6 @@ func TestProgramsOnNodeMain(t *testing.T) {
 	restored := noretry.Client{Addr: c.led().API(), Timeout: deadline}
 	defer restored.Close()
 	if r, err := restored.Do(http.MethodGet, "/kv/a?raw", nil); err != nil || string(r.Body) != "b" {
-		t.Errorf("a restored key: %+v, %v", r, err)
+		t.Errorf("a restored key: got %+v, %v, want body b", r, err)
 	}
 }

@@ -36,7 +36,7 @@ func TestInvalidConfig(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.NodeBin, cfg.LBBin = "sh", "sh"
 	if _, err := cfg.options(); err != nil {
-		t.Errorf("the defaults: %v", err)
+		t.Errorf("the defaults: got %v, want no error", err)
 	}
 }
 
@@ -51,22 +51,22 @@ func TestFindProgram(t *testing.T) {
 	}
 	path, err := findProgram("dengine-node", exe, "--node-bin", "")
 	if err != nil || path != node {
-		t.Errorf("beside the program: %q, %v", path, err)
+		t.Errorf("beside the program: got %q, %v, want %q", path, err, node)
 	}
 	path, err = findProgram("sh", exe, "--node-bin", "")
 	if want, _ := exec.LookPath("sh"); err != nil || path != want {
-		t.Errorf("in PATH: %q, %v", path, err)
+		t.Errorf("in PATH: got %q, %v, want %q", path, err, want)
 	}
 	path, err = findProgram("dengine-node", exe, "--node-bin", other)
 	if err != nil || path != other {
-		t.Errorf("by flag: %q, %v", path, err)
+		t.Errorf("by flag: got %q, %v, want %q", path, err, other)
 	}
 	_, err = findProgram("dengine-nothing", exe, "--node-bin", "")
 	if err == nil || !strings.Contains(err.Error(), `"make build"`) || !strings.Contains(err.Error(), "--node-bin") {
-		t.Errorf("nowhere: %v", err)
+		t.Errorf("nowhere: got %v, want an error that suggests make build and --node-bin", err)
 	}
 	if _, err = findProgram("sh", exe, "--node-bin", "/nowhere/x"); err == nil || !strings.Contains(err.Error(), "--node-bin /nowhere/x") {
-		t.Errorf("by a flag that is wrong: %v", err)
+		t.Errorf("by a flag that is wrong: got %v, want an error that names the flag and its value", err)
 	}
 }
 

@@ -19,13 +19,13 @@ func TestSecondRun(t *testing.T) {
 	c := up(t, func(cfg *launcher.Config) { cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data") })
 	err := run(t, c.cfg).waitEnd()
 	if err == nil || !strings.Contains(err.Error(), "in use by another process") || !strings.Contains(err.Error(), "pid "+itoa(os.Getpid())) {
-		t.Errorf("the same socket: %v", err)
+		t.Errorf("the same socket: got %v, want an error that it is in use by pid %d", err, os.Getpid())
 	}
 	other := config(t)
 	other.DataDir = c.cfg.DataDir
 	err = run(t, other).waitEnd()
 	if err == nil || !strings.Contains(err.Error(), "in use by another process") {
-		t.Errorf("the same data directory: %v", err)
+		t.Errorf("the same data directory: got %v, want an error that it is in use", err)
 	}
 	if c.hasEnded() {
 		t.Error("the first one has ended")
@@ -57,7 +57,7 @@ func TestDataDirectoryRemembers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := run(t, inside).waitEnd(); err == nil || !strings.Contains(err.Error(), "of a single node") {
-		t.Errorf("in a node's directory: %v", err)
+		t.Errorf("in a node's directory: got %v, want an error that it is of a single node", err)
 	}
 	cfg := c.cfg
 	cfg.Nodes = 0 // as remembered
@@ -67,7 +67,7 @@ func TestDataDirectoryRemembers(t *testing.T) {
 		return ready || again.hasEnded()
 	})
 	if again.hasEnded() {
-		t.Fatal(again.err)
+		t.Fatalf("second start: Run ended with %v, want a ready cluster", again.err)
 	}
 	if s := again.status(); len(s.Nodes) != 5 || s.Temporary || s.Dir != c.cfg.DataDir {
 		t.Errorf("status = %+v, want 5 nodes in the kept directory %s", s, c.cfg.DataDir)
@@ -126,7 +126,7 @@ func TestOtherFileAtTheSocketPath(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "file exists") {
-		t.Errorf("Run gives %v", err)
+		t.Errorf("Run gives %v, want an error that the file exists", err)
 	}
 	if read(t, cfg.Socket) != "precious" {
 		t.Error("the file was overwritten")
@@ -150,7 +150,7 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 	}
 	defer l.Close()
 	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "in use") {
-		t.Fatalf("Run gives %v", err)
+		t.Fatalf("Run gives %v, want an error about something in use", err)
 	}
 	if _, err := os.Stat(filepath.Join(cfg.DataDir, "dengine-up.json")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the directory remembers the failed start (%v)", err)
@@ -161,6 +161,6 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "cannot use other ports") || strings.Contains(err.Error(), "or use other ports") {
-		t.Errorf("a start with data gives %v", err)
+		t.Errorf("a start with data gives %v, want an error that it cannot use other ports, and no advice to try them", err)
 	}
 }

@@ -25,7 +25,7 @@ func TestHAProxyInFront(t *testing.T) {
 	}
 	file := filepath.Join(s.Dir, "haproxy.cfg")
 	if out, err := exec.Command(haproxy, "-c", "-f", file).CombinedOutput(); err != nil || bytes.Contains(out, []byte("WARNING")) {
-		t.Errorf("haproxy -c: %v\n%s", err, out)
+		t.Errorf("haproxy -c: got %v, want no error and no warning:\n%s", err, out)
 	}
 	c.do("kill", "leader")
 	harness.Until(t, "a write succeeds after a failover", func() bool {

@@ -178,7 +178,7 @@ func up(t *testing.T, change func(*launcher.Config)) *running {
 			continue
 		}
 		if c.hasEnded() {
-			t.Fatalf("Run ended: %v", c.err)
+			t.Fatalf("Run ended with %v, want a ready cluster", c.err)
 		}
 		return c
 	}
@@ -250,7 +250,7 @@ func (c *running) refused(action string, name string, words ...string) {
 	c.t.Helper()
 	message, err := c.Send(c.t.Context(), action, []string{name}, 0)
 	if err == nil {
-		c.t.Fatalf("%s %s succeeded: %s", action, name, message)
+		c.t.Fatalf("%s %s succeeded with %q, want an error", action, name, message)
 	}
 	for _, w := range words {
 		if !strings.Contains(err.Error(), w) {

@@ -21,7 +21,7 @@ func TestLogs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := b.String(); strings.Count(got, "\n") != 5 || strings.Count(got, `"node":"n2"`) != 5 {
-		t.Errorf("logs of n2: %q", got)
+		t.Errorf("logs of n2: got %q, want 5 lines of n2", got)
 	}
 	b.Reset()
 	if err := launcher.Logs(t.Context(), plain, &b, "", 5, false); err != nil {
@@ -38,10 +38,10 @@ func TestLogs(t *testing.T) {
 	}
 	var line struct{ Process, Line string }
 	if err := json.Unmarshal(b.Bytes(), &line); err != nil || line.Process != "n2" || !strings.Contains(line.Line, `"node":"n2"`) {
-		t.Errorf("logs as JSON: %q, %v", b.String(), err)
+		t.Errorf("logs as JSON: got %q, %v, want a line of n2", b.String(), err)
 	}
 	if err := launcher.Logs(t.Context(), plain, &b, "n9", 1, false); err == nil || !strings.Contains(err.Error(), "n1, n2, n3, lb") {
-		t.Errorf("logs of an unknown process: %v", err)
+		t.Errorf("logs of an unknown process: got %v, want an error that lists n1, n2, n3, lb", err)
 	}
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -54,7 +54,7 @@ func TestLogs(t *testing.T) {
 	harness.Until(t, "the lines of the new process", func() bool { return strings.Contains(followed.String(), `"msg":"node is up"`) })
 	cancel()
 	if err := <-done; err != nil {
-		t.Errorf("after the end of the context: %v", err)
+		t.Errorf("after the end of the context: got %v, want no error", err)
 	}
 	// A command that follows the logs ends with the cluster.
 	go func() { done <- launcher.Logs(t.Context(), plain, &harness.Buffer{}, "", 1, true) }()

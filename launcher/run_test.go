@@ -80,15 +80,15 @@ func TestUpServesAndLeavesNothing(t *testing.T) {
 			}
 			resp.Body.Close()
 			if resp.StatusCode != http.StatusOK {
-				t.Errorf("a write gives %d", resp.StatusCode)
+				t.Errorf("a write gives %d, want 200", resp.StatusCode)
 			}
 			info, err := os.Stat(c.cfg.Socket)
 			if err != nil || info.Mode().Perm() != 0o600 {
-				t.Errorf("socket: %v, %v", info, err)
+				t.Errorf("socket: got %v, %v, want mode 600", info, err)
 			}
 			for _, n := range s.Nodes {
 				if !strings.HasPrefix(n.Log, s.Dir) || !strings.Contains(read(t, n.Log), `"msg":"node is up"`) {
-					t.Errorf("log file %s of %s", n.Log, n.Name)
+					t.Errorf("log file of %s: got %s, want one in %s that says that the node is up", n.Name, n.Log, s.Dir)
 				}
 			}
 			c.cancel()
@@ -147,7 +147,7 @@ func TestClosedOutputEndsTheCluster(t *testing.T) {
 			}
 			<-out.full
 			if _, err := client.Send(t.Context(), "kill", []string{"n2"}, 0); err != nil {
-				t.Errorf("after a write that failed: %v", err)
+				t.Errorf("after a write that failed: got %v, want no error", err)
 			}
 			err = <-done
 		case err = <-done:
@@ -178,7 +178,7 @@ func TestDownReturnsAfterTheEnd(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := c.Status(t.Context()); !errors.Is(err, control.ErrNotRunning) {
-		t.Errorf("after the end: %v", err)
+		t.Errorf("after the end: got %v, want ErrNotRunning", err)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestNodeThatDoesNotStart(t *testing.T) {
 	cfg.NodeArgs = []string{"--bogus"}
 	err := run(t, cfg).waitEnd()
 	if err == nil || !regexp.MustCompile(`^n[1-3] exited \(code 1\) while starting; its last lines:\n  (.*\n)*.*-bogus`).MatchString(err.Error()) {
-		t.Fatalf("Run gives %v", err)
+		t.Fatalf("Run gives %v, want the node that exited and its last lines, with -bogus", err)
 	}
 	gone(t, cfg, nil)
 	if left := children(t, cfg.NodeBin, cfg.PortOffset); len(left) > 0 {
@@ -223,7 +223,7 @@ func TestClusterThatIsNotReadyInTime(t *testing.T) {
 	cfg.NodeCommand = "sh -c 'echo {id} is slow; exec sleep 1h'"
 	err := run(t, cfg).waitEnd()
 	if err == nil || !regexp.MustCompile(`not ready after 2s \(--wait\): the health port of n1 (.*\n)+.* n2 .*\n  n2 is slow\n.* n3 .*\n  n3 is slow$`).MatchString(err.Error()) {
-		t.Errorf("Run gives %v", err)
+		t.Errorf("Run gives %v, want not ready after 2s, with the last lines of each node", err)
 	}
 	gone(t, cfg, nil)
 }
@@ -272,7 +272,7 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 	err := run(t, cfg).waitEnd()
 	var conflict *process.PortConflictError
 	if !errors.As(err, &conflict) || len(conflict.Ports) != len(held) {
-		t.Fatalf("Run gives %v", err)
+		t.Fatalf("Run gives %v, want a conflict of %d ports", err, len(held))
 	}
 	me := fmt.Sprintf("(pid %d)", os.Getpid())
 	for i, want := range []string{held[1] + " (HTTP of n2)", held[3] + " (health of n1)", held[2] + " (Raft of n3)", held[0] + " (HTTP of the balancer)"} {
@@ -281,7 +281,7 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 		}
 	}
 	if !strings.Contains(err.Error(), "nothing was started") || !regexp.MustCompile(`or use other ports: --port-offset \d+ is free now\.$`).MatchString(err.Error()) {
-		t.Errorf("no hint in:\n%v", err)
+		t.Errorf("Run gives %q, want it to say that nothing was started and to name a free offset", err)
 	}
 	gone(t, cfg, nil)
 }
@@ -293,7 +293,7 @@ func TestNodesThatIgnoreSIGTERMAreKilled(t *testing.T) {
 		cfg.Grace = 3e8
 	})
 	if m := c.do("stop", "n2"); !strings.Contains(m, "SIGKILL") {
-		t.Errorf("stop says %q", m)
+		t.Errorf("stop says %q, want it to name SIGKILL", m)
 	}
 	c.do("start", "n2")
 	s := c.status()

@@ -61,7 +61,7 @@ func TestRequestsAllocateNothing(t *testing.T) {
 			allowed = 1 // fasthttp makes an io.LimitReader after each request with a body
 		}
 		if n := r.AllocsPerOp(); n > allowed {
-			t.Errorf("%s: %d allocations of %d bytes for each request", name, n, r.AllocedBytesPerOp())
+			t.Errorf("%s: %d allocations of %d bytes for each request, want at most %v allocations", name, n, r.AllocedBytesPerOp(), allowed)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func warm(t testing.TB, c net.Conn) {
 	t.Helper()
 	write(t, c, plainGet)
 	if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
-		t.Fatalf("a plain GET: %+v", a)
+		t.Fatalf("a plain GET: got %+v, want 200", a)
 	}
 }
 
@@ -189,7 +189,7 @@ func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 				t.Errorf("got %+v, want status 5xx, Dengine-Outcome: unknown", a)
 			}
 			if n := writes.Load(); n != 1 {
-				t.Errorf("the write was sent %d times", n)
+				t.Errorf("the write was sent %d times, want once", n)
 			}
 		})
 	}
@@ -218,7 +218,7 @@ func TestClosedConnectionIsNotReused(t *testing.T) {
 	for i := range 50 {
 		write(t, c, plainPost("/a"))
 		if a := readAnswer(t, r, http.MethodPost); a.body != "ok" {
-			t.Fatalf("write %d: %+v", i, a)
+			t.Fatalf("write %d: got %+v, want body ok", i, a)
 		}
 		mu.Lock()
 		for _, one := range open {
@@ -331,14 +331,14 @@ func TestDrainEndsConnections(t *testing.T) {
 	<-came
 	p.stop()
 	if n, err := idle.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("an idle connection: %d bytes, %v", n, err)
+		t.Errorf("an idle connection: got %d bytes, %v, want EOF", n, err)
 	}
 	answer <- struct{}{}
 	if a := readAnswer(t, bufio.NewReader(busy), http.MethodPost); a.body != "ok" || a.header.Get("Connection") != "close" {
 		t.Errorf("got %+v, want body ok, Connection: close", a)
 	}
 	if <-p.done; p.err != nil {
-		t.Error(p.err)
+		t.Errorf("Run: got %v, want no error", p.err)
 	}
 }
 
@@ -391,7 +391,7 @@ func TestRequestsShareFewConnections(t *testing.T) {
 				_, _ = io.WriteString(c, plainPost("/a"))
 				resp, err := http.ReadResponse(r, nil)
 				if err != nil || resp.StatusCode != http.StatusOK {
-					t.Errorf("request %d: %v, %v", i, resp, err)
+					t.Errorf("request %d: got %v, %v, want 200", i, resp, err)
 					return
 				}
 				_, _ = io.Copy(io.Discard, resp.Body)
@@ -400,7 +400,7 @@ func TestRequestsShareFewConnections(t *testing.T) {
 	}
 	clients.Wait()
 	if n := most.Load(); n != 1 {
-		t.Errorf("%d connections at the same time", n)
+		t.Errorf("%d connections at the same time, want 1", n)
 	}
 	if s := p.Status().Requests; s.Writes != 400 || s.InFlight != 0 {
 		t.Errorf("of 400 writes %d were counted, and %d are in flight", s.Writes, s.InFlight)
@@ -432,7 +432,7 @@ func TestDataBehindAResponse(t *testing.T) {
 		for _, path := range []string{"/more", "/next"} {
 			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")
 			if a := readAnswer(t, r, http.MethodGet); a.body != "ok" {
-				t.Fatalf("%s: %+v", path, a)
+				t.Fatalf("%s: got %+v, want body ok", path, a)
 			}
 			if path == "/more" {
 				<-let

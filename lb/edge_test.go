@@ -118,11 +118,11 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 	})
 	select {
 	case head := <-heads:
-		t.Errorf("the backend got %q", head)
+		t.Errorf("the backend got %q, want nothing", head)
 	default:
 	}
 	if r := do(t, client(t), "GET", p.url("/next"), ""); r.status != 200 {
-		t.Errorf("the next request got %+v", r)
+		t.Errorf("the next request got %+v, want 200", r)
 	}
 }
 
@@ -136,12 +136,12 @@ func TestChunkedBodyOverTheLimit(t *testing.T) {
 	chunk := fmt.Sprintf("%x\r\n%s\r\n", 400, strings.Repeat("a", 400))
 	got := raw(t, p.Addr(), "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"+chunk+chunk+"\x00"+chunk+"0\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 413") || !strings.Contains(got, "body_too_large") {
-		t.Errorf("got %q", got)
+		t.Errorf("chunked body over the limit: got %q, want 413 body_too_large", got)
 	}
 	select {
 	case head := <-heads:
 		if !strings.HasPrefix(head, "half: ") {
-			t.Errorf("the backend got %q", head)
+			t.Errorf("the backend got %q, want no complete request", head)
 		}
 	case <-time.After(deadline):
 		t.Error("the backend was left waiting")
@@ -158,7 +158,7 @@ func TestRequestHeaders(t *testing.T) {
 		"Upgrade: x\r\nExpect: 100-continue\r\nX-Forwarded-For: 6.6.6.6\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Host: evil\r\nX-Real-IP: 6.6.6.6\r\nForwarded: for=6.6.6.6\r\n"+
 		"Via: 1.0 other\r\nX-Request-Id: mine\r\nDengine-Session: s\r\nDengine-Sequence: 1\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\nContent-Length: 3\r\n\r\nabc")
 	if !strings.HasSuffix(got, "\r\n\r\nok") {
-		t.Fatalf("got %q", got)
+		t.Fatalf("PUT with hop-by-hop and forwarding headers: got %q, want body ok", got)
 	}
 	want := "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\n" +
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nDengine-Min-Index: 7\r\nCookie: a=b; c=\"d\"\r\n" +
@@ -168,11 +168,11 @@ func TestRequestHeaders(t *testing.T) {
 	}
 	raw(t, p.Addr(), "GET http://x/abs?q HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if head := <-heads; !strings.HasPrefix(head, "GET /abs?q HTTP/1.1\r\nHost: x\r\n") {
-		t.Errorf("absolute form: %q", head)
+		t.Errorf("absolute form: got %q, want GET /abs?q with Host x", head)
 	}
 	raw(t, p.Addr(), "OPTIONS * HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if head := <-heads; !strings.HasPrefix(head, "OPTIONS * HTTP/1.1\r\n") {
-		t.Errorf("asterisk form: %q", head)
+		t.Errorf("asterisk form: got %q, want OPTIONS *", head)
 	}
 }
 
@@ -191,7 +191,7 @@ func TestTrustedForwardedIsAppendedTo(t *testing.T) {
 		}
 	}
 	if strings.Count(head, "X-Forwarded-For") != 1 || strings.Count(head, "X-Forwarded-Proto") != 1 {
-		t.Errorf("twice in %q", head)
+		t.Errorf("the backend got %q, want X-Forwarded-For and X-Forwarded-Proto once each", head)
 	}
 	raw(t, p.Addr(), "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\nGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nX-Forwarded-For: 1.1.1.1\r\n\r\n")
 	if head := <-heads; !strings.Contains(head, "\r\nX-Forwarded-For: 192.0.2.1\r\n") {
@@ -208,7 +208,7 @@ func TestAnswerHeaders(t *testing.T) {
 	p.settled(t, 1, addr)
 	got := raw(t, p.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if !strings.HasPrefix(got, "HTTP/1.1 299 Fine by me\r\n") || !strings.HasSuffix(got, "\r\n\r\nok") {
-		t.Errorf("got %q", got)
+		t.Errorf("GET: got %q, want the backend's status line with 299 and body ok", got)
 	}
 	for _, want := range []string{"x-lower-Case: kept", "X-Twice: 1", "X-Twice: 2", "Set-Cookie: a=b; Path=/", "Set-Cookie: c=d", "Server: theirs",
 		"Content-Type: text/odd", "Content-Encoding: gzip, br", `ETag: "x"`, "Content-Length: 2", "Connection: close", "Date: "} {
@@ -218,7 +218,7 @@ func TestAnswerHeaders(t *testing.T) {
 	}
 	for _, bad := range []string{"X-Hop", "Keep-Alive", "Proxy-Authenticate", "Trailer"} {
 		if strings.Contains(got, bad) {
-			t.Errorf("%q is in %q", bad, got)
+			t.Errorf("got %q, want no %s", got, bad)
 		}
 	}
 }
@@ -237,7 +237,7 @@ func TestConnectionsAreReused(t *testing.T) {
 		readAnswer(t, r, http.MethodPost)
 	}
 	if n := connections.Load(); n != 1 {
-		t.Errorf("%d connections for successive requests", n)
+		t.Errorf("%d connections for successive requests, want 1", n)
 	}
 }
 
@@ -248,7 +248,7 @@ func TestPipelinedRequests(t *testing.T) {
 	p.settled(t, 1, addr)
 	got := raw(t, p.Addr(), "PUT /1 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\naGET /2 HTTP/1.1\r\nHost: x\r\n\r\nGET /3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	if strings.Count(got, "HTTP/1.1 200") != 3 {
-		t.Errorf("got %q", got)
+		t.Errorf("three pipelined requests: got %q, want 200 three times", got)
 	}
 	for _, want := range []string{"PUT /1 ", "GET /2 ", "GET /3 "} {
 		if head := <-heads; !strings.HasPrefix(head, want) {
@@ -276,7 +276,7 @@ func TestUnaskedDataOnAnIdleConnection(t *testing.T) {
 	c := client(t)
 	for i := range 3 {
 		if r := do(t, c, "GET", p.url("/"), ""); r.status != 200 || r.body != "ok" {
-			t.Fatalf("read %d got %+v", i, r)
+			t.Fatalf("read %d got %+v, want 200 with body ok", i, r)
 		}
 		speak <- struct{}{}
 		<-spoke
@@ -293,9 +293,9 @@ func TestConnectionOptionsAreBounded(t *testing.T) {
 		return raw(t, p.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nConnection: close"+strings.Repeat(", a", n-1)+"\r\n\r\n")
 	}
 	if got := ask(32); !strings.HasPrefix(got, "HTTP/1.1 200") {
-		t.Errorf("32 options: %q", got)
+		t.Errorf("32 options: got %q, want 200", got)
 	}
 	if got := ask(33); !strings.HasPrefix(got, "HTTP/1.1 400") || !strings.Contains(got, "at most 32 options") {
-		t.Errorf("33 options: %q", got)
+		t.Errorf("33 options: got %q, want 400 that names the limit of 32", got)
 	}
 }

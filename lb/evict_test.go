@@ -39,7 +39,7 @@ func TestIdleClientsMakeRoom(t *testing.T) {
 	}
 	for name, c := range idle {
 		if _, err := io.Copy(io.Discard, c); err != nil && !errors.Is(err, unix.ECONNRESET) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a closed connection", name, err)
 		}
 	}
 	if s := p.Status().Clients; s.Rejected > 0 || s.Evicted < uint64(len(idle)) {
@@ -72,19 +72,19 @@ func TestBusyClientsStay(t *testing.T) {
 	}
 	got := raw(t, p.Addr(), plainGet)
 	if !strings.HasPrefix(got, "HTTP/1.1 503") || !strings.Contains(got, `"too_many_connections"`) {
-		t.Errorf("the new client got %q", got)
+		t.Errorf("the new client got %q, want 503 too_many_connections", got)
 	}
 	resp, err := http.ReadResponse(bufio.NewReader(strings.NewReader(got)), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(resp.Body); err != nil {
-		t.Errorf("its body: %v", err)
+		t.Errorf("its body: got %v, want it complete", err)
 	}
 	close(let)
 	for _, c := range []net.Conn{fresh, used} {
 		if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
-			t.Errorf("a waiting client got %+v", a)
+			t.Errorf("a waiting client got %+v, want 200", a)
 		}
 	}
 }

@@ -52,7 +52,7 @@ func (p *proxy) readers(t testing.TB) (ids []string) {
 	for range 12 {
 		r := do(t, c, "GET", p.url("/kv/a"), "")
 		if r.status != 200 {
-			t.Errorf("a read got %+v", r)
+			t.Errorf("a read got %+v, want 200", r)
 		}
 		if !slices.Contains(ids, r.body) {
 			ids = append(ids, r.body)
@@ -73,13 +73,13 @@ func TestMembersAreFollowed(t *testing.T) {
 	nodes[1].lead(2)
 	p.settled(t, 3, "n2")
 	if s := p.Status(); s.Cluster != "x" || s.Backends[0].Cluster != "x" {
-		t.Errorf("status: %+v", s)
+		t.Errorf("status: got %+v, want cluster x for the balancer and its first backend", s)
 	}
 	n4 := startNode(t, "n4")
 	belong("x", nodes[1], nodes[2], n4) // the report of n1, which does not lead, does not count
 	p.backends(t, "n2", "n3", "n4")
 	if got := p.readers(t); !slices.Equal(got, []string{"n2", "n3", "n4"}) {
-		t.Errorf("reads went to %v", got)
+		t.Errorf("reads went to %v, want n2, n3 and n4", got)
 	}
 	moved := startNode(t, "n3")
 	belong("x", nodes[1], moved, n4)
@@ -112,11 +112,11 @@ func TestNodeOfAnotherClusterGetsNothing(t *testing.T) {
 			c := client(t)
 			for range 6 {
 				if r := do(t, c, "PUT", p.url("/kv/a"), "x"); r.body != "n1" {
-					t.Errorf("a write got %+v", r)
+					t.Errorf("a write got %+v, want body n1", r)
 				}
 			}
 			if got := p.readers(t); !slices.Equal(got, []string{"n1", "n2"}) {
-				t.Errorf("reads went to %v", got)
+				t.Errorf("reads went to %v, want n1 and n2", got)
 			}
 			nodes[0].follow(3) // only the node of the other cluster leads
 			p.settled(t, 2, "")
@@ -178,7 +178,7 @@ func TestServiceIsRestored(t *testing.T) {
 	}
 	belong("z", k.nodes...)
 	if r := await(t, lost); r.status != 504 || r.header.Get("Dengine-Outcome") != "unknown" || !strings.Contains(r.body, "another cluster") {
-		t.Errorf("the write in doubt got %+v", r)
+		t.Errorf("the write in doubt got %+v, want 504 with outcome unknown that names another cluster", r)
 	}
 	k.fail(k.nodes[0], fault{})
 	k.nodes[1].lead(1) // in the new cluster, terms begin with 1
@@ -228,16 +228,16 @@ func TestNewClusterOnEmptyDisksIsNotServed(t *testing.T) {
 	nodes[2].follow(1)
 	const way = "restart the balancer to serve new"
 	if r := await(t, held); r.status != 503 || r.code() != "other_cluster" || r.header.Get("Dengine-Outcome") != "not-applied" || !strings.Contains(r.body, way) {
-		t.Errorf("the write got %+v", r)
+		t.Errorf("the write got %+v, want 503 other_cluster, not-applied, with %q", r, way)
 	}
 	if r := do(t, client(t), "GET", p.url("/kv/a"), ""); r.status != 503 || !strings.Contains(r.body, way) {
-		t.Errorf("a read got %+v", r)
+		t.Errorf("a read got %+v, want 503 with %q", r, way)
 	}
 	if r := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/readyz", ""); r.status != 503 || !strings.Contains(r.body, way) {
-		t.Errorf("/readyz: %+v", r)
+		t.Errorf("/readyz: got %+v, want 503 with %q", r, way)
 	}
 	if n := logs.FilterMessageSnippet(way).FilterLevelExact(zap.ErrorLevel).Len(); n != 1 {
-		t.Errorf("the log has %d such lines", n)
+		t.Errorf("the log has %d errors with %q, want 1", n, way)
 	}
 	later := start(t, config(nodes...))
 	later.settled(t, 2, "n2")
@@ -275,7 +275,7 @@ func TestLeaderWithoutHealthPort(t *testing.T) {
 		lead(leader, uint64(3+i))
 		p.settled(t, 2, leader.id)
 		if r := do(t, c, "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.header.Get("Dengine-Node") != leader.id {
-			t.Errorf("a write while %s leads got %+v", leader.id, r)
+			t.Errorf("a write while %s leads got %+v, want 200 from that node", leader.id, r)
 		}
 	}
 	if be := p.backend("n1"); be.State != "down" || !strings.Contains(be.Reason, "its followers report that it leads") {

@@ -112,7 +112,7 @@ func TestBackendsWithTLS(t *testing.T) {
 			check(web, "plain", 1)
 			if c.problem == "" {
 				if r := do(t, client(t), "POST", web.url("/"), "x"); r.status != 200 {
-					t.Errorf("a request: %+v", r)
+					t.Errorf("a request: got %+v, want 200", r)
 				}
 			}
 
@@ -156,7 +156,7 @@ func TestOnlyAPublicCertificate(t *testing.T) {
 	c.Transport.(*http.Transport).TLSClientConfig = ca.HostClient("localhost")
 	for _, addr := range []string{p.Addr() + "/kv/a", p.AdminAddr() + "/livez"} {
 		if r := do(t, c, "GET", "https://"+addr, ""); r.status != 200 {
-			t.Errorf("%s: %+v", addr, r)
+			t.Errorf("%s: got %+v, want 200", addr, r)
 		}
 	}
 }
@@ -186,7 +186,7 @@ func TestNameOfTheSite(t *testing.T) {
 		if c.problem != "" {
 			eventually(t, c.problem, func() bool { return strings.Contains(p.Status().Backends[0].Reason, c.problem) })
 		} else if r := do(t, client(t), "GET", p.url("/"), ""); r.status != 200 {
-			t.Errorf("%+v: %+v", c, r)
+			t.Errorf("%+v: got %+v, want 200", c, r)
 		}
 	}
 }

@@ -60,7 +60,7 @@ func TestAccessLogHasFailedAttempts(t *testing.T) {
 			}
 			if json.Unmarshal(line, &l) == nil && len(l.Tries) > 0 {
 				if l.ID != "mine" || l.Trace != "00-1-2-01" || l.Backend == "n1" || l.Attempts != 2 || l.Tries[0].Backend != "n1" || l.Tries[0].Cause == "" {
-					t.Errorf("%s", line)
+					t.Errorf("access log: got %s, want id mine, trace 00-1-2-01 and 2 attempts, of which the first failed on n1 with a cause", line)
 				}
 				return true
 			}

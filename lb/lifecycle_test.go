@@ -34,7 +34,7 @@ func TestReloadWhileDraining(t *testing.T) {
 	p := start(t, cfg)
 	p.settled(t, 1, "n1")
 	if r := do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", ""); r.status != 202 {
-		t.Fatalf("drain: %+v", r)
+		t.Fatalf("drain: got %+v, want 202", r)
 	}
 	refused(t, p.Addr())
 	cfg.Limits.IdleTimeout++
@@ -44,7 +44,7 @@ func TestReloadWhileDraining(t *testing.T) {
 	p.stop()
 	p.ended(t)
 	if p.err != nil {
-		t.Errorf("Run: %v", p.err)
+		t.Errorf("Run: got %v, want no error", p.err)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestDrainEndsRequestsOnRemovedBackends(t *testing.T) {
 	p.stop()
 	p.ended(t)
 	if !errors.Is(p.err, lb.ErrDrain) {
-		t.Errorf("Run: %v", p.err)
+		t.Errorf("Run: got %v, want ErrDrain", p.err)
 	}
 	await(t, hung)
 }
@@ -126,7 +126,7 @@ func TestReloadAfterTheEnd(t *testing.T) {
 	}
 	for _, b := range []*lb.Balancer{p.Balancer, closed} {
 		if err := b.Reload(cfg); err == nil || !strings.Contains(err.Error(), "has ended") {
-			t.Error(err)
+			t.Errorf("Reload after the end: got %v, want an error that the balancer has ended", err)
 		}
 	}
 }
@@ -160,7 +160,7 @@ func TestInFlightCountsStreams(t *testing.T) {
 		for got := ""; !strings.Contains(got, "hello"); {
 			b, err := r.ReadByte()
 			if err != nil {
-				t.Fatalf("%q: %v after %q", request, err, got)
+				t.Fatalf("%q: %v after %q, want hello", request, err, got)
 			}
 			got += string(b)
 		}
@@ -174,7 +174,7 @@ func TestInFlightCountsStreams(t *testing.T) {
 	}
 	eventually(t, "none in flight", func() bool { return p.Status().Requests.InFlight == 0 })
 	if s := p.Status(); s.Requests.Reads != 3 {
-		t.Errorf("%d reads are counted", s.Requests.Reads)
+		t.Errorf("%d reads are counted, want 3", s.Requests.Reads)
 	}
 }
 
@@ -196,7 +196,7 @@ func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
 	got, err := io.ReadAll(c)
 	if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 503") || !strings.Contains(string(got), `"client_left"`) ||
 		!strings.Contains(string(got), "Dengine-Outcome: not-applied") {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("half-closed client: got %q, %v, want 503 client_left with outcome not-applied", got, err)
 	}
 	eventually(t, "the log to say that the client left", func() bool {
 		b, err := os.ReadFile(path)

@@ -44,17 +44,17 @@ func TestBufferedBodiesAreBounded(t *testing.T) {
 	write(t, slow, fmt.Sprintf("PUT /kv/slow HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body[1:]))
 	eventually(t, "the slow request to have its memory", func() bool { return p.Status().Requests.BufferedBytes >= int64(len(body)) })
 	if r := do(t, c, "PUT", p.url("/kv/a"), body); r.status != 200 {
-		t.Errorf("a long body: %+v", r)
+		t.Errorf("a long body: got %+v, want 200", r)
 	}
 	if got := most.Load(); got < int64(len(body)) || got > int64(lb.Tune(&cfg).Limits.MemoryBytes) {
 		t.Errorf("request bodies took %d bytes of memory, the limit is %d", got, lb.Tune(&cfg).Limits.MemoryBytes)
 	}
 	if r := do(t, c, "PUT", p.url("/kv/a"), "short"); r.status != 200 {
-		t.Errorf("a short body: %+v", r)
+		t.Errorf("a short body: got %+v, want 200", r)
 	}
 	write(t, slow, "x")
 	if b, err := bufio.NewReader(slow).ReadString('\n'); err != nil || !strings.Contains(b, "200") {
-		t.Errorf("the slow request: %q, %v", b, err)
+		t.Errorf("the slow request: got %q, %v, want 200", b, err)
 	}
 	eventually(t, "the memory to be free", func() bool { return p.Status().Requests.BufferedBytes == 0 })
 }
@@ -79,7 +79,7 @@ func TestAllConnectionsInUse(t *testing.T) {
 	}
 	overloaded(t, do(t, client(t), "PUT", p.url("/kv/b"), "x"), "connections to the backend")
 	if s := p.Status(); s.Held.Total != 1 {
-		t.Errorf("one request waited, %d are counted", s.Held.Total)
+		t.Errorf("one request waited, %d are counted, want 1", s.Held.Total)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestLongRequestsAreLimited(t *testing.T) {
 	eventually(t, "the third upload to wait", func() bool { return p.Status().Held.Now == 1 })
 	for _, method := range []string{"PUT", "GET"} {
 		if r := do(t, c, method, p.url("/kv/b"), ""); r.status != 200 {
-			t.Errorf("%s during the uploads: %+v", method, r)
+			t.Errorf("%s during the uploads: got %+v, want 200", method, r)
 		}
 	}
 	short := cfg
@@ -119,7 +119,7 @@ func TestLongRequestsAreLimited(t *testing.T) {
 	}
 	_ = uploads[0].Close()
 	if r := await(t, third); r.status != 200 {
-		t.Errorf("the upload that waited: %+v", r)
+		t.Errorf("the upload that waited: got %+v, want 200", r)
 	}
 	for range 5 {
 		if r := do(t, c, "PUT", p.url("/kv/b"), strings.Repeat("x", 100)); r.status != 200 {
@@ -159,10 +159,10 @@ func TestShareOfLongRequests(t *testing.T) {
 	own := async(client(t), "GET", p.url("/"), "", "X-Forwarded-For", "10.0.0.1")
 	eventually(t, "another request of the client to wait", func() bool { return p.Status().Requests.InFlight == 5 })
 	if r := do(t, client(t), "GET", p.url("/"), "", "X-Forwarded-For", "10.0.0.1, 10.0.0.2"); r.status != 200 {
-		t.Errorf("another client got %+v", r)
+		t.Errorf("another client got %+v, want 200", r)
 	}
 	if r := await(t, own); r.status != 200 {
-		t.Errorf("the client of the downloads got %+v", r)
+		t.Errorf("the client of the downloads got %+v, want 200", r)
 	}
 	eventually(t, "the requests to end", func() bool { return p.Status().Requests.InFlight <= 3 })
 	if n := p.Status().Requests.InFlight; n != 3 {
@@ -193,7 +193,7 @@ func TestSharesBehindAProxy(t *testing.T) {
 	nodes[2].lead(2)
 	for _, ch := range held {
 		if r := await(t, ch); r.status != 200 {
-			t.Errorf("a write that waited got %+v", r)
+			t.Errorf("a write that waited got %+v, want 200", r)
 		}
 	}
 }
@@ -219,10 +219,10 @@ func TestOverloadedLeader(t *testing.T) {
 		t.Errorf("got %+v, want status 503, code table_full, the text 'delete something', Dengine-Outcome: not-applied, Retry-After", r)
 	}
 	if n := n.writes.Load(); n < 2 || n > 15 {
-		t.Errorf("%d attempts", n)
+		t.Errorf("write to an overloaded leader: got %d attempts, want 2 to 15", n)
 	}
 	if s := p.Status(); s.Held.Total != 1 {
-		t.Errorf("one request waited, %d are counted", s.Held.Total)
+		t.Errorf("one request waited, %d are counted, want 1", s.Held.Total)
 	}
 }
 
@@ -255,7 +255,7 @@ func TestAnswerBeforeTheBodyWasRead(t *testing.T) {
 			}()
 			line, err := bufio.NewReader(conn).ReadString('\n')
 			if err != nil || !strings.HasPrefix(line, "HTTP/1.1 413") {
-				t.Errorf("got %q, %v", line, err)
+				t.Errorf("response before the body was read: got %q, %v, want 413", line, err)
 			}
 		})
 	}
@@ -295,11 +295,11 @@ func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
 		_, _ = io.CopyN(conn, zeros{}, 30<<20)
 	}()
 	if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || !strings.HasPrefix(line, "HTTP/1.1 503") {
-		t.Fatalf("got %q, %v", line, err)
+		t.Fatalf("early refusal: got %q, %v, want 503", line, err)
 	}
 	close(refused)
 	if r := do(t, client(t), "GET", p.url("/next"), ""); r.status != 200 || r.body != "ok" {
-		t.Errorf("the next request got %d %q", r.status, r.body)
+		t.Errorf("the next request got %d %q, want 200 with body ok", r.status, r.body)
 	}
 }
 

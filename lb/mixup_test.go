@@ -179,7 +179,7 @@ func TestMuxedReadsAreNeverMixedUp(t *testing.T) {
 			for n := 0; p.MuxedReads() < 1500 && n < 100_000; n++ {
 				path := fmt.Sprintf("/kv/%d-%d", i, n)
 				if r, err := try(c, "GET", p.url(path), ""); err != nil || r.status != 200 || r.body != path {
-					t.Errorf("GET %s: got %d %q, %v", path, r.status, r.body, err)
+					t.Errorf("GET %s: got %d %q, %v, want 200 with the path as its body", path, r.status, r.body, err)
 					return
 				}
 			}

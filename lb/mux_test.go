@@ -32,7 +32,7 @@ func writers(t *testing.T, p *proxy, n int) (stop func()) {
 				path := fmt.Sprintf("/kv/w%d-%d", i, k)
 				r, err := try(c, "PUT", p.url(path), strings.Repeat("x", (i*31+k*7)%2000))
 				if err != nil || r.status != 200 || r.body != path {
-					t.Errorf("%s: got %d %q, %v", path, r.status, r.body, err)
+					t.Errorf("%s: got %d %q, %v, want 200 with the path as its body", path, r.status, r.body, err)
 					return
 				}
 			}
@@ -56,11 +56,11 @@ func (k *keepers) all(t *testing.T) {
 	k.locked(func() {
 		for path, n := range k.executed {
 			if n != 1 {
-				t.Errorf("%s was executed %d times", path, n)
+				t.Errorf("%s was executed %d times, want once", path, n)
 			}
 		}
 		if len(k.plain) > 0 {
-			t.Errorf("%d writes arrived without a number", len(k.plain))
+			t.Errorf("%d writes arrived without a number, want 0", len(k.plain))
 		}
 	})
 }
@@ -108,7 +108,7 @@ func TestNodeWithoutMuxes(t *testing.T) {
 	stop()
 	k.all(t)
 	if n := p.Muxed(); n > 0 {
-		t.Errorf("%d writes over muxes", n)
+		t.Errorf("%d writes over muxes, want 0", n)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestBrokenMuxes(t *testing.T) {
 	stop()
 	k.all(t)
 	if s := p.Status().Session; s.Replays == 0 || s.InFlight != 0 {
-		t.Errorf("session: %+v", s)
+		t.Errorf("session: got %+v, want some replays and nothing in flight", s)
 	}
 }
 
@@ -230,7 +230,7 @@ func TestWriteThatBreaksTheMux(t *testing.T) {
 		}
 		k.locked(func() {
 			if n := k.arrived[path]; n > 3 {
-				t.Errorf("the write was sent %d times", n)
+				t.Errorf("the write was sent %d times, want at most 3", n)
 			}
 		})
 	}
@@ -273,7 +273,7 @@ func TestClientsAreNotBalancers(t *testing.T) {
 		}
 		for _, path := range []string{"/dengine/role", "/dengine/role?a"} {
 			if r := do(t, client(t), "GET", p.url(path), ""); r.status != 404 || r.code() != "not_found" {
-				t.Errorf("%+v: GET %s: %+v", checks, path, r)
+				t.Errorf("%+v: GET %s: got %+v, want 404 not_found", checks, path, r)
 			}
 		}
 	}
@@ -323,7 +323,7 @@ func TestClientLeavesDuringAMuxedWrite(t *testing.T) {
 		}
 	}
 	if s := p.Status(); s.Session.InFlight != 0 || s.Requests.InFlight != 0 {
-		t.Errorf("in flight: %+v, %+v", s.Session, s.Requests)
+		t.Errorf("in flight: got %+v, %+v, want nothing", s.Session, s.Requests)
 	}
 	for i := range 3 {
 		k.once(t, fmt.Sprint("/kv/slow", i), 1)

@@ -114,14 +114,14 @@ func TestMuxRejectsOtherResponses(t *testing.T) {
 			for i := 0; scripted.Load() < 3; i++ {
 				path := fmt.Sprintf("/kv/%d", i)
 				if r := do(t, c, "PUT", p.url(path), "x"); r.status != 200 || r.body != path {
-					t.Fatalf("%s: got %+v", path, r)
+					t.Fatalf("%s: got %+v, want 200 with the path as its body", path, r)
 				}
 				if i > 10_000 {
-					t.Fatal("no mux")
+					t.Fatal("no mux was used after 10,000 writes")
 				}
 			}
 			if s := p.Status().Session; s.Doubts == 0 || s.Replays == 0 {
-				t.Errorf("session: %+v", s)
+				t.Errorf("session: got %+v, want some doubts and replays", s)
 			}
 		})
 	}

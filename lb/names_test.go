@@ -93,7 +93,7 @@ func TestNameWithSeveralAddresses(t *testing.T) {
 	z.answer(t, nil, a)
 	served("another address", a)
 	if name := p.Status().Backends[0].HTTP; name != cfg.Backends[0].HTTP {
-		t.Errorf("a single backend is called %q", name)
+		t.Errorf("a single backend is called %q, want %q", name, cfg.Backends[0].HTTP)
 	}
 	cookie := do(t, client(t), "GET", p.url("/"), "").header.Get("Set-Cookie")
 	z.answer(t, nil, c, "::1", a, b, a)
@@ -129,7 +129,7 @@ func TestLeaderBehindASharedName(t *testing.T) {
 	z.answer(t, nil, "127.0.0.11", leader, "127.0.0.13")
 	for range 6 {
 		if r := do(t, client(t), "POST", p.url("/"), "x"); r.body != leader {
-			t.Errorf("a write got %+v", r)
+			t.Errorf("a write got %+v, want body %s", r, leader)
 		}
 	}
 }
@@ -160,7 +160,7 @@ func TestSharedNameFindsMembers(t *testing.T) {
 					return slices.EqualFunc(p.Status().Backends, nodes, func(be lb.BackendStatus, n *node) bool { return be.HTTP == n.http && be.Ready })
 				})
 				if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n1" {
-					t.Errorf("a write got %+v", r)
+					t.Errorf("a write got %+v, want body n1", r)
 				}
 			}
 		})

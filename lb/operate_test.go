@@ -66,7 +66,7 @@ func TestDrainFinishesWhatIsInFlight(t *testing.T) {
 	p.stop()
 	refused(t, addr)
 	if r := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/readyz", ""); r.status != 503 {
-		t.Errorf("readyz while draining: %+v", r)
+		t.Errorf("readyz while draining: got %+v, want 503", r)
 	}
 	nodes[0].lead(2)
 	close(release)
@@ -77,7 +77,7 @@ func TestDrainFinishesWhatIsInFlight(t *testing.T) {
 	}
 	<-p.done // the idle connection does not delay the end
 	if p.err != nil {
-		t.Errorf("Run: %v", p.err)
+		t.Errorf("Run: got %v, want no error", p.err)
 	}
 }
 
@@ -99,12 +99,12 @@ func TestDrainHasAnEnd(t *testing.T) {
 	eventually(t, "the read to be in flight", func() bool { return p.Status().Requests.InFlight == 2 })
 	p.stop()
 	if r := await(t, held); r.status != 503 || r.code() != "no_leader" {
-		t.Errorf("the held write got %+v", r)
+		t.Errorf("the held write got %+v, want 503 no_leader", r)
 	}
 	await(t, hung)
 	<-p.done
 	if !errors.Is(p.err, lb.ErrDrain) {
-		t.Errorf("Run: %v", p.err)
+		t.Errorf("Run: got %v, want ErrDrain", p.err)
 	}
 }
 
@@ -117,23 +117,23 @@ func TestDrainByAdminPort(t *testing.T) {
 	admin := "http://" + p.AdminAddr()
 	c := client(t)
 	if r := do(t, c, "GET", admin+"/drain", ""); r.status != 405 || r.header.Get("Allow") != "POST, DELETE" {
-		t.Errorf("GET /drain: %+v", r)
+		t.Errorf("GET /drain: got %+v, want 405 that allows POST and DELETE", r)
 	}
 	if r := do(t, c, "POST", admin+"/drain", "", "Origin", "http://evil"); r.status != 403 || r.code() != "forbidden" {
-		t.Errorf("POST /drain by a browser: %+v", r)
+		t.Errorf("POST /drain by a browser: got %+v, want 403 forbidden", r)
 	}
 	if r := do(t, c, "GET", admin+"/readyz", ""); r.status != 200 {
-		t.Errorf("readyz before: %+v", r)
+		t.Errorf("readyz before: got %+v, want 200", r)
 	}
 	if r := do(t, c, "POST", admin+"/drain", ""); r.status != 202 {
-		t.Errorf("POST /drain: %+v", r)
+		t.Errorf("POST /drain: got %+v, want 202", r)
 	}
 	if r := do(t, c, "GET", admin+"/readyz", ""); r.status != 503 || r.code() != "not_ready" {
-		t.Errorf("readyz after: %+v", r)
+		t.Errorf("readyz after: got %+v, want 503 not_ready", r)
 	}
 	refused(t, p.Addr())
 	if r := do(t, c, "GET", admin+"/livez", ""); r.status != 200 {
-		t.Errorf("livez: %+v", r)
+		t.Errorf("livez: got %+v, want 200", r)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestDrainBackend(t *testing.T) {
 	var old reply
 	eventually(t, "a session at a", func() bool { old = get(); return old.body == "a" })
 	if r := do(t, c, "POST", drain+"?backend=a", ""); r.status != 202 || !strings.Contains(r.body, `"state":"drained"`) {
-		t.Errorf("drain a backend: %+v", r)
+		t.Errorf("drain a backend: got %+v, want 202 with state drained", r)
 	}
 	for range 6 {
 		if r := get(); r.body == "a" {
@@ -166,14 +166,14 @@ func TestDrainBackend(t *testing.T) {
 	eventually(t, "the end of the connections to the drained backend", func() bool { return p.Status().Backends[0].Connections == 0 })
 	for _, query := range []string{"?backend=", "?backend=d", "?backedn=b"} {
 		if r := do(t, c, "POST", drain+query, ""); r.status != 404 || p.Status().Draining {
-			t.Errorf("%s: %+v", query, r)
+			t.Errorf("%s: got %+v, want 404 and no drain of the balancer", query, r)
 		}
 	}
 	if r := do(t, c, "DELETE", drain+"?backend=a", "", "Origin", "http://evil"); r.status != 403 {
-		t.Errorf("DELETE by a browser: %+v", r)
+		t.Errorf("DELETE by a browser: got %+v, want 403", r)
 	}
 	if r := do(t, c, "DELETE", drain+"?backend="+cfg.Backends[0].HTTP, ""); r.status != 202 {
-		t.Errorf("put the backend back: %+v", r)
+		t.Errorf("put the backend back: got %+v, want 202", r)
 	}
 	eventually(t, "a new session at a", func() bool { return get().body == "a" })
 }
@@ -199,7 +199,7 @@ func TestReloadKeepsConnections(t *testing.T) {
 		return resp.Header.Get("Dengine-Node")
 	}
 	if got := ask(); got != "n1" {
-		t.Fatalf("before: %q", got)
+		t.Fatalf("before the reload: got %q, want n1", got)
 	}
 	next := config(nodes[1])
 	next.Limits.HeaderBytes = 2048
@@ -209,7 +209,7 @@ func TestReloadKeepsConnections(t *testing.T) {
 	}
 	p.settled(t, 1, "n2")
 	if got := ask(); got != "n2" {
-		t.Errorf("after, on the same connection: %q", got)
+		t.Errorf("after the reload, on the same connection: got %q, want n2", got)
 	}
 	if got := raw(t, p.Addr(), "GET / HTTP/1.1\r\nHost: x\r\nA: "+strings.Repeat("a", 3000)+"\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 431") {
 		t.Errorf("a new connection does not have the new limit: %q", got)
@@ -224,11 +224,11 @@ func TestReloadKeepsConnections(t *testing.T) {
 		bad := config(nodes[2])
 		change(&bad)
 		if err := p.Reload(bad); err == nil || !strings.Contains(err.Error(), name) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want an error that names it", name, err)
 		}
 	}
 	if got := ask(); got != "n2" {
-		t.Errorf("after refused reloads: %q", got)
+		t.Errorf("after refused reloads: got %q, want n2", got)
 	}
 }
 
@@ -286,11 +286,11 @@ func TestAccessLog(t *testing.T) {
 		Duration, Held                             float64
 	}
 	if err := json.Unmarshal(lines[0], &line); err != nil {
-		t.Fatalf("%s: %v", lines[0], err)
+		t.Fatalf("%s: got %v, want a JSON line", lines[0], err)
 	}
 	if line.Method != "PUT" || line.Path != "/kv/a" || line.Status != 200 || line.Bytes != 5 || line.Backend != "n1" ||
 		line.Attempts != 1 || line.Class != "write" || line.Duration <= 0 || !strings.HasPrefix(line.Client, "127.0.0.1:") || line.Time == "" {
-		t.Errorf("got %s", lines[0])
+		t.Errorf("access log: got %s, want PUT /kv/a as a write to n1 with 200, 5 bytes, 1 attempt, a duration, a client and a time", lines[0])
 	}
 	if !bytes.Contains(lines[2], []byte(`"status":500`)) {
 		t.Errorf("the failed one is not logged: %s", lines[2])
@@ -329,7 +329,7 @@ func TestAdmin(t *testing.T) {
 		t.Errorf("got %+v, want version v1.2.3, leader n1, term 7, 3 backends, 1 read, 1 write, a start time", s)
 	}
 	if be := s.Backends[0]; be.ID != "n1" || !be.Leader || !be.Up || !be.Ready || be.Role != "leader" || be.Term != 7 || be.Requests == 0 {
-		t.Errorf("n1: %+v", be)
+		t.Errorf("n1: got %+v, want a ready leader of term 7 that is up and has had requests", be)
 	}
 	r := do(t, c, "GET", admin+"/metrics", "")
 	parser := expfmt.NewTextParser(model.UTF8Validation)
@@ -352,25 +352,25 @@ func TestAdmin(t *testing.T) {
 		}
 	}
 	if !strings.HasPrefix(r.header.Get("Content-Type"), "text/plain") {
-		t.Errorf("metrics: %s", r.header)
+		t.Errorf("metrics: got %s, want Content-Type text/plain", r.header)
 	}
 	if r := do(t, c, "GET", admin+"/nothing", ""); r.status != 404 || r.code() != "not_found" {
-		t.Errorf("unknown path: %+v", r)
+		t.Errorf("unknown path: got %+v, want 404 not_found", r)
 	}
 	if r := do(t, c, "POST", admin+"/status", ""); r.status != 405 || r.header.Get("Allow") != "GET, HEAD" {
-		t.Errorf("POST: %+v", r)
+		t.Errorf("POST: got %+v, want 405 that allows GET and HEAD", r)
 	}
 	nodes[0].follow(8)
 	p.settled(t, 3, "")
 	if r := do(t, c, "GET", admin+"/readyz", ""); r.status != 503 || !strings.Contains(r.body, "no leader") {
-		t.Errorf("readyz without a leader: %+v", r)
+		t.Errorf("readyz without a leader: got %+v, want 503 that says no leader", r)
 	}
 }
 
 func TestValidateNamesTheField(t *testing.T) {
 	t.Parallel()
 	if err := lb.DefaultConfig().Validate(); err != nil {
-		t.Fatalf("the default: %v", err)
+		t.Fatalf("the default: got %v, want no error", err)
 	}
 	for want, change := range map[string]func(*lb.Config){
 		`listen "x"`:                       func(c *lb.Config) { c.Listen = "x" },

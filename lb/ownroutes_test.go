@@ -25,7 +25,7 @@ func TestWritesToOtherRoutesAreNotSentAgain(t *testing.T) {
 			}})
 			got := raw(t, p.Addr(), request+" HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx")
 			if !strings.HasPrefix(got, "HTTP/1.1 502") || !strings.Contains(got, "Dengine-Outcome: unknown") {
-				t.Errorf("got %q", got)
+				t.Errorf("write to another route: got %q, want 502 with outcome unknown", got)
 			}
 			p.settled(t, 3, "n2")
 			k.once(t, "/order", 1)
@@ -61,7 +61,7 @@ func TestOtherRoutesUseNoMux(t *testing.T) {
 			for n := range 25 {
 				path := fmt.Sprintf("/order/%d-%d", i, n)
 				if r, err := try(c, "POST", p.url(path), "x"); err != nil || r.status != 200 || r.body != path {
-					t.Errorf("%s: %+v, %v", path, r, err)
+					t.Errorf("%s: got %+v, %v, want 200 with the path as its body", path, r, err)
 				}
 			}
 		})
@@ -88,7 +88,7 @@ func TestOtherRoutesWaitForTheLeader(t *testing.T) {
 	order := async(client(t), "POST", p.url("/order"), "x")
 	eventually(t, "the request to wait", func() bool { return p.Status().Held.Now == 1 })
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n2/kv/a" {
-		t.Errorf("a write to the API: %+v", r)
+		t.Errorf("a write to the API: got %+v, want body n2/kv/a", r)
 	}
 	next.lead(3)
 	if r := await(t, order); r.body != "n2/order" {

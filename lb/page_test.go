@@ -25,29 +25,29 @@ func TestPageFiles(t *testing.T) {
 	}
 	policy := page.header.Get("Content-Security-Policy")
 	if !strings.HasPrefix(policy, "default-src 'none'; ") || strings.Contains(policy, "unsafe") || strings.Contains(policy, "http") {
-		t.Errorf("the policy is %q", policy)
+		t.Errorf("the policy is %q, want default-src 'none', nothing unsafe and no URL", policy)
 	}
 	total := len(page.body)
 	files := regexp.MustCompile(`(?:src|href)="([^"]+)"`).FindAllStringSubmatch(page.body, -1)
 	for _, f := range files {
 		r := do(t, c, "GET", admin+"/"+f[1], "")
 		if r.status != 200 || r.header.Get("Content-Type") == "" {
-			t.Errorf("%s: %+v", f[1], r)
+			t.Errorf("%s: got %+v, want 200 with a Content-Type", f[1], r)
 		}
 		if total += len(r.body); strings.Contains(r.body, "://") && !strings.Contains(r.body, `xmlns="http://www.w3.org/2000/svg"`) && !strings.Contains(r.body, "createElementNS") {
 			t.Errorf("%s has the address of another server", f[1])
 		}
 	}
 	if len(files) < 3 || total > 200<<10 {
-		t.Errorf("%d files, %d bytes", len(files), total)
+		t.Errorf("the page: got %d files, %d bytes, want at least 3 files and at most 200 KiB", len(files), total)
 	}
 	for _, path := range []string{"/static/page.js", "/..%2fpage.go", "/page.go"} {
 		if r := do(t, c, "GET", admin+path, ""); r.status != 404 {
-			t.Errorf("%s: %+v", path, r)
+			t.Errorf("%s: got %+v, want 404", path, r)
 		}
 	}
 	if r := do(t, c, "POST", admin+"/", ""); r.status != 405 {
-		t.Errorf("POST: %+v", r)
+		t.Errorf("POST: got %+v, want 405", r)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestPageShowsAFailover(t *testing.T) {
 	}
 	before := watchPage(t, p)()
 	if n := len(before.Events); n == 0 || before.Events[n-1].From != "n1" {
-		t.Errorf("a page that is opened later gets %+v", before.Events)
+		t.Errorf("a page that is opened later gets %+v, want a last event from n1", before.Events)
 	}
 	p.stop()
 	<-p.done // open pages do not delay the end
@@ -129,12 +129,12 @@ func TestViewersAreLimited(t *testing.T) {
 		watchPage(t, p)()
 	}
 	if r := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/events", ""); r.status != 503 || r.code() != "too_many_viewers" {
-		t.Errorf("one more: %+v", r)
+		t.Errorf("one more: got %+v, want 503 too_many_viewers", r)
 	}
 	other := dialAs(t, newClient(), p.AdminAddr())
 	write(t, other, "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
 	if a, err := http.ReadResponse(bufio.NewReader(other), nil); err != nil || a.StatusCode != http.StatusOK {
-		t.Errorf("another client got %+v, %v", a, err)
+		t.Errorf("another client got %+v, %v, want 200", a, err)
 	}
 }
 
@@ -202,7 +202,7 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 		}
 		answer := raw(t, p.AdminAddr(), head+"\r\n")
 		if len(answer) < 12 {
-			t.Fatalf("%s %s: %q", method, path, answer)
+			t.Fatalf("%s %s: got %q, want a status line", method, path, answer)
 		}
 		return answer[9:12]
 	}
@@ -233,7 +233,7 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 			t.Errorf("%s: status %s, want %s", name, got, c.want)
 		}
 		if got := l.commands(); got != "" {
-			t.Errorf("%s: the launcher got %s", name, got)
+			t.Errorf("%s: the launcher got %s, want no command", name, got)
 		}
 	}
 	for path, want := range map[string]string{
@@ -244,17 +244,17 @@ func TestNoWebsitePressesButtons(t *testing.T) {
 	} {
 		for _, host := range []string{here, "127.0.0.1:" + port, "[::1]:" + port} {
 			if got := press("POST", path, host, "http://"+host, "same-origin", right); got != "200" {
-				t.Errorf("%s at %s: status %s", path, host, got)
+				t.Errorf("%s at %s: got status %s, want 200", path, host, got)
 			}
 			if got := l.commands(); got != want {
-				t.Errorf("%s at %s: the launcher got %q", path, host, got)
+				t.Errorf("%s at %s: the launcher got %q, want %q", path, host, got, want)
 			}
 		}
 	}
 	// A page with another name for this machine cannot read this page either.
 	for _, path := range []string{"/", "/events"} {
 		if got := press("GET", path, evil, "", "same-origin", ""); got != "403" {
-			t.Errorf("%s by another name: status %s", path, got)
+			t.Errorf("%s by another name: got status %s, want 403", path, got)
 		}
 	}
 }

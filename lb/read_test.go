@@ -55,7 +55,7 @@ func TestReadIsRetriedOnAnotherNode(t *testing.T) {
 			c := client(t)
 			for i := range 8 {
 				if r := do(t, c, "GET", p.url("/kv/a"), ""); r.status != 200 || r.body != "n1" {
-					t.Fatalf("read %d: %+v", i, r)
+					t.Fatalf("read %d: got %+v, want 200 from n1", i, r)
 				}
 			}
 		})
@@ -75,7 +75,7 @@ func TestReadFailsOverWithoutHolding(t *testing.T) {
 	c := client(t)
 	for i := range 20 {
 		if r := do(t, c, "GET", p.url("/a"), ""); r.status != 200 || r.body != "n1" {
-			t.Errorf("read %d got %+v", i, r)
+			t.Errorf("read %d got %+v, want 200 from n1", i, r)
 		}
 	}
 	if s := p.Status(); s.Backends[1].Requests == 0 {
@@ -101,7 +101,7 @@ func TestReadAsksEachNodeOnce(t *testing.T) {
 	}
 	for _, n := range nodes {
 		if n.hits.Load() != 1 {
-			t.Errorf("%s received %d requests", n.id, n.hits.Load())
+			t.Errorf("%s received %d requests, want 1", n.id, n.hits.Load())
 		}
 	}
 }
@@ -155,7 +155,7 @@ func TestHungNodeDoesNotStallTheRest(t *testing.T) {
 		wg.Go(func() {
 			for range 4 {
 				if r, err := try(c, "GET", p.url("/kv/a"), ""); err != nil || r.status != 200 {
-					t.Errorf("got %+v, %v", r, err)
+					t.Errorf("read beside a hung node: got %+v, %v, want 200", r, err)
 				}
 			}
 		})
@@ -163,10 +163,10 @@ func TestHungNodeDoesNotStallTheRest(t *testing.T) {
 	wg.Wait()
 	// These are the first reads, and the probes of the balancer.
 	if n := g.waiting.Load(); n == 0 || n > 20 {
-		t.Errorf("%d of 64 reads were sent to the node", n)
+		t.Errorf("%d of 64 reads were sent to the node, want 1 to 20", n)
 	}
 	if be := p.Status().Backends[2]; be.State != "hangs" {
-		t.Errorf("the node is %s: %s", be.State, be.Reason)
+		t.Errorf("the node is %s (%s), want state hangs", be.State, be.Reason)
 	}
 	g.release()
 	eventually(t, "reads at the node", func() bool { return do(t, c, "GET", p.url("/kv/a"), "").body == "n3" })
@@ -235,7 +235,7 @@ func TestSlowReadIsExecutedOnce(t *testing.T) {
 				t.Errorf("got %+v, want status 200, body slow", r)
 			}
 			if n := g.waiting.Load(); n != 1 {
-				t.Errorf("it was executed %d times", n)
+				t.Errorf("the slow read was executed %d times, want once", n)
 			}
 		})
 	}
@@ -268,7 +268,7 @@ func TestForeignServiceIsPolled(t *testing.T) {
 		t.Fatalf("got %+v, want body app", r)
 	}
 	if host.Load() != "checks.example" {
-		t.Errorf("checks went to host %v", host.Load())
+		t.Errorf("checks went to host %v, want checks.example", host.Load())
 	}
 	status.Store(500)
 	p.settled(t, 0, "")

@@ -88,14 +88,14 @@ func TestReadLeavesANodeThatCannotServeIt(t *testing.T) {
 			}
 			for range 6 {
 				if r := do(t, client(t), "GET", p.url("/kv/a"), ""); r.status != 200 {
-					t.Errorf("afterwards: %+v", r)
+					t.Errorf("afterwards: got %+v, want 200", r)
 				}
 			}
 			if n := g.waiting.Load(); n != 3 {
-				t.Errorf("%d reads were sent to the node", n)
+				t.Errorf("%d reads were sent to the node, want 3", n)
 			}
 			if n := p.Status().Requests.ReadFailovers; n != 3 {
-				t.Errorf("%d reads left the node", n)
+				t.Errorf("%d reads left the node, want 3", n)
 			}
 		})
 	}
@@ -139,7 +139,7 @@ func TestReadStaysWhereItIs(t *testing.T) {
 				}
 			}
 			if n := p.Status().Requests.ReadFailovers; n != 0 || g.waiting.Load() != 3 {
-				t.Errorf("%d reads left their node, %d attempts", n, g.waiting.Load())
+				t.Errorf("%d reads left their node, %d attempts, want 0 and 3", n, g.waiting.Load())
 			}
 		})
 	}
@@ -195,7 +195,7 @@ func TestElectionMakesNoNodeHang(t *testing.T) {
 	}
 	for i := range after {
 		if n := after[i].Load(); n != 4 {
-			t.Errorf("n%d got %d of 12 reads", i+1, n)
+			t.Errorf("n%d got %d of 12 reads, want 4", i+1, n)
 		}
 	}
 }
@@ -225,7 +225,7 @@ func TestRefusalThatArrivesInParts(t *testing.T) {
 	p := start(t, cfg)
 	p.settled(t, 1, "")
 	if r := do(t, client(t), "GET", p.url("/kv/a"), ""); r.status != 200 || asked.Load() != 2 {
-		t.Errorf("got %+v after %d attempts", r, asked.Load())
+		t.Errorf("read that is refused in parts: got %+v after %d attempts, want 200 after 2", r, asked.Load())
 	}
 }
 
@@ -263,7 +263,7 @@ func TestMultiGetIsARead(t *testing.T) {
 		t.Errorf("%v answered; %d of 10 attempts were complete and without a number", seen, whole.Load())
 	}
 	if s := p.Status(); s.Requests.Reads != 9 || s.Requests.Writes != 0 || s.Session.Doubts != 0 {
-		t.Errorf("%+v, %+v", s.Requests, s.Session)
+		t.Errorf("counters: got %+v, %+v, want 9 reads, no writes and no doubts", s.Requests, s.Session)
 	}
 	for _, n := range k.nodes {
 		unready(n)
@@ -273,7 +273,7 @@ func TestMultiGetIsARead(t *testing.T) {
 	eventually(t, "the read to be held", func() bool { return p.Status().Held.Now == 1 })
 	k.nodes[2].follow(2)
 	if r := await(t, answer); r.status != 200 || r.body != "n3" {
-		t.Errorf("held: %+v", r)
+		t.Errorf("held: got %+v, want 200 from n3", r)
 	}
 }
 
@@ -296,7 +296,7 @@ func TestMultiGetOfAForeignServiceIsAWrite(t *testing.T) {
 	nodes[1].answer(func(ctx *fasthttp.RequestCtx) { hangUp(ctx) })
 	r := do(t, c, "POST", p.url("/kv/get"), "x")
 	if r.status != 502 || r.header.Get("Dengine-Outcome") != "unknown" || nodes[1].hits.Load() != 7 {
-		t.Errorf("got %+v after %d attempts", r, nodes[1].hits.Load())
+		t.Errorf("POST /kv/get: got %+v after %d attempts, want 502 with outcome unknown after 7 in all", r, nodes[1].hits.Load())
 	}
 }
 
@@ -331,7 +331,7 @@ func TestReadsAvoidANodeThatRejectsThem(t *testing.T) {
 		}
 	}
 	if n := rejected.Load(); n != 1 {
-		t.Errorf("the node rejected %d of 30 reads", n)
+		t.Errorf("the node rejected %d of 30 reads, want 1", n)
 	}
 	if be := p.backend("n2"); be.State != "hangs" || !strings.Contains(be.Reason, "no_leader") {
 		t.Errorf("got %+v, want state hangs, the text 'no_leader'", be)

@@ -55,11 +55,11 @@ func TestBackendThatIsLeftOutHasAReason(t *testing.T) {
 	eventually(t, "more checks", func() bool { return time.Since(checked) > 20*cfg.Checks.Interval })
 	for _, be := range p.Status().Backends {
 		if be.State != "down" || !strings.Contains(be.Reason, want[be.HTTP]) {
-			t.Errorf("%s: %+v", be.HTTP, be)
+			t.Errorf("%s: got %+v, want state down with reason %q", be.HTTP, be, want[be.HTTP])
 		}
 		lines := logs.FilterMessage("backend is left out").FilterField(zap.String("http", be.HTTP)).All()
 		if len(lines) != 1 || lines[0].ContextMap()["reason"] != be.Reason {
-			t.Errorf("%s: the log has %v", be.HTTP, lines)
+			t.Errorf("%s: the log has %v, want one line with reason %q", be.HTTP, lines, be.Reason)
 		}
 	}
 	if got := p.Status().Backends[0].Since; !got.Equal(since) || since.IsZero() {
@@ -91,11 +91,11 @@ func TestAnswerWithALongHead(t *testing.T) {
 			t.Errorf("got %+v, want status 502, code backend_header_too_large, the text '--max-header allows, 16384 bytes'", r)
 		}
 		if n := asked.Load(); n != int64(i+1) {
-			t.Errorf("%d requests were executed %d times", i+1, n)
+			t.Errorf("%d requests were executed %d times, want once each", i+1, n)
 		}
 	}
 	if n := logs.FilterMessage("requests end with an error").Len(); n < 1 {
-		t.Errorf("the log has %d lines for 5 requests", n)
+		t.Errorf("the log has %d lines for 5 requests, want at least 1", n)
 	}
 }
 
@@ -136,11 +136,11 @@ func TestErrorsNameTheirCause(t *testing.T) {
 				p.settled(t, 1, addr)
 				r := do(t, client(t), method, p.url("/"), "")
 				if r.status != c.status || !strings.Contains(r.body, c.want) {
-					t.Errorf("got %d %s", r.status, r.body)
+					t.Errorf("%s: got %d %s, want %d with %q", method, r.status, r.body, c.status, c.want)
 				}
 				said := logs.FilterMessage("requests end with an error").All()
 				if len(said) != 1 || !strings.Contains(fmt.Sprint(said[0].ContextMap()["cause"]), c.want) {
-					t.Errorf("the log has %v", said)
+					t.Errorf("the log has %v, want one line with cause %q", said, c.want)
 				}
 			})
 		}
@@ -173,12 +173,12 @@ func TestOtherProblemsAreLogged(t *testing.T) {
 		return err == nil && strings.Contains(string(access), "broken: "+why)
 	})
 	if lines := logs.FilterField(zap.String("cause", why)).Len(); lines != 1 {
-		t.Errorf("%d lines of the log have the cause", lines)
+		t.Errorf("%d lines of the log have the cause, want 1", lines)
 	}
 	n.set(func(*healthcheck.Report) {}) // the same report again
 	eventually(t, "the member to be logged", func() bool { return logs.FilterField(zap.String("member", "n2")).Len() > 0 })
 	if lines := logs.FilterField(zap.String("member", "n2")).Len(); lines != 1 {
-		t.Errorf("%d lines of the log are about n2", lines)
+		t.Errorf("%d lines of the log are about n2, want 1", lines)
 	}
 }
 
@@ -198,7 +198,7 @@ func TestBackendWithoutConnections(t *testing.T) {
 		return p.Status().Backends[1].State == "hangs"
 	})
 	if r := do(t, c, "PUT", p.url("/kv/a"), "x"); r.code() != "no_leader" || !strings.Contains(r.body, "leader n1 at "+cfg.Backends[0].HTTP) {
-		t.Errorf("a write gets %d %s", r.status, r.body)
+		t.Errorf("a write gets %d %s, want no_leader that names n1 at %s", r.status, r.body, cfg.Backends[0].HTTP)
 	}
 }
 

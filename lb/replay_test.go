@@ -38,7 +38,7 @@ func TestLostAnswerIsAskedForAgain(t *testing.T) {
 			}
 			k.once(t, "/kv/a", 2)
 			if s := p.Status(); s.Session.Doubts != 1 || s.Session.Replays == 0 || s.Session.InFlight != 0 || s.Requests.WritesInDoubt != 0 {
-				t.Errorf("%+v, %d answered as unknown", s.Session, s.Requests.WritesInDoubt)
+				t.Errorf("session: got %+v, %d answered as unknown, want 1 doubt, some replays, nothing in flight and none unknown", s.Session, s.Requests.WritesInDoubt)
 			}
 		})
 	}
@@ -123,7 +123,7 @@ func TestNewLeaderBreaksOffHungWrites(t *testing.T) {
 				k.once(t, fmt.Sprintf("/kv/%d", i), 2)
 			}
 			if s := p.Status().Session; s.BrokenOff != 20 || s.Doubts != 20 || s.InFlight != 0 {
-				t.Errorf("session: %+v", s)
+				t.Errorf("session: got %+v, want 20 broken off, 20 doubts and nothing in flight", s)
 			}
 		})
 	}
@@ -188,7 +188,7 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 			}
 			k.once(t, "/kv/a", 1)
 			if s := p.Status().Session; s.BrokenOff != 0 || s.Doubts != 0 {
-				t.Errorf("session: %+v", s)
+				t.Errorf("session: got %+v, want none broken off and no doubts", s)
 			}
 		})
 	}
@@ -227,7 +227,7 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 			k.once(t, "/kv/a", 1)
 			k.locked(func() {
 				if k.plain["/kv/a"] != 1 {
-					t.Errorf("it arrived under %v", k.numbers["/kv/a"])
+					t.Errorf("the write arrived under %v, want once without a number", k.numbers["/kv/a"])
 				}
 			})
 		})
@@ -308,7 +308,7 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 				t.Errorf("got %+v, want status %v, code %v, one outcome header, Dengine-Outcome: unknown", r, c.status, c.code)
 			}
 			if s := p.Status().Session; s.InFlight != 0 || s.Doubts != 1 {
-				t.Errorf("session: %+v", s)
+				t.Errorf("session: got %+v, want 1 doubt and nothing in flight", s)
 			}
 		})
 	}
@@ -355,7 +355,7 @@ func TestLeavingEndsADoubt(t *testing.T) {
 	eventually(t, "its end", func() bool { s := p.Status(); return s.Session.InFlight == 0 && s.Held.Dropped == 1 })
 	k.locked(func() {
 		if k.arrived["/kv/a"] != 1 || k.executed["/kv/a"] != 0 {
-			t.Errorf("it was sent %d times", k.arrived["/kv/a"])
+			t.Errorf("the write arrived %d times and was executed %d times, want 1 and 0", k.arrived["/kv/a"], k.executed["/kv/a"])
 		}
 	})
 }
@@ -377,7 +377,7 @@ func TestHalfClosedClientInDoubtGetsTheOutcome(t *testing.T) {
 	}
 	got, err := io.ReadAll(conn)
 	if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 504") || !strings.Contains(string(got), "Dengine-Outcome: unknown") {
-		t.Errorf("got %q, %v", got, err)
+		t.Errorf("half-closed client in doubt: got %q, %v, want 504 with outcome unknown", got, err)
 	}
 }
 
@@ -433,7 +433,7 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 			for i := range each {
 				path := fmt.Sprintf("/kv/%d-%d", w, i)
 				if r, err := try(c, "PUT", p.url(path), "x"); err != nil || r.status != 200 || r.body != path {
-					t.Errorf("%s: %+v, %v", path, r, err)
+					t.Errorf("%s: got %+v, %v, want 200 with the path as its body", path, r, err)
 				}
 			}
 		})
@@ -445,14 +445,14 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 		for w := range clients {
 			for i := range each {
 				if n := k.executed[fmt.Sprintf("/kv/%d-%d", w, i)]; n != 1 {
-					t.Errorf("/kv/%d-%d was executed %d times", w, i, n)
+					t.Errorf("/kv/%d-%d was executed %d times, want once", w, i, n)
 				}
 			}
 		}
 	})
 	s := p.Status()
 	if s.Session.InFlight != 0 || s.Session.Replays == 0 || s.Session.BrokenOff == 0 {
-		t.Errorf("session: %+v", s.Session)
+		t.Errorf("session: got %+v, want some replays, some broken off and nothing in flight", s.Session)
 	}
 	t.Logf("%+v", s.Session)
 }
@@ -480,11 +480,11 @@ func TestLostWriteIsSentAgain(t *testing.T) {
 	c := client(t)
 	for i := range 1200 {
 		if r := do(t, c, "PUT", p.url(fmt.Sprintf("/kv/%d", i)), "x"); r.status != 200 {
-			t.Errorf("write %d: %+v", i, r)
+			t.Errorf("write %d: got %+v, want 200", i, r)
 			break
 		}
 	}
 	if r := await(t, lost); r.status != 200 {
-		t.Errorf("the lost write got %+v", r)
+		t.Errorf("the lost write got %+v, want 200", r)
 	}
 }

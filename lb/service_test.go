@@ -99,7 +99,7 @@ func TestServiceKinds(t *testing.T) {
 			}
 			for i := range posts {
 				if got, want := posts[i].Load() > 0, c.kind == "plain" || i == 0; got != want {
-					t.Errorf("backend %d received a write: %v", i, got)
+					t.Errorf("backend %d received a write: got %v, want %v", i, got, want)
 				}
 			}
 			if warnings() != c.warnings {
@@ -152,7 +152,7 @@ func TestManyBackends(t *testing.T) {
 	}
 	cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: "127.0.0.1:1"})
 	if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), "at most 200, not 201") {
-		t.Errorf("201 backends: %v", err)
+		t.Errorf("201 backends: got %v, want an error that names the limit of 200", err)
 	}
 }
 
@@ -236,6 +236,6 @@ func TestNodesByTheirAPIPorts(t *testing.T) {
 		t.Errorf("got %+v, want kind dengine", s)
 	}
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n2" {
-		t.Errorf("a write: %+v", r)
+		t.Errorf("a write: got %+v, want body n2", r)
 	}
 }

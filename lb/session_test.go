@@ -32,12 +32,12 @@ func TestWritesAreNumbered(t *testing.T) {
 	k.locked(func() {
 		for path, want := range map[string]string{"/kv/a": " 1", "/kv/b": " 1025", "/kv/c": " 2049"} {
 			if k.numbers[path][k.opened[0]+want] != 1 {
-				t.Errorf("%s arrived under %v", path, k.numbers[path])
+				t.Errorf("%s arrived under %v, want %q once", path, k.numbers[path], k.opened[0]+want)
 			}
 		}
 	})
 	if s := p.Status().Session; s.State != "open" || s.InFlight != 0 || s.Replays != 0 || s.Doubts != 0 {
-		t.Errorf("session: %+v", s)
+		t.Errorf("session: got %+v, want it open, with nothing in flight, no replays and no doubts", s)
 	}
 }
 
@@ -49,12 +49,12 @@ func TestClientsHaveNoSessions(t *testing.T) {
 	for _, method := range []string{"DELETE", "PUT", "POST"} {
 		r := do(t, client(t), method, p.url("/dengine/session"), "", "Dengine-Session", "new")
 		if r.status == 200 {
-			t.Errorf("%s: %+v", method, r)
+			t.Errorf("%s: got %+v, want a refusal", method, r)
 		}
 	}
 	k.locked(func() {
 		if len(k.closed) != 0 || len(k.opened) != 1 || len(k.renewed) != 0 {
-			t.Errorf("opened %d, closed %d, renewed %d", len(k.opened), len(k.closed), len(k.renewed))
+			t.Errorf("sessions: got %d opened, %d closed, %d renewed, want 1, 0 and 0", len(k.opened), len(k.closed), len(k.renewed))
 		}
 	})
 }
@@ -77,7 +77,7 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	})
 	k.locked(func() {
 		if len(k.opened) != 1 || k.closed[0] != k.opened[0] {
-			t.Errorf("opened %d", len(k.opened))
+			t.Errorf("opened sessions %v and closed %v, want the same one", k.opened, k.closed)
 		}
 	})
 	// After a restart, the balancer has another session.
@@ -85,7 +85,7 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	do(t, client(t), "PUT", again.url("/kv/a"), "x")
 	k.locked(func() {
 		if len(k.opened) != 2 || k.opened[0] == k.opened[1] || k.numbers["/kv/a"][k.opened[1]+" 1"] != 1 {
-			t.Errorf("opened %d, the write arrived under %v", len(k.opened), k.numbers["/kv/a"])
+			t.Errorf("opened %d, the write arrived under %v, want 2 different sessions and number 1 of the second", len(k.opened), k.numbers["/kv/a"])
 		}
 	})
 }
@@ -144,11 +144,11 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 				}
 			}
 			if s := p.Status().Session; s.State != c.state {
-				t.Errorf("session: %+v", s)
+				t.Errorf("session: got %+v, want state %s", s, c.state)
 			}
 			k.locked(func() {
 				if k.plain["/kv/a"] != 3 {
-					t.Errorf("%d arrived without a number, others under %v", k.plain["/kv/a"], k.numbers["/kv/a"])
+					t.Errorf("%d arrived without a number, others under %v, want 3 without", k.plain["/kv/a"], k.numbers["/kv/a"])
 				}
 			})
 		})
@@ -180,7 +180,7 @@ func TestIdentitiesCanBeSwitchedOff(t *testing.T) {
 	write("/kv/on")
 	k.locked(func() {
 		if k.plain["/kv/off"] != 1 || len(k.numbers["/kv/on"]) != 1 || len(k.opened) != 2 {
-			t.Errorf("off: %d plain; on: %v; %d opened", k.plain["/kv/off"], k.numbers["/kv/on"], len(k.opened))
+			t.Errorf("off: %d plain; on: %v; %d opened, want 1 plain, one number and 2 opened", k.plain["/kv/off"], k.numbers["/kv/on"], len(k.opened))
 		}
 	})
 }
@@ -203,7 +203,7 @@ func TestSessionExpires(t *testing.T) {
 		k.once(t, "/kv/a", 2)
 		k.locked(func() {
 			if len(k.opened) != 2 || k.numbers["/kv/a"][k.opened[0]+" 1"] != 1 || k.numbers["/kv/a"][k.opened[1]+" 1"] != 1 {
-				t.Errorf("opened %d; the write arrived under %v", len(k.opened), k.numbers["/kv/a"])
+				t.Errorf("opened %d; the write arrived under %v, want 2 sessions and number 1 of each", len(k.opened), k.numbers["/kv/a"])
 			}
 		})
 	})
@@ -259,7 +259,7 @@ func TestSlotsAreInUse(t *testing.T) {
 	r := do(t, client(t), "PUT", p.url("/kv/3"), "x")
 	hold(p, 2*deadline)
 	if r.status != 503 || r.code() != "overloaded" || r.header.Get("Dengine-Outcome") != "not-applied" || r.header.Get("Retry-After") == "" {
-		t.Errorf("the third got %+v", r)
+		t.Errorf("the third got %+v, want 503 overloaded, not-applied, with Retry-After", r)
 	}
 	gone := dial(t, p.Addr())
 	write(t, gone, "PUT /kv/4 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
@@ -271,7 +271,7 @@ func TestSlotsAreInUse(t *testing.T) {
 	close(release)
 	for i, ch := range []<-chan reply{first, second, fifth} {
 		if r := await(t, ch); r.status != 200 {
-			t.Errorf("%d: %+v", i, r)
+			t.Errorf("write %d: got %+v, want 200", i, r)
 		}
 	}
 	k.locked(func() {
@@ -280,7 +280,7 @@ func TestSlotsAreInUse(t *testing.T) {
 		}
 	})
 	if s := p.Status().Session; s.InFlight != 0 {
-		t.Errorf("%d numbers are in use", s.InFlight)
+		t.Errorf("%d numbers are in use, want 0", s.InFlight)
 	}
 }
 
@@ -305,7 +305,7 @@ func TestRefusedWriteFreesItsNumber(t *testing.T) {
 	eventually(t, "the refusal", func() bool { return refused.Load() > 0 })
 	for i := range 20 { // none of them waits for the refused write
 		if r := do(t, client(t), "PUT", p.url(fmt.Sprintf("/kv/%d", i)), "x"); r.status != 200 {
-			t.Fatalf("%d: %+v", i, r)
+			t.Fatalf("write %d: got %+v, want 200", i, r)
 		}
 	}
 	open.Store(true)
@@ -314,7 +314,7 @@ func TestRefusedWriteFreesItsNumber(t *testing.T) {
 	}
 	k.locked(func() {
 		if k.executed["/kv/refused"] != 1 || k.plain["/kv/refused"] != 0 {
-			t.Errorf("executed %d times, %d without a number", k.executed["/kv/refused"], k.plain["/kv/refused"])
+			t.Errorf("executed %d times, %d without a number, want 1 and 0", k.executed["/kv/refused"], k.plain["/kv/refused"])
 		}
 	})
 }

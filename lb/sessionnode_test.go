@@ -107,7 +107,7 @@ func (k *keepers) once(t testing.TB, path string, attempts int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if n := k.executed[path]; n != 1 {
-		t.Errorf("%s was executed %d times", path, n)
+		t.Errorf("%s was executed %d times, want once", path, n)
 	}
 	if n := k.arrived[path]; n != attempts {
 		t.Errorf("%s was sent %d times, want %d", path, n, attempts)

@@ -47,7 +47,7 @@ func TestSlowReader(t *testing.T) {
 	r := bufio.NewReader(c)
 	for i := range n {
 		if a := readAnswer(t, r, http.MethodGet); a.body != body(fmt.Sprintf("/%d", i)) {
-			t.Fatalf("response %d: %d bytes, %.40q", i, len(a.body), a.body)
+			t.Fatalf("response %d: got %d bytes, %.40q, want the body of that request", i, len(a.body), a.body)
 		}
 	}
 }
@@ -68,7 +68,7 @@ func TestDataBehindAFullBuffer(t *testing.T) {
 		for path, want := range map[string]int{"/busy": http.StatusServiceUnavailable, "/next": http.StatusOK} {
 			write(t, c, plainPost(path))
 			if a := readAnswer(t, r, http.MethodPost); a.status != want || a.body == "wrong" {
-				t.Fatalf("%s: %d %.20q", path, a.status, a.body)
+				t.Fatalf("%s: got %d %.20q, want %d and a body other than \"wrong\"", path, a.status, a.body, want)
 			}
 		}
 	}
@@ -91,7 +91,7 @@ func TestReloadDuringAWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	if a := readAnswer(t, bufio.NewReader(c), http.MethodPost); a.header.Get("Dengine-Outcome") != "unknown" {
-		t.Errorf("%d %s, outcome %q", a.status, a.body, a.header.Get("Dengine-Outcome"))
+		t.Errorf("write during a reload: got %d %s, outcome %q, want outcome unknown", a.status, a.body, a.header.Get("Dengine-Outcome"))
 	}
 }
 
@@ -166,7 +166,7 @@ func TestBackendClosesItsConnection(t *testing.T) {
 		for _, path := range []string{"/last", "/next"} {
 			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")
 			if a := readAnswer(t, r, http.MethodGet); a.body != "ok" || a.header.Get("Connection") != "" {
-				t.Fatalf("%s: %+v", path, a)
+				t.Fatalf("%s: got %+v, want body ok and no Connection header", path, a)
 			}
 		}
 	}

@@ -31,14 +31,14 @@ func TestStalledBody(t *testing.T) {
 				}
 			}
 			if r := do(t, client(t), "GET", p.url("/next"), ""); r.status != 200 {
-				t.Errorf("the next request got %+v", r)
+				t.Errorf("the next request got %+v, want 200", r)
 			}
 			if c.arrives != "" { // on another connection, so the next request may arrive first
 				if got := []string{<-heads, <-heads}; !strings.HasPrefix(got[0], c.arrives) && !strings.HasPrefix(got[1], c.arrives) {
-					t.Errorf("the backend got %q", got)
+					t.Errorf("the backend got %q, want one that starts with %q", got, c.arrives)
 				}
 			} else if head := <-heads; !strings.HasPrefix(head, "GET /next") {
-				t.Errorf("the backend got %q", head)
+				t.Errorf("the backend got %q, want GET /next", head)
 			}
 		})
 	}

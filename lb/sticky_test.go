@@ -56,11 +56,11 @@ func TestStickyCookie(t *testing.T) {
 		c.Jar, _ = cookiejar.New(nil)
 		first := do(t, c, "POST", p.url("/login"), "x")
 		if cookie := first.header.Get("Set-Cookie"); !strings.HasSuffix(cookie, "; Path=/; HttpOnly; SameSite=Lax") {
-			t.Errorf("cookie %q", cookie)
+			t.Errorf("first response: got cookie %q, want Path=/, HttpOnly and SameSite=Lax", cookie)
 		}
 		for _, method := range []string{"GET", "POST", "GET", "PUT"} {
 			if r := do(t, c, method, p.url("/account"), "", "Cookie", "theme=dark"); r.body != first.body || r.header.Get("Set-Cookie") != "" {
-				t.Errorf("%s after a login at %s: %+v", method, first.body, r)
+				t.Errorf("%s after a login at %s: got %+v, want the same backend and no new cookie", method, first.body, r)
 			}
 		}
 		if used[first.body] = true; len(used) < 3 {
@@ -69,10 +69,10 @@ func TestStickyCookie(t *testing.T) {
 		stop(first.body)
 		next := do(t, c, "GET", p.url("/account"), "")
 		if next.status != 200 || next.body == first.body || next.header.Get("Set-Cookie") == "" {
-			t.Errorf("after the loss of %s: %+v", first.body, next)
+			t.Errorf("after the loss of %s: got %+v, want 200 from another backend, with a new cookie", first.body, next)
 		}
 		if r := do(t, c, "POST", p.url("/login"), ""); r.body != next.body {
-			t.Errorf("%s answers after %s", r.body, next.body)
+			t.Errorf("%s answers after %s, want the same backend", r.body, next.body)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func TestStickyCookieScope(t *testing.T) {
 	first := do(t, client(t), "GET", p.url("/"), "", "X-Forwarded-Proto", "https").header.Get("Set-Cookie")
 	cookie, scope, _ := strings.Cut(first, "; Path=/; HttpOnly")
 	if scope != "; Secure; SameSite=None" {
-		t.Errorf("with HTTPS, the cookie is %q", first)
+		t.Errorf("with HTTPS, the cookie is %q, want Secure and SameSite=None", first)
 	}
 	stale := strings.Split(cookie, "=")[0] + "=lost; "
 	for theirs, want := range map[string]string{
@@ -134,7 +134,7 @@ func TestStickyRequestsWait(t *testing.T) {
 	eventually(t, "the second request to wait", func() bool { return p.Status().Held.Total == 1 })
 	_ = end.Close()
 	if r := await(t, second); r.body != first.body {
-		t.Errorf("%s answers after %s", r.body, first.body)
+		t.Errorf("%s answers after %s, want the same backend", r.body, first.body)
 	}
 	if err := <-ended; err != nil {
 		t.Error(err)
@@ -154,10 +154,10 @@ func TestStickyReads(t *testing.T) {
 		first = do(t, c, "GET", p.url("/"), "")
 		for range 3 {
 			if r := do(t, c, "POST", p.url("/"), ""); r.body != "a" || r.header.Get("Set-Cookie") != "" {
-				t.Errorf("a write: %+v", r)
+				t.Errorf("a write: got %+v, want body a and no cookie", r)
 			}
 			if r := do(t, c, "GET", p.url("/"), ""); r.body != first.body {
-				t.Errorf("%s answers after %s", r.body, first.body)
+				t.Errorf("%s answers after %s, want the same backend", r.body, first.body)
 			}
 		}
 	}
@@ -177,7 +177,7 @@ func TestStickyAddress(t *testing.T) {
 			first := do(t, c, "GET", p.url("/"), "", "X-Forwarded-For", addr)
 			for _, header := range []string{"1.2.3.4, " + addr, "unknown," + addr + " , 127.0.0.9"} {
 				if r := do(t, c, "POST", p.url("/"), "", "X-Forwarded-For", header); r.body != first.body {
-					t.Errorf("%s: %s answers, and %s before", header, r.body, first.body)
+					t.Errorf("%s: %s answers, and %s before, want the same backend", header, r.body, first.body)
 				}
 			}
 			out = append(out, first.body)
@@ -186,7 +186,7 @@ func TestStickyAddress(t *testing.T) {
 	}
 	before := backends()
 	if all := strings.Join(before, ""); !strings.Contains(all, "a") || !strings.Contains(all, "b") || !strings.Contains(all, "c") {
-		t.Errorf("30 clients use the backends %s", all)
+		t.Errorf("30 clients use the backends %s, want each of a, b and c", all)
 	}
 	stop("b")
 	for i, name := range backends() {

@@ -132,7 +132,7 @@ func (s *stormClient) answered(r *bufio.Reader, req *http.Request) bool {
 	case err != nil: // a long response is incomplete
 		return false
 	case resp.StatusCode == http.StatusOK && strings.TrimRight(string(body), " ") != req.URL.Path:
-		s.t.Errorf("%s %s got %.80q", req.Method, req.URL, body)
+		s.t.Errorf("%s %s got %.80q, want its own path", req.Method, req.URL, body)
 	case resp.StatusCode != http.StatusOK && outcome == "not-applied":
 		s.refused = append(s.refused, req.URL.Path)
 	case resp.StatusCode != http.StatusOK && req.Method == http.MethodPut && outcome != "unknown":
@@ -259,7 +259,7 @@ func TestRunEndsDespiteAHungMux(t *testing.T) {
 				t.Fatal("Run does not end")
 			}
 			if p.err != nil && !(leaves && errors.Is(p.err, lb.ErrDrain)) {
-				t.Errorf("Run: %v", p.err)
+				t.Errorf("Run: got %v, want no error, or ErrDrain if the client leaves", p.err)
 			}
 		})
 	}

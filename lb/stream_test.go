@@ -48,11 +48,11 @@ func TestResponseStreams(t *testing.T) {
 			_, err = io.ReadFull(resp.Body, got)
 			close(more) // only now, so that the read above ends only if the first part is forwarded
 			if err != nil || string(got) != "first " {
-				t.Fatalf("got %q, %v", got, err)
+				t.Fatalf("first part of the response: got %q, %v, want \"first \"", got, err)
 			}
 			rest, err := io.ReadAll(resp.Body)
 			if err != nil || len(rest) == 0 || (name != "length" && string(rest) != "last") || (name == "length" && len(rest) != 100000) {
-				t.Errorf("the rest: %d bytes, %v", len(rest), err)
+				t.Errorf("the rest: got %d bytes, %v, want 100000 bytes with a length, otherwise \"last\"", len(rest), err)
 			}
 		})
 	}
@@ -118,7 +118,7 @@ func TestLargeBodies(t *testing.T) {
 			got, err := io.ReadAll(resp.Body)
 			resp.Body.Close()
 			if err != nil || resp.StatusCode != 200 || !bytes.Equal(got, body) {
-				t.Errorf("%d bytes, length known %v: %d, %d bytes back, %v", size, framed, resp.StatusCode, len(got), err)
+				t.Errorf("%d bytes, length known %v: %d, %d bytes back, %v, want 200 and the same body", size, framed, resp.StatusCode, len(got), err)
 			}
 		}
 	}
@@ -148,7 +148,7 @@ func TestRequestStreams(t *testing.T) {
 	select {
 	case got := <-arrived:
 		if got != "first " {
-			t.Fatalf("got %q", got)
+			t.Fatalf("first part of the request: got %q, want \"first \"", got)
 		}
 	case <-time.After(deadline):
 		t.Fatal("nothing arrived before the end")
@@ -159,7 +159,7 @@ func TestRequestStreams(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b, err := io.ReadAll(resp.Body); err != nil || string(b) != "last" {
-		t.Errorf("got %q, %v", b, err)
+		t.Errorf("response: got %q, %v, want \"last\"", b, err)
 	}
 }
 
@@ -213,13 +213,13 @@ func TestHeadAndEmptyAnswers(t *testing.T) {
 	p.settled(t, 1, addr)
 	c := client(t)
 	if r := do(t, c, "HEAD", p.url("/head"), ""); r.status != 200 || r.header.Get("Content-Length") != "12345" || r.header.Get("Etag") != `"a"` {
-		t.Errorf("HEAD: %+v", r)
+		t.Errorf("HEAD: got %+v, want 200 with Content-Length 12345 and the backend's Etag", r)
 	}
 	if r := do(t, c, "GET", p.url("/204"), ""); r.status != 204 || r.body != "" || r.header.Get("Content-Length") != "" {
-		t.Errorf("204: %+v", r)
+		t.Errorf("204: got %+v, want 204 without a body or Content-Length", r)
 	}
 	if got := raw(t, p.Addr(), "GET /304 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 304") || !strings.HasSuffix(got, "\r\n\r\n") || !strings.Contains(got, "Content-Length: 7\r\n") {
-		t.Errorf("304: %q", got)
+		t.Errorf("304: got %q, want 304 with Content-Length 7 and no body", got)
 	}
 	const early, hints = " /early HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
 	date := regexp.MustCompile("Date: .*\r\n")
@@ -229,7 +229,7 @@ func TestHeadAndEmptyAnswers(t *testing.T) {
 		"GET /204 HTTP/1.1\r\nHost: x\r\n\r\n" + "GET" + early: "HTTP/1.1 204",
 	} {
 		if got := date.ReplaceAllString(raw(t, p.Addr(), request), ""); !strings.HasPrefix(got, want) || !strings.HasSuffix(got, "\r\n\r\nok") {
-			t.Errorf("%q: %q", request, got)
+			t.Errorf("%q: got %q, want %q at the start and body ok", request, got, want)
 		}
 	}
 }
@@ -292,14 +292,14 @@ func TestUpgrade(t *testing.T) {
 	r := bufio.NewReader(conn)
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil || resp.StatusCode != 101 || resp.Header.Get("Upgrade") != "websocket" || resp.Header.Get("Sec-Websocket-Accept") != "yes" {
-		t.Fatalf("got %+v, %v", resp, err)
+		t.Fatalf("upgrade: got %+v, %v, want 101 with the backend's WebSocket headers", resp, err)
 	}
 	expect(t, r, "welcomeearly")
 	write(t, conn, "ping")
 	expect(t, r, "ping")
 	_ = conn.(*net.TCPConn).CloseWrite()
 	if rest, err := io.ReadAll(r); err != nil || len(rest) != 0 {
-		t.Errorf("after the end: %q, %v", rest, err)
+		t.Errorf("after the end: got %q, %v, want EOF", rest, err)
 	}
 	eventually(t, "the connection to be counted out", func() bool { return p.Status().Clients.Open == 0 })
 
@@ -310,7 +310,7 @@ func TestUpgrade(t *testing.T) {
 	} {
 		got := raw(t, p.Addr(), "GET /ws HTTP/1.1\r\nHost: x\r\n"+header+"\r\nx")
 		if !strings.HasPrefix(got, "HTTP/1.1 200") || !strings.Contains(got, "no upgrade") {
-			t.Errorf("%s: %q", name, got)
+			t.Errorf("%s: got %q, want 200 with \"no upgrade\"", name, got)
 		}
 	}
 }

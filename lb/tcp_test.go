@@ -122,7 +122,7 @@ func TestTCPSwitchover(t *testing.T) {
 	p.settled(t, 2, "a")
 	next := watchPage(t, p)
 	if m := next(); !m.TCP {
-		t.Errorf("the page gets %+v", m)
+		t.Errorf("the page gets %+v, want TCP mode", m)
 	}
 	idle := connect(t, p.Addr())
 	if got := idle.ask(); got != "a" {
@@ -211,7 +211,7 @@ func TestTCPReplicas(t *testing.T) {
 		all = append(all, s)
 	}
 	if answers["b"] != 2 || answers["c"] != 2 {
-		t.Errorf("answers in four sessions: %v", answers)
+		t.Errorf("answers in four sessions: got %v, want 2 each from b and c", answers)
 	}
 	b.become(503, 503)
 	c.become(503, 503)
@@ -238,7 +238,7 @@ func TestTCPStickyReplica(t *testing.T) {
 	name := first.ask()
 	for range 3 {
 		if got := connect(t, replicas).ask(); got != name {
-			t.Errorf("%q answers after %q", got, name)
+			t.Errorf("%q answers after %q, want the same replica", got, name)
 		}
 	}
 }
@@ -259,10 +259,10 @@ func TestTCPLimits(t *testing.T) {
 	}
 	eventually(t, "two connections to end", func() bool { return p.Status().Clients.Open == 1 })
 	if s := p.Status(); s.Backends[0].Connections != 1 || a.sessions.Load() != 2 {
-		t.Errorf("%d connections to the backend, which had %d sessions", s.Backends[0].Connections, a.sessions.Load())
+		t.Errorf("%d connections to the backend, which had %d sessions, want 1 and 2", s.Backends[0].Connections, a.sessions.Load())
 	}
 	if m := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/metrics", "").body; !strings.Contains(m, `dengine_lb_connections_closed_total{backend="a",reason="client"} 1`) {
-		t.Errorf("metrics:\n%s", m)
+		t.Errorf("metrics: want 1 connection to a that the client closed:\n%s", m)
 	}
 }
 
@@ -283,7 +283,7 @@ func TestTCPEnds(t *testing.T) {
 		t.Error("the balancer leaves a session open")
 	}
 	if <-p.done; p.err != nil {
-		t.Error(p.err)
+		t.Errorf("Run: got %v, want no error", p.err)
 	}
 }
 
@@ -308,7 +308,7 @@ func TestTCPServerClosesItsHalf(t *testing.T) {
 	write(t, s, "late")
 	_ = s.Close()
 	if got := <-received; got != "?\nlate" {
-		t.Errorf("the server receives %q", got)
+		t.Errorf("the server receives %q, want %q", got, "?\nlate")
 	}
 }
 
@@ -323,7 +323,7 @@ func TestTCPClientClosesItsHalf(t *testing.T) {
 	eventually(t, "the connection to wait", func() bool { return p.Status().Held.Total == 1 })
 	a.become(200, 503)
 	if got, err := io.ReadAll(s); string(got) != "a\n" {
-		t.Errorf("the client receives %q: %v", got, err)
+		t.Errorf("the client receives %q (%v), want %q", got, err, "a\n")
 	}
 }
 

@@ -62,7 +62,7 @@ func TestClientLeavesBeforeItsStream(t *testing.T) {
 			p.stop()
 			p.ended(t)
 			if p.err != nil {
-				t.Errorf("Run: %v", p.err)
+				t.Errorf("Run: got %v, want no error", p.err)
 			}
 		})
 	}

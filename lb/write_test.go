@@ -50,7 +50,7 @@ func TestHigherTermLeads(t *testing.T) {
 	p := start(t, config(nodes...))
 	p.settled(t, 2, "n3") // n1 has been deposed, so its data may be old
 	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.body != "n3" {
-		t.Errorf("the write went to %q", r.body)
+		t.Errorf("the write went to %q, want n3", r.body)
 	}
 }
 
@@ -71,7 +71,7 @@ func TestLeaderOfAnOlderTermGetsNoWrites(t *testing.T) {
 		t.Errorf("got %+v, want status 503, code no_leader", r)
 	}
 	if n := nodes[0].writes.Load(); n != 0 {
-		t.Errorf("the leader of term 4 got %d writes", n)
+		t.Errorf("the leader of term 4 got %d writes, want 0", n)
 	}
 }
 
@@ -84,10 +84,10 @@ func TestHeldWriteGoesOutWithTheNewLeader(t *testing.T) {
 	eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 	nodes[1].lead(2)
 	if r := await(t, answer); r.status != 200 || r.body != "n2" {
-		t.Fatalf("got %d %q", r.status, r.body)
+		t.Fatalf("held write: got %d %q, want 200 from n2", r.status, r.body)
 	}
 	if s := p.Status(); s.Held.Total != 1 || s.Held.Now != 0 || s.Held.Bytes != 0 {
-		t.Errorf("held: %+v", s.Held)
+		t.Errorf("held: got %+v, want 1 in total, and no writes or bytes now", s.Held)
 	}
 }
 
@@ -116,7 +116,7 @@ func TestHeldWriteOfAClientThatLeftIsNotSent(t *testing.T) {
 	nodes[0].lead(2)
 	eventually(t, "the write to be dropped", func() bool { return p.Status().Held.Dropped == 3 })
 	if r := do(t, client(t), "PUT", p.url("/kv/b"), "x"); r.body != "n1" {
-		t.Fatalf("got %q", r.body)
+		t.Fatalf("next write: got %q, want n1", r.body)
 	}
 	if n := nodes[0].writes.Load(); n != 1 {
 		t.Errorf("the leader saw %d writes, want only that of the client that stayed", n)
@@ -152,11 +152,11 @@ func TestHoldBudget(t *testing.T) {
 			eventually(t, "the write to be held", func() bool { return p.Status().Held.Now == 1 })
 			r := do(t, client(t), "PUT", p.url("/kv/b"), strings.Repeat("x", 200))
 			if r.status != 503 || r.code() != "overloaded" || r.header.Get("Retry-After") == "" || r.header.Get("Dengine-Outcome") != "not-applied" {
-				t.Errorf("the second got %+v", r)
+				t.Errorf("the second got %+v, want 503 overloaded, not-applied, with Retry-After", r)
 			}
 			nodes[2].lead(2)
 			if r := await(t, first); r.status != 200 {
-				t.Errorf("the first got %+v", r)
+				t.Errorf("the first got %+v, want 200", r)
 			}
 		})
 	}
@@ -175,7 +175,7 @@ func TestNotAppliedIsSentAgain(t *testing.T) {
 	nodes[0].follow(3)
 	nodes[2].lead(3)
 	if r := await(t, answer); r.status != 200 || r.body != "n3" {
-		t.Fatalf("after a hold: %+v", r)
+		t.Fatalf("after a hold: got %+v, want 200 from n3", r)
 	}
 	if n := nodes[0].hits.Load(); n > 100 {
 		t.Errorf("%d attempts on a node that rejects the write", n)
@@ -203,7 +203,7 @@ func TestRefusedWriteOfAClientThatLeftIsNotSentAgain(t *testing.T) {
 	close(gone)
 	eventually(t, "its end", func() bool { return p.Status().Requests.InFlight == 0 })
 	if n := nodes[1].writes.Load(); n != 0 {
-		t.Errorf("the next leader received %d writes", n)
+		t.Errorf("the next leader received %d writes, want 0", n)
 	}
 }
 
@@ -250,7 +250,7 @@ func TestSentWriteIsNotSentAgain(t *testing.T) {
 				t.Errorf("got %+v, want status %v, code %v, Dengine-Outcome: unknown", r, c.status, c.code)
 			}
 			if n := executed.Load(); n != 1 {
-				t.Errorf("executed %d times", n)
+				t.Errorf("the write was executed %d times, want once", n)
 			}
 		})
 	}
@@ -274,7 +274,7 @@ func TestStaleConnectionDoesNotFailAWrite(t *testing.T) {
 	for i := range 20 {
 		r := do(t, c, "PUT", p.url("/a"), "x")
 		if r.status != 200 {
-			t.Fatalf("write %d: %+v", i, r)
+			t.Fatalf("write %d: got %+v, want 200", i, r)
 		}
 		<-closed
 	}
@@ -308,7 +308,7 @@ func TestForeign503IsPassedOn(t *testing.T) {
 	p := start(t, config(n))
 	p.settled(t, 1, "n1")
 	if r := do(t, client(t), "PUT", p.url("/a"), "x"); r.status != 503 || r.body != "later" || n.hits.Load() != 1 {
-		t.Errorf("got %+v after %d attempts", r, n.hits.Load())
+		t.Errorf("PUT: got %+v after %d attempts, want the backend's 503 \"later\" after 1", r, n.hits.Load())
 	}
 	n.answer(func(ctx *fasthttp.RequestCtx) {
 		ctx.Response.Header.Set("Dengine-Outcome", "unknown")

@@ -34,7 +34,7 @@ func TestSampleOfAllWorkers(t *testing.T) {
 	t.Parallel()
 	s := benchmark.NewSample([]time.Duration{3 * time.Millisecond}, nil, []time.Duration{time.Millisecond, 8 * time.Millisecond})
 	if s.Requests != 3 || s.P50 != 3 || s.P99 != 8 || s.P999 != 8 || s.Max != 8 {
-		t.Errorf("%+v", s)
+		t.Errorf("NewSample: got %+v, want 3 requests, a median of 3 ms, and 8 ms for p99, p99.9 and the maximum", s)
 	}
 }
 
@@ -54,7 +54,7 @@ func TestRatiosAreTakenWithinRounds(t *testing.T) {
 	}
 	v := only(t, b.Judge([]benchmark.Promise{{What: "x", Of: strong, To: weak, Figure: benchmark.PerSecond, AtLeast: 0.9}}))
 	if v.Median != 0.9 || v.Lowest != 0.5 || v.Highest != 0.9 || v.Rounds != 3 || !v.Met || !v.Ratio {
-		t.Errorf("%+v", v)
+		t.Errorf("Judge: got %+v, want a ratio that is met, with median 0.9 and range 0.5 to 0.9 in 3 rounds", v)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestRatiosByCPUTime(t *testing.T) {
 	b.Record(1, weak, benchmark.Sample{PerSecond: 100, LoadCores: 0.5, ServerCores: 1.5})
 	v := only(t, b.Judge([]benchmark.Promise{{Of: strong, To: weak, Figure: benchmark.PerSecond}}))
 	if v.Median != 0.5 || v.PerCPU != 1 {
-		t.Errorf("%+v", v)
+		t.Errorf("Judge: got %+v, want median 0.5, and 1 per CPU", v)
 	}
 }
 
@@ -79,11 +79,11 @@ func TestRatiosNeedBoth(t *testing.T) {
 	b.Record(2, weak, benchmark.Sample{PerSecond: 20})
 	p := benchmark.Promise{Of: strong, To: weak, Figure: benchmark.PerSecond}
 	if got := b.Judge([]benchmark.Promise{p}); len(got) != 0 {
-		t.Errorf("%+v", got)
+		t.Errorf("Judge without a pair of samples: got %+v, want no verdict", got)
 	}
 	b.Record(2, strong, benchmark.Sample{PerSecond: 5})
 	if v := only(t, b.Judge([]benchmark.Promise{p})); v.Median != 0.25 || v.Rounds != 1 {
-		t.Errorf("%+v", v)
+		t.Errorf("Judge: got %+v, want median 0.25 of 1 round", v)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestLimits(t *testing.T) {
 	} {
 		v := only(t, b.Judge([]benchmark.Promise{{Of: strong, Figure: benchmark.Max, AtLeast: tt.least, AtMost: tt.most}}))
 		if v.Met != tt.met || v.Ratio || v.Median != 15 {
-			t.Errorf("15 ms, at least %v, at most %v: %+v", tt.least, tt.most, v)
+			t.Errorf("15 ms, at least %v, at most %v: got %+v, want median 15, no ratio, and Met %t", tt.least, tt.most, v, tt.met)
 		}
 	}
 }
@@ -123,7 +123,7 @@ func TestRowsAreMedians(t *testing.T) {
 	b.Record(1, weak, benchmark.Sample{PerSecond: 4})
 	rows := b.Rows()
 	if len(rows) != 2 || rows[0].Key != strong || rows[0].PerSecond != 3 || rows[0].P99 != 8 || len(rows[0].Rounds) != 3 || rows[1].PerSecond != 4 {
-		t.Errorf("%+v", rows)
+		t.Errorf("Rows: got %+v, want two: the strong one with 3/s and p99 8 in 3 rounds, then one with 4/s", rows)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestMediansHaveEveryFigure(t *testing.T) {
 	got := reflect.ValueOf(b.Rows()[0].Sample)
 	for i := range got.NumField() {
 		if f := got.Field(i); f.CanFloat() && f.Float() != 1.235 || f.CanInt() && f.Int() != 3 {
-			t.Errorf("%s: %v", got.Type().Field(i).Name, f)
+			t.Errorf("%s: got %v, want 1.235 for a float and 3 for an integer", got.Type().Field(i).Name, f)
 		}
 	}
 }
@@ -169,7 +169,7 @@ func TestMeasureCountsTheWindow(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s.Requests == 0 || s.P50 < 5 || math.Abs(s.PerSecond-float64(s.Requests)) > 1e-6 {
-		t.Errorf("%+v", s)
+		t.Errorf("Measure: got %+v, want some requests, as many per second, and a median of at least 5 ms", s)
 	}
 	if int64(s.Requests) > answered.Load()-early.Load() {
 		t.Errorf("%d of %d requests count, although %d of them ended during the warm-up", s.Requests, answered.Load(), early.Load())
@@ -190,7 +190,7 @@ func TestMeasureFailsWithARequest(t *testing.T) {
 		}
 	}))
 	if !errors.Is(err, boom) {
-		t.Errorf("got %v", err)
+		t.Errorf("Measure with a failing request: got %v, want %v", err, boom)
 	}
 }
 
@@ -237,10 +237,10 @@ func TestChoose(t *testing.T) {
 	same := func(s string) string { return s }
 	for list, want := range map[string]string{"": "a b c", "c,a": "a c"} {
 		if got, err := benchmark.Choose(list, all, same); err != nil || strings.Join(got, " ") != want {
-			t.Errorf("%q: %v, %v", list, got, err)
+			t.Errorf("%q: got %v, %v, want %s", list, got, err, want)
 		}
 	}
 	if _, err := benchmark.Choose("a,x", all, same); err == nil || !strings.Contains(err.Error(), `unknown name "x": want one of a, b, c`) {
-		t.Errorf("got %v", err)
+		t.Errorf("Choose with an unknown name: got %v, want an error that names it and lists a, b, c", err)
 	}
 }

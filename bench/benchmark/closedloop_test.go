@@ -152,7 +152,7 @@ func TestStreamFailsWithAConnection(t *testing.T) {
 		t.Error("want an error if the server closes its connections")
 	}
 	if err := (Stream{Servers: []string{"127.0.0.1:1"}, Connections: 1}).Once(); err == nil || !strings.Contains(err.Error(), "connect") {
-		t.Errorf("without a server: %v", err)
+		t.Errorf("without a server: got %v, want an error about connecting", err)
 	}
 }
 
@@ -167,7 +167,7 @@ func TestConnTakesPieces(t *testing.T) {
 			for piece := range slices.Chunk([]byte(text), size) {
 				complete, following, err := c.take(piece, 5)
 				if err != nil || len(following) > 0 {
-					t.Fatalf("pieces of %d B: %v, and %q follows", size, err, following)
+					t.Fatalf("pieces of %d B: %v, and %q follows, want no error and nothing after it", size, err, following)
 				}
 				if complete {
 					completed++

@@ -25,7 +25,7 @@ func TestMeterSeesCPUTime(t *testing.T) {
 		t.Fatal(err)
 	}
 	if use.Load <= 0 || use.Servers < use.Load/2 || use.Servers > use.Load*2 {
-		t.Errorf("%+v", use)
+		t.Errorf("CPU use: got %+v, want some for the load, and half to twice as much for the servers", use)
 	}
 	if _, err := benchmark.NewMeter(1 << 24).Over(func() {}); err == nil {
 		t.Error("the meter returns no error for a process that does not exist")
@@ -83,7 +83,7 @@ func TestWithChildren(t *testing.T) {
 		t.Fatal(err)
 	}
 	if processes, err = benchmark.WithChildren(self); err != nil || slices.Contains(processes, child.Process.Pid) {
-		t.Errorf("%v, %v; %d has ended", processes, err, child.Process.Pid)
+		t.Errorf("WithChildren: got %v, %v, want a list without %d, which has ended", processes, err, child.Process.Pid)
 	}
 	if _, err := benchmark.WithChildren(1 << 30); err == nil {
 		t.Error("no error for a process that does not exist")
@@ -145,7 +145,7 @@ func TestWritten(t *testing.T) {
 		t.Errorf("%d B were counted, want %d", n, much)
 	}
 	if again, err := benchmark.Flushes(); err != nil || again < flushed {
-		t.Errorf("%d flushes after the sync, %d before; error %v", again, flushed, err)
+		t.Errorf("%d flushes after the sync, %d before; error %v, want no error and no decrease", again, flushed, err)
 	}
 	if _, err := benchmark.Written(1 << 30); err == nil {
 		t.Error("no error for a process that does not exist")

@@ -56,12 +56,12 @@ func TestPlanOfManyRounds(t *testing.T) {
 		settings[fmt.Sprint(s.Reads, s.Store, s.Nodes)]++
 	}
 	if len(alone) != len(nemesis.Faults()) || len(pairs) < 20 || len(settings) != 12 {
-		t.Errorf("%d faults alone, %d pairs, %d settings: %v, %v, %v", len(alone), len(pairs), len(settings), alone, pairs, settings)
+		t.Errorf("got %d faults alone, %d pairs and %d settings, want every fault, at least 20 and 12: %v, %v, %v", len(alone), len(pairs), len(settings), alone, pairs, settings)
 	}
 	for what, counts := range map[string]map[string]int{"fault": alone, "setting": settings} {
 		for name, n := range counts {
 			if n < 4 {
-				t.Errorf("%s %s: %d rounds", what, name, n)
+				t.Errorf("%s %s: got %d rounds, want at least 4", what, name, n)
 			}
 		}
 	}
@@ -93,7 +93,7 @@ func TestPlanOfMembers(t *testing.T) {
 		settings[fmt.Sprint(s.Store, s.Nodes)]++
 	}
 	if len(alone) != len(planned(t, "--faults members")) || len(alone) < 7 || len(settings) != 4 || settings["wal5"] != 5 {
-		t.Errorf("alone %v, settings %v", alone, settings)
+		t.Errorf("plan: got alone %v, settings %v, want each of at least 7 faults alone, and 4 settings with 5 rounds of wal5", alone, settings)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestCommandPlansTheSameRound(t *testing.T) {
 	for _, s := range setups {
 		same := planned(t, flags.Replace(s.Command()))
 		if len(same) != 1 || same[0].Command() != s.Command() || same[0].Reads != s.Reads || same[0].Lasts != s.Lasts {
-			t.Errorf("%s: %+v", s.Command(), same)
+			t.Errorf("%s: got %+v, want only the round %+v", s.Command(), same, s)
 		}
 	}
 }

@@ -31,7 +31,7 @@ func TestResume(t *testing.T) {
 				return chaos.Row{Command: s.Command(), Seed: s.Seed, Verdict: verdict}
 			}, never)
 			if err != nil || row.Seed != s.Seed {
-				t.Errorf("%+v, %v", row, err)
+				t.Errorf("once: got %+v, %v, want the row of seed %d", row, err, s.Seed)
 			}
 		}
 		if _, err := rec.once(chaos.Setup{Seed: 3}, func() chaos.Row { return chaos.Row{Seed: 3} }, func() bool { return true }); err != nil {
@@ -44,7 +44,7 @@ func TestResume(t *testing.T) {
 	}
 	b, err := os.ReadFile(file)
 	if lines := strings.Count(string(b), "\n"); err != nil || lines != 4 {
-		t.Errorf("%d lines (%v):\n%s", lines, err, b)
+		t.Errorf("the record: got %d lines (%v), want 4 lines:\n%s", lines, err, b)
 	}
 }
 
@@ -56,13 +56,13 @@ func TestRecordOfNothing(t *testing.T) {
 	}
 	defer rec.close()
 	if row, err := rec.once(chaos.Setup{}, func() chaos.Row { return chaos.Row{Seed: 3} }, never); err != nil || row.Seed != 3 {
-		t.Errorf("%+v, %v", row, err)
+		t.Errorf("once without a file: got %+v, %v, want the row of seed 3", row, err)
 	}
 	file := filepath.Join(t.TempDir(), "broken")
 	if err := os.WriteFile(file, []byte("{}\n{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := openRecord(file, true); err == nil || !strings.Contains(err.Error(), "line 2") {
-		t.Errorf("half a line: %v", err)
+		t.Errorf("half a line: got %v, want an error that names line 2", err)
 	}
 }

@@ -48,7 +48,7 @@ func TestChooseParts(t *testing.T) {
 		t.Errorf("choose has changed its argument: %+v", all[0].groups)
 	}
 	if _, err := choose("a,c", all); err == nil || !strings.Contains(err.Error(), `unknown name "c": want one of a, a1, a2, b, b1, b2`) {
-		t.Errorf("got %v", err)
+		t.Errorf("choose with an unknown name: got %v, want an error that names it and lists all parts", err)
 	}
 }
 
@@ -93,7 +93,7 @@ func TestFilesOfResults(t *testing.T) {
 		partial := p
 		partial.partial = true
 		if complete := p.file(o); complete != filepath.Join("results", p.name+".json") || partial.file(o) == complete {
-			t.Errorf("%s and %s", complete, partial.file(o))
+			t.Errorf("files of a complete and a partial run: got %s and %s, want results/%s.json and another one", complete, partial.file(o), p.name)
 		}
 	}
 }

@@ -53,7 +53,7 @@ func TestPlainServerFindsTheEndOfARequest(t *testing.T) {
 					t.Fatal(err)
 				}
 				if b, err := io.ReadAll(resp.Body); resp.StatusCode != 200 || len(b) != 16 || err != nil {
-					t.Errorf("%d with %d B, %v", resp.StatusCode, len(b), err)
+					t.Errorf("response: got %d with %d B, %v, want 200 with 16 B", resp.StatusCode, len(b), err)
 				}
 			}
 		})

@@ -44,10 +44,10 @@ func TestRotated(t *testing.T) {
 		got = append(got, order)
 	}
 	if fmt.Sprint(got) != "[bca cab abc]" {
-		t.Errorf("%v", got)
+		t.Errorf("rotated: got %v, want [bca cab abc]", got)
 	}
 	if got := rotated(nil, 1); len(got) != 0 {
-		t.Errorf("without proxies: %v", got)
+		t.Errorf("without proxies: got %v, want none", got)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestConfigurations(t *testing.T) {
 			}
 			mark := map[string]string{haproxy: "use_backend leader", nginx: "upstream leader", caddy: "@write"}[p.name]
 			if routed := strings.Contains(text, mark); routed != (leader != "") {
-				t.Errorf("%s, leader %q: contains %q: %t", p.name, leader, mark, routed)
+				t.Errorf("%s, leader %q: contains %q: got %t, want %t", p.name, leader, mark, routed, !routed)
 			}
 		}
 	}

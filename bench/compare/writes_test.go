@@ -51,12 +51,12 @@ func TestRqlitePut(t *testing.T) {
 	}
 	var got [][]string
 	if err := json.NewDecoder(r.Body).Decode(&got); err != nil || len(got) != 1 || !slices.Equal(got[0], []string{rqlitePut, benchmark.Keys[7], benchmark.Value}) {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("statements: got %q, %v, want one that writes key 7", got, err)
 	}
 	if _, err := r.Body.Read(make([]byte, 1)); in.Buffered() > 0 || err == nil {
 		t.Errorf("bytes follow the statement: %v", err)
 	}
 	if r.Method != http.MethodPost || r.URL.Path != rqliteExecute || r.Host != "x:4001" {
-		t.Errorf("%s %s of %s", r.Method, r.URL, r.Host)
+		t.Errorf("request: got %s %s of %s, want POST %s of x:4001", r.Method, r.URL, r.Host, rqliteExecute)
 	}
 }

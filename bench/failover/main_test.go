@@ -28,10 +28,10 @@ func TestPlan(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	if got := names(); strings.Contains(got, "mute-leader") || !strings.Contains(got, "disk-hang/dengine") {
-		t.Errorf("by default: %s", got)
+		t.Errorf("by default: got %s, want disk-hang/dengine and no mute-leader", got)
 	}
 	if got := names("--fault", "mute-leader"); got != "mute-leader/dengine" {
-		t.Errorf("by name: %s", got)
+		t.Errorf("by name: got %s, want mute-leader/dengine", got)
 	}
 }
 

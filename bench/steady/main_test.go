@@ -25,6 +25,6 @@ func TestReport(t *testing.T) {
 	written.Elections, idle.Cores = 2, 0.05
 	err := report(&out, b, []failover.Steady{idle, written})
 	if err == nil || !strings.Contains(err.Error(), "100 writes/s: 2 elections") || !strings.Contains(err.Error(), "5.0 % of a core") {
-		t.Errorf("%v", err)
+		t.Errorf("report: got %v, want an error that names 2 elections and 5.0 %% of a core", err)
 	}
 }

@@ -151,18 +151,18 @@ func TestCheckPrintsTheSettings(t *testing.T) {
 	p := start(t, "--check", "--backend", "http=127.0.0.1:1", "--hold-timeout", "3s")
 	code, out := p.wait(t)
 	if code != 0 || !strings.Contains(out, `"http=127.0.0.1:1"`) || !strings.Contains(out, `hold_timeout = "3s"`) || strings.Contains(out, "8081") {
-		t.Errorf("exit %d, %q", code, out)
+		t.Errorf("--check: got exit %d, %q, want exit 0, the backend, hold_timeout 3s and no port 8081", code, out)
 	}
 	p = start(t, "--check", "--tcp", "a:1", "--health-port", "8008", "b:1")
 	if code, out := p.wait(t); code != 0 || !strings.Contains(out, "[\"http=a:1\",\n  \"http=b:1\"]") || !strings.Contains(out, `hold_timeout = "1m0s"`) || !strings.Contains(out, `health_timeout = "2s"`) {
-		t.Errorf("backends as arguments: exit %d, %q", code, out)
+		t.Errorf("backends as arguments: got exit %d, %q, want exit 0, both backends, hold_timeout 1m0s and health_timeout 2s", code, out)
 	}
 	p = start(t, "--check", "--backend", "127.0.0.1:1", "--backend", "http://127.0.0.1:2", "--backend", "id=c,http=http://127.0.0.1/,health=http://127.0.0.1:4", "https://d/", "--listen", "http://127.0.0.1:3")
 	if code, out := p.wait(t); code != 0 || !strings.Contains(out, "\"http=127.0.0.1:1\",\n  \"http=127.0.0.1:2\",\n  \"id=c,http=127.0.0.1:80,health=127.0.0.1:4\",\n  \"http=https://d:443\"]") || !strings.Contains(out, `listen = "127.0.0.1:3"`) {
-		t.Errorf("addresses: exit %d, %q", code, out)
+		t.Errorf("addresses: got exit %d, %q, want exit 0, the four backends and the listen address in full", code, out)
 	}
 	if code, out := start(t, "--version").wait(t); code != 0 || !strings.Contains(out, "dengine-lb version") {
-		t.Errorf("--version: exit %d, %q", code, out)
+		t.Errorf("--version: got exit %d, %q, want exit 0 and the version", code, out)
 	}
 }
 
@@ -201,7 +201,7 @@ func TestPortInUse(t *testing.T) {
 	defer ln.Close()
 	code, out := start(t, "--listen", ln.Addr().String(), "--admin", "127.0.0.1:0").wait(t)
 	if code != 1 || !strings.Contains(out, "dengine-lb: listen for clients: ") || !strings.Contains(out, ln.Addr().String()) {
-		t.Errorf("exit %d, %q", code, out)
+		t.Errorf("start on a port in use: got exit %d, %q, want exit 1 and an error that names %s", code, out, ln.Addr())
 	}
 }
 
@@ -250,7 +250,7 @@ func TestReloadAndEndBySignal(t *testing.T) {
 
 	p.signal(t, syscall.SIGTERM)
 	if code, out := p.wait(t); code != 0 {
-		t.Errorf("exit %d, %q", code, out)
+		t.Errorf("end by a signal: got exit %d, %q, want exit 0", code, out)
 	}
 }
 
@@ -279,7 +279,7 @@ func TestReaderOfTheLogEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := cmd.Wait(); err != nil {
-		t.Errorf("exit: %v", err)
+		t.Errorf("SIGTERM without a reader of the log: got %v, want exit 0", err)
 	}
 }
 
@@ -302,9 +302,9 @@ func TestDrainTimeoutIsAnError(t *testing.T) {
 	harness.Until(t, "the drain", func() bool { return strings.Contains(p.out.String(), "draining") })
 	_ = p.cmd.Process.Signal(syscall.SIGTERM) // timeout(1) sends two signals
 	if code, out := p.wait(t); code != 1 || !strings.Contains(out, "dengine-lb: requests were still in flight") {
-		t.Errorf("exit %d, %q", code, out)
+		t.Errorf("drain that times out: got exit %d, %q, want exit 1 and an error about requests in flight", code, out)
 	}
 	if answer, _ := io.ReadAll(c); !strings.HasPrefix(string(answer), "HTTP/1.1 503") || !strings.Contains(string(answer), "Dengine-Outcome: not-applied") {
-		t.Errorf("the held write got %q", answer)
+		t.Errorf("the held write got %q, want 503 with outcome not-applied", answer)
 	}
 }

@@ -19,7 +19,7 @@ func TestNoReadFailsInAFailover(t *testing.T) {
 	// before its client gives up.
 	c := harness.Start(t, harness.Options{Faults: true, Relays: true, LBArgs: []string{"--hold-timeout", "50s"}})
 	if a := c.Do("PUT", "http://"+c.Front+"/kv/a", "v"); a.Status != 200 {
-		t.Fatalf("PUT: %+v", a)
+		t.Fatalf("PUT: got %+v, want 200", a)
 	}
 	for _, f := range []struct {
 		name  string

@@ -74,7 +74,7 @@ func TestRestartRefusesNoClient(t *testing.T) {
 	}
 	defer port.Close()
 	if code, out := first.wait(t); code != 0 {
-		t.Fatalf("exit %d, %q", code, out)
+		t.Fatalf("end of the first balancer: got exit %d, %q, want exit 0", code, out)
 	}
 
 	between, err := net.Dial("tcp", listen)
@@ -100,7 +100,7 @@ func TestRestartRefusesNoClient(t *testing.T) {
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		t.Error(resp.Status)
+		t.Errorf("request across the restart: got %s, want 200", resp.Status)
 	}
 }
 

@@ -64,7 +64,7 @@ func (u user) fails(words string, args ...string) string {
 	u.t.Helper()
 	out, err := u.command(args...).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), words) {
-		u.t.Errorf("%q as user %d: %v, and not %q\n%s", args, u.uid, err, words, out)
+		u.t.Errorf("%q as user %d: got %v, want a failure that says %q\n%s", args, u.uid, err, words, out)
 	}
 	return string(out)
 }
@@ -83,7 +83,7 @@ func (u user) up(args ...string) string {
 			return offset
 		}
 		if !strings.Contains(string(out), "in use") {
-			u.t.Fatalf("%v\n%s", err, out)
+			u.t.Fatalf("start: got %v, want success or ports in use\n%s", err, out)
 		}
 	}
 	u.t.Fatal("ports are taken again and again")
@@ -97,7 +97,7 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 	u := newUser(t)
 	path := func(name string) string { return filepath.Join(u.dir, name) }
 	if out := u.fails("no dengine-up is running with user id", "status"); strings.Contains(out, "running clusters") {
-		t.Errorf("without a cluster: %s", out)
+		t.Errorf("status without a cluster: got %q, want no list of running clusters", out)
 	}
 	long := strings.Repeat("long/", 40) + "data" // longer than the path of a socket may be
 	u.up("--data-dir", long)
@@ -115,7 +115,7 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 
 	// Neither a copy of the directory nor its previous path leads to the cluster.
 	if out, err := exec.Command("cp", "-a", path(long), path("copy")).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("copy the directory: %v\n%s", err, out)
 	}
 	if err := os.Rename(path(long), path("moved")); err != nil {
 		t.Fatal(err)
@@ -150,7 +150,7 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 		pasted := u.command()
 		pasted.Path, pasted.Args = "/bin/sh", []string{"sh", "-c", pasted.Path + " " + line[1] + " status --json"}
 		if out, _ := pasted.Output(); !strings.Contains(string(out), fmt.Sprintf("127.0.0.1:%d", port)) {
-			t.Errorf("with %s: %s", line[1], out)
+			t.Errorf("with %s: got %q, want the address 127.0.0.1:%d", line[1], out, port)
 		}
 	}
 
@@ -208,12 +208,12 @@ func TestStartsAtTheSameTime(t *testing.T) {
 			case strings.Contains(out, "in use; nothing was started"):
 				taken = true
 			case !strings.Contains(out, "the ports are in use by another process: end the running cluster"):
-				t.Error(out)
+				t.Errorf("simultaneous start: got %q, want a ready cluster or an error about ports in use", out)
 			}
 		}
 	}
 	if ready != 1 {
-		t.Errorf("%d are ready", ready)
+		t.Errorf("%d clusters are ready, want 1", ready)
 	}
 	u.runs("down")
 }
@@ -229,7 +229,7 @@ func TestSocketDirectoryOfAnotherUser(t *testing.T) {
 	}
 	t.Cleanup(func() { os.Rename(dir, fmt.Sprintf("/tmp/dengine-%d", other.uid)) })
 	if out, err := exec.Command("sh", "-c", "chmod 755 "+dir+" && chmod 666 "+dir+"/*").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("chmod %s: %v\n%s", dir, err, out)
 	}
 	for _, command := range []string{"down", "status"} {
 		u.fails("no dengine-up is running with user id", command)

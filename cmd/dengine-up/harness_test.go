@@ -144,7 +144,7 @@ func (p *program) status() status {
 	out, errs, code := p.ask("status", "--json")
 	var s status
 	if err := json.Unmarshal([]byte(out), &s); err != nil || (code == 0) != (s.Quorum.OK && s.Leader != "") {
-		p.t.Fatalf("status --json: exit %d, %v\n%s", code, err, errs)
+		p.t.Fatalf("status --json: got exit %d, %v, want JSON, and exit 0 exactly if there is a quorum and a leader:\n%s", code, err, errs)
 	}
 	return s
 }

@@ -28,11 +28,11 @@ func TestDetach(t *testing.T) {
 		}
 	}
 	if code != 0 || errs != "" || !strings.Contains(out, "3 nodes are ready after") || strings.Contains(out, "Ctrl-C") {
-		t.Fatalf("--detach: exit %d, %s%s", code, out, errs)
+		t.Fatalf("--detach: got exit %d, stdout %q, stderr %q, want exit 0, 3 ready nodes, no hint at Ctrl-C and an empty stderr", code, out, errs)
 	}
 	t.Cleanup(func() { p.ask("down") })
 	if out, errs, code := p.ask("wait"); code != 0 || !strings.Contains(out, "leads in term") {
-		t.Errorf("wait: exit %d, %s%s", code, out, errs)
+		t.Errorf("wait: got exit %d, stdout %q, stderr %q, want exit 0 and the leader", code, out, errs)
 	}
 	raw, _, _ := p.ask("status", "--json")
 	var s struct{ Dir string }
@@ -46,7 +46,7 @@ func TestDetach(t *testing.T) {
 		return strings.Contains(string(log), "n2 was killed by `dengine-up kill n2`")
 	})
 	if out, errs, code := p.ask("down"); code != 0 {
-		t.Errorf("down: exit %d, %s%s", code, out, errs)
+		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)
 	}
 	p.empty(pids)
 }
@@ -56,7 +56,7 @@ func TestDetachedStartThatFails(t *testing.T) {
 	p := &program{t: t, dir: tempDir(t), offset: freeOffset(t)}
 	out, errs, code := p.ask("--detach", "--node-arg=--bogus")
 	if code != 1 || out != "" || strings.Count(errs, "dengine-up: ") != 1 {
-		t.Errorf("exit %d, %s%s", code, out, errs)
+		t.Errorf("--detach with an unknown flag for the nodes: got exit %d, stdout %q, stderr %q, want exit 1 and one error, on stderr only", code, out, errs)
 	}
 	p.empty(nil)
 }
@@ -75,7 +75,7 @@ func TestDetachedStartThatIsEnded(t *testing.T) {
 		return code == 0
 	})
 	if code := <-starting; code != 1 {
-		t.Errorf("exit %d", code)
+		t.Errorf("detached start that is ended: got exit %d, want exit 1", code)
 	}
 	p.empty(nil)
 }
@@ -134,14 +134,14 @@ func TestTerminal(t *testing.T) {
 		}
 		text := shown.String()
 		if got := strings.Contains(text, red+"n2"); got != tt.colours {
-			t.Errorf("%s: colours: %t\n%q", tt.env, got, text)
+			t.Errorf("%s: got colours %t, want %t\n%q", tt.env, got, tt.colours, text)
 		}
 		if strings.Count(text, "\x1b[2J") != 1 || strings.Count(text, home) < 2 {
 			t.Errorf("it does not overwrite the previous status: %q", text)
 		}
 	}
 	if out, _, _ := p.ask("status"); strings.Contains(out, "\x1b") {
-		t.Errorf("without a terminal: %q", out)
+		t.Errorf("without a terminal: got %q, want no escape sequences", out)
 	}
 }
 
@@ -156,16 +156,16 @@ func TestNetworkFaults(t *testing.T) {
 		"slow n1 --by 0s": "must be more than 0",
 	} {
 		if out, errs, code := p.ask(strings.Fields(args)...); code != 1 || out != "" || !strings.Contains(errs, says) {
-			t.Errorf("%s: exit %d, %s%s", args, code, out, errs)
+			t.Errorf("%s: got exit %d, stdout %q, stderr %q, want exit 1 and %q on stderr only", args, code, out, errs, says)
 		}
 	}
 	if out, _, code := p.ask("slow", "n1", "n2", "--by", "20ms"); code != 0 || !strings.HasPrefix(out, "each round trip to n1 and n2 takes 20ms longer\n") {
-		t.Errorf("slow: exit %d, %s", code, out)
+		t.Errorf("slow: got exit %d, %q, want exit 0 and 20ms more for n1 and n2", code, out)
 	}
 	if out, _, _ := p.ask("status"); !strings.Contains(out, "each round trip to n2 takes 20 ms longer") {
-		t.Errorf("%s", out)
+		t.Errorf("status: got %q, want 20 ms more for each round trip to n2", out)
 	}
 	if out, _, code := p.ask("heal"); code != 0 || strings.Contains(fmt.Sprint(p.ask("status")), "longer") {
-		t.Errorf("heal: exit %d, %s", code, out)
+		t.Errorf("heal: got exit %d, %q, want exit 0 and no delay in the status afterwards", code, out)
 	}
 }

@@ -29,7 +29,7 @@ func TestKillNineLeavesNoProcess(t *testing.T) {
 	p := up(t, "--nodes", "5")
 	pids := p.pids()
 	if _, errs, code := p.ask("pause", "n2"); code != 0 { // SIGKILL reaches a paused process as well
-		t.Fatal(errs)
+		t.Fatalf("pause n2: got exit %d, %q, want exit 0", code, errs)
 	}
 	if err := p.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
@@ -44,13 +44,13 @@ func TestKillNineLeavesNoProcess(t *testing.T) {
 	})
 	p.wait()
 	if _, errs, code := p.ask("status"); code != 1 || !strings.Contains(errs, "no dengine-up is running") {
-		t.Errorf("status afterwards: exit %d, %s", code, errs)
+		t.Errorf("status afterwards: got exit %d, %q, want exit 1 because no dengine-up is running", code, errs)
 	}
 
 	// The next run can use the same ports, and removes the temporary directory.
 	left, _ := filepath.Glob(filepath.Join(p.dir, "dengine-up-*"))
 	if len(left) != 1 {
-		t.Fatalf("temporary directories: %v", left)
+		t.Fatalf("temporary directories: got %v, want one", left)
 	}
 	next := &program{t: t, dir: p.dir, offset: p.offset, out: &harness.Buffer{}, errs: &harness.Buffer{}}
 	cmd := command(t, p.dir, p.offset)
@@ -78,11 +78,11 @@ func TestSignalsEndEverything(t *testing.T) {
 			pids := p.pids()
 			p.cmd.Process.Signal(sig)
 			if code := p.wait(); code != 0 {
-				t.Errorf("exit %d: %s", code, p.errs)
+				t.Errorf("end by a signal: got exit %d, %q, want exit 0", code, p.errs)
 			}
 			p.empty(pids)
 			if p.errs.String() != "" {
-				t.Errorf("stderr: %s", p.errs)
+				t.Errorf("stderr: got %q, want nothing", p.errs)
 			}
 		})
 	}
@@ -108,7 +108,7 @@ func TestSecondCtrlCKillsAtOnce(t *testing.T) {
 	p.cmd.Process.Signal(os.Interrupt)
 	within(t, 8*time.Second, "dengine-up has ended", p.ended) // the grace is 10 s
 	if code := p.wait(); code != 0 {
-		t.Errorf("exit %d", code)
+		t.Errorf("second Ctrl-C: got exit %d, want exit 0", code)
 	}
 	p.empty(pids)
 }
@@ -118,15 +118,15 @@ func TestDown(t *testing.T) {
 	p := up(t)
 	pids := p.pids()
 	if out, errs, code := p.ask("down"); code != 0 || out != "everything has ended\n" {
-		t.Errorf("down: exit %d, %s%s", code, out, errs)
+		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0 and that everything has ended", code, out, errs)
 	}
 	p.empty(pids)
 	if code := p.wait(); code != 0 {
-		t.Errorf("exit %d", code)
+		t.Errorf("dengine-up after down: got exit %d, want exit 0", code)
 	}
 	_, errs, code := p.ask("down")
 	if want := fmt.Sprintf("dengine-up: no dengine-up is running with --port-offset %d; start one with: %s --port-offset %[1]d\n", p.offset, p.cmd.Path); code != 1 || !strings.HasPrefix(errs, want) {
-		t.Errorf("a second down: exit %d, %s", code, errs)
+		t.Errorf("a second down: got exit %d, %q, want exit 1 and %q", code, errs, want)
 	}
 }
 
@@ -166,21 +166,21 @@ func TestFailoverIsOneLine(t *testing.T) {
 	out, errs, code := p.ask("kill", "leader")
 	leader, _, named := strings.Cut(out, " (pid ")
 	if code != 0 || !named || strings.Count(out, "\n") != 1 {
-		t.Errorf("kill leader: exit %d, %s%s", code, out, errs)
+		t.Errorf("kill leader: got exit %d, stdout %q, stderr %q, want exit 0 and one line with the name and the pid", code, out, errs)
 	}
 	// A busy machine may elect more than one leader, or need longer than a second, which is an
 	// event of its own.
 	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; (no leader yet\n[0-9:]+ )?n[1-3] leads in term \d+; no leader for .+$`)
 	harness.Until(t, "the event", func() bool { return event.MatchString(p.out.String()[before:]) })
 	if n := strings.Count(p.out.String()[before:], leader+" was killed"); n != 1 {
-		t.Errorf("%d events: %s", n, p.out.String()[before:])
+		t.Errorf("got %d events about the killed leader, want 1: %s", n, p.out.String()[before:])
 	}
 	// The response has the command that starts the node again.
 	_, back, _ := strings.Cut(strings.TrimSpace(out), "start it again with: ")
 	cmd := exec.Command("sh", "-c", back)
 	cmd.Env = append(os.Environ(), "TMPDIR="+p.dir, "XDG_RUNTIME_DIR=")
 	if out, err := cmd.CombinedOutput(); err != nil || !bytes.HasPrefix(out, []byte(leader+" was started")) {
-		t.Errorf("%s: %v, %s", back, err, out)
+		t.Errorf("%s: got %v, %s, want that %s was started", back, err, out, leader)
 	}
 }
 
@@ -207,7 +207,7 @@ func TestPastedCommandsWork(t *testing.T) {
 		if row.name == "look" { // on a busy machine, the leader may respond too late for a status
 			harness.Until(t, "a leader in the status", works)
 		} else if !works() {
-			t.Errorf("%s: %v\n%s", line, err, out)
+			t.Errorf("%s: got %v, want success:\n%s", line, err, out)
 		}
 	}
 }
@@ -223,7 +223,7 @@ func TestEventsAsJSON(t *testing.T) {
 	for line := range strings.Lines(p.out.String()) {
 		var e struct{ Event string }
 		if err := json.Unmarshal([]byte(line), &e); err != nil {
-			t.Errorf("%q: %v", line, err)
+			t.Errorf("%q: got %v, want a JSON event", line, err)
 		}
 		if e.Event != "no_leader" {
 			kinds = append(kinds, e.Event)
@@ -232,7 +232,7 @@ func TestEventsAsJSON(t *testing.T) {
 	// A busy machine may elect more than one leader, or need longer than a second, which is an
 	// event of its own.
 	if got := strings.Join(slices.Compact(kinds), " "); got != "ready leader stopping stopped" {
-		t.Errorf("events: %s", got)
+		t.Errorf("events: got %s, want ready leader stopping stopped", got)
 	}
 }
 
@@ -244,7 +244,7 @@ func TestStatusAndLogs(t *testing.T) {
 		return code == 0 && strings.HasPrefix(out, "NAME ") && strings.Count(out, "running") == 4 && strings.Contains(out, "3 of 3 voters run")
 	})
 	if out, _, code := p.ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `"node":"n1"`) {
-		t.Errorf("logs: exit %d\n%s", code, out)
+		t.Errorf("logs: got exit %d, want exit 0 and a line of n1:\n%s", code, out)
 	}
 	watch := command(t, p.dir, p.offset, "status", "--watch")
 	seen := &harness.Buffer{}
@@ -255,7 +255,7 @@ func TestStatusAndLogs(t *testing.T) {
 	harness.Until(t, "the status twice", func() bool { return strings.Count(seen.String(), "NAME ") >= 2 })
 	watch.Process.Signal(os.Interrupt)
 	if err := watch.Wait(); err != nil {
-		t.Errorf("status --watch after Ctrl-C: %v", err)
+		t.Errorf("status --watch after Ctrl-C: got %v, want exit 0", err)
 	}
 }
 
@@ -273,23 +273,23 @@ func TestResultsForScripts(t *testing.T) {
 		out, errs, code := p.ask("--json", "kill", name)
 		var done struct{ Message string }
 		if err := json.Unmarshal([]byte(out), &done); err != nil || code != 0 || !strings.HasPrefix(done.Message, name+" (pid ") {
-			t.Errorf("--json kill: exit %d, %s%s", code, out, errs)
+			t.Errorf("--json kill: got exit %d, stdout %q, stderr %q, want exit 0 and JSON that names %s and its pid", code, out, errs, name)
 		}
 	}
 	out, errs, code := p.ask("--json", "status")
 	var s status
 	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Quorum.OK || code != 3 || errs != "" {
-		t.Errorf("--json status without a majority: exit %d, %s%s", code, out, errs)
+		t.Errorf("--json status without a majority: got exit %d, stdout %q, stderr %q, want exit 3 and JSON without a quorum, on stdout only", code, out, errs)
 	}
 	if out, errs, code := p.ask("status"); code != 3 || !strings.Contains(out, "1 of 3 voters run, which is no majority") || errs != "" {
-		t.Errorf("status without a majority: exit %d, %s%s", code, out, errs)
+		t.Errorf("status without a majority: got exit %d, stdout %q, stderr %q, want exit 3 and that 1 of 3 voters run, on stdout only", code, out, errs)
 	}
 	if _, errs, code := p.ask("wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "not ready after 2s (--timeout): ") || !strings.Contains(errs, "1 of 3 voters run") {
-		t.Errorf("wait without a majority: exit %d, %s", code, errs)
+		t.Errorf("wait without a majority: got exit %d, %q, want exit 1 after 2s because 1 of 3 voters run", code, errs)
 	}
 	harness.Until(t, "probes of n3 and the balancer fail", func() bool { return probe(10003) == 1 && probe(8088) == 1 })
 	if _, errs, code := p.ask("partition", "n1"); code != 1 || !strings.Contains(errs, "start one with --faults") {
-		t.Errorf("partition without relays: exit %d, %s", code, errs)
+		t.Errorf("partition without relays: got exit %d, %q, want exit 1 and a hint at --faults", code, errs)
 	}
 	waits := command(t, p.dir, p.offset, "wait", "--timeout", "1m")
 	if err := waits.Start(); err != nil {
@@ -297,13 +297,13 @@ func TestResultsForScripts(t *testing.T) {
 	}
 	var line struct{ Process string }
 	if out, errs, code := p.ask("logs", "-n", "1", "n3", "--json"); json.Unmarshal([]byte(out), &line) != nil || line.Process != "n3" || code != 0 {
-		t.Errorf("logs --json: exit %d, %s%s", code, out, errs)
+		t.Errorf("logs --json: got exit %d, stdout %q, stderr %q, want exit 0 and a JSON line of n3", code, out, errs)
 	}
 	if _, errs, code := p.ask("start", "n1"); code != 0 {
-		t.Errorf("start: exit %d, %s", code, errs)
+		t.Errorf("start: got exit %d, %q, want exit 0", code, errs)
 	}
 	if err := waits.Wait(); err != nil {
-		t.Errorf("wait: %v", err)
+		t.Errorf("wait: got %v, want exit 0", err)
 	}
 	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := p.ask("status"); return code == 0 })
 }
@@ -315,7 +315,7 @@ func TestSecondStartAndStoppedProcess(t *testing.T) {
 	p := up(t)
 	_, errs, code := p.ask()
 	if code != 1 || !regexp.MustCompile(`the ports are in use by another process: end the running cluster with the command down, or start another one with --port-offset \d+, .*\nyour running clusters:\n`).MatchString(errs) {
-		t.Errorf("a second one: exit %d, %s", code, errs)
+		t.Errorf("a second one: got exit %d, %q, want exit 1, advice about the ports in use and the running clusters", code, errs)
 	}
 	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil { // like Ctrl-Z
 		t.Fatal(err)
@@ -332,7 +332,7 @@ func TestSecondStartAndStoppedProcess(t *testing.T) {
 	})
 	p.cmd.Process.Signal(syscall.SIGCONT)
 	if _, errs, code := p.ask("down"); code != 0 {
-		t.Errorf("down: exit %d, %s", code, errs)
+		t.Errorf("down: got exit %d, %q, want exit 0", code, errs)
 	}
 }
 
@@ -351,7 +351,7 @@ func TestClientsThatDisconnect(t *testing.T) {
 	harness.Until(t, "a line", func() bool { return strings.Contains(seen.String(), `"msg":"`) })
 	follow.Process.Signal(os.Interrupt)
 	if err := follow.Wait(); err != nil {
-		t.Errorf("logs -f after Ctrl-C: %v", err)
+		t.Errorf("logs -f after Ctrl-C: got %v, want exit 0", err)
 	}
 
 	const request = "GET /logs?n=1&follow=true HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -374,14 +374,14 @@ func TestClientsThatDisconnect(t *testing.T) {
 		}
 	}
 	if _, errs, code := p.ask("restart", "n2"); code != 0 { // new lines for the clients that follow the logs
-		t.Errorf("restart: exit %d, %s", code, errs)
+		t.Errorf("restart: got exit %d, %q, want exit 0", code, errs)
 	}
 	after := p.pids()
 	if slices.Equal(before, after) || before[0] != after[0] || before[1] != after[1] || before[3] != after[3] {
-		t.Errorf("processes %v, then %v", before, after)
+		t.Errorf("restart n2: got processes %v, then %v, want only the third to change", before, after)
 	}
 	if _, errs, code := p.ask("down"); code != 0 {
-		t.Errorf("down: exit %d, %s", code, errs)
+		t.Errorf("down: got exit %d, %q, want exit 0", code, errs)
 	}
 	p.empty(after)
 }
@@ -425,7 +425,7 @@ func TestInvalidCommandLines(t *testing.T) {
 	} {
 		out, errs, code := p.ask(tc.args...)
 		if code != 1 || !strings.HasPrefix(errs, "dengine-up: ") || !strings.Contains(errs, tc.says) || out != "" {
-			t.Errorf("%q: exit %d\nstdout: %s\nstderr: %s", tc.args, code, out, errs)
+			t.Errorf("%q: got exit %d, want exit 1 and %q on stderr only\nstdout: %s\nstderr: %s", tc.args, code, tc.says, out, errs)
 		}
 	}
 }
@@ -435,10 +435,10 @@ func TestHelp(t *testing.T) {
 	p := &program{t: t, dir: tempDir(t), offset: 1}
 	out, errs, code := p.ask("--help")
 	if code != 0 || errs != "" {
-		t.Errorf("exit %d, %s", code, errs)
+		t.Errorf("--help: got exit %d, %q, want exit 0 and an empty stderr", code, errs)
 	}
 	if out, errs, code := p.ask("--version"); code != 0 || errs != "" || !strings.HasPrefix(out, "dengine-up version ") || !strings.Contains(out, runtime.Version()) {
-		t.Errorf("--version: exit %d, %s%s", code, out, errs)
+		t.Errorf("--version: got exit %d, stdout %q, stderr %q, want exit 0 and the versions of dengine-up and Go", code, out, errs)
 	}
 	for _, word := range []string{"--nodes", "--data-dir", "--port-offset", "--wait", "--log-level", "--json", "--lb", "--socket", "--node-arg", "status", "kill", "resume", "logs", "down"} {
 		if !strings.Contains(out, word) {
@@ -453,14 +453,14 @@ func TestFailedStartExitsWithOne(t *testing.T) {
 	for range 5 { // another test may take a port meanwhile
 		p = start(t, "--node-arg=--bogus")
 		if code := p.wait(); code != 1 {
-			t.Errorf("exit %d", code)
+			t.Errorf("failed start: got exit %d, want exit 1", code)
 		}
 		if !strings.Contains(p.errs.String(), "in use") {
 			break
 		}
 	}
 	if errs := p.errs.String(); !regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; its last lines:\n(.*\n)*.*-bogus`).MatchString(errs) {
-		t.Errorf("stderr: %s", errs)
+		t.Errorf("stderr: got %q, want the node that exited and its last lines, with -bogus", errs)
 	}
 	p.empty(nil)
 }
@@ -480,9 +480,9 @@ func TestNohup(t *testing.T) {
 	harness.Until(t, "ready", func() bool { return strings.Contains(p.out.String(), "are ready after") })
 	cmd.Process.Signal(syscall.SIGHUP)
 	if out, errs, code := p.ask("restart", "n2"); code != 0 {
-		t.Errorf("after a hangup: exit %d, %s%s", code, out, errs)
+		t.Errorf("after a hangup: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)
 	}
 	if regexp.MustCompile(`(?m)^[0-9:]+ stopping$`).MatchString(p.out.String()) {
-		t.Errorf("it is stopping:\n%s", p.out)
+		t.Errorf("dengine-up is stopping after a hangup, want it to keep running:\n%s", p.out)
 	}
 }

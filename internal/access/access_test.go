@@ -95,18 +95,18 @@ func TestRights(t *testing.T) {
 
 	now = time.Date(2027, 12, 31, 23, 59, 59, 0, time.UTC)
 	if _, err := tokens.Find([]byte("Bearer s1")); err != nil {
-		t.Errorf("on its last day: %v", err)
+		t.Errorf("on its last day: got %v, want no error", err)
 	}
 	now = now.Add(time.Second)
 	if _, err := tokens.Find([]byte("Bearer s1")); codeOf(err) != "unauthorized" || !strings.Contains(err.Error(), "shop was valid until 2027-12-31") {
-		t.Errorf("after its last day: %v", err)
+		t.Errorf("after its last day: got %v, want unauthorized, with the last day", err)
 	}
 	now = time.Date(2029, 1, 1, 0, 0, 0, 0, time.UTC)
 	if _, err := tokens.Find(nil); codeOf(err) != "unauthorized" {
 		t.Errorf("without a token, after the last day of the line for such requests: %v", err)
 	}
 	if token, err := tokens.Find([]byte("Bearer s2")); err != nil || token.Name != "shop" {
-		t.Errorf("the new token of the same name: %v", err)
+		t.Errorf("the new token of the same name: got %v, want token shop", err)
 	}
 }
 
@@ -185,18 +185,18 @@ func TestNew(t *testing.T) {
 	t.Parallel()
 	line, secret, err := access.New("shop", "read:shop/", "2099-12-31")
 	if err != nil || len(secret) != 47 || !strings.HasPrefix(secret, "dng_") || strings.Contains(line, secret) {
-		t.Fatal(line, secret, err)
+		t.Fatalf("New: got line %q, secret %q, %v, want a secret of 47 bytes that starts with dng_ and is not in the line", line, secret, err)
 	}
 	tokens, _, err := open(t, line, time.Now)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if token, err := tokens.Find([]byte("Bearer " + secret)); err != nil || !token.Allows(access.Read, []byte("shop/a")) {
-		t.Error(err)
+		t.Errorf("Find with the new secret: got %+v, %v, want a token that may read shop/a", token, err)
 	}
 	for _, bad := range [][]string{{"shop", "raed:"}, {"a b"}, {""}, {"-", "read:"}, {"shop", "read:a b"}, {"shop", "read:a\nops"}, {"#shop"}} {
 		if line, _, err := access.New(bad[0], bad[1:]...); err == nil {
-			t.Errorf("%q: %s", bad, line)
+			t.Errorf("%q: got %s, want an error", bad, line)
 		}
 	}
 }
@@ -209,7 +209,7 @@ func TestFindAllocatesNothing(t *testing.T) {
 	header, key := []byte("Bearer s1"), []byte("shop/a")
 	if n := testing.AllocsPerRun(1000, func() {
 		if token, err := tokens.Find(header); err != nil || !token.Allows(access.Read, key) {
-			t.Fatal(err)
+			t.Fatalf("Find: got error %v, want a token that may read the key", err)
 		}
 	}); n != 0 {
 		t.Errorf("%v allocations for each request, want 0", n)

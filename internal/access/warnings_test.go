@@ -65,7 +65,7 @@ func TestOpenPortsWarn(t *testing.T) {
 		warnings, err := Check(set)
 		text := fmt.Sprint(warnings)
 		if err != nil || strings.Contains(text, "not encrypted") != c.isPlain || strings.Contains(text, "need no token") != c.isOpen {
-			t.Errorf("%+v: warnings %q, %v", c, warnings, err)
+			t.Errorf("%+v: warnings %q, %v, want one about encryption: %t, one about tokens: %t", c, warnings, err, c.isPlain, c.isOpen)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestUnusableFileIsAState(t *testing.T) {
 		_, err := Check(set)
 		isBroken := text == "typo"
 		if strings.Contains(fmt.Sprint(s.Problems()), set.Tokens) != isBroken || (err != nil) != isBroken {
-			t.Errorf("after reload %d: problems %q, and Check returns %v", i+1, s.Problems(), err)
+			t.Errorf("after reload %d: problems %q, and Check returns %v, want both to report the file: %t", i+1, s.Problems(), err, isBroken)
 		}
 	}
 }

@@ -169,7 +169,7 @@ func TestReload(t *testing.T) {
 	move("n1/old.key", "n1/node.key")
 	for range 2 {
 		if err := node.Reload(); err == nil || !strings.Contains(err.Error(), "private key does not match") {
-			t.Errorf("a certificate with another key: %v", err)
+			t.Errorf("a certificate with another key: got %v, want an error that the key does not match", err)
 		}
 	}
 	if serial(server) != first {
@@ -198,7 +198,7 @@ func TestNewCA(t *testing.T) {
 	step := func(newCA bool) (n2 *certs.Store) {
 		t.Helper()
 		if hosts, err := certs.Issue(dir, start, newCA); err != nil || len(hosts) != 2 {
-			t.Fatal(hosts, err)
+			t.Fatalf("Issue with a new CA: got %v, %v, want 2 hosts", hosts, err)
 		}
 		n2 = open(t, filepath.Join(dir, "n2"), certs.Node, atStart)
 		for _, pair := range [][2]*tls.Config{{n1.Client(certs.Node, "n2"), n2.Server()}, {n2.Client(certs.Node, "n1"), n1.Server()}, {n1.HostClient("10.0.0.2"), n2.Server()}} {
@@ -253,7 +253,7 @@ func TestExpiry(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := connect(t, client, server); err != nil {
-		t.Errorf("with a new certificate: %v", err)
+		t.Errorf("with a new certificate: got %v, want a connection", err)
 	}
 	registry := prometheus.NewPedanticRegistry()
 	security, err := access.OpenSecurity(access.Settings{
@@ -266,7 +266,7 @@ func TestExpiry(t *testing.T) {
 	registry.MustRegister(security)
 	metrics, err := registry.Gather()
 	if err != nil || len(metrics) != 3 {
-		t.Fatal(metrics, err)
+		t.Fatalf("Gather: got %v, %v, want 3 metrics", metrics, err)
 	}
 	metrics = metrics[1:]                          // without the number of warnings
 	for i, days := range []int{365, 365 - 366/3} { // the expiry, and the time from which the alert fires
@@ -294,7 +294,7 @@ func TestExpiredCA(t *testing.T) {
 	}
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return start.AddDate(0, 0, 1) })
 	if err := n1.Expiring(); err == nil || !strings.Contains(err.Error(), "ca.crt is valid until 2026-12-24T13:00:00Z") {
-		t.Errorf("warning %v", err)
+		t.Errorf("Expiring: got warning %v, want one that names the end of ca.crt", err)
 	}
 }
 
@@ -342,7 +342,7 @@ func TestParseHost(t *testing.T) {
 	} {
 		h, err := certs.ParseHost(in)
 		if invalid := want.Name == ""; (err != nil) != invalid || !invalid && (h.Kind != want.Kind || h.Name != want.Name || !slices.Equal(h.Addresses, want.Addresses)) {
-			t.Errorf("%q: %+v, %v", in, h, err)
+			t.Errorf("%q: got %+v, %v, want %+v (an error if that has no name)", in, h, err, want)
 		}
 	}
 }
@@ -358,11 +358,11 @@ func TestKeysArePrivate(t *testing.T) {
 		keys++
 		info, err := d.Info()
 		if err == nil && info.Mode().Perm() != 0o600 {
-			t.Errorf("%s has mode %o", path, info.Mode())
+			t.Errorf("%s has mode %o, want 600", path, info.Mode())
 		}
 		return err
 	})
 	if err != nil || keys != 3 {
-		t.Errorf("%d keys, %v", keys, err)
+		t.Errorf("the directory: got %d keys, %v, want 3 keys", keys, err)
 	}
 }

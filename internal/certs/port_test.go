@@ -97,7 +97,7 @@ func TestModes(t *testing.T) {
 		}
 	}
 	if m, err := certs.Mode("").Resolve("x"); m != certs.On || err != nil {
-		t.Errorf("with certificates, the mode is %q, %v", m, err)
+		t.Errorf("with certificates, the mode is %q, %v, want on", m, err)
 	}
 }
 

@@ -163,7 +163,7 @@ func TestExpiredPublicCertificate(t *testing.T) {
 	copyPair(t, dir+"/web/node", dir+"/lb/public")
 	again(t, dir, start, true, "lb:lb")
 	if err := lb.Reload(); err == nil || !strings.Contains(err.Error(), "public.crt: the certificate") {
-		t.Errorf("Reload: %v", err)
+		t.Errorf("Reload: got %v, want an error about the certificate in public.crt", err)
 	}
 	if _, _, err := connect(t, lb.HostClient("www.example.org"), lb.Public()); err != nil {
 		t.Error(err)
@@ -242,7 +242,7 @@ func TestSharedCertificate(t *testing.T) {
 		_, seen, err := connect(t, n1.Client(certs.Node, "n2"), n1.Server())
 		kind, names := certs.Identify(&seen)
 		if err != nil || kind != certs.Node || !names.Include("n1") || names.Include("n3") != includesN3 {
-			t.Errorf("%s: the server sees %q %q, %v", host, kind, names, err)
+			t.Errorf("%s: the server sees %q %q, %v, want a node whose names include n1, and n3: %t", host, kind, names, err, includesN3)
 		}
 		if _, _, err := connect(t, n1.Client(certs.Balancer, "n1"), n1.Server()); err == nil {
 			t.Errorf("%s counts as a balancer", host)

@@ -91,7 +91,7 @@ func TestTemporaryErrors(t *testing.T) {
 				}
 				l, logs := open(Unbounded, errs...)
 				if c, err := l.Accept(); c == nil || err != nil {
-					t.Fatalf("after %v: %v", e, err)
+					t.Fatalf("after %v: got %v, want a connection", e, err)
 				}
 				if err := l.Close(); err != nil {
 					t.Error(err)
@@ -129,7 +129,7 @@ func TestCloseEndsThePause(t *testing.T) {
 		begin := time.Now()
 		_ = l.Close()
 		if err := <-ended; !errors.Is(err, net.ErrClosed) || time.Since(begin) > 0 {
-			t.Errorf("got error %v after %v", err, time.Since(begin))
+			t.Errorf("Accept on Close: got error %v after %v, want net.ErrClosed at once", err, time.Since(begin))
 		}
 	})
 }
@@ -227,7 +227,7 @@ func TestShareOfConnections(t *testing.T) {
 			}
 		}
 		if took := time.Since(begin); quiet.evicted || l.Open() != limit*3/4 || took > 2*minIdle {
-			t.Errorf("after %v: evicted %v, %d connections are open", took, quiet.evicted, l.Open())
+			t.Errorf("after %v: evicted %v, %d connections are open, want the quiet one kept and %d open within %v", took, quiet.evicted, l.Open(), limit*3/4, 2*minIdle)
 		}
 		time.Sleep(time.Second)
 		if _, ok := admitFrom(l, "10.0.0.1"); !ok || quiet.evicted {
@@ -265,7 +265,7 @@ func TestForClients(t *testing.T) {
 	for _, c := range []struct{ asked, room, want, lines int }{{65536, 640, 640, 1}, {100, 640, 100, 0}, {100, -3, 1, 1}} {
 		core, logs := observer.New(zapcore.DebugLevel)
 		if got := Fit(c.asked, c.room, "max-connections", zap.New(core)); got != c.want || logs.Len() != c.lines {
-			t.Errorf("%+v: got %d and log lines %v", c, got, logs.All())
+			t.Errorf("%+v: got %d and log lines %v, want %d and %d lines", c, got, logs.All(), c.want, c.lines)
 		}
 	}
 }

@@ -14,7 +14,7 @@ func TestShares(t *testing.T) {
 	take := func(client netip.Addr, n int64, want bool) {
 		t.Helper()
 		if got := s.Take(client, n, 100); got != want {
-			t.Errorf("%v takes %d of %d that are in use: %v", client, n, s.Used(), got)
+			t.Errorf("%v takes %d of %d that are in use: got %v, want %v", client, n, s.Used(), got, want)
 		}
 	}
 	take(a, 75, true)
@@ -28,6 +28,6 @@ func TestShares(t *testing.T) {
 	s.Give(a, 50)
 	s.Give(b, 25) // c has the same prefix
 	if n := s.Used(); n != 0 {
-		t.Errorf("%d are in use at the end", n)
+		t.Errorf("%d are in use at the end, want 0", n)
 	}
 }

@@ -86,7 +86,7 @@ func FuzzParse(f *testing.F) {
 		}
 		again, err := hostlist.Parse(strings.Join(hosts, ","))
 		if err != nil || !slices.Equal(again, hosts) {
-			t.Fatalf("%q is read back as %q, %v", hosts, again, err)
+			t.Fatalf("%q is read back as %q, %v, want the same hosts", hosts, again, err)
 		}
 		continued := hostlist.Continued(text)
 		if continued != nil && !slices.Equal(continued[:len(hosts)], hosts) {

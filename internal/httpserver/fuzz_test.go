@@ -64,7 +64,7 @@ func FuzzServer(f *testing.F) {
 			case i < len(got) && (a.Status != http.StatusOK || a.To.Method != http.MethodHead && string(a.Body) != "fine"):
 				t.Errorf("%q: request %d was accepted and answered with %+v", in, i, a)
 			case i >= len(got) && (a.Status < 400 || a.To.Method != http.MethodHead && !bytes.Contains(a.Body, []byte(`"error"`))):
-				t.Errorf("%q: request %d was refused with %+v", in, i, a)
+				t.Errorf("%q: request %d was refused with %+v, want an error status and a JSON error", in, i, a)
 			}
 		}
 	})

@@ -38,7 +38,7 @@ func TestIdleConnectionsMakeRoom(t *testing.T) {
 	}
 	for name, c := range map[string]*client{"silent": silent, "idle": idle, "slow": slow} {
 		if _, err := io.Copy(io.Discard, c.in); err != nil && !errors.Is(err, unix.ECONNRESET) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a closed connection", name, err)
 		}
 	}
 	s.wantOpen(l.Conns)
@@ -252,7 +252,7 @@ func TestWaitingConnectionsAreLimited(t *testing.T) {
 		}()
 	}
 	if status := <-refused; status != fasthttp.StatusServiceUnavailable {
-		t.Errorf("a short request got status %d", status)
+		t.Errorf("a short request got status %d, want 503", status)
 	}
 	other := s.dial(t)
 	other.send(strings.Replace(putHead, "Host", "X-Forwarded-For: 10.0.0.2\r\nHost", 1) + "60000\r\n\r\n" + repeat("x", 59999))

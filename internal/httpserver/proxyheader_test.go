@@ -114,7 +114,7 @@ func TestInvalidProxyHeader(t *testing.T) {
 			client.sendPieces(strings.Split(c.header, "|")...)
 			got, err := io.ReadAll(client.in)
 			if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 400") || !strings.Contains(string(got), "PROXY header") {
-				t.Errorf("got %q, %v", got, err)
+				t.Errorf("invalid PROXY header: got %q, %v, want 400 that names the header", got, err)
 			}
 		})
 	}

@@ -126,7 +126,7 @@ func TestInvalidRequests(t *testing.T) {
 					t.Errorf("response %q was not stamped", got)
 				}
 				if ok := exchange(t, addr, "GET / HTTP/1.1\r\n"+host+"Connection: close\r\n\r\n"); !strings.HasPrefix(ok, "HTTP/1.1 200") {
-					t.Errorf("the next request of another client got %q", ok)
+					t.Errorf("the next request of another client got %q, want 200", ok)
 				}
 			})
 		}

@@ -91,7 +91,7 @@ func TestShutdownWaitsForResponses(t *testing.T) {
 		down := make(chan error, 1)
 		go func() { down <- s.shutdown() }()
 		if err := <-s.ended; err != nil { // now the port is closed
-			t.Error(err)
+			t.Errorf("end of the server: got %v, want no error", err)
 		}
 		select {
 		case err := <-down:
@@ -129,6 +129,6 @@ func TestCloseDisconnectsClients(t *testing.T) {
 		t.Error(err)
 	}
 	if err := s.shutdown(); err != nil {
-		t.Errorf("Shutdown after Close: %v", err)
+		t.Errorf("Shutdown after Close: got %v, want no error", err)
 	}
 }

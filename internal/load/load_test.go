@@ -132,7 +132,7 @@ func TestPath(t *testing.T) {
 	var requests atomic.Int64
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet || r.URL.Path != "/shop" {
-			t.Errorf("%s %s", r.Method, r.URL)
+			t.Errorf("request: got %s %s, want GET /shop", r.Method, r.URL)
 		}
 		if requests.Add(1)%10 == 0 {
 			w.WriteHeader(http.StatusServiceUnavailable)
@@ -144,6 +144,6 @@ func TestPath(t *testing.T) {
 	f, err := l.Stop(time.Minute)
 	n := int(requests.Load())
 	if err != nil || f.Requests != n || f.Errors != n/10 || f.Reasons["GET: status 503"] != n/10 || f.Reasons["GET: status 200"] != n-n/10 || f.Worst.What != "GET" {
-		t.Errorf("%v, %+v", err, f)
+		t.Errorf("Stop: got %v, %+v, want %d GET requests, a tenth of them errors with 503 and the rest 200", err, f, n)
 	}
 }

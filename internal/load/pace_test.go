@@ -14,7 +14,7 @@ func TestStoppedClientsSendNothing(t *testing.T) {
 			}
 		})
 		if sent != 1 {
-			t.Fatalf("%d more requests", sent-1)
+			t.Fatalf("after the stop: got %d more requests, want none", sent-1)
 		}
 	}
 }

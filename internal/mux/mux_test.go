@@ -166,7 +166,7 @@ func TestCloseWaitsForResponses(t *testing.T) {
 		}
 		n.release()
 		if err := <-slow; err != nil {
-			t.Errorf("closed by the %s: %v", end, err)
+			t.Errorf("closed by the %s: got %v, want the response in flight", end, err)
 		}
 		<-n.ended
 	}
@@ -219,7 +219,7 @@ func TestResponsesDoNotPileUp(t *testing.T) {
 	for total := 0; total < len(buf); {
 		n, err := c.Read(buf)
 		if err != nil || n > 4*len(long) {
-			t.Fatalf("the server had collected %d bytes, %v", n, err)
+			t.Fatalf("the server had collected %d bytes, %v, want at most %d", n, err, 4*len(long))
 		}
 		total += n
 	}
@@ -241,7 +241,7 @@ func FuzzServer(f *testing.F) {
 			_, _, err = protocol.ReadFrame(r)
 		}
 		if errors.Is(err, protocol.ErrFrame) {
-			t.Error(err)
+			t.Errorf("read the server's frames: got %v, want only valid ones", err)
 		}
 		<-n.ended
 	})

@@ -80,6 +80,6 @@ func TestReasonHasNoAddress(t *testing.T) {
 	c := Client{Addr: "127.0.0.1:1", Timeout: time.Minute} // a port without a listener
 	_, err := c.Do(http.MethodGet, "/", nil)
 	if !errors.Is(err, ErrNotSent) || Reason(Response{}, err) != "connection refused" {
-		t.Errorf("%v: %q", err, Reason(Response{}, err))
+		t.Errorf("request to a closed port: got %v with reason %q, want ErrNotSent and connection refused", err, Reason(Response{}, err))
 	}
 }

@@ -27,7 +27,7 @@ func TestJudge(t *testing.T) {
 	} {
 		c := Counter{Acked: tt.acked, Outcome: tt.outcome}
 		if lost, doubled := c.Judge(tt.value+"  ", tt.writes); lost != tt.lost || doubled != tt.doubled {
-			t.Errorf("%+v: %d lost, %d doubled", tt, lost, doubled)
+			t.Errorf("%+v: got %d lost, %d doubled, want %d and %d", tt, lost, doubled, tt.lost, tt.doubled)
 		}
 	}
 }

@@ -24,6 +24,6 @@ func TestConsoleIsForPeople(t *testing.T) {
 	_ = log.Sync()
 	want := `^[0-9:.]{12} info ready\n[0-9:.]{12} warn slow {"process": "n2", "took": "1s", "error": "disk full"}\n$`
 	if !regexp.MustCompile(want).MatchString(b.String()) {
-		t.Errorf("%s", b.String())
+		t.Errorf("console log: got %q, want a match of %s", b.String(), want)
 	}
 }

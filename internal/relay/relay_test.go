@@ -153,7 +153,7 @@ func TestDialled(t *testing.T) {
 	} {
 		heal := n.Sever(l.link)
 		if _, err := roundTrip(c, 100*time.Millisecond); (err != nil) != l.blocked {
-			t.Errorf("%v: %v", l.link, err)
+			t.Errorf("%v: got %v, want blocked: %t", l.link, err, l.blocked)
 		}
 		heal()
 		if l.blocked { // the delayed data arrives
@@ -181,7 +181,7 @@ func TestIsolateLosesData(t *testing.T) {
 		t.Fatal(err)
 	}
 	if b, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) || len(b) > 0 {
-		t.Errorf("%q arrived (error %v)", b, err)
+		t.Errorf("%q arrived (error %v), want no data and a closed connection", b, err)
 	}
 }
 

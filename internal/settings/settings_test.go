@@ -107,11 +107,11 @@ func TestListsFromFileAndEnvironment(t *testing.T) {
 	f := file(t, "peers = [\"f1\", {b = \"2\", a = 1}]\n")
 	c, _, err := load(t, nil, "--config", f)
 	if err != nil || fmt.Sprint(c.peers) != "[f1 a=1,b=2]" {
-		t.Errorf("%q, %v", c.peers, err)
+		t.Errorf("peers from the file: got %q, %v, want [f1 a=1,b=2]", c.peers, err)
 	}
 	c, _, err = load(t, map[string]string{"T_CONFIG": f, "T_PEERS": "e1; e2;"})
 	if err != nil || fmt.Sprint(c.peers) != "[e1 e2]" {
-		t.Errorf("%q, %v", c.peers, err)
+		t.Errorf("peers from the environment: got %q, %v, want [e1 e2]", c.peers, err)
 	}
 }
 
@@ -142,7 +142,7 @@ func TestMistakesAreNamed(t *testing.T) {
 		}
 		_, _, err := load(t, c.env, args...)
 		if err == nil {
-			t.Errorf("%+v: no error", c)
+			t.Errorf("%+v: no error, want one that says %q", c, c.says)
 			continue
 		}
 		for _, s := range c.says {

@@ -53,13 +53,13 @@ func TestSocketTransfersLargeData(t *testing.T) {
 	}()
 	go func() {
 		if n, err := ours.Write(sent); n != len(sent) || err != nil {
-			t.Errorf("wrote %d bytes, error %v", n, err)
+			t.Errorf("wrote %d bytes, error %v, want %d bytes", n, err, len(sent))
 		}
 		_ = ours.Conn.(*net.TCPConn).CloseWrite()
 	}()
 	got, err := io.ReadAll(ours)
 	if err != nil || !bytes.Equal(got, sent) {
-		t.Errorf("received %d of %d bytes, equal: %v, error %v", len(got), len(sent), bytes.Equal(got, sent), err)
+		t.Errorf("received %d of %d bytes, equal: %v, error %v, want all bytes unchanged", len(got), len(sent), bytes.Equal(got, sent), err)
 	}
 	if n, err := ours.Read(make([]byte, 1)); n != 0 || err != io.EOF {
 		t.Errorf("after the end of the stream: got %d bytes and error %v", n, err)

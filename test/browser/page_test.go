@@ -84,7 +84,7 @@ func TestFailoverOnThePage(t *testing.T) {
 		t.Errorf("the browser reports: %s", c)
 	}
 	if b.fetched == 0 || b.fetched > mostBytes {
-		t.Errorf("the browser has fetched %d bytes", b.fetched)
+		t.Errorf("the browser has fetched %d bytes, want 1 to %d", b.fetched, mostBytes)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestPageOfAnyService(t *testing.T) {
 	text := b.text("body")
 	for _, word := range []string{"undefined", "lead", "term", "failover", "node"} {
 		if strings.Contains(strings.ToLower(text), word) {
-			t.Errorf("the page shows %q:\n%s", word, text)
+			t.Errorf("the page shows %q, want it absent:\n%s", word, text)
 		}
 	}
 	b.shoot("application")
@@ -181,7 +181,7 @@ func TestPageOfDatabases(t *testing.T) {
 	text := b.text("body")
 	for _, word := range []string{"undefined", "lead", "request", "node", "term "} {
 		if strings.Contains(strings.ToLower(text), word) {
-			t.Errorf("the page shows %q:\n%s", word, text)
+			t.Errorf("the page shows %q, want it absent:\n%s", word, text)
 		}
 	}
 }
@@ -260,7 +260,7 @@ func writeOn(t *testing.T, api string) *atomic.Int64 {
 					return
 				}
 				if err != nil || resp.StatusCode != http.StatusOK {
-					t.Errorf("a write: %v, %+v", err, resp)
+					t.Errorf("a write: got %v, %+v, want 200", err, resp)
 					return
 				}
 				_ = resp.Body.Close()

@@ -120,6 +120,6 @@ func TestIdentitiesExpire(t *testing.T) {
 	l.Stop()
 	l.ReadAll(t)
 	if f := l.Check(); f != nil {
-		t.Errorf("%+v", f)
+		t.Errorf("Check: got %+v, want no finding", f)
 	}
 }

@@ -57,7 +57,7 @@ func TestTrendsAreJudged(t *testing.T) {
 	} {
 		notes, bad := (&leakWatch{lives: []*life{c.l}}).judge()
 		if !strings.Contains(notes, c.notes) || (bad == "") != (c.bad == "") || !strings.Contains(bad, c.bad) {
-			t.Errorf("%s: %q, %q", name, notes, bad)
+			t.Errorf("%s: got %q, %q, want notes with %q and finding %q", name, notes, bad, c.notes, c.bad)
 		}
 	}
 }
@@ -70,7 +70,7 @@ func TestEachRunIsJudged(t *testing.T) {
 	longer.pid = 8
 	notes, bad := (&leakWatch{lives: []*life{leaks, longer, lived("n1", 3, func(int) sample { return sample{"process_open_fds": 9} })}}).judge()
 	if !strings.Contains(notes, "n1: 0 to 0 goroutines, 9 to 9 open files") || !strings.Contains(bad, "process 7: 88 to 148 open files") {
-		t.Errorf("%q, %q", notes, bad)
+		t.Errorf("judge: got %q, %q, want notes on n1 and a finding of 88 to 148 open files in process 7", notes, bad)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestLeadersAreComparedWithLeaders(t *testing.T) {
 		}
 	}
 	if notes, bad := w.judge(); bad != "" || !strings.Contains(notes, "50 to 50 goroutines") || sampleCount(w, "n1") != 90 {
-		t.Errorf("%q, %q, %d samples", notes, bad, sampleCount(w, "n1"))
+		t.Errorf("judge: got %q, %q, %d samples, want 50 to 50 goroutines, no finding and 90 samples", notes, bad, sampleCount(w, "n1"))
 	}
 }
 
@@ -109,7 +109,7 @@ func TestGrowthOfARealProcessIsDetected(t *testing.T) {
 		return w.judge()
 	}
 	if notes, bad := watch(func() {}); bad != "" || !strings.Contains(notes, "lb: ") || strings.Contains(notes, " 0 to 0 ") {
-		t.Errorf("without clients: %s; %s", notes, bad)
+		t.Errorf("without clients: %s; %s, want notes with figures of lb and no finding", notes, bad)
 	}
 	notes, bad := watch(func() {
 		for range 3 {
@@ -121,6 +121,6 @@ func TestGrowthOfARealProcessIsDetected(t *testing.T) {
 		}
 	})
 	if !strings.Contains(bad, "lb, ") || !strings.Contains(bad, "open files") || strings.Contains(bad, "n1") {
-		t.Errorf("while connections are left open: %s; %s", notes, bad)
+		t.Errorf("while connections are left open: %s; %s, want a finding about the open files of lb only", notes, bad)
 	}
 }

@@ -73,7 +73,7 @@ func TestPromisesAreKept(t *testing.T) {
 			for _, faults := range tt.rounds {
 				row := run(t, c, Setup{Reads: tt.reads, Faults: named(t, faults...), Store: tt.store, Lasts: tt.lasts, Seed: seed})
 				if row.Verdict != Passed || row.Elections == 0 { // without an election, the faults had no effect
-					t.Errorf("%+v", row)
+					t.Errorf("round: got %+v, want a pass with at least one election", row)
 				}
 			}
 		})
@@ -90,7 +90,7 @@ func TestProgramsHaveNoDataRace(t *testing.T) {
 	s := Setup{Reads: linearizable, Faults: named(t, "kill", "two-way"), Lasts: 4 * time.Second, Seed: seed, Load: workload.DefaultProfile(), Evidence: t.TempDir()}
 	s.Load.PerSecond /= 4
 	if row := Run(t, c, s); row.Verdict != Passed || row.Faults == 0 { // a data race fails the test when the cluster ends
-		t.Errorf("%+v", row)
+		t.Errorf("round: got %+v, want a pass with at least one fault", row)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestViolationLeavesItsEvidence(t *testing.T) {
 		}
 	}
 	if row.Verdict == Passed || filepath.Dir(row.Evidence) != dir {
-		t.Fatalf("%+v", row)
+		t.Fatalf("round with a violation: got %+v, want a failure with evidence in %s", row, dir)
 	}
 	var e evidence
 	readJSON(t, filepath.Join(row.Evidence, "round.json"), &e)
@@ -141,14 +141,14 @@ func TestUnfinishedRoundLeavesItsEvidence(t *testing.T) {
 	})
 	left, err := filepath.Glob(filepath.Join(dir, "*"))
 	if code != 1 || err != nil || len(left) != 1 {
-		t.Fatalf("exit %d, left %v (%v):\n%s", code, left, err, out.String())
+		t.Fatalf("unfinished round: got exit %d, left %v (%v), want exit 1 and one directory:\n%s", code, left, err, out.String())
 	}
 	var e evidence
 	readJSON(t, filepath.Join(left[0], "round.json"), &e)
 	var h history.History
 	readJSON(t, filepath.Join(left[0], "history.json"), &h)
 	if !strings.Contains(e.Verdict, "was not completed") || len(h) == 0 {
-		t.Errorf("%+v, %d operations", e, len(h))
+		t.Errorf("evidence: got %+v, %d operations, want the verdict that it was not completed, and a history", e, len(h))
 	}
 }
 
@@ -177,7 +177,7 @@ func TestEveryNemesis(t *testing.T) {
 	for pair := range slices.Chunk(faults, 2) {
 		row := run(t, c, Setup{Reads: linearizable, Faults: pair, Lasts: time.Second, Seed: seed})
 		if row.Verdict != Passed {
-			t.Errorf("%+v", row)
+			t.Errorf("round: got %+v, want a pass", row)
 		}
 		elections += row.Elections
 	}

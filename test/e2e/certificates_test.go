@@ -29,7 +29,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	for _, p := range []*harness.Process{c.Nodes[0], n3} {
 		issue(c, time.Now(), p != n3)    // first with a new CA, which signs the next certificates
 		if code := p.Stop(); code != 0 { // its next connections are checked with the new files
-			t.Errorf("%s exits with code %d", p.Name, code)
+			t.Errorf("%s exits with code %d, want 0", p.Name, code)
 		}
 		if p == n3 {
 			for _, address := range []*string{&p.HTTP, &p.Health, &p.Raft} {
@@ -95,7 +95,7 @@ func TestCertificatesAreReplaced(t *testing.T) {
 	issue(c, time.Now(), false)
 	c.WaitReady()
 	if a, err := (&noretry.Client{Addr: c.Front, TLS: c.TLS, Timeout: harness.Patience}).Do(http.MethodPut, "/kv/renewed", nil); err != nil || a.Status != http.StatusOK {
-		t.Errorf("got %+v, %v", a, err)
+		t.Errorf("PUT with the new certificates: got %+v, %v, want 200", a, err)
 	}
 }
 

@@ -111,7 +111,7 @@ func TestStoppedLeader(t *testing.T) {
 	}
 	c.WaitReady()
 	if suspicions, elections := crashCounts(c, nil); suspicions != 0 || elections != 0 {
-		t.Errorf("%d suspicions and %d elections because of a crash", suspicions, elections)
+		t.Errorf("%d suspicions and %d elections because of a crash, want none", suspicions, elections)
 	}
 }
 

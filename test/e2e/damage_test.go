@@ -66,7 +66,7 @@ func damage(t *testing.T, pattern string) {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
 	if err != nil || len(files) == 0 {
-		t.Fatalf("%s: %q, %v", pattern, files, err)
+		t.Fatalf("%s: got %q, %v, want at least one file", pattern, files, err)
 	}
 	for _, file := range files {
 		whole, err := os.ReadFile(file)

@@ -47,14 +47,14 @@ func TestFewDescriptors(t *testing.T) {
 		})
 		for range 20 {
 			if a, err := c.Try(http.MethodGet, "http://"+port.active+"/kv/k", ""); err != nil || a.Status != http.StatusOK {
-				t.Fatalf("%s: over an existing connection: %+v, %v", what, a, err)
+				t.Fatalf("%s: over an existing connection: got %+v, %v, want 200", what, a, err)
 			}
 			resp, err := withoutReuse.Get("http://" + port.active + "/kv/k")
 			if err != nil {
 				t.Fatalf("%s: %v", what, err)
 			}
 			if _, err := io.Copy(io.Discard, resp.Body); err != nil || resp.StatusCode != http.StatusOK {
-				t.Fatalf("%s: %v, %v", what, resp, err)
+				t.Fatalf("%s: got %v, %v, want 200", what, resp, err)
 			}
 			resp.Body.Close()
 		}
@@ -74,7 +74,7 @@ func TestFewDescriptors(t *testing.T) {
 			}
 		}
 		if lines >= 20 {
-			t.Errorf("%d lines about connections in the log of %s", lines, p.Name)
+			t.Errorf("%d lines about connections in the log of %s, want fewer than 20", lines, p.Name)
 		}
 	}
 }

@@ -67,10 +67,10 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 		return !s.Primary && s.Disk.Stuck && strings.Contains(s.Reason, "the disk does not answer")
 	})
 	if a := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v"); a.Status != http.StatusServiceUnavailable || a.Header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("a write to the hung node: %+v", a)
+		t.Errorf("a write to the hung node: got %+v, want 503 with outcome not-applied", a)
 	}
 	if stuck, err := c.Metric(old, "dengine_node_disk_stuck"); err != nil || stuck != 1 {
-		t.Errorf("dengine_node_disk_stuck is %v, %v", stuck, err)
+		t.Errorf("dengine_node_disk_stuck is %v, %v, want 1", stuck, err)
 	}
 	w.progress(200)
 	old.HealFaults()
@@ -130,7 +130,7 @@ func TestDiskFails(t *testing.T) {
 	}
 	c.WaitReady()
 	if a := c.Do(http.MethodGet, "http://"+c.Leader().HTTP+"/kv/a", ""); strings.TrimSpace(a.Body) != `{"value":"v"}` {
-		t.Errorf("after all nodes were started again: %+v", a)
+		t.Errorf("after all nodes were started again: got %+v, want the value v", a)
 	}
 }
 
@@ -139,7 +139,7 @@ func TestDiskFails(t *testing.T) {
 func exitsWith(t *testing.T, p *harness.Process, texts ...string) {
 	t.Helper()
 	if code := p.Wait(); code != 1 {
-		t.Errorf("%s exits with code %d", p.Name, code)
+		t.Errorf("%s exits with code %d, want 1", p.Name, code)
 	}
 	log := p.RunLog()
 	for _, text := range texts {
@@ -165,7 +165,7 @@ func TestFaultsAreNotBuiltIn(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := bytes.Contains(program, []byte(symbol)); got != p.want {
-			t.Errorf("%s: contains %s: %v", p.dir, symbol, got)
+			t.Errorf("%s: contains %s: got %v, want %v", p.dir, symbol, got, p.want)
 		}
 	}
 }

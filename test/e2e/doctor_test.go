@@ -60,6 +60,6 @@ func TestDoctor(t *testing.T) {
 	eventually([]string{"--from", file}, "! max_value_bytes differs: ", "is slow")
 	text, err := os.ReadFile(file)
 	if err != nil || strings.Contains(string(text), "secret") || strings.Contains(string(text), "confidential") {
-		t.Errorf("%v; the file of answers:\n%s", err, text)
+		t.Errorf("read the file of answers: got error %v, want a file without secrets:\n%s", err, text)
 	}
 }

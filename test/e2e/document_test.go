@@ -137,7 +137,7 @@ func (d *document) enter(host, command string, seen []string) {
 		name := assignment.FindStringSubmatch(command)[1]
 		value, err := d.shell(host, command+`; printf %s "$`+name+`"`).Output()
 		if err != nil || len(value) == 0 {
-			d.t.Fatalf("%s is %q, %v", name, value, err)
+			d.t.Fatalf("%s is %q, %v, want a value", name, value, err)
 		}
 		d.vars = append(d.vars, name+"="+string(value))
 	case words[0] == "systemctl":

@@ -28,7 +28,7 @@ func TestEncryptionRollout(t *testing.T) {
 	for _, mode := range []certs.Mode{certs.Both, certs.On, certs.Both, certs.Off} {
 		for _, p := range append(slices.Clone(c.Nodes), lb) {
 			if code := p.Stop(); code != 0 {
-				t.Errorf("%s exits with code %d", p.Name, code)
+				t.Errorf("%s exits with code %d, want 0", p.Name, code)
 			}
 			prefix := "DENGINE_"
 			if p == lb {
@@ -78,6 +78,6 @@ func writeByAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
 		return err
 	})
 	if code := balancer.Stop(); code != 0 {
-		t.Errorf("the balancer exits with code %d", code)
+		t.Errorf("the balancer exits with code %d, want 0", code)
 	}
 }

@@ -33,10 +33,10 @@ func TestFaults(t *testing.T) {
 			f.Lasts, f.Needs.Keys = min(f.Lasts, 2*time.Second), min(f.Needs.Keys, 10_000)
 			row := measure(t, f, 1)
 			if row.Bad() {
-				t.Errorf("%+v", row)
+				t.Errorf("measure: got %+v, want a row that is not bad", row)
 			}
 			if row.Writes == 0 || row.Reads == 0 {
-				t.Errorf("too few requests: %+v", row)
+				t.Errorf("too few requests: got %+v, want some writes and some reads", row)
 			}
 		})
 	}

@@ -166,7 +166,7 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 	tries := func() int { return strings.Count(p.Log(), "failed to take snapshot") }
 	f.until("snapshots have failed twice", func() bool { return len(f.acked) > 60 && tries() >= 2 })
 	if len(f.acked) != f.tried {
-		t.Errorf("%d of %d writes were acknowledged", len(f.acked), f.tried)
+		t.Errorf("%d of %d writes were acknowledged, want all", len(f.acked), f.tried)
 	}
 	if log := p.Log(); !strings.Contains(log, "make room") || !strings.Contains(log, directory) {
 		t.Error("the log does not name the directory that needs space")
@@ -175,7 +175,7 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 		t.Error("the exit code is not 0")
 	}
 	if left, _ := filepath.Glob(filepath.Join(directory, "*")); len(left) > 1 { // an early snapshot may have fitted
-		t.Errorf("incomplete snapshots: %q", left)
+		t.Errorf("incomplete snapshots: got %q, want at most one file", left)
 	}
 	p.Start() // with the same space as before
 	c.WaitReady()

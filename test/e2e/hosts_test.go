@@ -46,7 +46,7 @@ func openHosts(t *testing.T, programs string) *hosts {
 	installed := filepath.Join(t.TempDir(), "installed")
 	if os.Getenv("DENGINE_ROOT") == "" {
 		if out, err := exec.Command("../../deploy/package/layout.sh", installed, programs).CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("layout.sh: %v\n%s", err, out)
 		}
 	}
 	for _, host := range h.all {
@@ -55,14 +55,14 @@ func openHosts(t *testing.T, programs string) *hosts {
 			continue
 		}
 		if out, err := exec.Command("cp", "-R", installed+"/.", host.Path("/")).CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("copy the installed files: %v\n%s", err, out)
 		}
 		script, err := os.ReadFile("../../deploy/package/preinstall.sh")
 		if err != nil {
 			t.Fatal(err)
 		}
 		if out, err := host.Command(string(script)).CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("run the package's script: %v\n%s", err, out)
 		}
 	}
 	return h
@@ -137,7 +137,7 @@ func (h *hosts) systemctl(host string, words []string) {
 		u.Signal(syscall.SIGHUP)
 		return
 	default:
-		h.t.Fatalf("systemctl %s", words)
+		h.t.Fatalf("systemctl %s: the test does not simulate this command", words)
 	}
 	if !slices.Contains(words, "--no-block") {
 		u.awaitReady(h.t)

@@ -69,7 +69,7 @@ func readAlerts(t *testing.T) (a alerts) {
 		err = yaml.Unmarshal(text, &a)
 	}
 	if err != nil || len(a.Groups) == 0 {
-		t.Fatalf("%d groups, %v", len(a.Groups), err)
+		t.Fatalf("alert rules: got %d groups, %v, want at least one group", len(a.Groups), err)
 	}
 	return a
 }
@@ -139,7 +139,7 @@ func readPanels(t *testing.T) []panel {
 		err = json.Unmarshal(text, &dashboard)
 	}
 	if err != nil || len(dashboard.Panels) == 0 {
-		t.Fatalf("%d panels, %v", len(dashboard.Panels), err)
+		t.Fatalf("dashboard: got %d panels, %v, want at least one panel", len(dashboard.Panels), err)
 	}
 	return dashboard.Panels
 }

@@ -39,7 +39,7 @@ func TestLicences(t *testing.T) {
 	t.Parallel()
 	programs, root := harness.Programs(t), t.TempDir()
 	if out, err := exec.Command("../../deploy/package/layout.sh", root, programs).CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("layout.sh: %v\n%s", err, out)
 	}
 	text, err := os.ReadFile(filepath.Join(root, "usr/share/doc/dengine/copyright"))
 	if err != nil {
@@ -75,7 +75,7 @@ func TestComposeFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(file.Services) != 4 {
-		t.Fatalf("%d services", len(file.Services))
+		t.Fatalf("compose file: got %d services, want 4", len(file.Services))
 	}
 	for name, s := range file.Services {
 		program := s.Command[0]

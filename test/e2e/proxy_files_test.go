@@ -63,7 +63,7 @@ func TestNodeFilesAgree(t *testing.T) {
 			t.Errorf("the listen addresses in n%d.toml differ from those in its initial_cluster: %+v", i+1, f)
 		}
 		if f.DataDir != "data/"+f.ID {
-			t.Errorf("data_dir of n%d.toml is %q", i+1, f.DataDir)
+			t.Errorf("data_dir of n%d.toml is %q, want data/%s", i+1, f.DataDir, f.ID)
 		}
 	}
 }
@@ -77,7 +77,7 @@ func TestNodeFileCheck(t *testing.T) {
 	cmd.Stderr = &stderr
 	got, err := cmd.Output()
 	if err != nil || stderr.Len() > 0 {
-		t.Fatalf("dengine-node --check: %v\n%s", err, stderr.String())
+		t.Fatalf("dengine-node --check: got %v, want no error and an empty stderr:\n%s", err, stderr.String())
 	}
 	golden.Compare(t, filepath.Join(testdata, "n1.check.golden"), string(got))
 }
@@ -222,6 +222,6 @@ func TestEnvoyFile(t *testing.T) {
 		t.Errorf("the health path of the nodes that get writes is %q", got)
 	}
 	if got := writes.Route.Retry.On; got != "connect-failure" {
-		t.Errorf("writes are retried on %q", got)
+		t.Errorf("writes are retried on %q, want only connect-failure", got)
 	}
 }

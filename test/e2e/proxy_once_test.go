@@ -50,12 +50,12 @@ func breakRequests(t *testing.T, s sample, nodes *scriptedNodes, client *http.Cl
 		nodes.reset()
 		status, outcome, err := request(client, method, front+"/kv/x")
 		if seen := nodes.reset(); len(seen) != 1 || seen[0] != method+" /kv/x" {
-			t.Errorf("%s was sent %d times: %v", method, len(seen), seen)
+			t.Errorf("%s was sent %d times (%v), want once, to /kv/x", method, len(seen), seen)
 		}
 		switch {
 		case err != nil && s.closesClients && reuses: // the client knows that the outcome is unknown
 		case err != nil:
-			t.Errorf("%s: %v", method, err)
+			t.Errorf("%s: got %v, want a response", method, err)
 		case status != http.StatusBadGateway || s.isTuned && outcome != "unknown":
 			t.Errorf("the response to %s is %d, outcome %q; want 502, unknown", method, status, outcome)
 		}

@@ -21,7 +21,7 @@ func TestStopWithoutMajority(t *testing.T) {
 	go func() {
 		a, err := c.Try(http.MethodPut, "http://"+leader.HTTP+"/kv/b", "v")
 		if err != nil {
-			t.Errorf("the write in flight: %v", err)
+			t.Errorf("the write in flight: got %v, want a response", err)
 		}
 		wrote <- a
 	}()
@@ -30,10 +30,10 @@ func TestStopWithoutMajority(t *testing.T) {
 		p.Kill()
 	}
 	if code := leader.Stop(); code != 0 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("stop without a majority: got exit code %d, want 0", code)
 	}
 	if a := <-wrote; a.Status != http.StatusGatewayTimeout || a.Header.Get("Dengine-Outcome") != "unknown" {
-		t.Errorf("the write in flight: %+v", a)
+		t.Errorf("the write in flight: got %+v, want 504 with outcome unknown", a)
 	}
 }
 
@@ -49,7 +49,7 @@ func TestTransferDecidesWhatIsInFlight(t *testing.T) {
 	w := startLoad(c, leader.HTTP, 0)
 	w.progress(100)
 	if code := leader.Stop(); code != 0 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("stop of the leader: got exit code %d, want 0", code)
 	}
 	w.End()
 	rejected := 0
@@ -58,7 +58,7 @@ func TestTransferDecidesWhatIsInFlight(t *testing.T) {
 			rejected += n
 		}
 		if strings.HasPrefix(reason, "write: 5") && !notApplied.MatchString(reason) {
-			t.Errorf("a client got: %s", reason)
+			t.Errorf("a client got: %s, want only errors with outcome not-applied", reason)
 		}
 	}
 	if rejected == 0 {

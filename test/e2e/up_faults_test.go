@@ -32,7 +32,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	out := u.run("partition leader")
 	m := regexp.MustCompile(`^(n\d) is cut off from .*, the balancer and all clients\nto be a client on that side, use (\S+)\n`).FindStringSubmatch(out)
 	if m == nil {
-		t.Fatalf("partition: %s", out)
+		t.Fatalf("partition leader: got %q, want the node that is cut off and an address on its side", out)
 	}
 	u.says(m[1] + ` was cut off by .dengine-up partition leader.; (n\d leads|no leader yet)`)
 	harness.Eventually(t, "a node that is cut off to report that it knows no leader", func() error {
@@ -42,10 +42,10 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		return nil
 	})
 	if got := u.sh("curl -s '" + m[2] + "/kv/username?consistency=eventual'"); !strings.Contains(got, "alice") {
-		t.Errorf("an eventual read at %s: %s", m[1], got)
+		t.Errorf("an eventual read at %s: got %s, want alice", m[1], got)
 	}
 	if got := u.pasted("write"); !strings.Contains(got, "200 OK") {
-		t.Errorf("a write through the balancer: %s", got)
+		t.Errorf("a write through the balancer: got %s, want 200 OK", got)
 	}
 	u.run("heal")
 	harness.Eventually(t, "the node to serve again", func() error {
@@ -66,7 +66,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := load.Wait(); err != nil {
-		t.Errorf("%v\n%s", err, seen.String())
+		t.Errorf("load during the faults: got %v, want exit 0\n%s", err, seen.String())
 	}
 	lines := strings.Split(strings.TrimSpace(seen.String()), "\n")
 	var total struct {
@@ -74,7 +74,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		Writes           struct{ Acknowledged, Lost, Doubled int }
 	}
 	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &total); err != nil || total.Errors > 0 || total.Writes.Acknowledged == 0 || total.Writes.Lost+total.Writes.Doubled > 0 {
-		t.Errorf("%v, %+v\n%s", err, total, seen.String())
+		t.Errorf("total of the load: got %v, %+v, want acknowledged writes, no errors, and none lost or doubled:\n%s", err, total, seen.String())
 	}
 	u.run("down")
 }
@@ -87,7 +87,7 @@ func TestUpDemo(t *testing.T) {
 	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir(), "XDG_RUNTIME_DIR=")
 	out, err := cmd.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("demo: got %v, want exit 0\n%s", err, out)
 	}
 	for _, line := range []string{`n\d was killed by .dengine-up kill \w+.; (n\d leads|no leader yet)`, `failed +0\b.*`, `acknowledged writes lost +0\b.*`, `done twice +0\b.*`} {
 		if !regexp.MustCompile(`(?m)` + line).Match(out) {

@@ -96,7 +96,7 @@ func (u *up) down() {
 	u.t.Helper()
 	u.run("down")
 	if err := <-u.done; err != nil {
-		u.t.Errorf("dengine-up ended with %v", err)
+		u.t.Errorf("dengine-up ended with %v, want exit 0", err)
 	}
 }
 
@@ -190,17 +190,17 @@ func TestUpTLS(t *testing.T) {
 			u := startUp(t, append([]string{"--tls", "--nodes", "1", "--lb", balancer}, calm...)...)
 			u.pasted("write")
 			if out := u.pasted("read"); !strings.Contains(out, `{"value":"alice"}`) {
-				t.Errorf("read: %s", out)
+				t.Errorf("read: got %s, want the value alice", out)
 			}
 			address := regexp.MustCompile(`localhost:\d+`).FindString(u.says("^  read  "))
 			if out := u.sh("curl -s http://" + address + "/kv/username || true"); strings.Contains(out, "alice") || balancer == "dengine" && !strings.Contains(out, "https_only") {
-				t.Errorf("without TLS: %s", out)
+				t.Errorf("without TLS: got %s, want no value, and https_only from dengine's balancer", out)
 			}
 			if out := u.run("add"); !strings.Contains(out, "n2 has caught up and votes") {
-				t.Errorf("add: %s", out)
+				t.Errorf("add: got %s, want that n2 has caught up and votes", out)
 			}
 			if out := u.run("load --for 1s"); !strings.Contains(out, "each is there, once") {
-				t.Errorf("load: %s", out)
+				t.Errorf("load: got %s, want that each write is there once", out)
 			}
 			u.down()
 		})

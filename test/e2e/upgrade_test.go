@@ -31,7 +31,7 @@ func TestRollingUpgrade(t *testing.T) {
 			w.progress(50)
 		}
 		if code := p.Stop(); code != 0 {
-			t.Errorf("%s exits with code %d", p.Name, code)
+			t.Errorf("%s exits with code %d, want 0", p.Name, code)
 		}
 		p.Setenv(newerVersion)
 		p.Start()

@@ -38,10 +38,10 @@ func TestReadRequest(t *testing.T) {
 			continue
 		}
 		if q.Target != want.target || string(q.Body) != want.body || q.Host != "x" {
-			t.Errorf("%q: %+v", in, q)
+			t.Errorf("%q: got %+v, want target %q, body %q and host x", in, q, want.target, want.body)
 		}
 		if rest, _ := io.ReadAll(r); string(rest) != next && len(rest) > 0 {
-			t.Errorf("%q: %q is left", in, rest)
+			t.Errorf("%q: %q is left, want %q or nothing", in, rest, next)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func TestUnderstoodDetectsASmuggledRequest(t *testing.T) {
 	} {
 		r := new(recorder)
 		if fuzzing.Understood(r, in, c.got); r.failed != c.fail {
-			t.Errorf("%+v: failed %v", c.got, r.failed)
+			t.Errorf("%+v: failed %v, want %v", c.got, r.failed, c.fail)
 		}
 	}
 }

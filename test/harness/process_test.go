@@ -63,15 +63,15 @@ func TestProgramFailsAndCleansUp(t *testing.T) {
 			p.Fatalf("broke at %d", 7)
 		})
 		if problem != "broke at 7" || p.Failed() {
-			t.Errorf("problem %q, outer failed %t", problem, p.Failed())
+			t.Errorf("failed part: got problem %q, outer failed %t, want \"broke at 7\" and false", problem, p.Failed())
 		}
 		p.Errorf("so it fails")
 	})
 	if code != 1 || strings.Join(order, " ") != "inner outer" {
-		t.Errorf("code %d, clean-ups %v", code, order)
+		t.Errorf("failed program: got code %d, clean-ups %v, want code 1 and inner before outer", code, order)
 	}
 	if !strings.Contains(out.String(), "part: broke at 7") {
-		t.Errorf("printed %q", out.String())
+		t.Errorf("printed %q, want \"part: broke at 7\"", out.String())
 	}
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Errorf("%s is still there: %v", dir, err)
@@ -93,7 +93,7 @@ func TestProgramInterrupted(t *testing.T) {
 	})
 	p1 := <-started
 	if code != 130 || p1.Running() {
-		t.Errorf("code %d, the child runs: %t", code, p1.Running())
+		t.Errorf("interrupted program: got code %d, the child runs: %t, want 130 and false", code, p1.Running())
 	}
 	p1.Start()
 	if p1.Running() {
@@ -115,9 +115,9 @@ func TestVersion(t *testing.T) {
 		}
 	}
 	if _, err := harness.Version("sh", "-c", "exit 1"); err == nil || !strings.Contains(err.Error(), "prints nothing") {
-		t.Errorf("a program that prints nothing: %v", err)
+		t.Errorf("a program that prints nothing: got %v, want an error that says so", err)
 	}
 	if _, err := harness.Version("no-such-program"); err == nil || !strings.Contains(err.Error(), "no-such-program is not installed") {
-		t.Errorf("a program that is not installed: %v", err)
+		t.Errorf("a program that is not installed: got %v, want an error that says so", err)
 	}
 }

@@ -34,7 +34,7 @@ func TestMissingArguments(t *testing.T) {
 	call := func(what string, f reflect.Value) {
 		defer func() {
 			if p, inside := recover().(runtime.Error); inside {
-				t.Errorf("%s: %v", what, p)
+				t.Errorf("%s: got the runtime error %v, want a message that names the mistake", what, p)
 			}
 		}()
 		args := make([]reflect.Value, f.Type().NumIn())

@@ -53,7 +53,7 @@ exec "$@"`
 func (s *server) die(t harness.T) {
 	t.Helper()
 	if out, err := exec.Command("ip", "link", "set", s.name, "down").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("take the link %s down: %v: %s", s.name, err, out)
 	}
 	s.host.Kill()
 }

@@ -89,7 +89,7 @@ func startServers(t harness.T, program string) [2]*server {
 			t.Fatal(err)
 		}
 		if out, err := exec.Command("chown", "postgres:", own).CombinedOutput(); err != nil { // PostgreSQL does not run as root
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("chown %s: %v: %s", own, err, out)
 		}
 		s.start(t, own, path, own+".yml")
 		if s == all[0] {

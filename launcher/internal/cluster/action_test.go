@@ -31,7 +31,7 @@ func TestActionOfADisconnectedClient(t *testing.T) {
 	ctx, disconnect := context.WithCancel(t.Context())
 	disconnect()
 	if _, err := c.RunAction(ctx, "a test", "start", "n1", 0); err == nil || !strings.Contains(err.Error(), "the client has disconnected") {
-		t.Errorf("start: %v", err)
+		t.Errorf("start: got %v, want an error that the client has disconnected", err)
 	}
 }
 
@@ -42,6 +42,6 @@ func TestStartOfARemovedNode(t *testing.T) {
 	_, children := c.current()
 	children[0].Close() // the last step of a removal
 	if _, err := c.RunAction(t.Context(), "a test", "start", "n1", 0); err == nil || err.Error() != "n1 was removed meanwhile" {
-		t.Errorf("start: %v", err)
+		t.Errorf("start: got %v, want an error that n1 was removed meanwhile", err)
 	}
 }

@@ -45,6 +45,6 @@ func TestServerSurvivesFailedAccept(t *testing.T) {
 	}
 	resp.Body.Close()
 	if resp.StatusCode != http.StatusNotFound {
-		t.Errorf("status %s", resp.Status)
+		t.Errorf("request after a failed Accept: got status %s, want 404", resp.Status)
 	}
 }

@@ -25,16 +25,16 @@ func TestSetAside(t *testing.T) {
 			t.Fatal(err)
 		}
 		if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-			t.Errorf("%s: the new directory holds %v (%v)", there, left, err)
+			t.Errorf("%s: the new directory holds %v (%v), want nothing", there, left, err)
 		}
 		if there != "data" {
 			if old != "" {
-				t.Errorf("%s is now %s", there, old)
+				t.Errorf("%s is now %s, want nothing set aside", there, old)
 			}
 			continue
 		}
 		if _, err := os.Stat(filepath.Join(old, "node.json")); err != nil || old != dir+".old-20260102-030405.006" {
-			t.Errorf("%s: %v", old, err)
+			t.Errorf("the data was set aside as %s (%v), want node.json in %s.old-20260102-030405.006", old, err, dir)
 		}
 	}
 }
@@ -68,7 +68,7 @@ func TestNodes(t *testing.T) {
 		}
 		names, grown, err := (&Dir{Path: dir}).Nodes(c.nodes, 0)
 		if strings.Join(names, " ") != c.want || strings.Join(grown, " ") != c.grown || (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) {
-			t.Errorf("%s: %q, of which %q are new, %v", c.name, names, grown, err)
+			t.Errorf("%s: %q, of which %q are new, %v, want %q, %q and error %q", c.name, names, grown, err, c.want, c.grown, c.says)
 		}
 	}
 }
@@ -92,7 +92,7 @@ func FuzzNodes(f *testing.F) {
 			t.Errorf("%q: the error does not have the path: %v", text, err)
 		case err != nil:
 		case !plan.AreValidNames(names) || nodes > 0 && len(names) != min(nodes, plan.MaxNodes) || len(grown) >= len(names):
-			t.Errorf("%q with %d: %q, of which %q are new", text, nodes, names, grown)
+			t.Errorf("%q with %d: %q, of which %q are new, want as many valid names as were asked for, not all new", text, nodes, names, grown)
 		}
 	})
 }

@@ -38,7 +38,7 @@ func TestMissing(t *testing.T) {
 		nodes := fresh()
 		tc.change(nodes)
 		if missing := WhyNotReady(nodes); (missing == "") != (tc.missing == "") || !strings.Contains(missing, tc.missing) {
-			t.Errorf("%s: missing %q", name, missing)
+			t.Errorf("%s: missing %q, want %q", name, missing, tc.missing)
 		}
 	}
 }

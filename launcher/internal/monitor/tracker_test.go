@@ -101,7 +101,7 @@ func TestLeaderDuringTheStart(t *testing.T) {
 	s.leads(200, "n2", "n2", 4)
 	s.tick(5000)
 	if len(s.lines) > 0 {
-		t.Errorf("events %q", s.lines)
+		t.Errorf("leader during the start: got events %q, want none", s.lines)
 	}
 }
 
@@ -319,7 +319,7 @@ func TestTrackerShowsLogsWithoutACommand(t *testing.T) {
 			s.ends(1000, id, why, code1)
 			s.leads(1010, "n3", "n3", 4)
 			if len(s.last) == 0 || len(s.last[0].Log) != want || (s.last[0].Start == id) != (want == 1) {
-				t.Errorf("%s ended, cause %q: %+v", id, why, s.last)
+				t.Errorf("%s ended, cause %q: got %+v, want an event with %d log lines, and a start command only with a line", id, why, s.last, want)
 			}
 		}
 	}
@@ -331,7 +331,7 @@ func TestLeaderEventHasItsParts(t *testing.T) {
 	s.ends(1000, "n1", process.Killed, sigkill)
 	s.leads(1038, "n3", "n3", 4)
 	if len(s.last) != 1 {
-		t.Fatalf("%d events: %v", len(s.last), s.lines)
+		t.Fatalf("got %d events, want 1: %v", len(s.last), s.lines)
 	}
 	e := s.last[0]
 	if e.Kind != report.EventLeader || e.PreviousLeader != "n1" || e.Leader != "n3" || e.Term != 4 || e.NoLeaderMS != 38 || e.Exit == nil || *e.Exit != sigkill {
@@ -359,6 +359,6 @@ func TestTrackerOfOtherNodes(t *testing.T) {
 	s.leads(310, "n2", "n2", 4)
 	s.tick(900)
 	if want := []string{"n4 was started", "n1 was removed; n2 leads in term 4; no leader for 110 ms"}; !slices.Equal(s.lines, want) {
-		t.Errorf("%q", s.lines)
+		t.Errorf("events: got %q, want %q", s.lines, want)
 	}
 }

@@ -85,7 +85,7 @@ func TestPlanHasNoPortTwice(t *testing.T) {
 		seen := make(map[string]string)
 		for _, a := range p.Addresses("", false) {
 			if other := seen[a.Addr]; other != "" {
-				t.Errorf("%d nodes: %s is %s and %s", nodes, a.Addr, other, a.Purpose)
+				t.Errorf("%d nodes: %s is %s and %s, want one purpose", nodes, a.Addr, other, a.Purpose)
 			}
 			seen[a.Addr] = a.Purpose
 		}
@@ -149,7 +149,7 @@ func FuzzPlan(f *testing.F) {
 		for _, a := range p.Addresses("", false) {
 			_, port, err := net.SplitHostPort(a.Addr)
 			if n, bad := strconv.ParseUint(port, 10, 16); err != nil || bad != nil || n == 0 || seen[a.Addr] {
-				t.Errorf("%d nodes at %d: %s is %s", nodes, offset, a.Purpose, a.Addr)
+				t.Errorf("%d nodes at %d: %s is %s, want a valid port that is used once", nodes, offset, a.Purpose, a.Addr)
 			}
 			seen[a.Addr] = true
 		}

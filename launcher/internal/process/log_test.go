@@ -24,7 +24,7 @@ func TestLastLines(t *testing.T) {
 		"short": {panicked[:31], panicked[30:31]},
 	} {
 		if got := lastLines(tc.lines); !slices.Equal(got, tc.want) {
-			t.Errorf("%s: %q", name, got)
+			t.Errorf("%s: got %q, want %q", name, got, tc.want)
 		}
 	}
 }

@@ -16,7 +16,7 @@ func TestFreeOffset(t *testing.T) {
 		first := FreeOffset(o, 0)
 		taken := o
 		if _, err := fmt.Sscanf(first, "--port-offset %d", &taken.PortOffset); err != nil {
-			t.Fatalf("%q: %v", first, err)
+			t.Fatalf("%q: got %v, want --port-offset and a number", first, err)
 		}
 		p, err := plan.New(taken, plan.GrowNames(nil, 3))
 		if err != nil {

@@ -36,7 +36,7 @@ func TestBuild(t *testing.T) {
 			t.Fatalf("%q: %v", in, err)
 		}
 		if p := cmp.Or(h.Check(&parsed), r.Read(&h)); p != nil {
-			t.Fatalf("%q: %+v", in, p)
+			t.Fatalf("%q: got %+v, want a valid request", in, p)
 		}
 		if got := r.Build(client{}, false).Header.String(); got != want {
 			t.Errorf("%q: got\n%q, want\n%q", in, got, want)

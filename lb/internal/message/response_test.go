@@ -61,7 +61,7 @@ func FuzzResponseHead(f *testing.F) {
 		}
 		endsWithConnection := r.Length == http1.Unframed
 		if r.Status < 200 || r.Status > 599 || r.Length < http1.Unframed || (endsWithConnection && r.KeepsAlive) {
-			t.Errorf("%q: status %d, length %d, keeps alive %v", b, r.Status, r.Length, r.KeepsAlive)
+			t.Errorf("%q: status %d, length %d, keeps alive %v, want status 200 to 599, a valid length, and no keep-alive without framing", b, r.Status, r.Length, r.KeepsAlive)
 		}
 	})
 }

@@ -41,7 +41,7 @@ func TestEventsBetweenStates(t *testing.T) {
 		before = c.now
 	}
 	if len(r.events) != 7 {
-		t.Errorf("%d events are kept", len(r.events))
+		t.Errorf("%d events are kept, want 7", len(r.events))
 	}
 }
 
@@ -59,7 +59,7 @@ func TestSample(t *testing.T) {
 		r.sample(now)
 	}
 	if len(r.samples) != maxSamples {
-		t.Errorf("%d samples are kept", len(r.samples))
+		t.Errorf("%d samples are kept, want %d", len(r.samples), maxSamples)
 	}
 }
 

@@ -27,7 +27,7 @@ func TestClassify(t *testing.T) {
 		for _, dengine := range []bool{true, false} {
 			method, target := []byte(request[0]), []byte(request[1])
 			if got := r.Classify(method, target, APIOf(method, target), dengine); got != want {
-				t.Errorf("%v, dengine nodes: %v: %v", request, dengine, got)
+				t.Errorf("%v, dengine nodes: %v: got class %v, want %v", request, dengine, got, want)
 			}
 		}
 	}
@@ -35,7 +35,7 @@ func TestClassify(t *testing.T) {
 	for _, target := range []string{"/kv/get", "/kv/get?consistency=lease"} {
 		a := APIOf([]byte("POST"), []byte(target))
 		if r.Classify([]byte("POST"), []byte(target), a, true) != Read || r.Classify([]byte("POST"), []byte(target), a, false) != Write {
-			t.Errorf("POST %s", target)
+			t.Errorf("POST %s: got the wrong class, want a read for dengine nodes and a write for others", target)
 		}
 	}
 }

@@ -132,7 +132,7 @@ func TestDecideNeverDoublesAWrite(t *testing.T) {
 		case Forward, Fail:
 		case Replay:
 			if !s.HasNumber || !s.Repeatable || !s.HasTime || a.Expired {
-				t.Fatalf("%+v: replayed", s)
+				t.Fatalf("%+v: replayed, want a replay only with a number, a repeatable request and time left", s)
 			}
 		default:
 			if notNow && !before {

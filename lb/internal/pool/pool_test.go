@@ -79,7 +79,7 @@ func TestPoolCloseWakesWaiters(t *testing.T) {
 	}
 	p.Put(u)
 	if n := p.Size(); n != 0 {
-		t.Errorf("%d are open", n)
+		t.Errorf("%d connections are open, want 0", n)
 	}
 }
 
@@ -106,14 +106,14 @@ func TestPoolShrinks(t *testing.T) {
 		p.waiters(t, 1)
 		p.Drop(u)
 		if i < 2 && p.Size() != 2-i {
-			t.Errorf("after %d ended, %d are open", i+1, p.Size())
+			t.Errorf("after %d ended, %d are open, want %d", i+1, p.Size(), 2-i)
 		}
 	}
 	if err := <-waiting; err != nil {
 		t.Error(err)
 	}
 	if n := p.Size(); n != 0 {
-		t.Errorf("%d are open", n)
+		t.Errorf("%d connections are open, want 0", n)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestClaimOrBreak(t *testing.T) {
 		}
 		p.Put(u)
 		if n := p.Size(); broken && n != 0 || !broken && n != 1 {
-			t.Fatalf("broken: %v, and %d connections are kept", broken, n)
+			t.Fatalf("broken: %v, and %d connections are kept, want none if broken and 1 otherwise", broken, n)
 		}
 		p.Close()
 	}
@@ -175,13 +175,13 @@ func TestBreakOffSparesOthers(t *testing.T) {
 	waiting := p.want(far)
 	p.waiters(t, 1)
 	if n := p.BreakOff(1); n != 0 {
-		t.Errorf("%d were broken off", n)
+		t.Errorf("%d were broken off, want 0", n)
 	}
 	if err := <-waiting; !errors.Is(err, ErrNewLeader) {
-		t.Errorf("the wait ended with %v", err)
+		t.Errorf("the wait ended with %v, want ErrNewLeader", err)
 	}
 	if _, err := u.Conn.Write([]byte("x")); err != nil {
-		t.Errorf("the other request's connection: %v", err)
+		t.Errorf("the other request's connection: got %v, want it to stay open", err)
 	}
 }
 
@@ -216,7 +216,7 @@ func TestPoolDialsAFewAtOnce(t *testing.T) {
 	}
 	p.waiters(t, 0)
 	if p.dialing != maxDials-1 || len(p.all) != 0 {
-		t.Errorf("%d are being dialled, %d open", p.dialing, len(p.all))
+		t.Errorf("%d are being dialled, %d open, want %d and 0", p.dialing, len(p.all), maxDials-1)
 	}
 }
 

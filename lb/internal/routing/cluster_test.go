@@ -70,7 +70,7 @@ func TestChoice(t *testing.T) {
 				seen = append(seen, reportOf(text))
 			}
 			if served = served.next(given, seen, clustersOf(seen), late); served.id != want {
-				t.Errorf("%s: after %q, the balancer serves %q", name, s, served.id)
+				t.Errorf("%s: after %q, the balancer serves %q, want %q", name, s, served.id, want)
 			}
 		}
 	}
@@ -95,7 +95,7 @@ func TestDisplaced(t *testing.T) {
 		}
 		served := choice{clusterState: clustersOf([]nodeReport{reportOf("c=Z<X!c")})[0], isFinal: true}
 		if got := served.displaced(places, seen, clustersOf(seen)); (got != "") != want {
-			t.Errorf("%s: %q", reports, got)
+			t.Errorf("%s: got %q, want displaced: %t", reports, got, want)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func TestConditions(t *testing.T) {
 		}
 		v := newView([]Node{{Report: healthcheck.Report{Ready: true, Primary: true, Term: 5}, Up: true, Backend: &Backend{}}, c.in}, nil)
 		if state, reason := v.conditionOf(c.in); state != c.want || !strings.Contains(reason, c.reason) || (reason == "") != (state == StateUp) {
-			t.Errorf("%s: %s, %q", name, state, reason)
+			t.Errorf("%s: got %s, %q, want %s with reason %q", name, state, reason, c.want, c.reason)
 		}
 	}
 }
@@ -58,7 +58,7 @@ func TestConditionIsDue(t *testing.T) {
 		"no leader for long":   {loggedCondition{at(time.Hour, StateUp, ""), now}, at(logDelay, StateUnready, "a"), true},
 	} {
 		if got := c.logged.isDue(c.now, now); got != c.want {
-			t.Errorf("%s: %v", name, got)
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}
 }

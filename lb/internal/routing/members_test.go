@@ -103,6 +103,6 @@ func TestBackendsAreLimited(t *testing.T) {
 	}
 	given := []Address{at("a")}
 	if all := wantedBackends(given, given, []nodeReport{reported("a", "a", "leader", 1, members...)}, make(map[string]memberAlias)); len(all) != MaxBackends {
-		t.Errorf("%d backends", len(all))
+		t.Errorf("wantedBackends: got %d backends, want %d", len(all), MaxBackends)
 	}
 }

@@ -58,7 +58,7 @@ func TestDeposedLeader(t *testing.T) {
 	}
 	old := newView([]Node{node("a", 4, true, true), node("b", 5, true, true)}, nil)
 	if old.LeaderIndex != 1 || old.Term != 5 {
-		t.Fatalf("leader %d of term %d", old.LeaderIndex, old.Term)
+		t.Fatalf("two leaders: got leader %d of term %d, want leader 1 of term 5", old.LeaderIndex, old.Term)
 	}
 	for name, c := range map[string]struct {
 		nodes  []Node
@@ -103,7 +103,7 @@ func TestElectedLeader(t *testing.T) {
 		"a newer one yet": {newView([]Node{node(a, leader, 7, false), node(b, leader, 6, true)}, elected), a, true},
 	} {
 		if c.v.Leader() != c.want || c.v.Pending != c.pending {
-			t.Errorf("%s: leader %d, pending %v", name, c.v.LeaderIndex, c.v.Pending)
+			t.Errorf("%s: got leader %p, pending %v, want %p, pending %v", name, c.v.Leader(), c.v.Pending, c.want, c.pending)
 		}
 	}
 	if sameRoutes(elected, claimed) {
@@ -150,7 +150,7 @@ func TestReaderRoundRobin(t *testing.T) {
 	v := newView(nodes, nil)
 	for turn := range uint64(6) {
 		if be := v.Reader(policy.APIKey, turn, nil); be != nodes[turn%3].Backend {
-			t.Errorf("turn %d: wrong backend", turn)
+			t.Errorf("turn %d: got another backend, want that of node %d", turn, turn%3)
 		}
 	}
 	tried := []*Backend{nodes[0].Backend, nodes[1].Backend}
@@ -199,7 +199,7 @@ func TestShouldMoveRead(t *testing.T) {
 		c.waits.Backend = be
 		other := Node{Report: healthcheck.Report{Ready: c.other}, Up: true, Backend: &Backend{}}
 		if got := newView([]Node{c.waits, other}, nil).ShouldMoveRead(be); got != c.want {
-			t.Errorf("%s: %v", name, got)
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}
 }
@@ -248,7 +248,7 @@ func TestTimeWithoutALeader(t *testing.T) {
 		next.keepTime(v, began.Add(time.Duration(i+1)*time.Second))
 		v = next
 		if took := v.TookOver.Sub(began); took != time.Duration(c.tookOver)*time.Second || v.Gap != time.Duration(c.gap)*time.Second {
-			t.Errorf("step %d: since %v, after %v", i+1, took, v.Gap)
+			t.Errorf("step %d: since %v, after %v, want %ds and %ds", i+1, took, v.Gap, c.tookOver, c.gap)
 		}
 	}
 }

@@ -20,7 +20,7 @@ func FuzzReadSession(f *testing.F) {
 		}
 		if len(s.id) != 32 || strings.Trim(s.id, "0123456789abcdefABCDEF") != "" || s.size == 0 || s.size > maxSlots || s.timeout < time.Millisecond ||
 			s.timeout%time.Millisecond != 0 {
-			t.Errorf("%q: %q, %d slots, timeout %v", body, s.id, s.size, s.timeout)
+			t.Errorf("%q: %q, %d slots, timeout %v, want 32 hex digits, 1 to %d slots and a positive number of whole milliseconds", body, s.id, s.size, s.timeout, maxSlots)
 		}
 	})
 }

@@ -42,7 +42,7 @@ func TestSlots(t *testing.T) {
 	}
 	wg.Wait()
 	if wrong := k.Audit(); wrong != nil {
-		t.Error(wrong)
+		t.Errorf("Audit: got %v, want no finding", wrong)
 	}
 }
 
@@ -58,6 +58,6 @@ func TestSessionEnds(t *testing.T) {
 	}
 	wait.Cancel() // is allowed after the end, too
 	if id, wait := k.Take(); id.IsSet() || wait != nil {
-		t.Errorf("after the end, Take returns %+v, %v", id, wait)
+		t.Errorf("after the end, Take returns %+v, %v, want no number and nothing to wait for", id, wait)
 	}
 }

@@ -62,7 +62,7 @@ func TestCountersByKey(t *testing.T) {
 	h := parse(t, "cas - 1 0..1", "cas - 1 2..3")
 	h[1].Key = "other"
 	if f := Counters(h); f != nil {
-		t.Errorf("%+v", f)
+		t.Errorf("Counters: got %+v, want no finding", f)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestSet(t *testing.T) {
 	h := parse(t, "put a 0..1", "scan - 2..3")
 	h[0].Key, h[1].Key = "s-00-a", "s-01-"
 	if f := Set(h); f != nil {
-		t.Errorf("an element of another prefix: %+v", f)
+		t.Errorf("an element of another prefix: got %+v, want no finding", f)
 	}
 }
 
@@ -225,6 +225,6 @@ func TestLadderWithoutARung(t *testing.T) {
 	}
 	look.Key, look.Pages = "l-", [][]history.Item{{{Key: "l-0", Value: "1", Writes: 1}, {Key: "l-2", Value: "1", Writes: 1}}}
 	if f := Ladders(h); f == nil || !strings.Contains(f.What, "rung before it") {
-		t.Errorf("%+v", f)
+		t.Errorf("Ladders: got %+v, want a finding about the rung before it", f)
 	}
 }

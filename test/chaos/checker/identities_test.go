@@ -66,7 +66,7 @@ func TestIdentities(t *testing.T) {
 		for extra := range uint64(2) {
 			seen := history.Op{Key: "identities-", Kind: history.Scan, Pages: [][]history.Item{{{Key: key, Value: "v", Writes: tt.most + extra}}}}
 			if f := Identities(append(h[:len(h):len(h)], seen)); tt.good && (f == nil) != (extra == 0) {
-				t.Errorf("%s, seen with %d writes: %+v", tt.name, tt.most+extra, f)
+				t.Errorf("%s, seen with %d writes: got %+v, want a finding only beyond %d", tt.name, tt.most+extra, f, tt.most)
 			}
 		}
 	}

@@ -102,7 +102,7 @@ func TestRegistersByKey(t *testing.T) {
 		other[i].Key = "other"
 	}
 	if f := linearizable(append(h, other...), patience); f == nil || f.Key != "other" {
-		t.Errorf("%+v", f)
+		t.Errorf("linearizable: got %+v, want a finding for key other", f)
 	}
 }
 
@@ -115,7 +115,7 @@ func TestUndecidedIsAFinding(t *testing.T) {
 	}
 	f := linearizable(parse(t, lines...), 50*time.Millisecond)
 	if f == nil || !strings.Contains(f.What, "could not decide") {
-		t.Errorf("%+v", f)
+		t.Errorf("linearizable with too little time: got %+v, want a finding that it could not decide", f)
 	}
 }
 

@@ -57,7 +57,7 @@ func TestDamage(t *testing.T) {
 			put(t, filepath.Join(dir, name), whole)
 			what, err := damage(dir, kind, newRandom(1, n))
 			if err != nil || !strings.HasPrefix(what, name) {
-				t.Fatalf("%s: %s (%v)", kind, what, err)
+				t.Fatalf("%s: %s (%v), want damage to %s", kind, what, err, name)
 			}
 			b, err := os.ReadFile(filepath.Join(dir, name))
 			if err != nil {
@@ -73,10 +73,10 @@ func TestDamage(t *testing.T) {
 			}
 		}
 		if cut == 0 || flipped == 0 {
-			t.Errorf("%s: truncated %d times, flipped a bit %d times", kind, cut, flipped)
+			t.Errorf("%s: truncated %d times, flipped a bit %d times, want each at least once", kind, cut, flipped)
 		}
 	}
 	if what, err := damage(t.TempDir(), "log", newRandom(1, 1)); what != "" || err != nil {
-		t.Errorf("a directory without files: %q, %v", what, err)
+		t.Errorf("a directory without files: got %q, %v, want no damage and no error", what, err)
 	}
 }

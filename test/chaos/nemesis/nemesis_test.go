@@ -17,7 +17,7 @@ func TestFaultsAreNamed(t *testing.T) {
 	var seen []string
 	for _, f := range Faults() {
 		if f.Name == "" || f.What == "" || slices.Contains(seen, f.Name) || strings.ContainsAny(f.Name, "+, ") || f.Most <= f.Least {
-			t.Errorf("%+v", f)
+			t.Errorf("Faults: got %+v, want a unique name without +, comma or space, a description, and Most above Least", f)
 		}
 		seen = append(seen, f.Name)
 	}
@@ -44,7 +44,7 @@ func TestRing(t *testing.T) {
 			}
 		}
 		if len(got) != len(tt.want) {
-			t.Errorf("%s: %v", tt.ring, got)
+			t.Errorf("%s: got %v, want %v", tt.ring, got, tt.want)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestFaultsHealOnlyThemselves(t *testing.T) {
 		t.Error("no fault keeps the node down, and it does not run")
 	}
 	if c.awaitComplete(); c.Finding() != "" {
-		t.Error(c.Finding())
+		t.Errorf("after healing: got %q, want no finding", c.Finding())
 	}
 	p.Kill()
 	if c.awaitComplete(); !strings.Contains(c.Finding(), "ended by itself") {
@@ -84,7 +84,7 @@ func TestPanicked(t *testing.T) {
 		`{"msg":"a panic: of others"}`: false,
 	} {
 		if got := panicked(log); got != want {
-			t.Errorf("%q: %v", log, got)
+			t.Errorf("%q: got %v, want %v", log, got, want)
 		}
 	}
 }

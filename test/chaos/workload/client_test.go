@@ -97,19 +97,19 @@ func TestCompareAndSetWhatWasSeen(t *testing.T) {
 	c.read("a")
 	c.compareAndSet()
 	if o := c.ops[1]; s.match != `"7"` || o.Key != "a" || o.Expect != "x" || o.Value == "" {
-		t.Errorf("If-Match %s, %+v", s.match, o)
+		t.Errorf("compare and set: got If-Match %s, %+v, want version 7, and a new value for key a that expects x", s.match, o)
 	}
 	s.status, s.body = 404, `{"error":"key_not_found"}`
 	c.read("b")
 	s.status, s.body = 200, "{}"
 	c.compareAndSet()
 	if o := c.ops[3]; s.match != "*" || o.Key != "b" || o.Expect != "" {
-		t.Errorf("If-None-Match %s, %+v", s.match, o)
+		t.Errorf("compare and set: got If-None-Match %s, %+v, want *, and key b with no expected value", s.match, o)
 	}
 	c.write(history.Op{Key: "c", Kind: history.Delete})
 	c.compareAndSet()
 	if o := c.ops[5]; s.match != "*" || o.Key != "c" || o.Expect != "" {
-		t.Errorf("after a delete: If-None-Match %s, %+v", s.match, o)
+		t.Errorf("after a delete: If-None-Match %s, %+v, want *, and key c with no expected value", s.match, o)
 	}
 }
 
@@ -128,7 +128,7 @@ func TestReadsAskForTheirLevel(t *testing.T) {
 		asked[s.query] = true
 	}
 	if len(asked) != 2 || !asked[""] || !asked["consistency=linearizable"] {
-		t.Errorf("the reads had the parameters %v", asked)
+		t.Errorf("the reads had the parameters %v, want none and consistency=linearizable", asked)
 	}
 }
 
@@ -216,11 +216,11 @@ func TestCertain(t *testing.T) {
 			t.Errorf("%s: %q after %d copies, want %q after %d", tt.name, o.Result, len(s.keys), tt.want, tt.copies)
 		}
 		if noted := len(c.ops); (noted == 1) != (tt.want != "") {
-			t.Errorf("%s: %d operations", tt.name, noted)
+			t.Errorf("%s: got %d operations, want one exactly if there is an outcome (%q)", tt.name, noted, tt.want)
 		}
 		for _, key := range s.keys {
 			if key == "" || key != s.keys[0] {
-				t.Errorf("%s: keys %v", tt.name, s.keys)
+				t.Errorf("%s: keys %v, want the same key each time, not empty", tt.name, s.keys)
 			}
 		}
 		s.mu.Unlock()

@@ -19,7 +19,7 @@ func TestProfileChooses(t *testing.T) {
 			p.Only = []string{name}
 		}
 		if err := p.Validate(); (err == nil) != good {
-			t.Errorf("%q: %v", name, err)
+			t.Errorf("%q: got %v, want valid: %t", name, err, good)
 		}
 		if !good {
 			continue
@@ -29,7 +29,7 @@ func TestProfileChooses(t *testing.T) {
 			want = len(Names())
 		}
 		if got := New(p, Consistency{Level: "lease"}, "k").workloads; len(got) != want || name != "" && got[0].name != name {
-			t.Errorf("%q: %+v", name, got)
+			t.Errorf("%q: got %+v, want %d workloads, starting with the named one", name, got, want)
 		}
 	}
 }
