@@ -44,7 +44,7 @@ func TestSnapshotIsPaced(t *testing.T) {
 				for from := 0; from < length; from += n {
 					b := data[from:min(from+n, length)]
 					if written, err := w.Write(b); written != len(b) || err != nil {
-						t.Fatalf("Write returned %d, %v for %d bytes", written, err, len(b))
+						t.Fatalf("Write returned %d, %v, want %d, nil", written, err, len(b))
 					}
 				}
 				if !bytes.Equal(s.Bytes(), data) {

@@ -202,6 +202,6 @@ func TestAnswersAreText(t *testing.T) {
 	a.Members[0].Status.Members[0].ID, a.Members[1].Status.Version = "\x1b]0;n1\a", "\u009b2J"
 	var out strings.Builder
 	if _, err := doctor.Print(&out, doctor.Examine(a)); err != nil || strings.ContainsAny(out.String(), "\x1b\a\u009b") || !strings.Contains(out.String(), "n1") {
-		t.Errorf("%q, %v", out.String(), err)
+		t.Errorf("Print: got %q, %v, want text with n1 and without control characters", out.String(), err)
 	}
 }

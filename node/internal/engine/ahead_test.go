@@ -28,7 +28,7 @@ func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
 	l := c.leader()
 	f, down := c.others(l)[0], c.others(l)[1]
 	if w := c.do("PUT", c.api(l, "/kv/a"), "v"); w.status != 200 {
-		t.Fatalf("%+v", w)
+		t.Fatalf("PUT at the leader: got %+v, want 200", w)
 	}
 	c.stop(down)
 	before := c.nodes[l].Report().Applied

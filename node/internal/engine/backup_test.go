@@ -133,7 +133,7 @@ func numberIn(t *testing.T, form, key string, writer int) int {
 	text, _, _ := strings.Cut(rest, `"`)
 	n, err := strconv.Atoi(text)
 	if err != nil {
-		t.Fatalf("%s of writer %d: %v in %s", key, writer, err, form)
+		t.Fatalf("%s of writer %d: got %v, want a number in %s", key, writer, err, form)
 	}
 	return n
 }
@@ -151,7 +151,7 @@ func TestRestoreRepeatsNoNumber(t *testing.T) {
 		for _, name := range []string{"ETag", "Dengine-Index"} {
 			value := a.header.Get(name)
 			if before := seen[name+value]; before != "" || value == "" {
-				t.Errorf("%s %s belongs to both %s and %s", name, value, before, what)
+				t.Errorf("%s %q belongs to both %s and %s, want a unique value that is not empty", name, value, before, what)
 			}
 			seen[name+value] = what
 		}
@@ -173,7 +173,7 @@ func TestRestoreRepeatsNoNumber(t *testing.T) {
 			note(fmt.Sprint("write ", k, " of cluster ", n), r.do("PUT", r.api(0, "/kv/a"), "new"))
 		}
 		if now := r.role(0, "").Term; now <= term {
-			t.Errorf("term %d after %d", now, term)
+			t.Errorf("after the restore: got term %d, want more than %d", now, term)
 		}
 		r.stop(0)
 	}
@@ -192,7 +192,7 @@ func TestDamagedBackup(t *testing.T) {
 	reject := func(what string, backup []byte) {
 		t.Helper()
 		if _, err := recovery.Restore(cfg, bytes.NewReader(backup), quiet(t)); !errors.Is(err, recovery.ErrBadBackup) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("Restore, %s: got %v, want ErrBadBackup", what, err)
 		}
 	}
 	for n := 0; n < len(whole); n += 7 {
@@ -201,7 +201,7 @@ func TestDamagedBackup(t *testing.T) {
 		changed[n] ^= 4
 		reject(fmt.Sprintf("byte %d changed", n), changed)
 		if _, err := recovery.CopyBackup(new(bytes.Buffer), bytes.NewReader(whole[:n]), false); !errors.Is(err, recovery.ErrBadBackup) {
-			t.Errorf("a copy of the first %d bytes: %v", n, err)
+			t.Errorf("CopyBackup of the first %d bytes: got %v, want ErrBadBackup", n, err)
 		}
 	}
 	reject("longer", append(bytes.Clone(whole), 0))
@@ -211,10 +211,10 @@ func TestDamagedBackup(t *testing.T) {
 	reject("JSON with a key twice", []byte(`{"key":"a","value":"1"}{"key":"a","value":"2"}`))
 	reject("other JSON", []byte(`{"name":"a"}`))
 	if _, err := recovery.Restore(cfg, bytes.NewReader(form), quiet(t)); err != nil {
-		t.Errorf("after all of these: %v", err)
+		t.Errorf("Restore of a valid backup after the rejected ones: got %v, want no error", err)
 	}
 	if _, err := recovery.Restore(cfg, bytes.NewReader(whole), quiet(t)); err == nil || !strings.Contains(err.Error(), "in use by a node already") {
-		t.Errorf("a directory with data: %v", err)
+		t.Errorf("Restore into a directory with data: got %v, want an error that a node uses it", err)
 	}
 }
 
@@ -252,12 +252,12 @@ func TestJSONBackup(t *testing.T) {
 	r := restored(t, 1, []byte(form))
 	r.startAll()
 	if got := asJSON(t, r.backup(0)); keysOf(got) != keysOf(form) || strings.Count(form, "\n") != 5 {
-		t.Errorf("%s became %s", form, got)
+		t.Errorf("the backup %s became %s after a restore, want 5 lines with the same keys", form, got)
 	}
 	r = restored(t, 1, []byte(`{"value":"by hand","key":"a"}`))
 	r.startAll()
 	if a := r.do("GET", r.api(0, "/kv/a"), ""); a.body != `{"value":"by hand"}` {
-		t.Errorf("%+v", a)
+		t.Errorf("GET of a key from a handwritten backup: got %+v, want the value \"by hand\"", a)
 	}
 }
 
@@ -286,7 +286,7 @@ func recoverFromLostMajority(t *testing.T, c *cluster) {
 	survivor, stopped, running := l, c.others(l)[0], c.others(l)[1]
 	cfg := c.configs[survivor]
 	if _, err := recovery.OpenSurvivor(cfg, quiet(t)); err == nil || !strings.Contains(err.Error(), "is in use by process") {
-		t.Errorf("a directory in use: %v", err)
+		t.Errorf("OpenSurvivor of a directory in use: got %v, want an error that a process uses it", err)
 	}
 	c.stop(stopped)
 	c.stop(survivor)
@@ -296,10 +296,10 @@ func recoverFromLostMajority(t *testing.T, c *cluster) {
 		t.Fatal(err)
 	}
 	if s.Name != cfg.ID || s.Keys != 50 || len(s.GivenUp) != 2 || strconv.FormatUint(s.Index, 10) < old.header.Get("Dengine-Index") {
-		t.Errorf("%+v", s)
+		t.Errorf("OpenSurvivor: got %+v, want %s with 50 keys, 2 members given up and the last write's index or later", s, cfg.ID)
 	}
 	if _, err := s.Recover(t.Context()); !errors.Is(err, recovery.ErrMemberAnswers) || !strings.Contains(err.Error(), c.configs[running].ID+" answers at") {
-		t.Errorf("while a member runs: %v", err)
+		t.Errorf("Recover while a member runs: got %v, want ErrMemberAnswers that names the member", err)
 	}
 	c.stop(running)
 	cluster, err := s.Recover(t.Context())
@@ -312,14 +312,14 @@ func recoverFromLostMajority(t *testing.T, c *cluster) {
 	c.start(survivor)
 	c.waitForMember(survivor, true)
 	if _, err := s.Recover(t.Context()); err == nil || !strings.Contains(err.Error(), "was closed") {
-		t.Errorf("recover a second time, while the node runs: %v", err)
+		t.Errorf("second Recover, while the node runs: got %v, want an error with \"was closed\"", err)
 	}
 	second, err := recovery.OpenSurvivor(c.configs[stopped], quiet(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := second.Recover(t.Context()); !errors.Is(err, recovery.ErrMemberAnswers) || !strings.Contains(err.Error(), cluster) {
-		t.Errorf("a second recovery of the same cluster: %v", err)
+		t.Errorf("second Recover of the same cluster: got %v, want ErrMemberAnswers that names cluster %s", err, cluster)
 	}
 	if err := second.Close(); err != nil {
 		t.Fatal(err)
@@ -328,20 +328,20 @@ func recoverFromLostMajority(t *testing.T, c *cluster) {
 		t.Errorf("recovered %s, want %s", got, want)
 	}
 	if a := c.do("PUT", c.api(survivor, "/kv/k0"), "v"); a.status != 200 || len(a.header.Get("ETag")) <= len(old.header.Get("ETag")) {
-		t.Errorf("%+v after %+v", a, old)
+		t.Errorf("PUT after the recovery: got %+v, want 200 with a longer ETag than in %+v", a, old)
 	}
 	c.startTogether(stopped, running) // two of three nodes of the old cluster, with their old data
 	for _, i := range []int{stopped, running} {
 		c.waitForReason(i, "was succeeded by another one", cluster, "empty its data directory "+c.configs[i].DataDir)
 		if r := c.role(i, ""); r.SucceededBy != cluster || r.Primary || r.Ready {
-			t.Errorf("%+v", r)
+			t.Errorf("role of an old node: got %+v, want succeeded by %s, neither primary nor ready", r, cluster)
 		}
 		if a := c.do("PUT", c.api(i, "/kv/k0"), "v"); a.status != 503 {
-			t.Errorf("%s accepts a write: %+v", c.configs[i].ID, a)
+			t.Errorf("PUT at the old node %s: got %+v, want 503", c.configs[i].ID, a)
 		}
 	}
 	if r := c.role(survivor, ""); !r.Primary || len(r.Members) != 1 {
-		t.Errorf("%+v", r)
+		t.Errorf("role of the survivor: got %+v, want primary and the only member", r)
 	}
 	c.stop(stopped)
 	c.stop(running)
@@ -373,7 +373,7 @@ func TestInterruptedRecovery(t *testing.T) {
 	dir := c.configs[0].DataDir
 	aside, err := filepath.Glob(filepath.Join(dir, "before-*"))
 	if err != nil || len(aside) != 1 {
-		t.Fatal(aside, err)
+		t.Fatalf("directories before-* after the recovery: got %v (%v), want one", aside, err)
 	}
 	if err := os.Mkdir(filepath.Join(dir, "successor"), 0o755); err != nil {
 		t.Fatal(err)
@@ -387,6 +387,6 @@ func TestInterruptedRecovery(t *testing.T) {
 		t.Errorf("cluster %s, want %s", got, cluster)
 	}
 	if a := c.do("GET", c.api(0, "/kv/a"), ""); a.body != `{"value":"v"}` {
-		t.Errorf("%+v", a)
+		t.Errorf("GET after the interrupted recovery: got %+v, want the value v", a)
 	}
 }

@@ -94,7 +94,7 @@ func TestBadMessagesChangeNothing(t *testing.T) {
 			term, last, want := c.nodes[l].Report().Term, c.nodes[f].LastIndex(), c.hash(f)
 			for _, m := range badMessages(t, c.nodes[from].RPCHeader(), c.nodes[l].RPCHeader(), term, last) {
 				if err := c.nodes[from].Send(c.configs[f].ID, m.message, m.state); err == nil || strings.Contains(err.Error(), "connect to") {
-					t.Errorf("%s: the message was not rejected: %v", m.what, err)
+					t.Errorf("%s: got %v, want the receiver to reject the message", m.what, err)
 				}
 				if now, got := c.nodes[f].LastIndex(), c.hash(f); now != last || got != want || c.nodes[f].Err() != nil {
 					t.Fatalf("%s: the log ends with %d and the state is %s, want %d and %s (%v)", m.what, now, got, last, want, c.nodes[f].Err())

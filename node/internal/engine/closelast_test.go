@@ -62,6 +62,6 @@ func TestStoppingNodeTakesNoLeadership(t *testing.T) {
 	stops.Drain()
 	c.stop(l)
 	if r := stays.Report(); r.Role != healthcheck.RoleLeader {
-		t.Errorf("%+v", r)
+		t.Errorf("report of the node that does not drain: got %+v, want the leader's role", r)
 	}
 }

@@ -30,7 +30,7 @@ func TestCloseEndsReadsThatWait(t *testing.T) {
 	select {
 	case err := <-done:
 		if !errors.Is(err, engine.ErrClosed) {
-			t.Error(err)
+			t.Errorf("a waiting read at Close: got %v, want ErrClosed", err)
 		}
 	case <-time.After(harness.Patience):
 		t.Error("the read still waits")
@@ -48,7 +48,7 @@ func TestReadsOfAClosedNode(t *testing.T) {
 		{Level: engine.Eventual, MaxStaleness: 1}, {Level: engine.Eventual, MinIndex: 1 << 40},
 	} {
 		if _, err := n.Get(context.Background(), []byte("a"), o); !errors.Is(err, engine.ErrClosed) || errors.Is(err, engine.ErrTooStale) {
-			t.Errorf("%+v: %v", o, err)
+			t.Errorf("Get with %+v at a closed node: got %v, want ErrClosed and not ErrTooStale", o, err)
 		}
 	}
 }

@@ -20,7 +20,7 @@ func TestSevenNodes(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 7)
 	if w := c.do("PUT", c.api(c.leader(), "/kv/a"), "v"); w.status != 200 {
-		t.Errorf("%+v", w)
+		t.Errorf("PUT at the leader: got %+v, want 200", w)
 	}
 	c.sameState()
 }
@@ -41,7 +41,7 @@ func restartKeeps(t *testing.T, c *cluster) {
 	for i := range 50 {
 		last = c.do("PUT", c.api(l, fmt.Sprint("/kv/k", i)), fmt.Sprint("v", i))
 		if last.status != 200 {
-			t.Fatalf("%+v", last)
+			t.Fatalf("PUT at the leader: got %+v, want 200", last)
 		}
 	}
 	before := c.role(l, "")
@@ -54,13 +54,13 @@ func restartKeeps(t *testing.T, c *cluster) {
 	l = c.settle()
 	after := c.role(l, "")
 	if after.Term <= before.Term {
-		t.Errorf("term %d after %d", after.Term, before.Term)
+		t.Errorf("after the restart: got term %d, want more than %d", after.Term, before.Term)
 	}
 	for n := range c.nodes {
 		for i := range 50 {
 			r := c.do("GET", c.api(n, fmt.Sprint("/kv/k", i)), "", "Dengine-Min-Index: "+last.header.Get("Dengine-Index"))
 			if r.body != fmt.Sprintf(`{"value":"v%d"}`, i) {
-				t.Fatalf("%s after the restart: %+v", c.configs[n].ID, r)
+				t.Fatalf("GET at %s after the restart: got %+v, want the value v%d", c.configs[n].ID, r, i)
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func TestDataDirIsGuarded(t *testing.T) {
 		n, err := engine.Open(cfg, quiet(t))
 		if err == nil {
 			n.Close()
-			t.Errorf("%s: the node was opened", what)
+			t.Errorf("%s: Open succeeded, want an error", what)
 			return
 		}
 		for _, s := range want {
@@ -169,7 +169,7 @@ func TestOneNodeGrowsToThree(t *testing.T) {
 	}
 	for i := range c.nodes {
 		if r := c.do("GET", c.api(i, "/kv/a"), ""); r.body != `{"value":"from before"}` {
-			t.Errorf("%s: %+v", c.configs[i].ID, r)
+			t.Errorf("GET at %s: got %+v, want the value \"from before\"", c.configs[i].ID, r)
 		}
 	}
 	c.sameState()
@@ -196,7 +196,7 @@ func TestOneLostDiskOfThree(t *testing.T) {
 	for i := range c.nodes {
 		c.waitForMember(i, true)
 		if r := c.do("GET", c.api(i, "/kv/a"), ""); r.body != `{"value":"precious"}` {
-			t.Errorf("%s: %+v", c.configs[i].ID, r)
+			t.Errorf("GET at %s: got %+v, want the value \"precious\"", c.configs[i].ID, r)
 		}
 	}
 }
@@ -224,10 +224,10 @@ func TestLeaderWithoutQuorum(t *testing.T) {
 	c := startCluster(t, 3, func(cfg *engine.Config) { cfg.WriteTimeout = 3 * time.Second })
 	l := c.leader()
 	if a := c.do("GET", c.health(l, "/primary"), ""); a.status != 200 || a.header.Get("Dengine-Term") == "" {
-		t.Fatalf("%+v", a)
+		t.Fatalf("GET /primary at the leader: got %+v, want 200 with a term", a)
 	}
 	if a := c.do("GET", c.health(l, "/replica"), ""); a.status != 503 {
-		t.Errorf("/replica on the leader: %+v", a)
+		t.Errorf("GET /replica at the leader: got %+v, want 503", a)
 	}
 	for _, i := range c.others(l) {
 		c.stop(i)
@@ -241,10 +241,10 @@ func TestLeaderWithoutQuorum(t *testing.T) {
 	})
 	w := c.do("PUT", c.api(l, "/kv/a"), "lonely")
 	if w.status < 500 {
-		t.Errorf("a minority acknowledged a write: %+v", w)
+		t.Errorf("PUT at a leader without a quorum: got %+v, want a status of 500 or more", w)
 	}
 	if w.code() == "no_leader" && w.header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("%+v", w)
+		t.Errorf("PUT without a leader: got %+v, want the outcome not-applied", w)
 	}
 }
 
@@ -261,14 +261,14 @@ func TestLongPoll(t *testing.T) {
 	go func() { got <- c.role(f, "?wait=60s&epoch="+now.Epoch) }()
 	select {
 	case r := <-got:
-		t.Fatalf("the long poll ended without a change: %+v", r)
+		t.Fatalf("the long poll returned %+v, want it to wait for a change", r)
 	case <-time.After(300 * time.Millisecond):
 	}
 	c.stop(l)
 	select {
 	case r := <-got:
 		if r.Epoch == now.Epoch {
-			t.Errorf("the epoch did not change: %+v", r)
+			t.Errorf("long poll after the leader stopped: got %+v, want a new epoch", r)
 		}
 	case <-time.After(harness.Patience):
 		t.Fatal("a change of leader did not end the poll")
@@ -278,7 +278,7 @@ func TestLongPoll(t *testing.T) {
 	c.stop(f)
 	c.start(f)
 	if r := c.role(f, ""); strings.Split(r.Epoch, "-")[0] == strings.Split(before.Epoch, "-")[0] {
-		t.Errorf("two runs share epochs: %s and %s", r.Epoch, before.Epoch)
+		t.Errorf("epoch after a restart: got %s, want another prefix than in %s", r.Epoch, before.Epoch)
 	}
 }
 
@@ -301,7 +301,7 @@ func snapshotAndTruncation(t *testing.T, c *cluster) {
 	c.stop(behind)
 	for i := range 150 {
 		if w := c.do("PUT", c.api(l, fmt.Sprint("/kv/k", i%40)), fmt.Sprint(i)); w.status != 200 {
-			t.Fatalf("%+v", w)
+			t.Fatalf("PUT at the leader: got %+v, want 200", w)
 		}
 	}
 	harness.Eventually(t, "a snapshot, and a log that lacks entries for the follower", func() error {
@@ -333,7 +333,7 @@ func TestPrimaryHasAppliedEverything(t *testing.T) {
 		l := c.leader()
 		want := fmt.Sprint("round ", round)
 		if w := c.do("PUT", c.api(l, "/kv/a"), want); w.status != 200 {
-			t.Fatalf("%+v", w)
+			t.Fatalf("PUT at the leader: got %+v, want 200", w)
 		}
 		c.stop(l)
 		var v engine.Value
@@ -382,7 +382,7 @@ func TestManyWritersOneState(t *testing.T) {
 		count += v.Writes
 	}
 	if count != 64*50 {
-		t.Errorf("%d writes were acknowledged, and the keys count %d", 64*50, count)
+		t.Errorf("the keys count %d writes, want the %d that were acknowledged", count, 64*50)
 	}
 }
 
@@ -393,7 +393,7 @@ func TestHealthPort(t *testing.T) {
 	f := c.others(l)[0]
 	cluster := c.role(f, "").Cluster
 	if len(cluster) != 32 {
-		t.Errorf("cluster %q", cluster)
+		t.Errorf("cluster id in the role: got %q, want 32 characters", cluster)
 	}
 	for _, s := range []struct {
 		i      int
@@ -415,10 +415,10 @@ func TestHealthPort(t *testing.T) {
 			t.Errorf("%s: %+v, want %d with %q", s.path, a, s.status, s.says)
 		}
 		if a.header.Get("Dengine-Node") != c.configs[s.i].ID || a.header.Get("Dengine-Term") == "" || a.header.Get("Dengine-Cluster") != cluster {
-			t.Errorf("%s: headers %v", s.path, a.header)
+			t.Errorf("%s: got headers %v, want the node's id, a term and the cluster's id", s.path, a.header)
 		}
 	}
 	if a := c.do("POST", c.health(l, "/primary"), ""); a.status != 405 || a.header.Get("Allow") != "GET, HEAD" {
-		t.Errorf("POST: %+v", a)
+		t.Errorf("POST /primary: got %+v, want 405 that allows GET, HEAD", a)
 	}
 }

@@ -24,7 +24,7 @@ func stoppedNode(t *testing.T, store engine.LogStore) (c *cluster, keys string) 
 	})
 	put := func(i int) {
 		if w := c.do("PUT", c.api(0, fmt.Sprint("/kv/", i)), fmt.Sprint("value ", i)); w.status != 200 {
-			t.Fatalf("%+v", w)
+			t.Fatalf("PUT: got %+v, want 200", w)
 		}
 	}
 	for i := range 200 {
@@ -79,7 +79,7 @@ func TestNodeWithDamagedFile(t *testing.T) {
 					}
 					for _, want := range []string{names, cfg.DataDir, "the other members send it the data"} {
 						if !errors.Is(err, engine.ErrDamaged) || !strings.Contains(err.Error(), want) {
-							t.Errorf("%s, %s: the start failed with %v", name, what, err)
+							t.Errorf("%s, %s: the start failed with %v, want ErrDamaged with %q", name, what, err, want)
 							break
 						}
 					}
@@ -88,7 +88,7 @@ func TestNodeWithDamagedFile(t *testing.T) {
 				c.nodes[0], c.servers[0] = s.Node, s
 				c.leader()
 				if got := c.do("GET", c.api(0, "/kv?limit=1000"), "").body; got != want {
-					t.Errorf("%s, %s: the node has other keys: %s", name, what, got)
+					t.Errorf("%s, %s: the node has the keys %s, want %s", name, what, got, want)
 				}
 				c.stop(0)
 			}

@@ -104,6 +104,6 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 	c.waitForMember(f, true)
 	c.sameState()
 	if err := engine.AdmitToCluster(t, c.configs[f].RaftListen, "another", "n9", "127.0.0.1:0"); err == nil || !strings.Contains(err.Error(), "another cluster") {
-		t.Errorf("a node with data joins another cluster: %v", err)
+		t.Errorf("a node with data joins another cluster: got %v, want an error about another cluster", err)
 	}
 }

@@ -50,7 +50,7 @@ func (c *cluster) adders(nodes []int, disturb func(progress func())) {
 	}()
 	v, err := c.nodes[nodes[0]].Get(c.t.Context(), []byte("n"), engine.ReadOptions{})
 	if string(v.Value) != fmt.Sprint(added.Load()) {
-		c.t.Errorf("the value is %s (%v) after %d writes", v.Value, err, added.Load())
+		c.t.Errorf("Get of the counter: got %s (%v), want %d, the number of writes", v.Value, err, added.Load())
 	}
 }
 
@@ -156,7 +156,7 @@ func TestTxnIsAddedTwice(t *testing.T) {
 	w := engine.Write{Txn: &kv.Txn{Changes: []kv.Change{{Key: []byte("a")}}}, Identity: engine.Identity{Key: []byte("k")}}
 	for i := range 2 {
 		if res, err := n.Do(t.Context(), w); err != nil || res.Replayed != (i == 1) {
-			t.Errorf("copy %d: %+v, %v", i, res, err)
+			t.Errorf("Do, copy %d: got %+v, %v, want success, with only copy 1 replayed", i, res, err)
 		}
 	}
 }

@@ -35,7 +35,7 @@ func FuzzDataDirectory(f *testing.F) {
 		}
 		second, err := reopen(dir)
 		if err != nil || !bytes.Equal(first, second) {
-			t.Errorf("%q, %q: got %s at the first start, and %s at the second (%v)", identity, starts, first, second, err)
+			t.Errorf("%q, %q: got %s at the first start, and %s at the second (%v), want the same", identity, starts, first, second, err)
 		}
 	})
 }

@@ -23,7 +23,7 @@ func TestFollowerWithHungDiskIsNoReplica(t *testing.T) {
 	f := c.others(l)[0]
 	release := c.nodes[f].HangLog()
 	if w := c.do("PUT", c.api(l, "/kv/a"), "v"); w.status != 200 {
-		t.Errorf("the other two nodes accept no write: %+v", w)
+		t.Errorf("PUT while a follower's disk hangs: got %+v, want 200", w)
 	}
 	harness.Eventually(t, "/replica to return 503", func() error {
 		if a := c.do("GET", c.health(f, "/replica"), ""); a.status != 503 || !strings.Contains(a.body, "no append") {
@@ -68,13 +68,13 @@ func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 	select {
 	case err := <-closed:
 		if err == nil || !strings.Contains(err.Error(), "its disk hangs") {
-			t.Errorf("Close: %v", err)
+			t.Errorf("Close: got %v, want an error that the disk hangs", err)
 		}
 	case <-time.After(harness.Patience):
 		t.Fatal("Close does not return")
 	}
 	if err := <-wrote; !errors.Is(err, engine.ErrUnknown) {
-		t.Errorf("the write in progress ended with %v", err)
+		t.Errorf("the write in progress ended with %v, want ErrUnknown", err)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 	c := startCluster(t, 3, func(cfg *engine.Config) { cfg.DiskTimeout = time.Second })
 	old := c.leader()
 	if w := c.do("PUT", c.api(old, "/kv/a"), "v"); w.status != 200 {
-		t.Fatalf("%+v", w)
+		t.Fatalf("PUT at the leader: got %+v, want 200", w)
 	}
 	release := c.nodes[old].HangLog()
 	n, results := c.nodes[old], make(chan error, 64)
@@ -110,10 +110,10 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		return nil
 	})
 	if s := c.nodes[old].Status(); !s.Disk.Stuck || s.Disk.StuckFor == "" {
-		t.Errorf("the status of the hung node has %+v", s.Disk)
+		t.Errorf("disk status of the hung node: got %+v, want stuck, with a duration", s.Disk)
 	}
 	if _, err := c.nodes[old].Put(t.Context(), []byte("b"), []byte("v"), engine.Condition{}); !errors.Is(err, engine.ErrNotApplied) {
-		t.Errorf("a write at the hung node: %v", err)
+		t.Errorf("Put at the hung node: got %v, want ErrNotApplied", err)
 	}
 	if at := c.putAnywhere("c", "v"); at == old {
 		t.Error("the hung node has acknowledged a write")
@@ -122,11 +122,11 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 	c.leader()
 	c.sameState()
 	if s := c.nodes[old].Status(); s.Disk.Stuck || s.Disk.Stalls == 0 {
-		t.Errorf("after the stall: %+v", s.Disk)
+		t.Errorf("disk status after the stall: got %+v, want not stuck, with a stall counted", s.Disk)
 	}
 	for range cap(results) {
 		if err := <-results; err != nil && !errors.Is(err, engine.ErrUnknown) && !errors.Is(err, engine.ErrNotApplied) {
-			t.Errorf("a write in progress: %v", err)
+			t.Errorf("a write in progress: got %v, want nil, ErrUnknown or ErrNotApplied", err)
 		}
 	}
 }
@@ -152,7 +152,7 @@ func TestWaitingWritesAreRejected(t *testing.T) {
 		select {
 		case err := <-results:
 			if !errors.Is(err, engine.ErrNotApplied) || !errors.Is(err, engine.ErrDiskStuck) && !errors.Is(err, engine.ErrOverloaded) {
-				t.Fatalf("a write ended with %v", err)
+				t.Fatalf("a waiting write ended with %v, want ErrNotApplied with ErrDiskStuck or ErrOverloaded", err)
 			}
 			rejected = errors.Is(err, engine.ErrDiskStuck)
 		case <-time.After(harness.Patience):
@@ -247,7 +247,7 @@ func TestTermNeverGoesBack(t *testing.T) {
 	release()
 	terms := <-done
 	if !slices.IsSorted(terms) {
-		t.Errorf("the terms of the follower were %v", terms)
+		t.Errorf("the terms of the follower were %v, want them never to decrease", terms)
 	}
 	t.Log(terms)
 	c.leader()

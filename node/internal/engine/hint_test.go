@@ -30,7 +30,7 @@ func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
 				o = engine.ReadOptions{Level: engine.Eventual, MinIndex: c.nodes[l].Report().Applied}
 			}
 			if got := c.get(f, key, o); got.err != nil || got.value != "v" {
-				t.Fatalf("%s at %s: %+v", key, c.configs[f].ID, got)
+				t.Fatalf("read of %s at %s: got %+v, want the value v", key, c.configs[f].ID, got)
 			}
 		}
 	}

@@ -33,7 +33,7 @@ func TestFingerprint(t *testing.T) {
 	}
 	golden := kv.Command{Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondMatch, Revs: []uint64{1}}}
 	if got := fmt.Sprintf("%x", fingerprint(&golden)); got != "f421d639fdfa497370b308c791fd52e2" {
-		t.Errorf("the fingerprint is %s", got)
+		t.Errorf("fingerprint: got %s, want f421d639fdfa497370b308c791fd52e2", got)
 	}
 }
 
@@ -46,7 +46,7 @@ func TestLimitsOfSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	if good.dedupLimits() != kv.DefaultLimits() {
-		t.Errorf("the defaults of a node are %+v, and those of the state machine %+v", good.dedupLimits(), kv.DefaultLimits())
+		t.Errorf("the default limits of a node are %+v, want those of the state machine, %+v", good.dedupLimits(), kv.DefaultLimits())
 	}
 	distant := good
 	distant.HeartbeatTimeout = 3 * time.Second

@@ -36,7 +36,7 @@ func TestLeaseNeedsAMajority(t *testing.T) {
 				t.Helper()
 				for i := range c.nodes {
 					if got := c.get(i, "a", lease); got.value != "v" {
-						t.Errorf("at %s: %+v", c.configs[i].ID, got)
+						t.Errorf("lease read at %s: got %+v, want the value v", c.configs[i].ID, got)
 					}
 				}
 			}
@@ -45,7 +45,7 @@ func TestLeaseNeedsAMajority(t *testing.T) {
 					read()
 				}
 				if n := c.nodes[0].LeasedReads(); n > 0 {
-					t.Errorf("the leader served %d reads under a lease", n)
+					t.Errorf("the leader served %d reads under a lease, want 0", n)
 				}
 				return
 			}
@@ -79,16 +79,16 @@ func TestTransferEndsTheLease(t *testing.T) {
 	target, term := c.others(l)[0], c.nodes[l].Report().Term
 	c.nodes[target].Drain() // so the target refuses leadership
 	if err := c.nodes[l].TransferLeadership(t.Context(), c.configs[target].ID); !errors.Is(err, engine.ErrCannotLead) {
-		t.Fatalf("%v", err)
+		t.Fatalf("TransferLeadership to a draining node: got %v, want ErrCannotLead", err)
 	}
 	before := c.nodes[l].LeasedReads()
 	for range 20 {
 		if got := c.get(l, "a", lease); got.value != "v" {
-			t.Errorf("%+v", got)
+			t.Errorf("lease read after the failed transfer: got %+v, want the value v", got)
 		}
 	}
 	if r := c.nodes[l].Report(); c.nodes[l].LeasedReads() > before || r.Term != term {
-		t.Errorf("%d reads were served under a lease; the term is %d after %d", c.nodes[l].LeasedReads()-before, r.Term, term)
+		t.Errorf("after the failed transfer: got %d reads under a lease and term %d, want 0 and term %d", c.nodes[l].LeasedReads()-before, r.Term, term)
 	}
 }
 
@@ -103,7 +103,7 @@ func TestPromiseOutlivesARestart(t *testing.T) {
 		before := time.Now()
 		c.start(0)
 		if took := time.Since(before); took < c.configs[0].HeartbeatTimeout {
-			t.Errorf("crash detection %v: the node took part after %v", detecting, took)
+			t.Errorf("crash detection %v: the node took part after %v, want at least %v", detecting, took, c.configs[0].HeartbeatTimeout)
 		}
 		c.leader()
 		c.stop(0)

@@ -60,7 +60,7 @@ func TestMajorityElectsAtOnce(t *testing.T) {
 			others, term := c.others(l), c.nodes[l].Report().Term
 			tt.interrupt(c, l, others[0], others[1])
 			if next := c.leader(); c.nodes[next].Report().Term <= term {
-				t.Errorf("%+v", c.nodes[next].Report())
+				t.Errorf("report of the next leader: got %+v, want a term above %d", c.nodes[next].Report(), term)
 			}
 		})
 	}
@@ -94,7 +94,7 @@ func TestCandidateWinsWhenAVoterReturns(t *testing.T) {
 	})
 	c.start(away)
 	if now := c.leader(); now != survivor {
-		t.Errorf("%s leads, but has the shorter log", c.configs[now].ID)
+		t.Errorf("%s leads, want %s, which has the longer log", c.configs[now].ID, c.configs[survivor].ID)
 	}
 }
 

@@ -49,7 +49,7 @@ func TestChangesThatAreRefused(t *testing.T) {
 			}
 			_, cause, _ := strings.Cut(refused.Message, "term ")
 			if first, ok := causes[q.name]; ok && first != cause {
-				t.Errorf("%s: the leader gives the cause %q, and another node %q", q.name, first, cause)
+				t.Errorf("%s: the leader gives the cause %q, and another node %q, want the same", q.name, first, cause)
 			}
 			causes[q.name] = cause
 		}
@@ -57,7 +57,7 @@ func TestChangesThatAreRefused(t *testing.T) {
 	c.remove(down, f) // both remaining voters run
 	alone := startCluster(t, 1)
 	if err := alone.nodes[0].RemoveMember(t.Context(), "n1"); !errors.Is(err, engine.ErrLastVoter) {
-		t.Errorf("the last voter: %v", err)
+		t.Errorf("RemoveMember of the last voter: got %v, want ErrLastVoter", err)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestHealthPortChangesNothing(t *testing.T) {
 	for _, method := range []string{"POST", "DELETE", "PUT"} {
 		for _, path := range []string{"/members", "/members/n1"} {
 			if a := c.do(method, c.health(0, path), `{"id":"n1"}`); a.status != 405 && a.status != 404 {
-				t.Errorf("%s %s: %+v", method, path, a)
+				t.Errorf("%s %s at the health port: got %+v, want 404 or 405", method, path, a)
 			}
 		}
 	}
@@ -116,12 +116,12 @@ func TestMembersAreListed(t *testing.T) {
 			return nil
 		})
 		if m.Node != c.configs[i].ID || m.Leader.ID != c.configs[l].ID || len(m.Members) != 3 {
-			t.Errorf("%+v", m)
+			t.Errorf("members: got %+v, want 3 members, reported by %s, with leader %s", m, c.configs[i].ID, c.configs[l].ID)
 		}
 		for j, one := range m.Members {
 			cfg := c.configs[j]
 			if one.ID != cfg.ID || one.Raft != cfg.RaftListen || one.HTTP != c.member(j).HTTP || one.Health != c.member(j).Health || !one.Voter || (one.CaughtUp != nil) != (i == l) {
-				t.Errorf("%+v", one)
+				t.Errorf("listed member: got %+v, want voter %s with its addresses, and CaughtUp set only at the leader", one, cfg.ID)
 			}
 		}
 	}

@@ -142,7 +142,7 @@ func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 	c.start(l)
 	c.waitForMember(wiped, true)
 	if r := c.do("GET", c.api(wiped, "/kv/b"), ""); r.body != `{"value":"precious"}` {
-		t.Errorf("%+v", r)
+		t.Errorf("GET at the wiped node: got %+v, want the value \"precious\"", r)
 	}
 }
 
@@ -171,7 +171,7 @@ func TestReplacedDirectoryReturns(t *testing.T) {
 	c.start(l)
 	c.waitForReason(victim, "another data directory has taken the place of "+dir)
 	if r := c.do("GET", c.api(other, "/kv/b"), ""); r.body != `{"value":"precious"}` {
-		t.Errorf("%+v", r)
+		t.Errorf("GET after the old directory returned: got %+v, want the value \"precious\"", r)
 	}
 }
 
@@ -257,7 +257,7 @@ func TestCopyElsewhere(t *testing.T) {
 	c.put(c.leader(), "a", "v")
 	c.sameState()
 	if now := c.role(c.leader(), "").Term; now < term {
-		t.Errorf("term %d after %d", now, term)
+		t.Errorf("got term %d at the end, want at least %d", now, term)
 	}
 }
 
@@ -304,10 +304,10 @@ func TestLearnerThatStaysOne(t *testing.T) {
 	c.waitForMember(f, false)
 	never(t, time.Second, "the learner was promoted", func() bool { return c.role(f, "").Role != healthcheck.RoleLearner })
 	if r := c.role(f, ""); !r.Replica {
-		t.Errorf("the learner serves no reads: %+v", r)
+		t.Errorf("role of the learner: got %+v, want a replica that serves reads", r)
 	}
 	if err := c.nodes[l].TransferLeadership(t.Context(), c.configs[f].ID); !errors.Is(err, engine.ErrCannotLead) {
-		t.Errorf("leadership was transferred to a learner: %v", err)
+		t.Errorf("TransferLeadership to a learner: got %v, want ErrCannotLead", err)
 	}
 }
 
@@ -351,7 +351,7 @@ func TestRemoveWhileReplaced(t *testing.T) {
 	}
 	c.remove(f, l)
 	if members := c.role(l, "").Members; len(members) != 2 {
-		t.Errorf("%+v", members)
+		t.Errorf("members after the removal: got %+v, want 2", members)
 	}
 }
 
@@ -375,11 +375,11 @@ func TestRemovedNodeReportsIt(t *testing.T) {
 			}
 			c.waitForReason(f, "removed from the cluster", "add "+c.configs[f].ID)
 			if r := c.role(f, ""); r.Role != healthcheck.RoleStopped || r.Ready {
-				t.Errorf("%+v", r)
+				t.Errorf("role of the removed node: got %+v, want stopped and not ready", r)
 			}
 			for _, method := range []string{"GET", "PUT"} {
 				if a := c.do(method, c.api(f, "/kv/a"), ""); a.status != 503 || a.code() != "out_of_service" || !strings.Contains(a.body, "it was removed from the cluster") {
-					t.Errorf("%s: %+v", method, a)
+					t.Errorf("%s at the removed node: got %+v, want 503 out_of_service that mentions the removal", method, a)
 				}
 			}
 			never(t, time.Second, "another leader or term", func() bool {

@@ -33,7 +33,7 @@ func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
 	r := protocol.NewFrameReader(conn)
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil || resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != "dengine-mux" {
-		c.t.Fatalf("%+v, %v", resp, err)
+		c.t.Fatalf("upgrade: got %+v, %v, want 101 with Upgrade: dengine-mux", resp, err)
 	}
 	return conn, r
 }
@@ -85,22 +85,22 @@ func TestMuxedWrites(t *testing.T) {
 	for range writes {
 		at, a := c.readMuxed(r)
 		if a.status != 200 || a.header.Get("Dengine-Sequence") != fmt.Sprint(at+1) || a.header.Get("Dengine-Node") != c.configs[l].ID {
-			t.Errorf("at %d: %+v", at, a)
+			t.Errorf("response to write %d: got %+v, want 200 from the leader with sequence number %d", at, a, at+1)
 		}
 		seen[at] = a
 	}
 	if len(seen) != writes {
-		t.Errorf("got responses for %d of %d writes", len(seen), writes)
+		t.Errorf("got responses for %d writes, want %d", len(seen), writes)
 	}
 	again := c.do("PUT", c.api(l, "/kv/b7"), "x", session, "Dengine-Sequence: 8")
 	if again.status != 200 || again.header.Get("Idempotency-Replayed") != "true" || again.header.Get("Dengine-Index") != seen[7].header.Get("Dengine-Index") {
-		t.Errorf("the retry got %+v, and the first copy %+v", again, seen[7])
+		t.Errorf("the retry got %+v, want a replay of %+v", again, seen[7])
 	}
 	if _, err := conn.Write(framed(0, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
 	if _, a := c.readMuxed(r); a.status != protocol.StatusSendAlone {
-		t.Errorf("an upgrade within a shared connection: %+v", a)
+		t.Errorf("an upgrade within a shared connection: got %+v, want status %d", a, protocol.StatusSendAlone)
 	}
 	f := c.others(l)[0]
 	conn, r = c.dialMux(f)
@@ -108,10 +108,10 @@ func TestMuxedWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, a := c.readMuxed(r); a.status != 503 || a.code() != "not_leader" || a.header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("at a follower: %+v", a)
+		t.Errorf("a write at a follower: got %+v, want 503 not_leader, not-applied", a)
 	}
 	if a := c.do("GET", c.api(l, "/dengine/mux"), ""); a.status != 426 || a.code() != "upgrade_required" {
-		t.Errorf("without Upgrade: %+v", a)
+		t.Errorf("GET /dengine/mux without Upgrade: got %+v, want 426 upgrade_required", a)
 	}
 }
 
@@ -131,12 +131,12 @@ func TestCloseEndsMuxedConnections(t *testing.T) {
 		}
 	}
 	if at, a := c.readMuxed(r); a.status != 200 { // so the node has received all writes, or they are on their way
-		t.Fatalf("at %d: %+v", at, a)
+		t.Fatalf("response to write %d: got %+v, want 200", at, a)
 	}
 	began := time.Now()
 	c.stop(l)
 	if took := time.Since(began); took > harness.Patience/2 {
-		t.Errorf("Close took %v", took)
+		t.Errorf("Close took %v, want at most %v", took, harness.Patience/2)
 	}
 	for {
 		_, block, err := protocol.ReadFrame(r)
@@ -178,11 +178,11 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	for range writes {
 		n, a := c.readMuxed(r)
 		if a.status != 200 || a.body != "{}\n" {
-			t.Errorf("%d: %+v", n, a)
+			t.Errorf("response to write %d: got %+v, want 200 with body {}", n, a)
 		}
 		got := c.do("GET", c.api(l, fmt.Sprintf("/kv/f%d", n)), "")
 		if got.header.Get("ETag") != a.header.Get("ETag") || got.header.Get("Dengine-Writes") != a.header.Get("Dengine-Writes") || got.body != fmt.Sprintf(`{"value":"%01000d"}`, n) {
-			t.Errorf("write %d got the response %+v, and the key is %+v", n, a, got)
+			t.Errorf("write %d got the response %+v, and GET %+v, want the written value with the same ETag and write count", n, a, got)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func TestEntryOfNewerVersion(t *testing.T) {
 			Entries: []*raft.Log{{Index: last + 1, Term: term, Data: entry}},
 		}, nil)
 		if err == nil || c.nodes[f].LastIndex() != last {
-			t.Fatalf("the log ends with entry %d, not %d: %v", c.nodes[f].LastIndex(), last, err)
+			t.Fatalf("sending an entry of a newer version: got last index %d and error %v, want %d and an error", c.nodes[f].LastIndex(), err, last)
 		}
 		if r := c.nodes[f].Report(); r.Ready || !strings.Contains(r.Reason, "a newer version of dengine wrote this") { // until the leader's next append
 			return fmt.Errorf("%+v, %w", r, err)

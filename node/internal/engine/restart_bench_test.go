@@ -47,7 +47,7 @@ func BenchmarkRestart(b *testing.B) {
 				n = openReady(b, cfg)
 				b.StopTimer()
 				if n.Status().Keys != keys {
-					b.Fatalf("%d keys", n.Status().Keys)
+					b.Fatalf("after the restart: got %d keys, want %d", n.Status().Keys, keys)
 				}
 				closeNode(b, n)
 				b.StartTimer()

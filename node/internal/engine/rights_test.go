@@ -109,7 +109,7 @@ func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
 	misnamed.ID = c.nodes[member].AsCaller().ID
 	for name, caller := range map[string]engine.Caller{"a new id and name": renamed, "a member's id": misnamed, "all that a member shows": c.nodes[member].AsCaller()} {
 		if err := c.listen(caller, l).Send(t, c.nodes[l], "change"); err == nil {
-			t.Errorf("a change with %s was accepted", name)
+			t.Errorf("a change with %s was accepted, want an error", name)
 		}
 	}
 	if err := c.listen(renamed, member).Send(t, c.nodes[member], "R"); err == nil {

@@ -36,7 +36,7 @@ func TestOneState(t *testing.T) {
 	keys = append(keys, []byte("z"))
 	check := func(what string, a, b []byte) {
 		if x, y := number(a), number(b); x < y || y < x-1 {
-			t.Errorf("%s: no state had both %d and %d", what, x, y)
+			t.Errorf("%s: got %d and %d, which no state had; want the second to be equal or one less", what, x, y)
 		}
 	}
 	var readers sync.WaitGroup
@@ -74,7 +74,7 @@ func TestPageIsBoundedInBytes(t *testing.T) {
 	f := filled(20, make([]byte, 1<<20-len("k000000")))
 	p := (Reader{f}).Scan(Range{Limit: MaxReadKeys})
 	if len(p.Items) != 4 || string(p.Next) != "k000004" {
-		t.Errorf("the page has %d items, and the next one begins at %q", len(p.Items), p.Next)
+		t.Errorf("Scan: got %d items and next key %q, want 4 and k000004", len(p.Items), p.Next)
 	}
 }
 
@@ -93,7 +93,7 @@ func BenchmarkScan(b *testing.B) {
 			p = (Reader{f}).Scan(Range{Prefix: []byte("k"), Start: fmt.Appendf(nil, "k%06d", i*1009%99_000), Limit: MaxReadKeys})
 		}
 		if len(p.Items) != MaxReadKeys {
-			b.Fatalf("%d items", len(p.Items))
+			b.Fatalf("Scan: got %d items, want %d", len(p.Items), MaxReadKeys)
 		}
 	})
 	b.Run("getmany", func(b *testing.B) {

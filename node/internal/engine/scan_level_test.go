@@ -46,7 +46,7 @@ func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 		for _, read := range readers {
 			a := read(c, i, "consistency=eventual", "Dengine-Min-Index: "+index)
 			if a.status != 200 || !strings.Contains(a.body, `"value":"1"`) {
-				t.Errorf("read of the last write at %s: %+v", c.configs[i].ID, a)
+				t.Errorf("read of the last write at %s: got %+v, want 200 with the value 1", c.configs[i].ID, a)
 			}
 		}
 	}
@@ -85,7 +85,7 @@ func TestWeakerReadsOfManyKeysAreForbidden(t *testing.T) {
 	for _, read := range readers {
 		a := read(c, 0, "consistency=eventual")
 		if a.status != 403 || a.code() != "consistency_forbidden" {
-			t.Errorf("%+v", a)
+			t.Errorf("eventual read: got %+v, want 403 consistency_forbidden", a)
 		}
 	}
 }

@@ -35,7 +35,7 @@ func (c *cluster) page(i int, query string) jsonPage {
 	a := c.do("GET", c.api(i, "/kv?"+query), "")
 	var p jsonPage
 	if err := json.Unmarshal([]byte(a.body), &p); err != nil || a.status != 200 {
-		c.t.Fatalf("%s: %+v, %v", query, a, err)
+		c.t.Fatalf("GET /kv?%s: got %+v, %v, want 200 with a page in JSON", query, a, err)
 	}
 	return p
 }

@@ -27,7 +27,7 @@ func TestFollowerKilledWhileItInstallsASnapshot(t *testing.T) {
 			c.stop(f)
 			for i := range 150 {
 				if w := c.do("PUT", c.api(l, fmt.Sprint("/kv/", i)), "v"); w.status != 200 {
-					t.Fatalf("%+v", w)
+					t.Fatalf("PUT while the follower is down: got %+v, want 200", w)
 				}
 			}
 			harness.Eventually(t, "a snapshot that the follower lacks", func() error {
@@ -48,12 +48,12 @@ func TestFollowerKilledWhileItInstallsASnapshot(t *testing.T) {
 			c.start(f)
 			for i := range 30 {
 				if w := c.do("PUT", c.api(l, fmt.Sprint("/kv/", i)), "w"); w.status != 200 {
-					t.Fatalf("%+v", w)
+					t.Fatalf("PUT after the follower's restart: got %+v, want 200", w)
 				}
 			}
 			harness.Eventually(t, "the follower to catch up", func() error {
 				if err := c.nodes[f].Err(); err != nil {
-					t.Fatalf("the follower ended: %v", err)
+					t.Fatalf("the follower ended with %v, want it to catch up", err)
 				}
 				if a, b := c.nodes[l].Status().Applied, c.nodes[f].Status().Applied; a != b {
 					return fmt.Errorf("the follower has applied %d entries, and the leader %d", b, a)

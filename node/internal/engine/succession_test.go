@@ -38,18 +38,18 @@ func TestBackupTriedBesideTheCluster(t *testing.T) {
 	}
 	for i := range c.nodes {
 		if r := c.role(i, ""); r.SucceededBy != "" {
-			t.Errorf("%+v", r)
+			t.Errorf("role beside a trial restore: got %+v, want no successor", r)
 		}
 	}
 	if a := trial.do("GET", trial.api(0, "/kv/a"), ""); a.body != `{"value":"before"}` {
-		t.Errorf("%+v", a)
+		t.Errorf("GET at the trial cluster: got %+v, want the value \"before\"", a)
 	}
 
 	// With the name of a member, the restored node would replace the cluster.
 	member := newCluster(t, 1, timeouts10s)
 	member.configs[0].InitialCluster = append(member.configs[0].InitialCluster, c.configs[0].InitialCluster[1:]...)
 	if _, err := recovery.Restore(member.configs[0], bytes.NewReader(backup), quiet(t)); !errors.Is(err, recovery.ErrMemberAnswers) || !strings.Contains(err.Error(), "Stop the old nodes first") {
-		t.Errorf("restored beside the running cluster: %v", err)
+		t.Errorf("Restore beside the running cluster: got %v, want ErrMemberAnswers that says to stop the old nodes", err)
 	}
 }
 
@@ -111,7 +111,7 @@ func TestOtherHostCannotReplaceAMember(t *testing.T) {
 	stranger.start(0)
 	stranger.waitForReason(0, "does not let it in", "is a member already", "remove "+cfg.ID)
 	if r := c.role(l, ""); len(r.Members) != 3 {
-		t.Errorf("%+v", r)
+		t.Errorf("role of the leader: got %+v, want 3 members", r)
 	}
 }
 

@@ -28,11 +28,11 @@ func TestElectionIsCalledOnlyByAFollowerOfThatLeader(t *testing.T) {
 		{"a later term", f, leader, term + 1},
 	} {
 		if c.nodes[s.i].CallElection(s.leader, s.term) {
-			t.Errorf("%s: an election was called", s.name)
+			t.Errorf("%s: CallElection returned true, want false", s.name)
 		}
 	}
 	if r := c.nodes[l].Report(); !r.Primary || r.Term != term {
-		t.Fatalf("%+v", r)
+		t.Fatalf("report of the leader: got %+v, want still primary in term %d", r, term)
 	}
 	harness.Eventually(t, "an election between two appends", func() error {
 		if !c.nodes[f].CallElection(leader, term) {
@@ -80,7 +80,7 @@ func TestTimeoutNowAtALeader(t *testing.T) {
 	c := startCluster(t, 3, timeouts2s)
 	l := c.leader()
 	if w := c.do("PUT", c.api(l, "/kv/a"), "v"); w.status != 200 {
-		t.Fatalf("%+v", w)
+		t.Fatalf("PUT at the leader: got %+v, want 200", w)
 	}
 	term := c.nodes[l].Report().Term
 	if !c.nodes[l].TimeoutNow() {
@@ -94,10 +94,10 @@ func TestTimeoutNowAtALeader(t *testing.T) {
 	})
 	now := c.leader()
 	if w := c.do("PUT", c.api(now, "/kv/b"), "v"); w.status != 200 {
-		t.Errorf("%+v", w)
+		t.Errorf("PUT after TimeoutNow: got %+v, want 200", w)
 	}
 	if r := c.do("GET", c.api(now, "/kv/a"), ""); r.body != `{"value":"v"}` {
-		t.Errorf("%+v", r)
+		t.Errorf("GET after TimeoutNow: got %+v, want the value v", r)
 	}
 	c.sameState()
 }

@@ -23,12 +23,12 @@ func TestOpenWithAPortInUse(t *testing.T) {
 	cfg.InitialCluster = []engine.Member{{ID: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen = taken.Addr().String(), harness.FreePorts(t, 1)[0]
 	if _, err := Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), "open the HTTP port") {
-		t.Fatalf("with a port in use: %v", err)
+		t.Fatalf("Open with a port in use: got %v, want an error about the HTTP port", err)
 	}
 	ports.Listen = "127.0.0.1:0"
 	s, err := Open(cfg, ports, nil)
 	if err != nil {
-		t.Fatalf("after that: %v", err)
+		t.Fatalf("Open with a free port after the failure: got %v, want no error", err)
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
@@ -52,7 +52,7 @@ func TestForeignHost(t *testing.T) {
 	for _, path := range []string{"/kv/a?consistency=eventual", c.health("/livez")} {
 		for host, rejected := range map[string]bool{"localhost": false, "n1.test": false, "evil.example": true} {
 			if a := c.do("GET", path, "", "Host: "+host); (a.Status == 403) != rejected {
-				t.Errorf("%s with Host %s: %d %s", path, host, a.Status, a.Body)
+				t.Errorf("GET %s with Host %s: got %d %s, want 403: %v", path, host, a.Status, a.Body, rejected)
 			}
 		}
 	}

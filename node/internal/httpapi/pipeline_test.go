@@ -28,10 +28,10 @@ func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because o
 		if got := testing.AllocsPerRun(1000, func() {
 			_, _ = c.Write(request)
 			if _, err := c.Read(response); err != nil || !bytes.HasPrefix(response, []byte("HTTP/1.1 200")) {
-				t.Fatalf("got %.40q, %v", response, err)
+				t.Fatalf("eventual GET: got %.40q, %v, want 200", response, err)
 			}
 		}); got >= 1 { // other goroutines allocate a little meanwhile
-			t.Errorf("Accept %s: %v allocations", accept, got)
+			t.Errorf("Accept %s: got %v allocations, want less than 1", accept, got)
 		}
 	}
 }
@@ -63,7 +63,7 @@ func TestPipelinedRequests(t *testing.T) {
 	rounds := metric(t, s, "read_rounds_total")
 	answers := fuzzing.Answers(t, []byte(in.String()), send(t, s, []byte(in.String())))
 	if len(answers) != len(want) {
-		t.Fatalf("%d requests got %d responses", len(want), len(answers))
+		t.Fatalf("%d requests got %d responses, want one each", len(want), len(answers))
 	}
 	for i, a := range answers {
 		if want[i] == "" && a.To.Method != "HEAD" != (a.Status >= 400) || a.Status == 200 && strings.TrimSpace(string(a.Body)) != want[i] {
@@ -71,7 +71,7 @@ func TestPipelinedRequests(t *testing.T) {
 		}
 	}
 	if rounds = metric(t, s, "read_rounds_total") - rounds; rounds > many/10 {
-		t.Errorf("%d reads took %d rounds", many, rounds)
+		t.Errorf("%d reads took %d rounds, want at most %d", many, rounds, many/10)
 	}
 }
 

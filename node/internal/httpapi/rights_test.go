@@ -82,7 +82,7 @@ func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 		_, _ = io.WriteString(c, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // ReadResponse returns the error
 		a, err := http.ReadResponse(bufio.NewReader(c), nil)
 		if err != nil || a.StatusCode != http.StatusUnauthorized || a.Header.Get("WWW-Authenticate") != "Bearer" {
-			t.Fatalf("without a token: %+v, %v", a, err)
+			t.Fatalf("GET /backup without a token: got %+v, %v, want 401 with WWW-Authenticate: Bearer", a, err)
 		}
 		a.Body.Close()
 	}
@@ -107,14 +107,14 @@ func TestAdminPortWithTLS(t *testing.T) {
 		addr := harness.FreePorts(t, 1)[0]
 		c := serving(t, func(c *engine.Config) { c.Certs, c.TLS, c.AdminListen = dir, string(mode), addr })
 		if _, err := admin.At(addr, store.Client(certs.Node, "n1")).Members(t.Context()); err != nil {
-			t.Errorf("tls = %s, with TLS: %v", mode, err)
+			t.Errorf("tls = %s, Members with TLS: got %v, want no error", mode, err)
 		}
 		if a := c.do("GET", "http://"+addr+"/members", ""); a.Code() != code {
 			t.Errorf("tls = %s, without TLS: %+v, want the code %q", mode, a, code)
 		}
 		c.do("GET", "/kv/a", "")
 		if warns := strings.Contains(fmt.Sprint(c.Node.Status().Warnings), "since the start is 1:"); warns != (mode == certs.Both) {
-			t.Errorf("tls = %s: warnings %q", mode, c.Node.Status().Warnings)
+			t.Errorf("tls = %s: got warnings %q, want the plain request counted in one: %v", mode, c.Node.Status().Warnings, !warns)
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestOpenPorts(t *testing.T) {
 		}
 		for where, text := range map[string]string{"log": fmt.Sprint(logs.All()), "status": fmt.Sprint(s.Node.Status().Warnings)} {
 			if warns := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set insecure"); warns != c.warns {
-				t.Errorf("%+v: the %s has %s", c, where, text)
+				t.Errorf("%+v: the %s has %s, want a warning about open ports: %v", c, where, text, c.warns)
 			}
 		}
 		if c.admin != "" {
@@ -161,7 +161,7 @@ func TestOpenPorts(t *testing.T) {
 				t.Fatal(err)
 			}
 			if resp.Body.Close(); resp.StatusCode != http.StatusForbidden {
-				t.Errorf("the admin port responds to a foreign Host with %s", resp.Status)
+				t.Errorf("the admin port responds to a foreign Host with %s, want 403", resp.Status)
 			}
 		}
 		if err := s.Close(); err != nil {
@@ -219,10 +219,10 @@ func TestRights(t *testing.T) {
 			t.Errorf("%s %s %s: %d %s, want %d", r.method, r.path, r.token[:min(len(r.token), 25)], a.Status, a.Body, r.status)
 		}
 		if isWrite := r.method != "GET" && r.method != "HEAD" && r.path != "/kv/get"; isWrite && r.status >= 400 && a.Header.Get(protocol.HeaderOutcome) != "not-applied" {
-			t.Errorf("%s %s: outcome %q", r.method, r.path, a.Header.Get(protocol.HeaderOutcome))
+			t.Errorf("%s %s: got outcome %q, want not-applied", r.method, r.path, a.Header.Get(protocol.HeaderOutcome))
 		}
 		if challenge := a.Header.Get("WWW-Authenticate"); (challenge == "Bearer") != (r.status == 401) {
-			t.Errorf("%s %s: WWW-Authenticate: %q", r.method, r.path, challenge)
+			t.Errorf("%s %s: got WWW-Authenticate %q, want Bearer exactly if the status is 401", r.method, r.path, challenge)
 		}
 	}
 }
@@ -245,7 +245,7 @@ func TestTokenRotation(t *testing.T) {
 	for i, replayed := range []string{"", "true", ""} {
 		a := c.do("PUT", "/kv/a", "1", "Authorization: Bearer "+secrets[i], protocol.HeaderIdempotencyKey+": order-1")
 		if a.Status != 200 || a.Header.Get(protocol.HeaderReplayed) != replayed {
-			t.Errorf("copy %d: %s", i+1, fmt.Sprint(a))
+			t.Errorf("PUT, copy %d: got %s, want 200 with the replay header %q", i+1, fmt.Sprint(a), replayed)
 		}
 	}
 }
@@ -265,6 +265,6 @@ func TestHashesHavePauses(t *testing.T) {
 		hashes[hash] = true
 	}
 	if len(hashes) == requests {
-		t.Errorf("each of %d requests caused a new hash", requests)
+		t.Errorf("each of %d requests caused a new hash, want some to reuse one", requests)
 	}
 }

@@ -92,14 +92,14 @@ func FuzzTxn(f *testing.F) {
 		}
 		c, err := kv.DecodeWrite(kv.AppendCommand(nil, &kv.Command{Op: kv.OpTxn, Txn: txn}))
 		if err != nil || !json.Valid(body) {
-			t.Fatalf("%q was accepted: %v", body, err)
+			t.Fatalf("%q was accepted, want only valid JSON whose command decodes (error: %v)", body, err)
 		}
 		res := new(kv.Machine).Apply(1, 1, &kv.Entry{Commands: []kv.Command{c}}, nil)[0]
 		if res.Status > kv.StatusPrecondition {
 			return
 		}
 		if _, out := txnResponse(txn, &engine.Result{Failed: res.Status != kv.StatusOK, Response: res.Response}); !json.Valid(out) {
-			t.Errorf("%q: the response %q is not JSON", body, out)
+			t.Errorf("%q: got the response %q, want valid JSON", body, out)
 		}
 	})
 }

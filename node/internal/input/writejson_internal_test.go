@@ -26,9 +26,9 @@ func checkJSONString(t *testing.T, s []byte) {
 	var back string
 	got := appendEnd([]byte(`"`), s)
 	if err := json.Unmarshal(got, &back); err != nil || back != string(s) {
-		t.Fatalf("%q is %s, which is %q, %v", s, got, back, err)
+		t.Fatalf("AppendString(%q): got %s, which decodes to %q, %v, want the input", s, got, back, err)
 	}
 	if must := bytes.IndexFunc(s, func(r rune) bool { return r < ' ' || r == '"' || r == '\\' }) >= 0; !must && len(got) != len(s)+2 {
-		t.Fatalf("%q is %s", s, got)
+		t.Fatalf("AppendString(%q): got %s, want the input in quotes without escapes", s, got)
 	}
 }

@@ -81,13 +81,13 @@ func TestTimeNeverGoesBack(t *testing.T) {
 	s.elapsed = timeout
 	s.do(put("a", "v"))
 	if !s.expired(1) || s.expired(2) {
-		t.Errorf("session 1 expired: %v, session 2 expired: %v", s.expired(1), s.expired(2))
+		t.Errorf("session 1 expired: %v, session 2 expired: %v, want true and false", s.expired(1), s.expired(2))
 	}
 	for _, absurd := range []uint64{^uint64(0), 1 << 62} {
 		s.elapsed = absurd
 		s.do(put("a", "v"))
 		if s.expired(2) {
-			t.Errorf("an elapsed time of %d was accepted", absurd)
+			t.Errorf("an elapsed time of %d expired session 2, want that time ignored", absurd)
 		}
 	}
 }

@@ -11,7 +11,7 @@ func TestOperationsStateTheirFormat(t *testing.T) {
 	t.Parallel()
 	for op := range opEnd {
 		if f := op.Introduced(); f < formatFirst || f > FormatNewest {
-			t.Errorf("operation %d states format %d", op, f)
+			t.Errorf("operation %d states format %d, want %d to %d", op, f, formatFirst, FormatNewest)
 		}
 	}
 }
@@ -32,6 +32,6 @@ func TestNewerVersionsAreRecognised(t *testing.T) {
 	}
 	b.Bytes()[len(snapshotMagic)] = FormatNewest + 1
 	if _, err := ReadSnapshot(&b); !errors.Is(err, ErrNewerVersion) {
-		t.Errorf("a snapshot: %v", err)
+		t.Errorf("ReadSnapshot of a newer format: got %v, want ErrNewerVersion", err)
 	}
 }

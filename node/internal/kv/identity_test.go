@@ -109,10 +109,10 @@ func TestRepeatGetsTheFirstAnswer(t *testing.T) {
 			s.do(put("none", "new"))
 			again := s.do(w)
 			if !again.Replayed {
-				t.Errorf("%s: executed again: %+v", name, again)
+				t.Errorf("%s, repeated: got %+v, want a replay", name, again)
 			}
 			if again.Replayed = false; again != first {
-				t.Errorf("%s: got %+v, the first result was %+v", name, again, first)
+				t.Errorf("%s, repeated: got %+v, want the first result %+v", name, again, first)
 			}
 			s.holds("s", "new")
 			s.holds("k", "new")
@@ -137,7 +137,7 @@ func TestNumberOfAnotherWrite(t *testing.T) {
 			s.do(in(first, 1, number))
 			for j, w := range writes {
 				if r := s.do(in(w, 1, number)); r.Replayed != (i == j) || (r.Status == kv.StatusSequenceReused) != (i != j) {
-					t.Errorf("write %d with the sequence number of write %d: %+v", j, i, r)
+					t.Errorf("write %d with the sequence number of write %d: got %+v, want a replay of the same write, else StatusSequenceReused", j, i, r)
 				}
 			}
 		}
@@ -162,7 +162,7 @@ func TestRepeatsTakeNoRevision(t *testing.T) {
 	s.do(in(put("a", "2"), 9, 1))
 	s.mark()
 	if next := s.do(put("a", "3")); next.Rev != first.Rev+1 {
-		t.Errorf("got revision %d after revision %d", next.Rev, first.Rev)
+		t.Errorf("write after the repeats: got revision %d, want %d", next.Rev, first.Rev+1)
 	}
 }
 
@@ -178,7 +178,7 @@ func TestNumbersComeInAnyOrder(t *testing.T) {
 	}
 	for n := range seen {
 		if it, _ := s.m.Get(fmt.Append(nil, n)); it.Writes != 1 {
-			t.Errorf("sequence number %d was executed %d times", n, it.Writes)
+			t.Errorf("sequence number %d was executed %d times, want once", n, it.Writes)
 		}
 	}
 }
@@ -187,10 +187,10 @@ func TestSessionThatWasNeverOpened(t *testing.T) {
 	s := newStory(t)
 	s.want(in(put("a", "v"), 1, 1), kv.StatusSessionUnknown, false)
 	if got := s.session(kv.OpRenewSession, 1); got != kv.StatusSessionUnknown {
-		t.Errorf("renewal: status %d", got)
+		t.Errorf("renewal of an unknown session: got status %d, want StatusSessionUnknown", got)
 	}
 	if got := s.session(kv.OpCloseSession, 1); got != kv.StatusOK {
-		t.Errorf("close: status %d", got)
+		t.Errorf("close of an unknown session: got status %d, want StatusOK", got)
 	}
 	s.holds("a", "")
 }
@@ -209,7 +209,7 @@ func TestExpiredSessionExecutesNothing(t *testing.T) {
 	s.want(in(put("a", "late"), 1, 1), kv.StatusSessionUnknown, false)
 	s.holds("a", "v")
 	if u := s.m.Usage(); u.Sessions != 0 || u.Responses != 0 {
-		t.Errorf("expired sessions are still stored: %+v", u)
+		t.Errorf("usage after the session expired: got %+v, want no sessions and no responses", u)
 	}
 }
 
@@ -254,7 +254,7 @@ func TestSweepOfSessionsIsBounded(t *testing.T) {
 		}
 	}
 	if got := s.open(99); got != kv.StatusOK {
-		t.Errorf("opening another session: status %d", got)
+		t.Errorf("opening another session: got status %d, want StatusOK", got)
 	}
 }
 
@@ -267,7 +267,7 @@ func TestClosedSessionExecutesNothing(t *testing.T) {
 	s.want(in(put("a", "late"), 1, 2), kv.StatusSessionUnknown, false)
 	s.holds("a", "v")
 	if u := s.m.Usage(); u != (kv.Usage{}) {
-		t.Errorf("the expired session is still stored: %+v", u)
+		t.Errorf("usage after the session ended: got %+v, want zero", u)
 	}
 }
 
@@ -282,7 +282,7 @@ func TestUseKeepsASessionAlive(t *testing.T) {
 		s.want(in(put("a", "v"), 1, n+1), kv.StatusOK, true)
 		s.pass(timeout - 1)
 		if got := s.session(kv.OpRenewSession, 1); got != kv.StatusOK {
-			t.Fatalf("renewal: status %d", got)
+			t.Fatalf("renewal before the timeout: got status %d, want StatusOK", got)
 		}
 	}
 }
@@ -293,7 +293,7 @@ func TestOpenTwice(t *testing.T) {
 	s.open(1)
 	s.want(in(put("a", "v"), 1, 1), kv.StatusOK, false)
 	if got := s.open(1); got != kv.StatusOK {
-		t.Errorf("status %d", got)
+		t.Errorf("opening a session again: got status %d, want StatusOK", got)
 	}
 	s.want(in(put("a", "v"), 1, 1), kv.StatusOK, true)
 }
@@ -307,7 +307,7 @@ func TestFullOfSessions(t *testing.T) {
 	}
 	for range 3 {
 		if got := s.open(99); got != kv.StatusFull {
-			t.Errorf("one session too many: status %d", got)
+			t.Errorf("opening one session too many: got status %d, want StatusFull", got)
 		}
 	}
 	for id := range byte(maxSessions) {
@@ -316,7 +316,7 @@ func TestFullOfSessions(t *testing.T) {
 	}
 	s.pass(timeout)
 	if got := s.open(99); got != kv.StatusOK {
-		t.Errorf("after the others have expired: status %d", got)
+		t.Errorf("opening a session after the others have expired: got status %d, want StatusOK", got)
 	}
 }
 
@@ -407,7 +407,7 @@ func TestExpiredKeysAreNotFull(t *testing.T) {
 			want = kv.StatusFull
 		}
 		if r.Status != want {
-			t.Fatalf("command %d: %+v, but there is room for %d", i, r, room)
+			t.Fatalf("command %d with room for %d: got %+v, want status %d", i, room, r, want)
 		}
 	}
 }
@@ -422,13 +422,13 @@ func TestSweepIsBounded(t *testing.T) {
 	s.pass(window)
 	s.want(under(put("a", "v"), fmt.Sprint(many-1)), kv.StatusOK, false)
 	if got := s.m.Usage().Keys; got != many-1024 {
-		t.Errorf("one entry left %d of %d keys", got, many)
+		t.Errorf("one entry left %d of %d keys, want %d", got, many, many-1024)
 	}
 	for range 3 {
 		s.do(put("a", "v"))
 	}
 	if got := s.m.Usage().Keys; got != 1 {
-		t.Errorf("%d keys are left", got)
+		t.Errorf("%d keys are left after the sweeps, want 1", got)
 	}
 }
 
@@ -443,7 +443,7 @@ func TestEitherIdentityAnswers(t *testing.T) {
 		t.Helper()
 		r := s.want(c, kv.StatusOK, true)
 		if r.Replayed = false; r != first {
-			t.Errorf("%s: got %+v, the first result was %+v", what, r, first)
+			t.Errorf("%s: got %+v, want the first result %+v", what, r, first)
 		}
 	}
 	same("the session", in(put("a", "v"), 1, 1))
@@ -463,7 +463,7 @@ func TestKeyHitIsKeptUnderTheSession(t *testing.T) {
 	s.want(both, kv.StatusOK, true)
 	s.pass(window)
 	if r := s.want(both, kv.StatusOK, true); r.Index != first.Index {
-		t.Errorf("got %+v, the first result was %+v", r, first)
+		t.Errorf("repeat after the key expired: got %+v, want the index of the first result %+v", r, first)
 	}
 	s.want(under(put("a", "v"), "id"), kv.StatusOK, false)
 }
@@ -520,7 +520,7 @@ func TestExceedsShare(t *testing.T) {
 		for scope, want := range want {
 			new := id(byte(scope), 100)
 			if got := m.ExceedsShare(&new); got != want {
-				t.Errorf("%s, scope %d: %v", when, scope, got)
+				t.Errorf("%s: ExceedsShare of scope %d: got %v, want %v", when, scope, got, want)
 			}
 		}
 	}

@@ -161,11 +161,11 @@ func TestSnapshotRefusesDamage(t *testing.T) {
 	good := snapshot(t, full())
 	for cut := range good {
 		if _, err := kv.ReadSnapshot(bytes.NewReader(good[:cut])); !errors.Is(err, kv.ErrFormat) {
-			t.Errorf("first %d bytes: %v", cut, err)
+			t.Errorf("ReadSnapshot of the first %d bytes: got %v, want ErrFormat", cut, err)
 		}
 	}
 	if _, err := kv.ReadSnapshot(bytes.NewReader(append(bytes.Clone(good), 0))); !errors.Is(err, kv.ErrFormat) {
-		t.Errorf("trailing byte: %v", err)
+		t.Errorf("ReadSnapshot with a trailing byte: got %v, want ErrFormat", err)
 	}
 	// A changed byte is rejected, or gives another state.
 	for i := range good {
@@ -173,7 +173,7 @@ func TestSnapshotRefusesDamage(t *testing.T) {
 		bad[i]++
 		m, err := kv.ReadSnapshot(bytes.NewReader(bad))
 		if err == nil && bytes.Equal(snapshot(t, m), good) {
-			t.Errorf("changing byte %d of %d makes no difference", i, len(good))
+			t.Errorf("changing byte %d of %d makes no difference, want an error or another state", i, len(good))
 		}
 	}
 	back, err := kv.ReadSnapshot(bytes.NewReader(good))
@@ -192,7 +192,7 @@ func FuzzDecodeEntry(f *testing.F) {
 			return
 		}
 		if b := encode(&e); !bytes.Equal(b, data) {
-			t.Errorf("%x decodes and encodes to %x", data, b)
+			t.Errorf("%x decodes and encodes to %x, want the same bytes", data, b)
 		}
 		// A node that restored a snapshot gets the same state from the next entry as the others.
 		m := full()
@@ -202,11 +202,11 @@ func FuzzDecodeEntry(f *testing.F) {
 		}
 		here, there := m.Apply(8, e.Term, &e, nil), restored.Apply(8, e.Term, &e, nil)
 		if !reflect.DeepEqual(here, there) || m.View().Hash() != restored.View().Hash() {
-			t.Errorf("%x gives %+v, and %+v after a restore", data, here, there)
+			t.Errorf("%x gives %+v, and %+v after a restore, want the same results and state", data, here, there)
 		}
 		again, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
 		if err != nil || again.View().Hash() != m.View().Hash() {
-			t.Errorf("%x makes a state that cannot be restored: %v", data, err)
+			t.Errorf("restoring the state after %x: got error %v, want no error and the same hash", data, err)
 		}
 	})
 }
@@ -221,7 +221,7 @@ func FuzzReadSnapshot(f *testing.F) {
 		}
 		again, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
 		if err != nil || again.View().Hash() != m.View().Hash() {
-			t.Errorf("it is not what it says when it is written again: %v", err)
+			t.Errorf("writing the snapshot and reading it again: got error %v, want no error and the same hash", err)
 		}
 	})
 }

@@ -82,7 +82,7 @@ func TestGetAllocatesNothing(t *testing.T) {
 			m.Get(key)
 			items.Get(key)
 		}); n != 0 {
-			t.Errorf("a key of %d bytes: %v allocations", len(key), n)
+			t.Errorf("Get of a key of %d bytes: got %v allocations, want 0", len(key), n)
 		}
 	}
 }
@@ -93,7 +93,7 @@ func TestViewCopiesNothing(t *testing.T) {
 	const keys, few, pages = 100_000, 16, 12 // a view and its trees; a page and its two arrays for each level
 	load(m, keys, func(i int) int { return i })
 	if n := testing.AllocsPerRun(10, func() { m.View() }); n > few {
-		t.Errorf("a view of %d keys: %v allocations", keys, n)
+		t.Errorf("a view of %d keys: got %v allocations, want at most %d", keys, n, few)
 	}
 	i := 0
 	one := func() float64 {
@@ -110,7 +110,7 @@ func TestViewCopiesNothing(t *testing.T) {
 		i++
 	})
 	if beside > alone+few+pages {
-		t.Errorf("a write takes %v allocations, and %v after a view", alone, beside)
+		t.Errorf("a write takes %v allocations, and %v after a view, want at most %d more", alone, beside, few+pages)
 	}
 	if one() > alone+pages {
 		t.Error("a write after the last view copies more than its pages")
@@ -139,12 +139,12 @@ func TestRestoreKeepsEveryKey(t *testing.T) {
 		}
 		back := restored(t, m)
 		if back.Len() != len(want) {
-			t.Errorf("%d of %d keys were restored", back.Len(), len(want))
+			t.Errorf("%d keys were restored, want %d", back.Len(), len(want))
 		}
 		for key, value := range want {
 			it, ok := back.Get([]byte(key))
 			if before, _ := m.Get([]byte(key)); !ok || string(it.Value) != value || it.Rev != before.Rev || it.Writes != before.Writes {
-				t.Errorf("%d keys: %.20q: %.20q, %v", keys, key, it.Value, ok)
+				t.Errorf("%d keys: restored %.20q is %.20q (found: %v), want %.20q with the same revision and write count", keys, key, it.Value, ok, value)
 			}
 		}
 	}

@@ -80,7 +80,7 @@ func scale(b *testing.B, keys int, number func(int) int) {
 	load(m, keys, number)
 	spent = cpu() - spent
 	if m.Len() != keys {
-		b.Fatalf("%d keys, not %d", m.Len(), keys)
+		b.Fatalf("after the load: got %d keys, want %d", m.Len(), keys)
 	}
 	own := float64(len(scaleKey(nil, 0)) + scaleValue)
 	b.ReportMetric((live()-before)/float64(keys)-own, "B/key-beyond")
@@ -109,7 +109,7 @@ func scale(b *testing.B, keys int, number func(int) int) {
 	before, spent = live(), cpu()
 	back, err := kv.ReadSnapshot(&snapshot)
 	if err != nil || back.Len() != keys {
-		b.Fatalf("restored %d keys: %v", back.Len(), err)
+		b.Fatalf("ReadSnapshot: got %d keys (%v), want %d", back.Len(), err, keys)
 	}
 	b.ReportMetric(cpu()-spent, "CPU-ms/restore")
 	b.ReportMetric((live()-before)/float64(keys)-own, "B/key-beyond-restored")

@@ -51,7 +51,7 @@ func TestScan(t *testing.T) {
 		}
 	}
 	if got, _, more := scanned(new(kv.Machine), "", "", 100, plenty); len(got) != 0 || more {
-		t.Errorf("an empty state: %q, %v", got, more)
+		t.Errorf("scan of an empty state: got %q, more: %v, want no keys and no more", got, more)
 	}
 }
 

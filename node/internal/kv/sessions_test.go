@@ -105,7 +105,7 @@ func TestOpenBeforeTheSweep(t *testing.T) {
 	s.pass(timeout)
 	const last = maxSessions - 1
 	if got := s.open(last); got != kv.StatusOK {
-		t.Errorf("status %d", got)
+		t.Errorf("opening an expired session before the sweep: got status %d, want StatusOK", got)
 	}
 	if u := s.m.Usage(); u.Sessions != last || u.Responses != (last-1)*kv.Slots {
 		t.Errorf("%+v, want one removed, one expired and one new session", u)
@@ -131,7 +131,7 @@ func TestNumberAllocatesNothing(t *testing.T) {
 		next() // the session gets the memory that it needs
 	}
 	if n := testing.AllocsPerRun(1000, next); n > plain || dst[0].Status != kv.StatusOK {
-		t.Errorf("%v allocations, and %v without a sequence number: %+v", n, plain, dst[0])
+		t.Errorf("write with a sequence number: got %v allocations and %+v, want at most %v and StatusOK", n, dst[0], plain)
 	}
 }
 
@@ -144,7 +144,7 @@ func TestViewCopiesNoAnswers(t *testing.T) {
 	used := allocated(func() { apply(m, in(put("k", "v"), 0, 1)) })
 	again := allocated(func() { apply(m, in(put("k", "v"), 0, 2)) })
 	if taken > 4<<10 || used > one+16<<10 || again > 4<<10 {
-		t.Errorf("a view takes %d bytes, the first use of a session after it %d, the second %d", taken, used, again)
+		t.Errorf("a view takes %d bytes, the first use of a session after it %d, the second %d, want at most %d, %d and %d", taken, used, again, 4<<10, one+16<<10, 4<<10)
 	}
 	if u := m.Usage(); u.Responses != sessions*kv.Slots {
 		t.Errorf("%d results are stored, want %d", u.Responses, sessions*kv.Slots)

@@ -195,17 +195,17 @@ func TestMachinesStayEqual(t *testing.T) {
 			want := follow(t, plain, one)
 			fresh = restored(t, fresh)
 			if !slices.Equal(follow(t, viewed, one), want) || !slices.Equal(follow(t, fresh, one), want) {
-				t.Fatalf("seed %d, entry %d: other results", seed, i)
+				t.Fatalf("seed %d, entry %d: the machines' results differ, want %+v from all", seed, i, want)
 			}
 			hash := plain.View().Hash()
 			if viewed.View().Hash() != hash || fresh.View().Hash() != hash {
-				t.Fatalf("seed %d, entry %d: different states", seed, i)
+				t.Fatalf("seed %d, entry %d: the machines' hashes differ, want the same state in all", seed, i)
 			}
 			if old.Hash() != before {
 				t.Fatalf("seed %d, entry %d: a view taken before it has changed", seed, i)
 			}
 			if plain.Usage() != fresh.Usage() {
-				t.Fatalf("seed %d, entry %d: %+v, restored %+v", seed, i, plain.Usage(), fresh.Usage())
+				t.Fatalf("seed %d, entry %d: usage of the restored machine: got %+v, want %+v", seed, i, fresh.Usage(), plain.Usage())
 			}
 		}
 	}

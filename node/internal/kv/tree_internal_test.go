@@ -16,12 +16,12 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 	for i, r := range p.records {
 		k := r.key()
 		if k < last || (i > 0 && k == last) || (to != "" && k >= to) {
-			t.Fatalf("%q is between %q and %q, in a page from %q to %q", k, last, to, from, to)
+			t.Fatalf("key %q follows %q in a page from %q to %q, want ascending keys within those bounds", k, last, from, to)
 		}
 		last = k
 	}
 	if len(p.records) > pageLen || cap(p.records) > pageLen+1 {
-		t.Fatalf("a page has %d records, and capacity for %d", len(p.records), cap(p.records))
+		t.Fatalf("a page has %d records and capacity for %d, want at most %d and %d", len(p.records), cap(p.records), pageLen, pageLen+1)
 	}
 	if slices.ContainsFunc(p.records[len(p.records):cap(p.records)], func(r record) bool { return r != "" }) ||
 		slices.ContainsFunc(p.children[len(p.children):cap(p.children)], func(child *page) bool { return child != nil }) {
@@ -46,7 +46,7 @@ func (p *page) check(t *testing.T, root bool, from, to string) (depth, count int
 		return 1, len(p.records)
 	}
 	if len(p.children) != len(p.records)+1 || (!root && len(p.records) < minLen) || len(p.records) == 0 {
-		t.Fatalf("a page has %d children and %d separators", len(p.children), len(p.records))
+		t.Fatalf("a page has %d children and %d separators, want one more child, and at least %d separators (1 in the root)", len(p.children), len(p.records), minLen)
 	}
 	for i, child := range p.children {
 		low, high := from, to
@@ -70,7 +70,7 @@ func (v version) holds(t *testing.T, want map[string]string) {
 	t.Helper()
 	if v.root != nil {
 		if _, n := v.root.check(t, true, "", ""); n != v.count {
-			t.Fatalf("it counts %d keys, and has %d", v.count, n)
+			t.Fatalf("the tree counts %d keys, want %d as in its pages", v.count, n)
 		}
 	}
 	keys := slices.Sorted(maps.Keys(want))
@@ -91,12 +91,12 @@ func (v version) holds(t *testing.T, want map[string]string) {
 		}
 		behind := keys[i] + "\x00"
 		if _, ok := v.item([]byte(behind)); ok != (i+1 < len(keys) && keys[i+1] == behind) {
-			t.Fatalf("there is a key behind %q: %v", keys[i], ok)
+			t.Fatalf("lookup of the key right behind %q: got found %v, want %v", keys[i], ok, !ok)
 		}
 		rest := 0
 		v.ascend(keys[i]+"\x00", func(r record) bool { rest++; return true })
 		if rest != len(keys)-i-1 {
-			t.Fatalf("%d keys after number %d of %d", rest, i, len(keys))
+			t.Fatalf("ascend after key number %d of %d: got %d keys, want %d", i, len(keys), rest, len(keys)-i-1)
 		}
 	}
 }
@@ -147,7 +147,7 @@ func TestTree(t *testing.T) {
 				tr.delete([]byte(key))
 			}
 			if !tr.root.isLeaf() || len(tr.root.records) != 0 || tr.count != 0 {
-				t.Errorf("%d keys are left", tr.count)
+				t.Errorf("after deleting all keys: got count %d, want 0 and an empty leaf as the root", tr.count)
 			}
 		})
 	}
@@ -223,7 +223,7 @@ func TestSeparatorsAreCopies(t *testing.T) {
 	}
 	for _, r := range tr.root.records {
 		if len(r) > 10 {
-			t.Fatalf("a separator of %d bytes", len(r))
+			t.Fatalf("a separator has %d bytes, want at most 10", len(r))
 		}
 	}
 }

@@ -42,7 +42,7 @@ func TestTxnIsAtomic(t *testing.T) {
 	} {
 		s.want(optimistic("", first, c.last), c.want, false)
 		if _, hasTTL := s.m.NextExpiry(); s.m.Summarize(all) != before || hasTTL {
-			t.Errorf("status %d: the keys have changed", c.want)
+			t.Errorf("transaction with status %d changed the keys or their TTLs, want no change", c.want)
 		}
 	}
 	// Only the net growth counts for the quota.

@@ -37,7 +37,7 @@ func TestGatherKeepsTheBounds(t *testing.T) {
 			}
 		}
 		if held != nil || len(p.queue) > 0 {
-			t.Errorf("%s: some are left", name)
+			t.Errorf("%s: proposals are left after the last entry, want none", name)
 		}
 	}
 }

@@ -145,7 +145,7 @@ func TestPromise(t *testing.T) {
 	} {
 		p := promise{holder: c.holder, givenAt: now, expiry: c.until}
 		if holder := p.give("b", c.heard, time.Hour); (holder == "b") != c.want || !p.heldSince("b").IsZero() != c.want {
-			t.Errorf("%s: %q has the promise", c.name, holder)
+			t.Errorf("%s: give to b returned holder %q, want b to hold the promise: %v", c.name, holder, c.want)
 		}
 	}
 }

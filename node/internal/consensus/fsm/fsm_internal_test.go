@@ -31,7 +31,7 @@ func TestUnreadableEntryStopsTheState(t *testing.T) {
 		}
 	}
 	if _, err := f.Snapshot(); err == nil || f.Len() != 1 || f.Index.Load() != 1 {
-		t.Errorf("snapshot: %v; %d keys at index %d", err, f.Len(), f.Index.Load())
+		t.Errorf("Snapshot after the hole: got error %v and %d keys at index %d, want an error and 1 key at index 1", err, f.Len(), f.Index.Load())
 	}
 }
 
@@ -51,7 +51,7 @@ func TestAwait(t *testing.T) {
 	for index := uint64(1); index <= last; index++ {
 		f.Apply(&raft.Log{Index: index, Term: 1, Type: raft.LogConfiguration})
 		if err := <-returned; err != nil {
-			t.Fatalf("Await(%d) returned %v", index, err)
+			t.Fatalf("Await(%d) returned %v, want nil", index, err)
 		}
 	}
 	cancel()

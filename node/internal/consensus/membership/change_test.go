@@ -93,7 +93,7 @@ func TestRemoval(t *testing.T) {
 		}
 		if s.IsSettled = false; err == nil {
 			if _, err := s.Removal(c.remove); !errors.Is(err, membership.ErrNotSettled) {
-				t.Errorf("%s, during another change: %v", c.name, err)
+				t.Errorf("%s, during another change: got %v, want ErrNotSettled", c.name, err)
 			}
 		}
 	}
@@ -177,7 +177,7 @@ func TestAddress(t *testing.T) {
 		}
 	}
 	if attrs, err := membership.ParseAddress("n1", "host:1"); err != nil || attrs != (membership.Attributes{Name: "n1", Raft: "host:1"}) {
-		t.Errorf("address of an earlier version: %+v, %v", attrs, err)
+		t.Errorf("ParseAddress of an earlier version's address: got %+v, %v, want n1 at host:1", attrs, err)
 	}
 	for _, bad := range []string{"", "m2 a a:1 - -", "m1 a a:1", "m1 a a:1 b c d"} {
 		if attrs, err := membership.ParseAddress("m1", bad); err == nil {

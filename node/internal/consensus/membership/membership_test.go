@@ -51,7 +51,7 @@ func TestNoOrderOfEventsLosesAnything(t *testing.T) {
 	}
 	wrong, traces := attack(allRules(), runs, 600)
 	for _, kind := range slices.Sorted(maps.Keys(wrong)) {
-		t.Errorf("%d of %d runs: %s; shortest trace:\n  %s", wrong[kind], runs, kind, traces[kind])
+		t.Errorf("%d of %d runs, want none: %s; shortest trace:\n  %s", wrong[kind], runs, kind, traces[kind])
 	}
 }
 

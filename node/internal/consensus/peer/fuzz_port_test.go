@@ -70,7 +70,7 @@ func FuzzRaftPort(f *testing.F) {
 		}
 		var c challenge
 		if err := ReadFrame(responses, &c); err != nil || c.NeedsKey {
-			t.Fatalf("response to %q is challenge %+v, error %v", in, c, err)
+			t.Fatalf("response to %q: got challenge %+v and error %v, want a challenge that needs no key", in, c, err)
 		}
 		if responses.Len() == 0 {
 			return
@@ -119,7 +119,7 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 	switch kind {
 	case StreamWatch:
 		if responses.Len() > 0 {
-			t.Errorf("response on a watch connection: %q", out)
+			t.Errorf("response on a watch connection: got %q, want none", out)
 		}
 	case StreamTerm:
 		var want []byte
@@ -143,7 +143,7 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 			}
 			var q, r frame
 			if err := errors.Join(ReadFrame(requests, &q), ReadFrame(responses, &r)); err != nil {
-				t.Errorf("response to %q is %q: %v", in, out, err)
+				t.Errorf("response to %q: got %q (%v), want one valid frame for each valid request", in, out, err)
 				return
 			}
 		}
@@ -173,7 +173,7 @@ func FuzzFrame(f *testing.F) {
 			var b bytes.Buffer
 			if err := errors.Join(WriteFrame(&b, first), ReadFrame(&b, second)); err != nil || !reflect.DeepEqual(first, second) {
 				a, _ := json.Marshal(first)
-				t.Errorf("%q is read as %s, which becomes %+v (error: %v)", in, a, second, err)
+				t.Errorf("%q is read as %s, which becomes %+v (error: %v) when written and read again, want the same value", in, a, second, err)
 			}
 		}
 	})
@@ -194,13 +194,13 @@ func FuzzBriefAnswers(f *testing.F) {
 		}
 		requests := conn.Answered(t)
 		if len(got) != len(in)/responseBytes || len(requests) != (1+len(got))*probeBytes {
-			t.Errorf("%q: %d responses, %d bytes of requests", in, len(got), len(requests))
+			t.Errorf("%q: got %d responses and %d bytes of requests, want %d and %d", in, len(got), len(requests), len(in)/responseBytes, (1+len(got))*probeBytes)
 		}
 		for i, b := range got {
 			again := packed(b)
 			again[0] = in[i*responseBytes] // any value but 0 means true
 			if !bytes.Equal(again, in[i*responseBytes:][:responseBytes]) {
-				t.Errorf("%q: response %d is read as %+v", in, i, b)
+				t.Errorf("%q: response %d is read as %+v, want a value that packs to the same bytes", in, i, b)
 			}
 		}
 	})

@@ -92,7 +92,7 @@ func TestWatchStream(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := b.connectTo(ctx, StreamWatch, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), "and not member c") {
-		t.Errorf("watching another member: %v", err)
+		t.Errorf("watching another member: got %v, want an error that the peer is not member c", err)
 	}
 	c, err := b.connectTo(ctx, StreamWatch, "a", a.Addr().String())
 	if err != nil || c.Reply.Run != "run of a" {
@@ -134,7 +134,7 @@ func TestStreamsAreCounted(t *testing.T) {
 	}
 	for range 2 {
 		if err := accepted.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
-			t.Fatal(err)
+			t.Fatalf("Close: got %v, want nil or net.ErrClosed", err)
 		}
 	}
 	if a.HasRaftStreamsOf(peer) || a.HasRaftStreamsOf(anyRun) {
@@ -171,14 +171,14 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 			c.Close()
 		}
 		if (err == nil) != (claimed == "n2") {
-			t.Errorf("a member with the certificate of n2 claims to be %s: %v", claimed, err)
+			t.Errorf("a member with the certificate of n2 claims to be %s: got %v, want success only as n2", claimed, err)
 		}
 	}
 	if _, err := n1.connectTo(t.Context(), StreamWatch, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
-		t.Errorf("a connection to n3, which has the certificate of n2: %v", err)
+		t.Errorf("a connection to n3, which has the certificate of n2: got %v, want an error that names n3.node.dengine", err)
 	}
 	if _, err := n1.Inquire(t.Context(), open("n3", "n2").Addr().String(), Inquiry{}); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
-		t.Errorf("an inquiry at n3, which has the certificate of n2: %v", err)
+		t.Errorf("an inquiry at n3, which has the certificate of n2: got %v, want an error that names both nodes", err)
 	}
 	const warning = "the caller's certificate is for node n2, but the caller claims to be n3"
 	if warnings := fmt.Sprint(logs.All()); !strings.Contains(warnings, warning) {
@@ -198,6 +198,6 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
 	if _, err := p.connectTo(ctx, StreamWatch, "b", silent.Addr().String()); err == nil || ctx.Err() == nil {
-		t.Errorf("got error %v, and context error %v", err, ctx.Err())
+		t.Errorf("connectTo a silent peer: got error %v and context error %v, want both to be set", err, ctx.Err())
 	}
 }

@@ -41,7 +41,7 @@ func TestOlderCopyIsNoticed(t *testing.T) {
 			}
 			err = kept.noteStart("n2", "name", l, true)
 			if older := errors.Is(err, ErrOlderCopy); older != (tt.older && i == len(tt.earlier)) || (err != nil && !older) {
-				t.Errorf("%s: history %+v: got error %v", name, l, err)
+				t.Errorf("%s: noteStart with history %+v: got error %v, want ErrOlderCopy: %v, and no other error", name, l, err, tt.older && i == len(tt.earlier))
 			}
 		}
 	}
@@ -59,7 +59,7 @@ func TestStartsAreKept(t *testing.T) {
 		}
 		now := s.history()
 		if i > 0 && !now.follows(start{Number: last.Start, Run: last.Runs[len(last.Runs)-1]}) {
-			t.Errorf("%+v does not follow %+v", now, last)
+			t.Errorf("history after a restart: got %+v, want one that follows %+v", now, last)
 		}
 		last = now
 	}
@@ -84,7 +84,7 @@ func TestStartThatCannotBeKept(t *testing.T) {
 	}
 	for range 2 {
 		if err := s.noteStart("n2", "name", historyOf(1, "a"), true); err == nil || errors.Is(err, ErrOlderCopy) {
-			t.Errorf("the start was not stored, and the error is %v", err)
+			t.Errorf("noteStart that cannot store the start: got %v, want an error other than ErrOlderCopy", err)
 		}
 	}
 }

@@ -81,7 +81,7 @@ func TestRestartedPeerEndsLease(t *testing.T) {
 	c.noteResponse("b", &raft.AppendEntriesRequest{Term: 7}, &raft.AppendEntriesResponse{Term: 7, Success: true}, time.Now())
 	voters := []raft.ServerID{"a", "b", "c"}
 	if c.LeaseUntil(voters, "a", 7).IsZero() {
-		t.Error("no lease")
+		t.Error("LeaseUntil after a majority has responded: got no lease, want one")
 	}
 	c.NoteHandshake("b", "1", time.Hour, 0, 0) // another connection
 	if c.LeaseUntil(voters, "a", 7).IsZero() {

@@ -85,7 +85,7 @@ func TestMessagesAreChecked(t *testing.T) {
 	} {
 		switch err := here(t).check(m.message); {
 		case m.rejected == "" && err != nil:
-			t.Errorf("%s is rejected: %v", m.what, err)
+			t.Errorf("%s: got %v, want the message to be accepted", m.what, err)
 		case m.rejected != "" && (err == nil || !strings.Contains(err.Error(), m.rejected)):
 			t.Errorf("%s: got error %v, want %q", m.what, err, m.rejected)
 		}
@@ -111,7 +111,7 @@ func TestRejectionIsLoggedOnce(t *testing.T) {
 		t.Fatalf("%d log lines, want a few", lines.Len())
 	}
 	if f := lines.All()[0].ContextMap(); f["from"] != "c" || f["term"] != uint64(0) || f["error"] == nil {
-		t.Errorf("%v", f)
+		t.Errorf("first log line: got fields %v, want from c, term 0 and an error", f)
 	}
 }
 
@@ -131,7 +131,7 @@ func TestLogRefusesGapsAndKeepsWhatIsCommitted(t *testing.T) {
 		t.Error("entry 2 was deleted, although it is committed and in no snapshot")
 	}
 	if last, err := store.LastIndex(); last != 3 || err != nil {
-		t.Errorf("the log ends with %d (%v)", last, err)
+		t.Errorf("LastIndex: got %d (%v), want 3", last, err)
 	}
 	if err := store.DeleteRange(3, 3); err != nil {
 		t.Errorf("entry 3 is not committed, but it cannot be deleted: %v", err)

@@ -40,7 +40,7 @@ func TestStuckDiskSilencesTransport(t *testing.T) {
 		},
 	} {
 		if err := send(); !errors.Is(err, storage.ErrDiskStuck) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s with a stuck disk: got %v, want ErrDiskStuck", what, err)
 		}
 	}
 }
@@ -125,7 +125,7 @@ func TestPipelineSendsWhatDoesNotFitInOneRequest(t *testing.T) {
 		req.Entries = append(req.Entries, &raft.Log{Index: uint64(11 + i), Term: 3, Data: make([]byte, size)})
 	}
 	if _, err := p.AppendEntries(req, new(raft.AppendEntriesResponse)); err != nil || len(req.Entries) != 6 {
-		t.Fatalf("%d entries, %v", len(req.Entries), err)
+		t.Fatalf("after AppendEntries: got %d entries in the request and error %v, want 6 and no error", len(req.Entries), err)
 	}
 	var got []string
 	for _, r := range inner.requests {
@@ -185,12 +185,12 @@ func TestStuckDiskRejectsRPCs(t *testing.T) {
 		release := harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })
 		began := time.Now()
 		if taken, err := offer(); taken || !errors.Is(err, storage.ErrDiskStuck) || time.Since(began) < time.Second {
-			t.Errorf("while the disk hangs: accepted %v, error %v, after %v", taken, err, time.Since(began))
+			t.Errorf("RPC while the disk hangs: got accepted %v and error %v after %v, want ErrDiskStuck after at least 1s", taken, err, time.Since(began))
 		}
 		release()
 		go func() { <-tr.RPCs }()
 		if taken, err := offer(); !taken || err != nil {
-			t.Errorf("after the disk has recovered: accepted %v, error %v", taken, err)
+			t.Errorf("RPC after the disk has recovered: got accepted %v and error %v, want it accepted", taken, err)
 		}
 		disk.Fail(errors.New("broken"))
 		reader := make(chan struct{})
@@ -203,7 +203,7 @@ func TestStuckDiskRejectsRPCs(t *testing.T) {
 		}()
 		synctest.Wait()
 		if taken, err := offer(); taken || err == nil || disk.Check() == nil {
-			t.Errorf("after a write has failed: accepted %v, error %v", taken, err)
+			t.Errorf("RPC after a failed write: got accepted %v and error %v, want a rejection and a failing disk check", taken, err)
 		}
 		close(reader)
 	})

@@ -95,7 +95,7 @@ func TestEndFileFormat(t *testing.T) {
 			t.Errorf("%+v is written as %q, want %q", e, got, want)
 		}
 		if got, err := parseLine(e.encode()); got != e || err != nil {
-			t.Errorf("%+v is read as %+v (%v)", e, got, err)
+			t.Errorf("%+v is read as %+v (%v), want the same value", e, got, err)
 		}
 	}
 }

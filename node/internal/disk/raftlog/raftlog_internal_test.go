@@ -76,7 +76,7 @@ func TestLogWithoutIdentity(t *testing.T) {
 		}
 		files, err := os.ReadDir(path)
 		if err != nil || len(files) != 5 { // with LOCK and node.json
-			t.Fatal(files, err)
+			t.Fatalf("ReadDir of the data directory: got %v (%v), want 5 files", files, err)
 		}
 		for _, f := range files {
 			if f.Name() == "LOCK" || f.Name() == "node.json" {

@@ -77,7 +77,7 @@ func TestSegmentsAreRemovedInTheBackground(t *testing.T) {
 
 	d = openTestWAL(t, dir)
 	if left := files(t, dir, "*"+removedSuffix); len(left) > 0 {
-		t.Errorf("after a start, %v are left", left)
+		t.Errorf("after a start, the removed segments %v are left, want none", left)
 	}
 	var l raft.Log
 	if err := d.GetLog(last+1, &l); err != nil || string(l.Data) != "next" {

@@ -108,7 +108,7 @@ func TestLogSurvivesAnUnrecordedSeal(t *testing.T) {
 	d := openTestWAL(t, dir)
 	checkLog(t, d, 1, last)
 	if err := d.StoreLogs(entries(last+1, last+2)); err != nil {
-		t.Errorf("append after the restart: %v", err)
+		t.Errorf("append after the restart: got %v, want no error", err)
 	}
 	checkLog(t, d, 1, last+2)
 	if err := d.Close(); err != nil {

@@ -115,11 +115,11 @@ func TestFailedWriteEndsTheNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := s.StoreLogs(entries(1, 1)); err == nil || cause == nil || !strings.Contains(cause.Error(), "append to the log") {
-		t.Errorf("StoreLogs returned %v, and the node stops with %v", err, cause)
+		t.Errorf("StoreLogs returned %v, and the node stops with %v, want two errors, the second with \"append to the log\"", err, cause)
 	}
 	cause = nil
 	if err := s.SetUint64([]byte("CurrentTerm"), 1); err == nil || cause == nil {
-		t.Errorf("SetUint64 returned %v, and the node stops with %v", err, cause)
+		t.Errorf("SetUint64 returned %v, and the node stops with %v, want two errors", err, cause)
 	}
 }
 

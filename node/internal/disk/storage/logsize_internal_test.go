@@ -47,7 +47,7 @@ func TestLogSize(t *testing.T) {
 	s.dropFrom(first)
 	first = last + 1
 	if s.after(0) != 0 {
-		t.Errorf("an empty log has %d bytes", s.after(0))
+		t.Errorf("an empty log has %d bytes, want 0", s.after(0))
 	}
 	last += 1000 // as after installing a snapshot
 	first = last + 1

@@ -67,7 +67,7 @@ func TestSnapshotIsAbandoned(t *testing.T) {
 		t.Error(err)
 	}
 	if left, err := filepath.Glob(filepath.Join(store.path, "*")); len(left) != 0 || err != nil {
-		t.Errorf("the files %q are left (%v)", left, err)
+		t.Errorf("after Cancel, the files %q are left (%v), want none", left, err)
 	}
 }
 
@@ -94,13 +94,13 @@ func TestSnapshotIsOvertaken(t *testing.T) {
 			t.Errorf("closed before: %v: Close of the older snapshot returned %v, want %v", closedBefore, err, errSnapshotOvertaken)
 		}
 		if err := newer.Close(); err != nil {
-			t.Errorf("closed before: %v: second Close of the newer snapshot: %v", closedBefore, err)
+			t.Errorf("closed before: %v: second Close of the newer snapshot: got %v, want nil", closedBefore, err)
 		}
 		if index := store.last().index; index != 8 {
 			t.Errorf("closed before: %v: the newest snapshot ends with entry %d, want 8", closedBefore, index)
 		}
 		if left, err := filepath.Glob(filepath.Join(store.path, "*"+partialSuffix)); len(left) != 0 || err != nil {
-			t.Errorf("closed before: %v: the incomplete snapshots %q are left (%v)", closedBefore, left, err)
+			t.Errorf("closed before: %v: the incomplete snapshots %q are left (%v), want none", closedBefore, left, err)
 		}
 	}
 }

@@ -19,7 +19,7 @@ func TestDiskWatch(t *testing.T) {
 			"quick": func() {
 				time.Sleep(time.Second - 1)
 				if err := w.Check(); err != nil {
-					t.Errorf("Check before the timeout: %v", err)
+					t.Errorf("Check before the timeout: got %v, want nil", err)
 				}
 			},
 			"slow": func() {

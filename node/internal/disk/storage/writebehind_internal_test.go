@@ -43,12 +43,12 @@ func TestWriteBehind(t *testing.T) {
 		t.Errorf("got the bounds %d and %d, want 5 and 7", first, last)
 	}
 	if err := <-await(4); err != nil {
-		t.Errorf("await for an entry on disk returned %v", err)
+		t.Errorf("await for an entry on disk returned %v, want nil", err)
 	}
 	five, seven := await(5), await(7)
 	results <- nil
 	if err := <-five; err != nil {
-		t.Errorf("await(5) after the first write returned %v", err)
+		t.Errorf("await(5) after the first write returned %v, want nil", err)
 	}
 	if n := <-writes; n != 2 {
 		t.Errorf("the second write has %d entries, want 2", n)
@@ -86,10 +86,10 @@ func TestResponsesWaitForTheDisk(t *testing.T) {
 	}
 	req := &raft.AppendEntriesRequest{Entries: logs}
 	if err := s.AwaitDurable(req, new(raft.AppendEntriesResponse), gone); err != nil {
-		t.Errorf("for a refusal, AwaitDurable returned %v", err)
+		t.Errorf("for a refusal, AwaitDurable returned %v, want nil", err)
 	}
 	if err := s.AwaitDurable(new(raft.AppendEntriesRequest), &raft.AppendEntriesResponse{Success: true}, gone); err != nil {
-		t.Errorf("for a heartbeat, AwaitDurable returned %v", err)
+		t.Errorf("for a heartbeat, AwaitDurable returned %v, want nil", err)
 	}
 	close(gone)
 	if err := s.AwaitDurable(req, &raft.AppendEntriesResponse{Success: true}, gone); !errors.Is(err, errNotDurable) {
@@ -97,6 +97,6 @@ func TestResponsesWaitForTheDisk(t *testing.T) {
 	}
 	disk <- nil
 	if err := s.AwaitDurable(req, &raft.AppendEntriesResponse{Success: true}, nil); err != nil {
-		t.Errorf("after the entries are on disk, AwaitDurable returned %v", err)
+		t.Errorf("after the entries are on disk, AwaitDurable returned %v, want nil", err)
 	}
 }
