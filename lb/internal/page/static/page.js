@@ -172,7 +172,7 @@ function showNodes() {
     if (!down) {
       c.log.replaceChildren("Log index ", make("b", "", number.format(n.applied)), behind <= 20 + grown / 10 ? ", up to date" : `, ${number.format(behind)} behind`);
       if (tcp) c.load.replaceChildren(make("b", "", number.format(n.streams)), n.streams === 1 ? " open connection" : " open connections");
-      else if (now.sample) c.load.replaceChildren(make("b", "", was && n.requests >= was.requests ? rate(n.requests - was.requests, now.sample) : "0"), " requests a second");
+      else if (now.sample && before) c.load.replaceChildren(make("b", "", was && n.requests >= was.requests ? rate(n.requests - was.requests, now.sample) : "0"), " requests a second");
     }
     c.log.hidden = down || !furthest;
     c.load.hidden = down;
