@@ -67,8 +67,8 @@ func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 	go func() { closed <- n.Close() }()
 	select {
 	case err := <-closed:
-		if err == nil || !strings.Contains(err.Error(), "its disk hangs") {
-			t.Errorf("Close: got %v, want an error that the disk hangs", err)
+		if err == nil || strings.Count(err.Error(), "its disk hangs") != 1 {
+			t.Errorf("Close: got %v, want an error that names the hung disk once", err)
 		}
 	case <-time.After(harness.Patience):
 		t.Fatal("Close does not return")

@@ -344,15 +344,15 @@ func (n *Node) Close() error {
 		n.admin.close(limit)
 		n.isClosed.Store(true)
 		var errs []error
-		stopRaft := sync.OnceValue(func() error { return n.stopRaft(limit) })
-		if n.hasRaft.Load() {
-			errs = append(errs, stopRaft())
+		hadRaft := n.hasRaft.Load()
+		if hadRaft {
+			errs = append(errs, n.stopRaft(limit))
 		} else if n.port != nil {
 			errs = append(errs, n.port.Close())
 		}
 		n.tasks.Wait()
-		if n.hasRaft.Load() { // startRaft may have run at the same time as Close
-			errs = append(errs, stopRaft())
+		if !hadRaft && n.hasRaft.Load() { // startRaft ran at the same time as Close
+			errs = append(errs, n.stopRaft(limit))
 		}
 		if n.dir != nil {
 			errs = append(errs, n.dir.Close())
