@@ -156,7 +156,7 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 		t.Errorf("the directory remembers the failed start (%v)", err)
 	}
 	// If the directory already has a cluster, the error does not suggest other ports.
-	memory := fmt.Sprintf(`{"nodes":3,"port_offset":%d}`, cfg.PortOffset)
+	memory := fmt.Sprintf(`{"names":["n1","n2","n3"],"port_offset":%d}`, cfg.PortOffset)
 	if err := os.WriteFile(filepath.Join(cfg.DataDir, "dengine-up.json"), []byte(memory), 0o600); err != nil {
 		t.Fatal(err)
 	}

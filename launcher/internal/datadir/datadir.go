@@ -42,8 +42,6 @@ type Dir struct {
 type state struct {
 	Names      []string `json:"names"`
 	PortOffset int      `json:"port_offset"`
-	// Nodes is the number of nodes, starting at n1. Earlier versions wrote it instead of Names.
-	Nodes int `json:"nodes,omitempty"`
 }
 
 // Open locks the directory at path, and makes it if necessary. If path is empty, Open makes a
@@ -138,9 +136,6 @@ func (d *Dir) Nodes(count, portOffset int) (names, added []string, err error) {
 		return nil, nil, fmt.Errorf("read the list of nodes: %w", err)
 	}
 	err = json.Unmarshal(raw, &s)
-	if s.Nodes > 0 && len(s.Names) == 0 && plan.CheckCount(s.Nodes) == nil {
-		s.Names = plan.GrowNames(nil, s.Nodes)
-	}
 	if err != nil || !plan.AreValidNames(s.Names) {
 		return nil, nil, fmt.Errorf("%s has no valid list of nodes: correct it, or use another --data-dir", file)
 	}

@@ -53,8 +53,7 @@ func TestNodes(t *testing.T) {
 		{"as remembered", `{"names":["n1","n3","n4","n5"]}`, 0, "n1 n3 n4 n5", "", ""},
 		{"it grows", `{"names":["n1"]}`, 3, "n1 n2 n3", "n2 n3", ""},
 		{"it grows around what was removed", `{"names":["n2","n4"]}`, 5, "n1 n2 n3 n4 n5", "n1 n3 n5", ""},
-		{"of an earlier version", `{"nodes":3,"port_offset":0}`, 0, "n1 n2 n3", "", ""},
-		{"of an earlier version, it grows", `{"nodes":1}`, 3, "n1 n2 n3", "n2 n3", ""},
+		{"a number instead of names", `{"nodes":3,"port_offset":0}`, 0, "", "", "has no valid list of nodes"},
 		{"fewer than there are", `{"names":["n1","n2","n3"]}`, 1, "", "", "use the command remove"},
 		{"other ports", `{"names":["n1"],"port_offset":100}`, 0, "", "", "a cluster with --port-offset 100"},
 		{"nonsense", `{"names":["n1","n1"]}`, 0, "", "", "has no valid list of nodes"},
@@ -76,7 +75,7 @@ func TestNodes(t *testing.T) {
 // Any content of the file with the list of nodes is either rejected with its path, or gives a
 // cluster that can be started.
 func FuzzNodes(f *testing.F) {
-	f.Add([]byte(`{"nodes":5,"port_offset":100}`), 0, 100)
+	f.Add([]byte(`{"names":["n1"],"port_offset":100}`), 0, 100)
 	f.Add([]byte(`{"nodes":4}`), 4, 0)
 	f.Add([]byte(`{"names":["n1","n3"]}`), 3, 0)
 	f.Add([]byte(`null`), 0, 0)
