@@ -44,7 +44,8 @@ func TestFollowerWithHungDiskIsNoReplica(t *testing.T) {
 // Close returns even if the disk hangs. The outcome of the writes in progress is then unknown.
 func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3)
+	// With this interval, the periodic compaction of the log hangs too.
+	c := startCluster(t, 3, func(cfg *engine.Config) { cfg.SnapshotInterval = 10 * time.Millisecond })
 	l := c.leader()
 	n := c.nodes[l]
 	c.nodes[l] = nil

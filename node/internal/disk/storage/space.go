@@ -148,7 +148,7 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 			hasManyEntries := err == nil && last >= s.Snapshots.last().index+s.cfg.SnapshotThreshold
 			isDue = hasManyEntries || s.snapshotDue(0)
 			if !isDue {
-				_ = s.compact() // a follower for which entries were kept may have become unreachable
+				runUntil(ctx, s.compact) // a follower for which entries were kept may have become unreachable
 			}
 		case <-ctx.Done():
 			return
@@ -168,22 +168,27 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 	}
 }
 
-// Snapshot calls take, which must take a snapshot, and blocks until take returns or ctx ends. raft
-// logs the errors of take. If ctx ends first, a goroutine keeps waiting for take.
+// Snapshot calls take, which must take a snapshot, and blocks until take returns or ctx ends.
 func (s *Store) Snapshot(ctx context.Context, take func() error) {
 	s.snapshotting.Add(1)
 	defer s.snapshotting.Add(-1)
+	runUntil(ctx, take)
+	if ctx.Err() == nil && s.Snapshots.lacksRoom() {
+		runUntil(ctx, s.compact)
+	}
+}
+
+// runUntil calls write, and blocks until it returns or ctx ends. So a node can stop although write
+// hangs on its disk. The error is dropped: raft logs a snapshot that has failed, and a failed write
+// to the log has already stopped the node.
+func runUntil(ctx context.Context, write func() error) {
 	done := make(chan struct{})
 	go func() {
-		_ = take()
+		_ = write()
 		close(done)
 	}()
 	select {
 	case <-done:
 	case <-ctx.Done():
-		return
-	}
-	if s.Snapshots.lacksRoom() {
-		_ = s.compact() // a failed write to the log has already stopped the node
 	}
 }
