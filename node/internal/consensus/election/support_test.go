@@ -1,14 +1,20 @@
 package election
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
 )
 
 func TestRankOrder(t *testing.T) {
@@ -35,32 +41,126 @@ func TestRankOrder(t *testing.T) {
 
 func idAsName(id raft.ServerID) string { return string(id) }
 
+// member implements peer.Node for a member of a cluster that does not change.
+type member struct {
+	peer.Node // has the methods that these tests do not reach
+	id        string
+	addrs     map[string][]string // by member id
+}
+
+func (m member) Self() membership.Self                               { return membership.Self{Cluster: "c", ID: m.id, Name: m.id} }
+func (m member) Identity() datadir.Identity                          { return datadir.Identity{Cluster: "c", Key: "key"} }
+func (m member) Admit(membership.Hello, []datadir.Predecessor) error { return nil }
+func (m member) IsMember(membership.Self, string) bool               { return true }
+func (m member) Excludes(string) bool                                { return false }
+func (m member) AddressesOf(id string) []string                      { return m.addrs[id] }
+func (m member) NameOf(id string) string                             { return id }
+
+func openPort(t *testing.T, m member) *peer.Port {
+	t.Helper()
+	starts, err := peer.OpenStarts(filepath.Join(t.TempDir(), peer.StartsFile), m.id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	port, err := peer.Listen(peer.Config{
+		Listen: "127.0.0.1:0", Run: m.id, Node: m, Starts: starts, Timeout: harness.Patience, Log: zap.NewNop(),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	port.Serve()
+	t.Cleanup(func() { port.Close() })
+	return port
+}
+
+// reaction is what a voter does with a SupportRequest.
+type reaction int
+
+const (
+	supports reaction = iota
+	refuses           // because it has a leader
+	fails             // its handler returns an error
+	isSilent
+)
+
+// voter is another voter, with the last entry of its log.
+type voter struct {
+	id          string
+	term, index uint64
+	reaction    reaction
+}
+
+// pollVoters runs a poll for support over real connections, and returns the supporters.
+func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
+	t.Helper()
+	addrs := make(map[string][]string)
+	var ids []string
+	count := make(map[reaction]int)
+	for _, v := range others {
+		respond := func(membership.Self, SupportRequest) (supportResponse, error) {
+			resp := supportResponse{Rank: Rank{Term: v.term, Index: v.index}, Supports: v.reaction != refuses}
+			switch v.reaction {
+			case fails:
+				return resp, errors.New("the disk hangs")
+			case isSilent:
+				<-t.Context().Done()
+			}
+			return resp, nil
+		}
+		port := openPort(t, member{id: v.id})
+		port.Handlers.Store(&peer.Handlers{RPCs: map[string]peer.Handler{SupportRPC.Name: SupportRPC.HandledBy(respond)}})
+		addrs[v.id] = []string{port.Addr().String()}
+		ids = append(ids, v.id)
+		count[v.reaction]++
+	}
+	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs})}}
+	// The poll waits for all supporters, so that the result does not depend on their speed.
+	needed := max(membership.Majority(len(others)+1)-1, count[supports])
+	e.timeouts.Election = harness.Patience
+	mustTimeOut := count[isSilent] > 0 && count[supports] < needed
+	if mustTimeOut {
+		e.timeouts.Election = 200 * time.Millisecond
+	}
+	start := time.Now()
+	supporters := e.poll(t.Context(), ids, needed, SupportRequest{Rank: self})
+	if time.Since(start) >= harness.Patience {
+		t.Error("the poll has waited for a voter that it does not need")
+	}
+	return supporters
+}
+
+// Only the voters that respond with their support count, for the majority and for the rank.
 func TestCheckSupport(t *testing.T) {
 	t.Parallel()
 	self := Rank{ID: "b", Term: 3, Index: 10}
-	rank := func(id string, term, index uint64) Rank { return Rank{ID: id, Term: term, Index: index} }
+	c10, d9 := voter{"c", 3, 10, supports}, voter{"d", 3, 9, supports}
+	silent, failing := voter{"x", 3, 9, isSilent}, voter{"y", 3, 9, fails}
 	const goesOn, tooFew, outranked = 0, minRetryPause, electionWait
 	for _, c := range []struct {
-		name       string
-		voters     int
-		supporters []Rank
-		pause      time.Duration
+		name   string
+		others []voter
+		pause  time.Duration
 	}{
-		{"no supporter", 3, nil, tooFew},
-		{"logs are equal", 3, []Rank{rank("c", 3, 10)}, goesOn},
-		{"the other has the smaller id", 3, []Rank{rank("a", 3, 10)}, outranked},
-		{"the other has the longer log", 3, []Rank{rank("c", 3, 11)}, outranked},
-		{"the other has the later term", 3, []Rank{rank("c", 4, 1)}, outranked},
-		{"the other has the shorter log", 3, []Rank{rank("a", 3, 9)}, goesOn},
-		{"one supporter of four others", 5, []Rank{rank("c", 3, 10)}, tooFew},
-		{"two supporters of four others", 5, []Rank{rank("c", 3, 10), rank("d", 3, 9)}, goesOn},
-		{"a third one has a longer log", 5, []Rank{rank("c", 3, 10), rank("d", 3, 9), rank("e", 3, 12)}, outranked},
-		{"two voters, no supporter", 2, nil, tooFew},
+		{"no voter responds with support", []voter{silent, failing}, tooFew},
+		{"the other has a leader", []voter{{"c", 3, 10, refuses}, failing}, tooFew},
+		{"logs are equal", []voter{c10, silent}, goesOn},
+		{"the other has the smaller id", []voter{{"a", 3, 10, supports}, silent}, outranked},
+		{"the other has the longer log", []voter{{"c", 3, 11, supports}, silent}, outranked},
+		{"the other has the later term", []voter{{"c", 4, 1, supports}, silent}, outranked},
+		{"the other has the shorter log", []voter{{"a", 3, 9, supports}, silent}, goesOn},
+		{"one supporter of four others", []voter{c10, {"d", 3, 9, refuses}, silent, failing}, tooFew},
+		{"two supporters of four others", []voter{c10, d9, silent, failing}, goesOn},
+		{"a voter with a longer log has a leader", []voter{c10, d9, {"e", 3, 12, refuses}, silent}, goesOn},
+		{"a voter with a longer log has no leader", []voter{c10, d9, {"e", 3, 12, supports}, silent}, outranked},
+		{"the only other voter is silent", []voter{silent}, tooFew},
 	} {
-		got := checkSupport(self, c.supporters, c.voters, idAsName)
-		if got.pause != c.pause || (got.obstacle == "") != (c.pause == goesOn) {
-			t.Errorf("%s: got %+v, want a pause of %v, and an obstacle only with a pause", c.name, got, c.pause)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			got := checkSupport(self, pollVoters(t, self, c.others), len(c.others)+1, idAsName)
+			if got.pause != c.pause || (got.obstacle == "") != (c.pause == goesOn) {
+				t.Errorf("got %+v, want a pause of %v, and an obstacle only with a pause", got, c.pause)
+			}
+		})
 	}
 }
 
