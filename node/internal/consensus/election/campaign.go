@@ -96,7 +96,7 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 		return outcome{pause: electionWait}
 	}
 	if !e.promiseTo(own.ID) {
-		return outcome{"this node has promised the election to another voter", electionWait}
+		return outcome{obstacle: "this node has promised the election to another voter", pause: electionWait}
 	}
 	var supporterIDs []string
 	for _, r := range supporters {
@@ -105,7 +105,7 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	promised := e.poll(ctx, supporterIDs, needed, SupportRequest{Rank: e.rank(), Promise: true})
 	if len(promised) < needed || !e.Campaign(s) {
 		e.promise.withdraw(own.ID)
-		return outcome{"too few voters promised to leave the election to this node", minRetryPause}
+		return outcome{obstacle: "too few voters promised to leave the election to this node", pause: minRetryPause}
 	}
 	e.recordElection(s, len(promised)+1, voters)
 	return outcome{pause: electionWait}
@@ -118,11 +118,11 @@ func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.Serv
 	leaderless := len(supporters) + 1
 	if majority := membership.Majority(voters); leaderless < majority {
 		const format = "%d of %d voters answer that they have no leader, and an election needs %d"
-		return outcome{fmt.Sprintf(format, leaderless, voters, majority), minRetryPause}
+		return outcome{obstacle: fmt.Sprintf(format, leaderless, voters, majority), pause: minRetryPause}
 	}
 	for _, r := range supporters {
 		if r.precedes(own) { // that voter has a suspicion too, so it makes its own attempts
-			return outcome{nameOf(raft.ServerID(r.ID)) + " goes first", electionWait}
+			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " goes first", pause: electionWait}
 		}
 	}
 	return outcome{}
@@ -130,7 +130,8 @@ func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.Serv
 
 // poll sends a request to several voters at once, and returns the ranks of those that grant it. It
 // returns when all have responded, when the needed number has granted the request, or after an
-// election timeout.
+// election timeout. A poll for support, unlike one for promises, gives all voters slowVoterWait to
+// respond.
 func (e *Elections) poll(ctx context.Context, voters []string, needed int, req SupportRequest) (granted []Rank) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -148,7 +149,7 @@ func (e *Elections) poll(ctx context.Context, voters []string, needed int, req S
 			responses <- &resp.Rank
 		})
 	}
-	waitsForAll := !req.Promise // see slowVoterWait
+	waitsForAll := !req.Promise
 	slowVoterTimeout := time.After(slowVoterWait)
 	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
 		select {
@@ -168,7 +169,7 @@ func (e *Elections) poll(ctx context.Context, voters []string, needed int, req S
 
 // Campaign makes raft call an election at once. It returns false if the suspicion no longer holds,
 // or if raft is busy for too long. The transport checks the suspicion at the last moment, so that
-// this node does not depose a leader that was elected during the polls.
+// this node does not depose a leader that was elected during the polls. It is exported for tests.
 func (e *Elections) Campaign(s Suspicion) bool {
 	// A raft that is a candidate would ignore the call, and wait for its election timeout.
 	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {
@@ -183,7 +184,7 @@ func (e *Elections) mayStillWin() bool {
 	if e.raft.State() != raft.Candidate {
 		return false
 	}
-	calledAt := e.promise.heldSince(string(e.self))
+	calledAt := e.promise.heldSince(string(e.self)) // tryElection promises just before it campaigns
 	return e.cfg.Transport.MayWin(calledAt, len(e.replica.Voters()), e.timeouts.Election)
 }
 

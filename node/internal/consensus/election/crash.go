@@ -17,18 +17,20 @@ import (
 const (
 	noLeaderPause = time.Second            // between two checks for a leader, unless Wake is called
 	redialPause   = 100 * time.Millisecond // between two attempts to connect to the leader
+	// livenessTimeout is enough for a dial that only finds out whether a member's process runs.
+	livenessTimeout = 20 * time.Millisecond
 
-	// The pause between two probes of a leader whose watch has ended doubles within these limits.
-	minProbePause = 2 * time.Millisecond
-	maxProbePause = 20 * time.Millisecond
+	// The pause between two dials of investigate doubles within these limits.
+	minCheckPause = 2 * time.Millisecond
+	maxCheckPause = 20 * time.Millisecond
 )
 
 // watch is a connection to another member that carries no data. When the member's process ends, the
 // kernel of its host closes the connection at once. Lost packets do not end it.
 type watch struct {
 	process peer.Process // its Run is empty if the member was never reached
-	conn    net.Conn
-	addr    string // remote address of conn
+	conn    net.Conn     // nil if the member was never reached
+	addr    string       // remote address of conn
 }
 
 // watchLeader keeps a watch on the leader that this node follows, and investigates whenever the
@@ -37,7 +39,7 @@ func (e *Elections) watchLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		leader := e.followedLeader()
 		if leader == "" {
-			e.sleep(ctx, noLeaderPause)
+			e.sleepUntilWake(ctx, noLeaderPause)
 			continue
 		}
 		w, err := e.dialWatch(ctx, leader, "", e.cfg.Port.Timeout)
@@ -47,7 +49,7 @@ func (e *Elections) watchLeader(ctx context.Context) {
 		case err != nil:
 			name := e.replica.NameOf(raft.ServerID(leader))
 			e.cfg.Log.Debug("cannot watch the leader", zap.String("leader", name), zap.Error(err))
-			e.sleep(ctx, redialPause)
+			e.sleepUntilWake(ctx, redialPause)
 		}
 		for w != nil && e.awaitBreak(ctx, w) {
 			w = e.investigate(ctx, w)
@@ -80,13 +82,13 @@ func (e *Elections) awaitBreak(ctx context.Context, w *watch) bool {
 //
 // If the same process responds, investigate returns a new watch. Otherwise it returns nil once the
 // leader or the term has changed, or after a heartbeat timeout, when watchSilence takes over. It
-// goes on probing after a proof, because a late append of the dead leader ends a suspicion.
+// goes on dialling after a proof, because a late append of the dead leader ends a suspicion.
 func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
 	leader := old.process
 	term := e.raft.CurrentTerm()
-	for pause := minProbePause; ctx.Err() == nil; pause = min(2*pause, maxProbePause) {
+	for pause := minCheckPause; ctx.Err() == nil; pause = min(2*pause, maxCheckPause) {
 		s := Suspicion{Leader: leader, Term: term, Since: clock.Now(), isCrash: true}
 		if e.followedLeader() != leader.Member || e.raft.CurrentTerm() != term {
 			return nil
@@ -106,7 +108,7 @@ func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
 			e.Suspicions.Add(1)
 			e.logFor(s).Info("leader suspected to have crashed")
 		}
-		e.sleep(ctx, pause)
+		e.sleepUntilWake(ctx, pause)
 	}
 	return nil
 }
@@ -127,8 +129,8 @@ func (e *Elections) dialWatch(ctx context.Context, id, addr string, timeout time
 	return &watch{process: process, conn: conn, addr: conn.RemoteAddr().String()}, nil
 }
 
-// probe returns an error if this node cannot open a new connection to a member.
-func (e *Elections) probe(id string, timeout time.Duration) error {
+// checkReachable returns an error if this node cannot open a new connection to a member.
+func (e *Elections) checkReachable(id string, timeout time.Duration) error {
 	w, err := e.dialWatch(context.Background(), id, "", timeout)
 	if err == nil {
 		w.conn.Close()
@@ -155,8 +157,8 @@ func (e *Elections) Wake() {
 	}
 }
 
-// sleep returns at the next call of Wake, or after d.
-func (e *Elections) sleep(ctx context.Context, d time.Duration) {
+// sleepUntilWake returns at the next call of Wake, or after d.
+func (e *Elections) sleepUntilWake(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-e.wake:

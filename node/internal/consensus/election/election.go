@@ -8,12 +8,16 @@
 //     (suspicion.go). Either the leader's process has ended (crash.go), or the leader is silent or
 //     unknown (silence.go).
 //  2. A voter with a suspicion asks the others whether they have one too (campaign.go; support.go
-//     responds). If a majority has, the voter with the longest log goes on.
+//     responds). If a majority has, the voter with the longest log goes on. This poll replaces
+//     raft's pre-vote, which a voter refuses until raft's own timeout makes it forget the leader.
 //  3. That voter collects promises that the others will not compete (promise.go), and makes its
 //     raft call an election.
 //
+// A leader that a majority hears is never deposed, because step 2 finds no majority. No lease is
+// broken either, because a node with CrashDetection grants none (see DESIGN.md).
+//
 // A healthy leader can also hand its leadership over: on request (transfer.go), or because it
-// stops (stop.go). DESIGN.md explains why none of this breaks a lease.
+// stops (stop.go).
 package election
 
 import (
@@ -36,8 +40,8 @@ type Timeouts struct {
 	Heartbeat time.Duration
 	// Election is how long a candidate waits for a majority before it tries again.
 	Election time.Duration
-	// CrashDetection makes the node take part in the three steps of a failover. Without it, the
-	// node waits for raft's timeouts.
+	// CrashDetection makes the node take part in the three steps of a failover, also those after a
+	// silence. Without it, the node waits for raft's timeouts, and grants leases to its leader.
 	CrashDetection bool
 }
 
@@ -53,9 +57,15 @@ func (t Timeouts) RaftTimeout(timeout time.Duration) time.Duration {
 
 // Transport is the part of transport.Transport that elections need.
 type Transport interface {
+	// CallElection sends a TimeoutNow to this node's own raft, if isJustified returns true at the
+	// last moment. raft then skips pre-vote, and the voters vote even if they know a leader.
 	CallElection(timeout time.Duration, isJustified func() bool) bool
+	// EndCandidacy makes a candidate a follower, by an append of the next term that names no
+	// leader. It reports whether raft was a candidate.
 	EndCandidacy(timeout time.Duration) bool
+	// MayWin reports whether enough votes are granted or outstanding to win the last election.
 	MayWin(calledAt time.Time, voters int, timeout time.Duration) bool
+	// IsUnreachable reports whether the last replication to a member failed.
 	IsUnreachable(raft.ServerID) bool
 }
 
@@ -94,22 +104,22 @@ type Elections struct {
 	campaigning sync.Mutex // held while this node collects promises and calls an election
 	promise     promise
 
-	mu        sync.Mutex
-	suspicion *Suspicion    // the last one, which may no longer hold: see currentSuspicion
-	suspected chan struct{} // closed and replaced at each new suspicion
+	mu            sync.Mutex
+	suspicion     *Suspicion    // the last one, which may no longer hold: see currentSuspicion
+	nextSuspicion chan struct{} // closed and replaced at each new suspicion
 }
 
 // New returns Elections that do nothing before Run.
 func New(cfg Config) *Elections {
 	e := &Elections{
-		cfg:       cfg,
-		timeouts:  cfg.Timeouts,
-		replica:   cfg.Replica,
-		raft:      cfg.Replica.Raft,
-		self:      cfg.Replica.Self,
-		wake:      make(chan struct{}, 1),
-		delays:    delayMeter{interval: cfg.Timeouts.Heartbeat / silenceTicks},
-		suspected: make(chan struct{}),
+		cfg:           cfg,
+		timeouts:      cfg.Timeouts,
+		replica:       cfg.Replica,
+		raft:          cfg.Replica.Raft,
+		self:          cfg.Replica.Self,
+		wake:          make(chan struct{}, 1),
+		delays:        delayMeter{interval: cfg.Timeouts.Heartbeat / silenceTicks},
+		nextSuspicion: make(chan struct{}),
 	}
 	e.electedAt.Store(new(time.Time))
 	return e

@@ -10,7 +10,7 @@ import (
 )
 
 // promise names the one voter to which this node leaves the next election. That may be the node
-// itself. A voter calls an election only with the promises of a majority, so two voters do not
+// itself. A voter calls an election only with the promises of a majority, so two voters rarely
 // call one at the same time and split the votes.
 //
 // A promise is not a vote. It is kept only in memory, and safety does not depend on it. It ends
@@ -33,10 +33,10 @@ func (e *Elections) promiseTo(voter string) bool {
 		return false
 	}
 	// If the holder has crashed too, its promise must not delay the election.
-	if err := e.probe(holder, suspicionWait); !errors.Is(err, syscall.ECONNREFUSED) {
+	if err := e.checkReachable(holder, livenessTimeout); !errors.Is(err, syscall.ECONNREFUSED) {
 		return false
 	}
-	holder = e.promise.give(voter, clock.Now(), e.timeouts.Election)
+	holder = e.promise.give(voter, clock.Now(), e.timeouts.Election) // voids any earlier promise
 	return holder == voter
 }
 

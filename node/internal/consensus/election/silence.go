@@ -19,7 +19,7 @@ const (
 	// winning an election.
 	noLeaderTicks = 6
 	// startTicks is how long a node waits that has heard from no leader since it started. If there
-	// is a leader, it tries to reach this node every 50 ms.
+	// is a leader, its transport repeats a failed heartbeat every 50 ms.
 	startTicks = 2
 )
 

@@ -49,7 +49,8 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	if err := e.cfg.CheckDisk(); err != nil { // raft could not write its vote
 		return resp, err
 	}
-	// In two cases, there is no reason to wait until watchSilence has counted its ticks.
+	// There is no reason to wait until watchSilence has counted its ticks if raft knows no leader,
+	// or if the sender is that leader, which has therefore lost its majority or restarted.
 	switch e.followedLeader() {
 	case "":
 		e.suspectNoLeader(clock.Now())

@@ -13,6 +13,7 @@ import (
 
 // Suspicion is this voter's belief that it has no living leader. It is never withdrawn. Instead,
 // each use checks it against the present state (stillHolds), so any sign of a leader ends it.
+// An election ends it too, because raft then forgets the suspected leader.
 type Suspicion struct {
 	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Run is set
 	// only after a crash.
@@ -55,8 +56,8 @@ func (e *Elections) suspect(s Suspicion) bool {
 		return false
 	}
 	e.suspicion = &s
-	close(e.suspected)
-	e.suspected = make(chan struct{})
+	close(e.nextSuspicion)
+	e.nextSuspicion = make(chan struct{})
 	return true
 }
 
@@ -66,9 +67,9 @@ func (e *Elections) currentSuspicion() (*Suspicion, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if !e.stillHolds(e.suspicion) {
-		return nil, e.suspected
+		return nil, e.nextSuspicion
 	}
-	return e.suspicion, e.suspected
+	return e.suspicion, e.nextSuspicion
 }
 
 // stillHolds reports whether a suspicion, which may be nil, justifies an election now.

@@ -166,7 +166,7 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*wat
 	silence := clock.Now().Sub(lastHeard)
 	timeout := e.timeouts.Heartbeat
 	if silence > timeout {
-		timeout = suspicionWait // enough to find out whether the voter's process runs
+		timeout = livenessTimeout
 	}
 	w, err := e.dialWatch(ctx, string(target), "", timeout)
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -219,7 +219,7 @@ func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, e
 	others, needed := e.replica.OtherVoters()
 	results := make(chan error, len(others))
 	for _, id := range others {
-		go func() { results <- e.probe(id, e.timeouts.Heartbeat/2) }()
+		go func() { results <- e.checkReachable(id, e.timeouts.Heartbeat/2) }()
 	}
 	for range others {
 		if err := <-results; err == nil {

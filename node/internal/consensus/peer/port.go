@@ -47,7 +47,8 @@ type Hello struct {
 	To      string `json:"to"`     // id of the member that the caller wants to reach
 	Run     string `json:"run"`    // random name of this run of the caller's process
 	Nonce   string `json:"nonce"`
-	startHistory
+
+	startHistory // embedded, so that its fields are part of the same JSON object
 }
 
 // HelloReply is the last frame of the handshake.
@@ -120,10 +121,11 @@ func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 
 
 // Handlers respond to the requests that need raft.
 type Handlers struct {
-	RPCs            map[string]Handler
-	Probes          map[byte]func(member string) ProbeResponse // by kind of stream; member is the sender
-	Forward         func(c net.Conn, member string)            // serves a StreamForward until it ends
-	OnRaftStreamEnd func()                                     // called when a connection that a peer has opened for raft ends
+	RPCs    map[string]Handler
+	Probes  map[byte]func(member string) ProbeResponse // by kind of stream
+	Forward func(c net.Conn, member string)            // serves a StreamForward until it ends
+	// OnRaftStreamEnd is called when a connection ends that a peer has opened for raft.
+	OnRaftStreamEnd func()
 }
 
 // Location is the address at which a member was reached last, and the run and the seal of its
@@ -181,7 +183,7 @@ func (p *Port) Serve() {
 				return
 			}
 			in := &inbound{Conn: c, raw: c, port: p}
-			if !p.ln.Admit(&in.Client, in, connlimit.AddressOf(c)) {
+			if !p.ln.Admit(&in.limit, in, connlimit.AddressOf(c)) {
 				c.Close()
 				continue
 			}
@@ -192,11 +194,11 @@ func (p *Port) Serve() {
 
 // inbound is a connection that a peer has opened.
 type inbound struct {
-	connlimit.Client // limits the connections during the handshake
-	net.Conn         // encrypted after the handshake, if TLS is on
-	raw              net.Conn
-	port             *Port
-	member           string // id of the caller; empty unless the handshake has shown that it is a member
+	limit    connlimit.Client // limits the connections during the handshake
+	net.Conn                  // encrypted after the handshake, if TLS is on
+	raw      net.Conn
+	port     *Port
+	member   string // id of the caller; empty unless the handshake has shown that it is a member
 }
 
 // CloseSoon implements connlimit.Holder. The port may close a connection during the handshake to
@@ -219,13 +221,13 @@ func (c *inbound) Close() error {
 
 // caller is the other side of an inbound connection, after the handshake.
 type caller struct {
-	Hello
+	hello  Hello
 	sender Sender
 }
 
 // handle makes the handshake, and then serves the connection.
 func (p *Port) handle(c *inbound) {
-	defer p.ln.Release(&c.Client)
+	defer p.ln.Release(&c.limit)
 	var kind byte
 	var from caller
 	err := p.register(c, streamGroup{})
@@ -245,9 +247,9 @@ func (p *Port) handle(c *inbound) {
 // has taken over the connection.
 func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	if from.sender == Member { // other callers remain under the limits for strangers
-		p.ln.Release(&c.Client)
-		c.member = from.Member
-		group := streamGroup{Process{from.Member, from.Run}, kind}
+		p.ln.Release(&c.limit)
+		c.member = from.hello.Member
+		group := streamGroup{Process{from.hello.Member, from.hello.Run}, kind}
 		if c.SetDeadline(time.Time{}) != nil || p.register(c, group) != nil {
 			return false
 		}
@@ -255,7 +257,7 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	switch kind {
 	case StreamRaft:
 		// The directory may have changed its cluster since the handshake.
-		if p.Node.Admit(from.membership(), nil) != nil {
+		if p.Node.Admit(from.hello.membership(), nil) != nil {
 			return false
 		}
 		select {
@@ -266,9 +268,9 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	case StreamWatch:
 		_, _ = io.Copy(io.Discard, c) // until either side ends
 	case StreamTerm, StreamIndex:
-		p.serveProbes(c, from.Member, p.Handlers.Load().Probes[kind])
+		p.serveProbes(c, from.hello.Member, p.Handlers.Load().Probes[kind])
 	case StreamForward:
-		p.Handlers.Load().Forward(c, from.Member)
+		p.Handlers.Load().Forward(c, from.hello.Member)
 	case streamRPC:
 		next, err := p.serveRPCs(c, from)
 		if err == nil && next != kind && p.mayOpen(next, from.sender) == nil {
@@ -298,13 +300,13 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	}
 	raw, err := readFrame(c)
 	if err == nil {
-		err = json.Unmarshal(raw, &from.Hello)
+		err = json.Unmarshal(raw, &from.hello)
 	}
 	if err != nil {
 		return 0, from, err
 	}
 
-	hello := from.Hello
+	hello := from.hello
 	challenged, refusal := p.challenge(kind, hello, raw)
 	if certified != nil && !certified.Include(hello.From) {
 		refusal = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certified, hello.From)

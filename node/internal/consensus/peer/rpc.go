@@ -121,7 +121,7 @@ func (h *Handlers) respond(from caller, request frame) (response any) {
 	for kind, data := range request {
 		if handle := h.RPCs[kind]; handle != nil && len(request) == 1 {
 			if err = from.sender.Check(kind); err == nil {
-				response, err = handle(from.membership().From, data)
+				response, err = handle(from.hello.membership().From, data)
 			}
 		}
 	}
