@@ -78,7 +78,7 @@ type RequestStatus struct {
 	Writes        uint64 `json:"writes"`
 	InFlight      int64  `json:"in_flight"`
 	BufferedBytes int64  `json:"buffered_bytes"`  // reserved for the bodies of requests in flight
-	WritesInDoubt uint64 `json:"writes_in_doubt"` // answered with 502 or 504 and an unknown outcome
+	WritesInDoubt uint64 `json:"writes_in_doubt"` // ended with 502 or 504 and an unknown outcome
 	// ReadFailovers counts attempts of reads that ended because the node could no longer serve them
 	// and others could.
 	ReadFailovers uint64 `json:"read_failovers"`
@@ -130,7 +130,7 @@ func (b *Balancer) Status() Status {
 		Requests: RequestStatus{
 			InFlight:      traffic.InFlight.Load(),
 			BufferedBytes: server.Memory,
-			WritesInDoubt: traffic.InDoubt.Load(),
+			WritesInDoubt: traffic.UnknownOutcomes.Load(),
 			ReadFailovers: traffic.ReadFailovers.Load(),
 		},
 		Held: HeldStatus{
@@ -152,13 +152,13 @@ func (b *Balancer) Status() Status {
 		Open:      open,
 		InFlight:  inUse,
 		Waits:     b.sessions.Waits.Load(),
-		Doubts:    traffic.Doubts.Load(),
+		Doubts:    traffic.InterruptedWrites.Load(),
 		Replays:   traffic.Replays.Load(),
 		BrokenOff: b.registry.BrokenOff.Load(),
 	}
-	for i := range traffic.Answers[policy.Read] {
-		s.Requests.Reads += traffic.Answers[policy.Read][i].Load()
-		s.Requests.Writes += traffic.Answers[policy.Write][i].Load()
+	for i := range traffic.Responses[policy.Read] {
+		s.Requests.Reads += traffic.Responses[policy.Read][i].Load()
+		s.Requests.Writes += traffic.Responses[policy.Write][i].Load()
 	}
 	conditions := b.registry.Conditions(v)
 	for i, n := range v.Nodes {
@@ -257,8 +257,8 @@ func (b *Balancer) Problem() string {
 	switch {
 	case b.server.IsDraining():
 		return "the balancer is draining"
-	case v.Displaced != "":
-		return v.Displaced
+	case v.ReplacedReason != "":
+		return v.ReplacedReason
 	case len(v.Readers) == 0:
 		return "no backend can serve reads: /status says why of each"
 	case v.LeaderIndex < 0 && v.Kind != healthcheck.KindPlain:

@@ -107,7 +107,7 @@ func benchmarkProxy(b *testing.B, what benched) {
 				}
 			}
 			if muxes {
-				answerFrames(c, r)
+				serveFrames(c, r)
 				return
 			}
 			if out = appendAlice(out[:0], number); opens {
@@ -177,8 +177,8 @@ func appendAlice(out, number []byte) []byte {
 	return append(out, "Content-Type: application/json\r\nDengine-Node: n1\r\nDengine-Index: 12345\r\nContent-Length: 17\r\n\r\n"+`{"value":"alice"}`...)
 }
 
-// answerFrames sends the same response to all requests on a mux.
-func answerFrames(c net.Conn, r *bufio.Reader) {
+// serveFrames sends the same response to all requests on a mux.
+func serveFrames(c net.Conn, r *bufio.Reader) {
 	if _, err := io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+protocol.Mux+"\r\n\r\n"); err != nil {
 		return
 	}

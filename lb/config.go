@@ -184,7 +184,7 @@ func DefaultConfig() Config {
 			LookUp:   net.DefaultResolver.LookupNetIP,
 			Settings: proxy.Settings{
 				Limits:             l,
-				Identities:         true,
+				NumberWrites:       true,
 				MuxFrom:            2,
 				BufferBody:         8 << 20,
 				HoldRequests:       4096,

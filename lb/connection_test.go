@@ -31,20 +31,20 @@ func plainPut(path string) string {
 func warm(t testing.TB, c net.Conn) {
 	t.Helper()
 	write(t, c, plainGet)
-	if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
+	if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
 		t.Fatalf("a plain GET: got %+v, want 200", a)
 	}
 }
 
-// readAnswer reads a final response. It removes Date and X-Request-Id.
-func readAnswer(t testing.TB, r *bufio.Reader, method string) reply {
+// readResponse reads a final response. It removes Date and X-Request-Id.
+func readResponse(t testing.TB, r *bufio.Reader, method string) reply {
 	t.Helper()
 	resp, err := http.ReadResponse(r, &http.Request{Method: method})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if resp.StatusCode == http.StatusEarlyHints {
-		return readAnswer(t, r, method)
+		return readResponse(t, r, method)
 	}
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
@@ -59,7 +59,7 @@ func readAnswer(t testing.TB, r *bufio.Reader, method string) reply {
 }
 
 // scripted starts a backend with a response for each path in answers. The response to all other
-// paths is okAnswer.
+// paths is okResponse.
 func scripted(t testing.TB, answers map[string]string) string {
 	return rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {
@@ -69,7 +69,7 @@ func scripted(t testing.TB, answers map[string]string) string {
 			}
 			answer, ok := answers[req.URL.Path]
 			if !ok {
-				answer = okAnswer
+				answer = okResponse
 			}
 			if _, err := io.WriteString(c, strings.TrimSuffix(answer, parting)); err != nil || strings.HasSuffix(answer, parting) {
 				return
@@ -111,7 +111,7 @@ func TestKindsOfResponses(t *testing.T) {
 		"/no-content":   {"HTTP/1.1 204 No Content\r\n\r\n", 204, ""},
 		"/not-modified": {"HTTP/1.1 304 Not Modified\r\nEtag: \"x\"\r\n\r\n", 304, ""},
 		"/chunked":      {ok + "Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nA: b\r\n\r\n", 200, "ok"},
-		"/early":        {"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n" + okAnswer, 200, "ok"},
+		"/early":        {"HTTP/1.1 103 Early Hints\r\nLink: a\r\n\r\n" + okResponse, 200, "ok"},
 		"/long":         {ok + "Content-Length: 200000\r\n\r\n" + long, 200, long},
 		"/whole":        {ok + "Content-Length: 60000\r\n\r\n" + long[:60000], 200, long[:60000]},
 		"/closes":       {ok + "Connection: close\r\nContent-Length: 2\r\n\r\nok" + parting, 200, "ok"},
@@ -131,7 +131,7 @@ func TestKindsOfResponses(t *testing.T) {
 		for _, request := range []string{"GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n", plainPost(path)} {
 			c := dial(t, p.Addr())
 			write(t, c, request)
-			got := readAnswer(t, bufio.NewReader(c), http.MethodGet)
+			got := readResponse(t, bufio.NewReader(c), http.MethodGet)
 			if got.status != want.status || (got.status != 502 && got.body != want.body) {
 				t.Errorf("%.20q: got %d %.40q, want %d %.40q", request, got.status, got.body, want.status, want.body)
 			}
@@ -143,7 +143,7 @@ func TestKindsOfResponses(t *testing.T) {
 // The balancer forwards the headers for consistency unchanged.
 func TestConsistencyHeadersAreForwarded(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okAnswer)
+	addr, heads, _ := recorder(t, okResponse)
 	p := startBefore(t, addr, nil)
 	const head = "GET /kv/a?consistency=eventual&max_staleness=5s HTTP/1.1\r\nHost: x\r\n" +
 		"dengine-consistency: lease\r\nDengine-Max-Staleness: 1s\r\nDengine-Min-Index: 3\r\n"
@@ -177,14 +177,14 @@ func TestWriteWithoutANumberIsSentOnce(t *testing.T) {
 						end(c)
 						continue
 					}
-					_, _ = io.WriteString(c, okAnswer)
+					_, _ = io.WriteString(c, okResponse)
 				}
 			})
 			p := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendTimeout = 2 * time.Second })
 			c := dial(t, p.Addr())
 			warm(t, c)
 			write(t, c, plainPost("/a"))
-			a := readAnswer(t, bufio.NewReader(c), http.MethodPost)
+			a := readResponse(t, bufio.NewReader(c), http.MethodPost)
 			if a.status < 500 || a.header.Get("Dengine-Outcome") != "unknown" {
 				t.Errorf("got %+v, want status 5xx, Dengine-Outcome: unknown", a)
 			}
@@ -208,7 +208,7 @@ func TestClosedConnectionIsNotReused(t *testing.T) {
 			if _, _, err := readRequest(r); err != nil {
 				return
 			}
-			_, _ = io.WriteString(c, okAnswer)
+			_, _ = io.WriteString(c, okResponse)
 		}
 	})
 	p := startBefore(t, addr, nil)
@@ -217,7 +217,7 @@ func TestClosedConnectionIsNotReused(t *testing.T) {
 	r := bufio.NewReader(c)
 	for i := range 50 {
 		write(t, c, plainPost("/a"))
-		if a := readAnswer(t, r, http.MethodPost); a.body != "ok" {
+		if a := readResponse(t, r, http.MethodPost); a.body != "ok" {
 			t.Fatalf("write %d: got %+v, want body ok", i, a)
 		}
 		mu.Lock()
@@ -267,7 +267,7 @@ func TestPipelinedResponsesAreInOrder(t *testing.T) {
 		}
 		var got strings.Builder
 		for range 30 {
-			got.WriteString(readAnswer(t, r, http.MethodGet).body)
+			got.WriteString(readResponse(t, r, http.MethodGet).body)
 		}
 		if got.String() != want.String() {
 			t.Fatalf("round %d: got %s, want %s", round, got.String(), want.String())
@@ -289,7 +289,7 @@ func held(t testing.TB) (addr string, came <-chan struct{}, answer chan<- struct
 				asked <- struct{}{}
 				<-let
 			}
-			if _, err := io.WriteString(c, okAnswer); err != nil {
+			if _, err := io.WriteString(c, okResponse); err != nil {
 				return
 			}
 		}
@@ -312,7 +312,7 @@ func TestClientLeavesDuringItsRequest(t *testing.T) {
 	c = dial(t, p.Addr())
 	warm(t, c)
 	write(t, c, plainGet)
-	if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.body != "ok" {
+	if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.body != "ok" {
 		t.Errorf("got %+v, want body ok", a)
 	}
 }
@@ -334,7 +334,7 @@ func TestDrainEndsConnections(t *testing.T) {
 		t.Errorf("an idle connection: got %d bytes, %v, want EOF", n, err)
 	}
 	answer <- struct{}{}
-	if a := readAnswer(t, bufio.NewReader(busy), http.MethodPost); a.body != "ok" || a.header.Get("Connection") != "close" {
+	if a := readResponse(t, bufio.NewReader(busy), http.MethodPost); a.body != "ok" || a.header.Get("Connection") != "close" {
 		t.Errorf("got %+v, want body ok, Connection: close", a)
 	}
 	if <-p.done; p.err != nil {
@@ -373,7 +373,7 @@ func TestRequestsShareFewConnections(t *testing.T) {
 			if _, _, err := readRequest(r); err != nil {
 				return
 			}
-			_, _ = io.WriteString(c, okAnswer)
+			_, _ = io.WriteString(c, okResponse)
 		}
 	})
 	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.BackendConns = 1 })
@@ -417,7 +417,7 @@ func TestDataBehindAResponse(t *testing.T) {
 			if err != nil {
 				return
 			}
-			_, _ = io.WriteString(c, okAnswer)
+			_, _ = io.WriteString(c, okResponse)
 			if req.URL.Path == "/more" {
 				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nwrong")
 				let <- struct{}{}
@@ -431,7 +431,7 @@ func TestDataBehindAResponse(t *testing.T) {
 	for range 50 {
 		for _, path := range []string{"/more", "/next"} {
 			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")
-			if a := readAnswer(t, r, http.MethodGet); a.body != "ok" {
+			if a := readResponse(t, r, http.MethodGet); a.body != "ok" {
 				t.Fatalf("%s: got %+v, want body ok", path, a)
 			}
 			if path == "/more" {

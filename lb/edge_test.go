@@ -49,7 +49,7 @@ func recorder(t testing.TB, answer string) (addr string, heads chan string, conn
 	return addr, heads, connections
 }
 
-const okAnswer = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+const okResponse = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 func small(cfg lb.Config) lb.Config {
 	cfg.Limits.HeaderBytes, cfg.Limits.BodyBytes, lb.Tune(&cfg).BufferBody = 4096, 1024, 512
@@ -60,7 +60,7 @@ func small(cfg lb.Config) lb.Config {
 // A request that two parsers could understand differently never reaches a backend.
 func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okAnswer)
+	addr, heads, _ := recorder(t, okResponse)
 	p := start(t, small(foreign(t, addr)))
 	p.settled(t, 1, addr)
 	host := "Host: x\r\n"
@@ -130,7 +130,7 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 // incomplete request.
 func TestChunkedBodyOverTheLimit(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okAnswer)
+	addr, heads, _ := recorder(t, okResponse)
 	p := start(t, small(foreign(t, addr)))
 	p.settled(t, 1, addr)
 	chunk := fmt.Sprintf("%x\r\n%s\r\n", 400, strings.Repeat("a", 400))
@@ -150,7 +150,7 @@ func TestChunkedBodyOverTheLimit(t *testing.T) {
 
 func TestRequestHeaders(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okAnswer)
+	addr, heads, _ := recorder(t, okResponse)
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
 	got := raw(t, p.Addr(), "PUT /a%2Fb//../c;x?q=%zz&r HTTP/1.1\r\nHost: Example:80\r\nConnection: close, X-Secret, content-length, Host\r\n"+
@@ -178,7 +178,7 @@ func TestRequestHeaders(t *testing.T) {
 
 func TestTrustedForwardedIsAppendedTo(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okAnswer)
+	addr, heads, _ := recorder(t, okResponse)
 	cfg := foreign(t, addr)
 	cfg.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	p := start(t, cfg)
@@ -199,7 +199,7 @@ func TestTrustedForwardedIsAppendedTo(t *testing.T) {
 	}
 }
 
-func TestAnswerHeaders(t *testing.T) {
+func TestResponseHeaders(t *testing.T) {
 	t.Parallel()
 	addr, _, _ := recorder(t, "HTTP/1.1 299 Fine by me\r\nConnection: X-Hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\nProxy-Authenticate: x\r\nTrailer: T\r\n"+
 		"x-lower-Case: kept\r\nX-Twice: 1\r\nX-Twice: 2\r\nSet-Cookie: a=b; Path=/\r\nSet-Cookie: c=d\r\nServer: theirs\r\nContent-Type: text/odd\r\n"+
@@ -225,16 +225,16 @@ func TestAnswerHeaders(t *testing.T) {
 
 func TestConnectionsAreReused(t *testing.T) {
 	t.Parallel()
-	addr, _, connections := recorder(t, okAnswer)
+	addr, _, connections := recorder(t, okResponse)
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
 	c := dial(t, p.Addr())
 	r := bufio.NewReader(c)
 	for range 20 {
 		write(t, c, plainGet)
-		readAnswer(t, r, http.MethodGet)
+		readResponse(t, r, http.MethodGet)
 		write(t, c, plainPost("/"))
-		readAnswer(t, r, http.MethodPost)
+		readResponse(t, r, http.MethodPost)
 	}
 	if n := connections.Load(); n != 1 {
 		t.Errorf("%d connections for successive requests, want 1", n)
@@ -243,7 +243,7 @@ func TestConnectionsAreReused(t *testing.T) {
 
 func TestPipelinedRequests(t *testing.T) {
 	t.Parallel()
-	addr, heads, _ := recorder(t, okAnswer)
+	addr, heads, _ := recorder(t, okResponse)
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
 	got := raw(t, p.Addr(), "PUT /1 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\naGET /2 HTTP/1.1\r\nHost: x\r\n\r\nGET /3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
@@ -265,7 +265,7 @@ func TestUnaskedDataOnAnIdleConnection(t *testing.T) {
 		if _, _, err := readRequest(r); err != nil {
 			return
 		}
-		_, _ = io.WriteString(c, okAnswer)
+		_, _ = io.WriteString(c, okResponse)
 		<-speak
 		_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\npoison")
 		spoke <- struct{}{}
@@ -286,7 +286,7 @@ func TestUnaskedDataOnAnIdleConnection(t *testing.T) {
 // Many Connection options would be expensive, because each is compared with each header.
 func TestConnectionOptionsAreBounded(t *testing.T) {
 	t.Parallel()
-	addr, _, _ := recorder(t, okAnswer)
+	addr, _, _ := recorder(t, okResponse)
 	p := start(t, foreign(t, addr))
 	p.settled(t, 1, addr)
 	ask := func(n int) string {

@@ -59,7 +59,7 @@ func TestBusyClientsStay(t *testing.T) {
 				asked <- struct{}{}
 				<-let
 			}
-			_, _ = io.WriteString(c, okAnswer)
+			_, _ = io.WriteString(c, okResponse)
 		}
 	})
 	p := startBefore(t, addr, func(cfg *lb.Config) { cfg.Limits.Conns = 2 })
@@ -83,7 +83,7 @@ func TestBusyClientsStay(t *testing.T) {
 	}
 	close(let)
 	for _, c := range []net.Conn{fresh, used} {
-		if a := readAnswer(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
+		if a := readResponse(t, bufio.NewReader(c), http.MethodGet); a.status != http.StatusOK {
 			t.Errorf("a waiting client got %+v, want 200", a)
 		}
 	}

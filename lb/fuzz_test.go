@@ -58,9 +58,9 @@ func (a *arrivals) serve(c net.Conn, r *bufio.Reader) {
 		if err != nil {
 			return
 		}
-		said := okAnswer
+		said := okResponse
 		if q.Method == http.MethodHead {
-			said = strings.TrimSuffix(okAnswer, "ok")
+			said = strings.TrimSuffix(okResponse, "ok")
 		}
 		if _, err := io.WriteString(c, said); err != nil {
 			return
@@ -222,12 +222,12 @@ func FuzzAnswer(f *testing.F) {
 		if method == http.MethodPut {
 			request = method + " /x HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na"
 		}
-		checkAnswer(t, method, in, exchange(t, p, []byte(request)))
+		checkResponse(t, method, in, exchange(t, p, []byte(request)))
 	})
 }
 
-// checkAnswer compares what the backend has sent with what the client has received.
-func checkAnswer(t *testing.T, method string, said, out []byte) {
+// checkResponse compares what the backend has sent with what the client has received.
+func checkResponse(t *testing.T, method string, said, out []byte) {
 	t.Helper()
 	r := bufio.NewReader(bytes.NewReader(out))
 	got, err := fuzzing.ReadAnswer(r, method)

@@ -139,7 +139,7 @@ func TestShareOfLongRequests(t *testing.T) {
 				return
 			}
 			if req.URL.Path != "/film" {
-				_, _ = io.WriteString(c, okAnswer)
+				_, _ = io.WriteString(c, okResponse)
 				continue
 			}
 			_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n")
@@ -227,7 +227,7 @@ func TestOverloadedLeader(t *testing.T) {
 }
 
 // A backend may respond before it has read the body.
-func TestAnswerBeforeTheBodyWasRead(t *testing.T) {
+func TestResponseBeforeTheBodyWasRead(t *testing.T) {
 	t.Parallel()
 	done := make(chan struct{})
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
@@ -272,7 +272,7 @@ func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
 			return
 		}
 		if req.Method == http.MethodGet {
-			_, _ = io.WriteString(c, okAnswer)
+			_, _ = io.WriteString(c, okResponse)
 			return
 		}
 		_, _ = io.WriteString(c, "HTTP/1.1 503 Service Unavailable\r\nDengine-Node: n1\r\nDengine-Outcome: not-applied\r\nContent-Length: 22\r\n\r\n"+`{"error":"overloaded"}`)

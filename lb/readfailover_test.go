@@ -214,7 +214,7 @@ func TestRefusalThatArrivesInParts(t *testing.T) {
 				return
 			}
 			if req.URL.Path != "/kv/a" || asked.Add(1) > 1 { // the others are the balancer's probes
-				_, _ = io.WriteString(c, okAnswer)
+				_, _ = io.WriteString(c, okResponse)
 				continue
 			}
 			_, _ = io.WriteString(c, "HTTP/1.1 503 Service Unavailable\r\nDengine-Node: n1\r\nContent-Length: 21\r\n\r\n")

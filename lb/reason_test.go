@@ -69,7 +69,7 @@ func TestBackendThatIsLeftOutHasAReason(t *testing.T) {
 
 // If the head of a response is too long, the error names the setting, and the request is not sent
 // again.
-func TestAnswerWithALongHead(t *testing.T) {
+func TestResponseWithALongHead(t *testing.T) {
 	t.Parallel()
 	var asked atomic.Int64
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {

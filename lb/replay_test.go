@@ -18,7 +18,7 @@ import (
 
 // If a leader dies with a write, the next leader gets the write under the same number, and the
 // client sees no error.
-func TestLostAnswerIsAskedForAgain(t *testing.T) {
+func TestWriteWithLostResponseIsReplayed(t *testing.T) {
 	t.Parallel()
 	for name, when := range map[string]func(func(*fasthttp.RequestCtx) bool) fault{
 		"executed":     func(f func(*fasthttp.RequestCtx) bool) fault { return fault{after: f} },
@@ -160,7 +160,7 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 		method string
 		elect  func(*keepers)
 	}{
-		"without a number":   {func(cfg *lb.Config) { lb.Tune(cfg).Identities = false }, "PUT", func(k *keepers) { k.nodes[1].lead(3) }},
+		"without a number":   {func(cfg *lb.Config) { lb.Tune(cfg).NumberWrites = false }, "PUT", func(k *keepers) { k.nodes[1].lead(3) }},
 		"streamed":           {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, "PUT", func(k *keepers) { k.nodes[1].lead(3) }},
 		"the same leader":    {func(*lb.Config) {}, "PUT", func(k *keepers) { k.nodes[0].lead(3) }},
 		"no leader for once": {func(*lb.Config) {}, "PUT", func(k *keepers) { k.nodes[0].follow(3); k.nodes[0].lead(4) }},
@@ -175,7 +175,7 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 			c.change(&cfg)
 			p := start(t, cfg)
 			p.settled(t, 3, "n1")
-			if lb.Tune(&cfg).Identities {
+			if lb.Tune(&cfg).NumberWrites {
 				p.session(t, "open")
 			}
 			answer := async(client(t), c.method, p.url("/kv/a"), "x")
@@ -200,7 +200,7 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 		config  func(*lb.Config)
 		cluster func(*keepers)
 	}{
-		"switched off": {func(cfg *lb.Config) { lb.Tune(cfg).Identities = false }, func(*keepers) {}},
+		"switched off": {func(cfg *lb.Config) { lb.Tune(cfg).NumberWrites = false }, func(*keepers) {}},
 		"streamed":     {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 1 }, func(*keepers) {}},
 		"not kept": {func(*lb.Config) {}, func(k *keepers) {
 			for _, n := range k.nodes {

@@ -51,7 +51,7 @@ func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 	t.Parallel()
 	const forged = "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nforged"
 	const head = "HTTP/1.1 200 OK\r\nContent-Length: 44\r\n\r\n"
-	for name, misbehave := range map[string]func(c net.Conn, isAnswered <-chan struct{}){
+	for name, misbehave := range map[string]func(c net.Conn, hasResponded <-chan struct{}){
 		"a body behind the head": func(c net.Conn, _ <-chan struct{}) {
 			_, _ = io.WriteString(c, head+forged)
 		},
@@ -59,21 +59,21 @@ func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 			_, _ = io.WriteString(c, head)
 			_, _ = io.WriteString(c, forged)
 		},
-		"a body while the connection is idle": func(c net.Conn, isAnswered <-chan struct{}) {
+		"a body while the connection is idle": func(c net.Conn, hasResponded <-chan struct{}) {
 			_, _ = io.WriteString(c, head)
-			<-isAnswered
+			<-hasResponded
 			_, _ = io.WriteString(c, forged)
 		},
-		"the end of the stream, with TLS only as close_notify": func(c net.Conn, isAnswered <-chan struct{}) {
+		"the end of the stream, with TLS only as close_notify": func(c net.Conn, hasResponded <-chan struct{}) {
 			_, _ = io.WriteString(c, head)
-			<-isAnswered
+			<-hasResponded
 			_ = c.(interface{ CloseWrite() error }).CloseWrite()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
-				isAnswered := make(chan struct{})
+				hasResponded := make(chan struct{})
 				hasMisbehaved := make(chan struct{})
 				p := front(func(c net.Conn, r *bufio.Reader) {
 					for {
@@ -85,12 +85,12 @@ func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 							_, _ = io.WriteString(c, homePage)
 							continue
 						}
-						misbehave(c, isAnswered)
+						misbehave(c, hasResponded)
 						close(hasMisbehaved)
 					}
 				})
 				do(t, client(t), "HEAD", p.url("/file"), "")
-				close(isAnswered)
+				close(hasResponded)
 				<-hasMisbehaved
 				if r := do(t, client(t), "POST", p.url("/"), ""); r.body != "home" {
 					t.Errorf("the next client gets %d %q, want the home page", r.status, r.body)

@@ -166,13 +166,13 @@ func TestIdentitiesCanBeSwitchedOff(t *testing.T) {
 			t.Fatalf("got %+v, want status 200", r)
 		}
 	}
-	lb.Tune(&cfg).Identities = false
+	lb.Tune(&cfg).NumberWrites = false
 	if err := p.Reload(cfg); err != nil {
 		t.Fatal(err)
 	}
 	p.session(t, "off")
 	write("/kv/off")
-	lb.Tune(&cfg).Identities = true
+	lb.Tune(&cfg).NumberWrites = true
 	if err := p.Reload(cfg); err != nil {
 		t.Fatal(err)
 	}

@@ -46,7 +46,7 @@ func TestSlowReader(t *testing.T) {
 	}
 	r := bufio.NewReader(c)
 	for i := range n {
-		if a := readAnswer(t, r, http.MethodGet); a.body != body(fmt.Sprintf("/%d", i)) {
+		if a := readResponse(t, r, http.MethodGet); a.body != body(fmt.Sprintf("/%d", i)) {
 			t.Fatalf("response %d: got %d bytes, %.40q, want the body of that request", i, len(a.body), a.body)
 		}
 	}
@@ -67,7 +67,7 @@ func TestDataBehindAFullBuffer(t *testing.T) {
 	for range 3 {
 		for path, want := range map[string]int{"/busy": http.StatusServiceUnavailable, "/next": http.StatusOK} {
 			write(t, c, plainPost(path))
-			if a := readAnswer(t, r, http.MethodPost); a.status != want || a.body == "wrong" {
+			if a := readResponse(t, r, http.MethodPost); a.status != want || a.body == "wrong" {
 				t.Fatalf("%s: got %d %.20q, want %d and a body other than \"wrong\"", path, a.status, a.body, want)
 			}
 		}
@@ -90,7 +90,7 @@ func TestReloadDuringAWrite(t *testing.T) {
 	if err := p.Reload(cfg); err != nil {
 		t.Fatal(err)
 	}
-	if a := readAnswer(t, bufio.NewReader(c), http.MethodPost); a.header.Get("Dengine-Outcome") != "unknown" {
+	if a := readResponse(t, bufio.NewReader(c), http.MethodPost); a.header.Get("Dengine-Outcome") != "unknown" {
 		t.Errorf("write during a reload: got %d %s, outcome %q, want outcome unknown", a.status, a.body, a.header.Get("Dengine-Outcome"))
 	}
 }
@@ -113,7 +113,7 @@ func TestBackendWithOneSlowPath(t *testing.T) {
 	r := bufio.NewReader(busy)
 	get := func() {
 		write(t, busy, plainGet)
-		if a := readAnswer(t, r, http.MethodGet); a.body != "ok" {
+		if a := readResponse(t, r, http.MethodGet); a.body != "ok" {
 			t.Fatalf("got %+v, want body ok", a)
 		}
 	}
@@ -148,7 +148,7 @@ func TestBackendClosesItsConnection(t *testing.T) {
 			if err != nil {
 				return
 			}
-			said := okAnswer
+			said := okResponse
 			switch {
 			case req.URL.Path == "/last":
 				said, n = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok", 1000
@@ -165,7 +165,7 @@ func TestBackendClosesItsConnection(t *testing.T) {
 	for range 5 {
 		for _, path := range []string{"/last", "/next"} {
 			write(t, c, "GET "+path+" HTTP/1.1\r\nHost: x\r\n\r\n")
-			if a := readAnswer(t, r, http.MethodGet); a.body != "ok" || a.header.Get("Connection") != "" {
+			if a := readResponse(t, r, http.MethodGet); a.body != "ok" || a.header.Get("Connection") != "" {
 				t.Fatalf("%s: got %+v, want body ok and no Connection header", path, a)
 			}
 		}

@@ -19,7 +19,7 @@ func TestStalledBody(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			addr, heads, _ := recorder(t, okAnswer)
+			addr, heads, _ := recorder(t, okResponse)
 			cfg := small(foreign(t, addr))
 			lb.Tune(&cfg).Limits.HeaderTimeout, cfg.Limits.BodyBytes = time.Hour, 1<<20
 			p := start(t, cfg)

@@ -249,7 +249,7 @@ func TestRunEndsDespiteAHungMux(t *testing.T) {
 			if leaves {
 				_ = c.(*net.TCPConn).SetLinger(0)
 				_ = c.Close()
-			} else if a := readAnswer(t, bufio.NewReader(c), http.MethodPut); a.header.Get("Dengine-Outcome") != "unknown" {
+			} else if a := readResponse(t, bufio.NewReader(c), http.MethodPut); a.header.Get("Dengine-Outcome") != "unknown" {
 				t.Errorf("got %+v, want Dengine-Outcome: unknown", a)
 			}
 			p.stop()

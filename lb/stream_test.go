@@ -188,7 +188,7 @@ func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 	}
 }
 
-func TestHeadAndEmptyAnswers(t *testing.T) {
+func TestHeadAndEmptyResponses(t *testing.T) {
 	t.Parallel()
 	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
 		for {

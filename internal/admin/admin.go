@@ -102,7 +102,7 @@ func (c *Client) Members(ctx context.Context) (healthcheck.Membership, error) {
 const leaderTimeout = 2 * time.Second
 
 // FromLeader returns the members according to the leader that m names, from its health port. It
-// returns m itself if the leader does not answer in time.
+// returns m itself if the leader does not respond in time.
 func FromLeader(ctx context.Context, m healthcheck.Membership) healthcheck.Membership {
 	if m.Leader.ID == m.Node || m.Leader.Health == "" {
 		return m

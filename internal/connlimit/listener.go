@@ -182,7 +182,7 @@ func (l *Listener) tryAdmit(c *Client, now time.Time, hasPlace bool) bool {
 	if hasPlace {
 		limit = math.MaxInt64
 	}
-	if l.closing > maxClosing || !l.shares.Take(c.from, 1, limit) {
+	if l.closing > maxClosing || !l.shares.TryAcquire(c.from, 1, limit) {
 		return false
 	}
 	c.idle.Store(stamp(now))
@@ -202,15 +202,15 @@ func (l *Listener) Attribute(c *Client, from netip.Addr) bool {
 	defer c.SetIdle(now)
 	from = network(from)
 	l.mu.Lock()
-	l.shares.Give(c.from, 1)
-	fits := l.shares.Take(from, 1, int64(l.limit))
+	l.shares.Release(c.from, 1)
+	fits := l.shares.TryAcquire(from, 1, int64(l.limit))
 	var evicted *Client
 	if !fits {
 		evicted, _ = l.takeOldest(from, stamp(now))
 		if evicted == nil {
 			from = c.from // until the caller closes the connection, it counts for the proxy
 		}
-		l.shares.Take(from, 1, math.MaxInt64)
+		l.shares.TryAcquire(from, 1, math.MaxInt64)
 	}
 	c.from = from
 	l.mu.Unlock()
@@ -272,7 +272,7 @@ func (l *Listener) takeOldest(from netip.Addr, now int64) (c *Client, wait time.
 		// The swap fails if the client has been busy since the scan, or was released.
 		if idle.has(c) && c.idle.CompareAndSwap(since, gone) {
 			l.closing++
-			l.shares.Give(c.from, 1)
+			l.shares.Release(c.from, 1)
 			return c, 0
 		}
 	}
@@ -295,7 +295,7 @@ func (l *Listener) Release(c *Client) {
 	if wasEvicted {
 		l.closing--
 	} else {
-		l.shares.Give(c.from, 1)
+		l.shares.Release(c.from, 1)
 	}
 	l.mu.Unlock()
 	select {

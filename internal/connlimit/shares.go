@@ -16,8 +16,9 @@ type Shares struct {
 	byClient map[netip.Addr]int64
 }
 
-// Take takes n units for a client, and reports whether they were available. Give must follow.
-func (s *Shares) Take(client netip.Addr, n, limit int64) bool {
+// TryAcquire takes n units for a client, and reports whether they were available. Release must
+// follow.
+func (s *Shares) TryAcquire(client netip.Addr, n, limit int64) bool {
 	client = network(client)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -59,8 +60,8 @@ func (s *Shares) hasMostLocked(client netip.Addr) bool {
 	return true
 }
 
-// Give returns units that Take has taken.
-func (s *Shares) Give(client netip.Addr, n int64) {
+// Release returns units that TryAcquire has taken.
+func (s *Shares) Release(client netip.Addr, n int64) {
 	client = network(client)
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,7 +13,7 @@ func TestShares(t *testing.T) {
 	var s connlimit.Shares
 	take := func(client netip.Addr, n int64, want bool) {
 		t.Helper()
-		if got := s.Take(client, n, 100); got != want {
+		if got := s.TryAcquire(client, n, 100); got != want {
 			t.Errorf("%v takes %d of %d that are in use: got %v, want %v", client, n, s.Used(), got, want)
 		}
 	}
@@ -22,11 +22,11 @@ func TestShares(t *testing.T) {
 	take(b, 20, true)
 	take(c, 6, false) // only 5 are left
 	take(c, 5, true)
-	s.Give(a, 75)
+	s.Release(a, 75)
 	take(a, 50, true)
 	take(a, 1, false)
-	s.Give(a, 50)
-	s.Give(b, 25) // c has the same prefix
+	s.Release(a, 50)
+	s.Release(b, 25) // c has the same prefix
 	if n := s.Used(); n != 0 {
 		t.Errorf("%d are in use at the end, want 0", n)
 	}

@@ -55,7 +55,7 @@ func normalizeExpect(h *fasthttp.RequestHeader) {
 	}
 }
 
-// handleError answers a request that fasthttp could not read.
+// handleError responds to a request that fasthttp could not read.
 func (s *Server) handleError(ctx *fasthttp.RequestCtx, err error) {
 	x := exchangeOf(ctx)
 	x.Head.Method = nil
@@ -80,7 +80,7 @@ func (s *Server) handleExpect(ctx *fasthttp.RequestCtx) int {
 // the connection can stay open.
 const maxDiscarded = 64 << 10
 
-// handle answers a request.
+// handle responds to a request.
 func (s *Server) handle(ctx *fasthttp.RequestCtx) {
 	x := exchangeOf(ctx)
 	if !s.admit(x) {

@@ -47,5 +47,5 @@ func (h OperatorHandler) Serve(x *Exchange) {
 	h(x.ctx)
 }
 
-// Stamp implements Handler.
-func (OperatorHandler) Stamp(*Exchange, bool) {}
+// AddErrorHeaders implements Handler.
+func (OperatorHandler) AddErrorHeaders(*Exchange, bool) {}

@@ -132,9 +132,9 @@ func (p *Page) update(sample bool) <-chan struct{} {
 func (p *Page) count(now time.Time) counters {
 	t := p.proxy.Traffic
 	c := counters{at: now, held: p.proxy.Queue.Total.Load(), replays: t.Replays.Load()}
-	for class := range t.Answers {
-		for i := range t.Answers[class] {
-			n := t.Answers[class][i].Load()
+	for class := range t.Responses {
+		for i := range t.Responses[class] {
+			n := t.Responses[class][i].Load()
 			c.responses[class] += n
 			if i == 5 { // status 5xx
 				c.errors += n
@@ -158,7 +158,7 @@ func stateOf(v *routing.View, conditions []routing.Condition) state {
 		s.Gap = milliseconds(v.Gap)
 	}
 	for i, n := range v.Nodes {
-		leads := i == v.LeaderIndex && !v.Pending
+		leads := i == v.LeaderIndex && !v.IsLeaderPending
 		name := n.Backend.Name()
 		if leads {
 			s.Leader = name

@@ -57,7 +57,7 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 func (p *Page) join(v *viewer) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.hasEnded || !p.places.Take(v.from, 1, maxViewers) {
+	if p.hasEnded || !p.places.TryAcquire(v.from, 1, maxViewers) {
 		return false
 	}
 	// The history has the events, the sample and the slow requests of the present state.
@@ -97,7 +97,7 @@ func (v *viewer) send(frame []byte) {
 // drop ends the stream. The page's lock is held.
 func (v *viewer) drop() {
 	delete(v.page.viewers, v)
-	v.page.places.Give(v.from, 1)
+	v.page.places.Release(v.from, 1)
 	close(v.frames)
 }
 

@@ -11,7 +11,7 @@ import (
 
 // API is the part of the HTTP API of dengine nodes that a request belongs to. A program that embeds
 // a node may have other routes on the same port. The balancer does not know these: see
-// Situation.MayEndNodes.
+// Situation.MayCrashNodes.
 type API uint8
 
 const (

@@ -26,12 +26,12 @@ func (c Class) String() string {
 type ending uint8
 
 const (
-	Answered    ending = iota // the head of a response arrived
+	Responded   ending = iota // the head of a response arrived
 	Unreachable               // there was no connection, or none for this client
 	Broken                    // the connection broke, or the response was not valid HTTP
 	TimedOut                  // no response arrived in time
 	TooLong                   // the head of the response was too long
-	ClientLeft                // the client did not send all of the request body
+	ClientLeft                // the client has left, or did not send all of the request body
 )
 
 // Attempt is the result of sending a request to a backend once.
@@ -47,21 +47,21 @@ type Attempt struct {
 	// IsDecided means that the response is what the state machine decided for the write's sequence
 	// number, in this attempt or an earlier one.
 	IsDecided bool
-	// Expired means that the cluster does not know the session. This attempt was not executed, but
-	// earlier ones may have been.
-	Expired bool
+	// SessionExpired means that the cluster does not know the session. This attempt was not
+	// executed, but earlier ones may have been.
+	SessionExpired bool
 	// FailedOver means that the balancer ended the attempt of a read early, because the backend
-	// would not have answered.
+	// would not have responded.
 	FailedOver bool
 }
 
 // Succeeded reports whether the response is no error. The client then gets it in every Situation.
-func (a Attempt) Succeeded() bool { return a.End == Answered && a.Status < fasthttp.StatusBadRequest }
+func (a Attempt) Succeeded() bool { return a.End == Responded && a.Status < fasthttp.StatusBadRequest }
 
 // Uncertain reports whether this attempt of a write may have been executed, although the client
 // would get an error.
 func (a Attempt) Uncertain() bool {
-	if a.End == Answered {
+	if a.End == Responded {
 		return a.Outcome == protocol.OutcomeUnknown && a.Status >= fasthttp.StatusInternalServerError
 	}
 	return a.Sent
@@ -70,7 +70,7 @@ func (a Attempt) Uncertain() bool {
 // isRefusal reports whether the backend rejected the write for a reason that may pass, and did not
 // execute it.
 func (a Attempt) isRefusal() bool {
-	return a.End == Answered && a.Status == fasthttp.StatusServiceUnavailable && a.Outcome == protocol.NotApplied
+	return a.End == Responded && a.Status == fasthttp.StatusServiceUnavailable && a.Outcome == protocol.NotApplied
 }
 
 // Situation is the state of a request after an attempt.
@@ -83,11 +83,13 @@ type Situation struct {
 	HasWaited      bool // the request has waited for a backend before
 	HasNumber      bool // the write has a sequence number
 	InDoubtBefore  bool // an earlier attempt may have been executed
-	IsForeign      bool // the request is not for the nodes' API
-	// MayEndNodes means that two nodes have lost a request to a route of their program. Its handler
-	// may have ended their processes, and must not end a third one.
-	MayEndNodes bool
-	HasRetried  bool // a backend has received the request in an earlier attempt
+	IsAppRequest   bool // the request is for another service or a route, and not for the nodes' API
+	// MayCrashNodes means that two nodes have lost a request to a route of their program. Its handler
+	// may have crashed them, and must not crash a third one.
+	MayCrashNodes bool
+	// HasUsedRetry means that a backend has received the request in an earlier attempt. It is never
+	// set for a request to a route, whose retries MayCrashNodes limits instead.
+	HasUsedRetry bool
 }
 
 // InDoubt reports whether an attempt of the write may have been executed, and its outcome is
@@ -117,20 +119,20 @@ const (
 	Fail                      // the client gets an error from the balancer
 )
 
-// Decide returns what follows an attempt. A read may be sent as often as necessary. A write may be
+// Decide returns what follows an attempt. Sending a read again is always safe. A write may be
 // sent again only if no attempt was executed: no byte was sent, or the backend says so. Otherwise
 // it may only be sent again under its sequence number, to a backend that executes each number once.
 func Decide(s Situation) Verdict {
 	a := s.Attempt
 	switch {
-	case a.End == Answered:
+	case a.End == Responded:
 		return decideResponse(s)
-	case a.End == ClientLeft, s.MayEndNodes:
+	case a.End == ClientLeft, s.MayCrashNodes:
 		return Fail
 	case s.InDoubt():
 		return s.replayOrFail()
 	// From here on, the request is a read, or a write that was not sent.
-	case a.Sent && !s.Repeatable, a.Sent && s.IsForeign && s.HasRetried:
+	case a.Sent && !s.Repeatable, a.Sent && s.IsAppRequest && s.HasUsedRetry:
 		return Fail // the body is gone, or a request of unknown cost has had its one retry
 	case !s.HasTime, a.End == TooLong, a.End == TimedOut && a.Sent && !a.FailedOver:
 		return Fail // another backend would do the same work with the same result
@@ -152,9 +154,9 @@ func decideResponse(s Situation) Verdict {
 	a := s.Attempt
 	replayCanHelp := a.Uncertain() && s.replayOrFail() == Replay
 	switch {
-	case a.Expired && (s.InDoubtBefore || !s.Repeatable || !s.HasTime):
+	case a.SessionExpired && (s.InDoubtBefore || !s.Repeatable || !s.HasTime):
 		return Fail // the next session does not know the earlier attempts
-	case a.Expired:
+	case a.SessionExpired:
 		return Hold // the write was never executed, so it can move to the next session
 	case a.IsDecided: // another attempt would bring the same response
 		return Forward
@@ -164,7 +166,7 @@ func decideResponse(s Situation) Verdict {
 		return s.replayOrFail()
 	case a.Status != fasthttp.StatusServiceUnavailable || !s.Repeatable || !s.HasTime:
 		return Forward
-	case s.Class == Write && !a.isRefusal(), s.IsForeign && a.Outcome != protocol.NotApplied:
+	case s.Class == Write && !a.isRefusal(), s.IsAppRequest && a.Outcome != protocol.NotApplied:
 		return Forward // a service may have its own reasons for a 503
 	case s.HasAlternative:
 		return RetryOther

@@ -8,8 +8,8 @@ import (
 
 func TestDecide(t *testing.T) {
 	t.Parallel()
-	answered := func(status int, m protocol.Outcome) Attempt {
-		return Attempt{End: Answered, Sent: true, Status: status, Outcome: m}
+	responded := func(status int, m protocol.Outcome) Attempt {
+		return Attempt{End: Responded, Sent: true, Status: status, Outcome: m}
 	}
 	all := Situation{Repeatable: true, HasAlternative: true, HasTime: true}
 	with := func(c Class, a Attempt, change ...func(*Situation)) Situation {
@@ -23,7 +23,7 @@ func TestDecide(t *testing.T) {
 	alone := func(s *Situation) { s.HasAlternative = false }
 	late := func(s *Situation) { s.HasTime = false }
 	streamed := func(s *Situation) { s.Repeatable = false }
-	foreign := func(s *Situation) { s.IsForeign = true }
+	foreign := func(s *Situation) { s.IsAppRequest = true }
 	unready := func(s *Situation) { s.Attempt.Unready = true }
 	waited := func(s *Situation) { s.HasWaited = true }
 	numbered := func(s *Situation) { s.HasNumber = true }
@@ -31,22 +31,22 @@ func TestDecide(t *testing.T) {
 	echoed := func(s *Situation) { s.Attempt.IsDecided = true }
 	broke, timedOut := Attempt{End: Broken, Sent: true}, Attempt{End: TimedOut, Sent: true}
 	left := Attempt{End: TimedOut, Sent: true, FailedOver: true}
-	expired := Attempt{End: Answered, Sent: true, Status: 409, Outcome: protocol.OutcomeUnknown, Expired: true}
+	expired := Attempt{End: Responded, Sent: true, Status: 409, Outcome: protocol.OutcomeUnknown, SessionExpired: true}
 
 	for name, c := range map[string]struct {
 		in   Situation
 		want Verdict
 	}{
-		"write, 200":                          {with(Write, answered(200, "")), Forward},
-		"write, 500":                          {with(Write, answered(500, "")), Forward},
-		"write, foreign 503":                  {with(Write, answered(503, "")), Forward},
-		"write, 503 unknown":                  {with(Write, answered(503, protocol.OutcomeUnknown)), Forward},
-		"write, 504 unknown":                  {with(Write, answered(504, protocol.OutcomeUnknown)), Forward},
-		"write, 412 not applied":              {with(Write, answered(412, protocol.NotApplied)), Forward},
-		"write, 503 not applied, another":     {with(Write, answered(503, protocol.NotApplied)), RetryOther},
-		"write, 503 not applied":              {with(Write, answered(503, protocol.NotApplied), alone), Hold},
-		"write, 503 not applied, late":        {with(Write, answered(503, protocol.NotApplied), alone, late), Forward},
-		"write, 503 not applied, streamed":    {with(Write, answered(503, protocol.NotApplied), streamed), Forward},
+		"write, 200":                          {with(Write, responded(200, "")), Forward},
+		"write, 500":                          {with(Write, responded(500, "")), Forward},
+		"write, foreign 503":                  {with(Write, responded(503, "")), Forward},
+		"write, 503 unknown":                  {with(Write, responded(503, protocol.OutcomeUnknown)), Forward},
+		"write, 504 unknown":                  {with(Write, responded(504, protocol.OutcomeUnknown)), Forward},
+		"write, 412 not applied":              {with(Write, responded(412, protocol.NotApplied)), Forward},
+		"write, 503 not applied, another":     {with(Write, responded(503, protocol.NotApplied)), RetryOther},
+		"write, 503 not applied":              {with(Write, responded(503, protocol.NotApplied), alone), Hold},
+		"write, 503 not applied, late":        {with(Write, responded(503, protocol.NotApplied), alone, late), Forward},
+		"write, 503 not applied, streamed":    {with(Write, responded(503, protocol.NotApplied), streamed), Forward},
 		"write, refused":                      {with(Write, Attempt{End: Unreachable}, alone), Hold},
 		"write, refused, another":             {with(Write, Attempt{End: Unreachable}), RetryOther},
 		"write, refused, late":                {with(Write, Attempt{End: Unreachable}, late), Fail},
@@ -57,15 +57,15 @@ func TestDecide(t *testing.T) {
 		"write, stale after a byte":           {with(Write, Attempt{End: Broken, Sent: true, Reused: true}), Fail},
 		"write, timed out":                    {with(Write, Attempt{End: TimedOut, Sent: true}), Fail},
 		"write, client left":                  {with(Write, Attempt{End: ClientLeft}), Fail},
-		"read, 200":                           {with(Read, answered(200, "")), Forward},
-		"read, 404":                           {with(Read, answered(404, "")), Forward},
-		"read, 502":                           {with(Read, answered(502, "")), Forward},
-		"read, 503":                           {with(Read, answered(503, "")), RetryOther},
-		"read, foreign 503":                   {with(Read, answered(503, ""), foreign), Forward},
-		"read, foreign 503, not applied":      {with(Read, answered(503, protocol.NotApplied), foreign), RetryOther},
-		"read, 503 by all":                    {with(Read, answered(503, ""), alone), Forward},
-		"read, 503 by all, unready":           {with(Read, answered(503, ""), alone, unready), Hold},
-		"read, 503, late":                     {with(Read, answered(503, ""), late), Forward},
+		"read, 200":                           {with(Read, responded(200, "")), Forward},
+		"read, 404":                           {with(Read, responded(404, "")), Forward},
+		"read, 502":                           {with(Read, responded(502, "")), Forward},
+		"read, 503":                           {with(Read, responded(503, "")), RetryOther},
+		"read, foreign 503":                   {with(Read, responded(503, ""), foreign), Forward},
+		"read, foreign 503, not applied":      {with(Read, responded(503, protocol.NotApplied), foreign), RetryOther},
+		"read, 503 by all":                    {with(Read, responded(503, ""), alone), Forward},
+		"read, 503 by all, unready":           {with(Read, responded(503, ""), alone, unready), Hold},
+		"read, 503, late":                     {with(Read, responded(503, ""), late), Forward},
 		"read, refused":                       {with(Read, Attempt{End: Unreachable}), RetryOther},
 		"read, refused by all":                {with(Read, Attempt{End: Unreachable}, alone), Hold},
 		"read, stale":                         {with(Read, Attempt{End: Broken, Sent: true, Reused: true}), RetrySame},
@@ -79,33 +79,33 @@ func TestDecide(t *testing.T) {
 		"read, failed over, alone":            {with(Read, left, alone), Hold},
 		"read, failed over, late":             {with(Read, left, late), Fail},
 		"read, body streamed, broke":          {with(Read, Attempt{End: Broken, Sent: true}, streamed), Fail},
-		"read, body streamed, 503":            {with(Read, answered(503, ""), streamed), Forward},
+		"read, body streamed, 503":            {with(Read, responded(503, ""), streamed), Forward},
 		"read, client left":                   {with(Read, Attempt{End: ClientLeft, Sent: true}), Fail},
 		"write, client left in a sent stream": {with(Write, Attempt{End: ClientLeft, Sent: true}, streamed), Fail},
 
-		"numbered, 200":                              {with(Write, answered(200, ""), numbered, echoed), Forward},
-		"numbered, 412":                              {with(Write, answered(412, protocol.NotApplied), numbered, echoed), Forward},
+		"numbered, 200":                              {with(Write, responded(200, ""), numbered, echoed), Forward},
+		"numbered, 412":                              {with(Write, responded(412, protocol.NotApplied), numbered, echoed), Forward},
 		"numbered, broke":                            {with(Write, broke, numbered), Replay},
 		"numbered, broke, stale":                     {with(Write, Attempt{End: Broken, Sent: true, Reused: true}, numbered), Replay},
 		"numbered, broke, late":                      {with(Write, broke, numbered, late), Fail},
 		"numbered, broke, streamed":                  {with(Write, broke, numbered, streamed), Fail},
 		"numbered, timed out":                        {with(Write, timedOut, numbered), Replay},
-		"numbered, 504 unknown":                      {with(Write, answered(504, protocol.OutcomeUnknown), numbered), Replay},
-		"numbered, 503 unknown":                      {with(Write, answered(503, protocol.OutcomeUnknown), numbered), Replay},
-		"numbered, 504 unknown, late":                {with(Write, answered(504, protocol.OutcomeUnknown), numbered, late), Forward},
-		"numbered, 409 unknown":                      {with(Write, answered(409, protocol.OutcomeUnknown), numbered), Forward},
-		"numbered, 503 not applied":                  {with(Write, answered(503, protocol.NotApplied), numbered, alone), Hold},
+		"numbered, 504 unknown":                      {with(Write, responded(504, protocol.OutcomeUnknown), numbered), Replay},
+		"numbered, 503 unknown":                      {with(Write, responded(503, protocol.OutcomeUnknown), numbered), Replay},
+		"numbered, 504 unknown, late":                {with(Write, responded(504, protocol.OutcomeUnknown), numbered, late), Forward},
+		"numbered, 409 unknown":                      {with(Write, responded(409, protocol.OutcomeUnknown), numbered), Forward},
+		"numbered, 503 not applied":                  {with(Write, responded(503, protocol.NotApplied), numbered, alone), Hold},
 		"numbered, refused":                          {with(Write, Attempt{End: Unreachable}, numbered, alone), Hold},
 		"numbered, session expired":                  {with(Write, expired, numbered, alone), Hold},
 		"numbered, session expired, late":            {with(Write, expired, numbered, alone, late), Fail},
-		"in doubt, 200":                              {with(Write, answered(200, ""), doubted, echoed), Forward},
-		"in doubt, 412":                              {with(Write, answered(412, protocol.NotApplied), doubted, echoed), Forward},
-		"in doubt, 200 without a number":             {with(Write, answered(200, ""), doubted), Forward},
-		"in doubt, 413 without a number":             {with(Write, answered(413, protocol.NotApplied), doubted), Forward},
-		"in doubt, 503 not applied":                  {with(Write, answered(503, protocol.NotApplied), doubted, alone), Replay},
-		"in doubt, 503 not applied, late":            {with(Write, answered(503, protocol.NotApplied), doubted, late), Fail},
-		"in doubt, 503 not applied under its number": {with(Write, answered(503, protocol.NotApplied), doubted, echoed, alone), Forward},
-		"in doubt, 504 unknown":                      {with(Write, answered(504, protocol.OutcomeUnknown), doubted, alone), Replay},
+		"in doubt, 200":                              {with(Write, responded(200, ""), doubted, echoed), Forward},
+		"in doubt, 412":                              {with(Write, responded(412, protocol.NotApplied), doubted, echoed), Forward},
+		"in doubt, 200 without a number":             {with(Write, responded(200, ""), doubted), Forward},
+		"in doubt, 413 without a number":             {with(Write, responded(413, protocol.NotApplied), doubted), Forward},
+		"in doubt, 503 not applied":                  {with(Write, responded(503, protocol.NotApplied), doubted, alone), Replay},
+		"in doubt, 503 not applied, late":            {with(Write, responded(503, protocol.NotApplied), doubted, late), Fail},
+		"in doubt, 503 not applied under its number": {with(Write, responded(503, protocol.NotApplied), doubted, echoed, alone), Forward},
+		"in doubt, 504 unknown":                      {with(Write, responded(504, protocol.OutcomeUnknown), doubted, alone), Replay},
 		"in doubt, refused":                          {with(Write, Attempt{End: Unreachable}, doubted, alone), Replay},
 		"in doubt, refused, late":                    {with(Write, Attempt{End: Unreachable}, doubted, late), Fail},
 		"in doubt, broke":                            {with(Write, broke, doubted), Replay},
@@ -125,13 +125,13 @@ func TestDecideNeverDoublesAWrite(t *testing.T) {
 	everySituation(func(s Situation) {
 		a := s.Attempt
 		// this attempt was not executed, or its outcome is known
-		notNow := a.End == Answered && (a.Outcome == protocol.NotApplied || a.Expired || a.IsDecided) || !a.Sent
-		before := s.InDoubtBefore && !(a.End == Answered && a.IsDecided)
+		notNow := a.End == Responded && (a.Outcome == protocol.NotApplied || a.SessionExpired || a.IsDecided) || !a.Sent
+		before := s.InDoubtBefore && !(a.End == Responded && a.IsDecided)
 		v := Decide(s)
 		switch v {
 		case Forward, Fail:
 		case Replay:
-			if !s.HasNumber || !s.Repeatable || !s.HasTime || a.Expired {
+			if !s.HasNumber || !s.Repeatable || !s.HasTime || a.SessionExpired {
 				t.Fatalf("%+v: replayed, want a replay only with a number, a repeatable request and time left", s)
 			}
 		default:
@@ -156,7 +156,7 @@ func TestDecideNeverDoublesAWrite(t *testing.T) {
 func everySituation(visit func(Situation)) {
 	bits := 0
 	flag := func() bool { b := bits&1 == 1; bits >>= 1; return b }
-	for end := Answered; end <= ClientLeft; end++ {
+	for end := Responded; end <= ClientLeft; end++ {
 		for _, m := range []protocol.Outcome{"", protocol.NotApplied, protocol.OutcomeUnknown} {
 			for _, status := range []int{200, 409, 500, 502, 503, 504} {
 				for i := range 1 << 11 {
@@ -164,11 +164,11 @@ func everySituation(visit func(Situation)) {
 					s := Situation{Class: Write, Attempt: Attempt{End: end, Status: status, Outcome: m, Sent: flag(), Reused: flag()}}
 					s.Repeatable, s.HasAlternative, s.HasTime, s.HasWaited = flag(), flag(), flag(), flag()
 					s.HasNumber, s.InDoubtBefore = flag(), flag()
-					if end == Answered { // the following fields describe a response
+					if end == Responded { // the following fields describe a response
 						s.Attempt.Sent = true
-						s.Attempt.Unready, s.Attempt.IsDecided, s.Attempt.Expired = flag(), flag(), flag()
-						s.Attempt.IsDecided = s.Attempt.IsDecided && s.HasNumber && !s.Attempt.Expired
-						s.Attempt.Expired = s.Attempt.Expired && s.HasNumber && status == 409 && m == protocol.OutcomeUnknown
+						s.Attempt.Unready, s.Attempt.IsDecided, s.Attempt.SessionExpired = flag(), flag(), flag()
+						s.Attempt.IsDecided = s.Attempt.IsDecided && s.HasNumber && !s.Attempt.SessionExpired
+						s.Attempt.SessionExpired = s.Attempt.SessionExpired && s.HasNumber && status == 409 && m == protocol.OutcomeUnknown
 					}
 					visit(s)
 				}

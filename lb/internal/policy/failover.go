@@ -8,8 +8,8 @@ type ReadWait struct {
 	Unusable       bool          // the backend fails its checks or cannot serve the read, and another one can
 	HasAlternative bool          // another backend is ready, and the read has not been there
 	Age            time.Duration // of the attempt
-	Quiet          time.Duration // time since the last response of the backend to any request, but at most Age
-	Probed         time.Duration // how long the balancer's own probe has waited there; 0: there is none
+	Silence        time.Duration // time since the last response of the backend to any request, but at most Age
+	ProbeAge       time.Duration // how long the balancer's own probe has waited there; 0: there is none
 	AttemptTimeout time.Duration // Config.ReadAttemptTimeout
 }
 
@@ -29,11 +29,11 @@ func (w ReadWait) Next() Step {
 	switch {
 	case w.Unusable:
 		return StepLeave
-	case !w.HasAlternative || w.Quiet < limit/2:
+	case !w.HasAlternative || w.Silence < limit/2:
 		return StepWait
-	case w.Probed == 0:
+	case w.ProbeAge == 0:
 		return StepProbe
-	case w.Quiet >= limit && w.Probed >= limit/2:
+	case w.Silence >= limit && w.ProbeAge >= limit/2:
 		return StepHung
 	}
 	return StepWait

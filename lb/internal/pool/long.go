@@ -6,35 +6,37 @@ import (
 	"slices"
 )
 
-// Long requests are uploads, upgraded connections, and all others that have taken long. The pool
-// counts them for each client, so that one client cannot keep all connections from the others.
+// Uploads, upgraded connections and long polls are known to be long before they are sent. Any other
+// request becomes a long one when it has taken long. The pool counts both kinds for each client, so
+// that one client cannot keep all connections from the others.
 
 // half returns how many connections the long requests of one client may use while others need
 // connections.
-func (p *Pool) half() int64 { return max(1, p.most.Load()/2) }
+func (p *Pool) half() int64 { return max(1, p.maxConns.Load()/2) }
 
-// BeginUpload counts an upload or an upgraded connection as a long request. It returns false if
-// they use half of the connections already, or if the client has its share of that half. Otherwise,
-// EndUpload must follow.
-func (p *Pool) BeginUpload(client netip.Addr) bool {
-	if !p.uploads.Take(client, 1, p.half()) {
+// BeginKnownLong counts a request that is known to be long. It returns false if such requests
+// use half of the connections already, or if the client has its share of that half. Otherwise,
+// EndKnownLong must follow.
+func (p *Pool) BeginKnownLong(client netip.Addr) bool {
+	if !p.knownLong.TryAcquire(client, 1, p.half()) {
 		return false
 	}
 	p.BeginLong(client)
 	return true
 }
 
-// EndUpload ends BeginUpload.
-func (p *Pool) EndUpload(client netip.Addr) {
-	p.uploads.Give(client, 1)
+// EndKnownLong ends BeginKnownLong.
+func (p *Pool) EndKnownLong(client netip.Addr) {
+	p.knownLong.Release(client, 1)
 	p.EndLong(client)
 }
 
-// BeginLong counts a request that has taken long. EndLong must follow, or Yield with the result true.
-func (p *Pool) BeginLong(client netip.Addr) { p.long.Take(client, 1, math.MaxInt64) }
+// BeginLong counts a request that has taken long. EndLong must follow, or TryEvict with the result
+// true.
+func (p *Pool) BeginLong(client netip.Addr) { p.long.TryAcquire(client, 1, math.MaxInt64) }
 
 // EndLong ends BeginLong.
-func (p *Pool) EndLong(client netip.Addr) { p.long.Give(client, 1) }
+func (p *Pool) EndLong(client netip.Addr) { p.long.Release(client, 1) }
 
 // IsHalfLong reports whether long requests use half of the connections or more.
 func (p *Pool) IsHalfLong() bool {
@@ -45,10 +47,10 @@ func (p *Pool) IsHalfLong() bool {
 // HasHalf reports whether the long requests of one client use half of the connections or more.
 func (p *Pool) HasHalf(client netip.Addr) bool { return p.long.Of(client) >= p.half() }
 
-// Yield reports whether a long response must end because a request of another client waits for a
+// TryEvict reports whether a long response must end because a request of another client waits for a
 // connection. It returns true once for each such request, and only while the client's long requests
 // use more than half of the connections.
-func (p *Pool) Yield(client netip.Addr) bool {
+func (p *Pool) TryEvict(client netip.Addr) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.open() < p.limits.Open || p.long.Of(client) <= p.half() {
@@ -59,6 +61,6 @@ func (p *Pool) Yield(client netip.Addr) bool {
 		return false
 	}
 	p.waiting[i].isPromised = true
-	p.long.Give(client, 1)
+	p.long.Release(client, 1)
 	return true
 }

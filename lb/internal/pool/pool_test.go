@@ -136,7 +136,7 @@ func TestClaimOrBreak(t *testing.T) {
 		case 1:
 			runtime.Gosched()
 		}
-		claimed := p.Claim(u, 1)
+		claimed := p.BindToLeader(u, 1)
 		<-elected
 		p.mu.Lock()
 		broken := u.broken
@@ -167,7 +167,7 @@ func TestBreakOffSparesOthers(t *testing.T) {
 		return u
 	}
 	u := get()
-	u.breakable.Store(true)
+	u.isBound.Store(true)
 	p.Put(u)
 	if again := get(); again != u {
 		t.Fatal("the connection was not kept")
@@ -268,10 +268,10 @@ func TestYield(t *testing.T) {
 	}{{slow, false}, {other, true}, {other, true}, {other, false}} {
 		go func() { _, _ = p.Get(context.Background(), c.waits, far, false) }() // ends with the pool
 		p.waiters(t, i+1)
-		if got := p.Yield(slow); got != c.want {
+		if got := p.TryEvict(slow); got != c.want {
 			t.Errorf("with %d waiting requests: %v, want %v", i+1, got, c.want)
 		}
-		if p.Yield(slow) {
+		if p.TryEvict(slow) {
 			t.Errorf("with %d waiting requests, two responses end for the last one", i+1)
 		}
 	}

@@ -18,39 +18,41 @@ import (
 // refuses connections receives no requests until its next report. If only a connection broke, the
 // backend is checked again: a request that makes a backend close its connection must not take the
 // backend from all other clients.
+//
+// reportAttempt also completes result: see reportResponse.
 func (x *exchange) reportAttempt(result *policy.Attempt) {
 	registry := x.proxy.Registry
-	backend := x.last.backend
-	err := x.last.err
-	if x.isForeign {
-		backend.Outlier.NoteResult(result.End != policy.Answered || result.Status >= fasthttp.StatusBadRequest)
+	backend := x.attempt.backend
+	err := x.attempt.err
+	if x.isAppRequest {
+		backend.Outlier.NoteResult(result.End != policy.Responded || result.Status >= fasthttp.StatusBadRequest)
 	}
 	switch result.End {
 	case policy.Unreachable:
 		switch {
 		case errors.Is(err, pool.ErrBusy): // the attempt has only waited for a connection
-			x.record.Held += time.Since(x.last.began)
-		case isRefused(err):
+			x.record.Held += time.Since(x.attempt.began)
+		case isBackendDown(err):
 			registry.Suspect(backend, err)
-		case isAnyOf(err, errLongBusy, pool.ErrClosed, pool.ErrNewLeader):
+		case isAnyOf(err, errTooManyLong, pool.ErrClosed, pool.ErrNewLeader):
 			// The balancer itself has ended the attempt, which says nothing about the backend.
 		default:
 			registry.CheckNow(backend)
 			// A firewall may drop the connections of requests, and let the checks pass.
 			if errors.Is(err, os.ErrDeadlineExceeded) {
-				backend.Outlier.MarkHung(x.last.responses)
+				backend.Outlier.MarkHung(x.attempt.responses)
 			}
 		}
 	case policy.Broken, policy.TimedOut:
 		if isAnyOf(err, errCannotServe, errDraining) { // the registry knows the cause
 			return
 		}
-		x.last.wasLost = result.Sent
+		x.attempt.wasLost = result.Sent
 		registry.CheckNow(backend)
 		if errors.Is(err, errBackendHangs) {
-			backend.Outlier.MarkHung(x.last.responses)
+			backend.Outlier.MarkHung(x.attempt.responses)
 		}
-	case policy.Answered:
+	case policy.Responded:
 		x.reportResponse(result)
 	}
 }
@@ -59,8 +61,8 @@ func (x *exchange) reportAttempt(result *policy.Attempt) {
 // result that depend on the error code in the body.
 func (x *exchange) reportResponse(result *policy.Attempt) {
 	registry := x.proxy.Registry
-	backend := x.last.backend
-	speaksProtocol := x.mem.response.IsFromNode || result.Outcome != ""
+	backend := x.attempt.backend
+	speaksProtocol := x.buffers.response.IsFromNode || result.Outcome != ""
 	if result.Status != fasthttp.StatusServiceUnavailable || !speaksProtocol {
 		backend.Outlier.NoteResponse()
 		if result.Status == fasthttp.StatusConflict && result.Outcome == protocol.OutcomeUnknown && x.hasNumber() {
@@ -68,11 +70,11 @@ func (x *exchange) reportResponse(result *policy.Attempt) {
 		}
 		return
 	}
-	problem := protocol.ParseProblem(x.last.body)
+	problem := protocol.ParseProblem(x.attempt.body)
 	result.Unready = problem.TryElsewhere()
 	lacksLeader := problem.Code == protocol.CodeNoLeader || problem.Code == protocol.CodeLeaderUnreachable
 	if x.isRead && lacksLeader {
-		registry.RefusedRead(backend)
+		registry.NoteRejectedRead(backend)
 		return
 	}
 	backend.Outlier.NoteResponse()
@@ -83,7 +85,7 @@ func (x *exchange) reportResponse(result *policy.Attempt) {
 		registry.Suspect(backend, errNotLeading)
 		registry.CheckAll() // another node may lead already
 	default: // the backend leads, but is overloaded
-		x.last.pushback = &problem
+		x.attempt.overload = &problem
 	}
 }
 
@@ -92,9 +94,9 @@ func isAnyOf(err error, targets ...error) bool {
 	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }
 
-// isRefused reports whether an error shows that a backend serves no requests. Other errors may mean
-// that it is slow.
-func isRefused(err error) bool {
+// isBackendDown reports whether an error shows that a backend serves no requests. Other errors may
+// mean that it is slow.
+func isBackendDown(err error) bool {
 	return isAnyOf(err, syscall.ECONNREFUSED, syscall.ECONNRESET,
 		syscall.EHOSTUNREACH, syscall.ENETUNREACH, net.ErrClosed)
 }
@@ -105,13 +107,13 @@ var errNotLeading = errors.New("it rejected a write, because it does not lead no
 // handleExpiry handles a conflict that may mean that the cluster does not know the session. If so,
 // this attempt was not executed.
 func (x *exchange) handleExpiry(result *policy.Attempt) {
-	if protocol.ParseProblem(x.last.body).Code != protocol.CodeSessionUnknown {
+	if protocol.ParseProblem(x.attempt.body).Code != protocol.CodeSessionUnknown {
 		return
 	}
-	result.Expired = true
+	result.SessionExpired = true
 	result.IsDecided = false
-	x.proxy.Sessions.Lose(x.number.identity)
-	if !x.number.isInDoubt {
+	x.proxy.Sessions.NoteExpired(x.numbering.sequence)
+	if !x.numbering.isInDoubt {
 		x.releaseNumber() // the write gets a number of the next session
 	}
 }

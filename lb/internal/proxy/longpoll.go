@@ -13,8 +13,8 @@ import (
 // A long poll is a read of the nodes' API that waits for a change. It has a connection of its own,
 // and moves to another node with the time that it has left.
 
-// pollCheckPause is the time between two checks of a long poll. There may be thousands of them.
-const pollCheckPause = 400 * time.Millisecond
+// pollCheckInterval is the time between two checks of a long poll. There may be thousands of them.
+const pollCheckInterval = 400 * time.Millisecond
 
 // errDraining ends an attempt of a long poll, so that the next one can ask for a response at once.
 var errDraining = errors.New("the balancer is draining")
@@ -33,26 +33,26 @@ func pollTime(api policy.API, target []byte) time.Duration {
 
 // waitedMillis returns the value of protocol.HeaderWaited for the next attempt of a long poll.
 func (x *exchange) waitedMillis() uint64 {
-	if x.isHurried {
+	if x.mustEndPoll {
 		return uint64(protocol.MaxWait.Milliseconds())
 	}
-	return uint64(x.last.began.Sub(x.record.Start).Milliseconds())
+	return uint64(x.attempt.began.Sub(x.record.Start).Milliseconds())
 }
 
 // checkDrain returns errDraining once, if the balancer drains during a long poll.
 func (x *exchange) checkDrain() error {
-	if x.pollTime == 0 || x.isHurried || !x.client.IsDraining() {
+	if x.pollTime == 0 || x.mustEndPoll || !x.client.IsDraining() {
 		return nil
 	}
-	x.isHurried = true
+	x.mustEndPoll = true
 	return errDraining
 }
 
 // forgetFailures resets the backends that a long poll has tried, and its backoff, once it has waited
 // at a node for a while. A long poll may live through many failovers.
 func (x *exchange) forgetFailures() {
-	if x.pollTime > 0 && time.Since(x.last.began) >= checkPause {
-		x.mem.tried = append(x.mem.tried[:0], x.last.backend)
-		x.wait.holds = 0
+	if x.pollTime > 0 && time.Since(x.attempt.began) >= checkInterval {
+		x.buffers.tried = append(x.buffers.tried[:0], x.attempt.backend)
+		x.holding.holds = 0
 	}
 }

@@ -11,24 +11,24 @@ import (
 func (x *exchange) view() *routing.View { return x.proxy.Registry.View() }
 
 // pickBackend returns the backend for the next attempt of a request, or nil if the request has to
-// wait. For a write, it also notes in x.number which leader it chose, and whether that takes a
+// wait. For a write, it also notes in x.numbering which leader it chose, and whether that takes a
 // number.
 func (x *exchange) pickBackend(view *routing.View) *routing.Backend {
 	if !x.needsLeader(view) {
-		return x.pickAny(view, x.proxy.Registry.Turn.Add(1))
+		return x.pickAny(view, x.proxy.Registry.RoundRobin.Add(1))
 	}
-	number := &x.number
+	number := &x.numbering
 	// A write that was not executed can move to a new cluster, but its number cannot.
-	if !number.isInDoubt && number.identity.Void() {
+	if !number.isInDoubt && number.sequence.IsFromOldCluster() {
 		x.releaseNumber()
 	}
 	leader := view.Leader()
 	number.epoch = view.Epoch
 	number.term = view.Term
-	number.isWanted = x.mayHaveNumber() && !number.identity.Void() && view.KeepsIdentities(leader)
+	number.isWanted = x.mayHaveNumber() && !number.sequence.IsFromOldCluster() && view.Deduplicates(leader)
 	couldExecuteTwice := number.isInDoubt && !number.isWanted
 	// A node that has just been elected keeps only writes of its API until it can execute them.
-	isTooEarly := view.Pending && x.api != policy.APIWrite
+	isTooEarly := view.IsLeaderPending && x.api != policy.APIWrite
 	if couldExecuteTwice || isTooEarly {
 		return nil
 	}
@@ -44,12 +44,12 @@ func (x *exchange) needsLeader(view *routing.View) bool {
 // alternative returns the backend that the request could try at once after a failed attempt, or
 // nil. A sticky request waits for its backend if that only lacks a free connection.
 func (x *exchange) alternative() *routing.Backend {
-	isBusy := isAnyOf(x.last.err, pool.ErrBusy, errLongBusy)
+	isBusy := isAnyOf(x.attempt.err, pool.ErrBusy, errTooManyLong)
 	staysWithBackend := isBusy && x.isSticky()
 	if x.needsLeader(x.view()) || staysWithBackend {
 		return nil
 	}
-	return x.pickAny(x.view(), x.proxy.Registry.Turn.Load())
+	return x.pickAny(x.view(), x.proxy.Registry.RoundRobin.Load())
 }
 
 // pickAny returns the backend for a request that any backend may execute, or nil. Sticky requests
@@ -57,14 +57,14 @@ func (x *exchange) alternative() *routing.Backend {
 func (x *exchange) pickAny(view *routing.View, turn uint64) *routing.Backend {
 	var backend *routing.Backend
 	switch {
-	case !x.isForeign:
+	case !x.isAppRequest: // requests to the nodes' API are never sticky
 	case x.settings.Cookie != "":
-		backend = view.Labelled(x.labels(), x.mem.tried)
+		backend = view.PickByCookie(x.cookieHashes(), x.buffers.tried)
 	case x.settings.ByAddress:
-		backend = view.Nearest(x.clientAddr.String(), x.mem.tried)
+		backend = view.PickByAddress(x.clientAddr.String(), x.buffers.tried)
 	}
 	if backend != nil {
 		return backend
 	}
-	return view.Reader(x.api, turn, x.mem.tried)
+	return view.PickReader(x.api, turn, x.buffers.tried)
 }

@@ -20,18 +20,18 @@ var errClientGone = errors.New("the client has left")
 // deliver makes the backend's response that of the client. It returns true if more of it has to
 // arrive: the server then calls finish at the end.
 func (x *exchange) deliver() (isStreamed bool) {
-	response := &x.mem.response
+	response := &x.buffers.response
 	x.record.Status = response.Status
 	response.Fill(&x.client.Response.Header, message.Changes{
 		IsNumbered: x.hasNumber(),
-		IsInDoubt:  x.number.isInDoubt,
-		ID:         x.mem.request.ID,
+		IsInDoubt:  x.numbering.isInDoubt,
+		ID:         x.buffers.request.ID,
 	})
 	x.setCookie(&x.client.Response.Header)
 	switch {
-	case x.last.conn == nil: // the whole body has arrived
-		x.record.Bytes = int64(len(x.last.body))
-		x.client.Response.SetBody(x.last.body)
+	case x.attempt.conn == nil: // the whole body has arrived
+		x.record.Bytes = int64(len(x.attempt.body))
+		x.client.Response.SetBody(x.attempt.body)
 		return false
 	case response.Status == fasthttp.StatusSwitchingProtocols:
 		x.tunnel()
@@ -44,26 +44,26 @@ func (x *exchange) deliver() (isStreamed bool) {
 
 // stream makes the server send the body as it arrives.
 func (x *exchange) stream() {
-	backend := x.last.backend
-	x.last.conn.Unclaim()         // the client gets a part of the response, so no other backend can answer
-	x.last.deadline = time.Time{} // from now on, each read has its own timeout
+	backend := x.attempt.backend
+	x.attempt.conn.Unbind()          // the client gets a part of the response, so no other backend can take over
+	x.attempt.deadline = time.Time{} // from now on, each read has its own timeout
 	x.releaseNumber()
-	x.endLong() // watchSlow counts the request from now on
-	backend.Busy.Add(1)
-	hasYielded := x.watchSlow()
+	x.endLong() // watchEviction counts the request from now on
+	backend.InFlight.Add(1)
+	stopWatching := x.watchEviction()
 	err := errClientGone // unless the server asks for the body
 	write := func(w io.Writer) (int64, error) {
 		err = x.copyBody(w)
 		return x.record.Bytes, err
 	}
-	x.client.Send(x.mem.response.Length, write, func() {
-		if hasYielded() {
-			err = errYielded
+	x.client.Send(x.buffers.response.Length, write, func() {
+		if stopWatching() {
+			err = errEvicted
 		}
-		backend.Busy.Add(-1)
+		backend.InFlight.Add(-1)
 		if err == nil {
-			backend.Pool.Done(x.last.conn, x.mem.response.KeepsAlive)
-			x.last.conn = nil
+			backend.Pool.Done(x.attempt.conn, x.buffers.response.KeepsAlive)
+			x.attempt.conn = nil
 		} else {
 			x.record.Note = "broken: " + x.breakReason(err)
 		}
@@ -78,9 +78,9 @@ var errClientStalled = errors.New("the client has left, or took nothing")
 func (x *exchange) copyBody(w io.Writer) error {
 	buf := copyBuffers.Get().(*copyBuffer)
 	defer copyBuffers.Put(buf)
-	response := &x.mem.response
-	body := response.Body(x.last.conn.Reader, len(x.last.body))
-	part := x.last.body
+	response := &x.buffers.response
+	body := response.Body(x.attempt.conn.Reader, len(x.attempt.body))
+	part := x.attempt.body
 	var errRead error
 	for {
 		if _, err := w.Write(part); err != nil {
@@ -117,7 +117,7 @@ func (x *exchange) breakReason(err error) string {
 	switch {
 	case isAnyOf(err, errClientGone, errClientStalled):
 		return err.Error()
-	case errors.Is(err, errYielded):
+	case errors.Is(err, errEvicted):
 		cause = err.Error()
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		cause = "the backend sent nothing for " + x.settings.BackendTimeout.String() + " (--backend-timeout)"
@@ -125,6 +125,6 @@ func (x *exchange) breakReason(err error) string {
 		cause = "the backend" + breakCause(err)
 	}
 	problem := &protocol.Problem{Status: x.record.Status, Code: "answer_broken", Message: cause}
-	x.proxy.Traffic.Complain(x.last.backend.Name(), problem, err)
+	x.proxy.Traffic.LogError(x.attempt.backend.Name(), problem, err)
 	return cause
 }

@@ -26,7 +26,7 @@ func (x *exchange) tryBackends() bool {
 			waited = x.ensureNumber()
 		}
 		if waited != waitReady {
-			x.giveUp(waited)
+			x.failWait(waited)
 			return false
 		}
 
@@ -35,13 +35,13 @@ func (x *exchange) tryBackends() bool {
 		x.forgetFailures()
 		if x.isNumberDeclined(result) {
 			x.dropConn()
-			if x.number.isInDoubt { // another version of the program may have executed the write
+			if x.numbering.isInDoubt { // another version of the program may have executed the write
 				x.failInDoubt("the leader was lost before it answered, and this route cannot recognise a repeated request")
 				return false
 			}
 			// The route has not run, so the same backend gets the write again, without a number.
-			x.number.isDeclined = true
-			x.number.isWanted = false
+			x.numbering.isDeclined = true
+			x.numbering.isWanted = false
 			continue
 		}
 		verdict := x.decide(result)
@@ -50,16 +50,16 @@ func (x *exchange) tryBackends() bool {
 		}
 
 		x.dropConn()
-		x.noteTry(result)
+		x.recordFailedAttempt(result)
 		// A write must not be executed after its client has left, because it could overwrite the
 		// client's next write. hold checks this for the retries that wait.
 		retriesAtOnce := verdict == policy.RetrySame || verdict == policy.RetryOther
-		if !x.isRead && retriesAtOnce && x.checkClient() == waitLeft {
-			x.giveUp(waitLeft)
+		if !x.isRead && retriesAtOnce && x.checkClient() == waitClientLeft {
+			x.failWait(waitClientLeft)
 			return false
 		}
 		needsNewConn = verdict == policy.RetrySame
-		switch verdict {
+		switch verdict { // RetrySame keeps the backend
 		case policy.RetryOther:
 			backend = x.alternative()
 		case policy.Hold:
@@ -68,7 +68,7 @@ func (x *exchange) tryBackends() bool {
 		case policy.Replay: // the write keeps its number, by which the next leader recognises it
 			backend = nil
 		case policy.Fail:
-			x.fail(result)
+			x.failAttempt(result)
 			return false
 		}
 		x.proxy.Traffic.Retries[verdict].Add(1)
@@ -82,71 +82,71 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 		Class:         x.record.Class,
 		Attempt:       result,
 		Repeatable:    x.upload == nil || !result.Sent,
-		HasWaited:     x.wait.holds > 0,
+		HasWaited:     x.holding.holds > 0,
 		HasNumber:     x.hasNumber(),
-		InDoubtBefore: x.number.isInDoubt,
-		IsForeign:     x.isForeign,
-		HasRetried:    x.wasSent && !x.isRoute,
-		MayEndNodes:   wasLostTwice,
+		InDoubtBefore: x.numbering.isInDoubt,
+		IsAppRequest:  x.isAppRequest,
+		HasUsedRetry:  x.wasSent && !x.isRoute,
+		MayCrashNodes: wasLostTwice,
 	}
 	x.wasSent = x.wasSent || result.Sent
-	x.number.isInDoubt = situation.InDoubt()
-	if x.number.isInDoubt && !situation.InDoubtBefore {
-		x.proxy.Traffic.Doubts.Add(1)
+	x.numbering.isInDoubt = situation.InDoubt()
+	if x.numbering.isInDoubt && !situation.InDoubtBefore {
+		x.proxy.Traffic.InterruptedWrites.Add(1)
 	}
-	hasLostLeader := x.number.isInDoubt && result.Uncertain() && situation.HasNumber && result.End != policy.TimedOut
-	if hasLostLeader && !x.wait.isExtended {
+	hasLostLeader := x.numbering.isInDoubt && result.Uncertain() && situation.HasNumber && result.End != policy.TimedOut
+	if hasLostLeader && !x.holding.isExtended {
 		// The write begins to wait for a leader only now. Only the first loss extends the time, or a
 		// backend that breaks every response would extend it without end.
-		x.wait.holdUntil = time.Now().Add(x.settings.HoldTimeout)
-		x.wait.isExtended = true
+		x.holding.holdUntil = time.Now().Add(x.settings.HoldTimeout)
+		x.holding.isExtended = true
 	}
 	if result.Succeeded() { // the common case needs neither the clock nor another backend
 		return policy.Forward
 	}
-	deadline := x.wait.holdUntil
+	deadline := x.holding.holdUntil
 	if x.isRead {
-		deadline = x.wait.readDeadline // hold sets its own limit
+		deadline = x.holding.readDeadline // hold sets its own limit
 	}
 	situation.HasAlternative = x.alternative() != nil
 	situation.HasTime = time.Now().Before(deadline)
 	return policy.Decide(situation)
 }
 
-// loss identifies the node that has lost a request.
+// loss identifies a node that has lost a request: its connection broke after the request was sent.
 type loss struct {
 	backend *routing.Backend
 	term    uint64 // distinguishes a leader from the same node after a restart
 }
 
-// noteLoss reports whether a second node has lost a request to a route. The route's handler may
-// then be what crashes the nodes. Nodes are counted, and not attempts, because a node that is dying
-// can lose the same request on several connections.
+// noteLoss records the first node that loses a request to a route, and reports whether a second one
+// has lost it now. The route's handler may then be what crashes the nodes. Nodes are counted, and
+// not attempts, because a node that is dying can lose the same request on several connections.
 func (x *exchange) noteLoss(result policy.Attempt) bool {
 	if !x.isRoute || !result.Sent || result.End != policy.Broken {
 		return false
 	}
-	latest := loss{x.last.backend, x.number.term}
+	latest := loss{x.attempt.backend, x.numbering.term}
 	x.firstLoss = cmp.Or(x.firstLoss, latest)
 	return latest != x.firstLoss
 }
 
-// maxTries is how many failed attempts of a request the access log describes.
-const maxTries = 8
+// maxFailedAttempts is how many failed attempts of a request the access log describes.
+const maxFailedAttempts = 8
 
-// noteTry records why an attempt brought no response for the client.
-func (x *exchange) noteTry(result policy.Attempt) {
-	if len(x.record.Tries) == maxTries {
+// recordFailedAttempt records why an attempt brought no response for the client.
+func (x *exchange) recordFailedAttempt(result policy.Attempt) {
+	if len(x.record.Tries) == maxFailedAttempts {
 		return
 	}
-	code := protocol.ParseProblem(x.last.body).Code
+	code := protocol.ParseProblem(x.attempt.body).Code
 	cause := strings.TrimSpace(fmt.Sprintf("it answered %d %s", result.Status, code))
-	if result.End != policy.Answered {
-		cause = x.lossProblem(result).Message
+	if result.End != policy.Responded {
+		cause = x.attemptProblem(result).Message
 	}
-	x.record.Tries = append(x.record.Tries, traffic.Try{
-		Backend: x.last.backend.Name(),
-		Took:    time.Since(x.last.began),
+	x.record.Tries = append(x.record.Tries, traffic.FailedAttempt{
+		Backend: x.attempt.backend.Name(),
+		Took:    time.Since(x.attempt.began),
 		Cause:   cause,
 	})
 }

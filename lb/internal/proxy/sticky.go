@@ -12,27 +12,27 @@ import (
 // cookieBase is the base of the numbers in cookies.
 const cookieBase = 36
 
-// labels returns the labels of the backends in the client's cookies.
-func (x *exchange) labels() (labels []uint64) {
+// cookieHashes returns the hashes of the backends that the client's cookies name.
+func (x *exchange) cookieHashes() (hashes []uint64) {
 	for _, f := range x.client.Head.Fields {
 		if !f.Is("cookie") {
 			continue
 		}
 		for cookie := range strings.SplitSeq(string(f.Value), ";") {
 			if value, ok := strings.CutPrefix(strings.TrimSpace(cookie), x.settings.Cookie+"="); ok {
-				label, _ := strconv.ParseUint(value, cookieBase, 64) // after an error, no backend has the label
-				labels = append(labels, label)
+				hash, _ := strconv.ParseUint(value, cookieBase, 64) // after an error, no backend has the hash
+				hashes = append(hashes, hash)
 			}
 		}
 	}
-	return labels
+	return hashes
 }
 
 // isSticky reports whether the client's next requests would go to the backend of the last attempt
 // again.
 func (x *exchange) isSticky() bool {
-	hasCookie := x.settings.Cookie != "" && slices.Contains(x.labels(), x.last.backend.Hash(""))
-	return x.isForeign && (x.settings.ByAddress || hasCookie)
+	hasCookie := x.settings.Cookie != "" && slices.Contains(x.cookieHashes(), x.attempt.backend.Hash(""))
+	return x.isAppRequest && (x.settings.ByAddress || hasCookie)
 }
 
 var (
@@ -47,18 +47,18 @@ var (
 // client has it. It must go wherever the application's cookies go, so each wide one gets a copy of
 // it with the same scope.
 func (x *exchange) setCookie(response *fasthttp.ResponseHeader) {
-	if x.settings.Cookie == "" || !x.isForeign || x.needsLeader(x.view()) {
+	if x.settings.Cookie == "" || !x.isAppRequest || x.needsLeader(x.view()) {
 		return
 	}
-	label := strconv.FormatUint(x.last.backend.Hash(""), cookieBase)
-	cookie := x.settings.Cookie + "=" + label + "; Path=/; HttpOnly"
+	hash := strconv.FormatUint(x.attempt.backend.Hash(""), cookieBase)
+	cookie := x.settings.Cookie + "=" + hash + "; Path=/; HttpOnly"
 	var scopes []string
 	if !x.isSticky() {
 		scopes = append(scopes, x.defaultScope())
 	}
-	for _, theirs := range response.Cookies() {
-		if wideCookie.Match(theirs) {
-			scopes = append(scopes, strings.Join(cookieScope.FindAllString(string(theirs), -1), ""))
+	for _, appCookie := range response.Cookies() {
+		if wideCookie.Match(appCookie) {
+			scopes = append(scopes, strings.Join(cookieScope.FindAllString(string(appCookie), -1), ""))
 		}
 	}
 	for _, scope := range slices.Compact(scopes) {

@@ -16,40 +16,40 @@ var (
 	errBackendHangs = errors.New("the backend answers no requests, not even a probe of the balancer")
 )
 
-// maxCheckPause is the longest time between two checks of a waiting request.
-const maxCheckPause = time.Second
+// maxCheckInterval is the longest time between two checks of a waiting request.
+const maxCheckInterval = time.Second
 
-// Wait implements pool.Supervisor. The connection calls it before each read of the response, and
-// again whenever the returned time has passed without data. So a request that waits for a backend
-// needs no goroutine that watches it.
-func (x *exchange) Wait(waited time.Duration) (time.Duration, error) {
+// NextTimeout implements pool.Supervisor. The connection calls it before each read of the response,
+// and again whenever the returned time has passed. silence is how long that read has waited. So a
+// request that waits for a backend needs no goroutine that watches it.
+func (x *exchange) NextTimeout(silence time.Duration) (time.Duration, error) {
 	now := time.Now()
-	isStreaming := x.last.deadline.IsZero()
-	left := x.settings.BackendTimeout - waited // each part of a stream has its own timeout
+	isStreaming := x.attempt.deadline.IsZero()
+	left := x.settings.BackendTimeout - silence // each part of a stream has its own timeout
 	if !isStreaming {
-		left = x.last.deadline.Sub(now)
+		left = x.attempt.deadline.Sub(now)
 		x.noteSlow(now)
 	}
 	if left <= 0 {
 		return 0, os.ErrDeadlineExceeded
 	}
-	if waited > 0 { // a prompt response does not pay for the checks
+	if silence > 0 { // a prompt response does not pay for the checks
 		if err := x.checkWait(now, isStreaming); err != nil {
 			return 0, err
 		}
 	}
 	if x.pollTime > 0 {
-		return min(left, pollCheckPause), nil
+		return min(left, pollCheckInterval), nil
 	}
-	pause := max(now.Sub(x.last.began)/8, checkPause) // old attempts are checked less often
-	return min(left, pause, maxCheckPause), nil
+	interval := max(now.Sub(x.attempt.began)/8, checkInterval) // old attempts are checked less often
+	return min(left, interval, maxCheckInterval), nil
 }
 
 // checkWait returns an error if the request should stop waiting for its backend.
 func (x *exchange) checkWait(now time.Time, isStreaming bool) error {
 	// Only reads of dengine nodes move on. Any other slow request would be as slow elsewhere.
-	isForNodes := !x.isForeign || x.isRoute
-	if x.isRead && isForNodes && x.upload == nil && !x.asksToSwitch() && !isStreaming {
+	isServedByNodes := !x.isAppRequest || x.isRoute
+	if x.isRead && isServedByNodes && x.upload == nil && !x.isUpgrade() && !isStreaming {
 		errBackend := x.checkBackend(now)
 		errDrain := x.checkDrain()
 		if err := cmp.Or(errBackend, errDrain); err != nil {
@@ -57,7 +57,7 @@ func (x *exchange) checkWait(now time.Time, isStreaming bool) error {
 		}
 	}
 	// Any other request is for the nodes' API and ends soon, so its client is not checked.
-	mayTakeLong := isStreaming || x.isForeign || x.pollTime > 0
+	mayTakeLong := isStreaming || x.isAppRequest || x.pollTime > 0
 	if mayTakeLong && x.client.Conn().HasLeft() {
 		return errClientGone
 	}
@@ -66,18 +66,18 @@ func (x *exchange) checkWait(now time.Time, isStreaming bool) error {
 
 // checkBackend returns an error if a waiting read should go elsewhere.
 func (x *exchange) checkBackend(now time.Time) error {
-	backend := x.last.backend
-	if n := backend.Outlier.Responses.Load(); n != x.last.responses {
-		x.last.responses = n
-		x.last.respondedAt = now
+	backend := x.attempt.backend
+	if n := backend.Outlier.Responses.Load(); n != x.attempt.responses {
+		x.attempt.responses = n
+		x.attempt.respondedAt = now
 	}
 	view := x.view()
 	wait := policy.ReadWait{
 		Unusable:       view.ShouldMoveRead(backend),
-		HasAlternative: view.Reader(x.api, 0, x.mem.tried) != nil,
-		Age:            now.Sub(x.last.began),
-		Quiet:          now.Sub(x.last.respondedAt),
-		Probed:         backend.Outlier.Probing(now),
+		HasAlternative: view.PickReader(x.api, 0, x.buffers.tried) != nil,
+		Age:            now.Sub(x.attempt.began),
+		Silence:        now.Sub(x.attempt.respondedAt),
+		ProbeAge:       backend.Outlier.ProbeAge(now),
 		AttemptTimeout: x.settings.ReadAttemptTimeout,
 	}
 	if x.pollTime > 0 { // its age says nothing about the work that another node would repeat

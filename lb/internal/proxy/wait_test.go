@@ -20,13 +20,13 @@ func TestPickLeader(t *testing.T) {
 		{false, true, true, false},
 	} {
 		v := &routing.View{Nodes: []routing.Node{{Report: healthcheck.Report{Identities: c.keepsNumbers}, Backend: new(routing.Backend)}}}
-		x := exchange{api: policy.APIWrite, settings: &Settings{Identities: c.mayHaveNumber}}
-		x.number.isInDoubt = c.isInDoubt
+		x := exchange{api: policy.APIWrite, settings: &Settings{NumberWrites: c.mayHaveNumber}}
+		x.numbering.isInDoubt = c.isInDoubt
 		if got := x.pickBackend(v) != nil; got != c.wantsLeader {
 			t.Errorf("%+v: got the leader = %v, want %v", c, got, c.wantsLeader)
 		}
-		if want := c.mayHaveNumber && c.keepsNumbers; x.number.isWanted != want {
-			t.Errorf("%+v: gets a number = %v, want %v", c, x.number.isWanted, want)
+		if want := c.mayHaveNumber && c.keepsNumbers; x.numbering.isWanted != want {
+			t.Errorf("%+v: gets a number = %v, want %v", c, x.numbering.isWanted, want)
 		}
 	}
 }

@@ -72,7 +72,7 @@ type Backend struct {
 
 	Requests atomic.Uint64 // attempts
 	Errors   atomic.Uint64 // attempts without a response
-	Busy     atomic.Int64  // requests in progress
+	InFlight atomic.Int64  // requests in progress
 	Streams  atomic.Int64  // open TCP connections of package stream
 	// Ended is when the backend last closed a TCP connection that was older than a second; nil if
 	// it never did.
@@ -81,16 +81,16 @@ type Backend struct {
 	Outlier outlier
 
 	// The registry's lock protects the following fields.
-	nodeID  string // the name of the dengine node there, as its last report says
-	health  string // the port that the watcher checks: Address.Health, or what findHealthPort has found
-	watcher *healthcheck.Watcher
-	stop    context.CancelFunc
-	seen    healthcheck.Observation
-	claim   uint64 // counts the claims to be the primary; 0: the backend reports that it is not
-	suspect error  // see Registry.Suspect; nil: the last report counts
-	drained bool   // see Registry.Drain
-	// isServing means that the HTTP port has answered the last probe, although the health port does
-	// not answer.
+	nodeID      string // the name of the dengine node there, as its last report says
+	health      string // the port that the watcher checks: Address.Health, or what findHealthPort has found
+	watcher     *healthcheck.Watcher
+	stop        context.CancelFunc
+	observation healthcheck.Observation
+	claim       uint64 // counts the claims to be the primary; 0: the backend reports that it is not
+	suspect     error  // see Registry.Suspect; nil: the last report counts
+	drained     bool   // see Registry.Drain
+	// isServing means that the HTTP port has responded to the last probe, although the health port
+	// does not respond.
 	isServing bool
 
 	condition Condition
@@ -108,20 +108,20 @@ func (be *Backend) Name() string {
 // node returns the state of the backend for a View.
 func (be *Backend) node(served choice, kind healthcheck.Kind) Node {
 	n := Node{
-		Report:  served.filterReport(be.seen.Report),
+		Report:  served.filterReport(be.observation.Report),
 		HTTP:    be.shown(be.HTTP),
 		Health:  be.shown(be.health),
-		Up:      be.seen.Up,
+		Up:      be.observation.Up,
 		Suspect: be.suspect != nil,
 		Drained: be.drained,
 		Claim:   be.claim,
 		Backend: be,
 	}
-	if be.seen.Report.Kind != kind { // the check is older than the kind
+	if be.observation.Report.Kind != kind { // the check is older than the kind
 		n.Report = healthcheck.Report{}
 	}
 	n.ID = cmp.Or(be.ID, n.ID)
-	if err := cmp.Or(be.seen.Err, be.suspect); err != nil {
+	if err := cmp.Or(be.observation.Err, be.suspect); err != nil {
 		n.Reason = err.Error()
 	}
 	return n
@@ -133,8 +133,8 @@ func (be *Backend) IsScarce() bool {
 	if !be.Pool.IsHalfLong() {
 		return false
 	}
-	most := int64(be.Pool.Most())
-	return be.Busy.Load() >= most-most/8
+	most := int64(be.Pool.MaxConns())
+	return be.InFlight.Load() >= most-most/8
 }
 
 // Accepts reports whether a client may begin another request. If its long requests use half of the
@@ -143,9 +143,9 @@ func (be *Backend) Accepts(client netip.Addr) bool {
 	return !be.IsScarce() || !be.Pool.HasHalf(client)
 }
 
-// outlier is what requests have shown of a backend that passes its checks. If it answers no
+// outlier is what requests have shown of a backend that passes its checks. If it responds to no
 // requests, or cannot serve reads, reads avoid it while another backend is left. The balancer
-// probes it until it answers.
+// probes it until it responds.
 type outlier struct {
 	Responses atomic.Uint64 // responses of the backend since the balancer started
 	hangs     atomic.Bool   // reads avoid the backend
@@ -188,8 +188,8 @@ func (o *outlier) MarkHung(responses uint64) {
 	}
 }
 
-// Probing returns how long the present probe has waited for a response; 0: there is none.
-func (o *outlier) Probing(now time.Time) time.Duration {
+// ProbeAge returns how long the present probe has waited for a response; 0: there is none.
+func (o *outlier) ProbeAge(now time.Time) time.Duration {
 	since := o.probed.Load()
 	if since == 0 {
 		return 0
@@ -197,9 +197,9 @@ func (o *outlier) Probing(now time.Time) time.Duration {
 	return max(now.Sub(time.Unix(0, since)), 1)
 }
 
-// RefusedRead notes that a node rejected a read because it knows no leader. If the node reports
-// that it is ready nevertheless, reads avoid it until it answers a probe.
-func (g *Registry) RefusedRead(be *Backend) {
+// NoteRejectedRead notes that a node rejected a read because it knows no leader. If the node reports
+// that it is ready nevertheless, reads avoid it until it responds to a probe.
+func (g *Registry) NoteRejectedRead(be *Backend) {
 	if g.View().isReader(be) {
 		be.Outlier.hangs.Store(true)
 		g.Probe(be, 0)

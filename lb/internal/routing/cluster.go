@@ -11,7 +11,7 @@ import (
 // lb/DESIGN.md explains the rules of this file under "Choosing which cluster to serve".
 
 // startWait is how long a balancer waits after its start for most of its backends. Then it chooses
-// among the clusters that have answered.
+// among the clusters that have responded.
 const startWait = time.Second
 
 // nodeReport is the report of the node at a backend's addresses. It is empty if the node failed its
@@ -163,9 +163,9 @@ func majorityCluster(backends []Address, seen []nodeReport) (id string, isCertai
 	return id, counts[id] > len(backends)/2 || known == len(backends)
 }
 
-// displaced returns why no backend can serve requests, if another cluster has taken the place of
+// replacedReason returns why no backend can serve requests, if another cluster has taken the place of
 // the chosen one without succeeding it. Otherwise it returns "".
-func (ch choice) displaced(backends []Address, seen []nodeReport, all []clusterState) string {
+func (ch choice) replacedReason(backends []Address, seen []nodeReport, all []clusterState) string {
 	if ch.id == "" || findCluster(all, ch.id) != nil {
 		return ""
 	}

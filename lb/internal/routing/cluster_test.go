@@ -94,7 +94,7 @@ func TestDisplaced(t *testing.T) {
 			seen = append(seen, reportOf(text))
 		}
 		served := choice{clusterState: clustersOf([]nodeReport{reportOf("c=Z<X!c")})[0], isFinal: true}
-		if got := served.displaced(places, seen, clustersOf(seen)); (got != "") != want {
+		if got := served.replacedReason(places, seen, clustersOf(seen)); (got != "") != want {
 			t.Errorf("%s: got %q, want displaced: %t", reports, got, want)
 		}
 	}

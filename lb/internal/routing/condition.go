@@ -65,22 +65,22 @@ func (v *View) conditionOf(n Node) (State, string) {
 const (
 	// logDelay is how long a state must last before it is logged, if an election can cause it.
 	logDelay = 2 * time.Second
-	// reasonPause is the shortest time between two log lines with different reasons for the same
+	// reasonInterval is the shortest time between two log lines with different reasons for the same
 	// state.
-	reasonPause = 10 * time.Second
+	reasonInterval = 10 * time.Second
 )
 
 // loggedCondition is the last condition of a backend that was logged, and when.
 type loggedCondition struct {
-	Condition
-	loggedAt time.Time
+	condition Condition
+	loggedAt  time.Time
 }
 
 // isDue reports whether to log a new condition.
 func (l loggedCondition) isDue(c Condition, now time.Time) bool {
 	switch {
-	case c.State == l.State:
-		return c.Reason != l.Reason && now.Sub(l.loggedAt) >= reasonPause
+	case c.State == l.condition.State:
+		return c.Reason != l.condition.Reason && now.Sub(l.loggedAt) >= reasonInterval
 	case c.State == StateUp, c.State == StateDown:
 		return true
 	}

@@ -52,7 +52,7 @@ func TestConditionIsDue(t *testing.T) {
 		"no check for long":    {loggedCondition{}, at(logDelay, StateUnchecked, "a"), true},
 		"again":                {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-time.Hour)}, at(time.Hour, StateDown, "a"), false},
 		"another reason":       {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-time.Second)}, at(time.Hour, StateDown, "b"), false},
-		"another reason later": {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-reasonPause)}, at(time.Hour, StateDown, "b"), true},
+		"another reason later": {loggedCondition{at(time.Hour, StateDown, "a"), now.Add(-reasonInterval)}, at(time.Hour, StateDown, "b"), true},
 		"back":                 {loggedCondition{at(time.Hour, StateDown, "a"), now}, at(0, StateUp, ""), true},
 		"an election":          {loggedCondition{at(time.Hour, StateUp, ""), now}, at(time.Second, StateUnready, "a"), false},
 		"no leader for long":   {loggedCondition{at(time.Hour, StateUp, ""), now}, at(logDelay, StateUnready, "a"), true},

@@ -85,7 +85,7 @@ func (g *Registry) onlyFindsMembers(n Node) bool {
 // findHealthPort makes the watcher of a backend use the health port that its node reports, if the
 // settings name only the API port of a member. The lock is held.
 func (g *Registry) findHealthPort(be *Backend) {
-	r := be.seen.Report
+	r := be.observation.Report
 	i := slices.IndexFunc(r.Members, func(m healthcheck.Member) bool {
 		return m.ID == r.ID && m.Health != "" && (m.HTTP == "" || be.sameAs(Address{HTTP: m.HTTP}))
 	})

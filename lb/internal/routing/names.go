@@ -97,9 +97,9 @@ func (g *Registry) noteLookup(host string, ips []netip.Addr, err error) {
 			continue
 		}
 		if be.IsUnresolved {
-			be.seen.Err = err
+			be.observation.Err = err
 			g.publish()
-		} else if isDeleted && be.seen.Err != nil { // a stranger may get the address next
+		} else if isDeleted && be.observation.Err != nil { // a stranger may get the address next
 			name.ips = slices.DeleteFunc(name.ips, func(ip netip.Addr) bool { return ip == be.IP })
 		}
 	}

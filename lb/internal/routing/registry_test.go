@@ -102,11 +102,11 @@ func TestNewLeaderVoidsClaims(t *testing.T) {
 	lead(0, 1)
 	epoch := g.View().Epoch
 	lead(0, 2)
-	if !g.backends[0].Pool.Claim(new(pool.Conn), epoch) {
+	if !g.backends[0].Pool.BindToLeader(new(pool.Conn), epoch) {
 		t.Error("a leader that was elected again does not get earlier writes")
 	}
 	lead(1, 3)
-	if g.backends[0].Pool.Claim(new(pool.Conn), epoch) || !g.backends[1].Pool.Claim(new(pool.Conn), epoch) || !g.backends[0].Pool.Claim(new(pool.Conn), g.View().Epoch) {
+	if g.backends[0].Pool.BindToLeader(new(pool.Conn), epoch) || !g.backends[1].Pool.BindToLeader(new(pool.Conn), epoch) || !g.backends[0].Pool.BindToLeader(new(pool.Conn), g.View().Epoch) {
 		t.Error("writes are sent to the old leader, or not to the new one")
 	}
 }

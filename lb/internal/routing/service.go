@@ -28,19 +28,19 @@ func (g *Registry) setKind(kind healthcheck.Kind) {
 	}
 }
 
-// hasOwnPaths reports whether the checks have other paths than those that nodes answer.
+// hasOwnPaths reports whether the checks have other paths than those that nodes serve.
 func (c *Config) hasOwnPaths() bool {
 	primary := cmp.Or(c.Checks.PrimaryPath, healthcheck.PathPrimary)
 	return primary != healthcheck.PathPrimary ||
 		c.Checks.ReplicaPath != healthcheck.PathReplica || c.Checks.HealthPath != ""
 }
 
-// warnOfLeader logs once that the backends of a plain service answer /primary as those of a service
-// with a leader do. The lock is held.
+// warnOfLeader logs once that the backends of a plain service respond to /primary as those of a
+// service with a leader do. The lock is held.
 func (g *Registry) warnOfLeader() {
 	hasStatus := func(status int) bool {
 		return slices.ContainsFunc(g.backends, func(be *Backend) bool {
-			return be.seen.PrimaryStatus == status
+			return be.observation.PrimaryStatus == status
 		})
 	}
 	if !g.hasWarnedOfLeader && hasStatus(http.StatusOK) && hasStatus(http.StatusServiceUnavailable) {

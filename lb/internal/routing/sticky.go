@@ -13,20 +13,21 @@ func (be *Backend) Hash(key string) uint64 {
 	return xxhash.Sum64String(cmp.Or(be.ID, be.Pool.Addr) + " " + key)
 }
 
-// Labelled returns the backend whose Hash without a key is one of labels. It returns nil if there
+// PickByCookie returns the backend whose Hash without a key is one of hashes. It returns nil if there
 // is none, if the backend cannot serve reads, or if the request has tried it.
-func (v *View) Labelled(labels []uint64, tried []*Backend) *Backend {
+func (v *View) PickByCookie(hashes []uint64, tried []*Backend) *Backend {
 	for _, n := range v.Nodes {
-		if slices.Contains(labels, n.Backend.Hash("")) && v.canServe(n) && n.Backend.rank(tried) < rankHung {
+		if slices.Contains(hashes, n.Backend.Hash("")) && v.canServe(n) && n.Backend.rank(tried) < rankHung {
 			return n.Backend
 		}
 	}
 	return nil
 }
 
-// Nearest returns the reader with the highest Hash for a client, so that only the clients of a lost
-// backend change theirs (rendezvous hashing). It returns nil if the request has tried all readers.
-func (v *View) Nearest(client string, tried []*Backend) (best *Backend) {
+// PickByAddress returns the reader with the highest Hash for a client, so that only the clients of
+// a lost backend change theirs (rendezvous hashing). It returns nil if the request has tried all
+// readers.
+func (v *View) PickByAddress(client string, tried []*Backend) (best *Backend) {
 	var highest uint64
 	for _, i := range v.Readers {
 		be := v.Nodes[i].Backend

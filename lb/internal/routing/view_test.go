@@ -102,8 +102,8 @@ func TestElectedLeader(t *testing.T) {
 		"the first ever":  {newView([]Node{node(a, leader, 5, false), node(b, follower, 5, false)}, newView(nil, nil)), nil, false},
 		"a newer one yet": {newView([]Node{node(a, leader, 7, false), node(b, leader, 6, true)}, elected), a, true},
 	} {
-		if c.v.Leader() != c.want || c.v.Pending != c.pending {
-			t.Errorf("%s: got leader %p, pending %v, want %p, pending %v", name, c.v.Leader(), c.v.Pending, c.want, c.pending)
+		if c.v.Leader() != c.want || c.v.IsLeaderPending != c.pending {
+			t.Errorf("%s: got leader %p, pending %v, want %p, pending %v", name, c.v.Leader(), c.v.IsLeaderPending, c.want, c.pending)
 		}
 	}
 	if sameRoutes(elected, claimed) {
@@ -149,17 +149,17 @@ func TestReaderRoundRobin(t *testing.T) {
 	}
 	v := newView(nodes, nil)
 	for turn := range uint64(6) {
-		if be := v.Reader(policy.APIKey, turn, nil); be != nodes[turn%3].Backend {
+		if be := v.PickReader(policy.APIKey, turn, nil); be != nodes[turn%3].Backend {
 			t.Errorf("turn %d: got another backend, want that of node %d", turn, turn%3)
 		}
 	}
 	tried := []*Backend{nodes[0].Backend, nodes[1].Backend}
 	for turn := range uint64(3) {
-		if be := v.Reader(policy.APIKey, turn, tried); be != nodes[2].Backend {
+		if be := v.PickReader(policy.APIKey, turn, tried); be != nodes[2].Backend {
 			t.Errorf("turn %d: not the backend that was not tried", turn)
 		}
 	}
-	if v.Reader(policy.APIKey, 0, append(tried, nodes[2].Backend)) != nil {
+	if v.PickReader(policy.APIKey, 0, append(tried, nodes[2].Backend)) != nil {
 		t.Error("a backend was returned although all were tried")
 	}
 }
@@ -174,11 +174,11 @@ func TestHungBackendIsLast(t *testing.T) {
 	sick := nodes[1].Backend
 	sick.Outlier.MarkHung(0)
 	for turn := range uint64(6) {
-		if v.Reader(policy.APIKey, turn, nil) == sick {
+		if v.PickReader(policy.APIKey, turn, nil) == sick {
 			t.Errorf("turn %d: the read goes to the backend that hangs", turn)
 		}
 	}
-	if v.Reader(policy.APIKey, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}) != sick {
+	if v.PickReader(policy.APIKey, 0, []*Backend{nodes[0].Backend, nodes[2].Backend}) != sick {
 		t.Error("the only remaining backend gets no reads")
 	}
 }
@@ -211,13 +211,13 @@ func TestReaderLeastBusy(t *testing.T) {
 	var nodes []Node
 	for _, busy := range []int64{2, 1, 5, 1} {
 		be := &Backend{}
-		be.Busy.Store(busy)
+		be.InFlight.Store(busy)
 		nodes = append(nodes, Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: be})
 	}
 	v := newView(nodes, nil)
 	counts := make(map[*Backend]int)
 	for turn := range uint64(8) {
-		counts[v.Reader(policy.APINone, turn, nil)]++
+		counts[v.PickReader(policy.APINone, turn, nil)]++
 	}
 	if counts[nodes[1].Backend] != 4 || counts[nodes[3].Backend] != 4 {
 		t.Errorf("the backends with one request got %d and %d of 8 requests", counts[nodes[1].Backend], counts[nodes[3].Backend])
@@ -229,7 +229,7 @@ func TestTimeWithoutALeader(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
 	v := &View{LeaderIndex: -1}
-	v.keepTime(nil, began)
+	v.recordTakeover(nil, began)
 	for i, c := range []struct {
 		leader   int
 		pending  bool
@@ -244,8 +244,8 @@ func TestTimeWithoutALeader(t *testing.T) {
 		{1, false, 2, 5, 2},
 		{0, false, 3, 6, 0}, // a change without a gap
 	} {
-		next := &View{LeaderIndex: c.leader, Pending: c.pending, Epoch: c.epoch}
-		next.keepTime(v, began.Add(time.Duration(i+1)*time.Second))
+		next := &View{LeaderIndex: c.leader, IsLeaderPending: c.pending, Epoch: c.epoch}
+		next.recordTakeover(v, began.Add(time.Duration(i+1)*time.Second))
 		v = next
 		if took := v.TookOver.Sub(began); took != time.Duration(c.tookOver)*time.Second || v.Gap != time.Duration(c.gap)*time.Second {
 			t.Errorf("step %d: since %v, after %v, want %ds and %ds", i+1, took, v.Gap, c.tookOver, c.gap)

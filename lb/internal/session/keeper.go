@@ -159,9 +159,10 @@ func (k *Keeper) add(s *session) {
 	k.setStateLocked(Open)
 }
 
-// Lose removes the session of a write, because the cluster does not know it any more. Run then opens
-// another one. Many writes may report the same session, and only the first report has an effect.
-func (k *Keeper) Lose(id Identity) {
+// NoteExpired removes the session of a write, because the cluster does not know it any more. Run
+// then opens another one. Many writes may report the same session, and only the first report has an
+// effect.
+func (k *Keeper) NoteExpired(id Sequence) {
 	defer id.session.end()
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -182,7 +183,7 @@ func (k *Keeper) drop(why State, isVoid bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if s := k.current.Swap(nil); s != nil {
-		s.void.Store(isVoid)
+		s.isFromOldCluster.Store(isVoid)
 		s.end()
 	}
 	k.setStateLocked(why)
@@ -224,13 +225,13 @@ func (k *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 		k.drop(Off, false)
 		k.opening = schedule{}
 		return idle
-	case leader == nil || !view.KeepsIdentities(leader):
+	case leader == nil || !view.Deduplicates(leader):
 		if k.current.Load() == nil {
 			k.setState(None)
 		}
 		return idle
 	case view.Epoch != k.epoch:
-		// A new leader is asked at once, whatever the old one has answered.
+		// A new leader is asked at once, whatever the response of the old one was.
 		k.epoch = view.Epoch
 		k.opening = schedule{}
 	}
@@ -277,15 +278,15 @@ func (k *Keeper) open(ctx context.Context, view *routing.View) {
 }
 
 // ask sends a request that opens, renews or closes a session to the leader of view.
-func (k *Keeper) ask(ctx context.Context, view *routing.View, method, id string, timeout time.Duration) (routing.Reply, error) {
+func (k *Keeper) ask(ctx context.Context, view *routing.View, method, id string, timeout time.Duration) (routing.Response, error) {
 	request := view.Leader().Pool.NewRequest(method, protocol.PathSession)
 	request.Set(protocol.HeaderSession, id)
-	return k.registry.Ask(ctx, view, request, time.Now().Add(timeout))
+	return k.registry.RequestLeader(ctx, view, request, time.Now().Add(timeout))
 }
 
 // refuses reports whether a cluster opens no session, because it has too many or does not support
 // them.
-func refuses(reply routing.Reply) bool {
+func refuses(reply routing.Response) bool {
 	if reply.Status == fasthttp.StatusServiceUnavailable { // other causes of this status pass soon
 		return reply.Code() == protocol.CodeIdentitiesFull
 	}
@@ -300,7 +301,7 @@ func (k *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
 	case err == nil && reply.Status == fasthttp.StatusOK:
 		s.renewal = schedule{due: time.Now().Add(interval)}
 	case err == nil && reply.Status == fasthttp.StatusConflict && reply.Code() == protocol.CodeSessionUnknown:
-		k.Lose(Identity{session: s})
+		k.NoteExpired(Sequence{session: s})
 	default:
 		k.log.Debug("cannot renew the session yet", zap.Int("status", reply.Status), zap.Error(err))
 		s.renewal.retry(min(maxRetryPause, interval))
@@ -311,7 +312,7 @@ func (k *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
 func (k *Keeper) close() {
 	s := k.current.Swap(nil)
 	view := k.registry.View()
-	if s == nil || !view.KeepsIdentities(view.Leader()) {
+	if s == nil || !view.Deduplicates(view.Leader()) {
 		return
 	}
 	s.end()

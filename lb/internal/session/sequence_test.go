@@ -23,7 +23,7 @@ func TestSlots(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for i := range 2_000 {
-				id, wait := k.Take()
+				id, wait := k.Acquire()
 				if wait != nil && i%3 == 0 {
 					wait.Cancel()
 					continue
@@ -36,7 +36,7 @@ func TestSlots(t *testing.T) {
 					t.Errorf("number %d is old, or its slot is in use", id.Number)
 				}
 				isUsed[slot].Store(false)
-				id.Finish()
+				id.Release()
 			}
 		})
 	}
@@ -50,14 +50,14 @@ func TestSlots(t *testing.T) {
 func TestSessionEnds(t *testing.T) {
 	t.Parallel()
 	k := keeperWith(1)
-	k.Take()
-	_, wait := k.Take()
+	k.Acquire()
+	_, wait := k.Acquire()
 	k.current.Load().end()
 	if id := <-wait.Granted; id.IsSet() {
 		t.Errorf("got number %d of a session that has ended", id.Number)
 	}
 	wait.Cancel() // is allowed after the end, too
-	if id, wait := k.Take(); id.IsSet() || wait != nil {
+	if id, wait := k.Acquire(); id.IsSet() || wait != nil {
 		t.Errorf("after the end, Take returns %+v, %v, want no number and nothing to wait for", id, wait)
 	}
 }

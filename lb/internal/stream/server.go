@@ -115,8 +115,8 @@ func (s *Server) serve(client *net.TCPConn, toReplica bool) {
 	var l *link
 	var backendName string
 	why := TooMany
-	if s.Open.Take(from, 1, int64(s.settings.Load().Conns)) {
-		defer s.Open.Give(from, 1)
+	if s.Open.TryAcquire(from, 1, int64(s.settings.Load().Conns)) {
+		defer s.Open.Release(from, 1)
 		l, why = s.connect(client, from, toReplica)
 	}
 	switch {
@@ -175,8 +175,8 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: time.Second, Count: 5},
 	}
 	until := time.Now().Add(settings.HoldTimeout)
-	s.waiting.Take(from, 1, math.MaxInt64)
-	defer s.waiting.Give(from, 1)
+	s.waiting.TryAcquire(from, 1, math.MaxInt64)
+	defer s.waiting.Release(from, 1)
 	hasWaited := false
 	for {
 		view := s.registry.View()
@@ -243,7 +243,7 @@ func (s *Server) reserve(view *routing.View, toReplica bool, client string) (bes
 	}
 	if toReplica {
 		// The turn picks one of several replicas with equally few connections.
-		turn := int(s.registry.Turn.Add(1) % routing.MaxBackends)
+		turn := int(s.registry.RoundRobin.Add(1) % routing.MaxBackends)
 		for i := range view.Readers {
 			node := view.Nodes[view.Readers[(i+turn)%len(view.Readers)]]
 			isCandidate := !node.Primary && now.After(s.resting[node.Backend])

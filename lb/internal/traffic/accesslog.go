@@ -56,15 +56,15 @@ func (a *AccessLog) Write(p []byte) (int, error) {
 	}
 }
 
-// Try is a failed attempt.
-type Try struct {
+// FailedAttempt describes an attempt that brought no response for the client.
+type FailedAttempt struct {
 	Backend string
 	Took    time.Duration
 	Cause   string
 }
 
 // MarshalLogObject implements zapcore.ObjectMarshaler.
-func (t Try) MarshalLogObject(e zapcore.ObjectEncoder) error {
+func (t FailedAttempt) MarshalLogObject(e zapcore.ObjectEncoder) error {
 	e.AddString("backend", t.Backend)
 	e.AddDuration("duration", t.Took)
 	e.AddString("cause", t.Cause)

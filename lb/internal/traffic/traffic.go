@@ -20,19 +20,19 @@ const StatusClientLeft = 499
 
 // Traffic counts requests, and logs why they fail.
 type Traffic struct {
-	log      *zap.Logger
-	Access   *AccessLog
-	InFlight atomic.Int64
-	Answers  [2][6]atomic.Uint64 // by class and by status / 100; 0: the client has left
-	Duration [2]prometheus.Histogram
-	longest  [2]atomic.Int64 // nanoseconds of the slowest request since the last call of Slowest
-	slow     [2]atomic.Pointer[Record]
-	Retries  [policy.Fail]atomic.Uint64 // by verdict
+	log       *zap.Logger
+	Access    *AccessLog
+	InFlight  atomic.Int64
+	Responses [2][6]atomic.Uint64 // by class and by status / 100; 0: the client has left
+	Duration  [2]prometheus.Histogram
+	longest   [2]atomic.Int64 // nanoseconds of the slowest request since the last call of Slowest
+	slow      [2]atomic.Pointer[Record]
+	Retries   [policy.Fail]atomic.Uint64 // by verdict
 
-	InDoubt       atomic.Uint64 // writes that were answered with an unknown outcome
-	Doubts        atomic.Uint64 // writes that were sent and got no response
-	Replays       atomic.Uint64 // further attempts of such writes
-	ReadFailovers atomic.Uint64 // reads that left a backend that could not serve them any more
+	UnknownOutcomes   atomic.Uint64 // writes whose clients got an unknown outcome
+	InterruptedWrites atomic.Uint64 // writes that were in doubt at some time; a replay may have ended that
+	Replays           atomic.Uint64 // further attempts of such writes
+	ReadFailovers     atomic.Uint64 // reads that left a backend that could not serve them any more
 }
 
 // New returns a Traffic.
@@ -67,8 +67,8 @@ type Record struct {
 
 	// Finish sets the following fields if the request is logged, or may be the slowest one.
 	ID, Trace    string
-	Method, Path string // without the query, which may contain secrets
-	Tries        []Try  // failed attempts
+	Method, Path string          // without the query, which may contain secrets
+	Tries        []FailedAttempt // failed attempts
 	client       string
 }
 
@@ -80,7 +80,7 @@ func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte
 	if r.Status == StatusClientLeft {
 		statusClass = 0
 	}
-	t.Answers[r.Class][statusClass].Add(1)
+	t.Responses[r.Class][statusClass].Add(1)
 	if !r.IsLongPoll {
 		t.Duration[r.Class].Observe(r.Took.Seconds())
 	}
@@ -131,9 +131,9 @@ func (t *Traffic) Slowest(c policy.Class) (time.Duration, *Record) {
 	return time.Duration(longest), t.slow[c].Swap(nil)
 }
 
-// Complain logs that a request got an error from the balancer. backend is that of the last
+// LogError logs that a request got an error from the balancer. backend is that of the last
 // attempt, or "", and err its error.
-func (t *Traffic) Complain(backend string, problem *protocol.Problem, err error) {
+func (t *Traffic) LogError(backend string, problem *protocol.Problem, err error) {
 	t.log.Warn("requests end with an error", zap.Int("status", problem.Status), zap.String("code", problem.Code),
 		zap.String("cause", problem.Message), zap.String("backend", backend), zap.NamedError("last_error", err))
 }

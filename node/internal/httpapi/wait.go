@@ -84,11 +84,11 @@ func (a *api) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 func (a *api) suspend(x *httpserver.Exchange, wait func(context.Context)) response {
 	client := x.Client()
 	limit := a.limits.Conns - a.limits.Conns/8 // leaves connections for other requests
-	if !a.waits.Take(client, 1, int64(limit)) {
+	if !a.waits.TryAcquire(client, 1, int64(limit)) {
 		return a.refuse(errTooManyWaits)
 	}
 	x.Suspend(func(ctx context.Context) {
-		defer a.waits.Give(client, 1)
+		defer a.waits.Release(client, 1)
 		wait(ctx)
 	})
 	return suspended

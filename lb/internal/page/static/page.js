@@ -199,8 +199,8 @@ async function command(button, name, order) {
   button.disabled = true;
   say(find("said"), order === "back" ? `${name} is being brought back …` : "");
   try {
-    const answer = await fetch(`nodes/${encodeURIComponent(name)}/${order}`, { method: "POST", headers: { Authorization: `Bearer ${sessionStorage.getItem("token")}` } });
-    say(find("said"), (await answer.json()).message);
+    const response = await fetch(`nodes/${encodeURIComponent(name)}/${order}`, { method: "POST", headers: { Authorization: `Bearer ${sessionStorage.getItem("token")}` } });
+    say(find("said"), (await response.json()).message);
   } catch {
     say(find("said"), "The balancer does not answer.");
   }

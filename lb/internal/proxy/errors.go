@@ -18,24 +18,24 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Stamp implements httpserver.Handler. It adds the outcome to an error response of the server, unless
-// the request is a read.
-func (p *Proxy) Stamp(x *httpserver.Exchange, wasServed bool) {
-	switch string(x.Head.Method) {
+// AddErrorHeaders implements httpserver.Handler. It adds the outcome to an error response of the
+// server, unless the request is a read.
+func (p *Proxy) AddErrorHeaders(client *httpserver.Exchange, wasServed bool) {
+	switch string(client.Head.Method) {
 	case fasthttp.MethodGet, fasthttp.MethodHead, fasthttp.MethodOptions:
 		return
 	}
-	x.Response.Header.Add(protocol.HeaderOutcome, string(protocol.OutcomeOf(wasServed)))
+	client.Response.Header.Add(protocol.HeaderOutcome, string(protocol.OutcomeOf(wasServed)))
 }
 
-// refuse makes problem the response. The client of a write also gets the outcome.
-func (x *exchange) refuse(problem *protocol.Problem, outcome protocol.Outcome) {
+// respondError makes problem the response. The client of a write also gets the outcome.
+func (x *exchange) respondError(problem *protocol.Problem, outcome protocol.Outcome) {
 	x.client.Refuse(problem)
 	x.record.Status = problem.Status
 	x.record.Note = problem.Code
 	x.record.Bytes = int64(len(x.client.Response.Body()))
 	header := &x.client.Response.Header
-	header.AddBytesV(message.IDHeader, x.mem.request.ID)
+	header.AddBytesV(message.IDHeader, x.buffers.request.ID)
 	if problem.Status == fasthttp.StatusServiceUnavailable {
 		header.Add(fasthttp.HeaderRetryAfter, "1") // an election takes less than a second
 	}
@@ -44,76 +44,76 @@ func (x *exchange) refuse(problem *protocol.Problem, outcome protocol.Outcome) {
 	}
 }
 
-// giveUp rejects a request for which no backend was found. Unless the request is in doubt, no
+// failWait rejects a request for which no backend was found. Unless the request is in doubt, no
 // backend can still execute it.
-func (x *exchange) giveUp(waited waitResult) {
-	x.hasLeft = waited == waitLeft
-	if x.number.isInDoubt {
+func (x *exchange) failWait(waited waitResult) {
+	x.hasClientLeft = waited == waitClientLeft
+	if x.numbering.isInDoubt {
 		why := "no other leader reported the outcome of the write within " +
 			x.settings.HoldTimeout.String() + " (--hold-timeout)"
-		if x.number.identity.Void() {
+		if x.numbering.sequence.IsFromOldCluster() {
 			why = "another cluster has replaced its cluster, and does not know the outcome of the write"
 		}
 		x.failInDoubt("the leader was lost before it answered, and " + why)
 		return
 	}
-	problem := &protocol.Problem{Status: fasthttp.StatusServiceUnavailable, Close: x.hasLeft}
-	problem.Code, problem.Message = x.refusalReason(waited)
+	problem := &protocol.Problem{Status: fasthttp.StatusServiceUnavailable, Close: x.hasClientLeft}
+	problem.Code, problem.Message = x.waitFailure(waited)
 	x.logFailure(problem)
-	x.refuse(problem, protocol.NotApplied)
+	x.respondError(problem, protocol.NotApplied)
 }
 
-// fail answers a request whose last attempt brought no response.
-func (x *exchange) fail(result policy.Attempt) {
+// failAttempt responds to a request whose last attempt brought no response.
+func (x *exchange) failAttempt(result policy.Attempt) {
 	switch {
 	case result.End == policy.ClientLeft:
-		x.hasLeft = errors.Is(x.last.err, errClientGone)
-		x.refuse(httpserver.ReadProblem(x.last.err, &x.settings.Limits), protocol.OutcomeOf(result.Sent))
-	case x.number.isInDoubt && result.Expired:
+		x.hasClientLeft = errors.Is(x.attempt.err, errClientGone)
+		x.respondError(httpserver.ReadProblem(x.attempt.err, &x.settings.Limits), protocol.OutcomeOf(result.Sent))
+	case x.numbering.isInDoubt && result.SessionExpired:
 		x.failInDoubt("the cluster has forgotten the balancer's session, and with it what became of the write")
-	case !result.Sent || result.End == policy.Answered: // nothing was sent, or the backend has refused it
-		x.giveUp(waitExpired)
+	case !result.Sent || result.End == policy.Responded: // nothing was sent, or the backend has refused it
+		x.failWait(waitExpired)
 	default:
-		x.failSent(x.lossProblem(result))
+		x.failUnknown(x.attemptProblem(result))
 	}
 }
 
-// failInDoubt answers a write whose outcome the balancer cannot learn any more.
+// failInDoubt responds to a write whose outcome the balancer cannot learn any more.
 func (x *exchange) failInDoubt(why string) {
-	x.failSent(&protocol.Problem{
+	x.failUnknown(&protocol.Problem{
 		Status:  fasthttp.StatusGatewayTimeout,
 		Code:    protocol.CodeOutcomeUnknown,
 		Message: why,
-		Close:   x.hasLeft,
+		Close:   x.hasClientLeft,
 	})
 }
 
-// failSent answers a request that a backend may have executed.
-func (x *exchange) failSent(problem *protocol.Problem) {
+// failUnknown responds to a request that a backend may have executed.
+func (x *exchange) failUnknown(problem *protocol.Problem) {
 	x.logFailure(problem)
-	if x.number.isInDoubt {
-		x.proxy.Traffic.InDoubt.Add(1)
+	if x.numbering.isInDoubt {
+		x.proxy.Traffic.UnknownOutcomes.Add(1)
 		problem.Message += "; the write may have been applied: check its effect before sending it again"
 	}
-	x.refuse(problem, protocol.OutcomeUnknown)
+	x.respondError(problem, protocol.OutcomeUnknown)
 }
 
 // logFailure logs an error, unless the client has left.
 func (x *exchange) logFailure(problem *protocol.Problem) {
-	if !x.hasLeft {
-		x.proxy.Traffic.Complain(x.last.backend.Name(), problem, x.last.err)
+	if !x.hasClientLeft {
+		x.proxy.Traffic.LogError(x.attempt.backend.Name(), problem, x.attempt.err)
 	}
 }
 
-// lossProblem returns the error for an attempt that brought no response. The message says what
+// attemptProblem returns the error for an attempt that brought no response. The message says what
 // happened, and names the setting that limited the attempt, if there is one.
-func (x *exchange) lossProblem(result policy.Attempt) *protocol.Problem {
-	problem := &protocol.Problem{Status: fasthttp.StatusBadGateway, Code: "backend_broken", Message: x.last.err.Error()}
+func (x *exchange) attemptProblem(result policy.Attempt) *protocol.Problem {
+	problem := &protocol.Problem{Status: fasthttp.StatusBadGateway, Code: "backend_broken", Message: x.attempt.err.Error()}
 	switch {
 	case result.End == policy.TimedOut:
 		problem.Status = fasthttp.StatusGatewayTimeout
 		problem.Code = "backend_timeout"
-		if errors.Is(x.last.err, os.ErrDeadlineExceeded) {
+		if errors.Is(x.attempt.err, os.ErrDeadlineExceeded) {
 			problem.Message = "the backend did not answer within " + x.timeout().String() + " (--backend-timeout)"
 		}
 	case result.End == policy.TooLong:
@@ -121,7 +121,7 @@ func (x *exchange) lossProblem(result policy.Attempt) *protocol.Problem {
 		problem.Message = "the head of the backend's response is longer than --max-header allows, " +
 			strconv.Itoa(x.settings.Limits.HeaderBytes) + " bytes"
 	case result.End == policy.Broken && result.Sent:
-		problem.Message = "the backend" + breakCause(x.last.err)
+		problem.Message = "the backend" + breakCause(x.attempt.err)
 	}
 	return problem
 }
@@ -132,7 +132,7 @@ func breakCause(err error) string {
 	switch {
 	case errors.Is(err, message.ErrBadResponse):
 		return "'s " + err.Error()
-	case errors.Is(err, errRefused):
+	case errors.Is(err, errEarlyError):
 		return " stopped reading the request"
 	case isAnyOf(err, syscall.ECONNRESET, syscall.EPIPE):
 		return " reset the connection" + early
@@ -142,45 +142,45 @@ func breakCause(err error) string {
 	return " was cut off" + early
 }
 
-// refusalReason returns the error code and the message for a request that was not sent. waited is
+// waitFailure returns the error code and the message for a request that was not sent. waited is
 // the reason why its wait ended.
-func (x *exchange) refusalReason(waited waitResult) (code, message string) {
+func (x *exchange) waitFailure(waited waitResult) (code, message string) {
 	settings := x.settings
 	switch {
-	case waited == waitLeft:
+	case waited == waitClientLeft:
 		return "client_left", "the client closed the connection, or its sending side, while the request waited for a backend: " +
 			"the request was not sent; keep the connection open until the response arrives"
 	case waited == waitFull:
 		return protocol.CodeOverloaded, fmt.Sprintf(
 			"too many requests wait for a backend (at most %d, with %d bytes): send the request again later",
 			settings.HoldRequests, settings.HoldBytes)
-	case x.proxy.isOverdue():
+	case x.proxy.isDrainExpired():
 		return x.noBackendCode(), "the balancer is ending, and --drain-timeout (" + settings.DrainTimeout.String() +
 			") is over: send the request again"
-	case errors.Is(x.last.err, pool.ErrBusy):
+	case errors.Is(x.attempt.err, pool.ErrBusy):
 		return protocol.CodeOverloaded, fmt.Sprintf(
 			"all connections to the backend that --backend-connections allows (%d) are in use: send the request again later",
 			settings.BackendConns)
-	case errors.Is(x.last.err, errNoSlot):
+	case errors.Is(x.attempt.err, errNoSlot):
 		return protocol.CodeOverloaded, "too many writes are under way: send the request again later"
-	case errors.Is(x.last.err, errLongBusy):
+	case errors.Is(x.attempt.err, errTooManyLong):
 		return protocol.CodeOverloaded, fmt.Sprintf(
 			"uploads, WebSockets and waiting reads, or the long requests of this client, use half of "+
 				"--backend-connections (%d) or more: send the request again later, or raise the limit",
 			settings.BackendConns)
-	case x.last.pushback != nil:
-		return cmp.Or(x.last.pushback.Code, protocol.CodeOverloaded),
-			cmp.Or(x.last.pushback.Message, "the leader refused the write each time: send it again later")
+	case x.attempt.overload != nil:
+		return cmp.Or(x.attempt.overload.Code, protocol.CodeOverloaded),
+			cmp.Or(x.attempt.overload.Message, "the leader refused the write each time: send it again later")
 	}
-	if why := x.view().Displaced; why != "" {
+	if why := x.view().ReplacedReason; why != "" {
 		return "other_cluster", why
 	}
 	within := " within " + settings.HoldTimeout.String() + " (--hold-timeout)"
 	code = x.noBackendCode()
 	if code == protocol.CodeNoLeader {
-		if backend := x.view().Leader(); backend != nil && x.last.err != nil {
+		if backend := x.view().Leader(); backend != nil && x.attempt.err != nil {
 			within += ", because the last attempt to reach leader " + backend.Name() + " at " + backend.HTTP +
-				" failed (" + x.last.err.Error() + ")"
+				" failed (" + x.attempt.err.Error() + ")"
 		}
 		return code, "no leader took the write" + within + ": it was not applied, send it again"
 	}
@@ -198,10 +198,10 @@ func (x *exchange) noBackendCode() (code string) {
 	return "no_backend"
 }
 
-// isOverdue reports whether the balancer is ending, so that no request may wait any longer.
-func (p *Proxy) isOverdue() bool {
+// isDrainExpired reports whether the balancer is ending, so that no request may wait any longer.
+func (p *Proxy) isDrainExpired() bool {
 	select {
-	case <-p.Overdue:
+	case <-p.DrainExpired:
 		return true
 	default:
 		return false

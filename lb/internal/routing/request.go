@@ -13,26 +13,27 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Reply is the response to a request of the balancer's own.
-type Reply struct {
+// Response is the response to a request of the balancer's own.
+type Response struct {
 	Status int
 	Body   []byte
 }
 
 // Code returns the error code in the response of a dengine node, or "".
-func (r Reply) Code() string { return protocol.ParseProblem(r.Body).Code }
+func (r Response) Code() string { return protocol.ParseProblem(r.Body).Code }
 
-// Ask sends a request of the balancer's own, without a body, to the leader of v, and reads the
-// response, which must be short. It ends early if ctx ends or another backend becomes the leader.
-func (g *Registry) Ask(
+// RequestLeader sends a request of the balancer's own, without a body, to the leader of v, and
+// reads the response, which must be short. It ends early if ctx ends or another backend becomes the
+// leader.
+func (g *Registry) RequestLeader(
 	ctx context.Context, v *View, request *fasthttp.RequestHeader, deadline time.Time,
-) (r Reply, err error) {
+) (r Response, err error) {
 	be := v.Leader()
 	conn, err := be.Pool.Get(ctx, netip.Addr{}, deadline, false)
 	if err != nil {
 		return r, err
 	}
-	if !be.Pool.Claim(conn, v.Epoch) {
+	if !be.Pool.BindToLeader(conn, v.Epoch) {
 		be.Pool.Put(conn)
 		return r, pool.ErrNewLeader
 	}
@@ -45,14 +46,14 @@ func (g *Registry) Ask(
 		isOpen := stop()
 		be.Pool.Done(conn, isOpen && err == nil && response.KeepsAlive)
 	}()
-	if err := conn.Ask(request, &response, deadline); err != nil {
+	if err := conn.RoundTrip(request, &response, deadline); err != nil {
 		return r, err
 	}
 	if response.Length < 0 || response.Length > message.ShortResponse {
 		return r, fmt.Errorf("%w: its length is not known, or more than %d bytes",
 			message.ErrBadResponse, message.ShortResponse)
 	}
-	r = Reply{Status: response.Status, Body: make([]byte, response.Length)}
+	r = Response{Status: response.Status, Body: make([]byte, response.Length)}
 	_, err = io.ReadFull(conn.Reader, r.Body)
 	return r, err
 }
