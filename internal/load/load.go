@@ -83,7 +83,7 @@ type Load struct {
 // writer increments a counter. After a write with an unknown outcome, it continues with a new
 // counter.
 type writer struct {
-	counters []*noretry.Counter             // used only by the writer's goroutine until that has ended
+	counters []*Counter                     // used only by the writer's goroutine until that has ended
 	acked    atomic.Pointer[acknowledgment] // the last one, for readers
 }
 
@@ -188,11 +188,11 @@ func (l *Load) write(client int, w *writer) {
 
 // increment increments the counter of a writer.
 func (l *Load) increment(client int, w *writer) (noretry.Response, error) {
-	var c *noretry.Counter
+	var c *Counter
 	if n := len(w.counters); n > 0 && !w.counters[n-1].Ended {
 		c = w.counters[n-1]
 	} else {
-		c = &noretry.Counter{Key: fmt.Sprintf("%s%d-%d", l.prefix, client, n)}
+		c = &Counter{Key: fmt.Sprintf("%s%d-%d", l.prefix, client, n)}
 		w.counters = append(w.counters, c)
 	}
 	resp, err := c.Increment(&l.client, cmp.Or(l.ValueBytes, valueBytes))

@@ -1,5 +1,6 @@
-// Package noretry has an HTTP client that never retries a request. Load generators and the checkers
-// of histories need to see every failure, but net/http retries some requests by itself.
+// Package noretry has an HTTP client that never retries a request, and tells the outcome of a write
+// from its result. Load generators and the checkers of histories need to see every failure, but
+// net/http retries some requests by itself.
 package noretry
 
 import (

@@ -1,29 +1,31 @@
-package noretry
+package load
 
 import (
 	"fmt"
 	"testing"
+
+	"github.com/dengine/dengine/internal/noretry"
 )
 
 func TestJudge(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		acked         uint64
-		outcome       Outcome
+		outcome       noretry.Outcome
 		value         string
 		writes        uint64
 		lost, doubled uint64
 	}{
-		{acked: 5, outcome: Acked, value: "5", writes: 5},
-		{acked: 5, outcome: Unknown, value: "5", writes: 5},
-		{acked: 5, outcome: Unknown, value: "6", writes: 6},
-		{acked: 0, outcome: Unknown},
-		{acked: 5, outcome: Acked, value: "3", writes: 3, lost: 2},
-		{acked: 5, outcome: Acked, lost: 5},
-		{acked: 5, outcome: Acked, value: "6", writes: 6, doubled: 1},
-		{acked: 5, outcome: Acked, value: "5", writes: 6, doubled: 1},
-		{acked: 5, outcome: NotApplied, value: "6", writes: 6, doubled: 1},
-		{acked: 5, outcome: Unknown, value: "7", writes: 7, doubled: 1},
+		{acked: 5, outcome: noretry.Acked, value: "5", writes: 5},
+		{acked: 5, outcome: noretry.Unknown, value: "5", writes: 5},
+		{acked: 5, outcome: noretry.Unknown, value: "6", writes: 6},
+		{acked: 0, outcome: noretry.Unknown},
+		{acked: 5, outcome: noretry.Acked, value: "3", writes: 3, lost: 2},
+		{acked: 5, outcome: noretry.Acked, lost: 5},
+		{acked: 5, outcome: noretry.Acked, value: "6", writes: 6, doubled: 1},
+		{acked: 5, outcome: noretry.Acked, value: "5", writes: 6, doubled: 1},
+		{acked: 5, outcome: noretry.NotApplied, value: "6", writes: 6, doubled: 1},
+		{acked: 5, outcome: noretry.Unknown, value: "7", writes: 7, doubled: 1},
 	} {
 		c := Counter{Acked: tt.acked, Outcome: tt.outcome}
 		if lost, doubled := c.Judge(tt.value+"  ", tt.writes); lost != tt.lost || doubled != tt.doubled {
@@ -38,8 +40,8 @@ func TestFailedCondition(t *testing.T) {
 	t.Parallel()
 	for value, want := range map[string]string{"1": "0 lost, 0 doubled", "2": "0 lost, 1 doubled", "0": "1 lost, 0 doubled"} {
 		var c Counter
-		c.Note(Response{Status: 200, ETag: `"1"`}, nil)
-		c.Note(Response{Status: 412}, nil)
+		c.Note(noretry.Response{Status: 200, ETag: `"1"`}, nil)
+		c.Note(noretry.Response{Status: 412}, nil)
 		lost, doubled := c.Judge(value, uint64(value[0]-'0'))
 		if got := fmt.Sprintf("%d lost, %d doubled", lost, doubled); got != want || !c.Ended {
 			t.Errorf("value %s: %s, want %s; ended %v", value, got, want, c.Ended)

@@ -1,9 +1,11 @@
-package noretry
+package load
 
 import (
 	"net/http"
 	"strconv"
 	"strings"
+
+	"github.com/dengine/dengine/internal/noretry"
 )
 
 // Counter checks whether every acknowledged write is executed exactly once. It is a key whose value
@@ -16,14 +18,14 @@ import (
 // either, and Judge finds the error.
 type Counter struct {
 	Key     string
-	Acked   uint64  // number of acknowledged increments
-	Outcome Outcome // of the last increment
-	Ended   bool    // the counter must not be used any more
+	Acked   uint64          // number of acknowledged increments
+	Outcome noretry.Outcome // of the last increment
+	Ended   bool            // the counter must not be used any more
 	etag    string
 }
 
 // Increment sends the next increment, with a value of at least size bytes.
-func (c *Counter) Increment(client *Client, size int) (Response, error) {
+func (c *Counter) Increment(client *noretry.Client, size int) (noretry.Response, error) {
 	condition := []string{"If-None-Match", "*"}
 	if c.etag != "" {
 		condition = []string{"If-Match", c.etag}
@@ -34,14 +36,14 @@ func (c *Counter) Increment(client *Client, size int) (Response, error) {
 }
 
 // Note processes the results of Increment.
-func (c *Counter) Note(r Response, err error) {
-	c.Outcome = OutcomeOf(r, err)
-	c.Ended = c.Outcome == Unknown
+func (c *Counter) Note(r noretry.Response, err error) {
+	c.Outcome = noretry.OutcomeOf(r, err)
+	c.Ended = c.Outcome == noretry.Unknown
 	switch {
 	case err == nil && r.Status == http.StatusPreconditionFailed:
-		c.Outcome = NotApplied
+		c.Outcome = noretry.NotApplied
 		c.Ended = true
-	case c.Outcome == Acked:
+	case c.Outcome == noretry.Acked:
 		c.Acked++
 		c.etag = r.ETag
 	}
@@ -52,7 +54,7 @@ func (c *Counter) Note(r Response, err error) {
 // exist.
 func (c *Counter) Judge(value string, writes uint64) (lost, doubled uint64) {
 	maxValid := c.Acked
-	if c.Outcome == Unknown {
+	if c.Outcome == noretry.Unknown {
 		maxValid++
 	}
 	count, err := strconv.ParseUint(strings.TrimRight(value, " "), 10, 64)
