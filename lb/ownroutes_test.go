@@ -148,3 +148,25 @@ func TestRouteDeclinesTheNumber(t *testing.T) {
 	}
 	k.once(t, "/order", 2)
 }
+
+// A write whose number was declined is not sent again after its client has left, because it could
+// overwrite the client's next write.
+func TestDeclinedWriteEndsWithItsClient(t *testing.T) {
+	t.Parallel()
+	k, p := withRoutes(t)
+	c := dial(t, p.Addr())
+	k.fail(k.nodes[0], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		_ = c.Close()
+		problem(ctx, 421, "not_once", "not-applied")
+		return true
+	}})
+	if _, err := fmt.Fprint(c, "POST /order HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx"); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the write to end", func() bool { return p.Status().Requests.Writes == 1 })
+	k.locked(func() {
+		if n := k.arrived["/order"]; n != 1 {
+			t.Errorf("the write was sent %d times, want 1", n)
+		}
+	})
+}

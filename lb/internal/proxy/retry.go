@@ -39,6 +39,10 @@ func (x *exchange) tryBackends() bool {
 				x.failInDoubt("the leader was lost before it answered, and this route cannot recognise a repeated request")
 				return false
 			}
+			if x.checkClient() == waitClientLeft { // as before any other retry of a write
+				x.failWait(waitClientLeft)
+				return false
+			}
 			// The route has not run, so the same backend gets the write again, without a number.
 			x.numbering.isDeclined = true
 			x.numbering.isWanted = false
