@@ -127,7 +127,6 @@ func (p *Prober) report(ctx context.Context, scheme, path string, wait time.Dura
 // statuses. If both the primary and the replica path have a 2xx status, Primary and Replica are
 // true. The error is a NoRole if the backend answers, but cannot serve requests.
 func (p *Prober) Poll(ctx context.Context) (r Report, err error) {
-	defer p.Close() // a server that serves one connection at a time must not wait for the next check
 	r.Kind = p.checks.Kind()
 	switch {
 	case r.Kind == KindLeader:
@@ -234,6 +233,9 @@ func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Dura
 		return nil, nil, err
 	}
 	req.Host = p.checks.Host
+	// Only connections to nodes are kept. Another server may serve one connection at a time. It may
+	// also log a failed TLS handshake when net/http abandons a new connection for an idle one.
+	req.Close = !p.isNode.Load()
 	req.Header.Set("User-Agent", "dengine-healthcheck")
 	resp, err := p.http.RoundTrip(req)
 	if isHard(err) { // perhaps only for this connection: a new one shows whether the backend is down

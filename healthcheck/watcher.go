@@ -340,7 +340,6 @@ func (w *Watcher) awaitNextAsk(ctx context.Context, pause time.Duration) time.Du
 			w.mu.Unlock()
 		}
 	}
-	w.prober.Close() // as Poll does
 	var retry <-chan time.Time
 	if !w.prober.isNoNode.Swap(false) {
 		retry = time.After(pause)

@@ -373,3 +373,28 @@ func TestLongPollRestartsAfterALostResponse(t *testing.T) {
 		t.Error("the second long poll does not wait for the end of epoch e2")
 	}
 }
+
+// Requests to a backend that is no node share no connection. Otherwise, net/http abandons the
+// connection that it is opening if another one becomes idle, and the backend logs a failed handshake.
+func TestChecksOfAServiceShareNoConnection(t *testing.T) {
+	t.Parallel()
+	clients := make(chan string, 2)
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		clients <- r.RemoteAddr
+	}))
+	defer server.Close()
+	checks := healthcheck.DefaultChecks()
+	checks.HealthPath = "/health"
+	checks.Timeout = patience
+	prober := healthcheck.NewProber(server.Listener.Addr().String(), checks)
+	defer prober.Close()
+	if _, err := prober.Role(t.Context(), "", 0); !errors.Is(err, healthcheck.ErrNoRole) {
+		t.Fatalf("Role returned %v, want ErrNoRole", err)
+	}
+	if _, err := prober.Poll(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if first := <-clients; first == <-clients {
+		t.Errorf("both requests came from %s, want two connections", first)
+	}
+}
