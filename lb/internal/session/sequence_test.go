@@ -58,6 +58,6 @@ func TestSessionEnds(t *testing.T) {
 	}
 	wait.Cancel() // is allowed after the end, too
 	if id, wait := k.Acquire(); id.IsSet() || wait != nil {
-		t.Errorf("after the end, Take returns %+v, %v, want no number and nothing to wait for", id, wait)
+		t.Errorf("after the end, Acquire returns %+v, %v, want no number and nothing to wait for", id, wait)
 	}
 }
