@@ -57,8 +57,8 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	case from.ID:
 		e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
 	}
-	resp.Rank = e.rank()
 	resp.Supports = isNewMember || e.awaitSuspicion()
+	resp.Rank = e.rank() // only now does it include the last appends of a crashed leader
 	req.Rank.ID = from.ID
 	if req.Promise && resp.Supports && !resp.Rank.precedes(req.Rank) && !e.mayStillWin() {
 		resp.Promised = e.promiseTo(from.ID)

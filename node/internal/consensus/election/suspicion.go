@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Suspicion is this voter's belief that it has no living leader. It is never withdrawn. Instead,
+// Suspicion is this voter's belief that it has no living leader. No event withdraws it. Instead,
 // each use checks it against the present state (stillHolds), so any sign of a leader ends it.
 // An election ends it too, because raft then forgets the suspected leader.
 type Suspicion struct {
@@ -67,7 +67,9 @@ func (e *Elections) currentSuspicion() (*Suspicion, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if !e.stillHolds(e.suspicion) {
-		return nil, e.nextSuspicion
+		// It could hold again, once the appends of a crashed leader are read. suspect would then
+		// store no new one, and the caller would wait for the channel in vain.
+		e.suspicion = nil
 	}
 	return e.suspicion, e.nextSuspicion
 }
