@@ -46,7 +46,7 @@ OTHERS = $(filter-out $(SLOWEST) $(PROGRAMS) $(PURE),$(subst github.com/dengine/
 # Go's race detector needs cgo, and cgo needs a C compiler.
 RACE = $(if $(filter 1,$(shell $(GO) env CGO_ENABLED)),-race)
 
-GOTEST := $(GO) test -count=1 -vet=off -timeout=30m
+GOTEST := $(GO) test -count=1 -vet=off -timeout=30m -exec="'$(CURDIR)/test/tmpfs.sh'"
 
 # By default, every process with the race detector sleeps for a second before it exits.
 export GORACE ?= atexit_sleep_ms=0

@@ -323,7 +323,11 @@ func TestLateResponseToALongPollIsDiscarded(t *testing.T) {
 	c := healthcheck.DefaultChecks()
 	c.Interval, c.Timeout = 5*time.Millisecond, 200*time.Millisecond
 	seen := watch(t, ln.Addr().String(), c)
-	<-waits
+	select {
+	case <-waits:
+	case <-time.After(patience):
+		t.Fatal("the watcher sends no request that waits for a change")
+	}
 	down := func(o healthcheck.Observation) bool { return !o.Up }
 	until(t, seen, "down", down)
 	close(late)

@@ -273,8 +273,11 @@ func TestTCPEnds(t *testing.T) {
 	p := startTCP(t, func(cfg *lb.Config) {
 		cfg.HoldTimeout, cfg.DrainTimeout, cfg.BackendConns = 50*time.Millisecond, 50*time.Millisecond, 1
 	}, a)
-	s := connect(t, p.Addr())
-	s.ask()
+	var s session
+	eventually(t, "a session", func() bool { // the hold timeout may pass before the backend is known
+		s = connect(t, p.Addr())
+		return s.ask() == "a"
+	})
 	if !connect(t, p.Addr()).ended() {
 		t.Error("a connection waits for longer than the hold timeout")
 	}

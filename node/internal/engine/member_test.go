@@ -331,9 +331,9 @@ func TestIdleLeaderSendsNoQuestions(t *testing.T) {
 	}
 	harness.Eventually(t, "a second without questions", func() error {
 		before := asked()
-		time.Sleep(time.Second) // the leader checks its members four times in this second
-		if now := asked(); now > before {
-			return fmt.Errorf("%d questions", now-before)
+		// The leader checks its members four times in this second.
+		if harness.Within(time.Second, func() bool { return asked() > before }) {
+			return fmt.Errorf("%d questions", asked()-before)
 		}
 		return nil
 	})

@@ -13,19 +13,23 @@ import (
 // own timeouts. One log message gives the reason.
 func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
+	c := newCluster(t, 3, timeouts2s)
 	core, logs := observer.New(zap.InfoLevel)
 	c.log = zap.New(core)
+	// A node logs its election after it has called it, and may have won it before.
+	elections := func() []observer.LoggedEntry {
+		harness.Within(harness.Patience, func() bool { return logs.FilterMessage("election called").Len() > 0 })
+		return logs.FilterMessage("election called").All()
+	}
+	relays := c.interpose()
 	for i := range c.nodes {
 		c.start(i)
 	}
-	c.leader()
-	logs.TakeAll()
-	relays := c.relays()
-	if first := logs.FilterMessage("election called").All(); len(first) == 0 || first[0].ContextMap()["cause"] != "no leader was heard of since this node started" {
-		t.Errorf("at the start: %+v", first)
+	l := c.settle()
+	const atStart = "no leader was heard of since this node started"
+	if first := elections(); len(first) == 0 || first[0].ContextMap()["cause"] != atStart {
+		t.Errorf("the elections at the start are %+v, want the cause %q", first, atStart)
 	}
-	l := c.leader()
 	term := c.nodes[l].Report().Term
 	logs.TakeAll()
 	for _, f := range c.others(l) {
@@ -33,16 +37,26 @@ func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 		defer relays[l][f].drop()()
 	}
 	if next := c.waitForSuccessor(l, term, "the next leader"); next != term+1 {
-		t.Errorf("the next leader has term %d, after %d", next, term)
+		t.Errorf("the next leader has term %d, want %d", next, term+1)
 	}
-	called := logs.FilterMessage("election called").All()
+	called := elections()
 	if len(called) != 1 {
-		t.Fatalf("%d elections were called: %+v", len(called), called)
+		t.Fatalf("%d elections were called, want 1: %+v", len(called), called)
 	}
 	why := called[0].ContextMap()
-	if why["cause"] != "nothing was heard of a leader for the heartbeat timeout of 1s" || why["leader"] != c.configs[l].ID ||
-		why["term"] != term || why["agreed"] != int64(2) || why["silence"].(time.Duration) < time.Second {
-		t.Errorf("%+v", why)
+	want := map[string]any{
+		"cause":  "nothing was heard of a leader for the heartbeat timeout of 2s",
+		"leader": c.configs[l].ID,
+		"term":   term,
+		"agreed": int64(2),
+	}
+	for key, value := range want {
+		if why[key] != value {
+			t.Errorf("the log message has %s %v, want %v", key, why[key], value)
+		}
+	}
+	if silence, _ := why["silence"].(time.Duration); silence < 2*time.Second {
+		t.Errorf("the log message has a silence of %v, want at least the heartbeat timeout", silence)
 	}
 	for _, key := range []string{"node", "late"} {
 		if _, ok := why[key]; !ok {

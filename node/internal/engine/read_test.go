@@ -91,11 +91,11 @@ func TestLinearizableReads(t *testing.T) {
 	}
 	for _, r := range reads {
 		if got := <-r; got.value != "49" {
-			t.Fatalf("%q, %v", got.value, got.err)
+			t.Fatalf("read %q (%v), want the last value, 49", got.value, got.err)
 		}
 	}
 	if rounds := c.nodes[l].ReadRounds() - before; rounds > many/2 {
-		t.Errorf("%d rounds for %d reads at once", rounds, many)
+		t.Errorf("%d rounds for %d reads at once, want at most half as many", rounds, many)
 	}
 }
 
@@ -140,7 +140,7 @@ func lateAnswer(t *testing.T, trusting bool) result {
 	c.makeLeader(a)
 	c.put(a, "k", "old")
 	if got := c.get(a, "k", linearizable); got.value != "old" {
-		t.Fatalf("%+v", got)
+		t.Fatalf("read %+v, want the value old", got)
 	}
 	release := relays[a][b].hold()
 	defer release()
@@ -195,7 +195,7 @@ func TestLeaderThatAppliesLate(t *testing.T) {
 			c.put(l, "k", "old")
 			for i := range c.nodes {
 				if got := c.get(i, "k", linearizable); got.value != "old" {
-					t.Fatalf("%+v", got)
+					t.Fatalf("read %+v, want the value old", got)
 				}
 			}
 			if trusting { // the leader names an index to a follower without a round
@@ -268,10 +268,10 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 			c.put(l, "a", "v")
 			before := c.nodes[l].ReadRounds()
 			if got := c.get(reader, "a", linearizable); got.value != "v" {
-				t.Errorf("%+v", got)
+				t.Errorf("read %+v, want the value v", got)
 			}
 			if rounds := c.nodes[l].ReadRounds() - before; (rounds > 0) != tt.rounds {
-				t.Errorf("the leader ran %d rounds", rounds)
+				t.Errorf("the leader ran %d rounds, want any: %v", rounds, tt.rounds)
 			}
 		})
 	}
@@ -282,8 +282,7 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 // own term prevents a stale read.
 func TestFollowerChecksItsTerm(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { cfg.ReadTimeout = 500 * time.Millisecond })
-	relays := c.relays()
+	c, relays := startWithRelays(t, 3, timeouts10s, func(cfg *engine.Config) { cfg.ReadTimeout = 500 * time.Millisecond })
 	old := c.leader()
 	next, follower := c.others(old)[0], c.others(old)[1]
 	c.put(old, "k", "old")
@@ -312,7 +311,7 @@ func TestReadAfterChangeOfMembers(t *testing.T) {
 	}
 	for i := range c.nodes {
 		if got := c.get(i, "a", linearizable); got.value != "v" {
-			t.Errorf("at %s: %+v", c.configs[i].ID, got)
+			t.Errorf("at %s: read %+v, want the value v", c.configs[i].ID, got)
 		}
 	}
 }
@@ -321,8 +320,7 @@ func TestReadAfterChangeOfMembers(t *testing.T) {
 // and gives the reason.
 func TestReadsOfANodeThatIsCutOff(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = 300 * time.Millisecond })
-	relays := c.relays()
+	c, relays := startWithRelays(t, 3, timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = 300 * time.Millisecond })
 	f := c.others(c.putAnywhere("a", "v"))[0]
 	bounded := engine.ReadOptions{Level: engine.Eventual, MaxStaleness: 100 * time.Millisecond}
 	harness.Eventually(t, "a linearizable read and one of bounded staleness", func() error {
@@ -344,16 +342,16 @@ func TestReadsOfANodeThatIsCutOff(t *testing.T) {
 		return nil
 	})
 	if got := c.get(f, "a", linearizable); !errors.Is(got.err, engine.ErrNoLeader) {
-		t.Errorf("linearizable: %+v", got)
+		t.Errorf("linearizable read: got %+v, want ErrNoLeader", got)
 	}
 	if got := c.get(f, "a", engine.ReadOptions{Level: engine.Eventual}); got.value != "v" {
-		t.Errorf("eventual: %+v", got)
+		t.Errorf("read %+v, want the value v", got)
 	}
 	if a := c.do("GET", c.api(f, "/kv/a?consistency=eventual&max_staleness=1ms"), ""); a.status != 503 || a.code() != "too_stale" {
-		t.Errorf("%+v", a)
+		t.Errorf("bounded read: got %+v, want 503 too_stale", a)
 	}
 	if a := c.do("GET", c.api(f, "/kv/a"), ""); a.status != 503 || a.code() != "no_leader" {
-		t.Errorf("the default: %+v", a)
+		t.Errorf("default read: got %+v, want 503 no_leader", a)
 	}
 }
 

@@ -17,8 +17,7 @@ import (
 // the leader for crash detection.
 func watched(t *testing.T, n int, tune ...func(*engine.Config)) (*cluster, [][]*relay, int) {
 	t.Helper()
-	c := startCluster(t, n, tune...)
-	relays := c.relays()
+	c, relays := startWithRelays(t, n, tune...)
 	var l int
 	harness.Eventually(t, "every follower to be connected to its leader", func() error {
 		l = c.leader()
@@ -60,7 +59,7 @@ func (c *cluster) crashCounts() (suspicions, elections int) {
 func (c *cluster) checkNoSuspicion() {
 	c.t.Helper()
 	if s, e := c.crashCounts(); s != 0 || e != 0 {
-		c.t.Errorf("%d suspicions and %d elections without a crash", s, e)
+		c.t.Errorf("%d suspicions and %d elections without a crash, want none", s, e)
 	}
 }
 
@@ -69,6 +68,11 @@ func (c *cluster) checkNoSuspicion() {
 // suspicion, which then begins again.
 func (c *cluster) checkElections(want int) {
 	c.t.Helper()
+	// A node counts its election after it has called it, and may have won it before.
+	harness.Within(harness.Patience, func() bool {
+		_, elections := c.crashCounts()
+		return elections >= want
+	})
 	if s, e := c.crashCounts(); e != want {
 		c.t.Errorf("%d elections after %d suspicions, want %d", e, s, want)
 	}
@@ -91,20 +95,14 @@ func (c *cluster) waitForSuccessor(l int, term uint64, what string) (next uint64
 
 // timeouts2s is for tests in which the leader must stay. The default heartbeat timeout may expire
 // on a machine that is busy with tests.
-func timeouts2s(cfg *engine.Config) {
-	timeouts(cfg, 2*time.Second)
-	cfg.DiskTimeout = harness.Patience
-}
+func timeouts2s(cfg *engine.Config) { timeouts(cfg, 2*time.Second) }
 
 // timeouts10s is for tests that wait for no timeout. See also settle.
-func timeouts10s(cfg *engine.Config) {
-	timeouts2s(cfg)
-	timeouts(cfg, 10*time.Second)
-}
+func timeouts10s(cfg *engine.Config) { timeouts(cfg, 10*time.Second) }
 
 func TestCutWatchIsNoCrash(t *testing.T) {
 	t.Parallel()
-	c, relays, l := watched(t, 3, timeouts2s)
+	c, relays, l := watched(t, 3, timeouts10s)
 	f := c.others(l)[0]
 	before := relays[f][l].count('W')
 	relays[f][l].cut("W")
@@ -125,7 +123,7 @@ func TestDroppedPacketsAreNoCrash(t *testing.T) {
 	for _, reset := range []bool{false, true} {
 		t.Run(fmt.Sprint("reset=", reset), func(t *testing.T) {
 			t.Parallel()
-			c, relays, l := watched(t, 3)
+			c, relays, l := watched(t, 3, timeouts2s)
 			term := c.nodes[l].Report().Term
 			for _, f := range c.others(l) {
 				defer relays[f][l].drop()()
@@ -144,7 +142,7 @@ func TestLeaderRefusedToOneFollower(t *testing.T) {
 	t.Parallel()
 	t.Run("appends continue", func(t *testing.T) {
 		t.Parallel()
-		c, relays, l := watched(t, 3, timeouts2s)
+		c, relays, l := watched(t, 3, timeouts10s)
 		f := c.others(l)[0]
 		relays[f][l].refuse()
 		relays[f][l].cut("RCW")
@@ -172,9 +170,10 @@ func TestLeaderRefusedToOneFollower(t *testing.T) {
 // If a leader's port refuses all connections but its appends arrive, the leader is alive.
 func TestAppendsShowThatTheLeaderIsAlive(t *testing.T) {
 	t.Parallel()
-	c, relays, l := watched(t, 5, timeouts2s)
+	c, relays, l := watched(t, 5, timeouts10s)
 	for _, f := range c.others(l) {
 		relays[f][l].refuse()
+		defer relays[f][l].accept() // so that the leader finds a successor when it stops
 	}
 	for _, f := range c.others(l) {
 		relays[f][l].cut("RCW")
@@ -207,11 +206,11 @@ func TestCrashIsDetected(t *testing.T) {
 	for _, n := range []int{3, 5} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			t.Parallel()
-			c, relays, l := watched(t, n, timeouts2s)
+			c, relays, l := watched(t, n, timeouts10s)
 			term := c.nodes[l].Report().Term
 			c.simulateCrash(relays, l)
 			if next := c.waitForSuccessor(l, term, "the next leader"); next != term+1 {
-				t.Errorf("the next leader has term %d, after %d", next, term)
+				t.Errorf("the next leader has term %d, want %d", next, term+1)
 			}
 			c.checkElections(1)
 		})
@@ -222,8 +221,11 @@ func TestCrashIsDetected(t *testing.T) {
 // right after its election.
 func TestCrashBeforeTheWatch(t *testing.T) {
 	t.Parallel()
-	c, relays, l := watched(t, 3, timeouts2s)
+	c, relays, l := watched(t, 3, timeouts10s)
 	next, late := c.others(l)[0], c.others(l)[1]
+	// A node accepts the calls of a member only after it has once reached that member's address.
+	c.makeLeader(next)
+	c.makeLeader(l)
 	relays[late][next].refuse()
 	c.makeLeader(next)
 	harness.Eventually(t, "the follower without a connection to follow the new leader", func() error {
@@ -246,7 +248,7 @@ func TestCrashBeforeTheWatch(t *testing.T) {
 // program continues to run.
 func TestFailedLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts2s)
+	c := startCluster(t, 3, timeouts10s)
 	l := c.leader()
 	harness.Eventually(t, "every follower to be connected to its leader", func() error {
 		for _, f := range c.others(l) {
@@ -264,7 +266,7 @@ func TestFailedLeaderIsReplaced(t *testing.T) {
 		t.Log(err) // a node that has failed does not wait long for raft
 	}
 	if next := c.waitForSuccessor(l, term, "the next leader"); next != term+1 {
-		t.Errorf("the next leader has term %d, after %d", next, term)
+		t.Errorf("the next leader has term %d, want %d", next, term+1)
 	}
 	c.checkElections(1)
 	runtime.KeepAlive(failed) // otherwise, the garbage collector could close sockets that the node has left open
@@ -273,7 +275,7 @@ func TestFailedLeaderIsReplaced(t *testing.T) {
 // If another service responds on the leader's port, this does not prove that the leader has crashed.
 func TestOtherServiceOnTheLeadersPort(t *testing.T) {
 	t.Parallel()
-	c, relays, l := watched(t, 3)
+	c, relays, l := watched(t, 3, timeouts2s)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -305,7 +307,7 @@ func TestOtherServiceOnTheLeadersPort(t *testing.T) {
 // A learner does not suspect its leader, and takes no part in elections.
 func TestLearnerDoesNotSuspect(t *testing.T) {
 	t.Parallel()
-	c, relays, l := watched(t, 5, timeouts2s, func(cfg *engine.Config) { cfg.Learner = true })
+	c, relays, l := watched(t, 5, timeouts10s, func(cfg *engine.Config) { cfg.Learner = true })
 	f := c.others(l)[0]
 	if err := c.nodes[l].Demote(c.configs[f].ID); err != nil {
 		t.Fatal(err)
@@ -341,18 +343,17 @@ func TestOpinionOfALiveLeader(t *testing.T) {
 	f, g := c.others(l)[0], c.others(l)[1]
 	for _, i := range []int{l, f} {
 		if s, p, why := c.nodes[i].Opinion(c.configs[g].ID); s || p || why != "" {
-			t.Errorf("%s: %v %v %q", c.configs[i].ID, s, p, why)
+			t.Errorf("%s: supports %v, promises %v, error %q; want a plain refusal", c.configs[i].ID, s, p, why)
 		}
 	}
 	if _, _, why := c.nodes[f].Opinion("n9"); !strings.Contains(why, "not a voter") {
-		t.Errorf("an unknown node gets %q", why)
+		t.Errorf("an unknown node gets the error %q, want one that says that it is not a voter", why)
 	}
 }
 
 func TestCrashDetectionOff(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(cfg *engine.Config) { cfg.CrashDetection = false })
-	relays := c.relays()
+	c, relays := startWithRelays(t, 3, func(cfg *engine.Config) { cfg.CrashDetection = false })
 	l := c.leader()
 	watches := func() (n int) { // of the leader; candidates use the same kind of connection to find out whether the other one runs
 		for _, i := range c.others(l) {
@@ -360,15 +361,15 @@ func TestCrashDetectionOff(t *testing.T) {
 		}
 		return n
 	}
-	before := watches() // from transfers of leadership when relays stopped the nodes
+	before := watches()
 	term := c.nodes[l].Report().Term
 	c.simulateCrash(relays, l)
 	c.waitForSuccessor(l, term, "an election by the heartbeat timeout")
 	c.checkNoSuspicion()
 	if _, _, why := c.nodes[l].Opinion(c.configs[c.others(l)[0]].ID); !strings.Contains(why, "no part") {
-		t.Errorf("a request for support gets %q", why)
+		t.Errorf("a request for support gets the error %q, want one that says that the node takes no part", why)
 	}
 	if now := watches(); now > before {
-		t.Errorf("%d new connections for crash detection", now-before)
+		t.Errorf("%d new connections for crash detection, want none", now-before)
 	}
 }

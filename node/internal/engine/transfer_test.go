@@ -64,17 +64,16 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			c := startCluster(t, 3, timeouts2s)
-			relays := c.relays()
+			c, relays := startWithRelays(t, 3, timeouts2s)
 			l := c.leader()
 			target, term := c.others(l)[0], c.nodes[l].Report().Term
 			defer tt.impair(c, relays, l, target)()
 			if err := c.nodes[l].TransferLeadership(t.Context(), c.configs[target].ID); !errors.Is(err, engine.ErrCannotLead) || !strings.Contains(err.Error(), tt.why) {
-				t.Errorf("%v", err)
+				t.Errorf("transfer: got %v, want ErrCannotLead with %q", err, tt.why)
 			}
 			c.put(l, "b", "v")
 			if r := c.nodes[l].Report(); r.Term != term || r.Role != healthcheck.RoleLeader {
-				t.Errorf("%+v, after term %d", r, term)
+				t.Errorf("got %+v, want that the node still leads in term %d", r, term)
 			}
 		})
 	}
@@ -99,7 +98,7 @@ func TestTransferTargetDies(t *testing.T) {
 	})
 	c.simulateCrash(relays, target)
 	if err := <-transferred; !errors.Is(err, engine.ErrCannotLead) {
-		t.Errorf("%v", err)
+		t.Errorf("transfer: got %v, want ErrCannotLead", err)
 	}
 	harness.Eventually(t, "the leader to lead again", func() error {
 		if r := c.nodes[l].Report(); !r.Primary || r.Term > term+1 {
