@@ -230,7 +230,7 @@ func plan(o options) ([]failover.Setup, error) {
 			}
 			out = append(out, failover.Setup{
 				Fault: fault, Front: front, Attempts: attempts(o, fault, front),
-				Load: failover.Clients(400, 100), Settle: failover.Settle, Testdata: o.testdata,
+				Load: failover.Clients(400, 100), Settle: failover.Settle, Testdata: o.testdata, FlushesDisk: true,
 			})
 		}
 	}

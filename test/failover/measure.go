@@ -4,6 +4,7 @@
 package failover
 
 import (
+	"cmp"
 	"crypto/tls"
 	"encoding/json"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
@@ -42,6 +44,9 @@ type Setup struct {
 	Load     load.Profile
 	Settle   time.Duration // time from the end of the fault to the end of the window; use Settle if results are compared
 	Testdata string        // directory with the configurations of other proxies
+	// FlushesDisk first writes all that the kernel has cached, such as the programs that were just
+	// built. The kernel would do so during the measurement, and delay every fsync by 200 ms or more.
+	FlushesDisk bool
 }
 
 // attempt has the measurements of one fault.
@@ -70,6 +75,9 @@ func Measure(t harness.T, s Setup) Row {
 		b := new(bank)
 		s.Load.Service = b
 		check = func() []load.Violation { return b.check(c) }
+	}
+	if s.FlushesDisk {
+		syscall.Sync()
 	}
 	l = load.Start(front, c.TLS, s.Load)
 	AwaitWrites(t, l, warmUp)
@@ -179,8 +187,9 @@ func explain(t harness.T, c *harness.Cluster, begin time.Time, length time.Durat
 			lines = append(lines, readLog(p.Name, p.Log())...)
 		}
 	}
+	const none = "No process logged anything, so there was no election. The disk or the machine may have stalled."
 	t.Logf("a stall of %v, and the logs around it (0 is its start):\n%s",
-		length.Round(time.Millisecond), window(lines, begin, begin.Add(length)))
+		length.Round(time.Millisecond), cmp.Or(window(lines, begin, begin.Add(length)), none))
 }
 
 // logLine is one line of a process's log.
