@@ -58,9 +58,20 @@ func listen(t testing.TB) net.Listener {
 	return ln
 }
 
-// rawBackend starts a backend that a test scripts byte by byte. serve is called for each
-// connection, which is closed afterwards.
+// rawBackend is tcpBackend for HTTP: it ignores connections that end without a byte. The balancer
+// opens a second connection if the first takes some milliseconds, and closes the slower one.
 func rawBackend(t testing.TB, serve func(c net.Conn, r *bufio.Reader)) string {
+	t.Helper()
+	return tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
+		if _, err := r.Peek(1); err == nil {
+			serve(c, r)
+		}
+	})
+}
+
+// tcpBackend starts a backend that a test scripts byte by byte. serve is called for each
+// connection, which is closed afterwards.
+func tcpBackend(t testing.TB, serve func(c net.Conn, r *bufio.Reader)) string {
 	t.Helper()
 	ln := listen(t)
 	var wg sync.WaitGroup

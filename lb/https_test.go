@@ -198,7 +198,7 @@ func TestChecksCompleteTheHandshake(t *testing.T) {
 	dir, of := certify(t)
 	server := of("n1")
 	var completed atomic.Int64
-	addr := rawBackend(t, func(c net.Conn, _ *bufio.Reader) {
+	addr := tcpBackend(t, func(c net.Conn, _ *bufio.Reader) {
 		session := tls.Server(c, server)
 		if session.Handshake() != nil {
 			return

@@ -207,6 +207,7 @@ func TestOverloadedLeader(t *testing.T) {
 	n.answer(func(ctx *fasthttp.RequestCtx) {
 		ctx.SetStatusCode(503)
 		ctx.Response.Header.Set("Dengine-Outcome", "not-applied")
+		ctx.Response.Header.Set("Retry-After", "1") // this response is forwarded if the hold timeout ends during an attempt
 		ctx.SetBodyString(`{"error":"table_full","message":"delete something"}`)
 	})
 	cfg := config(n)

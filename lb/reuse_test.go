@@ -22,7 +22,7 @@ func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve fu
 			t.Parallel()
 			dir, configOf := certify(t)
 			test(t, func(serve func(net.Conn, *bufio.Reader)) *proxy {
-				addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+				addr := tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
 					if hasTLS {
 						c = tls.Server(c, configOf("n1"))
 						r = bufio.NewReader(c)

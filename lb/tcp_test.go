@@ -28,7 +28,7 @@ type database struct {
 func newDatabase(t testing.TB, name string, primary, replica int32) *database {
 	d := &database{name: name}
 	d.become(primary, replica)
-	d.addr = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+	d.addr = tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
 		d.sessions.Add(1)
 		for {
 			if _, err := r.ReadString('\n'); err != nil {
@@ -295,7 +295,7 @@ func TestTCPServerClosesItsHalf(t *testing.T) {
 	t.Parallel()
 	received := make(chan string, 1)
 	a := newDatabase(t, "a", 200, 503)
-	a.addr = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+	a.addr = tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
 		_, _ = io.WriteString(c, "go\n")
 		_ = c.(*net.TCPConn).CloseWrite()
 		all, _ := io.ReadAll(r)
@@ -334,7 +334,7 @@ func TestTCPClientClosesItsHalf(t *testing.T) {
 func TestTCPReplicaThatFailsFast(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 503, 200), newDatabase(t, "b", 503, 200)
-	b.addr = rawBackend(t, func(c net.Conn, _ *bufio.Reader) { _, _ = io.WriteString(c, "too many clients\n") })
+	b.addr = tcpBackend(t, func(c net.Conn, _ *bufio.Reader) { _, _ = io.WriteString(c, "too many clients\n") })
 	var replicas string
 	p := startTCP(t, func(cfg *lb.Config) { replicas = cfg.ListenReplicas }, a, b)
 	p.settled(t, 2, "")
@@ -352,7 +352,7 @@ func TestTCPFirstMessage(t *testing.T) {
 	t.Parallel()
 	const startup = "\x00\x00\x00\x08\x00\x03\x00\x00"
 	var received atomic.Int64
-	addr := rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+	addr := tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
 		if _, err := r.Peek(8); err == nil && received.Add(1) > 2 {
 			_, _ = io.CopyN(c, r, 8)
 		}
@@ -378,7 +378,7 @@ func TestTCPHungPrimary(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
 	received := make(chan struct{})
-	a.addr = rawBackend(t, func(_ net.Conn, r *bufio.Reader) {
+	a.addr = tcpBackend(t, func(_ net.Conn, r *bufio.Reader) {
 		_, _ = r.ReadString('\n')
 		close(received)
 		_, _ = io.Copy(io.Discard, r)

@@ -18,7 +18,7 @@ import (
 
 func TestSevenNodes(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 7)
+	c := startCluster(t, 7, timeouts10s)
 	if w := c.do("PUT", c.api(c.leader(), "/kv/a"), "v"); w.status != 200 {
 		t.Errorf("PUT at the leader: got %+v, want 200", w)
 	}

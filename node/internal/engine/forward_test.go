@@ -48,9 +48,14 @@ func (c *cluster) adders(nodes []int, disturb func(progress func())) {
 			})
 		})
 	}()
-	v, err := c.nodes[nodes[0]].Get(c.t.Context(), []byte("n"), engine.ReadOptions{})
-	if string(v.Value) != fmt.Sprint(added.Load()) {
-		c.t.Errorf("Get of the counter: got %s (%v), want %d, the number of writes", v.Value, err, added.Load())
+	var counter string
+	harness.Eventually(c.t, "a read of the counter", func() error { // the leader may still change
+		v, err := c.nodes[nodes[0]].Get(c.t.Context(), []byte("n"), engine.ReadOptions{})
+		counter = string(v.Value)
+		return err
+	})
+	if counter != fmt.Sprint(added.Load()) {
+		c.t.Errorf("the counter is %s, want %d, the number of writes", counter, added.Load())
 	}
 }
 
@@ -58,12 +63,8 @@ func (c *cluster) adders(nodes []int, disturb func(progress func())) {
 // each write.
 func TestForwardingOverBrokenConnections(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, timeouts10s)
-	relays := c.interpose()
-	for i := range c.nodes {
-		c.start(i)
-	}
-	l := c.settle()
+	c, relays := startWithRelays(t, 3, timeouts10s)
+	l := c.leader()
 	f := c.others(l)[0]
 	c.adders([]int{f}, func(progress func()) {
 		for range 8 {
@@ -96,12 +97,8 @@ func TestForwardingAcrossLeaders(t *testing.T) {
 // next leader's entries, and sends the writes there.
 func TestForwardingAfterLostEntries(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3, timeouts300ms, func(cfg *engine.Config) { cfg.WriteTimeout = harness.Patience })
-	relays := c.interpose()
-	for i := range c.nodes {
-		c.start(i)
-	}
-	l := c.settle()
+	c, relays := startWithRelays(t, 3, func(cfg *engine.Config) { cfg.WriteTimeout = harness.Patience })
+	l := c.leader()
 	c.adders([]int{l, c.others(l)[0]}, func(progress func()) {
 		progress()
 		for _, f := range c.others(l) {

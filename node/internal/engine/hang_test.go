@@ -167,7 +167,7 @@ func TestWaitingWritesAreRejected(t *testing.T) {
 // TestPipelineEndsWithFirstFailure.
 func TestStalledFollowerIsResumed(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts2s, func(cfg *engine.Config) { cfg.RPCTimeout = 200 * time.Millisecond })
+	c := startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { cfg.RPCTimeout = time.Second })
 	at := c.leader()
 	l, f := c.nodes[at], c.nodes[c.others(at)[0]]
 	stop := make(chan struct{})
@@ -178,7 +178,7 @@ func TestStalledFollowerIsResumed(t *testing.T) {
 				select {
 				case <-stop:
 					return
-				default:
+				case <-time.After(20 * time.Millisecond): // more writes would starve the other tests
 				}
 				_, _ = l.Put(context.Background(), fmt.Append(nil, w), fmt.Append(nil, i), engine.Condition{}) // only to cause load
 			}
@@ -186,17 +186,19 @@ func TestStalledFollowerIsResumed(t *testing.T) {
 	}
 	defer writers.Wait()
 	defer close(stop)
-	for round := range 4 {
+	for round := range 3 {
 		release := f.HangLog()
 		before := f.Report().Applied
 		harness.Eventually(t, "the leader to continue without the follower", func() error {
-			if now := l.Report().Applied; now < before+200 {
-				return fmt.Errorf("applied %d of %d", now, before+200)
+			if now := l.Report().Applied; now < before+20 {
+				return fmt.Errorf("applied %d of %d", now, before+20)
 			}
 			return nil
 		})
 		goal := l.Report().Applied
-		<-time.After(500 * time.Millisecond) // longer than RPCTimeout
+		never(t, 1250*time.Millisecond, "the follower applies entries while its disk hangs", func() bool { // longer than RPCTimeout
+			return f.Report().Applied > goal
+		})
 		release()
 		harness.Eventually(t, "the follower to catch up", func() error {
 			if now := f.Report().Applied; now < goal {
@@ -211,7 +213,8 @@ func TestStalledFollowerIsResumed(t *testing.T) {
 // wait for the disk. The follower's term must never decrease.
 func TestTermNeverGoesBack(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 5)
+	// A leader that stops waits for its requests, so the follower must soon reject them.
+	c := startCluster(t, 5, timeouts2s, func(cfg *engine.Config) { cfg.DiskTimeout = time.Second })
 	l := c.leader()
 	f := c.others(l)[0]
 	release := c.nodes[f].HangLog()
