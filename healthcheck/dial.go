@@ -3,6 +3,8 @@ package healthcheck
 import (
 	"context"
 	"net"
+	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -13,9 +15,10 @@ const (
 	maxRedialPause = 100 * time.Millisecond
 )
 
-// Dial connects to addr as DialOnce does. It starts further attempts after short pauses, and
-// returns the first result. So it succeeds soon after a network cut has ended, and fails soon if a
-// process has just crashed: the first SYN to its port sometimes gets no answer.
+// Dial connects to addr as DialOnce does. While its SYN gets no answer, it starts further attempts
+// after short pauses, and returns the first result. So it succeeds soon after a network cut has
+// ended, and fails soon if a process has just crashed: the first SYN to its port sometimes gets no
+// answer.
 func Dial(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -26,21 +29,40 @@ func Dial(ctx context.Context, addr string) (net.Conn, error) {
 	results := make(chan result)
 	done := make(chan struct{})
 	defer close(done)
-	for pause := minRedialPause; ; pause = min(2*pause, maxRedialPause) {
-		go func() {
-			conn, err := DialOnce(ctx, new(net.Dialer), addr)
-			select {
-			case results <- result{conn, err}:
-			case <-done:
-				if err == nil {
-					conn.Close()
-				}
+	var newest atomic.Pointer[syscall.RawConn] // the socket of the newest attempt, once it has one
+	dialer := &net.Dialer{Control: func(_, _ string, socket syscall.RawConn) error {
+		newest.Store(&socket)
+		return nil
+	}}
+	attempt := func() {
+		conn, err := DialOnce(ctx, dialer, addr)
+		select {
+		case results <- result{conn, err}:
+		case <-done:
+			if err == nil {
+				conn.Close()
 			}
-		}()
+		}
+	}
+	go attempt()
+	for pause := minRedialPause; ; pause = min(2*pause, maxRedialPause) {
 		select {
 		case r := <-results:
 			return r.conn, r.err
 		case <-time.After(pause):
 		}
+		// Only the kernel knows whether the network is slow, or this process. More connections
+		// would make a process that lacks CPU time even slower.
+		if socket := newest.Load(); socket != nil && !isConnected(*socket) {
+			newest.Store(nil)
+			go attempt()
+		}
 	}
+}
+
+// isConnected reports whether the kernel has completed the handshake of a socket.
+func isConnected(socket syscall.RawConn) bool {
+	var peer syscall.Sockaddr // stays nil after any error
+	_ = socket.Control(func(fd uintptr) { peer, _ = syscall.Getpeername(int(fd)) })
+	return peer != nil
 }

@@ -59,7 +59,7 @@ func listen(t testing.TB) net.Listener {
 }
 
 // rawBackend is tcpBackend for HTTP: it ignores connections that end without a byte. The balancer
-// opens a second connection if the first takes some milliseconds, and closes the slower one.
+// opens a second connection if the first gets no answer at once, and closes the slower one.
 func rawBackend(t testing.TB, serve func(c net.Conn, r *bufio.Reader)) string {
 	t.Helper()
 	return tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
