@@ -33,7 +33,7 @@ type Row struct {
 	Leased     int            `json:"leased"`       // reads served under a lease, according to samples of the metrics
 	Acked      int            `json:"acknowledged"` // acknowledged writes
 	Unknown    int            `json:"unknown"`      // writes with an unknown outcome
-	Elections  uint64         `json:"elections"`    // number of new terms
+	Elections  uint64         `json:"elections"`    // number of new terms, without those that recoveries skip
 	Faults     int            `json:"faults"`
 	Stall      time.Duration  `json:"stall_ns"`         // longest time without an acknowledged write through the balancer while writes were waiting
 	Levels     string         `json:"levels,omitempty"` // resources that the processes used, and whether they grew
@@ -61,7 +61,10 @@ func (r *round) row(healthy float64) Row {
 	out := newRow(r.Setup)
 	out.Operations, out.Healthy, out.Stall = len(ops), math.Round(healthy), ops.LongestStall(workload.Timeout)
 	out.Unknown, out.Reasons = r.load.Failures()
-	out.Elections, out.Faults, out.Leased = newestTerm(r.c)-r.term, len(r.faulty.Events()), r.leaks.leased()
+	const recoveryStep = 1 << 20 // a recovery adds this to the term: see node/internal/kv/newcluster.go
+	out.Elections = (newestTerm(r.c) - r.term) % recoveryStep
+	out.Faults = len(r.faulty.Events())
+	out.Leased = r.leaks.leased()
 	for _, o := range ops {
 		last = max(last, o.Call)
 		switch {
