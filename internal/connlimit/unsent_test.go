@@ -1,0 +1,41 @@
+package connlimit
+
+import (
+	"errors"
+	"net"
+	"os"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+func TestClientThatReadsNothingHoldsLittleMemory(t *testing.T) {
+	port, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := New(port, Unbounded, zap.NewNop())
+	defer l.Close()
+	client, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	// What the client's socket receives also counts as written.
+	if err := client.(*net.TCPConn).SetReadBuffer(64 << 10); err != nil {
+		t.Fatal(err)
+	}
+	server, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+
+	response := make([]byte, 16<<20)
+	_ = server.SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
+	n, err := server.Write(response)
+	if want := 3 * maxUnsent; n > want || !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("the kernel took %d bytes (%v), want at most %d and a timeout", n, err, want)
+	}
+}
