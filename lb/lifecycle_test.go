@@ -203,3 +203,25 @@ func TestHalfClosedClientGetsTheOutcome(t *testing.T) {
 		return err == nil && strings.Contains(string(b), `"status":499`)
 	})
 }
+
+// The same holds after the request was sent. The client must not hear that its request is invalid.
+func TestHalfClosedClientOfASlowRequest(t *testing.T) {
+	t.Parallel()
+	addr, came, answer := held(t)
+	defer close(answer)
+	p := startBefore(t, addr, nil)
+	for request, want := range map[string]string{
+		"GET /held HTTP/1.1\r\nHost: x\r\n\r\n": "client_left",
+		plainPost("/held"):                      "outcome_unknown",
+	} {
+		c := dial(t, p.Addr())
+		write(t, c, request)
+		<-came
+		if err := c.(*net.TCPConn).CloseWrite(); err != nil {
+			t.Fatal(err)
+		}
+		if r := readResponse(t, bufio.NewReader(c), "GET"); r.code() != want {
+			t.Errorf("%q: got %+v, want the code %s", request, r, want)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package lb_test
 
 import (
 	"bufio"
+	"fmt"
 	"io"
 	"net"
 	"strings"
@@ -132,6 +133,26 @@ func TestHoldEndsIn503(t *testing.T) {
 	r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
 	if r.status != 503 || r.code() != "no_leader" || r.header.Get("Retry-After") != "1" || r.header.Get("Dengine-Outcome") != "not-applied" {
 		t.Errorf("got %+v, want status 503, code no_leader, Retry-After: 1, Dengine-Outcome: not-applied", r)
+	}
+}
+
+// The time that a client takes to send the body does not shorten the wait for a leader.
+func TestHoldTimeBeginsAfterTheBody(t *testing.T) {
+	t.Parallel()
+	cfg := config(cluster(t)...)
+	cfg.HoldTimeout = 150 * time.Millisecond
+	p := start(t, cfg)
+	p.settled(t, 3, "")
+	c := dial(t, p.Addr())
+	const size = 100_000
+	write(t, c, fmt.Sprintf("PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", size))
+	write(t, c, strings.Repeat("x", size-1))
+	<-time.After(cfg.HoldTimeout) // a slow client
+	completed := time.Now()
+	write(t, c, "x")
+	r := readResponse(t, bufio.NewReader(c), "PUT")
+	if waited := time.Since(completed); r.code() != "no_leader" || waited < cfg.HoldTimeout {
+		t.Errorf("got %+v after %v, want no_leader after at least %v", r, waited, cfg.HoldTimeout)
 	}
 }
 

@@ -44,13 +44,17 @@ func (x *exchange) respondError(problem *protocol.Problem, outcome protocol.Outc
 	}
 }
 
-// failWait rejects a request for which no backend was found. Unless the request is in doubt, no
-// backend can still execute it.
+// failWait rejects a request that no backend has accepted: the time is over, the queue is full, or
+// the client has left. The status is 503, and a write was not applied. A write in doubt gets 504
+// outcome_unknown instead.
 func (x *exchange) failWait(waited waitResult) {
 	x.hasClientLeft = waited == waitClientLeft
 	if x.numbering.isInDoubt {
 		why := "no other leader reported the outcome of the write within " +
 			x.settings.HoldTimeout.String() + " (--hold-timeout)"
+		if waited == waitFull || x.proxy.isDrainExpired() {
+			why = "the write could not wait for another one, because too many requests wait or the balancer is ending"
+		}
 		if x.numbering.sequence.IsFromOldCluster() {
 			why = "another cluster has replaced its cluster, and does not know the outcome of the write"
 		}
@@ -63,11 +67,18 @@ func (x *exchange) failWait(waited waitResult) {
 	x.respondError(problem, protocol.NotApplied)
 }
 
-// failAttempt responds to a request whose last attempt brought no response.
+// failAttempt responds to a request whose last attempt brought no response for the client. If that
+// attempt was sent and then broke or timed out, the error names this cause, such as backend_broken,
+// also for a write in doubt. Only protocol.HeaderOutcome marks every unknown outcome.
 func (x *exchange) failAttempt(result policy.Attempt) {
+	x.hasClientLeft = errors.Is(x.attempt.err, errClientGone)
 	switch {
-	case result.End == policy.ClientLeft:
-		x.hasClientLeft = errors.Is(x.attempt.err, errClientGone)
+	case x.hasClientLeft && x.isRead:
+		x.failWait(waitClientLeft)
+	case x.hasClientLeft:
+		x.failInDoubt("the client closed the connection, or its sending side, before the backend answered: " +
+			"keep the connection open until the response arrives")
+	case result.End == policy.ClientLeft: // the client has failed to send its body
 		x.respondError(httpserver.ReadProblem(x.attempt.err, &x.settings.Limits), protocol.OutcomeOf(result.Sent))
 	case x.numbering.isInDoubt && result.SessionExpired:
 		x.failInDoubt("the cluster has forgotten the balancer's session, and with it what became of the write")
@@ -149,7 +160,7 @@ func (x *exchange) waitFailure(waited waitResult) (code, message string) {
 	switch {
 	case waited == waitClientLeft:
 		return "client_left", "the client closed the connection, or its sending side, while the request waited for a backend: " +
-			"the request was not sent; keep the connection open until the response arrives"
+			"nothing was changed; keep the connection open until the response arrives"
 	case waited == waitFull:
 		return protocol.CodeOverloaded, fmt.Sprintf(
 			"too many requests wait for a backend (at most %d, with %d bytes): send the request again later",

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"net"
 	"os"
@@ -17,7 +18,7 @@ import (
 // reportAttempt tells the registry what an attempt has shown about the backend. A backend that
 // refuses connections receives no requests until its next report. If only a connection broke, the
 // backend is checked again: a request that makes a backend close its connection must not take the
-// backend from all other clients.
+// backend from all other clients. Reads avoid a backend that hangs, or to which a dial times out.
 //
 // reportAttempt also completes result: see reportResponse.
 func (x *exchange) reportAttempt(result *policy.Attempt) {
@@ -39,7 +40,7 @@ func (x *exchange) reportAttempt(result *policy.Attempt) {
 		default:
 			registry.CheckNow(backend)
 			// A firewall may drop the connections of requests, and let the checks pass.
-			if errors.Is(err, os.ErrDeadlineExceeded) {
+			if isAnyOf(err, os.ErrDeadlineExceeded, context.DeadlineExceeded) {
 				backend.Outlier.MarkHung(x.attempt.responses)
 			}
 		}

@@ -7,8 +7,9 @@ import (
 )
 
 // Long requests must not use all connections to a backend. Requests that are known to be long need
-// admission, and get at most half of them. Any other request turns out to be long too late for that.
-// It is evicted if its client uses more than half of the connections while another client waits.
+// admission, and get at most half of them. Other requests turn out to be long too late for that. If
+// a client's long requests use more than half of the connections while another client waits, a
+// streamed response is evicted. Tunnels and requests that wait for a response are never evicted.
 
 // slowAfter is how long a request may use a connection to a backend before it counts as a long one.
 const slowAfter = time.Second
@@ -28,7 +29,8 @@ var (
 func (x *exchange) isKnownLong() bool { return x.upload != nil || x.isUpgrade() || x.pollTime > 0 }
 
 // admit reports whether the client may use a connection to the backend now. If so, it counts a
-// request that is long from its start.
+// request that is known to be long. While connections are scarce, admit also refuses the short
+// requests of a client whose long requests use half of the connections.
 func (x *exchange) admit() bool {
 	backend := x.attempt.backend
 	if !backend.Accepts(x.clientAddr) {

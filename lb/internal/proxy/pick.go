@@ -27,7 +27,8 @@ func (x *exchange) pickBackend(view *routing.View) *routing.Backend {
 	number.term = view.Term
 	number.isWanted = x.mayHaveNumber() && !number.sequence.IsFromOldCluster() && view.Deduplicates(leader)
 	couldExecuteTwice := number.isInDoubt && !number.isWanted
-	// A node that has just been elected keeps only writes of its API until it can execute them.
+	// A newly elected leader queues writes of its API until it can execute them. Other writes wait
+	// in the balancer until the leader reports that it takes writes.
 	isTooEarly := view.IsLeaderPending && x.api != policy.APIWrite
 	if couldExecuteTwice || isTooEarly {
 		return nil

@@ -15,6 +15,10 @@ import (
 // tryBackends sends the request to backends. It returns true if the last attempt has the response
 // for the client, and false after it has made an error the response.
 func (x *exchange) tryBackends() bool {
+	now := time.Now() // the time that the client took for a buffered body does not count
+	x.holding.readDeadline = now.Add(x.timeout())
+	x.holding.holdUntil = now.Add(x.settings.HoldTimeout)
+
 	backend := x.pickBackend(x.view()) // nil: the next attempt has to wait for a backend
 	needsNewConn := false
 	for {
@@ -62,6 +66,7 @@ func (x *exchange) tryBackends() bool {
 			x.failWait(waitClientLeft)
 			return false
 		}
+		// A write that was sent and lost never gets RetrySame or RetryOther, only Replay or Fail.
 		needsNewConn = verdict == policy.RetrySame
 		switch verdict { // RetrySame keeps the backend
 		case policy.RetryOther:
@@ -110,7 +115,7 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 	}
 	deadline := x.holding.holdUntil
 	if x.isRead {
-		deadline = x.holding.readDeadline // hold sets its own limit
+		deadline = x.holding.readDeadline // hold also limits a read's waits to HoldTimeout
 	}
 	situation.HasAlternative = x.alternative() != nil
 	situation.HasTime = time.Now().Before(deadline)
@@ -120,7 +125,7 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 // loss identifies a node that has lost a request: its connection broke after the request was sent.
 type loss struct {
 	backend *routing.Backend
-	term    uint64 // distinguishes a leader from the same node after a restart
+	term    uint64 // distinguishes a leader from the same node after a restart; 0 for a read
 }
 
 // noteLoss records the first node that loses a request to a route, and reports whether a second one

@@ -47,7 +47,8 @@ func (x *exchange) NextTimeout(silence time.Duration) (time.Duration, error) {
 
 // checkWait returns an error if the request should stop waiting for its backend.
 func (x *exchange) checkWait(now time.Time, isStreaming bool) error {
-	// Only reads of dengine nodes move on. Any other slow request would be as slow elsewhere.
+	// Only reads of dengine nodes fail over, and not if they have a streamed body or ask for an
+	// upgrade. Any other slow request would be as slow elsewhere.
 	isServedByNodes := !x.isAppRequest || x.isRoute
 	if x.isRead && isServedByNodes && x.upload == nil && !x.isUpgrade() && !isStreaming {
 		errBackend := x.checkBackend(now)
@@ -72,8 +73,10 @@ func (x *exchange) checkBackend(now time.Time) error {
 		x.attempt.respondedAt = now
 	}
 	view := x.view()
+	// A drained backend still serves the clients whose cookies name it.
+	keepsClient := x.isRoute && view.PickByCookie(x.cookieHashes(), nil) == backend
 	wait := policy.ReadWait{
-		Unusable:       view.ShouldMoveRead(backend),
+		Unusable:       view.ShouldMoveRead(backend) && !keepsClient,
 		HasAlternative: view.PickReader(x.api, 0, x.buffers.tried) != nil,
 		Age:            now.Sub(x.attempt.began),
 		Silence:        now.Sub(x.attempt.respondedAt),
