@@ -62,6 +62,9 @@ func (n *Node) openAdmin() (*adminServer, error) {
 }
 
 // routes returns the handler for all requests of package admin.
+//
+// The handlers must not pass the context of a request on. It is a fasthttp.RequestCtx, which the
+// server reuses after the response, when a dial that the handler has begun may still read it.
 func (a *adminServer) routes() http.Handler {
 	n := a.node
 	mux := http.NewServeMux()
@@ -114,7 +117,7 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 			})
 			return
 		}
-		ctx, cancel := context.WithTimeout(r.Context(), a.node.cfg.WriteTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), a.node.cfg.WriteTimeout)
 		defer cancel()
 		if err := do(ctx, r); err != nil {
 			code := roster.ChangeCode(err)
@@ -139,7 +142,7 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 // continue meanwhile. If the backup fails, serveBackup closes the connection, so that the client
 // notices that the backup is incomplete.
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
-	if err := a.node.awaitState(r.Context(), ReadOptions{Level: Linearizable}); err != nil {
+	if err := a.node.awaitState(context.Background(), ReadOptions{Level: Linearizable}); err != nil {
 		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
 			Code:    "not_ready",
 			Message: a.node.Explain("this node cannot take a backup now", err),
