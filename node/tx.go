@@ -46,7 +46,8 @@ func (n *Node) View(ctx context.Context, f func(*Tx) error) error {
 }
 
 // ViewLocal runs f on this node's state, which may be old. It needs no other node, but fails until
-// the node has caught up once after its start. It does not wait after ErrNotYet.
+// the node has caught up once after its start, and after its removal from the cluster. It does not
+// wait after ErrNotYet.
 func (n *Node) ViewLocal(f func(*Tx) error) error { return n.engine.ViewLocal(wrap(f)) }
 
 // Watch runs f as View does, and again whenever something that f has read changes. f sees the newest

@@ -65,7 +65,7 @@ type Config struct {
 	Insecure bool
 
 	// HeartbeatTimeout is how long a leader may be silent. Then the followers elect another leader,
-	// and a leader that no majority answers steps down.
+	// and a leader that no majority answers is no longer primary.
 	HeartbeatTimeout time.Duration
 	// DiskTimeout is the longest time that a write to the log may take. After that, the node stops
 	// sending heartbeats, so that another node can lead.
@@ -100,7 +100,7 @@ type Config struct {
 	CommitTimeout   time.Duration // after which a follower asks the leader whether new entries are committed
 	RPCTimeout      time.Duration // for connecting to another node, and for a request and its response; 0: peer.Timeout
 	WriteTimeout    time.Duration // after which an undecided write returns ErrUnknown
-	ReadTimeout     time.Duration // how long a read waits for a state that is new enough
+	ReadTimeout     time.Duration // for each wait of a read: MinIndex, read index, apply
 
 	SnapshotThreshold uint64        // number of log entries after which a snapshot is due
 	SnapshotInterval  time.Duration // how often to check whether a snapshot is due; randomised up to twice this

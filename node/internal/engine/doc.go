@@ -12,7 +12,8 @@
 //     joins a cluster if necessary, and starts Raft. Drain and Close stop the node.
 //   - raft.go loads the log, starts Raft, and creates the parts that need it.
 //   - write.go validates a write and passes it to the forwarder, which finds the leader. There, the
-//     proposer appends it to the log, and returns the result of the state machine.
+//     proposer appends it to the log. The forwarder takes the result from this node's own state
+//     machine, which also recognises retries (package kv).
 //   - read.go waits until the local state is new enough for the read's Level, and then reads that
 //     state. Reads never enter the log.
 //   - transaction.go builds optimistic transactions from a read and a conditional write.
@@ -31,5 +32,6 @@
 //
 // Node.tasks has the goroutines that New, Start and joinAndMonitor start, and the short ones of
 // requests. The admin ports, the Raft port, the transport, the proposer and raft itself each wait for
-// their own goroutines. Close ends all of them.
+// their own goroutines. Close ends all of them, except those that wait for a disk that hangs, or
+// for an entry that raft has dropped at its shutdown.
 package engine

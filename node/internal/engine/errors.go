@@ -12,8 +12,9 @@ import (
 
 // Outcomes of a write that failed. Each error of a write wraps exactly one of them.
 var (
-	// ErrNotApplied means that the write was not executed, and will not be. It can be sent again,
-	// to any node.
+	// ErrNotApplied means that this call has not executed the write, and will not. An earlier call
+	// that returned ErrUnknown may still have. The write can be sent again, to any node. A session
+	// stores refusals such as ErrQuotaExceeded, and replays them for the same sequence number.
 	ErrNotApplied = replica.ErrNotApplied
 	// ErrUnknown means that the write may have been executed, or may still be.
 	ErrUnknown = replica.ErrUnknown
@@ -55,8 +56,8 @@ var (
 var (
 	// ErrDiskStuck means that a write to the log has taken longer than Config.DiskTimeout so far.
 	ErrDiskStuck = storage.ErrDiskStuck
-	// ErrNoRoom means that the disk has no room for more log entries until the next snapshot is
-	// written.
+	// ErrNoRoom means that the log must not grow until a snapshot or a compaction has freed disk
+	// space. If the disk fills up while neither is in progress, the append fails and the node ends.
 	ErrNoRoom = storage.ErrNoRoom
 )
 

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// minTickInterval is the time between two ticks of an idle leader, unless more keys are due.
+	// minTickInterval is how often expireKeys checks whether a tick is due.
 	minTickInterval = 100 * time.Millisecond
 	// maxTickInterval is the longest time without an entry while a key has a TTL. A new leader
 	// continues the cluster clock from the last entry, so a failover delays expiry by this much

@@ -398,3 +398,9 @@ func (n *Node) Backup(ctx context.Context, w io.Writer) error {
 	}
 	return backup.Write(ctx, w, n.dir.Identity().Lineage(), n.fsm.View())
 }
+
+// BeginDrain makes the node behave as in the first moment of Drain, when all its parts still run.
+func (n *Node) BeginDrain() { n.isDraining.Store(true) }
+
+// RaftRuns reports whether raft was started and not shut down.
+func (n *Node) RaftRuns() bool { return n.hasRaft.Load() && n.raft.State() != raft.Shutdown }

@@ -32,8 +32,8 @@ func (g raftGate) checkSuccessor() error {
 }
 
 // rejectIfBlocked reports whether raftGate keeps this node out of Raft. If so, it rejects the
-// writes that wait for a place in the log, so that their clients can try another node. wasBlocked
-// is its last result: a disk that hangs is logged only once.
+// writes that wait for a place in the log, so that the forwarder or the client can try the next
+// leader. wasBlocked is the previous result: a disk that hangs is logged only once.
 func (n *Node) rejectIfBlocked(wasBlocked bool) bool {
 	cause := raftGate{n}.Check()
 	if cause == nil {

@@ -43,7 +43,8 @@ type Identity struct {
 }
 
 // OpenSession opens a session. An error wraps ErrNotApplied or ErrUnknown. In the second case, the
-// cluster may have opened a session, which expires unused.
+// cluster may have opened a session, which expires unused. Only the leader opens, renews and closes
+// sessions.
 func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 	var id SessionID
 	rand.Read(id[:]) // never returns an error
@@ -96,7 +97,8 @@ func (id *Identity) validate() error {
 
 // addTo sets the identity of a command, and a hash by which the cluster notices that the identity is
 // reused for another write. An optimistic transaction may differ between retries. So Update passes
-// the client's request for the hash, and a transaction that is still empty.
+// the client's request for the hash, and a transaction that is still empty. A put or a delete with
+// only a sequence number needs no hash here, because the state machine computes its checksum.
 func (id *Identity) addTo(c *kv.Command, request []byte) {
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return

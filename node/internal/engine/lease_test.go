@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -10,23 +11,25 @@ import (
 )
 
 // A leader has a lease only if a majority of voters, including itself, grants it. Voters with crash
-// detection grant none.
+// detection grant none, and use none.
 func TestLeaseNeedsAMajority(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
 		name      string
-		detecting int // number of followers with crash detection
+		detecting []int // the nodes with crash detection; node 0 leads
 		granted   bool
 	}{
-		{"no follower detects crashes", 0, true},
-		{"one follower detects crashes", 1, true},
-		{"both followers detect crashes", 2, false},
+		{"no follower detects crashes", nil, true},
+		{"one follower detects crashes", []int{1}, true},
+		{"both followers detect crashes", []int{1, 2}, false},
+		// These two can agree on an election, in which the third node would vote.
+		{"the leader and one follower detect crashes", []int{0, 1}, false},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t, 3, timeouts2s)
 			for i := range c.configs {
-				c.configs[i].CrashDetection = i > 0 && i <= s.detecting
+				c.configs[i].CrashDetection = slices.Contains(s.detecting, i)
 				c.start(i)
 			}
 			c.makeLeader(0)

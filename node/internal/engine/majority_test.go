@@ -116,3 +116,23 @@ func TestPromiseEndsWithTheProcess(t *testing.T) {
 		})
 	}
 }
+
+// A voter that is stopping calls no election, so the other one must not leave the election to it.
+func TestStoppingVoterDoesNotDelayTheElection(t *testing.T) {
+	t.Parallel()
+	for stopping := range 2 { // one of the two has the smaller id
+		c := startCluster(t, 3, timeouts30s)
+		l := c.settle()
+		others := c.others(l)
+		c.sameState()
+		c.nodes[others[stopping]].BeginDrain()
+		c.crash(l)
+		next := c.nodes[others[1-stopping]]
+		harness.Eventually(t, "the other voter to lead", func() error {
+			if r := next.Report(); !r.Primary {
+				return fmt.Errorf("%+v", r)
+			}
+			return nil
+		})
+	}
+}

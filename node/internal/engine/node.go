@@ -72,6 +72,7 @@ type Node struct {
 	tasks      replica.Tasks // the goroutines of all parts; Close waits for them
 	isDraining atomic.Bool   // the node refuses writes
 	isClosed   atomic.Bool   // the node refuses reads too
+	starting   sync.Mutex    // held by Start, so that Close also closes what Start is opening
 	drainOnce  sync.Once
 	closeOnce  sync.Once
 	closeErr   error // what Close returned
@@ -120,7 +121,7 @@ func (n *Node) openDir() (err error) {
 // openPort opens the Raft port, and makes the parts that work without Raft. The port accepts
 // connections from Start on.
 func (n *Node) openPort() error {
-	run := datadir.RandomID()[:12] // tells this run of the process from others
+	run := datadir.RandomID()[:12] // identifies this run of the process
 	starts, err := peer.OpenStarts(n.dir.File(peer.StartsFile), run)
 	if err != nil {
 		return err
@@ -184,10 +185,12 @@ func (n *Node) openPort() error {
 // and starts Raft. Otherwise, the node founds a cluster or joins one in the background. If the node
 // fails later, Done is closed, and Err returns the cause.
 //
-// Only the node with the first name of InitialCluster founds a cluster, once all of these nodes have
-// responded that they are empty. Each of the others waits for a member to connect to it, and then
-// starts Raft with an empty log: see roster.Joiner.
+// Of the nodes in InitialCluster, only the one whose name sorts first founds a cluster, once all
+// have responded that they are empty. Each of the others waits for a member to connect to it, and
+// then starts Raft with an empty log: see roster.Joiner.
 func (n *Node) Start() (err error) {
+	n.starting.Lock()
+	defer n.starting.Unlock()
 	if n.isDraining.Load() {
 		return ErrClosed
 	}
@@ -234,7 +237,7 @@ func (n *Node) joinAndMonitor() error {
 		})
 	}
 	n.tasks.Go(func() { n.port.KeepConnected(n.ctx, n.replica.Others) })
-	n.elections.Run(n.ctx)
+	n.elections.Run(n.ctx) // starts its goroutines, and does not block
 	n.reads.Start()
 	n.tasks.Go(func() { n.roster.Run(n.ctx) })
 	n.tasks.Go(func() { n.store.TakeSnapshots(n.ctx, n.fsm.Index.Load) })
@@ -286,7 +289,7 @@ func (n *Node) Context() context.Context { return n.ctx }
 // Log returns the node's logger.
 func (n *Node) Log() *zap.Logger { return n.log }
 
-// SetHasRoutes makes the node report that its program has routes of its own.
+// SetHasRoutes makes the node report that its program serves HTTP routes of its own.
 func (n *Node) SetHasRoutes() { n.role.HasRoutes.Store(true) }
 
 // Done returns a channel that is closed when the node fails or is closed.
@@ -310,7 +313,8 @@ const (
 
 // Drain is the first half of Close. A program that serves the node to clients calls Drain, then
 // closes its server, and then calls Close. Drain refuses new writes, tells load balancers,
-// transfers leadership, and ends all requests that still wait. The node continues to answer reads.
+// transfers leadership, and ends all requests that still wait. Afterwards, reads that need a read
+// index fail with ErrClosed. The node continues to answer Eventual reads until Close.
 func (n *Node) Drain() {
 	n.drainOnce.Do(func() {
 		n.isDraining.Store(true)
@@ -332,11 +336,14 @@ func (n *Node) Drain() {
 }
 
 // Close ends the node. It calls Drain, and then closes the admin port, Raft with its port, the log
-// and the data directory, in this order, so that each part can use the next one until its end. Each
-// step has a time limit of some seconds. More calls return what the first one returned.
+// and the data directory, in this order, so that each part can use the next one until its end.
+// Drain, the admin port and Raft have time limits of some seconds. The wait for Node.tasks has
+// none. More calls return what the first one returned.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() {
 		n.Drain()
+		n.starting.Lock()
+		defer n.starting.Unlock()
 		limit := closeTimeout
 		if n.Err() != nil {
 			limit = failTimeout

@@ -78,11 +78,12 @@ func (n *Node) raftConfig() (*raft.Config, error) {
 	timeouts := n.cfg.electionTimeouts()
 	cfg.HeartbeatTimeout = timeouts.RaftTimeout(timeouts.Heartbeat)
 	cfg.ElectionTimeout = timeouts.RaftTimeout(timeouts.Election)
-	// A leader steps down when its followers may elect another one, and not later.
+	// This is the longest lease timeout that raft allows. With CrashDetection, it is twice
+	// Config.HeartbeatTimeout, so a leader that is cut off may step down after another is elected.
 	cfg.LeaderLeaseTimeout = cfg.HeartbeatTimeout
-	// This is how often raft sends appends without entries. /replica depends on them, because
+	// This is how often raft sends empty appends. The health check /replica needs them, because
 	// heartbeats do not show whether a follower is stuck on its disk. Followers that need the
-	// commit index sooner ask for it (readindex.Reader).
+	// commit index sooner ask for it after Config.CommitTimeout (readindex.Reader).
 	cfg.CommitTimeout = max(n.cfg.CommitTimeout, n.cfg.HeartbeatTimeout/10)
 	// raft takes no snapshots by itself: storage.Store.TakeSnapshots decides when one is due.
 	cfg.SnapshotInterval = 24 * time.Hour
@@ -209,8 +210,8 @@ func (n *Node) bootstrap(cfg *raft.Config, founders membership.Configuration) er
 	return n.dir.Change(func(i *datadir.Identity) { i.Joined = true })
 }
 
-// newRaft starts Raft on a separate goroutine, because a term that cannot be written ends the
-// goroutine that writes it.
+// newRaft calls raft.NewRaft on a separate goroutine, because storage.Store.StableStore calls
+// runtime.Goexit if it cannot write the term.
 func (n *Node) newRaft(cfg *raft.Config) error {
 	err := errors.New("its term cannot be written") // remains if the goroutine ends early
 	var started sync.WaitGroup

@@ -30,7 +30,7 @@ type Value struct {
 }
 
 // Get reads a key, on any node, from a state that is new enough for o. If the node has no such
-// state within 2 seconds, Get returns ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrTooStale or
+// state in time, Get returns ErrNoLeader, ErrLeaderUnreachable, ErrBehind, ErrTooStale or
 // ErrOutOfService. If the key does not exist, Value.Found is false, and the error is nil.
 func (n *Node) Get(ctx context.Context, key []byte, o ReadOptions) (Value, error) {
 	if err := input.CheckKey(key); err != nil {
@@ -112,7 +112,8 @@ func (n *Node) awaitState(ctx context.Context, o ReadOptions) error {
 	switch {
 	case level == Eventual && n.reads.Freshness.HasWritesBefore(oldest):
 		return nil
-	case level == Lease && n.reads.AwaitLeaseRead(ctx):
+	// A leader with CrashDetection may support an election at any time, so it has no lease.
+	case level == Lease && !n.cfg.CrashDetection && n.reads.AwaitLeaseRead(ctx):
 		return nil
 	case faultStaleReads():
 		return nil

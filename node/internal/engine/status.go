@@ -61,8 +61,8 @@ type DiskStatus struct {
 	Stalls uint64 `json:"stalls"`
 	Free   uint64 `json:"free"` // free bytes; 0 if unknown
 	Size   uint64 `json:"size"` // size in bytes; 0 if unknown
-	// Write is the median duration of the writes to the log in the last 5 minutes, including fsync,
-	// and WriteWorst the maximum. Both are empty if there was none.
+	// Write is the median duration of the last 128 writes to the log, including fsync, and
+	// WriteWorst the maximum. Only writes of the last 5 minutes count; without any, both are empty.
 	Write      string `json:"write,omitempty"`
 	WriteWorst string `json:"write_worst,omitempty"`
 }

@@ -42,7 +42,7 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		switch {
 		case errors.Is(err, ErrNotYet):
 			deadline = time.Time{}
-			if err := n.AwaitChange(ctx, u.command.Txn.Checks, nil); err != nil {
+			if err := n.awaitChangeInService(ctx, u.command.Txn.Checks); err != nil {
 				return Result{}, replica.NotApplied(err)
 			}
 			continue
@@ -154,8 +154,12 @@ func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (
 	return view(n.fsm.Items(), f)
 }
 
-// ViewLocal runs f on the present state of this node.
+// ViewLocal runs f on the present state of this node, once the node has caught up, and as long as it
+// is in service. Unlike View, it ignores Config.WeakerReads, and also works after Close.
 func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
+	if err := n.role.OutOfService(); err != nil {
+		return replica.NotApplied(err)
+	}
 	if !n.hasCaughtUp() {
 		return replica.NotApplied(n.startingError())
 	}
@@ -193,14 +197,28 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 		if !shouldWait {
 			return err
 		}
-		if err := n.AwaitChange(ctx, tx.Checks(), nil); err != nil {
+		if err := n.awaitChangeInService(ctx, tx.Checks()); err != nil {
 			return replica.NotApplied(err)
 		}
 	}
 }
 
-// AwaitChange blocks until one of the ranges has changed on this node. The error is the cause of ctx,
-// ErrClosed, or ErrInterrupted if interrupt is closed.
+// awaitChangeInService is AwaitChange, but fails once the node is out of service, because its state
+// then never changes again.
+func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) error {
+	for {
+		roleChanged := n.Changed(n.Report().Epoch)
+		if err := n.role.OutOfService(); err != nil {
+			return err
+		}
+		if err := n.AwaitChange(ctx, checks, roleChanged); !errors.Is(err, ErrInterrupted) {
+			return err
+		}
+	}
+}
+
+// AwaitChange blocks until one of the checks no longer holds on this node. The error is the cause
+// of ctx, ErrClosed, or ErrInterrupted if interrupt is closed. Raft must be running.
 func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -42,13 +42,13 @@ func (e *Elections) replaceLeaders(ctx context.Context) {
 			hasWarned = false
 		} else {
 			result, isDone := e.awaitAttempt(ctx, *s)
-			if !isDone {
-				continue
-			}
 			age := clock.Now().Sub(s.Since)
 			if age > e.timeouts.Heartbeat && result.obstacle != "" && !hasWarned {
 				hasWarned = true
 				e.logFor(*s).Warn("no leader can be elected yet", zap.String("reason", result.obstacle))
+			}
+			if !isDone { // the wait has been the pause
+				continue
 			}
 			retry = time.After(max(result.pause, min(age/10, maxRetryPause)))
 		}
@@ -70,7 +70,7 @@ func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outco
 	case result = <-done:
 		return result, true
 	case <-time.After(max(maxRetryPause, e.timeouts.Election/10)):
-		return result, false
+		return outcome{obstacle: "too few voters respond"}, false
 	}
 }
 
@@ -121,7 +121,9 @@ func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.Serv
 		return outcome{obstacle: fmt.Sprintf(format, leaderless, voters, majority), pause: minRetryPause}
 	}
 	for _, r := range supporters {
-		if r.precedes(own) { // that voter has a suspicion too, so it makes its own attempts
+		// That voter has a suspicion too, so it makes its own attempts. One that is stopping makes
+		// none, but precedes only with a longer log, with which it would also refuse its vote.
+		if r.precedes(own) {
 			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " goes first", pause: electionWait}
 		}
 	}

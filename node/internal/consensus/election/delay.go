@@ -18,7 +18,7 @@ type delayMeter struct {
 
 	mu        sync.Mutex
 	lastTick  time.Time
-	longest   time.Duration // the longest delay in the last minute
+	longest   time.Duration // kept for a minute; shorter delays in that minute are lost
 	longestAt time.Time
 }
 

@@ -13,8 +13,9 @@
 //  3. That voter collects promises that the others will not compete (promise.go), and makes its
 //     raft call an election.
 //
-// A leader that a majority hears is never deposed, because step 2 finds no majority. No lease is
-// broken either, because a node with CrashDetection grants none (see DESIGN.md).
+// Step 2 finds no majority while a majority hears the leader, unless that leader itself asks for an
+// election. No lease is broken, because only nodes with CrashDetection take part, and these neither
+// grant nor use leases. A transfer first ends the leases of its term (see DESIGN.md).
 //
 // A healthy leader can also hand its leadership over: on request (transfer.go), or because it
 // stops (stop.go).
@@ -60,10 +61,12 @@ type Transport interface {
 	// CallElection sends a TimeoutNow to this node's own raft, if isJustified returns true at the
 	// last moment. raft then skips pre-vote, and the voters vote even if they know a leader.
 	CallElection(timeout time.Duration, isJustified func() bool) bool
-	// EndCandidacy makes a candidate a follower, by an append of the next term that names no
-	// leader. It reports whether raft was a candidate.
+	// EndCandidacy makes this node a follower if it is a candidate, and reports whether it did. It
+	// sends this node's own raft an append that names no leader and raises the term by one.
 	EndCandidacy(timeout time.Duration) bool
-	// MayWin reports whether enough votes are granted or outstanding to win the last election.
+	// MayWin reports whether enough votes are granted or outstanding to win the last election. It
+	// also returns true if raft has requested no vote since calledAt. calledAt is zero if this
+	// package has not called the election: then only the votes count.
 	MayWin(calledAt time.Time, voters int, timeout time.Duration) bool
 	// IsUnreachable reports whether the last replication to a member failed.
 	IsUnreachable(raft.ServerID) bool
@@ -83,7 +86,8 @@ type Config struct {
 }
 
 // Elections replaces leaders that crash, hang or stop. Two goroutines store suspicions
-// (watchLeader and watchSilence), and a third one acts on them (replaceLeaders).
+// (watchLeader and watchSilence), and a third one acts on them (replaceLeaders). HandleSupport and
+// abortTransfer also store suspicions, on the goroutines of their callers.
 type Elections struct {
 	// For metrics.
 	Watching       atomic.Bool   // this node has a watch on its leader

@@ -15,8 +15,8 @@ import (
 const (
 	// silenceTicks make up one heartbeat timeout, after which a known leader is suspected.
 	silenceTicks = 20
-	// noLeaderTicks is how long a node waits after it has lost its leader. Another voter may be
-	// winning an election.
+	// noLeaderTicks is how long a node that knows no leader waits after its last contact. A vote
+	// that it grants counts as contact, so the candidate has this long to win.
 	noLeaderTicks = 6
 	// startTicks is how long a node waits that has heard from no leader since it started. If there
 	// is a leader, its transport repeats a failed heartbeat every 50 ms.

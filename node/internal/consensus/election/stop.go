@@ -46,7 +46,8 @@ func (e *Elections) TransferBeforeStop(awaitWrites func(limit time.Duration)) {
 
 	ctx, cancel := context.WithTimeout(context.Background(), max(stopTimeout, 5*e.timeouts.Election))
 	defer cancel()
-	// If the whole cluster stops, no voter accepts leadership, and waiting for one is pointless.
+	// A voter that is stopping can be chosen as the target, but its transport rejects the
+	// TimeoutNow. So the transfer is cancelled once all other voters are stopping or have ended.
 	e.cfg.Tasks.Go(func() {
 		for clock.Sleep(ctx, stoppingRPCPause) && e.isAnotherVoterRunning(ctx) {
 		}

@@ -84,22 +84,23 @@ func (e *Elections) awaitSuspicion() bool {
 
 // Rank orders the voters that could call an election, so that all of them choose the same one.
 type Rank struct {
-	ID        string `json:"id"`
-	Term      uint64 `json:"term"`                // of the last log entry
-	Index     uint64 `json:"index"`               // of the last log entry
-	Restarted bool   `json:"restarted,omitempty"` // has heard from no leader since it started
+	ID    string `json:"id"`
+	Term  uint64 `json:"term"`  // of the last log entry
+	Index uint64 `json:"index"` // of the last log entry
+	// Unready means that the voter has heard from no leader since it started, or is stopping.
+	Unready bool `json:"unready,omitempty"`
 }
 
 // precedes reports whether r should call the election rather than other. The longest log comes
 // first, because its owner would refuse its vote to the others (Raft, section 5.4.1). Among equal
-// logs, a voter that has just started comes last, because it does not serve clients yet.
+// logs, a voter that has just started or is stopping comes last, because it serves no clients.
 func (r Rank) precedes(other Rank) bool {
 	byLog := cmp.Or(cmp.Compare(r.Term, other.Term), cmp.Compare(r.Index, other.Index))
 	if byLog != 0 {
 		return byLog > 0
 	}
-	if r.Restarted != other.Restarted {
-		return other.Restarted
+	if r.Unready != other.Unready {
+		return other.Unready
 	}
 	return r.ID < other.ID
 }
@@ -113,10 +114,10 @@ func (e *Elections) rank() Rank {
 		return n
 	}
 	r := Rank{
-		ID:        string(e.self),
-		Term:      number("last_log_term"),
-		Index:     number("last_log_index"),
-		Restarted: e.raft.LastContact().IsZero(),
+		ID:      string(e.self),
+		Term:    number("last_log_term"),
+		Index:   number("last_log_index"),
+		Unready: e.raft.LastContact().IsZero() || e.cfg.Closing(),
 	}
 	// Right after a snapshot was installed, the log ends before it.
 	if index := number("last_snapshot_index"); index > r.Index {

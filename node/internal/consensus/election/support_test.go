@@ -29,9 +29,9 @@ func TestRankOrder(t *testing.T) {
 		{Rank{ID: "a", Term: 2, Index: 5}, Rank{ID: "b", Term: 2, Index: 5}, true},
 		{Rank{ID: "b", Term: 2, Index: 5}, Rank{ID: "a", Term: 2, Index: 5}, false},
 		{Rank{ID: "a", Term: 2, Index: 5}, Rank{ID: "a", Term: 2, Index: 5}, false},
-		{Rank{ID: "b", Term: 2, Index: 5}, Rank{ID: "a", Term: 2, Index: 5, Restarted: true}, true},
-		{Rank{ID: "a", Term: 2, Index: 5, Restarted: true}, Rank{ID: "b", Term: 2, Index: 5}, false},
-		{Rank{ID: "a", Term: 2, Index: 6, Restarted: true}, Rank{ID: "b", Term: 2, Index: 5}, true},
+		{Rank{ID: "b", Term: 2, Index: 5}, Rank{ID: "a", Term: 2, Index: 5, Unready: true}, true},
+		{Rank{ID: "a", Term: 2, Index: 5, Unready: true}, Rank{ID: "b", Term: 2, Index: 5}, false},
+		{Rank{ID: "a", Term: 2, Index: 6, Unready: true}, Rank{ID: "b", Term: 2, Index: 5}, true},
 	} {
 		if got := c.a.precedes(c.b); got != c.want {
 			t.Errorf("%v precedes %v = %v, want %v", c.a, c.b, got, c.want)

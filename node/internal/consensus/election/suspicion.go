@@ -13,7 +13,8 @@ import (
 
 // Suspicion is this voter's belief that it has no living leader. No event withdraws it. Instead,
 // each use checks it against the present state (stillHolds), so any sign of a leader ends it.
-// An election ends it too, because raft then forgets the suspected leader.
+// An election ends a suspicion against a known leader, because raft then forgets that leader. A
+// suspicion without a leader outlasts this node's own elections, so a lost election is retried.
 type Suspicion struct {
 	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Run is set
 	// only after a crash.
@@ -67,8 +68,8 @@ func (e *Elections) currentSuspicion() (*Suspicion, <-chan struct{}) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if !e.stillHolds(e.suspicion) {
-		// It could hold again, once the appends of a crashed leader are read. suspect would then
-		// store no new one, and the caller would wait for the channel in vain.
+		// Drop the suspicion, because a crash suspicion can hold again once the leader's appends
+		// are read. suspect would then store no new one, and would never close the channel.
 		e.suspicion = nil
 	}
 	return e.suspicion, e.nextSuspicion
@@ -102,7 +103,8 @@ func (e *Elections) leaderContact() (leader raft.ServerID, lastHeard time.Time, 
 		return e.self, e.lastQuorumContact(), slices.Contains(e.replica.Voters(), e.self)
 	}
 	leader, isVoter = e.replica.FollowedLeader()
-	// raft notes an append only after it has written it, and the transport when it hands it over.
+	// raft records an append only after the write to the disk, but the transport records it before.
+	// raft's LastContact also advances when this node grants a vote or stops leading.
 	lastHeard = clock.Later(e.raft.LastContact(), e.cfg.Contact.LastAppend().At)
 	return leader, lastHeard, isVoter
 }

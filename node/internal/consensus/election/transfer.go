@@ -91,8 +91,8 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error 
 }
 
 // runTransfer asks raft for the transfer, and waits until the target leads. targetEnded is closed
-// if the target's process ends. Bad news only shortens the wait, because the target may already
-// have called its election.
+// when the watch on the target breaks. After that, or after an error from raft, runTransfer still
+// waits briefly, because the target may already have called its election.
 func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
 	start := time.Now()
 	raftResult := make(chan error, 1)

@@ -60,7 +60,7 @@ type Config struct {
 	BacklogBytes  uint64         // how far GetLog may be ahead of that entry
 }
 
-// Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method Votes
+// Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method StableStore
 // returns raft's StableStore. The first write that fails stops the node: a node that cannot write
 // must not win any more elections.
 type Store struct {
