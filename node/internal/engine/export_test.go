@@ -331,7 +331,12 @@ func AdmitToCluster(t testing.TB, addr, cluster, name, at string) error {
 }
 
 // LastIndex returns the index of the last entry in the node's log.
-func (n *Node) LastIndex() uint64 { return n.raft.LastIndex() }
+func (n *Node) LastIndex() uint64 {
+	if !n.hasRaft.Load() {
+		return 0
+	}
+	return n.raft.LastIndex()
+}
 
 // AckedIndex returns up to which index a peer has acknowledged entries to this leader.
 func (n *Node) AckedIndex(peer string) uint64 {

@@ -97,7 +97,7 @@ func TestForwardingAcrossLeaders(t *testing.T) {
 // next leader's entries, and sends the writes there.
 func TestForwardingAfterLostEntries(t *testing.T) {
 	t.Parallel()
-	c, relays := startWithRelays(t, 3, func(cfg *engine.Config) { cfg.WriteTimeout = harness.Patience })
+	c, relays := startWithRelays(t, 3)
 	l := c.leader()
 	c.adders([]int{l, c.others(l)[0]}, func(progress func()) {
 		progress()

@@ -237,7 +237,8 @@ func TestTermNeverGoesBack(t *testing.T) {
 	hung, done := c.nodes[f], make(chan []uint64, 1)
 	go func() {
 		var terms []uint64
-		for end := time.Now().Add(harness.Patience); time.Now().Before(end); {
+		poll := time.Tick(shortPoll)
+		for end := time.Now().Add(harness.Patience); time.Now().Before(end); <-poll {
 			now := hung.Report().Term
 			if len(terms) == 0 || terms[len(terms)-1] != now {
 				terms = append(terms, now)

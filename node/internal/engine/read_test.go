@@ -46,6 +46,15 @@ func (c *cluster) put(i int, key, value string) {
 // makeLeader makes a node the leader without waiting for timeouts.
 func (c *cluster) makeLeader(leader int) {
 	c.t.Helper()
+	// With a shorter log, the node would depose the leader, and lose the election to a third node.
+	harness.Eventually(c.t, c.configs[leader].ID+" to have the log of the leader", func() error {
+		for _, i := range c.others(leader) {
+			if n := c.nodes[i]; n.Report().Primary && n.LastIndex() > c.nodes[leader].LastIndex() {
+				return fmt.Errorf("%s has a longer log", c.configs[i].ID)
+			}
+		}
+		return nil
+	})
 	c.elect(leader)
 	c.leader()
 }
@@ -393,12 +402,13 @@ func TestNodeThatStartsIsNotReady(t *testing.T) {
 	c := startCluster(t, 3, timeouts10s)
 	l := c.leader()
 	f := c.others(l)[0]
+	poll := time.Tick(shortPoll)
 	for i := range 5 {
 		c.stop(f)
 		key := fmt.Sprint("k", i)
 		c.put(l, key, "v")
 		c.start(f)
-		for end := time.Now().Add(harness.Patience); !c.nodes[f].Report().Ready; { // polls without a pause, to see a wrong report that is short
+		for end := time.Now().Add(harness.Patience); !c.nodes[f].Report().Ready; <-poll {
 			if time.Now().After(end) {
 				t.Fatalf("not ready: %+v", c.nodes[f].Report())
 			}

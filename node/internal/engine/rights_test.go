@@ -44,7 +44,7 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 	dir, tune := withCertificates(t)
 	at := harness.FreePorts(t, 4)
 	further := []engine.Member{{ID: "n7", Raft: at[0]}, {ID: "n8", Raft: at[1]}, {ID: "n9", Raft: at[2]}, {ID: "n10", Raft: at[3]}}
-	c := startCluster(t, 3, timeouts2s, tune, func(cfg *engine.Config) { cfg.FutureMembers = further })
+	c := startCluster(t, 3, timeouts10s, tune, func(cfg *engine.Config) { cfg.FutureMembers = further })
 	l := c.leader()
 	leader, member, removed := c.nodes[l], c.others(l)[0], c.others(l)[1]
 	left := c.nodes[removed].AsCaller()

@@ -68,9 +68,17 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 			l := c.leader()
 			target, term := c.others(l)[0], c.nodes[l].Report().Term
 			defer tt.impair(c, relays, l, target)()
-			if err := c.nodes[l].TransferLeadership(t.Context(), c.configs[target].ID); !errors.Is(err, engine.ErrCannotLead) || !strings.Contains(err.Error(), tt.why) {
-				t.Errorf("transfer: got %v, want ErrCannotLead with %q", err, tt.why)
-			}
+			// On a busy machine, an earlier check of the target may time out, and give another reason.
+			harness.Eventually(t, "a refusal with the reason "+tt.why, func() error {
+				err := c.nodes[l].TransferLeadership(t.Context(), c.configs[target].ID)
+				if !errors.Is(err, engine.ErrCannotLead) {
+					t.Fatalf("transfer: got %v, want ErrCannotLead", err)
+				}
+				if !strings.Contains(err.Error(), tt.why) {
+					return err
+				}
+				return nil
+			})
 			c.put(l, "b", "v")
 			if r := c.nodes[l].Report(); r.Term != term || r.Role != healthcheck.RoleLeader {
 				t.Errorf("got %+v, want that the node still leads in term %d", r, term)
