@@ -256,8 +256,16 @@ func serveWeb(addrs []string) {
 			}
 		}
 	})
+	// These servers stand for other hosts. With the usual buffers, they alone would use more than
+	// half of the TCP memory of the proxy's host.
+	limitBuffer := func(c net.Conn, state http.ConnState) {
+		if state == http.StateNew {
+			_ = c.(*net.TCPConn).SetWriteBuffer(128 << 10) // fails only if the connection has ended
+		}
+	}
 	for _, addr := range addrs {
-		go func() { fmt.Println(http.ListenAndServe(addr, handler)) }()
+		server := &http.Server{Addr: addr, Handler: handler, ConnState: limitBuffer}
+		go func() { fmt.Println(server.ListenAndServe()) }()
 	}
 	select {}
 }
