@@ -369,3 +369,26 @@ func TestPatternsWithHosts(t *testing.T) {
 		t.Errorf("got %+v and %+v, want 200 and 422", first, other)
 	}
 }
+
+// A node that has failed closes its ports by itself, so that the others replace it.
+func TestFailedNodeClosesItself(t *testing.T) {
+	t.Parallel()
+	ports := harness.FreePorts(t, 1)
+	dir := filepath.Join(t.TempDir(), "n1")
+	n, err := node.Open(node.Config{ID: "n1", DataDir: dir, InitialCluster: []node.Member{{ID: "n1", Raft: ports[0]}}}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	if err := os.Rename(dir, dir+".away"); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "the Raft port to close", func() error {
+		c, err := net.Dial("tcp", ports[0])
+		if err != nil {
+			return nil
+		}
+		c.Close()
+		return errors.New("it accepts connections")
+	})
+}
