@@ -46,13 +46,14 @@ func (n *Node) View(ctx context.Context, f func(*Tx) error) error {
 }
 
 // ViewLocal runs f on this node's state, which may be old. It needs no other node, but fails until
-// the node has caught up once after its start, and after its removal from the cluster. It does not
+// the node has caught up once after its start, and while it is out of service. It does not
 // wait after ErrNotYet.
 func (n *Node) ViewLocal(f func(*Tx) error) error { return n.engine.ViewLocal(wrap(f)) }
 
 // Watch runs f as View does, and again whenever something that f has read changes. f sees the newest
-// state, and not each one in between. Watch returns when ctx ends, the node stops, or f returns
-// another error than ErrNotYet.
+// state, and not each one in between. Watch returns when ctx ends, when the node stops or is out of
+// service (it was removed, or its cluster was replaced), or when f returns another error than
+// ErrNotYet.
 func (n *Node) Watch(ctx context.Context, f func(*Tx) error) error {
 	return n.engine.Watch(ctx, false, wrap(f))
 }

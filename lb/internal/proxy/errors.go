@@ -117,7 +117,8 @@ func (x *exchange) logFailure(problem *protocol.Problem) {
 }
 
 // attemptProblem returns the error for an attempt that brought no response. The message says what
-// happened, and names the setting that limited the attempt, if there is one.
+// happened. After a timeout, it names x.timeout() and --backend-timeout, even if nodeTimeout or
+// beginAttempt has set a shorter limit than that flag.
 func (x *exchange) attemptProblem(result policy.Attempt) *protocol.Problem {
 	problem := &protocol.Problem{Status: fasthttp.StatusBadGateway, Code: "backend_broken", Message: x.attempt.err.Error()}
 	switch {

@@ -18,7 +18,8 @@ import (
 var errClientGone = errors.New("the client has left")
 
 // deliver makes the backend's response that of the client. It returns true if more of it has to
-// arrive: the server then calls finish at the end.
+// arrive: the server then calls finish at the end. If a write is still in doubt, the client gets
+// the backend's status and body, but protocol.HeaderOutcome says that the outcome is unknown.
 func (x *exchange) deliver() (isStreamed bool) {
 	response := &x.buffers.response
 	x.record.Status = response.Status

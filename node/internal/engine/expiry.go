@@ -10,9 +10,9 @@ import (
 const (
 	// minTickInterval is how often expireKeys checks whether a tick is due.
 	minTickInterval = 100 * time.Millisecond
-	// maxTickInterval is the longest time without an entry while a key has a TTL. A new leader
-	// continues the cluster clock from the last entry, so a failover delays expiry by this much
-	// more.
+	// maxTickInterval is the time without an entry after which a tick is due while a key has a TTL.
+	// The tick follows within minTickInterval. A new leader continues the cluster clock from the
+	// last entry, so a failover delays expiry by up to the sum of both intervals more.
 	maxTickInterval = 900 * time.Millisecond
 )
 

@@ -35,7 +35,8 @@ type Identity struct {
 	Session  SessionID
 	Sequence uint64 // number of the write in the session, from 1 (see kv.Slots); 0: the write belongs to no session
 	// Key is an idempotency key of 1 to 255 bytes, which the cluster remembers for
-	// Config.IdempotencyWindow. Empty: the write has no such key.
+	// Config.IdempotencyWindow. A failed condition is stored under the key, but ErrQuotaExceeded
+	// and ErrIdentitiesFull are not. Empty: the write has no such key.
 	Key []byte
 	// Scope separates the keys of different clients, for example by their credentials. The cluster
 	// stores only a hash of it. All keys with an empty Scope share one name space.
@@ -61,7 +62,8 @@ func (n *Node) RenewSession(ctx context.Context, id SessionID) error {
 	return n.changeSession(ctx, kv.OpRenewSession, id)
 }
 
-// CloseSession closes a session. The cluster rejects all later writes in this session.
+// CloseSession closes a session. The cluster rejects all later writes in this session. Closing an
+// unknown or expired session is no error.
 func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
 	return n.changeSession(ctx, kv.OpCloseSession, id)
 }

@@ -56,7 +56,7 @@ type ReadOptions struct {
 	// node.
 	MinIndex uint64
 	// MaxStaleness limits the age of the state that an Eventual read sees: the state includes every
-	// write that was acknowledged longer ago. If this node has no such state, the read fails with
-	// ErrTooStale. 0: no limit.
+	// write that was acknowledged longer ago. If this node cannot confirm that, the read waits for
+	// a read index. If that wait fails, the error is ErrTooStale. 0: no limit.
 	MaxStaleness time.Duration
 }

@@ -65,8 +65,8 @@ func (n *Node) wakeMonitor() {
 //
 // A new leader has all committed entries, but knows which ones they are only when it has committed
 // an entry of its own term (Raft paper, section 8). Once this command is applied, so are all writes
-// that earlier leaders have acknowledged. Linearizable reads and the role primary wait for that.
-// Writes do not, because the log orders them.
+// that earlier leaders have acknowledged. Linearizable reads and the role primary wait for the
+// first applied command of the term. That can also be a write: writes do not wait for startTerm.
 func (n *Node) startTerm() bool {
 	began := clock.Now()
 	if err := n.proposer.ProposeTermStart(n.cfg.dedupLimits(), n.cfg.WriteTimeout); err != nil {

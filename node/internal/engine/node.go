@@ -183,7 +183,8 @@ func (n *Node) openPort() error {
 
 // Start accepts connections from other nodes. If the node was a member before, Start loads the log
 // and starts Raft. Otherwise, the node founds a cluster or joins one in the background. If the node
-// fails later, Done is closed, and Err returns the cause.
+// fails later, Done is closed, and Err returns the cause. Call Start only once. The owner must call
+// Close even if Start returns an error.
 //
 // Of the nodes in InitialCluster, only the one whose name sorts first founds a cluster, once all
 // have responded that they are empty. Each of the others waits for a member to connect to it, and
@@ -273,6 +274,9 @@ func (n *Node) RaftAddr() string { return n.port.Addr().String() }
 
 // Fail ends the node because of err, for example because the program has lost the port on which it
 // serves the node. Done is closed, and Err returns the first error that Fail was called with.
+//
+// Fail does not stop Raft: the owner must call Close as soon as Done is closed. Until then, a
+// failed leader refuses all writes, but keeps its leadership unless its disk has failed.
 func (n *Node) Fail(err error) {
 	if err == nil {
 		err = errors.New("the program ended the node, and gave no cause")
@@ -337,8 +341,8 @@ func (n *Node) Drain() {
 
 // Close ends the node. It calls Drain, and then closes the admin port, Raft with its port, the log
 // and the data directory, in this order, so that each part can use the next one until its end.
-// Drain, the admin port and Raft have time limits of some seconds. The wait for Node.tasks has
-// none. More calls return what the first one returned.
+// Drain, the admin port and Raft have time limits of some seconds. The waits for Start and for
+// Node.tasks have none. More calls return what the first one returned.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() {
 		n.Drain()

@@ -63,6 +63,7 @@ func (state Reader) Get(key []byte) Value {
 }
 
 // ttlOf returns what is left of an item's TTL at a cluster time. It is 0 only if there is no TTL.
+// After the deadline, the difference converts to a negative duration, and the result is 1 ms.
 func ttlOf(item kv.Item, now uint64) time.Duration {
 	if item.Deadline == 0 {
 		return 0
@@ -71,8 +72,8 @@ func ttlOf(item kv.Item, now uint64) time.Duration {
 }
 
 // Reader waits until the state of this node is new enough for o. The state only gets newer, so any
-// number of reads through the Reader can share this wait. After 2 s, the error is ErrNoLeader,
-// ErrLeaderUnreachable, ErrBehind, ErrTooStale or ErrOutOfService.
+// number of reads through the Reader can share this wait. Config.ReadTimeout limits each step: the
+// wait for MinIndex, for a read index, and for applying that index. Errors are those of Get.
 func (n *Node) Reader(ctx context.Context, o ReadOptions) (Reader, error) {
 	if err := n.awaitState(ctx, o); err != nil {
 		return Reader{}, err

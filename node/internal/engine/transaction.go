@@ -204,7 +204,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 }
 
 // awaitChangeInService is AwaitChange, but fails once the node is out of service, because its state
-// then never changes again.
+// may then never change again.
 func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) error {
 	for {
 		roleChanged := n.Changed(n.Report().Epoch)

@@ -123,6 +123,7 @@ func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.Serv
 	for _, r := range supporters {
 		// That voter has a suspicion too, so it makes its own attempts. One that is stopping makes
 		// none, but precedes only with a longer log, with which it would also refuse its vote.
+		// If that voter cannot reach a majority, this node waits for raft's own timeouts.
 		if r.precedes(own) {
 			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " goes first", pause: electionWait}
 		}
@@ -171,7 +172,8 @@ func (e *Elections) poll(ctx context.Context, voters []string, needed int, req S
 
 // Campaign makes raft call an election at once. It returns false if the suspicion no longer holds,
 // or if raft is busy for too long. The transport checks the suspicion at the last moment, so that
-// this node does not depose a leader that was elected during the polls. It is exported for tests.
+// a follower does not depose a leader that it has heard from during the polls. A candidate may,
+// because EndCandidacy raises the term before that check. Campaign is exported for tests.
 func (e *Elections) Campaign(s Suspicion) bool {
 	// A raft that is a candidate would ignore the call, and wait for its election timeout.
 	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {

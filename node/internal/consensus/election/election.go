@@ -15,7 +15,8 @@
 //
 // Step 2 finds no majority while a majority hears the leader, unless that leader itself asks for an
 // election. No lease is broken, because only nodes with CrashDetection take part, and these neither
-// grant nor use leases. A transfer first ends the leases of its term (see DESIGN.md).
+// grant nor use leases. In a transfer, transport.Transport.TimeoutNow ends the leases of the term
+// before the target is told to call its election (see DESIGN.md).
 //
 // A healthy leader can also hand its leadership over: on request (transfer.go), or because it
 // stops (stop.go).
@@ -48,7 +49,8 @@ type Timeouts struct {
 
 // RaftTimeout returns the timeout that raft gets in place of Heartbeat or Election. With
 // CrashDetection it is twice as long, so that the voters agree on an election before raft calls
-// one. raft's own timeouts then matter only if too few voters have CrashDetection.
+// one. raft's own timeouts remain the fallback if too few voters have CrashDetection, or if the
+// voter that ranks first cannot reach a majority.
 func (t Timeouts) RaftTimeout(timeout time.Duration) time.Duration {
 	if t.CrashDetection {
 		return 2 * timeout
@@ -62,7 +64,8 @@ type Transport interface {
 	// last moment. raft then skips pre-vote, and the voters vote even if they know a leader.
 	CallElection(timeout time.Duration, isJustified func() bool) bool
 	// EndCandidacy makes this node a follower if it is a candidate, and reports whether it did. It
-	// sends this node's own raft an append that names no leader and raises the term by one.
+	// sends this node's own raft an append that names no leader and raises the term by one. After
+	// CallElection, raft stays a candidate despite appends of its own term, even the winner's.
 	EndCandidacy(timeout time.Duration) bool
 	// MayWin reports whether enough votes are granted or outstanding to win the last election. It
 	// also returns true if raft has requested no vote since calledAt. calledAt is zero if this

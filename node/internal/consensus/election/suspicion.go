@@ -14,7 +14,8 @@ import (
 // Suspicion is this voter's belief that it has no living leader. No event withdraws it. Instead,
 // each use checks it against the present state (stillHolds), so any sign of a leader ends it.
 // An election ends a suspicion against a known leader, because raft then forgets that leader. A
-// suspicion without a leader outlasts this node's own elections, so a lost election is retried.
+// suspicion without a leader outlasts an election that this node calls as a follower. A retry ends
+// it, because raft counts EndCandidacy as contact. watchSilence or HandleSupport stores the next.
 type Suspicion struct {
 	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Run is set
 	// only after a crash.

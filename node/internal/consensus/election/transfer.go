@@ -31,6 +31,8 @@ var ErrCannotLead = errors.New("cannot take leadership over")
 
 // Transfer makes a voter the leader, and returns when another node leads. If to is empty, it tries
 // the voters one after the other. Its error wraps ErrCannotLead or membership.ErrNoMajority.
+// The caller checks that this node leads. Calls may overlap: raft runs one transfer at a time.
+// If ctx ends, the transfer is not aborted, and raft may reject writes until its own timeout.
 func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 	if to != "" {
 		return e.transferTo(ctx, to)
@@ -150,6 +152,9 @@ func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) e
 // abortTransfer ends a transfer whose target has failed, and waits for a leader. raft cannot cancel
 // a transfer, so if this node still leads, it calls an election, which it can win itself. Otherwise
 // the voters agree on an election, which may need this node's vote even if it is stopping.
+//
+// A leader calls this election without a poll, even if it is stopping or has no CrashDetection.
+// No lease is broken, because raft stops leading before it requests the votes.
 func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	isLeader := func() bool { return e.raft.State() == raft.Leader }
 	if !e.cfg.Transport.CallElection(raftBusyTimeout, isLeader) {
