@@ -8,8 +8,9 @@ import (
 )
 
 // Listening ports are below the range from which the kernel takes the ports of outgoing connections (32768 to 60999).
-// Otherwise, an outgoing connection could occupy the port of a program while it restarts.
-const firstPort, lastPort = 12000, 32000
+// Otherwise, an outgoing connection could occupy the port of a program while it restarts. Package nodetest, which reserves
+// no ports, uses those below firstPort.
+const firstPort, lastPort = 20000, 32000
 
 // FreePorts returns n free loopback addresses. Until t ends, no other call returns them, in this process or another: a
 // Unix socket in the abstract namespace reserves each port.
