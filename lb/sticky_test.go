@@ -131,7 +131,17 @@ func TestStickyRequestsWait(t *testing.T) {
 		t.Fatal(err)
 	}
 	second := async(c, "GET", p.url("/"), "")
-	eventually(t, "the second request to wait", func() bool { return p.Status().Held.Total == 1 })
+	eventually(t, "the second request to wait", func() bool {
+		select {
+		case r := <-second: // the upload may not have reached the backend yet
+			if r.body != first.body {
+				t.Fatalf("%s answers after %s, want the same backend", r.body, first.body)
+			}
+			second = async(c, "GET", p.url("/"), "")
+		default:
+		}
+		return p.Status().Held.Total > 0
+	})
 	_ = end.Close()
 	if r := await(t, second); r.body != first.body {
 		t.Errorf("%s answers after %s, want the same backend", r.body, first.body)

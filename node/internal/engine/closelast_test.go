@@ -37,8 +37,14 @@ func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
 	l := c.leader()
 	next := c.nodes[c.others(l)[0]]
 	defer next.HangLog()() // the node cannot store its vote for itself, and so does not win
+	leader := c.servers[l]
+	c.nodes[l], c.servers[l] = nil, nil
 	closed := make(chan struct{})
-	go func() { defer close(closed); c.stop(l) }()
+	go func() {
+		defer close(closed)
+		// If an append is on its way to the node that hangs, raft stops too late, which is an error.
+		_ = leader.Close()
+	}()
 	harness.Eventually(t, "the other node to ask for votes", func() error {
 		if r := next.Report(); r.Role != healthcheck.RoleCandidate {
 			return fmt.Errorf("%+v", r)

@@ -409,3 +409,6 @@ func (n *Node) BeginDrain() { n.isDraining.Store(true) }
 
 // RaftRuns reports whether raft was started and not shut down.
 func (n *Node) RaftRuns() bool { return n.hasRaft.Load() && n.raft.State() != raft.Shutdown }
+
+// HasMet reports whether the node has stored a start of the member with this name.
+func (n *Node) HasMet(name string) bool { return n.port.Starts.KnowsName(name) }

@@ -96,6 +96,12 @@ func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
 	l := c.leader()
 	member, removed := c.others(l)[0], c.others(l)[1]
 	left := c.nodes[removed].AsCaller()
+	harness.Eventually(t, "the followers to have met", func() error { // the last check needs that
+		if !c.nodes[member].HasMet(left.Name) {
+			return errors.New("not yet")
+		}
+		return nil
+	})
 	awaitEnd := left.Watch(t, c.nodes[member])
 	c.remove(removed, l)
 	if err := awaitEnd(); errors.Is(err, os.ErrDeadlineExceeded) {
