@@ -96,7 +96,7 @@ func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
 	l := c.leader()
 	member, removed := c.others(l)[0], c.others(l)[1]
 	left := c.nodes[removed].AsCaller()
-	harness.Eventually(t, "the followers to have met", func() error { // the last check needs that
+	harness.Eventually(t, "the followers to have met", func() error { // only then does member know the name
 		if !c.nodes[member].HasMet(left.Name) {
 			return errors.New("not yet")
 		}

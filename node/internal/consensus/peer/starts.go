@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -119,7 +120,8 @@ func (s *Starts) noteStart(member, name string, history startHistory, isProven b
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.Stored.Members[member]
-	stated := start{history.Start, history.Runs[len(history.Runs)-1], name}
+	// name is empty if the member was removed during the handshake. KnowsName needs it most then.
+	stated := start{history.Start, history.Runs[len(history.Runs)-1], cmp.Or(name, known.Name)}
 	switch {
 	case stated == known:
 		return nil
