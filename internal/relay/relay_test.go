@@ -223,6 +223,10 @@ func TestRedirect(t *testing.T) {
 			return nil
 		})
 	}
+	// Redirect ends only the connections that the relay already forwards.
+	if _, err := io.ReadFull(first, make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
 	reach("a")
 	heal := n.Redirect(addr, "other", ends[1].Addr().String())
 	reach("b")
