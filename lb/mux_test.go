@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -84,10 +85,16 @@ func TestWritesInDoubtUseTheNextLeadersMux(t *testing.T) {
 		k.elect(k.nodes[1], 3)
 		return hangUp(ctx)
 	}})
+	// Only the next leader counts: the old one may get the write once more, and reject it.
+	var wasMuxed atomic.Bool
+	k.fail(k.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool {
+		wasMuxed.Store(isMuxed(ctx))
+		return false
+	}})
 	p := k.start(t, config(k.nodes...))
 	eventually(t, "muxes to all nodes", p.HasMuxes)
-	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || p.Muxed() != 1 {
-		t.Errorf("got %+v and %d writes on a mux, want status 200 and 1", r, p.Muxed())
+	if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || !wasMuxed.Load() {
+		t.Errorf("got %+v, over a mux: %t; want status 200 over a mux", r, wasMuxed.Load())
 	}
 	k.all(t)
 }
