@@ -12,7 +12,7 @@ func (x *exchange) view() *routing.View { return x.proxy.Registry.View() }
 
 // pickBackend returns the backend for the next attempt of a request, or nil if the request has to
 // wait. For a write, it also notes in x.numbering which leader it chose, and whether that takes a
-// number.
+// number. It releases a number that belongs to a replaced cluster, unless the write is in doubt.
 func (x *exchange) pickBackend(view *routing.View) *routing.Backend {
 	if !x.needsLeader(view) {
 		return x.pickAny(view, x.proxy.Registry.RoundRobin.Add(1))

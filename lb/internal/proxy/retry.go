@@ -84,7 +84,8 @@ func (x *exchange) tryBackends() bool {
 	}
 }
 
-// decide returns what follows an attempt, and updates whether the write is in doubt.
+// decide returns what follows an attempt. It also records what the attempt means for later ones:
+// whether the request was sent, whether the write is in doubt, and how long it may wait.
 func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 	wasLostTwice := x.noteLoss(result)
 	situation := policy.Situation{
@@ -106,7 +107,8 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 	hasLostLeader := x.numbering.isInDoubt && result.Uncertain() && situation.HasNumber && result.End != policy.TimedOut
 	if hasLostLeader && !x.holding.isExtended {
 		// The write begins to wait for a leader only now. Only the first loss extends the time, or a
-		// backend that breaks every response would extend it without end.
+		// backend that breaks every response would extend it without end. A timeout extends nothing,
+		// because the write has already spent that time waiting for its leader.
 		x.holding.holdUntil = time.Now().Add(x.settings.HoldTimeout)
 		x.holding.isExtended = true
 	}

@@ -12,7 +12,8 @@ const (
 	minTickInterval = 100 * time.Millisecond
 	// maxTickInterval is the time without an entry after which a tick is due while a key has a TTL.
 	// The tick follows within minTickInterval. A new leader continues the cluster clock from the
-	// last entry, so a failover delays expiry by up to the sum of both intervals more.
+	// last entry, and misses the time since then. So a key may expire up to a second later than the
+	// failover alone would make it.
 	maxTickInterval = 900 * time.Millisecond
 )
 
@@ -36,7 +37,7 @@ func (n *Node) needsTick() bool {
 	// An entry is due when the next key expires. The lower bound lets keys that expire in quick
 	// succession share an entry.
 	interval := max(min(untilNext, maxTickInterval), minTickInterval/2)
-	// An entry removes a limited number of keys. untilNext is 0 if the last one has left expired
+	// An entry removes a limited number of keys. untilNext is 0 if the last entry has left expired
 	// keys.
 	isDue := untilNext == 0 || sinceEntry >= interval
 	return isLeading && hasTTL && isDue

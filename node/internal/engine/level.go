@@ -51,9 +51,9 @@ func (l Level) String() string {
 // ReadOptions states which state a read must see. The zero value asks for Config.ReadLevel.
 type ReadOptions struct {
 	Level Level
-	// MinIndex makes the read wait until this node has applied this log index. After 2 seconds, the
-	// read fails with ErrBehind. With the Index of a Result, a client reads its own write on any
-	// node.
+	// MinIndex makes the read wait until this node has applied this log index. After the read timeout,
+	// 2 seconds by default, the read fails with ErrBehind. With the Index of a Result, a client reads
+	// its own write on any node.
 	MinIndex uint64
 	// MaxStaleness limits the age of the state that an Eventual read sees: the state includes every
 	// write that was acknowledged longer ago. If this node cannot confirm that, the read waits for

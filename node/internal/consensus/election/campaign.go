@@ -172,8 +172,9 @@ func (e *Elections) poll(ctx context.Context, voters []string, needed int, req S
 
 // Campaign makes raft call an election at once. It returns false if the suspicion no longer holds,
 // or if raft is busy for too long. The transport checks the suspicion at the last moment, so that
-// a follower does not depose a leader that it has heard from during the polls. A candidate may,
-// because EndCandidacy raises the term before that check. Campaign is exported for tests.
+// a follower does not depose a leader that it has heard from during the polls. A candidate may
+// depose such a leader, because EndCandidacy raises the term before that check. That costs one more
+// election, but no write. Campaign is exported for tests.
 func (e *Elections) Campaign(s Suspicion) bool {
 	// A raft that is a candidate would ignore the call, and wait for its election timeout.
 	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {

@@ -81,7 +81,7 @@ func (e *Elections) awaitBreak(ctx context.Context, w *watch) bool {
 // another process of the same member responds there.
 //
 // If the same process responds, investigate returns a new watch. Otherwise it returns nil once the
-// leader or the term has changed, or after a heartbeat timeout, when watchSilence takes over. It
+// leader or the term has changed, or after a heartbeat timeout, and watchLeader starts again. It
 // goes on dialling after a proof, because a late append of the dead leader ends a suspicion.
 func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)

@@ -51,6 +51,7 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	}
 	// There is no reason to wait until watchSilence has counted its ticks if raft knows no leader,
 	// or if the sender is that leader, which has therefore lost its majority or restarted.
+	// followedLeader also returns "" at a leader and at a learner, but suspect stores nothing there.
 	switch e.followedLeader() {
 	case "":
 		e.suspectNoLeader(clock.Now())
@@ -87,7 +88,8 @@ type Rank struct {
 	ID    string `json:"id"`
 	Term  uint64 `json:"term"`  // of the last log entry
 	Index uint64 `json:"index"` // of the last log entry
-	// Unready means that the voter has heard from no leader since it started, or is stopping.
+	// Unready means that the voter is stopping, or has had no contact since it started: it has
+	// neither heard from a leader, nor granted a vote, nor lost its own leadership.
 	Unready bool `json:"unready,omitempty"`
 }
 

@@ -11,11 +11,13 @@ import (
 	"go.uber.org/zap"
 )
 
-// Suspicion is this voter's belief that it has no living leader. No event withdraws it. Instead,
-// each use checks it against the present state (stillHolds), so any sign of a leader ends it.
+// Suspicion is this voter's belief that it has no living leader. Each use checks it against the
+// present state (stillHolds), so any sign of a leader ends it, and no code has to withdraw it.
+//
 // An election ends a suspicion against a known leader, because raft then forgets that leader. A
-// suspicion without a leader outlasts an election that this node calls as a follower. A retry ends
-// it, because raft counts EndCandidacy as contact. watchSilence or HandleSupport stores the next.
+// suspicion without a leader outlasts the first election that this node calls. If this node loses
+// that one and calls another, the suspicion ends, because raft counts EndCandidacy as contact with
+// a leader (see Campaign). watchSilence or HandleSupport then stores the next suspicion.
 type Suspicion struct {
 	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Run is set
 	// only after a crash.

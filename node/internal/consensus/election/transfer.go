@@ -94,7 +94,8 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error 
 
 // runTransfer asks raft for the transfer, and waits until the target leads. targetEnded is closed
 // when the watch on the target breaks. After that, or after an error from raft, runTransfer still
-// waits briefly, because the target may already have called its election.
+// waits briefly, because the target may already have called its election: both events reset the
+// deadline. A nil result from raft only means that this node no longer leads, so the wait goes on.
 func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
 	start := time.Now()
 	raftResult := make(chan error, 1)
