@@ -33,6 +33,17 @@ func crashCounts(c *harness.Cluster, except *harness.Process) (suspicions, elect
 	return suspicions, elections
 }
 
+// crashElections returns the elections of crashCounts, but first waits for the wanted number. A node counts an election
+// after it has called it, and may have won it before.
+func crashElections(c *harness.Cluster, except *harness.Process, want int) (elections int) {
+	c.T.Helper()
+	harness.Within(harness.Patience, func() bool {
+		_, elections = crashCounts(c, except)
+		return elections >= want
+	})
+	return elections
+}
+
 // watchedLeader waits until all running followers watch the leader for a crash, and returns the leader and its term.
 func watchedLeader(c *harness.Cluster) (*harness.Process, uint64) {
 	c.T.Helper()
@@ -86,7 +97,7 @@ func TestKilledLeaderIsReplaced(t *testing.T) {
 		_, before := crashCounts(c, leader)
 		leader.Kill()
 		_, next := nextPrimary(c, leader, term)
-		if _, elections := crashCounts(c, leader); elections != before+1 || next != term+1 {
+		if elections := crashElections(c, leader, before+1); elections != before+1 || next != term+1 {
 			t.Errorf("%d elections because of the crash, and term %d after %d; want 1 election, and the next term", elections-before, next, term)
 		}
 		leader.Start()
@@ -126,6 +137,8 @@ func TestLeaderRestartsAtOnce(t *testing.T) {
 		pause(t, p)
 	}
 	leader.Kill()
+	// Otherwise, the new run may ask for an election before a follower has noticed the restart.
+	leader.Setenv("DENGINE_CRASH_DETECTION=false")
 	leader.Start()
 	harness.Eventually(t, "the leader to respond again", func() error {
 		_, err := c.Role(leader)
@@ -135,12 +148,15 @@ func TestLeaderRestartsAtOnce(t *testing.T) {
 		p.Signal(syscall.SIGCONT)
 	}
 	next, newTerm := nextPrimary(c, leader, term)
-	if _, elections := crashCounts(c, leader); elections != 1 || newTerm != term+1 {
-		t.Errorf("%d elections because of the crash, and term %d after %d", elections, newTerm, term)
+	if elections := crashElections(c, leader, 1); elections != 1 || newTerm != term+1 {
+		t.Errorf("%d elections because of the crash, and term %d after %d; want 1 election, and the next term", elections, newTerm, term)
 	}
-	if !strings.Contains(next.Log(), "the leader has restarted") {
-		t.Errorf("the log of %s does not name the cause of the election", next.Name)
-	}
+	harness.Eventually(t, next.Name+" to log the restart as the cause of its election", func() error {
+		if !strings.Contains(next.Log(), "the leader has restarted") {
+			return errors.New("its log does not name the restart")
+		}
+		return nil
+	})
 }
 
 // On a busy machine, all processes of a cluster may stop for longer than the heartbeat timeout. When they continue, the
