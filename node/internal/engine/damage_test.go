@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// stoppedNode returns a cluster whose only node was stopped after many writes, with snapshots and
+// stoppedNode returns a cluster whose only node was stopped after many writes, with a snapshot and
 // later log entries on its disk, and its keys.
 func stoppedNode(t *testing.T, store engine.LogStore) (c *cluster, keys string) {
 	c = startCluster(t, 1, func(cfg *engine.Config) {
@@ -30,12 +30,11 @@ func stoppedNode(t *testing.T, store engine.LogStore) (c *cluster, keys string) 
 	for i := range 200 {
 		put(i)
 	}
-	harness.Eventually(t, "two snapshots, and a log that begins late", func() error {
-		list, _ := filepath.Glob(filepath.Join(c.configs[0].DataDir, "snapshots", "*-*-*"))
+	harness.Eventually(t, "a snapshot, and a log that begins late", func() error {
 		s := c.nodes[0].Status()
-		if len(list) != 2 || s.Snapshot.Index < 40 || s.Log.First < 40 {
+		if s.Snapshot.Index < 40 || s.Log.First < 40 {
 			put(200)
-			return fmt.Errorf("%q, %+v, %+v", list, s.Snapshot, s.Log)
+			return fmt.Errorf("%+v, %+v", s.Snapshot, s.Log)
 		}
 		return nil
 	})
@@ -46,7 +45,7 @@ func stoppedNode(t *testing.T, store engine.LogStore) (c *cluster, keys string) 
 }
 
 // If a file was truncated or has a flipped bit, the node either has the same keys after its start,
-// or does not start and names the file and the way out. This test damages the snapshots and the
+// or does not start and names the file and the way out. This test damages the snapshot and the
 // identity; storage/damage_internal_test.go damages the log.
 func TestNodeWithDamagedFile(t *testing.T) {
 	t.Parallel()
