@@ -92,9 +92,9 @@ func writeStore(t *testing.T, kind, path string) {
 	}
 }
 
-// readStore opens the store like a node whose newest snapshot ends with entry 50, and returns what
-// raft would read.
-func readStore(kind, path string) (out persisted, err error) {
+// readStore opens the store like a node whose newest snapshot ends with the given entry, and returns
+// what raft would read.
+func readStore(kind, path string, snapshot uint64) (out persisted, err error) {
 	dir, err := datadir.Open(path, "n1", kind)
 	if err != nil {
 		return out, err
@@ -105,7 +105,7 @@ func readStore(kind, path string) (out persisted, err error) {
 		return out, err
 	}
 	defer s.Close()
-	if err := s.check(50, func(*raft.Log) {}); err != nil {
+	if err := s.check(snapshot, func(*raft.Log) {}); err != nil {
 		return out, err
 	}
 	votes := s.StableStore()
@@ -115,7 +115,8 @@ func readStore(kind, path string) (out persisted, err error) {
 	out.term, out.voted = term, fmt.Sprint(string(vote), " in ", voteTerm)
 	first, err4 := s.FirstIndex()
 	last, err5 := s.LastIndex()
-	for i := max(first, 51); i <= last; i++ { // the snapshot covers earlier entries
+	// raft reads the entries after the snapshot, and the last one in any case.
+	for i := min(max(first, snapshot+1), last); i <= last && last > 0; i++ {
 		var l raft.Log
 		err = errors.Join(err, s.GetLog(i, &l))
 		l.AppendedAt = time.Time{} // not covered by the checksum
@@ -141,7 +142,7 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 		dir := t.TempDir()
 		writeStore(t, kind, dir)
 		files := harness.ReadDir(t, dir)
-		want, err := readStore(kind, dir)
+		want, err := readStore(kind, dir, 50)
 		if err != nil || len(want.logs) != 110 || want.term != 7 || want.voted != "n2 in 7" {
 			t.Fatalf("before any damage, got %d entries, term %d and vote %s (%v), want 110, 7 and n2 in 7", len(want.logs), want.term, want.voted, err)
 		}
@@ -161,7 +162,7 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 					if err := d.apply(path); err != nil {
 						t.Fatal(err)
 					}
-					switch got, err := readStore(kind, dir); {
+					switch got, err := readStore(kind, dir, 50); {
 					case err != nil:
 						refused++
 						named := strings.Contains(err.Error(), path) ||
@@ -178,6 +179,41 @@ func TestDamagedLogIsRefusedOrWhole(t *testing.T) {
 				}
 				t.Logf("%d of %d damaged files were refused", refused, len(damages))
 			})
+		}
+	}
+}
+
+// A log may lose entries that the snapshot covers. But if raft could not read the rest, the start
+// fails with ErrDamaged, and not with an error of raft that names no file.
+func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
+	t.Parallel()
+	for _, kind := range kinds {
+		dir := t.TempDir()
+		s := openIn(t, dir, kind)
+		var err error
+		for index := range uint64(160) { // a truncated segment keeps only complete batches
+			err = errors.Join(err, s.StoreLogs(entries(index+1, index+1)))
+		}
+		markJoined := func(i *datadir.Identity) { i.Joined = true }
+		if err := errors.Join(err, s.DeleteRange(1, 100), s.SetTerm(1), s.Close(), s.cfg.Dir.Change(markJoined), s.cfg.Dir.Close()); err != nil {
+			t.Fatal(err)
+		}
+		files := harness.ReadDir(t, dir)
+		for name, file := range files {
+			if filepath.Ext(name) != ".wal" && filepath.Ext(name) != ".db" {
+				continue
+			}
+			for eighths := range int64(8) {
+				dir := t.TempDir()
+				files.Write(t, dir)
+				d := truncateTo(int64(len(file.Data)) * eighths / 8)
+				if err := d.apply(filepath.Join(dir, name)); err != nil {
+					t.Fatal(err)
+				}
+				if _, err := readStore(kind, dir, 160); err != nil && !errors.Is(err, datadir.ErrDamaged) {
+					t.Errorf("%s %s: got %v, want no error or ErrDamaged", name, d.name, err)
+				}
+			}
 		}
 	}
 }

@@ -53,7 +53,9 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 		visit(l)
 		s.track(l)
 	}
-	if max(last, snapshot) < endIndex {
+	// A truncated segment can make the log end before its first entry. raft reads the last entry
+	// even if the snapshot covers it.
+	if max(last, snapshot) < endIndex || last < first {
 		return datadir.Damaged(dir, s.files.Path,
 			fmt.Errorf("the log ends with entry %d, but entry %d was written", last, endIndex))
 	}

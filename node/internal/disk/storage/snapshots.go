@@ -66,10 +66,10 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 	s := &Snapshots{store: store, path: filepath.Join(dir, snapshotsDir)}
 	s.newest.Store(new(snapshotInfo))
 	s.ctx, s.Abandon = context.WithCancel(context.Background())
-	if err := s.removePartial("*"); err != nil {
+	err := s.removePartial("*")
+	if err != nil {
 		return nil, err
 	}
-	var err error
 	s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, 1, store.cfg.Logger)
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.Remedy(s.path, err))
