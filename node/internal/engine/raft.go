@@ -338,8 +338,8 @@ func (idAsAddress) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	return raft.ServerAddress(id), nil
 }
 
-// stopRaft stops Raft and the parts that use it. If Raft is stuck on its disk, stopRaft returns an
-// error after limit. Close calls it once.
+// stopRaft stops Raft and the parts that use it. If Raft is stuck on its disk, or in an append to a
+// follower, stopRaft returns an error after limit. Close calls it once.
 func (n *Node) stopRaft(limit time.Duration) (err error) {
 	n.proposer.Stop()
 	n.reads.Close()
@@ -349,7 +349,7 @@ func (n *Node) stopRaft(limit time.Duration) (err error) {
 	select {
 	case err = <-stopped:
 	case <-time.After(limit):
-		err = errors.New("raft did not stop in time, because its disk hangs")
+		err = errors.New("raft did not stop in time, because its disk or a follower hangs")
 	}
 	n.proposer.Abandon()
 	n.proposer.Wait()
