@@ -52,6 +52,9 @@ func TestPlanOfManyRounds(t *testing.T) {
 			alone[name]++
 		} else {
 			pairs[name]++
+			if s.Faults[0].Alone || s.Faults[1].Alone {
+				t.Errorf("got the pair %s, want no pair with a fault that must be alone", name)
+			}
 		}
 		settings[fmt.Sprint(s.Reads, s.Store, s.Nodes)]++
 	}

@@ -92,8 +92,9 @@ func (c *Cluster) memory(p *harness.Process) (last, committed uint64) {
 
 // Log messages of a node about its data directory.
 const (
-	logKnown = "all members know of this start"
-	logOlder = "the data directory is an older copy"
+	logKnown   = "all members know of this start"
+	logOlder   = "the data directory is an older copy"
+	logRemoved = "it was removed from the cluster"
 )
 
 // oldCopy replaces a data directory by a copy from before the node's last run. The node has forgotten what it
@@ -119,7 +120,10 @@ func oldCopy(c *Cluster, r *Random) (string, func()) {
 	noticed := harness.Within(startTime, func() bool { return !p.Running() })
 	killed := noticed && p.Wait() < 0
 	p.Kill()
-	if log := p.RunLog(); !killed && !strings.Contains(log, logOlder) && !c.isFaulty(p) {
+	// If another fault has removed the member, the others refuse it for that reason first.
+	log := p.RunLog()
+	wasRefused := strings.Contains(log, logOlder) || strings.Contains(log, logRemoved)
+	if !killed && !wasRefused && !c.isFaulty(p) {
 		c.find("%s took part with an older copy of its directory, or did not log that it is older: %s", p.Name, lastLine(log))
 	}
 	p.SwapData(func(dir string) error { return move(dir, old, kept, dir) })

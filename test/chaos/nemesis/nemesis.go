@@ -21,6 +21,7 @@ type Fault struct {
 	Name        string
 	What        string        // description for people
 	Members     bool          // it changes the members, their directories or their addresses
+	Alone       bool          // dengine keeps its promises under this fault only if there is no other one
 	Least, Most time.Duration // range of the time between Strike and heal
 	guests      bool          // it needs guests
 	// Strike causes the fault, even if others are active, and describes it. heal removes this fault and no other.
@@ -60,7 +61,7 @@ func Faults() []Fault {
 		{Name: "remove", Members: true, What: "a member removed while it runs, emptied and added again", Least: 100 * ms, Most: 2000 * ms, Strike: losing(remove)},
 		{Name: "empty", Members: true, What: "as many data directories emptied as may be lost: the nodes rejoin by themselves", Least: 10 * ms, Most: 1000 * ms, Strike: losing(empty)},
 		{Name: "put-back", Members: true, What: "a node that rejoined with an empty directory gets its old directory back for a while", Least: 500 * ms, Most: 3000 * ms, Strike: losing(putBack)},
-		{Name: "recover", Members: true, What: "all nodes killed and the newest one recovered, while the others return with their old data", Least: 500 * ms, Most: 3000 * ms, Strike: losing(recoverOne)},
+		{Name: "recover", Members: true, Alone: true, What: "all nodes killed and the newest one recovered, while the others return with their old data", Least: 500 * ms, Most: 3000 * ms, Strike: losing(recoverOne)},
 		{Name: "copy", Members: true, What: "a copy of a member's directory opened elsewhere, beside the member", Least: 500 * ms, Most: 6000 * ms, guests: true, Strike: openCopy},
 		{Name: "move", Members: true, What: "a member at another address, of which only its own settings know", Least: 10 * ms, Most: 1000 * ms, guests: true, Strike: relocate},
 		{Name: "stranger", Members: true, What: "a node of another cluster at a member's address, with the member's name and data of its own", Least: 500 * ms, Most: 4000 * ms, guests: true, Strike: stranger},

@@ -15,6 +15,9 @@ var lastEntry = regexp.MustCompile(`The last log entry has term (\d+) and index 
 // recoverOne kills all nodes, and recovers the one with the newest log as a new cluster of one node. The others start
 // again with their old data, as systemd would start them, while the new cluster accepts writes. They must not form the
 // old cluster again. In the end, they join the new cluster with empty directories.
+//
+// The old members learn of the new cluster only from the recovered node. If a second fault takes that node away, they
+// continue the old cluster, as docs/operations.md warns. So random rounds do not pair this fault with another.
 func recoverOne(c *Cluster, _ *Random) (string, func()) {
 	nodes := c.members()
 	everyNode := c.keepDown(nodes...)
