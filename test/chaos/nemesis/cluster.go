@@ -18,6 +18,7 @@ type Cluster struct {
 	*harness.Cluster
 
 	directories sync.Mutex // locked while a fault changes a data directory: one at a time
+	joining     sync.Mutex // locked while grow adds members, or while oldCopy must not meet a new one
 
 	mu        sync.Mutex
 	down      map[*harness.Process]int    // number of faults that keep a node from running

@@ -22,6 +22,10 @@ import (
 //
 // Two cases are not detected. A copy may have been made while the node ran, and restored before the
 // next start. Or all members that know of a later start may be down.
+//
+// A member that has just joined may meet the older copy first, and store its start. The other
+// members refuse the copy, but this member then refuses the newest directory too. The operator must
+// empty the directory in that case.
 
 // StartsFile is the name of the file with the starts in a data directory.
 const StartsFile = "starts.json"
