@@ -408,7 +408,11 @@ func (n *Node) Backup(ctx context.Context, w io.Writer) error {
 func (n *Node) BeginDrain() { n.isDraining.Store(true) }
 
 // RaftRuns reports whether raft was started and not shut down.
-func (n *Node) RaftRuns() bool { return n.hasRaft.Load() && n.raft.State() != raft.Shutdown }
+//
+// raft's state does not show that: an election that overlaps the shutdown overwrites the state.
+func (n *Node) RaftRuns() bool {
+	return n.hasRaft.Load() && !errors.Is(n.raft.Snapshot().Error(), raft.ErrRaftShutdown)
+}
 
 // HasMet reports whether the node has stored a start of the member with this name.
 func (n *Node) HasMet(name string) bool { return n.port.Starts.KnowsName(name) }
