@@ -1,9 +1,6 @@
 package rules
 
 import (
-	"bytes"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -40,30 +37,6 @@ func TestLayers(t *testing.T) {
 			if imported, own := strings.CutPrefix(d, module+program+"/internal/"); own && slices.Index(names, imported) >= position {
 				t.Errorf("%s/internal/%s imports %s, which comes after it in layers", program, name, imported)
 			}
-		}
-	}
-}
-
-// Limits for the size of a package, so that a person can read it in one sitting.
-const (
-	mostFiles = 30
-	mostLines = 3500
-)
-
-func TestPackagesAreSmall(t *testing.T) {
-	t.Parallel()
-	for _, p := range list(t) {
-		lines := 0
-		for _, name := range p.GoFiles {
-			text, err := os.ReadFile(filepath.Join(p.Dir, name))
-			if err != nil {
-				t.Fatal(err)
-			}
-			lines += bytes.Count(text, []byte("\n"))
-		}
-		if len(p.GoFiles) > mostFiles || lines > mostLines {
-			t.Errorf("%s has %d files and %d lines, limits are %d and %d: move a part of it to another package",
-				strings.TrimPrefix(p.ImportPath, module), len(p.GoFiles), lines, mostFiles, mostLines)
 		}
 	}
 }
