@@ -142,8 +142,23 @@ func TestKeptResponsesBelongToOneUser(t *testing.T) {
 	if a := ask(t, "POST", url+"/count", key, "X-Other: b"); a.Body != first.Body {
 		t.Errorf("the same user got %+v, want %+v", a, first)
 	}
-	if a := ask(t, "GET", url+"/kv/n"); a.Code() != "kv_closed" {
-		t.Errorf("/kv beside routes: got %+v, want kv_closed", a)
+}
+
+// The data of a program are closed to clients of /kv, whether the program has routes or not.
+func TestKVIsClosed(t *testing.T) {
+	t.Parallel()
+	for name, setup := range map[string]func(*node.Node){"no setup": nil, "no routes": func(*node.Node) {}, "routes": counter} {
+		_, url := alone(t, node.Config{}, setup)
+		for _, request := range []string{"GET /kv/n", "PUT /kv/n", "DELETE /kv/n", "GET /kv", "POST /kv", "POST /kv/txn", "POST /kv/get"} {
+			method, path, _ := strings.Cut(request, " ")
+			if a := ask(t, method, url+path); a.Code() != "kv_closed" {
+				t.Errorf("%s: %s = %+v, want kv_closed", name, request, a)
+			}
+		}
+	}
+	_, url := alone(t, node.Config{KVAPI: true}, nil)
+	if a := ask(t, "PUT", url+"/kv/n"); a.Status != 200 {
+		t.Errorf("PUT with KVAPI = %+v, want 200", a)
 	}
 }
 
