@@ -19,6 +19,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/dengine/dengine/internal/durable"
 )
 
 // Certificates are valid from a day before they are issued, because the clocks of hosts differ.
@@ -81,7 +83,7 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 	if err == nil {
 		caKey, err = os.ReadFile(keyFile)
 	} else if errors.Is(err, fs.ErrNotExist) {
-		cas, caKey, err = sign(caTemplate(now), now, caLifetime, nil)
+		cas, caKey, err = createCA(crtFile, keyFile, now)
 	}
 	if err != nil {
 		return nil, err
@@ -103,17 +105,30 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 			return nil, err
 		}
 		file := filepath.Join(dir, h.Name, string(h.Kind))
-		err = errors.Join(
-			write(filepath.Join(dir, h.Name, "ca.crt"), cas),
-			write(file+".key", key),
-			write(file+".crt", crt),
+		err = write(
+			pemFile{filepath.Join(dir, h.Name, "ca.crt"), cas},
+			pemFile{file + ".key", key},
+			pemFile{file + ".crt", crt},
 		)
 		if err != nil {
 			return nil, err
 		}
 	}
+	if !newCA {
+		return hosts, nil
+	}
 	// The key is last. If Issue fails, the next call still signs with a CA that all hosts know.
-	return hosts, errors.Join(write(crtFile, cas), write(keyFile, caKey))
+	return hosts, write(pemFile{crtFile, cas}, pemFile{keyFile, caKey})
+}
+
+// createCA writes the first CA of a directory, and returns its certificate and key. The key is
+// written first, because a directory without the certificate counts as new.
+func createCA(crtFile, keyFile string, now time.Time) (crt, key []byte, err error) {
+	crt, key, err = sign(caTemplate(now), now, caLifetime, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	return crt, key, write(pemFile{keyFile, key}, pemFile{crtFile, crt})
 }
 
 // issuedHosts returns the hosts for which dir has certificates.
@@ -203,18 +218,26 @@ func sign(c *x509.Certificate, now time.Time, lifetime time.Duration, signer *tl
 	return crt, key, err
 }
 
-// write replaces a file atomically. Only its owner may read a key.
-func write(path string, text []byte) error {
-	mode := fs.FileMode(0o644)
-	if filepath.Ext(path) == ".key" {
-		mode = 0o600
+// pemFile is a file with certificates or a key.
+type pemFile struct {
+	path string
+	text []byte
+}
+
+// write replaces files of one directory, and makes the directory if necessary. Each file is on disk
+// before the next one is written. Only its owner may read a key.
+func write(files ...pemFile) error {
+	if err := durable.MkdirAll(filepath.Dir(files[0].path), 0o755); err != nil {
+		return err
 	}
-	err := os.MkdirAll(filepath.Dir(path), 0o755)
-	if err == nil {
-		err = os.WriteFile(path+".new", text, mode)
+	for _, f := range files {
+		mode := fs.FileMode(0o644)
+		if filepath.Ext(f.path) == ".key" {
+			mode = 0o600
+		}
+		if err := durable.WriteFile(f.path, f.text, mode); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = os.Rename(path+".new", path)
-	}
-	return err
+	return nil
 }

@@ -30,6 +30,7 @@ var importRules = []rule{
 	{"internal/http1", []string{module, raft, cliLib}, "nodes and the balancer validate HTTP/1.1 with the same code, which therefore depends on neither"},
 	{"internal/connlimit", []string{module, raft, cliLib}, "every port has a limit for connections, whatever its protocol is"},
 	{"internal/sock", []string{module, raft, cliLib}, "its functions are for sockets with any protocol"},
+	{"internal/durable", []string{module, raft, cliLib}, "all programs write their files with the same code, which therefore depends on none"},
 	{"internal/hostlist", []string{module, raft, cliLib}, "nodes and the balancer read a list of hosts with the same code, which therefore depends on neither"},
 	{"internal/relay", []string{module, raft, cliLib}, "it forwards bytes for tests and for dengine-up --faults, and does not depend on how the nodes were started"},
 	{"internal/httpserver", programs, "nodes and the balancer share the server, which therefore depends on neither"},

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dengine/dengine/internal/durable"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"go.uber.org/zap"
@@ -54,7 +55,7 @@ func Open(path, tempDir string, log *zap.Logger) (*Dir, error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
-	if err := os.MkdirAll(path, 0o700); err != nil {
+	if err := durable.MkdirAll(path, 0o700); err != nil {
 		return nil, fmt.Errorf("make data directory: %w", err)
 	}
 	if isNode(path) {
@@ -92,7 +93,7 @@ func openTemporary(parent string, log *zap.Logger) (*Dir, error) {
 	lock, err := process.LockFile(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
 	if err == nil {
 		// From now on, only the lock protects the directory from sweep.
-		err = os.WriteFile(filepath.Join(path, temporaryName), nil, 0o600)
+		err = durable.WriteFile(filepath.Join(path, temporaryName), nil, 0o600)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("make temporary directory: %w", err)
@@ -171,17 +172,13 @@ func (d *Dir) Prepare(p plan.Plan) error {
 		}
 	}
 	if b := p.Balancer; b != nil && b.ConfigFile != "" {
-		if err := os.WriteFile(b.ConfigFile, []byte(b.Config), 0o600); err != nil {
+		if err := durable.WriteFile(b.ConfigFile, []byte(b.Config), 0o600); err != nil {
 			return fmt.Errorf("write the balancer's configuration: %w", err)
 		}
 	}
 	raw, _ := json.Marshal(state{Names: p.Names(), PortOffset: p.PortOffset}) // these types cannot fail
-	file := filepath.Join(d.Path, stateName)
-	err := os.WriteFile(file+".new", append(raw, '\n'), 0o600)
-	if err == nil {
-		err = os.Rename(file+".new", file) // so that a reader never sees half of the file
-	}
-	if err != nil {
+	// This also syncs the names of the directories.
+	if err := durable.WriteFile(filepath.Join(d.Path, stateName), append(raw, '\n'), 0o600); err != nil {
 		return fmt.Errorf("write the list of nodes: %w", err)
 	}
 	return nil
@@ -192,13 +189,13 @@ func (d *Dir) Prepare(p plan.Plan) error {
 func SetAside(dir string, now time.Time) (old string, err error) {
 	_ = os.Remove(dir) // only if it is empty
 	old = dir + ".old-" + now.Format(asideFormat)
-	err = os.Rename(dir, old)
+	err = durable.Rename(dir, old)
 	if errors.Is(err, os.ErrNotExist) {
 		old = ""
 	} else if err != nil {
 		return "", fmt.Errorf("rename old data directory: %w", err)
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("make directory: %w", err)
 	}
 	return old, nil

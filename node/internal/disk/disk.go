@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"os"
 	"path/filepath"
 	"syscall"
 
+	"github.com/dengine/dengine/internal/durable"
 	"golang.org/x/sys/unix"
 )
 
@@ -52,41 +52,11 @@ func Remedy(file string, err error) string {
 	return "check the kernel log for disk errors, and replace the disk if it fails"
 }
 
-// Replace atomically replaces the file at path by one that holds b. The new file is synced before
-// Replace returns; after a crash, path is either the old file or the new one. Only the owner can
-// read the file.
+// Replace is durable.WriteFile for a file that only its owner can read. Its error says what an
+// operator can do.
 func Replace(path string, b []byte) error {
-	tmp := path + ".tmp"
-	err := writeSynced(tmp, b)
-	if err == nil {
-		err = os.Rename(tmp, path)
-	}
-	if err != nil {
-		_ = os.Remove(tmp) // it may occupy the last free space of the disk
+	if err := durable.WriteFile(path, b, 0o600); err != nil {
 		return fmt.Errorf("write %s: %w: %s", path, err, Remedy(path, err))
 	}
-	return SyncDir(filepath.Dir(path))
-}
-
-func writeSynced(path string, b []byte) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(b)
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
-}
-
-// SyncDir syncs the directory at path, so that files created, renamed or removed in it stay so
-// after a crash.
-func SyncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return d.Sync() // the errors of package os name the operation and the path
+	return nil
 }

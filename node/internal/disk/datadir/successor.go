@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/internal/durable"
 )
 
 // A restore and a recovery turn a data directory into that of a new member, the successor, in a
@@ -46,12 +46,10 @@ func (d *Dir) BecomeNewCluster(
 		_ = os.RemoveAll(path) // frees the space on a full disk
 		return "", err
 	}
-	if err := os.Rename(path, d.File(successorDir)); err != nil {
+	if err := durable.Rename(path, d.File(successorDir)); err != nil {
 		return "", err
 	}
-	syncErr := disk.SyncDir(d.Path)
-	installErr := d.installSuccessor()
-	return next.Identity().Cluster, errors.Join(syncErr, installErr)
+	return next.Identity().Cluster, d.installSuccessor()
 }
 
 // SuccessorOf returns the change of an identity that founds a cluster with the data of the clusters
@@ -77,6 +75,10 @@ func (d *Dir) installSuccessor() error {
 	if err != nil {
 		return err
 	}
+	// The process that has renamed or moved something last may have been killed before its sync.
+	if err := durable.SyncDir(d.Path); err != nil {
+		return err
+	}
 	var next Identity
 	err = ReadJSON(d.Path, filepath.Join(from, identityFile), &next)
 	if errors.Is(err, fs.ErrNotExist) { // the identity has been moved, so nothing else is left to do
@@ -93,11 +95,7 @@ func (d *Dir) installSuccessor() error {
 			}
 		}
 	}
-	// The other files must be in place on disk before the identity says that the move is complete.
-	err = disk.SyncDir(d.Path)
-	err = errors.Join(err, d.moveOne(identityFile, aside))
-	err = errors.Join(err, disk.SyncDir(d.Path))
-	if err != nil {
+	if err := d.moveOne(identityFile, aside); err != nil {
 		return err
 	}
 	return os.RemoveAll(from)
@@ -107,12 +105,12 @@ func (d *Dir) installSuccessor() error {
 // name was moved aside.
 func (d *Dir) moveOne(name, aside string) error {
 	if _, err := os.Lstat(d.File(name)); err == nil {
-		if err := os.MkdirAll(aside, 0o700); err != nil {
+		if err := durable.MkdirAll(aside, 0o700); err != nil {
 			return err
 		}
-		if err := os.Rename(d.File(name), filepath.Join(aside, name)); err != nil {
+		if err := durable.Rename(d.File(name), filepath.Join(aside, name)); err != nil {
 			return fmt.Errorf("move the old %s aside: %w", name, err)
 		}
 	}
-	return os.Rename(filepath.Join(d.File(successorDir), name), d.File(name))
+	return durable.Rename(filepath.Join(d.File(successorDir), name), d.File(name))
 }

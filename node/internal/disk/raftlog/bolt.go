@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"time"
 
+	"github.com/dengine/dengine/internal/durable"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/hashicorp/go-hclog"
@@ -72,10 +72,7 @@ func (p *boltPages) compactIfLarge(path string) error {
 	if err := copyBolt(next, path); err != nil {
 		return errors.Join(fmt.Errorf("compact the file: %w", err), os.Remove(next))
 	}
-	if err := os.Rename(next, path); err != nil {
-		return err
-	}
-	return disk.SyncDir(filepath.Dir(path))
+	return durable.Rename(next, path)
 }
 
 // punchHoles returns the disk space of unused pages to the file system, which makes room for the

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/dengine/dengine/internal/durable"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/hashicorp/raft"
@@ -23,7 +24,8 @@ func (s *Snapshots) Create(
 		dir := filepath.Join(s.path, files.ID()+partialSuffix)
 		err = errors.Join(
 			os.Chmod(filepath.Join(dir, snapshotState), 0o600),
-			os.Chmod(filepath.Join(dir, snapshotMeta), 0o600))
+			os.Chmod(filepath.Join(dir, snapshotMeta), 0o600),
+			durable.SyncDir(dir)) // raft syncs both files, but not their names
 		if err != nil {
 			_ = files.Cancel() // removePartial removes what is left
 		}

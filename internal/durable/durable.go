@@ -1,0 +1,126 @@
+// Package durable writes files and makes directories so that they survive a power failure. All
+// programs use it for every file that must last; a test in test/rules enforces that.
+//
+// It relies only on what POSIX guarantees: a rename is atomic, the contents of a file are on disk
+// after an fsync of the file, and its name is on disk after an fsync of its directory.
+package durable
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// partialSuffix is appended to the name of a file while the file is being written.
+const partialSuffix = ".part"
+
+// WriteFile creates or replaces the file at path, and returns once data and the name are on disk.
+// See Write.
+func WriteFile(path string, data []byte, perm fs.FileMode) error {
+	return Write(path, perm, func(f *os.File) error {
+		_, err := f.Write(data)
+		return err
+	})
+}
+
+// Write creates or replaces the file at path with what fill writes, and returns once the contents
+// and the name are on disk. The file has the mode perm, without the bits of the umask.
+//
+// At any moment, and after an error or a power failure, path is the old file or the complete new
+// one. A crash can leave the file path+".part", which the next call removes. Calls with the same
+// path must not overlap.
+func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
+	partial := path + partialSuffix
+	// A file that is left could have a wider mode, or be a link. If it stays, OpenFile fails.
+	_ = os.Remove(partial)
+	f, err := os.OpenFile(partial, os.O_CREATE|os.O_EXCL|os.O_WRONLY, perm)
+	if err != nil {
+		return err
+	}
+	err = fill(f)
+	if err == nil {
+		err = f.Sync()
+	}
+	err = errors.Join(err, f.Close())
+	if err == nil {
+		err = Rename(partial, path)
+	}
+	if err != nil {
+		_ = os.Remove(partial) // it may occupy the last free space of the disk
+	}
+	return err
+}
+
+// Rename renames a file or directory, and returns once the change is on disk. It does not sync the
+// contents: the caller must have done so.
+func Rename(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return err
+	}
+	// The new name comes first, so that the file has a name at any moment.
+	if err := SyncDir(parent(to)); err != nil {
+		return err
+	}
+	if parent(from) == parent(to) {
+		return nil
+	}
+	return SyncDir(parent(from))
+}
+
+// parent returns the directory that has the name path. Unlike filepath.Dir, it leaves ".." to the
+// kernel, which resolves it differently after a symbolic link.
+func parent(path string) string {
+	dir, _ := filepath.Split(path)
+	return dir + "."
+}
+
+// MkdirAll makes a directory and its parents, as os.MkdirAll does, and returns once their names are
+// on disk. It also syncs the names that exist already, because a process that was killed may have
+// made them.
+func MkdirAll(path string, perm fs.FileMode) error {
+	if err := os.MkdirAll(path, perm); err != nil {
+		return err
+	}
+	var dir unix.Stat_t
+	if err := unix.Stat(path, &dir); err != nil {
+		return &fs.PathError{Op: "stat", Path: path, Err: err}
+	}
+	for {
+		path += "/.."
+		var above unix.Stat_t
+		if unix.Access(path, unix.W_OK) != nil || unix.Stat(path, &above) != nil {
+			return nil // this user cannot have made a directory there
+		}
+		isRoot := above.Dev != dir.Dev || above.Ino == dir.Ino // dir is the root of its file system
+		if isRoot {
+			return nil
+		}
+		if err := SyncDir(path); err != nil {
+			return err
+		}
+		dir = above
+	}
+}
+
+// SyncDir returns once all names that were created, renamed or removed in a directory are on disk.
+func SyncDir(path string) error {
+	d, err := os.Open(path)
+	if errors.Is(err, fs.ErrPermission) {
+		// A directory for backups may allow writing but not reading. Only sync(2) covers it.
+		syscall.Sync()
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	err = d.Sync()
+	if errors.Is(err, syscall.EINVAL) || errors.Is(err, errors.ErrUnsupported) {
+		return nil // some network file systems have no fsync for directories
+	}
+	return err
+}
