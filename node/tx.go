@@ -77,6 +77,32 @@ func (tx *Tx) Get(key string) (value string, found bool) { return tx.tx.Get(key)
 // byte order. Only the part before a break counts as read. The loop may write.
 func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] { return tx.tx.Scan(prefix, start) }
 
+// Change is the newest state of a key that was written, deleted or has expired.
+type Change struct {
+	Key, Value string
+	Deleted    bool // the key does not exist, and Value is empty
+}
+
+// ErrTooOld means that Changes cannot continue from a position. The caller drops its copy of the
+// keys, and starts again with an empty position.
+var ErrTooOld = kv.ErrTooOld
+
+// Changes returns the keys with a prefix that were written or removed after the position since, in
+// byte order, and the position for the next call. An empty position requests all keys. A deleted key
+// may be one that the caller never saw. Changes ignores the transaction's own writes. The whole
+// prefix counts as read, so Watch runs its function again after each change.
+//
+// A position belongs to one prefix, and works on every node. The error is ErrTooOld if the position
+// is malformed, comes from another or a restored cluster, or is older than this node's last loaded
+// snapshot or its memory of removed keys (8 MiB). ViewLocal and eventual reads get another error if
+// the position is newer than this node's state.
+func (tx *Tx) Changes(prefix, since string) (changes []Change, next string, err error) {
+	next, err = tx.tx.ChangesSince(prefix, since, func(key, value string, isDeleted bool) {
+		changes = append(changes, Change{Key: key, Value: value, Deleted: isDeleted})
+	})
+	return changes, next, err
+}
+
 // Put stores a value.
 func (tx *Tx) Put(key, value string) {
 	tx.tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte(key), Value: []byte(value)})

@@ -46,7 +46,7 @@ type Item struct {
 	ETag   ETag
 	Writes uint64        // writes to the key since it was created
 	TTL    time.Duration // as in Value
-	Found  bool          // false only after GetMany: the key does not exist
+	Found  bool          // false only after GetMany and Changes: the key does not exist
 }
 
 func itemOf(key string, it kv.Item, found bool, now uint64) Item {

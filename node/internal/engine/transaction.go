@@ -95,9 +95,9 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 		}
 	}
 	if n.cfg.RepeatUpdates {
-		_ = u.f(txn.New(state, n.cfg.MaxValueBytes))
+		_ = u.f(txn.New(state, n.Cluster(), n.cfg.MaxValueBytes))
 	}
-	tx := txn.New(state, n.cfg.MaxValueBytes)
+	tx := txn.New(state, n.Cluster(), n.cfg.MaxValueBytes)
 	err := u.f(tx)
 	if err != nil && !errors.Is(err, ErrNotYet) {
 		// tx must not be read: a handler that has timed out may still be using it.
@@ -151,7 +151,7 @@ func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (
 	if err := n.awaitState(ctx, o); err != nil {
 		return nil, replica.NotApplied(err)
 	}
-	return view(n.fsm.Items(), f)
+	return n.view(f)
 }
 
 // ViewLocal runs f on the present state of this node, once the node has caught up, and as long as it
@@ -163,13 +163,13 @@ func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 	if !n.hasCaughtUp() {
 		return replica.NotApplied(n.startingError())
 	}
-	_, err := view(n.fsm.Items(), f)
+	_, err := n.view(f)
 	return err
 }
 
-// view runs f in a read-only transaction on a state.
-func view(state kv.Items, f func(*txn.Tx) error) (*txn.Tx, error) {
-	tx := txn.NewReadOnly(state)
+// view runs f in a read-only transaction on the present state.
+func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
+	tx := txn.NewReadOnly(n.fsm.Items(), n.Cluster())
 	err := f(tx)
 	hasEnded := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still use tx
 	if hasEnded && tx.Err() != nil {
@@ -192,7 +192,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 		if err != nil {
 			return replica.NotApplied(cmp.Or(context.Cause(ctx), err))
 		}
-		tx, err := view(n.fsm.Items(), f)
+		tx, err := n.view(f)
 		shouldWait := errors.Is(err, ErrNotYet) || (err == nil && !isOnce)
 		if !shouldWait {
 			return err

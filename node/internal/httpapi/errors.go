@@ -10,6 +10,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
 )
 
 // nodeError is the response to an error of the node.
@@ -44,6 +45,8 @@ var nodeErrors = []nodeError{
 		"this Idempotency-Key was used for another request: take a new key for each"},
 	{engine.ErrQuotaExceeded, http.StatusInsufficientStorage, "quota_exceeded",
 		"delete keys, or give the nodes more memory and raise max-data-bytes"},
+	{kv.ErrTooOld, http.StatusGone, "too_old",
+		"the parameter since cannot be used"},
 	{engine.ErrTooStale, unavailable, "too_stale",
 		"this node's state may be older than max_staleness: try another node, or a longer one"},
 	{engine.ErrWeakerRead, http.StatusForbidden, "consistency_forbidden",

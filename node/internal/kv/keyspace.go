@@ -32,6 +32,7 @@ type Change struct {
 type keyspace struct {
 	items    tree
 	due      tree             // has a record without a value for each key with a deadline: see dueKey
+	removals removals         // not part of the state
 	onChange func(key string) // may be nil: see Machine.OnChange
 }
 
@@ -65,6 +66,7 @@ func (s *keyspace) remove(key []byte) {
 		return
 	}
 	s.items.delete(key)
+	s.removals.add(key)
 	if old.Deadline != 0 {
 		s.due.delete(dueKey(old.Deadline, stringOf(key)))
 	}

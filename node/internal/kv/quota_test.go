@@ -115,6 +115,7 @@ func TestQuotaCountsTheMemory(t *testing.T) {
 		for i := range c.keys {
 			if c.deletesSome && i%4 != 0 {
 				apply(m, del(c.key(i)))
+				before += float64(len(c.key(i)) + 32) // removed keys have a limit of their own
 			}
 		}
 		ratio := (live() - before) / float64(m.DataBytes())

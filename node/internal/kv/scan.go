@@ -8,13 +8,17 @@ import (
 // Items are all keys and their items at one log index. They do not change when the Machine does.
 type Items struct {
 	version
-	index uint64
-	now   uint64
+	index    uint64
+	now      uint64
+	rev      uint64 // the last revision that was given out
+	removals removals
 }
 
 // Items returns the current keys and their items, in constant time. Several goroutines may call it at
 // once, but not while the Machine applies an entry.
-func (m *Machine) Items() Items { return Items{m.keys.items.view(), m.index, m.clock.now} }
+func (m *Machine) Items() Items {
+	return Items{m.keys.items.view(), m.index, m.clock.now, m.rev, m.keys.removals}
+}
 
 // Index returns the log index of the items.
 func (t Items) Index() uint64 { return t.index }
@@ -39,8 +43,13 @@ func (t Items) Get(key []byte) (Item, bool) { return t.item(key) }
 // least one key if there is any. more reports whether keys are left, and next is the first of them.
 // The caller must not change the values.
 func (t Items) Scan(prefix, start string, limit, maxBytes int, visit func(key string, it Item)) (next string, more bool) {
+	return visitPage(t.All(prefix, start), limit, maxBytes, visit)
+}
+
+// visitPage calls visit for the first items of all, as Scan describes it.
+func visitPage(all iter.Seq2[string, Item], limit, maxBytes int, visit func(string, Item)) (next string, more bool) {
 	visited := 0
-	for key, it := range t.All(prefix, start) {
+	for key, it := range all {
 		maxBytes -= len(key) + len(it.Value)
 		isFull := visited >= limit || maxBytes < 0
 		if isFull && visited > 0 {

@@ -26,6 +26,7 @@ type Tx struct {
 	Response []byte
 
 	state   kv.Items
+	cluster string // the id of the state's cluster
 	reads   []kv.Range
 	isRead  map[string]bool // the single keys in reads
 	changes []kv.Change
@@ -38,12 +39,14 @@ type Tx struct {
 }
 
 // New returns a Tx whose values may have maxValueBytes in total.
-func New(state kv.Items, maxValueBytes int) *Tx {
-	return &Tx{state: state, size: size{maxValueBytes: maxValueBytes}}
+func New(state kv.Items, cluster string, maxValueBytes int) *Tx {
+	return &Tx{state: state, cluster: cluster, size: size{maxValueBytes: maxValueBytes}}
 }
 
 // NewReadOnly returns a Tx for which each write is an error.
-func NewReadOnly(state kv.Items) *Tx { return &Tx{state: state, isReadOnly: true} }
+func NewReadOnly(state kv.Items, cluster string) *Tx {
+	return &Tx{state: state, cluster: cluster, isReadOnly: true}
+}
 
 // Err returns the error of the first invalid write.
 func (tx *Tx) Err() error { return tx.err }
@@ -82,6 +85,23 @@ func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] {
 			}
 		}
 	}
+}
+
+// ChangesSince calls visit for the keys with a prefix that were written or removed after a position,
+// and returns the next position. It ignores the writes of the transaction.
+func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, isDeleted bool)) (string, error) {
+	tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true})
+	position, err := kv.ParsePosition(since, tx.cluster, prefix)
+	if err != nil {
+		return "", err
+	}
+	next, err := tx.state.Changes(prefix, position, func(key string, it kv.Item) {
+		visit(key, valueString(it), it.Rev == 0)
+	})
+	if err != nil {
+		return "", err
+	}
+	return next.Text(tx.cluster, prefix), nil
 }
 
 // current returns the state with the writes of the transaction.

@@ -1,0 +1,48 @@
+package httpapi
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+const argSince = "since"
+
+// serveChanges reads a page of the keys that have changed after the position in the parameter since.
+func (a *api) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range, opts engine.ReadOptions) response {
+	prefix := string(scan.Prefix)
+	parse := func() (kv.Position, error) {
+		return kv.ParsePosition(string(r.query.value(argSince)), a.node.Cluster(), prefix)
+	}
+	// Only a node that serves reads may refuse a position. A node that starts may not know its cluster yet.
+	if since, err := parse(); err == nil {
+		opts.MinIndex = max(opts.MinIndex, since.Index())
+	}
+	read := func(state engine.Reader) (response, kv.Check, bool) {
+		since, err := parse()
+		if err != nil {
+			return a.fail(err, false), kv.Check{}, false
+		}
+		changes, err := state.Changes(scan, since)
+		if err != nil {
+			return a.fail(err, false), kv.Check{}, false
+		}
+		fields := fmt.Appendf(nil, `,"since":%q,"more":%t`, changes.Since.Text(a.node.Cluster(), prefix), changes.More)
+		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
+		isUnchanged := len(changes.Items) == 0 && !since.IsPartial()
+		return a.pageResponse(x, &changes.Page, true, fields), seen, isUnchanged
+	}
+	if r.query.value(protocol.ArgWait) != nil {
+		return a.serveWait(x, r, opts, read)
+	}
+	state, err := a.node.Reader(context.Background(), opts)
+	if err != nil {
+		return a.fail(err, false)
+	}
+	resp, _, _ := read(state)
+	return resp
+}

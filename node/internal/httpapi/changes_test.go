@@ -1,0 +1,103 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// changesOf returns a response to a list with since as "a=1 -b more", and its position.
+func changesOf(t *testing.T, a harness.Answer) (text, since string) {
+	t.Helper()
+	var page struct {
+		Items []struct {
+			Key, Value string
+			Found      bool
+		}
+		Since string
+		More  bool
+	}
+	if err := json.Unmarshal([]byte(a.Body), &page); err != nil || a.Status != 200 || page.Since == "" {
+		t.Fatalf("got %+v, %v, want 200 with a position", a, err)
+	}
+	var words []string
+	for _, it := range page.Items {
+		word := "-" + it.Key
+		if it.Found {
+			word = it.Key + "=" + it.Value
+		}
+		words = append(words, word)
+	}
+	if page.More {
+		words = append(words, "more")
+	}
+	return strings.Join(words, " "), page.Since
+}
+
+func TestListOfChanges(t *testing.T) {
+	t.Parallel()
+	c := serving(t)
+	since := ""
+	expect := func(query, want string) {
+		t.Helper()
+		began := time.Now()
+		var got string
+		got, since = changesOf(t, c.do("GET", "/kv?prefix=p/&limit=2&since="+since+query, ""))
+		if took := time.Since(began); got != want || took > 20*time.Second {
+			t.Fatalf("changes = %q after %v, want %q at once", got, took, want)
+		}
+	}
+	expect("&wait=25s", "")
+	since = ""
+	for _, key := range []string{"p/a", "p/b", "p/c", "q"} {
+		c.write(key, "1")
+	}
+	expect("&wait=25s", "p/a=1 p/b=1 more")
+	c.do("DELETE", "/kv/p/c", "")
+	expect("&wait=25s", "") // the client must learn that its copy is complete
+	c.do("POST", "/kv/txn", `{"then":[{"delete":"p/a"},{"put":"p/c","value":"2"},{"put":"p/d","value":"2"}]}`)
+	expect("", "-p/a p/c=2 more")
+	c.write("p/b", "3")
+	expect("", "p/d=2 more")
+	expect("&wait=25s", "p/b=3")
+	expect("&wait=10ms", "")
+
+	waiting := c.begin("/kv?prefix=p/&wait=25s&since=" + since)
+	c.write("q", "4")
+	c.do("POST", "/kv/txn", `{"then":[{"touch":"p/b","ttl":"1s"}]}`)
+	if got, _ := changesOf(t, <-waiting); got != "-p/b" {
+		t.Errorf("a wait during a touch and an expiry: changes = %q, want -p/b", got)
+	}
+}
+
+func TestRefusedPositions(t *testing.T) {
+	t.Parallel()
+	c := serving(t, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
+	_, since := changesOf(t, c.do("GET", "/kv?prefix=p/&since=", ""))
+	var later kv.Machine
+	later.Advance(1<<40, 1)
+	future, _ := later.Items().Changes("p/", kv.Position{}, nil)
+	for query, want := range map[string]string{
+		"prefix=p/&since=nonsense":                               "410 too_old",
+		"prefix=p/&wait=25s&since=" + since[1:]:                  "410 too_old",
+		"prefix=q/&since=" + since:                               "410 too_old",
+		"prefix=p/&since=" + future.Text("other", "p/"):          "410 too_old",
+		"prefix=p/&since=" + future.Text(c.Node.Cluster(), "p/"): "503 behind",
+		"prefix=p/&since=&start=p/a":                             "400 bad_request",
+		"prefix=p/&since=&cursor=":                               "400 bad_request",
+		"prefix=p/&since=&limit=1001":                            "400 bad_request",
+	} {
+		a := c.do("GET", "/kv?"+query, "")
+		var problem struct{ Error string }
+		_ = json.Unmarshal([]byte(a.Body), &problem) // the comparison notices an error
+		if got := fmt.Sprint(a.Status, " ", problem.Error); got != want {
+			t.Errorf("%s: got %s, want %s", query, got, want)
+		}
+	}
+}

@@ -1,0 +1,202 @@
+package kv_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// replica is a client's copy of a prefix: the revision of each key.
+type replica struct {
+	prefix, since string
+	revs          map[string]uint64
+}
+
+func newReplica(prefix string) *replica { return &replica{prefix: prefix, revs: map[string]uint64{}} }
+
+// read applies one page, or all changes if limit is 0, and returns the keys.
+func (r *replica) read(t testing.TB, items kv.Items, limit int) (keys []string, more bool, err error) {
+	t.Helper()
+	position, err := kv.ParsePosition(r.since, "cluster", r.prefix)
+	if err != nil {
+		t.Fatalf("position %q: %v", r.since, err)
+	}
+	visit := func(key string, it kv.Item) {
+		if len(keys) > 0 && key <= keys[len(keys)-1] {
+			t.Fatalf("key %q follows %q", key, keys[len(keys)-1])
+		}
+		keys = append(keys, key)
+		r.revs[key] = it.Rev
+		if it.Rev == 0 {
+			delete(r.revs, key)
+		}
+	}
+	if limit == 0 {
+		position, err = items.Changes(r.prefix, position, visit)
+	} else {
+		position, more, err = items.ChangesPage(r.prefix, position, limit, math.MaxInt, visit)
+	}
+	if err == nil {
+		r.since = position.Text("cluster", r.prefix)
+	}
+	return keys, more, err
+}
+
+func revisions(items kv.Items, prefix string) map[string]uint64 {
+	revs := map[string]uint64{}
+	for key, it := range items.All(prefix, "") {
+		revs[key] = it.Rev
+	}
+	return revs
+}
+
+func changeAll(changes ...kv.Change) kv.Command {
+	return kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Changes: changes, Checksum: 1}}
+}
+
+// randomChange returns a write of any kind, or a transaction that fails after a deletion.
+func randomChange(random *rand.Rand) kv.Command {
+	key := fmt.Sprintf("%c/%03d", 'a'+random.IntN(3), random.IntN(300))
+	switch random.IntN(20) {
+	case 0, 1, 2:
+		return del(key)
+	case 3:
+		return changeAll(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(key[:4])})
+	case 4:
+		return changeAll(kv.Change{Kind: kv.ChangeTouch, Key: []byte(key), TTL: 30})
+	case 5:
+		return changeAll(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(key[:2])},
+			kv.Change{Key: []byte("text")}, kv.Change{Kind: kv.ChangeAdd, Key: []byte("text")})
+	case 6, 7:
+		return changeAll(kv.Change{Key: []byte(key), TTL: 20})
+	}
+	return put(key, "v")
+}
+
+// Clients read pages of any size from nodes that lag by any amount, while keys change in all ways.
+func TestCopyEqualsAStateAfterItsLastPage(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(1, 2))
+	m := new(kv.Machine)
+	replicas := []*replica{newReplica(""), newReplica("a/"), newReplica("b/"), newReplica("b/1"), newReplica("c/")}
+	var states []kv.Items
+	complete := 0
+	for step := range uint64(6000) {
+		m.Apply(step+1, 1, &kv.Entry{Term: 1, Elapsed: step, Commands: []kv.Command{randomChange(random)}}, nil)
+		states = append(states, m.Items())
+		r := replicas[random.IntN(len(replicas))]
+		if random.IntN(100) == 0 {
+			*r = *newReplica(r.prefix)
+		}
+		items := states[max(0, len(states)-1-random.IntN(12))]
+		_, more, err := r.read(t, items, []int{0, 1, 1, 2, 5, 5, 40}[random.IntN(7)])
+		if errors.Is(err, kv.ErrAhead) || more {
+			continue
+		}
+		complete++
+		if want := revisions(items, r.prefix); err != nil || !maps.Equal(r.revs, want) {
+			t.Fatalf("step %d, prefix %q: copy = %v, %v, want %v", step, r.prefix, r.revs, err, want)
+		}
+	}
+	if complete < 1000 {
+		t.Errorf("%d copies were complete, want at least 1000", complete)
+	}
+}
+
+func TestOnlyChangesAreReturned(t *testing.T) {
+	t.Parallel()
+	m := new(kv.Machine)
+	apply(m, put("p/a", "v"), put("p/b", "v"), put("p/c", "v"), put("p/d", "v"))
+	r := newReplica("p/")
+	for i, wantMore := range []bool{true, false} {
+		if _, more, _ := r.read(t, m.Items(), 2); more != wantMore {
+			t.Fatalf("page %d of an unchanged prefix: more = %t", i+1, more)
+		}
+	}
+	apply(m, put("o", "v"), put("q", "v"), del("q"), del("p/missing"), del("p/a"), put("p/a", "v"), del("p/b"),
+		changeAll(kv.Change{Kind: kv.ChangeTouch, Key: []byte("p/c"), TTL: 1e9}),
+		changeAll(kv.Change{Kind: kv.ChangeDelete, Key: []byte("p/d")}, kv.Change{Kind: kv.ChangeAdd, Key: []byte("o")}))
+	if keys, _, err := r.read(t, m.Items(), 10); err != nil || strings.Join(keys, " ") != "p/a p/b" {
+		t.Errorf("changes = %q, %v, want p/a and p/b", keys, err)
+	}
+}
+
+func TestPositionBeforeASnapshotIsTooOld(t *testing.T) {
+	t.Parallel()
+	m := new(kv.Machine)
+	apply(m, put("a", ""), put("b", ""))
+	complete, partial, current := newReplica(""), newReplica(""), newReplica("")
+	_, _, _ = complete.read(t, m.Items(), 0)
+	_, _, _ = partial.read(t, m.Items(), 1)
+	apply(m, del("a"))
+	_, _, _ = current.read(t, m.Items(), 0)
+	loaded, err := kv.ReadSnapshot(bytes.NewReader(snapshot(t, m)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for r, want := range map[*replica]error{complete: kv.ErrTooOld, partial: kv.ErrTooOld, current: nil} {
+		if _, _, err := r.read(t, loaded.Items(), 10); !errors.Is(err, want) {
+			t.Errorf("copy %v: error = %v, want %v", r.revs, err, want)
+		}
+	}
+}
+
+// Many short keys make the array of the list long, and long keys must not stay in its unused part.
+// (The test is not parallel, because it measures the heap.)
+func TestRemovedKeysHaveALimit(t *testing.T) {
+	before := live()
+	m := new(kv.Machine)
+	for range 210_000 {
+		apply(m, put("12345678", ""), del("12345678"))
+	}
+	long := strings.Repeat("k", 4096-32)
+	r := newReplica("k")
+	for range 4 {
+		_, _, _ = r.read(t, m.Items(), 0)
+		for range 2048 { // exactly 8 MiB
+			apply(m, put(long, ""), del(long))
+		}
+		old := *r
+		if _, _, err := r.read(t, m.Items(), 0); err != nil {
+			t.Fatalf("after 8 MiB of removed keys: %v", err)
+		}
+		apply(m, put("k", ""), del("k"))
+		if _, _, err := old.read(t, m.Items(), 0); !errors.Is(err, kv.ErrTooOld) {
+			t.Fatalf("after one more removed key: error = %v, want ErrTooOld", err)
+		}
+	}
+	if used := live() - before; used > 12<<20 {
+		t.Errorf("removed keys take %.0f bytes, want at most 12 MiB", used)
+	}
+	runtime.KeepAlive(m)
+}
+
+func FuzzPosition(f *testing.F) {
+	m := new(kv.Machine)
+	apply(m, put("p/a", ""), put("p/b", ""))
+	r := newReplica("p/")
+	_, _, _ = r.read(f, m.Items(), 1)
+	f.Add(r.since)
+	f.Add(r.since[:len(r.since)-2])
+	f.Add("AAAA")
+	f.Fuzz(func(t *testing.T, text string) {
+		position, err := kv.ParsePosition(text, "cluster", "p/")
+		if err != nil || text == "" {
+			return
+		}
+		_, _ = m.Items().Changes("p/", position, func(string, kv.Item) {})
+		_, otherCluster := kv.ParsePosition(text, "other", "p/")
+		_, otherPrefix := kv.ParsePosition(text, "cluster", "p")
+		if otherCluster == nil || otherPrefix == nil {
+			t.Errorf("position %q: errors for another cluster and prefix = %v, %v", text, otherCluster, otherPrefix)
+		}
+	})
+}
