@@ -29,6 +29,11 @@ const (
 	Unframed = -2 // a request has no body, and the body of a response ends with the connection
 )
 
+// AllowsBody reports whether a response with a status can have a body (RFC 9110, section 6.4.1).
+func AllowsBody(status int) bool {
+	return status >= fasthttp.StatusOK && status != fasthttp.StatusNoContent && status != fasthttp.StatusNotModified
+}
+
 // maxFields is the maximum number of header lines.
 const maxFields = 200
 

@@ -134,9 +134,7 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 		return badResponse("status line")
 	}
 	r.Length = header.ContentLength()
-	hasNoBody := r.Status < fasthttp.StatusOK || r.Status == fasthttp.StatusNoContent ||
-		r.Status == fasthttp.StatusNotModified
-	if isHead || hasNoBody {
+	if isHead || !http1.AllowsBody(r.Status) {
 		r.Length = 0
 	}
 	r.KeepsAlive = !header.ConnectionClose() && r.Length != http1.Unframed

@@ -53,9 +53,9 @@ func (x *exchange) stream() {
 	backend.InFlight.Add(1)
 	stopWatching := x.watchEviction()
 	err := errClientGone // unless the server asks for the body
-	write := func(w io.Writer) (int64, error) {
+	write := func(w io.Writer) error {
 		err = x.copyBody(w)
-		return x.record.Bytes, err
+		return err
 	}
 	x.client.Send(x.buffers.response.Length, write, func() {
 		if stopWatching() {

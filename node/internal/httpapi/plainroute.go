@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"io"
 	"math"
@@ -69,13 +70,9 @@ func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) 
 	}
 	stop := context.AfterFunc(ctx, func() { start.rest.Close() })
 	first := x.Response.SwapBody(nil)
-	write := func(out io.Writer) (int64, error) {
-		n, err := out.Write(first)
-		if err != nil {
-			return int64(n), err
-		}
-		copied, err := io.Copy(out, start.rest)
-		return int64(n) + copied, err
+	write := func(out io.Writer) error {
+		_, err := io.Copy(out, io.MultiReader(bytes.NewReader(first), start.rest))
+		return err
 	}
 	x.Send(start.length, write, func() {
 		stop()

@@ -8,66 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/http1"
 )
-
-// Send makes write the source of a long body, whose length is a number of bytes or negative if it
-// is not known. The client gets each part at once. If write fails, the connection is closed, so
-// that the response does not look complete.
-//
-// fasthttp calls write after the handler has returned. The server calls done at the end, even if
-// the client left before write could be called.
-func (x *Exchange) Send(length int, write func(io.Writer) (int64, error), done func()) {
-	x.done = done
-	if length < 0 && x.Head.IsHTTP10 {
-		x.sendUnframed(write)
-		return
-	}
-	body := &longBody{exchange: x, write: write}
-	if length >= 0 {
-		body.unbuffered = x.conn
-	}
-	x.Response.ImmediateHeaderFlush = true
-	x.Response.SetBodyStream(body, max(length, http1.Chunked))
-}
-
-// longBody implements fasthttp.BodyWriterTo.
-type longBody struct {
-	exchange *Exchange
-	write    func(io.Writer) (int64, error)
-	// unbuffered replaces fasthttp's writer for a body with a length. That writer sends each chunk
-	// at once, but keeps the parts of other bodies until its buffer is full.
-	unbuffered io.Writer
-}
-
-func (*longBody) SupportsBodyWriteTo() bool { return true }
-
-func (*longBody) Read([]byte) (int, error) { return 0, io.ErrNoProgress } // never called
-
-func (b *longBody) WriteTo(w io.Writer) (int64, error) {
-	if b.unbuffered != nil {
-		w = b.unbuffered
-	}
-	return b.write(w)
-}
-
-// Close ends the exchange while its Head is valid. If this is the last response, fasthttp gives the
-// request's memory to other connections before it closes this one.
-func (b *longBody) Close() error {
-	b.exchange.finish()
-	return nil
-}
-
-// sendUnframed sends a body that ends with the connection. fasthttp would send chunks, which
-// HTTP/1.0 does not have.
-func (x *Exchange) sendUnframed(write func(io.Writer) (int64, error)) {
-	x.Response.Header.SetContentLength(http1.Unframed)
-	x.hijack(x.Response.Header.AppendBytes(nil), func(io.Reader) {
-		if _, err := write(x.conn); err != nil {
-			x.conn.socket.Reset() // shows the client that a part is missing
-		}
-	})
-}
 
 // Tunnel sends the head of the response, and calls serve with the connection after the handler has
 // returned. The connection ends when serve does, and Shutdown does not wait for that. done is as
