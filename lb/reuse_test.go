@@ -2,6 +2,7 @@ package lb_test
 
 import (
 	"bufio"
+	"cmp"
 	"crypto/tls"
 	"fmt"
 	"io"
@@ -98,6 +99,54 @@ func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A backend takes each later request on a connection for that of the user who has logged in on it.
+// No such connection is used again. A login that concerns one request does not cost the connection.
+func TestConnectionWithALoginIsNotReused(t *testing.T) {
+	t.Parallel()
+	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
+		p := front(func(c net.Conn, r *bufio.Reader) {
+			user := "none"
+			for {
+				req, _, err := readRequest(r)
+				if err != nil {
+					return
+				}
+				head := "HTTP/1.1 200 OK\r\n" + cmp.Or(req.Header.Get("Respond-With"), "A: b")
+				if req.URL.Path == "/visit" {
+					fmt.Fprintf(c, "%s\r\nContent-Length: %d\r\n\r\n%s", head, len(user), user)
+					continue
+				}
+				user = req.URL.Path
+				if user == "/short" {
+					fmt.Fprintf(c, "%s\r\nContent-Length: 0\r\n\r\n", head)
+				} else {
+					fmt.Fprintf(c, "%s\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", head)
+				}
+			}
+		})
+		c := client(t)
+		for _, login := range [][]string{
+			{"Authorization", "NTLM abc"},
+			{"Authorization", "negotiate abc"},
+			{"Authorization", "Kerberos abc"},
+			{"Authorization", "Basic abc", "Authorization", "Nego2 abc"},
+			{"Respond-With", `WWW-Authenticate: Basic realm="a", NTLM abc`},
+			{"Respond-With", "Persistent-Auth: true"},
+		} {
+			for _, path := range []string{"/short", "/streamed"} {
+				do(t, c, "GET", p.url(path), "", login...)
+				if got := do(t, c, "GET", p.url("/visit"), "").body; got != "none" {
+					t.Fatalf("after %q, a visitor has the login of %s", login, got)
+				}
+			}
+		}
+		do(t, c, "GET", p.url("/short"), "", "Authorization", "Bearer NTLM")
+		if got := do(t, c, "GET", p.url("/visit"), "").body; got != "/short" {
+			t.Errorf("after a bearer token, the user of the connection = %q, want /short", got)
+		}
+	})
 }
 
 // A backend refuses an upload, and neither reads it nor closes the connection. The client gets the

@@ -60,6 +60,23 @@ var (
 var endToEnd = namesOf("If-Match", "If-None-Match", "Content-Type", "Content-Range", "Authorization",
 	protocol.HeaderIdempotencyKey, protocol.HeaderMinIndex)
 
+// connectionSchemes are the beginnings of the authentication schemes that log in a connection, and
+// not a request (RFC 4559, section 6). "Nego" stands for Negotiate and Nego2.
+var connectionSchemes = []string{"NTLM", "Nego", "Kerberos"}
+
+// namesConnectionScheme reports whether a value of Authorization or WWW-Authenticate names one of
+// connectionSchemes.
+func namesConnectionScheme(value []byte) bool {
+	for element := range http1.Elements(value) {
+		for _, scheme := range connectionSchemes {
+			if http1.HasPrefixFold(element, scheme) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // options are the elements of a message's Connection headers.
 type options [][]byte
 

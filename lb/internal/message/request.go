@@ -16,6 +16,8 @@ import (
 type Request struct {
 	Upgrade []byte // the protocol to which the connection may switch; nil if there is none
 	ID      []byte // see IDHeader
+	// MayLogIn is true if the backend may take the request's user for that of the connection.
+	MayLogIn bool
 
 	head    *http1.Head
 	options options
@@ -33,9 +35,13 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 		r.ID = appendNewID(r.ID[:0])
 	}
 	r.options = r.options[:0]
+	r.MayLogIn = false
 	for _, field := range head.Fields {
-		if field.Is(fasthttp.HeaderConnection) {
+		switch {
+		case field.Is(fasthttp.HeaderConnection):
 			r.options.add(field.Value)
+		case field.Is(fasthttp.HeaderAuthorization) && namesConnectionScheme(field.Value):
+			r.MayLogIn = true
 		}
 	}
 	if len(r.options) > maxOptions {

@@ -190,6 +190,9 @@ func (r *Response) readFields() error {
 			r.options.add(value)
 		case http1.EqualFold(name, fasthttp.HeaderUpgrade):
 			r.Upgrade = value
+		case http1.EqualFold(name, fasthttp.HeaderWWWAuthenticate) && namesConnectionScheme(value),
+			http1.EqualFold(name, "Persistent-Auth") && http1.EqualFold(value, "true"):
+			r.KeepsAlive = false // the connection belongs to one user, or is about to
 		case http1.EqualFold(name, protocol.HeaderNode):
 			r.IsFromNode = true
 		case http1.EqualFold(name, protocol.HeaderOutcome):
