@@ -27,6 +27,7 @@ type rule struct {
 var importRules = []rule{
 	{"internal/protocol", []string{module, raft, cliLib}, "it has what nodes and the balancer agree on, and therefore depends on neither"},
 	{"healthcheck", []string{module, raft, cliLib}, "any service and any balancer can use the role contract, without Raft and without the rest of dengine"},
+	{"client", []string{"github.com", "go.uber.org", "go.etcd.io", "go.yaml.in", "golang.org"}, "programs that use a cluster need only the standard library"},
 	{"internal/http1", []string{module, raft, cliLib}, "nodes and the balancer validate HTTP/1.1 with the same code, which therefore depends on neither"},
 	{"internal/connlimit", []string{module, raft, cliLib}, "every port has a limit for connections, whatever its protocol is"},
 	{"internal/sock", []string{module, raft, cliLib}, "its functions are for sockets with any protocol"},
