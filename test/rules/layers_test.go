@@ -10,7 +10,7 @@ import (
 // you therefore need to understand only the packages before it, and can break only those after it.
 var layers = map[string][]string{
 	"node": {
-		"clock", "input", "memlimit", "kv", "consensus/membership", "disk", // import none of the others
+		"clock", "input", "memlimit", "procgroup", "kv", "consensus/membership", "disk", // import none of the others
 		"disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
 		"consensus/fsm", "consensus/replica", "consensus/transport", "consensus/peer",
 		"consensus/batch", "consensus/readindex", "consensus/election", "consensus/role", "consensus/roster",

@@ -2,17 +2,17 @@ package command
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
+	"maps"
+	"math"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/dengine/dengine/client"
 	"github.com/urfave/cli/v2"
 )
 
@@ -20,7 +20,8 @@ const kvOperands = "get KEY | put KEY [VALUE] | delete KEY | list [PREFIX] | wat
 
 // kvFlagVerbs has the flags of kv that only some of its verbs take.
 var kvFlagVerbs = map[string][]string{
-	"ttl": {"put"}, "if-absent": {"put"}, "if-match": {"put", "delete"}, "etag": {"get"}, "prefix": {"watch"},
+	"ttl": {"put"}, "if-absent": {"put"}, "if-match": {"put", "delete"}, "if-locked": {"put", "delete"},
+	"etag": {"get"}, "prefix": {"watch"},
 }
 
 // kvCommand returns the command that reads and writes keys.
@@ -28,12 +29,13 @@ func kvCommand(stdout io.Writer) *cli.Command {
 	return &cli.Command{
 		Name: "kv", ArgsUsage: kvOperands, Usage: "get, put, delete, list or watch keys", HideHelpCommand: true,
 		Description: "Without VALUE, put reads standard input. list prints a line for each key: the key, a tab, and the value.\n" +
-			"watch prints the value now and after each change, or an empty line if the key does not exist.\n" +
+			"watch prints the value now and after each change, or an empty line if the key does not exist. It outlasts outages.\n" +
 			"The exit status is 2 if the key does not exist, and 3 if a condition does not hold.",
 		Flags: clientFlags(
 			&cli.DurationFlag{Name: "ttl", Usage: "put: the key expires after this duration", DefaultText: "never"},
 			&cli.BoolFlag{Name: "if-absent", Usage: "put: only if the key does not exist"},
 			&cli.Uint64Flag{Name: "if-match", Usage: "put, delete: only if the key has this ETag", DefaultText: "any"},
+			&cli.BoolFlag{Name: "if-locked", Usage: "put, delete: only if the lock command that runs this one still holds its lock"},
 			&cli.BoolFlag{Name: "etag", Usage: "get: print the ETag instead of the value"},
 			&cli.BoolFlag{Name: "prefix", Usage: "watch: print the list of all keys that begin with KEY, and an empty line"},
 		),
@@ -61,124 +63,127 @@ func runKV(c *cli.Context, out io.Writer) error {
 			return fmt.Errorf("--%s means nothing to kv %s: leave it out", name, verb)
 		}
 	}
-	cl, err := newClient(c)
+	db, err := newClient(c)
 	if err != nil {
 		return err
 	}
-	r := request{method: strings.ToUpper(verb), path: keyPath(key)}
 	switch verb {
-	case "list", "watch":
-		return cl.show(c.Context, out, key, verb == "list" || c.Bool("prefix"), verb == "watch")
 	case "get":
-		r.path += "raw"
+		return printValue(c, db, out, key)
+	case "list":
+		return printList(c.Context, db, out, key)
+	case "watch":
+		watch := watchKey
+		if c.Bool("prefix") {
+			watch = watchPrefix
+		}
+		if err := watch(c.Context, db, out, key); c.Context.Err() == nil {
+			return err
+		}
+		return nil
 	case "put":
+		if c.IsSet("ttl") && c.Duration("ttl") == 0 {
+			return errors.New("--ttl is 0: leave it out for a key that never expires")
+		}
 		if hasValue {
-			r.body = args[2]
-			break
+			return writeKey(c, db, key, client.Put(key, args[2], c.Duration("ttl")))
 		}
 		value, err := io.ReadAll(os.Stdin)
 		if err != nil {
 			return err
 		}
-		r.body = string(value)
+		return writeKey(c, db, key, client.Put(key, string(value), c.Duration("ttl")))
 	case "delete":
-	default:
-		return usage
+		return writeKey(c, db, key, client.Delete(key))
 	}
-	if c.IsSet("ttl") {
-		r.path += "ttl=" + c.Duration("ttl").String()
-	}
+	return usage
+}
+
+// writeKey executes a write of a key with the conditions in the flags.
+func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) error {
+	ops := []client.Op{write}
 	if c.IsSet("if-match") {
-		r.ifMatch = fmt.Sprintf(`"%d"`, c.Uint64("if-match"))
+		ops = append(ops, client.If(key, c.Uint64("if-match")))
 	}
 	if c.Bool("if-absent") {
-		r.ifNoneMatch = "*"
+		ops = append(ops, client.If(key, 0))
 	}
-	resp, err := cl.do(c.Context, r)
-	switch {
-	case resp.isMissingKey():
-		return exitError{exitNotFound, fmt.Sprintf("key %q does not exist", key)}
-	case resp.status == http.StatusPreconditionFailed:
-		return exitError{exitConditionFailed, fmt.Sprintf("key %q was not changed: the condition does not hold", key)}
-	case err != nil:
-		return err
-	case c.Bool("etag"):
-		_, err = fmt.Fprintln(out, strings.Trim(resp.etag, `"`))
-	case verb == "get":
-		_, err = out.Write(resp.body)
+	if c.Bool("if-locked") {
+		etag, err := strconv.ParseUint(os.Getenv(envLockToken), 10, 64)
+		if err != nil || etag == 0 || os.Getenv(envLockKey) == "" {
+			return fmt.Errorf(`--if-locked needs %s and %s: run kv under "dengine-node lock"`, envLockKey, envLockToken)
+		}
+		ops = append(ops, client.If(os.Getenv(envLockKey), etag))
+	}
+	_, err := db.Do(c.Context, ops...)
+	if errors.Is(err, client.ErrConditionFailed) {
+		return exitError{exitConditionFailed, fmt.Sprintf("key %q was not changed: %v", key, err)}
 	}
 	return err
 }
 
-// isMissingKey tells a key that does not exist from the 404 of a wrong address.
-func (r response) isMissingKey() bool {
-	return r.status == http.StatusNotFound && strings.Contains(string(r.body), "key_not_found")
+// printValue prints the value of a key, or its ETag.
+func printValue(c *cli.Context, db *client.Client, out io.Writer, key string) error {
+	it, err := db.Get(c.Context, key)
+	switch {
+	case err != nil:
+		return err
+	case it.ETag == 0:
+		return exitError{exitNotFound, fmt.Sprintf("key %q does not exist", key)}
+	case c.Bool("etag"):
+		_, err = fmt.Fprintln(out, it.ETag)
+	default:
+		_, err = io.WriteString(out, it.Value)
+	}
+	return err
 }
 
-// show prints a value, or the keys with a prefix. With follow, it prints them again after each
-// change, until ctx ends.
-func (cl *client) show(ctx context.Context, out io.Writer, key string, isPrefix, follow bool) error {
-	r := request{method: http.MethodGet, path: keyPath(key) + "raw"}
-	if isPrefix {
-		r.path = "/kv?limit=1000&prefix=" + url.QueryEscape(key)
-	}
-	for {
-		resp, err := cl.do(ctx, r)
-		switch {
-		case follow && ctx.Err() != nil:
-			return nil
-		case resp.isMissingKey():
-			resp = response{}
-		case err != nil:
-			return err
-		}
-		isUnchanged := resp.status == http.StatusNotModified || resp.etag == r.ifNoneMatch
-		if r.wait > 0 && isUnchanged {
-			continue
-		}
-		if isPrefix {
-			err = cl.printList(ctx, out, resp.body)
-		} else {
-			_, err = out.Write(resp.body)
-		}
-		if err != nil || !follow {
-			return err
-		}
-		fmt.Fprintln(out)
-		r.ifNoneMatch = resp.etag
-		r.wait = maxWait
-	}
-}
-
-// printList prints the first page of a list, and requests and prints all others.
-func (cl *client) printList(ctx context.Context, out io.Writer, body []byte) error {
-	for {
-		var page struct {
-			Cursor string
-			Items  []struct {
-				Key, Value string
-				KeyBytes   []byte `json:"key_base64"`
-				ValueBytes []byte `json:"value_base64"`
-			}
-		}
-		if err := json.Unmarshal(body, &page); err != nil {
-			return fmt.Errorf("read the list: %w", err)
-		}
-		for _, item := range page.Items {
-			_, err := fmt.Fprintf(out, "%s\t%s\n", quoteIfUnsafe(item.Key+string(item.KeyBytes)), quoteIfUnsafe(item.Value+string(item.ValueBytes)))
-			if err != nil {
-				return err
-			}
-		}
-		if page.Cursor == "" {
-			return nil
-		}
-		next, err := cl.do(ctx, request{method: http.MethodGet, path: "/kv?limit=1000&cursor=" + url.QueryEscape(page.Cursor)})
+func printList(ctx context.Context, db *client.Client, out io.Writer, prefix string) error {
+	for it, err := range db.List(ctx, prefix) {
 		if err != nil {
 			return err
 		}
-		body = next.body
+		if _, err := io.WriteString(out, listLine(it)); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+// watchKey prints a value now and after each change, until an error.
+func watchKey(ctx context.Context, db *client.Client, out io.Writer, key string) error {
+	etag := uint64(math.MaxUint64) // no key has it, so the first wait returns at once
+	for {
+		it, err := db.Wait(ctx, key, etag)
+		if err != nil {
+			return err
+		}
+		if _, err := fmt.Fprintln(out, it.Value); err != nil {
+			return err
+		}
+		etag = it.ETag
+	}
+}
+
+// watchPrefix prints the keys with a prefix now and after each change, until an error.
+func watchPrefix(ctx context.Context, db *client.Client, out io.Writer, prefix string) error {
+	for items, err := range db.Watch(ctx, prefix) {
+		if err != nil {
+			return err
+		}
+		var list strings.Builder
+		for _, key := range slices.Sorted(maps.Keys(items)) {
+			list.WriteString(listLine(items[key]))
+		}
+		if _, err := fmt.Fprintln(out, list.String()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func listLine(it client.Item) string {
+	return quoteIfUnsafe(it.Key) + "\t" + quoteIfUnsafe(it.Value) + "\n"
 }
 
 // quoteIfUnsafe returns s, in quotes and with escapes if it could break a line or control a terminal.
