@@ -58,7 +58,7 @@ type Config struct {
 func DefaultConfig() Config {
 	return Config{
 		Wait:     30 * time.Second,
-		Grace:    10 * time.Second,
+		Grace:    45 * time.Second, // a node waits 10 s for its program, and then drains
 		LogLevel: "info",
 		Balancer: plan.Dengine,
 		Program:  "dengine-up",

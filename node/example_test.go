@@ -51,8 +51,8 @@ func ExampleNode_Update() {
 func ExampleNode_WhileLeading() {
 	n, stop := open()
 	defer stop()
-	n.WhileLeading(func(ctx context.Context) {
-		_ = n.Update(ctx, func(tx *node.Tx) error { // if this fails, the next leader adds the job
+	n.WhileLeading(func(ctx context.Context) error {
+		return n.Update(ctx, func(tx *node.Tx) error { // after an error, the task runs again
 			tx.Put("job/1", "clean up")
 			return nil
 		})

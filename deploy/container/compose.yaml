@@ -6,7 +6,7 @@ name: dengine
 x-program: &program
   image: dengine
   restart: on-failure
-  stop_grace_period: 30s # a leader transfers its leadership before it stops
+  stop_grace_period: 45s # a node waits for its program's tasks, and transfers its leadership
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]

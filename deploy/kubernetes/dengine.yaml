@@ -50,6 +50,7 @@ spec:
     spec:
       enableServiceLinks: false # their variables would also begin with DENGINE_
       automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 45 # a node waits for its program's tasks, and transfers its leadership
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532

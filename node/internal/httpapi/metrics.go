@@ -27,7 +27,7 @@ var requestsDesc = prometheus.NewDesc("dengine_node_requests_total",
 
 // collectors returns the metrics of the API.
 func (a *api) collectors() []prometheus.Collector {
-	out := []prometheus.Collector{&a.responseCounts, uncheckedCollector{a.routes.Metrics}}
+	out := []prometheus.Collector{&a.responseCounts, a.tasks.Failures, uncheckedCollector{a.routes.Metrics}}
 	if a.server != nil && a.security.Certs != nil {
 		out = append(out, prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "dengine_plain_connections_total",

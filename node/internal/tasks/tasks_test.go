@@ -1,0 +1,93 @@
+package tasks_test
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/tasks"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+)
+
+// failures returns the value of the group's counter.
+func failures(t *testing.T, g *tasks.Group) float64 {
+	t.Helper()
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(g.Failures)
+	families, err := registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return families[0].GetMetric()[0].GetCounter().GetValue()
+}
+
+func TestFailedTaskRunsAgainAfterASecond(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		core, logs := observer.New(zap.ErrorLevel)
+		g := tasks.NewGroup(t.Context(), zap.New(core))
+		began := time.Now()
+		var calls []time.Duration
+		g.Supervise(t.Context(), func(context.Context) error {
+			calls = append(calls, time.Since(began))
+			switch len(calls) {
+			case 1:
+				return errors.New("bad record")
+			case 2:
+				panic("bad record")
+			case 3:
+				runtime.Goexit()
+			}
+			return nil
+		})
+		if want := []time.Duration{0, time.Second, 2 * time.Second, 3 * time.Second}; !slices.Equal(calls, want) {
+			t.Errorf("calls after %v, want %v", calls, want)
+		}
+		if got := failures(t, g); got != 3 || logs.Len() != 3 {
+			t.Errorf("%v failures and %d log entries, want 3 of each", got, logs.Len())
+		}
+	})
+}
+
+func TestStop(t *testing.T) {
+	for name, c := range map[string]struct {
+		needs, failsAfter, want time.Duration
+	}{
+		"waits for a task":           {needs: 3 * time.Second, failsAfter: time.Hour, want: 3 * time.Second},
+		"gives up after 10 s":        {needs: time.Minute, failsAfter: time.Hour, want: 10 * time.Second},
+		"ends when the node fails":   {needs: time.Minute, failsAfter: time.Second, want: time.Second},
+		"does not wait after a fail": {needs: time.Minute},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			node, fail := context.WithCancel(t.Context())
+			defer fail()
+			g := tasks.NewGroup(node, zap.NewNop())
+			ended := make(chan struct{})
+			g.Go(func(ctx context.Context) {
+				defer close(ended)
+				g.Supervise(ctx, func(ctx context.Context) error {
+					<-ctx.Done()
+					time.Sleep(c.needs)
+					return errors.New("the server is closed")
+				})
+			})
+			synctest.Wait()
+			time.AfterFunc(c.failsAfter, fail)
+			began := time.Now()
+			g.Stop()
+			if got := time.Since(began); got != c.want {
+				t.Errorf("%s: Stop took %v, want %v", name, got, c.want)
+			}
+			g.Go(func(context.Context) { t.Errorf("%s: a task has started after Stop", name) })
+			<-ended
+			if got := failures(t, g); got != 0 {
+				t.Errorf("%s: %v failures, want none for an error at the stop", name, got)
+			}
+		})
+	}
+}

@@ -1,0 +1,145 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/launcher"
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/node/internal/tasks"
+	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// put returns a transaction that stores a value.
+func put(key, value string) func(*node.Tx) error {
+	return func(tx *node.Tx) error {
+		tx.Put(key, value)
+		return nil
+	}
+}
+
+// get returns the value of a key, or "".
+func get(t *testing.T, n *node.Node, key string) (value string) {
+	t.Helper()
+	err := n.View(t.Context(), func(tx *node.Tx) error {
+		value, _ = tx.Get(key)
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
+	}
+	return value
+}
+
+// A leader task that panics runs again. One that has returned nil runs again on the next leader.
+func TestLeaderTaskSurvivesPanics(t *testing.T) {
+	t.Parallel()
+	var calls atomic.Int64
+	finished := make(chan struct{}, 100)
+	c := nodetest.Start(t, func(n *node.Node) {
+		n.WhileLeading(func(context.Context) error {
+			if calls.Add(1) == 1 {
+				panic("bad record")
+			}
+			finished <- struct{}{}
+			return nil
+		})
+	})
+	<-finished
+	c.RestartLeader()
+	<-finished
+}
+
+// Close ends the contexts of all tasks, and serves their writes and the routes until they return.
+func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
+	t.Parallel()
+	n, url := alone(t, node.Config{}, counter)
+	started := make(chan struct{})
+	var finished atomic.Int64
+	task := func(ctx context.Context) error {
+		started <- struct{}{}
+		<-ctx.Done()
+		n.Go(func(context.Context) error {
+			t.Error("a task has started after the stop had begun")
+			return nil
+		})
+		if err := n.Update(n.Context(), put("last", "write")); err != nil {
+			t.Errorf("Update during the stop = %v, want nil", err)
+		}
+		if a := ask(t, "POST", url+"/count"); a.Status != 200 {
+			t.Errorf("a route during the stop = %+v, want 200", a)
+		}
+		finished.Add(1)
+		return nil
+	}
+	n.Go(task)
+	n.WhileLeading(task)
+	<-started
+	<-started
+	if err := n.Close(); err != nil || finished.Load() != 2 {
+		t.Errorf("Close = %v after %d tasks had finished, want nil after 2", err, finished.Load())
+	}
+}
+
+// If a port is taken, Open does not wait for a task that waits for the node.
+func TestFailedOpenEndsTasks(t *testing.T) {
+	t.Parallel()
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	members := []node.Member{{ID: "n1", Raft: harness.FreePorts(t, 1)[0], HTTP: taken.Addr().String()}}
+	result := make(chan error, 1)
+	began := time.Now()
+	_, err = node.Open(node.Config{ID: "n1", DataDir: filepath.Join(t.TempDir(), "n1"), InitialCluster: members}, func(n *node.Node) {
+		started := make(chan struct{})
+		n.Go(func(context.Context) error {
+			close(started)
+			result <- n.Update(n.Context(), put("a", "b"))
+			return nil
+		})
+		<-started
+	})
+	if took := time.Since(began); err == nil || took >= tasks.StopTimeout {
+		t.Errorf("Open = %v after %v, want an error at once", err, took)
+	}
+	if err := <-result; !errors.Is(err, node.ErrNotApplied) {
+		t.Errorf("the task's Update = %v, want ErrNotApplied", err)
+	}
+}
+
+// Each supervisor lets a node wait for its tasks, and then for each of the six steps of its drain.
+func TestSupervisorsWaitForTheStop(t *testing.T) {
+	t.Parallel()
+	const want = tasks.StopTimeout + 6*5*time.Second
+	if got := launcher.DefaultConfig().Grace; got < want {
+		t.Errorf("the launcher waits %v, want at least %v", got, want)
+	}
+	for file, setting := range map[string]string{
+		"package/dengine-node.service": "TimeoutStopSec=",
+		"kubernetes/dengine.yaml":      "terminationGracePeriodSeconds: ",
+		"container/compose.yaml":       "stop_grace_period: ",
+	} {
+		text, err := os.ReadFile(filepath.Join("..", "deploy", file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		seconds := 0
+		if match := regexp.MustCompile(setting + `(\d+)`).FindSubmatch(text); match != nil {
+			seconds, _ = strconv.Atoi(string(match[1]))
+		}
+		if got := time.Duration(seconds) * time.Second; got < want {
+			t.Errorf("%s waits %v, want at least %v", file, got, want)
+		}
+	}
+}
