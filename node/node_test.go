@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +26,6 @@ import (
 
 // counter adds 1 to a key, and responds with the new value. The query selects what else it does.
 func counter(n *node.Node) {
-	n.IdentifyUsersBy("X-User")
 	n.HandleTx("/count", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 		text, _ := tx.Get("n")
 		count, _ := strconv.Atoi(text)
@@ -66,7 +66,7 @@ func alone(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Node, s
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
 	cfg.ID = "n1"
-	cfg.DataDir = filepath.Join(t.TempDir(), "n1")
+	cfg.DataDir = cmp.Or(cfg.DataDir, filepath.Join(t.TempDir(), "n1"))
 	cfg.InitialCluster = []node.Member{{ID: "n1", Raft: ports[0], HTTP: ports[1]}}
 	n, err := node.Open(cfg, setup)
 	if err != nil {
@@ -134,7 +134,7 @@ func TestKeptResponsesBelongToOneUser(t *testing.T) {
 	_, url := alone(t, node.Config{}, counter)
 	const key = "Idempotency-Key: k"
 	first := ask(t, "POST", url+"/count", key)
-	for header, status := range map[string]int{"Authorization: Basic x": 200, "Cookie: a=b": 422, "X-User: b": 422} {
+	for header, status := range map[string]int{"Authorization: Basic x": 200, "Cookie: a=b": 422} {
 		if a := ask(t, "POST", url+"/count", key, header); a.Status != status || a.Body == first.Body {
 			t.Errorf("%s: got %+v, want %d and another body", header, a, status)
 		}
@@ -159,34 +159,6 @@ func TestKVIsClosed(t *testing.T) {
 	_, url := alone(t, node.Config{KVAPI: true}, nil)
 	if a := ask(t, "PUT", url+"/kv/n"); a.Status != 200 {
 		t.Errorf("PUT with KVAPI = %+v, want 200", a)
-	}
-}
-
-// A program that serves each tenant under a name of its own can tell its users apart by Host.
-func TestKeptResponsesBelongToOneHost(t *testing.T) {
-	t.Parallel()
-	_, url := alone(t, node.Config{}, func(n *node.Node) {
-		n.IdentifyUsersBy("host")
-		counter(n)
-	})
-	for _, c := range []struct {
-		host   string
-		status int
-	}{{"a.example", 200}, {"b.example", 422}, {"a.example", 200}} {
-		req, err := http.NewRequest("POST", url+"/count", nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		req.Host = c.host
-		req.Header.Set("Idempotency-Key", "k")
-		res, err := http.DefaultClient.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		res.Body.Close()
-		if res.StatusCode != c.status {
-			t.Errorf("%s: got %d, want %d", c.host, res.StatusCode, c.status)
-		}
 	}
 }
 

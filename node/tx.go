@@ -2,12 +2,16 @@ package node
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/txn"
+	"go.uber.org/zap"
 )
 
 // An error of a transaction is that of its function, or wraps ErrNotApplied or ErrUnknown.
@@ -20,7 +24,15 @@ var (
 	// ErrUnknown means that the writes may still happen: the context has ended during the commit, or
 	// this node has stopped or lost its cluster.
 	ErrUnknown = engine.ErrUnknown
+	// ErrInvalid comes with ErrNotApplied if a retry cannot help: the transaction exceeds a limit,
+	// has a bad key or TTL, writes in a View, or adds to a value that is no number.
+	ErrInvalid = errors.New("the transaction is invalid")
+	// ErrQuotaExceeded comes with ErrNotApplied if the data would exceed max-data-bytes.
+	ErrQuotaExceeded = engine.ErrQuotaExceeded
 )
+
+// NotBefore returns ErrNotYet with an alarm: the function also runs again at t, by this node's clock.
+func NotBefore(t time.Time) error { return engine.NotBefore{Time: t} }
 
 // Update runs f and commits its writes together and once, on any node, also if the leader changes.
 // If f returns an error, nothing is written. If others have changed what f has read, f runs again,
@@ -30,32 +42,56 @@ var (
 // leader, or after 10 s of conflicts.
 func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 	if err := n.engine.AwaitStart(ctx); err != nil {
-		return err
+		return markInvalid(err)
 	}
-	_, err := n.engine.Update(ctx, engine.Identity{}, nil, wrap(f))
-	return err
+	var onCommit []func() // of the last run
+	result, err := n.engine.Update(ctx, engine.Identity{}, nil, func(tx *txn.Tx) error {
+		err := f(&Tx{tx})
+		onCommit = tx.OnCommitFunctions()
+		return err
+	})
+	switch {
+	case err == nil:
+		n.server.Tasks.RunOnCommit(onCommit)
+	case errors.Is(err, engine.ErrContended):
+		n.engine.Log().Warn("an Update failed after too many conflicts",
+			zap.Int("conflicts", result.Conflicts.Count), zap.String("conflict", result.Conflicts.Prefix()))
+	}
+	return markInvalid(err)
 }
 
 // View runs f on one state that has all writes that were acknowledged before. It waits as Update
 // does.
 func (n *Node) View(ctx context.Context, f func(*Tx) error) error {
 	if err := n.engine.AwaitStart(ctx); err != nil {
-		return err
+		return markInvalid(err)
 	}
-	return n.engine.Watch(ctx, true, wrap(f))
+	return markInvalid(n.engine.Watch(ctx, true, wrap(f)))
 }
 
 // ViewLocal runs f on this node's state, which may be old. It needs no other node, but fails until
 // the node has caught up once after its start, and while it is out of service. It does not
 // wait after ErrNotYet.
-func (n *Node) ViewLocal(f func(*Tx) error) error { return n.engine.ViewLocal(wrap(f)) }
+func (n *Node) ViewLocal(f func(*Tx) error) error { return markInvalid(n.engine.ViewLocal(wrap(f))) }
 
 // Watch runs f as View does, and again whenever something that f has read changes. f sees the newest
 // state, and not each one in between. Watch returns when ctx ends, when the node stops or is out of
 // service (it was removed, or its cluster was replaced), or when f returns another error than
 // ErrNotYet.
 func (n *Node) Watch(ctx context.Context, f func(*Tx) error) error {
-	return n.engine.Watch(ctx, false, wrap(f))
+	return markInvalid(n.engine.Watch(ctx, false, wrap(f)))
+}
+
+// invalidCauses has the errors that ErrInvalid stands for. A program cannot make them.
+var invalidCauses = []error{engine.ErrBadInput, engine.ErrTooLarge, engine.ErrNotANumber, txn.ErrReadOnly}
+
+// markInvalid adds ErrInvalid to an error if a retry cannot help.
+func markInvalid(err error) error {
+	isInvalid := slices.ContainsFunc(invalidCauses, func(cause error) bool { return errors.Is(err, cause) })
+	if isInvalid && !errors.Is(err, ErrInvalid) {
+		return fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	return err
 }
 
 func wrap(f func(*Tx) error) func(*txn.Tx) error {
@@ -67,7 +103,7 @@ func wrap(f func(*Tx) error) func(*txn.Tx) error {
 //
 // A key has 1 to 4,096 bytes. An Update may read 10,000 keys or ranges, and write 10,000 keys. Its
 // keys may have 1 MiB in total, and its values max-value-bytes. If a write exceeds a limit, or is
-// made in a View, the transaction fails with ErrNotApplied.
+// made in a View, the transaction fails with ErrInvalid.
 type Tx struct{ tx *txn.Tx }
 
 // Get returns the value of a key.
@@ -76,6 +112,12 @@ func (tx *Tx) Get(key string) (value string, found bool) { return tx.tx.Get(key)
 // Scan returns the keys that begin with prefix and are not less than start, with their values, in
 // byte order. Only the part before a break counts as read. The loop may write.
 func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] { return tx.tx.Scan(prefix, start) }
+
+// ScanBackward is Scan for the keys that are less than before, the greatest first. An empty before
+// is no bound.
+func (tx *Tx) ScanBackward(prefix, before string) iter.Seq2[string, string] {
+	return tx.tx.ScanBackward(prefix, before)
+}
 
 // Change is the newest state of a key that was written, deleted or has expired.
 type Change struct {
@@ -124,7 +166,7 @@ func (tx *Tx) Touch(key string, ttl time.Duration) (found bool) {
 }
 
 // Add adds to a decimal value without reading it, so it causes no conflict. A missing key counts as
-// 0. If the value is no number, or the sum overflows, the transaction fails with ErrNotApplied, and
+// 0. If the value is no number, or the sum overflows, the transaction fails with ErrInvalid, and
 // the client of a route gets 409.
 func (tx *Tx) Add(key string, n int64) {
 	tx.tx.Change(kv.Change{Kind: kv.ChangeAdd, Key: []byte(key), Delta: n})
@@ -137,3 +179,8 @@ func (tx *Tx) Delete(key string) { tx.tx.Change(kv.Change{Kind: kv.ChangeDelete,
 func (tx *Tx) DeletePrefix(prefix string) {
 	tx.tx.Change(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(prefix)})
 }
+
+// OnCommit makes this node call f if this run is committed, before Update returns or the response is
+// sent. That happens at most once: not for a kept response, and not if the node dies or the outcome
+// is unknown. A panic in f is logged. OnCommit counts as a write.
+func (tx *Tx) OnCommit(f func()) { tx.tx.OnCommit(f) }

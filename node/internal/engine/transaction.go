@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -24,7 +25,7 @@ const retryPause = 10 * time.Millisecond
 // The transaction is optimistic: f runs on this node without locks, and the log entry has its
 // writes and a check for each of its reads. If another write has changed what f has read, the state
 // machine reports a conflict, and Update runs f again.
-func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*txn.Tx) error) (Result, error) {
+func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*txn.Tx) error) (result Result, _ error) {
 	if err := id.validate(); err != nil {
 		return Result{}, replica.NotApplied(err)
 	}
@@ -36,13 +37,15 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 	u := update{node: n, f: f, command: kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}}
 	id.addTo(&u.command, request)
 	faultDropIdentity(&u.command)
+	var conflicts Conflicts
+	defer func() { result.Conflicts = conflicts }()
 	var deadline time.Time // for conflicts; it starts with the first one
 	for {
 		res, err := u.attempt(ctx)
 		switch {
 		case errors.Is(err, ErrNotYet):
 			deadline = time.Time{}
-			if err := n.awaitChangeInService(ctx, u.command.Txn.Checks); err != nil {
+			if err := n.awaitNextRun(ctx, u.command.Txn.Checks, err); err != nil {
 				return Result{}, replica.NotApplied(err)
 			}
 			continue
@@ -54,14 +57,28 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		// Transactions that conflict over a key queue at the leader and take turns, so that they do
 		// not conflict again. After a conflict, Rev is the position of the check that has failed.
 		keys := forward.TurnKeys(u.command.Txn, int(res.Rev))
+		conflicts = Conflicts{Count: conflicts.Count + 1, lastKey: keys[0]}
 		deadline = cmp.Or(deadline, time.Now().Add(n.cfg.WriteTimeout))
 		left := time.Until(deadline)
 		if left <= 0 {
-			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v, at last %.100q",
-				ErrContended, n.cfg.WriteTimeout, keys[0]))
+			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v", ErrContended, n.cfg.WriteTimeout))
 		}
 		u.ticket = n.forwarder.AwaitTurn(ctx, keys, left)
 	}
+}
+
+// Conflicts describes the runs of an Update that were dropped because of other writes. Errors do not
+// name the key, because a program may show them to its visitors.
+type Conflicts struct {
+	Count   int
+	lastKey string
+}
+
+// Prefix returns the key of the last conflict for a log, or "" if there was none. It leaves out the
+// part after the last slash, which may be a secret.
+func (c Conflicts) Prefix() string {
+	prefix := cmp.Or(c.lastKey[:strings.LastIndexByte(c.lastKey, '/')+1], c.lastKey)
+	return prefix[:min(len(prefix), 100)]
 }
 
 // update has the state of one call of Update across its attempts.
@@ -197,10 +214,36 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 		if !shouldWait {
 			return err
 		}
-		if err := n.awaitChangeInService(ctx, tx.Checks()); err != nil {
+		if err := n.awaitNextRun(ctx, tx.Checks(), err); err != nil {
 			return replica.NotApplied(err)
 		}
 	}
+}
+
+// NotBefore is ErrNotYet with an alarm: the function of the transaction also runs again at Time.
+type NotBefore struct{ Time time.Time }
+
+func (e NotBefore) Error() string {
+	return ErrNotYet.Error() + ", or until " + e.Time.Format(time.RFC3339)
+}
+
+// Unwrap returns ErrNotYet.
+func (NotBefore) Unwrap() error { return ErrNotYet }
+
+// awaitNextRun is awaitChangeInService for a function that has returned result. If that is a
+// NotBefore, the wait also ends at its time.
+func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, result error) error {
+	alarm, hasAlarm := errors.AsType[NotBefore](result)
+	if !hasAlarm {
+		return n.awaitChangeInService(ctx, checks)
+	}
+	untilAlarm, cancel := context.WithDeadlineCause(ctx, alarm.Time, ErrNotYet)
+	defer cancel()
+	err := n.awaitChangeInService(untilAlarm, checks)
+	if errors.Is(err, ErrNotYet) {
+		return context.Cause(ctx)
+	}
+	return err
 }
 
 // awaitChangeInService is AwaitChange, but fails once the node is out of service, because its state

@@ -1,7 +1,6 @@
 package httpapi
 
 import (
-	"strconv"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -20,14 +19,22 @@ const (
 // prometheus.Collector.
 type responseCounts [classWrite + 1][6]atomic.Uint64
 
-func (r *responseCounts) count(c class, status int) { r[c][min(status/100, 5)].Add(1) }
+func (r *responseCounts) count(c class, status int) { r[c][classOf(status)].Add(1) }
+
+// statusClasses has the values of the label "code", by the result of classOf.
+var statusClasses = [...]string{1: "1xx", "2xx", "3xx", "4xx", "5xx"}
+
+// classOf returns the first digit of a status, but at most 5.
+func classOf(status int) int { return min(status/100, 5) }
 
 var requestsDesc = prometheus.NewDesc("dengine_node_requests_total",
 	"Requests that the HTTP API answered, by class and status.", []string{"class", "code"}, nil)
 
-// collectors returns the metrics of the API.
+// collectors returns the metrics of the node and its API.
 func (a *api) collectors() []prometheus.Collector {
-	out := []prometheus.Collector{&a.responseCounts, a.tasks.Failures, uncheckedCollector{a.routes.Metrics}}
+	out := []prometheus.Collector{
+		a.node, a.security, &a.responseCounts, a.routes.durations, a.routes.conflicts, a.tasks.Failures,
+	}
 	if a.server != nil && a.security.Certs != nil {
 		out = append(out, prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "dengine_plain_connections_total",
@@ -45,8 +52,7 @@ func (r *responseCounts) Collect(out chan<- prometheus.Metric) {
 	for c, name := range []string{"other", "read", "write"} {
 		for digit := 1; digit < len(r[c]); digit++ {
 			count := float64(r[c][digit].Load())
-			code := strconv.Itoa(digit) + "xx"
-			out <- prometheus.MustNewConstMetric(requestsDesc, prometheus.CounterValue, count, name, code)
+			out <- prometheus.MustNewConstMetric(requestsDesc, prometheus.CounterValue, count, name, statusClasses[digit])
 		}
 	}
 }

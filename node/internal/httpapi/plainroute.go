@@ -42,7 +42,7 @@ func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) 
 	req.Body = body
 	w := &streamer{recorder: newRecorder(math.MaxInt), started: make(chan responseStart, 1)}
 	go func() {
-		a.callHandler(w, req, w.finish)
+		a.callHandler(&a.routes.mux, w, req, w.finish)
 	}()
 	var start responseStart
 	select {

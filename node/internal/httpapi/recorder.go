@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
@@ -75,6 +76,24 @@ func (w *recorder) message() []byte {
 	return append(b, w.body...)
 }
 
+// guessNoType keeps message from adding a Content-Type.
+func (w *recorder) guessNoType() {
+	if _, hasType := w.header["Content-Type"]; !hasType {
+		w.header["Content-Type"] = nil // as in package net/http
+	}
+}
+
+// limitedMessage returns the message, or an error if the head and the body exceed the limit.
+func (w *recorder) limitedMessage() ([]byte, error) {
+	message := w.message()
+	if w.isTooLong || len(w.head)+len(w.body) > w.limit {
+		return nil, protocol.NewProblem(http.StatusInternalServerError, "response_too_large",
+			fmt.Sprintf("the response of the handler has more than %d bytes, and nothing was written: "+
+				"respond with less, or use Handle for this route", w.limit))
+	}
+	return message, nil
+}
+
 // statusOf returns the status of a message.
 func statusOf(message string) int {
 	status, _ := strconv.Atoi(message[:min(3, len(message))])
@@ -90,17 +109,23 @@ func messageResponse(message string, index uint64) response {
 // rely.
 func fillFromMessage(out *fasthttp.Response, message string) {
 	out.SetStatusCode(statusOf(message))
+	out.SetBodyString(splitMessage(message, func(name, value string) {
+		if !http1.HasPrefixFold([]byte(name), protocol.HeaderPrefix) {
+			out.Header.Add(name, value)
+		}
+	}))
+}
+
+// splitMessage calls visit for each header line of a message, and returns the body.
+func splitMessage(message string, visit func(name, value string)) (body string) {
 	rest := message[min(3, len(message)):]
 	for {
 		var line string
 		line, rest, _ = strings.Cut(rest, "\r\n")
 		name, value, isField := strings.Cut(line, ": ")
 		if !isField {
-			break
+			return rest
 		}
-		if !http1.HasPrefixFold([]byte(name), protocol.HeaderPrefix) {
-			out.Header.Add(name, value)
-		}
+		visit(name, value)
 	}
-	out.SetBodyString(rest)
 }

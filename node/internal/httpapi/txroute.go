@@ -8,36 +8,39 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/txn"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
 )
 
 // Limits of a route that runs in a transaction.
 const (
 	maxStoredResponse = 64 << 10
 	txTimeout         = 25 * time.Second
-	// maxStuck is how many handlers of a route may be abandoned. Each keeps an old state in memory.
+	// slowTransaction is the duration from which a request is logged.
+	slowTransaction = time.Second
+	// maxStuck is how many goroutines of a route may be abandoned. Each may keep an old state in
+	// memory.
 	maxStuck = 64
 )
 
-// TxHandler is the handler of a route that runs in a transaction.
-type TxHandler func(*txn.Tx, http.ResponseWriter, *http.Request)
-
-// txWriter passes the transaction through http.ServeMux.
-type txWriter struct {
-	http.ResponseWriter
-	tx *txn.Tx
+// txRoute is a route whose handler runs in a transaction.
+type txRoute struct {
+	pattern    string
+	handler    func(*txn.Tx, http.ResponseWriter, *http.Request)
+	middleware http.Handler // all of it, around serveNext; nil if the route has none
+	stuck      atomic.Int64 // goroutines that were abandoned, and still run
+	conflicts  prometheus.Counter
 }
 
-// ServeHTTP implements http.Handler, for runHandler only.
-func (h TxHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	inner := w.(txWriter)
-	h(inner.tx, inner.ResponseWriter, r)
-}
+// ServeHTTP does nothing. It lets http.ServeMux find the route, and set the path values of a request.
+func (*txRoute) ServeHTTP(http.ResponseWriter, *http.Request) {}
 
 // serverError is the message of a response with a status from 500 on. The cluster does not keep it,
 // so that a retry can succeed.
@@ -52,125 +55,235 @@ var errStuck = protocol.NewProblem(http.StatusInternalServerError, "handler_fail
 	"too many earlier requests to this route have not returned from its handler: "+
 		"correct the program, and restart the node")
 
-// serveTx answers a request to a TxHandler.
-func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request) response {
-	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
-	if err != nil {
-		return a.refuse(httpserver.ReadProblem(err, &a.limits))
+// errShuttingDown makes a balancer send the request to another node.
+var errShuttingDown = fmt.Errorf("%w: %w", engine.ErrNotApplied, engine.ErrClosed)
+
+// call is one request to a txRoute.
+type call struct {
+	api   *api
+	route *txRoute
+	ctx   context.Context // ends after txTimeout, or when the node no longer serves
+	req   *http.Request   // as the client has sent it; the program gets only copies
+	body  []byte
+	token string // the name of the client's dengine token
+
+	isRead  bool
+	options engine.ReadOptions // of a read
+	id      engine.Identity    // of a write
+
+	// The transaction sets these fields, for the log.
+	runs      int
+	inHandler time.Duration // of all runs
+	conflict  string        // see engine.Conflicts.Prefix
+}
+
+// serveTx answers a request to a txRoute.
+func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request, route *txRoute) response {
+	c := &call{api: a, route: route, req: req, token: r.token.Name, isRead: r.route.class == classRead}
+	if err := c.readRequest(x, r); err != nil {
+		resp := a.refuse(err)
+		c.record(resp.status, 0)
+		return resp
 	}
-	if !isWhole {
-		_, _ = io.Copy(io.Discard, x.Stream()) // otherwise, a balancer could not tell the outcome
-		return a.refuse(httpserver.BodyTooLarge(protocol.MaxRouteRequest))
-	}
-	body := bytes.Clone(x.Body) // a handler may outlive its request
-	ctx, cancel := context.WithTimeout(a.serving, txTimeout)
+	began := time.Now()
+	ctx, cancel := context.WithDeadline(a.serving, began.Add(txTimeout))
 	defer cancel()
-	req = req.WithContext(ctx)
-	if r.route.class == classRead {
-		return a.viewRoute(r, req, body)
+	c.ctx = ctx
+	a.routes.mux.ServeHTTP(nil, req) // see txRoute.ServeHTTP
+	var resp response
+	if route.middleware == nil {
+		resp = c.transact(ctx, req, c.body)
+	} else {
+		resp = c.serveMiddleware()
 	}
-	id, err := r.identity()
-	if err != nil {
-		return a.refuse(err)
-	}
-	result, err := a.node.Update(ctx, id, a.routes.fingerprintInput(req, body), func(tx *txn.Tx) (err error) {
-		tx.Response, err = a.runHandler(tx, req, body, maxStoredResponse)
-		if err != nil {
-			return err
-		}
-		switch status := statusOf(string(tx.Response[:3])); {
-		case status >= http.StatusInternalServerError:
-			return serverError(tx.Response)
-		case status >= http.StatusBadRequest:
-			tx.Discard()
-		}
-		return nil
-	})
-	if failure, ok := errors.AsType[serverError](err); ok {
-		return messageResponse(string(failure), a.node.AppliedIndex())
-	}
-	resp := a.writeResponse(id.Sequence, nil, &result, err)
-	if err == nil {
-		resp.status = statusOf(result.Response)
-		resp.message = result.Response
-		resp.etag = 0
-	}
+	c.record(resp.status, time.Since(began))
 	return resp
 }
 
-// viewRoute answers a read.
-func (a *api) viewRoute(r *request, req *http.Request, body []byte) response {
-	opts, err := r.readOptions()
+// readRequest reads the body, and the options or the identity. An error is the client's mistake.
+func (c *call) readRequest(x *httpserver.Exchange, r *request) error {
+	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
 	if err != nil {
-		return a.refuse(err)
+		return httpserver.ReadProblem(err, &c.api.limits)
 	}
+	if !isWhole {
+		_, _ = io.Copy(io.Discard, x.Stream()) // otherwise, a balancer could not tell the outcome
+		return httpserver.BodyTooLarge(protocol.MaxRouteRequest)
+	}
+	c.body = bytes.Clone(x.Body) // a handler may outlive its request
+	if c.isRead {
+		c.options, err = r.readOptions()
+	} else {
+		c.id, err = r.identity()
+	}
+	return err
+}
+
+// record adds the request to the metrics of its route, and logs it if it was slow.
+func (c *call) record(status int, took time.Duration) {
+	c.api.routes.durations.WithLabelValues(c.route.pattern, statusClasses[classOf(status)]).Observe(took.Seconds())
+	if took > slowTransaction {
+		c.api.node.Log().Warn("slow transaction", zap.String("route", c.route.pattern), zap.Int("status", status),
+			zap.Duration("took", took), zap.Duration("in_handler", c.inHandler),
+			zap.Int("runs", c.runs), zap.String("conflict", c.conflict))
+	}
+}
+
+// transact runs the handler in a transaction, or finds the response that the cluster has kept. The
+// handler gets copies of req with ctx and body. transact returns soon after ctx has ended.
+func (c *call) transact(ctx context.Context, req *http.Request, body []byte) response {
+	if c.isRead {
+		return c.view(ctx, req, body)
+	}
+	return c.update(ctx, req, body)
+}
+
+// view answers a read.
+func (c *call) view(ctx context.Context, req *http.Request, body []byte) response {
 	var message []byte
-	tx, err := a.node.View(req.Context(), opts, func(tx *txn.Tx) (err error) {
-		message, err = a.runHandler(tx, req, body, maxResponseBytes)
+	tx, err := c.api.node.View(ctx, c.options, func(tx *txn.Tx) (err error) {
+		message, err = c.runHandler(tx, copyRequest(ctx, req, body), maxResponseBytes)
 		return err
 	})
 	if err != nil {
-		return a.fail(err, false)
+		return c.api.fail(err, false)
 	}
 	return messageResponse(string(message), tx.Index())
 }
 
-// fingerprintInput returns all that two copies of a request have in common. A client whose request
-// differs never gets the kept response.
-func (s *Routes) fingerprintInput(req *http.Request, body []byte) []byte {
-	b := fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
-	words := strings.Fields(req.Pattern)
+// update answers a write.
+func (c *call) update(ctx context.Context, req *http.Request, body []byte) response {
+	a := c.api
+	id, fingerprint := c.identify(User(ctx))
+	var onCommit []func() // of the last run
+	result, err := a.node.Update(ctx, id, fingerprint, func(tx *txn.Tx) error {
+		message, err := c.runHandler(tx, copyRequest(ctx, req, body), maxStoredResponse)
+		if err != nil {
+			return err
+		}
+		switch status := statusOf(string(message[:3])); {
+		case status >= http.StatusInternalServerError:
+			return serverError(message)
+		case status >= http.StatusBadRequest:
+			tx.Discard()
+		}
+		tx.Response = message
+		onCommit = tx.OnCommitFunctions()
+		return nil
+	})
+	c.route.conflicts.Add(float64(result.Conflicts.Count))
+	c.conflict = result.Conflicts.Prefix()
+	if failure, ok := errors.AsType[serverError](err); ok {
+		return messageResponse(string(failure), a.node.AppliedIndex())
+	}
+	resp := a.writeResponse(id.Sequence, nil, &result, err)
+	if err != nil {
+		return resp
+	}
+	if len(onCommit) > 0 && !result.Replayed {
+		c.runOnCommit(onCommit)
+	}
+	resp.status = statusOf(result.Response)
+	resp.message = result.Response
+	resp.etag = 0
+	return resp
+}
+
+// identify returns the identity of a write, and all that two copies of its request have in common. A
+// client whose request differs never gets the kept response. user is the name that middleware has
+// given to the client, or "".
+func (c *call) identify(user string) (id engine.Identity, fingerprint []byte) {
+	id = c.id
+	if id.Sequence == 0 && len(id.Key) == 0 {
+		return id, nil
+	}
+	req := c.req
+	cookies := req.Header.Values("Cookie")
+	if user != "" {
+		// The name replaces the user's credentials, which can change between two copies. The name
+		// of a token has no line break, so no other client has this scope: see request.identity.
+		id.Scope = []byte("\n" + c.token + "\n" + user)
+		cookies = nil
+	}
+	fingerprint = fmt.Appendf(nil, "%s %s\n", req.Method, req.RequestURI)
+	words := strings.Fields(c.route.pattern)
 	// The host counts only if the pattern has one, because copies may go to different nodes.
 	hasHost := !strings.HasPrefix(words[len(words)-1], "/")
 	if hasHost {
-		b = fmt.Appendf(b, "%s\n", req.Host)
+		fingerprint = fmt.Appendf(fingerprint, "%s\n", req.Host)
 	}
-	for _, name := range s.userHeaders {
-		values := req.Header.Values(name)
-		if http.CanonicalHeaderKey(name) == "Host" { // it is not in Header
-			values = []string{req.Host}
-		}
-		b = fmt.Appendf(b, "%q\n", values)
-	}
-	return append(b, body...)
+	return id, fmt.Appendf(fingerprint, "%q\n%s", cookies, c.body)
 }
 
-// runHandler runs a handler once, and returns its response. The handler has a goroutine of its own,
-// which is abandoned with tx if the request's context ends first.
-func (a *api) runHandler(tx *txn.Tx, req *http.Request, body []byte, limit int) ([]byte, error) {
-	stuck := a.routes.stuck[req.Pattern]
-	if stuck.Load() >= maxStuck {
-		return nil, errStuck
-	}
-	w := newRecorder(limit)
-	clone := req.Clone(req.Context())
+// copyRequest returns a request that the program may change.
+func copyRequest(ctx context.Context, req *http.Request, body []byte) *http.Request {
+	clone := req.Clone(ctx)
 	clone.Body = io.NopCloser(bytes.NewReader(body))
-	returned := make(chan bool, 1)
+	return clone
+}
+
+// runHandler runs the handler once, and returns its response, which may have limit bytes. After an
+// error, the handler may still use tx.
+func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, error) {
+	c.runs++
+	began := time.Now()
+	w := newRecorder(limit)
+	err := c.run(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { c.route.handler(tx, w, r) }), w, req)
+	c.inHandler += time.Since(began)
+	if err != nil {
+		return nil, err
+	}
+	if c.route.middleware != nil {
+		w.guessNoType() // the middleware may set the type
+	}
+	return w.limitedMessage()
+}
+
+// run calls the handler or the middleware in a goroutine of its own. If the context of the request
+// ends first, run abandons the goroutine with w.
+func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
+	if c.route.stuck.Load() >= maxStuck {
+		return errStuck
+	}
+	ctx := req.Context() // the handler may change req
+	ended := make(chan bool, 1)
 	go func() {
-		a.callHandler(txWriter{w, tx}, clone, func(hasReturned bool) { returned <- hasReturned })
+		c.api.callHandler(h, w, req, func(hasReturned bool) { ended <- hasReturned })
 	}()
 	select {
-	case hasReturned := <-returned:
+	case hasReturned := <-ended:
 		if !hasReturned {
-			return nil, errPanic
+			return errPanic
 		}
-	case <-req.Context().Done():
-		stuck.Add(1)
-		go func() {
-			<-returned
-			stuck.Add(-1)
-		}()
-		if a.serving.Err() == nil {
-			return nil, errSlowHandler
-		}
-		return nil, fmt.Errorf("%w: the handler has not returned: %w",
-			engine.ErrNotApplied, context.Cause(req.Context()))
+		return nil
+	case <-ctx.Done():
 	}
-	message := w.message()
-	if w.isTooLong || len(w.head)+len(w.body) > limit {
-		return nil, protocol.NewProblem(http.StatusInternalServerError, "response_too_large",
-			fmt.Sprintf("the response of the handler has more than %d bytes, and nothing was written: "+
-				"respond with less, or use Handle for this route", limit))
+	c.route.abandon(ended)
+	if c.api.serving.Err() != nil {
+		return errShuttingDown
 	}
-	return message, nil
+	return errSlowHandler
+}
+
+// runOnCommit calls the OnCommit functions. If they hang, the client still gets its response.
+func (c *call) runOnCommit(functions []func()) {
+	ended := make(chan bool, 1)
+	go func() {
+		c.api.tasks.RunOnCommit(functions)
+		ended <- true
+	}()
+	select {
+	case <-ended:
+	case <-c.ctx.Done():
+		c.route.abandon(ended)
+	}
+}
+
+// abandon counts a goroutine as stuck until it sends to ended.
+func (t *txRoute) abandon(ended <-chan bool) {
+	t.stuck.Add(1)
+	go func() {
+		<-ended
+		t.stuck.Add(-1)
+	}()
 }

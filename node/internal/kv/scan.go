@@ -35,6 +35,23 @@ func (t Items) All(prefix, start string) iter.Seq2[string, Item] {
 	}
 }
 
+// Backward returns the keys that begin with prefix and are less than before, the greatest first. An
+// empty before is no bound.
+func (t Items) Backward(prefix, before string) iter.Seq2[string, Item] {
+	end := prefixEnd(prefix)
+	endsEarlier := before != "" && (end == "" || before < end)
+	if endsEarlier {
+		end = before
+	}
+	return func(yield func(string, Item) bool) {
+		if t.root != nil {
+			t.root.descend(end, func(r record) bool {
+				return strings.HasPrefix(r.key(), prefix) && yield(r.key(), r.item())
+			})
+		}
+	}
+}
+
 // Get returns the item of a key. The caller must not change the value.
 func (t Items) Get(key []byte) (Item, bool) { return t.item(key) }
 

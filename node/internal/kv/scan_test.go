@@ -85,3 +85,42 @@ func TestScanPages(t *testing.T) {
 		}
 	}
 }
+
+// Backward agrees with a sorted list, in a tree of three levels whose pages have common prefixes.
+func TestBackward(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(1, 2))
+	randomKey := func(maxLen int) (key string) {
+		for range random.IntN(maxLen + 1) {
+			key += []string{"\x00", "a", "long/part/", "z", "\xff"}[random.IntN(5)]
+		}
+		return key
+	}
+	m := new(kv.Machine)
+	for range m.Items().Backward("", "") {
+		t.Error("an empty state has a key")
+	}
+	var all []string
+	for range 12_000 {
+		key := randomKey(9) + "\x00"
+		apply(m, put(key, ""))
+		all = append(all, key)
+	}
+	slices.Sort(all)
+	all = slices.Compact(all)
+	slices.Reverse(all)
+	for i := range 400 {
+		prefix := randomKey(3)
+		before := []string{"", randomKey(5), prefix + randomKey(5), all[random.IntN(len(all))]}[i%4]
+		want := slices.DeleteFunc(slices.Clone(all), func(key string) bool {
+			return !strings.HasPrefix(key, prefix) || (before != "" && key >= before)
+		})
+		var got []string
+		for key := range m.Items().Backward(prefix, before) {
+			got = append(got, key)
+		}
+		if !slices.Equal(got, want) {
+			t.Fatalf("prefix %q before %q: got %d keys, want %d, the greatest first", prefix, before, len(got), len(want))
+		}
+	}
+}

@@ -75,6 +75,30 @@ func (p *page) ascend(from string, visit func(record) bool) (more bool) {
 	return true
 }
 
+// descend calls visit for the records below p whose keys are less than end, the greatest first, until
+// visit returns false. An empty end is no bound.
+func (p *page) descend(end string, visit func(record) bool) (more bool) {
+	count := len(p.records)
+	if end != "" {
+		count, _ = p.find(end)
+	}
+	if p.isLeaf() {
+		for _, r := range slices.Backward(p.records[:count]) {
+			if !visit(r) {
+				return false
+			}
+		}
+		return true
+	}
+	for _, child := range slices.Backward(p.children[:count+1]) {
+		if !child.descend(end, visit) {
+			return false
+		}
+		end = "" // earlier children have only smaller keys, and end may lack their prefix
+	}
+	return true
+}
+
 // set adds a record, or replaces the one with the same key, whose revision must not be higher.
 func (t *tree) set(r record) {
 	if t.root == nil {

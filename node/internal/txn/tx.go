@@ -17,7 +17,8 @@ import (
 // maxTxnKeyBytes limits the keys and ranges of one transaction.
 const maxTxnKeyBytes = 1 << 20
 
-var errReadOnly = errors.New("a View, a Watch and the handler of a GET cannot write")
+// ErrReadOnly is the error of a write in a Tx that only reads.
+var ErrReadOnly = errors.New("a View, a Watch and the handler of a GET cannot write")
 
 // Tx is one run of a transaction's function. It reads one state, and collects the ranges that were
 // read and the writes. Package node documents the methods. Only one goroutine may use a Tx.
@@ -32,6 +33,8 @@ type Tx struct {
 	changes []kv.Change
 	draft   *kv.Draft // state with the first changes; nil until a read follows a write
 	drafted int       // number of changes that the draft has
+
+	onCommit []func()
 
 	isReadOnly bool
 	size       size
@@ -87,6 +90,21 @@ func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] {
 	}
 }
 
+// ScanBackward returns the keys with a prefix that are less than before, the greatest first. A range
+// includes its last key, so the key before counts as read too.
+func (tx *Tx) ScanBackward(prefix, before string) iter.Seq2[string, string] {
+	return func(yield func(string, string) bool) {
+		i := len(tx.reads)
+		tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true, Last: before})
+		for key, it := range tx.current().Backward(prefix, before) {
+			if !yield(key, valueString(it)) {
+				tx.reads[i].Start = key // smaller keys were not read
+				return
+			}
+		}
+	}
+}
+
 // ChangesSince calls visit for the keys with a prefix that were written or removed after a position,
 // and returns the next position. It ignores the writes of the transaction.
 func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, isDeleted bool)) (string, error) {
@@ -121,7 +139,7 @@ func (tx *Tx) current() kv.Items {
 // Change adds a write.
 func (tx *Tx) Change(c kv.Change) {
 	if tx.isReadOnly {
-		tx.err = errReadOnly
+		tx.err = ErrReadOnly
 	}
 	if tx.err == nil {
 		tx.err = tx.size.addChange(&c)
@@ -138,6 +156,18 @@ func (tx *Tx) ChangeWithTTL(c kv.Change, ttl time.Duration) {
 	tx.Change(c)
 }
 
+// OnCommit adds a function that the caller of Update runs after the commit. In a Tx that only reads,
+// that is an invalid write.
+func (tx *Tx) OnCommit(f func()) {
+	if tx.isReadOnly {
+		tx.err = ErrReadOnly
+	}
+	tx.onCommit = append(tx.onCommit, f)
+}
+
+// OnCommitFunctions returns the functions of OnCommit, in their order.
+func (tx *Tx) OnCommitFunctions() []func() { return tx.onCommit }
+
 // CheckTTL returns an error unless a key can have this TTL.
 func CheckTTL(ttl time.Duration) error {
 	if ttl < time.Second || ttl > kv.MaxTTL {
@@ -146,8 +176,9 @@ func CheckTTL(ttl time.Duration) error {
 	return nil
 }
 
-// Discard drops the writes. The reads still count.
+// Discard drops the writes and the functions of OnCommit. The reads still count.
 func (tx *Tx) Discard() {
+	tx.onCommit = nil
 	tx.changes = nil
 	tx.draft = nil
 	tx.drafted = 0

@@ -1,0 +1,200 @@
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"sync/atomic"
+
+	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/engine"
+	"go.uber.org/zap"
+)
+
+// These are the keys of values in the context of a request.
+type (
+	userKey  struct{}
+	chainKey struct{}
+)
+
+// WithUser returns a context with the name of the user that the program's middleware has recognised.
+func WithUser(ctx context.Context, name string) context.Context {
+	return context.WithValue(ctx, userKey{}, name)
+}
+
+// User returns the name that was passed to WithUser, or "".
+func User(ctx context.Context) string {
+	name, _ := ctx.Value(userKey{}).(string)
+	return name
+}
+
+var (
+	errMiddlewareFailed = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
+		"the middleware of this route has panicked, has called its next handler twice, or has written too much; "+
+			"the node's log has the details")
+	errMiddlewareDeadline = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
+		"the middleware of this route has ended the request, and nothing was written")
+	errResponseDropped = fmt.Errorf("%w: the middleware of this route has not passed the handler's response on",
+		engine.ErrUnknown)
+)
+
+// chain is the way of one call through the middleware of its route. Middleware may call its next
+// handler in any goroutine and at any time, also after the node has responded.
+type chain struct {
+	call *call
+	ctx  context.Context // of the middleware; it ends with the call's, or when the middleware has returned
+
+	nextCalls atomic.Int64
+	// isTaken is set by serveNext to begin the transaction, or by serveMiddleware to rule it out.
+	isTaken     atomic.Bool
+	ended       chan struct{} // closed when the transaction has ended, and result is set
+	result      response
+	hasPassedOn atomic.Bool // serveNext has written the result to the middleware
+}
+
+// serveMiddleware passes the request through the middleware, and returns the response for the client.
+// When it returns, the transaction has ended, or can no longer begin.
+func (c *call) serveMiddleware() response {
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	ch := &chain{call: c, ctx: ctx, ended: make(chan struct{})}
+	w := newRecorder(maxResponseBytes)
+	err := c.run(c.route.middleware, w, copyRequest(context.WithValue(ctx, chainKey{}, ch), c.req, c.body))
+	hasWaited := err == nil && ch.hasPassedOn.Load()
+	hasBegun := ch.isTaken.Swap(true)
+	if hasBegun {
+		cancel()
+		<-ch.ended
+	}
+	var message []byte
+	if err == nil {
+		message, err = w.limitedMessage()
+		if err != nil {
+			c.logMisuse("it has written a response of more than 64 MiB")
+			err = errPanic
+		}
+	}
+
+	a := c.api
+	result := ch.result
+	// Otherwise, it is certain that this request has written nothing, and the middleware answers it.
+	hasResult := hasBegun && result.problem != errMiddlewareDeadline
+	switch {
+	case err == errPanic || ch.nextCalls.Load() > 1:
+		resp := a.refuse(errMiddlewareFailed)
+		if hasBegun {
+			resp.outcome = protocol.OutcomeUnknown
+			resp.sequence = c.id.Sequence // without it, a balancer would repeat the failure until its timeout
+		}
+		return resp
+	case hasResult && result.message == "":
+		return result // balancers must be able to read the node's refusal
+	case hasResult && !hasWaited && !c.isRead:
+		return a.fail(errResponseDropped, true) // a balancer's retry gets the kept response
+	case !hasResult && a.node.IsStopping():
+		return a.fail(errShuttingDown, true) // the middleware may have failed only because of the stop
+	case err != nil:
+		return a.fail(err, !c.isRead)
+	case !hasResult:
+		result = response{index: a.node.AppliedIndex()}
+	}
+	result.status = w.status
+	result.message = string(message)
+	// A balancer rejects a success without its number. An error gets the number only from the state
+	// machine: an earlier attempt may have been executed, and the balancer must tell its client so.
+	if result.status < http.StatusBadRequest {
+		result.sequence = c.id.Sequence
+	}
+	return result
+}
+
+// logMisuse logs what the middleware has done wrong.
+func (c *call) logMisuse(cause string) {
+	c.api.node.Log().Error("the middleware of a route failed", zap.String("route", c.route.pattern), zap.String("cause", cause))
+}
+
+// serveNext is the handler inside of all middleware. It runs the transaction, and writes its result.
+// It always writes a status, because middleware would take silence for a success.
+func serveNext(w http.ResponseWriter, req *http.Request) {
+	ch, ok := req.Context().Value(chainKey{}).(*chain)
+	if !ok {
+		panic("node: middleware has replaced the context of a request: derive the new one from r.Context()")
+	}
+	if ch.nextCalls.Add(1) > 1 {
+		ch.call.logMisuse("it has called its next handler twice")
+		writeResponse(w, ch.call.api.refuse(errMiddlewareFailed))
+		return
+	}
+	body, err := readReplacedBody(req)
+	if err == nil && ch.isTaken.Swap(true) {
+		err = errMiddlewareDeadline
+	}
+	if err != nil {
+		writeResponse(w, ch.call.api.refuse(err))
+		return
+	}
+	ch.transact(req, body)
+	writeResponse(w, ch.result)
+	ch.hasPassedOn.Store(true)
+}
+
+// transact runs the transaction, and sets ch.result.
+func (ch *chain) transact(req *http.Request, body []byte) {
+	defer close(ch.ended)
+	c := ch.call
+	ctx, cancel := context.WithCancel(req.Context())
+	defer cancel()
+	stop := context.AfterFunc(ch.ctx, cancel) // the middleware may have used context.WithoutCancel
+	defer stop()
+	ch.result = c.transact(ctx, req, body)
+	isNotApplied := ch.result.message == "" && ch.result.outcome != protocol.OutcomeUnknown
+	if isNotApplied && ctx.Err() != nil && c.ctx.Err() == nil {
+		ch.result = c.api.refuse(errMiddlewareDeadline)
+	}
+}
+
+// readReplacedBody returns the body of a request, which middleware may have limited or decoded. A
+// handler never gets a part of a body, because it may commit that part.
+func readReplacedBody(req *http.Request) ([]byte, error) {
+	if req.Body == nil {
+		return nil, nil
+	}
+	body, err := io.ReadAll(http.MaxBytesReader(nil, req.Body, protocol.MaxRouteRequest))
+	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return nil, httpserver.BodyTooLarge(int(tooLarge.Limit))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the body: %w", err)
+	}
+	return body, nil
+}
+
+// writeResponse writes the result of a transaction to middleware. The handler's headers replace
+// those that the middleware has set, except for the two to which each layer adds.
+func writeResponse(w http.ResponseWriter, resp response) {
+	header := w.Header()
+	body := string(resp.body)
+	switch {
+	case resp.message != "":
+		own := make(http.Header)
+		body = splitMessage(resp.message, func(name, value string) { own[name] = append(own[name], value) })
+		for name, values := range own {
+			if name == "Set-Cookie" || name == "Vary" {
+				values = append(header[name], values...)
+			}
+			header[name] = values
+		}
+	case resp.problem != nil:
+		body = string(resp.problem.Body())
+		fallthrough
+	default:
+		header.Set("Content-Type", jsonType)
+	}
+	w.WriteHeader(resp.status)
+	if body != "" {
+		_, _ = io.WriteString(w, body) // the recorder notes a response that is too long
+	}
+}

@@ -1,0 +1,302 @@
+package node_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+)
+
+// metric returns the sum of a counter's values, or the number of a histogram's observations, for
+// the series whose labels have these values.
+func metric(t *testing.T, from prometheus.Gatherer, name string, labels ...string) (sum float64) {
+	t.Helper()
+	families, err := from.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, family := range families {
+		for _, m := range family.GetMetric() {
+			var values []string
+			for _, label := range m.GetLabel() {
+				values = append(values, label.GetValue())
+			}
+			if family.GetName() == name && (labels == nil || slices.Equal(values, labels)) {
+				sum += m.GetCounter().GetValue() + m.GetGauge().GetValue() + float64(m.GetHistogram().GetSampleCount())
+			}
+		}
+	}
+	return sum
+}
+
+// events collects what OnCommit functions report.
+type events struct {
+	mu  sync.Mutex
+	all []string
+}
+
+// note returns a function that adds an event.
+func (e *events) note(event ...any) func() {
+	return func() {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.all = append(e.all, fmt.Sprint(event...))
+	}
+}
+
+// take returns the events since its last call.
+func (e *events) take() string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	all := strings.Join(e.all, " ")
+	e.all = nil
+	return all
+}
+
+func TestOnCommitInUpdate(t *testing.T) {
+	t.Parallel()
+	n, _ := alone(t, node.Config{}, nil)
+	var e events
+	runs := 0
+	err := n.Update(t.Context(), func(tx *node.Tx) error {
+		runs++
+		tx.Get("a")
+		tx.Put("b", "written")
+		tx.OnCommit(e.note("run", runs))
+		tx.OnCommit(func() { panic("in OnCommit") })
+		tx.OnCommit(func() { e.note(get(t, n, "b"))() })
+		if runs == 1 {
+			return n.Update(t.Context(), put("a", "a conflict"))
+		}
+		return nil
+	})
+	if got, want := e.take(), "run2 written"; err != nil || got != want {
+		t.Errorf("Update = %v with the events %q, want nil with %q", err, got, want)
+	}
+	if got := metric(t, n.Metrics(), "dengine_node_program_failures_total"); got != 1 {
+		t.Errorf("failures = %v, want 1 for the panic", got)
+	}
+	errOwn := errors.New("own")
+	for _, result := range []error{errOwn, nil} {
+		err := n.Update(t.Context(), func(tx *node.Tx) error {
+			tx.OnCommit(e.note("failed"))
+			tx.Add("b", 1)
+			return result
+		})
+		if got := e.take(); err == nil || got != "" {
+			t.Errorf("Update = %v with the events %q, want an error and none", err, got)
+		}
+	}
+}
+
+func TestOnCommitInRoutes(t *testing.T) {
+	t.Parallel()
+	var e events
+	_, url := alone(t, node.Config{RepeatUpdates: true}, func(n *node.Node) {
+		n.HandleTx("/{status}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+			status, _ := strconv.Atoi(r.PathValue("status"))
+			tx.OnCommit(e.note(status))
+			w.WriteHeader(status)
+		})
+	})
+	for _, c := range []struct {
+		method, key    string
+		status, result int
+		events         string
+	}{
+		{"POST", "a", 201, 201, "201"},
+		{"POST", "a", 201, 201, ""}, // a replay
+		{"POST", "b", 400, 400, ""},
+		{"POST", "c", 503, 503, ""},
+		{"GET", "d", 200, 500, ""},
+	} {
+		a := ask(t, c.method, fmt.Sprint(url, "/", c.status), "Idempotency-Key: "+c.key)
+		if got := e.take(); a.Status != c.result || got != c.events {
+			t.Errorf("%s /%d = %d with the events %q, want %d with %q", c.method, c.status, a.Status, got, c.result, c.events)
+		}
+	}
+}
+
+// ScanBackward sees the transaction's writes, and conflicts only with writes into the part that it
+// has read.
+func TestScanBackward(t *testing.T) {
+	t.Parallel()
+	n, _ := alone(t, node.Config{}, nil)
+	for _, key := range []string{"a", "k/1", "k/3", "k/5", "k/7", "l"} {
+		if err := n.Update(t.Context(), put(key, "")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, c := range []struct {
+		before, changed, want string
+		runs                  int
+	}{
+		{"", "k/3", "k/7 k/6 k/5", 1},
+		{"", "k/7", "k/7 k/6 k/5", 2},
+		{"k/6", "k/7", "k/5 k/3 k/1", 1},
+		{"k/6", "k/1", "k/5 k/3 k/1", 2},
+		{"k/3", "k/0", "k/1 k/0", 2},
+		{"z", "l", "k/7 k/6 k/5", 1},
+		{"b", "a", "", 1},
+	} {
+		var keys []string
+		runs := 0
+		err := n.Update(t.Context(), func(tx *node.Tx) error {
+			runs++
+			keys = nil
+			tx.Put("k/6", "")
+			for key := range tx.ScanBackward("k/", c.before) {
+				keys = append(keys, key)
+				if len(keys) == 3 {
+					break
+				}
+			}
+			tx.Delete("k/6")
+			if runs == 1 {
+				return n.Update(t.Context(), put(c.changed, ""))
+			}
+			return nil
+		})
+		if got := strings.Join(keys, " "); err != nil || got != c.want || runs != c.runs {
+			t.Errorf("before %q, with a write to %s: got %q in %d runs and error %v, want %q in %d",
+				c.before, c.changed, got, runs, err, c.want, c.runs)
+		}
+	}
+}
+
+func TestNotBefore(t *testing.T) {
+	t.Parallel()
+	n, _ := alone(t, node.Config{}, nil)
+	errDone := errors.New("done")
+	for name, transact := range map[string]func(context.Context, func(*node.Tx) error) error{
+		"Update": n.Update, "View": n.View, "Watch": n.Watch,
+	} {
+		var alarm time.Time
+		runs := 0
+		err := transact(t.Context(), func(tx *node.Tx) error {
+			runs++
+			tx.Get(name)
+			switch runs {
+			case 1: // a past time
+				return node.NotBefore(time.Time{})
+			case 2: // a change comes before the alarm
+				return errors.Join(node.NotBefore(time.Now().Add(time.Hour)), n.Update(t.Context(), put(name, "")))
+			case 3:
+				alarm = time.Now().Add(30 * time.Millisecond)
+				return node.NotBefore(alarm)
+			}
+			return errDone
+		})
+		if early := time.Until(alarm); err != errDone || early > 0 {
+			t.Errorf("%s = %v, %v before the alarm, want its function's error after the alarm", name, err, early)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		err = transact(ctx, func(*node.Tx) error {
+			cancel()
+			return node.NotBefore(time.Time{})
+		})
+		if !errors.Is(err, context.Canceled) {
+			t.Errorf("%s with an ended context = %v, want Canceled", name, err)
+		}
+	}
+}
+
+func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
+	t.Parallel()
+	n, _ := alone(t, node.Config{MaxValueBytes: 1 << 20, MaxDataBytes: 1 << 20}, nil)
+	view := func(_ context.Context, f func(*node.Tx) error) error { return n.ViewLocal(f) }
+	for name, c := range map[string]struct {
+		transact func(context.Context, func(*node.Tx) error) error
+		f        func(*node.Tx)
+	}{
+		"empty key":        {n.Update, func(tx *node.Tx) { tx.Put("", "") }},
+		"long key":         {n.Update, func(tx *node.Tx) { tx.Put(strings.Repeat("k", 5000), "") }},
+		"long value":       {n.Update, func(tx *node.Tx) { tx.Put("k", strings.Repeat("v", 2<<20)) }},
+		"short TTL":        {n.Update, func(tx *node.Tx) { tx.PutWithTTL("k", "", time.Millisecond) }},
+		"add on text":      {n.Update, func(tx *node.Tx) { tx.Put("k", "x"); tx.Add("k", 1) }},
+		"write in View":    {n.View, func(tx *node.Tx) { tx.Delete("k") }},
+		"write in Watch":   {n.Watch, func(tx *node.Tx) { tx.Delete("k") }},
+		"OnCommit in read": {view, func(tx *node.Tx) { tx.OnCommit(func() {}) }},
+		"many reads": {n.Update, func(tx *node.Tx) {
+			for i := range 10_001 {
+				tx.Get(strconv.Itoa(i))
+			}
+			tx.Put("k", "")
+		}},
+	} {
+		err := c.transact(t.Context(), func(tx *node.Tx) error { c.f(tx); return nil })
+		if !errors.Is(err, node.ErrInvalid) || !errors.Is(err, node.ErrNotApplied) {
+			t.Errorf("%s: got %v, want ErrInvalid and ErrNotApplied", name, err)
+		}
+	}
+	var err error
+	for i := 0; err == nil && i < 100; i++ {
+		err = n.Update(t.Context(), put(strconv.Itoa(i), strings.Repeat("v", 600<<10)))
+	}
+	if !errors.Is(err, node.ErrQuotaExceeded) || !errors.Is(err, node.ErrNotApplied) || errors.Is(err, node.ErrInvalid) {
+		t.Errorf("a full store: got %v, want only ErrQuotaExceeded and ErrNotApplied", err)
+	}
+	n.Close()
+	if err := n.Update(t.Context(), put("k", "")); !errors.Is(err, node.ErrNotApplied) || errors.Is(err, node.ErrInvalid) {
+		t.Errorf("a closed node: got %v, want only ErrNotApplied", err)
+	}
+}
+
+// A route that always conflicts is in the metrics and in the log. Its visitor learns no key.
+func TestContendedRouteIsExplained(t *testing.T) {
+	t.Parallel()
+	core, logs := observer.New(zap.WarnLevel)
+	const route = "POST /a/{id}"
+	n, url := alone(t, node.Config{Log: zap.New(core)}, func(n *node.Node) {
+		n.HandleTx(route, func(tx *node.Tx, _ http.ResponseWriter, r *http.Request) {
+			tx.Get("sessions/secret")
+			tx.Put("a", "")
+			// The wait takes some time, so that the 10 s of conflicts need little work.
+			until := time.Now().Add(200 * time.Millisecond)
+			err := n.Update(r.Context(), func(tx *node.Tx) error {
+				if time.Now().Before(until) {
+					return node.NotBefore(until)
+				}
+				tx.Put("sessions/secret", "")
+				return nil
+			})
+			if err != nil {
+				t.Error(err)
+			}
+		})
+	})
+	a := ask(t, "POST", url+"/a/1")
+	if a.Code() != "contended" || strings.Contains(a.Body, "sessions") {
+		t.Errorf("got %q, want contended without a key", a.Body)
+	}
+	entries := logs.FilterMessage("slow transaction").All()
+	if len(entries) != 1 {
+		t.Fatalf("the log has %d slow transactions, want 1", len(entries))
+	}
+	fields := entries[0].ContextMap()
+	runs := fields["runs"].(int64)
+	if fields["route"] != route || fields["conflict"] != "sessions/" || runs < 2 || fields["took"].(time.Duration) < 10*time.Second {
+		t.Errorf("the log has %v, want the route, the conflict sessions/, several runs and 10 s", fields)
+	}
+	own := prometheus.NewRegistry() // as a program on Open has one
+	own.MustRegister(n.Metrics())
+	got := []float64{
+		metric(t, own, "dengine_node_route_conflicts_total", route),
+		metric(t, own, "dengine_node_route_duration_seconds", "5xx", route),
+		metric(t, own, "dengine_node_leader"),
+	}
+	if want := []float64{float64(runs), 1, 1}; !slices.Equal(got, want) {
+		t.Errorf("conflicts, requests and leader = %v, want %v", got, want)
+	}
+}
