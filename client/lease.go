@@ -66,6 +66,27 @@ func (l *lease) put(ctx context.Context, conditions ...Op) error {
 	return nil
 }
 
+// adopt takes over the key of a put whose response was lost, and restarts its TTL. Another put would
+// change the ETag, and so fail again if its response were lost too.
+func (l *lease) adopt(ctx context.Context, etag uint64) error {
+	l.etag = etag
+	ctx, cancel := context.WithTimeout(ctx, l.ttl/2)
+	defer cancel()
+	return l.touch(ctx)
+}
+
+// touch restarts the TTL, if the key still has this client's ETag. The TTL counts from the first
+// attempt, because a response may belong to any of them.
+func (l *lease) touch(ctx context.Context) error {
+	sent := time.Now()
+	op := Op{key: l.key, fields: fields{"touch_base64": []byte(l.key), "ttl": l.ttl.String()}}
+	if _, err := l.client.transact(ctx, l.request(), If(l.key, l.etag), op); err != nil {
+		return err
+	}
+	l.renewed.Store(&sent)
+	return nil
+}
+
 // keep renews the key until ctx ends, and then returns nil. If the key is lost, it returns the reason.
 func (l *lease) keep(ctx context.Context) error {
 	for sleep(ctx, time.Until(l.timeAt(renewAt))) {
@@ -81,11 +102,9 @@ func (l *lease) renew(ctx context.Context) error {
 	ctx, cancel := context.WithDeadline(ctx, l.timeAt(loseAt))
 	defer cancel()
 	for {
-		sent := time.Now()
-		_, err := l.client.transact(ctx, l.request(), If(l.key, l.etag), touch(l.key, l.ttl))
+		err := l.touch(ctx)
 		switch {
 		case err == nil:
-			l.renewed.Store(&sent)
 			return nil
 		case errors.Is(err, ErrConditionFailed):
 			return errReplaced

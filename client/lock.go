@@ -58,11 +58,11 @@ func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration)
 	return nil, err
 }
 
-// acquire writes the key once no other client has it. Its writes end with late, and all else with ctx.
+// acquire writes the key once no other client has it. Its puts end with late, and all else with ctx.
 func (l *lease) acquire(ctx, late context.Context, wait time.Duration) error {
 	waiting, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	var firstFailure time.Time // of the puts, which give up sooner than other requests
+	var firstFailure time.Time // of the writes, which give up sooner than other requests
 	for {
 		it, err := l.client.Get(ctx, l.key)
 		if outlast(waiting, l.key, err) {
@@ -83,7 +83,11 @@ func (l *lease) acquire(ctx, late context.Context, wait time.Duration) error {
 			}
 			continue
 		}
-		err = l.put(late, If(l.key, it.ETag))
+		if it.ETag == 0 {
+			err = l.put(late, If(l.key, 0))
+		} else {
+			err = l.adopt(ctx, it.ETag)
+		}
 		if errors.Is(err, ErrConditionFailed) || outlast(waiting, l.key, err) {
 			continue
 		}

@@ -64,7 +64,7 @@ func (c *Client) get(ctx context.Context, key string, r request) (Item, error) {
 		return Item{}, err
 	}
 	if len(p.Items) != 1 {
-		return Item{}, unexpected(p.Items)
+		return Item{}, unexpected("no item")
 	}
 	return p.Items[0].item(), nil
 }
@@ -105,7 +105,7 @@ func (c *Client) waitOnce(ctx context.Context, key string, etag uint64) (Item, e
 	}
 	it := Item{Key: key, Value: string(resp.body), ETag: parseETag(resp.header.Get("ETag"))}
 	if it.ETag == 0 {
-		return Item{}, unexpected(resp.body)
+		return Item{}, unexpected("no ETag")
 	}
 	return it, nil
 }
@@ -117,7 +117,11 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Item, error]
 		query := "prefix=" + url.QueryEscape(prefix)
 		for {
 			var p page
-			if err := c.call(ctx, request{path: "/kv?limit=1000&" + query}, &p); err != nil {
+			err := c.call(ctx, request{path: "/kv?limit=1000&" + query}, &p)
+			if err == nil && p.Items == nil {
+				err = unexpected("no items")
+			}
+			if err != nil {
 				yield(Item{}, err)
 				return
 			}

@@ -46,13 +46,14 @@ func (c *Client) call(ctx context.Context, r request, result any) error {
 		return err
 	}
 	if err := json.Unmarshal(resp.body, result); err != nil {
-		return unexpected(resp.body)
+		return unexpected("no JSON")
 	}
 	return nil
 }
 
-func unexpected(response any) error {
-	return fmt.Errorf("the response is not one of dengine, check the url: %.100q", fmt.Sprintf("%s", response))
+// unexpected returns the error for a response that dengine would not send.
+func unexpected(fault string) error {
+	return fmt.Errorf("the response has %s, so the server may not be dengine: check the url", fault)
 }
 
 // send repeats a request at one server after the other, until one decides it. Each status but 200

@@ -97,7 +97,7 @@ func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 			return nil, err
 		}
 		if p.Since == "" {
-			return nil, unexpected("a list without a position")
+			return nil, unexpected("no position")
 		}
 		for _, wire := range p.Items {
 			it := wire.item()

@@ -62,11 +62,6 @@ func Add(key string, n int64) Op {
 	return Op{key: key, fields: fields{"add_base64": []byte(key), "by": n}}
 }
 
-// touch restarts the TTL of a key, and keeps its ETag.
-func touch(key string, ttl time.Duration) Op {
-	return Op{key: key, fields: fields{"touch_base64": []byte(key), "ttl": ttl.String()}}
-}
-
 // Put stores a value as the function [Put] does, and returns its ETag. The errors are those of Do.
 func (c *Client) Put(ctx context.Context, key, value string, ttl time.Duration) (etag uint64, err error) {
 	results, err := c.Do(ctx, Put(key, value, ttl))
@@ -115,7 +110,7 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Item, er
 		return nil, err
 	}
 	if len(body.Results) != len(keys) {
-		return nil, unexpected(body.Results)
+		return nil, unexpected("a wrong number of results")
 	}
 	results := make([]Item, len(keys))
 	for i, w := range body.Results {

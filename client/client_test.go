@@ -1,0 +1,98 @@
+package client_test
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/internal/buildinfo"
+)
+
+func TestInvalidSettings(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		cfg  client.Config
+		want string
+	}{
+		{client.Config{URLs: []string{""}}, "want one HOST:PORT"},
+		{client.Config{URLs: []string{"a:1,b:1"}}, "want one HOST:PORT"},
+		{client.Config{URLs: []string{"ftp://a"}}, "want one HOST:PORT"},
+		{client.Config{Token: "a\nb"}, "line break"},
+		{client.Config{Timeout: -time.Second}, "positive"},
+		{client.Config{Certs: "missing"}, "missing/ca.crt"},
+		{client.Config{Certs: ".", Transport: http.DefaultTransport}, "both"},
+	} {
+		if _, err := client.New(c.cfg); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%+v: got %v, want an error with %q", c.cfg, err, c.want)
+		}
+	}
+}
+
+// A server that answers 200 to everything is not taken for a cluster.
+func TestForeignServer(t *testing.T) {
+	t.Parallel()
+	for _, body := range []string{"<html>", "{}"} {
+		db := connect(t, 0, func(*http.Request) (*http.Response, error) { return respond(http.StatusOK, body) })
+		errs := map[string]error{}
+		_, errs["Get"] = db.Get(t.Context(), "a")
+		_, errs["Wait"] = db.Wait(t.Context(), "a", 0)
+		_, errs["Put"] = db.Put(t.Context(), "a", "", 0)
+		for _, err := range db.List(t.Context(), "") {
+			errs["List"] = err
+		}
+		for _, err := range db.Watch(t.Context(), "") {
+			errs["Watch"] = err
+			break
+		}
+		for _, name := range []string{"Get", "Wait", "Put", "List", "Watch"} {
+			if err := errs[name]; err == nil || !strings.Contains(err.Error(), "check the url") {
+				t.Errorf("%s with the response %s: got %v, want advice to check the url", name, body, err)
+			}
+		}
+	}
+}
+
+func TestChangeCostsNoCopyOfAllKeys(t *testing.T) {
+	const keys, changes = 20_000, 100
+	all := strings.Builder{}
+	for i := range keys {
+		fmt.Fprintf(&all, `{"key":"%d","etag":"1"},`, i)
+	}
+	etag := 1
+	db := connect(t, 0, func(*http.Request) (*http.Response, error) {
+		etag++
+		defer all.Reset()
+		return respond(http.StatusOK, fmt.Sprintf(`{"items":[%s{"key":"x","etag":"%d"}],"since":"s"}`, all.String(), etag))
+	})
+	var before, after runtime.MemStats
+	states := 0
+	for items, err := range db.Watch(t.Context(), "") {
+		if err != nil || len(items) != keys+1 {
+			t.Fatalf("got %d keys and the error %v, want %d keys", len(items), err, keys+1)
+		}
+		if states == 0 {
+			runtime.ReadMemStats(&before)
+		}
+		if states == changes {
+			break
+		}
+		states++
+	}
+	runtime.ReadMemStats(&after)
+	if each := (after.TotalAlloc - before.TotalAlloc) / changes; each > 100_000 {
+		t.Errorf("a change allocates %d bytes, limit is 100,000", each)
+	}
+}
+
+func TestVersionOfThePythonModule(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("python/pyproject.toml")
+	if want := fmt.Sprintf("version = %q\n", buildinfo.Version()); err != nil || !strings.Contains(string(text), want) {
+		t.Errorf("python/pyproject.toml lacks the line %q (error: %v)", want, err)
+	}
+}

@@ -1,0 +1,204 @@
+package client_test
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"net/url"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// driver runs a command with one client, and returns the result as text. The words of commands and
+// results are escaped as in a query, and durations are seconds.
+type driver func(command string) string
+
+// newDriver starts a client that ends with the test.
+type newDriver func(*testing.T, client.Config) driver
+
+func newPythonDriver(t *testing.T, cfg client.Config) driver {
+	// -B writes no files into the checkout, and -S hides all packages but the standard library.
+	cmd := exec.CommandContext(t.Context(), "python3", "-B", "-S", "-W", "error", "testdata/driver.py",
+		strings.Join(cfg.URLs, ","), cfg.Token, cfg.Certs, fmt.Sprint(cfg.Timeout.Seconds()))
+	cmd.Env = append(harness.QuietEnv(t.TempDir()), "PYTHONPATH=python")
+	cmd.Stderr = t.Output()
+	stdin, _ := cmd.StdinPipe()
+	stdout, _ := cmd.StdoutPipe()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() })
+	replies := bufio.NewReader(stdout)
+	return func(command string) string {
+		fmt.Fprintln(stdin, command)
+		reply, err := replies.ReadString('\n')
+		if err != nil {
+			return "python has ended"
+		}
+		return strings.TrimSuffix(reply, "\n")
+	}
+}
+
+type goDriver struct {
+	t          *testing.T
+	db         *client.Client
+	next       func() ([]client.Item, error, bool)
+	lock       *client.Lock
+	unregister func() error
+}
+
+func newGoDriver(t *testing.T, cfg client.Config) driver {
+	db, err := client.New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := &goDriver{t: t, db: db}
+	return func(command string) string {
+		var words [4]string
+		for i, word := range strings.Fields(command) {
+			words[i], _ = url.QueryUnescape(word)
+		}
+		reply, err := d.run(t.Context(), words[0], words[1], words[2], words[3])
+		var refusal client.Error
+		switch {
+		case err == nil:
+			return reply
+		case errors.Is(err, client.ErrConditionFailed):
+			return "condition failed"
+		case errors.Is(err, client.ErrUnavailable):
+			return "unavailable"
+		case errors.Is(err, client.ErrLockLost):
+			return "lock lost"
+		case errors.As(err, &refusal):
+			return "refused " + refusal.Code
+		}
+		return "error"
+	}
+}
+
+func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (string, error) {
+	var err error
+	switch verb {
+	case "get":
+		it, err := d.db.Get(ctx, key)
+		if it.ETag == 0 {
+			return "absent", err
+		}
+		return escape(it.Value), err
+	case "list":
+		var items []client.Item
+		for it, err := range d.db.List(ctx, key) {
+			if err != nil {
+				return "", err
+			}
+			items = append(items, it)
+		}
+		return show(items), nil
+	case "add":
+		return firstValue(d.db.Do(ctx, client.Add(key, number(value))))
+	case "delete-prefix":
+		return firstValue(d.db.Do(ctx, client.DeletePrefix(key)))
+	case "next":
+		items, err, _ := d.next()
+		return show(items), err
+	case "put":
+		_, err = d.db.Put(ctx, key, value, 0)
+	case "put-if":
+		_, err = d.db.Do(ctx, client.If(key, uint64(number(third))), client.Put(key, value, 0))
+	case "put-locked":
+		_, err = d.db.Do(ctx, d.lock.Check(), client.Put(key, value, 0))
+	case "delete":
+		err = d.db.Delete(ctx, key)
+	case "delete-if":
+		_, err = d.db.Do(ctx, client.If(key, uint64(number(value))), client.Delete(key))
+	case "watch":
+		d.pull(sortedStates(d.db.Watch(ctx, key)))
+	case "changes":
+		d.pull(d.db.Changes(ctx, key))
+	case "lock":
+		d.lock, err = d.db.Lock(ctx, key, seconds(value), seconds(third))
+	case "await-loss":
+		<-d.lock.Context.Done()
+		if cause := context.Cause(d.lock.Context); !errors.Is(cause, client.ErrLockLost) {
+			err = cause
+		}
+	case "release":
+		err = d.lock.Release()
+	case "register":
+		ctx, cancel := context.WithCancel(ctx)
+		ended := make(chan error, 1)
+		go func() { ended <- d.db.Register(ctx, key, value, seconds(third)) }()
+		d.unregister = func() error {
+			cancel()
+			return <-ended
+		}
+	case "unregister":
+		err = d.unregister()
+	default:
+		return "no command " + verb, nil
+	}
+	return "ok", err
+}
+
+func (d *goDriver) pull(stream iter.Seq2[[]client.Item, error]) {
+	next, stop := iter.Pull2(stream)
+	d.next = next
+	d.t.Cleanup(func() {
+		if !d.t.Failed() { // otherwise a call of next may still run
+			stop()
+		}
+	})
+}
+
+func sortedStates(states iter.Seq2[map[string]client.Item, error]) iter.Seq2[[]client.Item, error] {
+	byKey := func(a, b client.Item) int { return strings.Compare(a.Key, b.Key) }
+	return func(yield func([]client.Item, error) bool) {
+		for items, err := range states {
+			if !yield(slices.SortedFunc(maps.Values(items), byKey), err) {
+				return
+			}
+		}
+	}
+}
+
+func firstValue(results []client.Item, err error) (string, error) {
+	if err != nil {
+		return "", err
+	}
+	return results[0].Value, nil
+}
+
+func number(text string) int64 {
+	n, _ := strconv.ParseInt(text, 10, 64)
+	return n
+}
+
+func seconds(text string) time.Duration {
+	d, _ := time.ParseDuration(text + "s")
+	return d
+}
+
+func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "%2F", "/") }
+
+// show returns KEY=VALUE for each item, or -KEY for a deleted one.
+func show(items []client.Item) string {
+	var words []string
+	for _, it := range items {
+		if it.ETag == 0 {
+			words = append(words, "-"+escape(it.Key))
+		} else {
+			words = append(words, escape(it.Key)+"="+escape(it.Value))
+		}
+	}
+	return strings.Join(words, " ")
+}

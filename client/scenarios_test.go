@@ -1,0 +1,379 @@
+package client_test
+
+import (
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// scenarios is what both clients must do alike.
+var scenarios = map[string]func(*stage){
+	"keys":                     keys,
+	"keys that are no text":    keysThatAreNoText,
+	"dead first address":       deadFirstAddress,
+	"lost responses":           lostResponses,
+	"refusal after a loss":     refusalAfterALoss,
+	"lost responses of a lock": lostResponsesOfALock,
+	"lock that is held":        lockThatIsHeld,
+	"lock that is taken away":  lockThatIsTakenAway,
+	"lock that is cut off":     lockThatIsCutOff,
+	"registration":             registration,
+	"long outage":              longOutage,
+	"pages":                    pages,
+	"too_old":                  tooOld,
+	"tokens and TLS":           tokensAndTLS,
+}
+
+func TestScenarios(t *testing.T) {
+	cluster := nodetest.Start(t, nil)
+	other, err := client.New(client.Config{URLs: []string{cluster.URL}, Timeout: harness.Patience})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var count atomic.Int32
+	run := func(t *testing.T, newDriver newDriver, name string, scenario func(*stage)) {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			prefix := fmt.Sprintf("s%d/", count.Add(1))
+			scenario(&stage{t: t, url: cluster.URL, prefix: prefix, newDriver: newDriver, other: other})
+		})
+	}
+	for language, newDriver := range map[string]newDriver{"Go": newGoDriver, "Python": newPythonDriver} {
+		t.Run(language, func(t *testing.T) {
+			t.Parallel()
+			if _, err := harness.Find("python3"); err != nil && language == "Python" {
+				harness.Skip(t, err)
+			}
+			for name, scenario := range scenarios {
+				run(t, newDriver, name, scenario)
+			}
+			if language == "Python" {
+				run(t, newDriver, "fork", fork)
+			}
+		})
+	}
+}
+
+func keys(s *stage) {
+	c := s.connect(s.url)
+	c.want("get @a", "absent")
+	c.want("put-if @a 1 0", "ok")
+	c.want("put-if @a 2 0", "condition failed")
+	etag := fmt.Sprint(s.get("@a").ETag)
+	c.want("put-if @a x "+etag, "ok")
+	c.want("delete-if @a "+etag, "condition failed")
+	c.want("add @a 1", "refused not_a_number")
+	c.want("add @n -7", "-7")
+	c.want("put @empty", "ok")
+	c.want("list @", "@a=x @empty= @n=-7")
+	c.want("get @empty", "")
+	c.want("delete @a", "ok")
+	c.want("delete-prefix @", "2")
+	c.want("put", "refused bad_request")
+}
+
+func keysThatAreNoText(s *stage) {
+	c := s.connect(s.url)
+	odd := escape("\xff/../a//b c?%+&\x00é")
+	c.want("put @"+odd+" "+odd, "ok")
+	c.want("get @"+odd, odd)
+	c.want("list @%FF", "@"+odd+"="+odd)
+	if got := s.get("@\xff/../a//b c?%+&\x00é").Value; escape(got) != odd {
+		s.t.Errorf("another client reads %q, want %s", got, odd)
+	}
+	c.want("changes @%FF", "ok")
+	c.want("next", "@"+odd+"="+odd)
+	c.want("delete @"+odd, "ok")
+	c.want("next", "-@"+odd)
+	c.want("lock @"+odd+" 3600 0", "ok")
+	s.connect(s.url).want("lock @"+odd+" 3600 0.2", "condition failed")
+	c.want("release", "ok")
+}
+
+// The client goes past addresses that refuse connections, fail or hang, and stays with the good one.
+func deadFirstAddress(s *stage) {
+	var failures atomic.Int32
+	urls := []string{harness.FreePorts(s.t, 1)[0]}
+	for _, f := range []fate{loseRequest, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout} {
+		urls = append(urls, s.proxy(func(*http.Request, string) fate {
+			failures.Add(1)
+			return f
+		}))
+	}
+	c := s.connect(append(urls, s.url)...)
+	c.want("put @a 1", "ok")
+	c.want("get @a", "1")
+	if n := failures.Load(); n != 4 {
+		s.t.Errorf("the broken addresses got %d requests, want 4", n)
+	}
+	hung := s.proxy(func(*http.Request, string) fate { return hang })
+	s.connect(hung, s.url).want("get @a", "1")
+}
+
+// losingProxy loses the response to every other copy of each write, from the first one on. It passes
+// each request to look.
+func losingProxy(s *stage, look func(r *http.Request, body string)) string {
+	copies := map[string]int{}
+	return s.proxy(func(r *http.Request, body string) fate {
+		look(r, body)
+		copies[body]++
+		if r.URL.Path == "/kv/txn" && copies[body]%2 == 1 {
+			return loseResponse
+		}
+		return forward
+	})
+}
+
+// Each result would be another one if the write were executed twice.
+func lostResponses(s *stage) {
+	c := s.connect(losingProxy(s, func(*http.Request, string) {}))
+	c.want("put-if @a 1 0", "ok")
+	c.want("add @n 5", "5")
+	c.want("get @n", "5")
+	c.want(fmt.Sprint("delete-if @a ", s.get("@a").ETag), "ok")
+	c.want("delete-prefix @", "1")
+}
+
+// A 401 says nothing about the copy that was sent before the token expired.
+func refusalAfterALoss(s *stage) {
+	next := loseResponse
+	c := s.connect(s.proxy(func(*http.Request, string) fate {
+		now := next
+		next = http.StatusUnauthorized
+		return now
+	}))
+	c.want("put @a 1", "unavailable")
+	c.want("put @a 2", "refused ")
+}
+
+func lostResponsesOfALock(s *stage) {
+	var renewals atomic.Int32
+	url := losingProxy(s, func(r *http.Request, body string) {
+		if r.Header.Get("Idempotency-Key") != "" {
+			s.t.Errorf("%s has an Idempotency-Key, so it would fail if their table were full", body)
+		}
+		if strings.Contains(body, "touch") {
+			renewals.Add(1)
+		}
+	})
+	c := s.connect(url)
+	c.want("register @web up 3600", "ok")
+	s.awaitValue("@web", "up")
+	c.want("unregister", "ok")
+	s.wantAbsent("@web")
+
+	c.want("lock @a 15 0", "ok")
+	before := renewals.Load()
+	harness.Until(s.t, "a repeated renewal", func() bool { return renewals.Load() >= before+2 })
+	c.want("release", "ok")
+	s.wantAbsent("locks/@a")
+}
+
+func lockThatIsHeld(s *stage) {
+	var waits atomic.Int32
+	holder := s.connect(s.url)
+	waiter := s.connect(s.proxy(func(r *http.Request, _ string) fate {
+		if r.URL.Query().Has("wait") {
+			waits.Add(1)
+		}
+		return forward
+	}))
+	holder.want("lock @a 3600 0", "ok")
+	waiter.want("lock @a 3600 0", "condition failed")
+	taken := waiter.begin("lock @a 3600 3600")
+	harness.Until(s.t, "a wait for the lock", func() bool { return waits.Load() > 0 })
+	holder.want("put-locked @by holder", "ok")
+	holder.want("release", "ok")
+	taken("ok")
+	holder.want("release", "ok")
+	holder.want("put-locked @by holder", "condition failed")
+	waiter.want("put-locked @by waiter", "ok")
+	waiter.want("release", "ok")
+}
+
+func lockThatIsTakenAway(s *stage) {
+	c := s.connect(s.url)
+	c.want("lock @between-renewals 3600 0", "ok")
+	s.do(s.put("locks/@between-renewals", "thief"))
+	c.want("put-locked @a 1", "condition failed")
+	c.want("release", "lock lost")
+	if got := s.get("locks/@between-renewals").Value; got != "thief" {
+		s.t.Errorf("after the release, the next holder's key has %q, want thief", got)
+	}
+	c.want("lock @at-a-renewal 3 60", "ok")
+	s.do(client.Delete(s.key("locks/@at-a-renewal")))
+	c.want("await-loss", "ok")
+	c.want("release", "lock lost")
+}
+
+// A lock without renewals is lost, even if its key still exists.
+func lockThatIsCutOff(s *stage) {
+	c := s.connect(s.proxy(func(_ *http.Request, body string) fate {
+		if strings.Contains(body, "touch") {
+			return hang
+		}
+		return forward
+	}))
+	c.want("lock @a 2 60", "ok")
+	c.want("await-loss", "ok")
+	c.want("release", "lock lost")
+}
+
+func registration(s *stage) {
+	c := s.connect(s.url)
+	c.want("register @web up 3", "ok")
+	s.awaitValue("@web", "up")
+	s.do(client.Delete(s.key("@web")))
+	s.awaitValue("@web", "up")
+	c.want("unregister", "ok")
+	s.wantAbsent("@web")
+}
+
+// Requests fail after their timeout, while watches, waits for a lock and registrations go on.
+func longOutage(s *stage) {
+	var isDown atomic.Bool
+	var all []*atomic.Int32
+	connect := func() subject {
+		failures := new(atomic.Int32)
+		all = append(all, failures)
+		url := s.proxy(func(*http.Request, string) fate {
+			if !isDown.Load() {
+				return forward
+			}
+			failures.Add(1)
+			return http.StatusServiceUnavailable
+		})
+		return s.connectWith(client.Config{URLs: []string{url}, Timeout: 50 * time.Millisecond})
+	}
+	watcher, waiter, service, writer := connect(), connect(), connect(), connect()
+	watcher.want("watch @flags/", "ok")
+	watcher.want("next", "")
+	isDown.Store(true)
+	changed := watcher.begin("next")
+	locked := waiter.begin("lock @a 3600 3600")
+	service.want("register @web up 3", "ok")
+	writer.want("put @a 1", "unavailable")
+	writer.want("get @a", "unavailable")
+	writer.want("lock @b 3600 0", "unavailable")
+	// The pauses between 8 attempts add up to more than the timeout.
+	for _, failures := range all[:3] {
+		harness.Until(s.t, "attempts beyond the timeout", func() bool { return failures.Load() >= 8 })
+	}
+	s.do(s.put("@flags/a", "1"))
+	isDown.Store(false)
+	changed("@flags/a=1")
+	locked("ok")
+	s.awaitValue("@web", "up")
+	waiter.want("release", "ok")
+	service.want("unregister", "ok")
+}
+
+// A list has all pages. A watch shows no state that mixes pages, and later reads only changes.
+func pages(s *stage) {
+	var puts []client.Op
+	var items []string
+	for i := 1000; i < 2100; i++ {
+		puts = append(puts, s.put(fmt.Sprint("@", i), "x"))
+		items = append(items, fmt.Sprint("@", i, "=x"))
+	}
+	s.do(puts...)
+	var reads, fullReads atomic.Int32
+	c := s.connect(s.proxy(func(r *http.Request, _ string) fate {
+		if query := r.URL.Query(); query.Has("since") && query.Get("since") == "" {
+			fullReads.Add(1)
+		}
+		if r.URL.Query().Has("since") && reads.Add(1) == 2 {
+			if _, err := s.other.Do(r.Context(), s.put("@1000", "y"), s.put("@2099", "y")); err != nil {
+				s.t.Error(err)
+			}
+		}
+		return forward
+	}))
+	c.want("list @", strings.Join(items, " "))
+	c.want("changes @", "ok")
+	c.want("next", "@1000=y "+strings.Join(items[1:len(items)-1], " ")+" @2099=y")
+	s.do(s.put("@1500", "z"), client.Delete(s.key("@1400")), client.Delete(s.key("@never")))
+	c.want("next", "-@1400 @1500=z")
+	if n := fullReads.Load(); n != 1 {
+		s.t.Errorf("the watch has read all keys %d times, want once", n)
+	}
+}
+
+// After too_old, a watch finds the keys that were deleted meanwhile, and reports only differences.
+func tooOld(s *stage) {
+	s.do(s.put("@a", "1"), s.put("@b", "1"), s.put("@c", "1"))
+	url := s.proxy(func(r *http.Request, _ string) fate {
+		if query := r.URL.Query(); query.Get("since") != "" {
+			query.Set("since", "forgotten")
+			r.URL.RawQuery = query.Encode()
+		}
+		return forward
+	})
+	states, changes := s.connect(url), s.connect(url)
+	states.want("watch @", "ok")
+	states.want("next", "@a=1 @b=1 @c=1")
+	changes.want("changes @", "ok")
+	changes.want("next", "@a=1 @b=1 @c=1")
+	s.do(client.Delete(s.key("@a")), s.put("@b", "2"))
+	states.want("next", "@b=2 @c=1")
+	changes.want("next", "-@a @b=2")
+}
+
+func tokensAndTLS(s *stage) {
+	dir := s.t.TempDir()
+	for _, ca := range []string{"ours", "foreign"} {
+		if _, err := certs.Issue(filepath.Join(dir, ca), time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	line, secret, err := access.New("shop", "read:shop/", "write:shop/", "read:locks/", "write:locks/")
+	if err == nil {
+		err = os.WriteFile(filepath.Join(dir, "tokens"), []byte(line), 0o600)
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	ports := harness.FreePorts(s.t, 3)
+	ours := filepath.Join(dir, "ours", "n1")
+	n, err := node.Open(node.Config{
+		ID: "n1", DataDir: filepath.Join(dir, "data"), Certs: ours, Tokens: filepath.Join(dir, "tokens"), KVAPI: true,
+		InitialCluster: []node.Member{{ID: "n1", Raft: ports[0], HTTP: ports[1], Health: ports[2]}},
+	}, nil)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { _ = n.Close() })
+	urls := []string{strings.Replace(ports[1], "127.0.0.1", "localhost", 1)}
+
+	c := s.connectWith(client.Config{URLs: urls, Certs: ours, Token: secret})
+	c.want("put shop/a 1", "ok")
+	c.want("lock a 3600 0", "ok")
+	c.want("release", "ok")
+	c.want("put other 1", "refused forbidden")
+	c.want("watch other", "ok")
+	c.want("next", "refused forbidden")
+	s.connectWith(client.Config{URLs: urls, Certs: ours, Token: "dng_wrong"}).want("lock a 3600 3600", "refused unauthorized")
+
+	// A certificate that is not trusted is no outage, so it ends even a watch.
+	c = s.connectWith(client.Config{URLs: urls, Certs: filepath.Join(dir, "foreign", "n1"), Token: secret})
+	c.want("watch shop/", "ok")
+	c.want("next", "error")
+}
+
+// Servers such as gunicorn fork after the client was made.
+func fork(s *stage) {
+	s.do(s.put("@a", "1"), s.put("@b", "2"))
+	s.connect(s.url).want("get-after-fork @a @b", "ok")
+}

@@ -1,0 +1,146 @@
+package client_test
+
+import (
+	"bytes"
+	"cmp"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// stage is what one scenario has for one language. In commands, results and keys, @ stands for a
+// prefix that no other scenario uses.
+type stage struct {
+	t         *testing.T
+	url       string // of the cluster's balancer
+	prefix    string
+	newDriver newDriver
+	other     *client.Client // for the changes that other clients make
+}
+
+// subject is a client under test.
+type subject struct {
+	stage *stage
+	run   driver
+}
+
+func (s *stage) key(name string) string { return strings.ReplaceAll(name, "@", s.prefix) }
+
+// connect starts a client with these addresses.
+func (s *stage) connect(urls ...string) subject { return s.connectWith(client.Config{URLs: urls}) }
+
+func (s *stage) connectWith(cfg client.Config) subject {
+	cfg.Timeout = cmp.Or(cfg.Timeout, harness.Patience)
+	return subject{s, s.newDriver(s.t, cfg)}
+}
+
+// do executes a transaction of another client.
+func (s *stage) do(ops ...client.Op) {
+	s.t.Helper()
+	if _, err := s.other.Do(s.t.Context(), ops...); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *stage) put(key, value string) client.Op { return client.Put(s.key(key), value, 0) }
+
+// get reads a key as another client.
+func (s *stage) get(key string) client.Item {
+	s.t.Helper()
+	it, err := s.other.Get(s.t.Context(), s.key(key))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return it
+}
+
+func (s *stage) awaitValue(key, value string) {
+	s.t.Helper()
+	harness.Until(s.t, "the value of "+key, func() bool { return s.get(key).Value == value })
+}
+
+func (s *stage) wantAbsent(key string) {
+	s.t.Helper()
+	if it := s.get(key); it.ETag != 0 {
+		s.t.Errorf("%s has the value %q, want no such key", it.Key, it.Value)
+	}
+}
+
+// want runs a command, and checks its result.
+func (c subject) want(command, result string) {
+	c.stage.t.Helper()
+	c.begin(command)(result)
+}
+
+// begin starts a command, and returns a function that waits for its result and checks it.
+func (c subject) begin(command string) (want func(result string)) {
+	replies := make(chan string, 1)
+	go func() { replies <- c.run(c.stage.key(command)) }()
+	return func(result string) {
+		t := c.stage.t
+		t.Helper()
+		select {
+		case got := <-replies:
+			if want := c.stage.key(result); got != want {
+				t.Fatalf("%s: got %.300q, want %.300q", command, got, want)
+			}
+		case <-time.After(harness.Patience):
+			t.Fatalf("%s: no result after %v, want %.300q", command, harness.Patience, result)
+		}
+	}
+}
+
+// fate is what a proxy does with a request. Any other value is a status that the proxy responds with.
+type fate int
+
+const (
+	forward      fate = iota
+	loseRequest       // close the connection
+	loseResponse      // forward the request, and close the connection
+	hang              // never respond
+)
+
+// proxy returns the address of a proxy to the cluster. It calls decide for one request at a time, with
+// its body. decide may change the request.
+func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
+	target, _ := url.Parse(s.url)
+	cluster := httputil.NewSingleHostReverseProxy(target)
+	cluster.ErrorLog = log.New(io.Discard, "", 0)
+	var mu sync.Mutex
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		mu.Lock()
+		decided := decide(r, string(body))
+		mu.Unlock()
+		switch decided {
+		case forward:
+			cluster.ServeHTTP(w, r)
+			return
+		case loseResponse:
+			cluster.ServeHTTP(httptest.NewRecorder(), r)
+		case hang:
+			<-r.Context().Done()
+		case loseRequest:
+		default:
+			w.WriteHeader(int(decided))
+			return
+		}
+		panic(http.ErrAbortHandler)
+	}))
+	s.t.Cleanup(func() {
+		server.CloseClientConnections()
+		server.Close()
+	})
+	return server.URL
+}

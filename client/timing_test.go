@@ -1,0 +1,200 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/dengine/dengine/client"
+)
+
+// These tests run in virtual time, so a function stands in for the cluster.
+type transport func(*http.Request) (*http.Response, error)
+
+func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+func connect(t *testing.T, timeout time.Duration, f transport) *client.Client {
+	db, err := client.New(client.Config{URLs: []string{"a:1", "b:1"}, Transport: f, Timeout: timeout})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return db
+}
+
+func respond(status int, body string) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	w.WriteHeader(status)
+	_, _ = w.WriteString(body)
+	return w.Result(), nil
+}
+
+// respondAfter responds after a delay, unless the client gives up.
+func respondAfter(r *http.Request, delay time.Duration, body string) (*http.Response, error) {
+	select {
+	case <-r.Context().Done():
+		return nil, r.Context().Err()
+	case <-time.After(delay):
+		return respond(http.StatusOK, body)
+	}
+}
+
+const written = `{"results":[{"etag":"\"7\""}]}`
+
+func TestTimeForRetries(t *testing.T) {
+	// A write that outlasted the cluster's memory of its Idempotency-Key could be executed twice.
+	for timeout, want := range map[time.Duration]time.Duration{0: 15 * time.Second, time.Hour: 5 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			db := connect(t, timeout, func(*http.Request) (*http.Response, error) { return respond(http.StatusGatewayTimeout, "") })
+			began := time.Now()
+			err := db.Delete(t.Context(), "a")
+			if took := time.Since(began); !errors.Is(err, client.ErrUnavailable) || took < want || took > want+time.Second {
+				t.Errorf("timeout %v: got %v after %v, want ErrUnavailable after %v", timeout, err, took, want)
+			}
+		})
+	}
+}
+
+func TestSlowClusterTakesWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := connect(t, 0, func(r *http.Request) (*http.Response, error) { return respondAfter(r, 8*time.Second, written) })
+		if _, err := db.Put(t.Context(), "a", "1", 0); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+type slowReader struct {
+	ctx  context.Context
+	from io.Reader
+}
+
+func (r slowReader) Read(p []byte) (int, error) {
+	select {
+	case <-r.ctx.Done():
+		return 0, r.ctx.Err()
+	case <-time.After(4 * time.Second):
+		return r.from.Read(p[:1])
+	}
+}
+
+func TestSlowDownloadGoesOn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
+			body := slowReader{r.Context(), strings.NewReader(`{"items":[{"key":"a","found":false}]}`)}
+			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}, nil
+		})
+		if _, err := db.Get(t.Context(), "a"); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// lockServer has one key. Its writes take a while, and are executed even if the client gives up.
+type lockServer struct {
+	writeTime time.Duration
+	began     time.Time
+
+	mu       sync.Mutex
+	value    string // in base64
+	isDown   bool
+	renewals []time.Duration // since began
+}
+
+var valueField = regexp.MustCompile(`"value_base64":"(.*?)"`)
+
+func (s *lockServer) roundTrip(r *http.Request) (*http.Response, error) {
+	text, _ := io.ReadAll(r.Body)
+	s.mu.Lock()
+	isDown, value := s.isDown, s.value
+	s.mu.Unlock()
+	switch {
+	case isDown:
+		return respondAfter(r, time.Hour, "")
+	case r.URL.Path == "/kv/get" && value == "":
+		return respond(http.StatusOK, `{"items":[{}]}`)
+	case r.URL.Path == "/kv/get":
+		return respond(http.StatusOK, `{"items":[{"etag":"7","value_base64":"`+value+`"}]}`)
+	}
+	time.AfterFunc(s.writeTime-time.Nanosecond, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if put := valueField.FindSubmatch(text); put != nil {
+			s.value = string(put[1])
+		} else if strings.Contains(string(text), "touch") {
+			s.renewals = append(s.renewals, time.Since(s.began).Round(time.Second))
+		} else {
+			s.value = ""
+		}
+	})
+	return respondAfter(r, s.writeTime, written)
+}
+
+func TestLockTimes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &lockServer{writeTime: time.Second, began: time.Now()}
+		lock, err := connect(t, 0, s.roundTrip).Lock(t.Context(), "a", 100*time.Second, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		time.AfterFunc(70*time.Second, func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.isDown = true
+		})
+		<-lock.Context.Done()
+		if want := []time.Duration{34 * time.Second, 67 * time.Second}; !slices.Equal(s.renewals, want) {
+			t.Errorf("renewals after %v, want %v", s.renewals, want)
+		}
+		// The TTL counts from the request of the last renewal, after 66 s, and not from its response.
+		if lost, expiry := time.Since(s.began), lock.Expiry().Sub(s.began); lost != 146*time.Second || expiry != 166*time.Second {
+			t.Errorf("lost after %v with an expiry after %v, want 2m26s and 2m46s", lost, expiry)
+		}
+		if err := lock.Release(); !errors.Is(err, client.ErrLockLost) {
+			t.Errorf("Release = %v, want ErrLockLost", err)
+		}
+	})
+}
+
+// A lock that was renewed in time is not lost because the cluster is down at its release.
+func TestReleaseInAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &lockServer{writeTime: time.Millisecond}
+		lock, err := connect(t, 0, s.roundTrip).Lock(t.Context(), "a", 2*time.Second, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.isDown = true
+		if err := lock.Release(); !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrLockLost) {
+			t.Errorf("Release = %v, want only ErrUnavailable", err)
+		}
+	})
+}
+
+func TestCanceledPutLeavesNoKey(t *testing.T) {
+	for name, call := range map[string]func(context.Context, *client.Client){
+		"Lock":     func(ctx context.Context, db *client.Client) { _, _ = db.Lock(ctx, "a", time.Hour, 0) },
+		"Register": func(ctx context.Context, db *client.Client) { _ = db.Register(ctx, "a", "up", time.Hour) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &lockServer{writeTime: time.Second}
+			ctx, cancel := context.WithTimeout(t.Context(), s.writeTime/2)
+			defer cancel()
+			call(ctx, connect(t, 0, s.roundTrip))
+			<-time.After(time.Minute)
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if s.value != "" {
+				t.Errorf("%s has left its key behind", name)
+			}
+		})
+	}
+}
