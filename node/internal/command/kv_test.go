@@ -12,12 +12,10 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/nodetest"
-	"github.com/dengine/dengine/test/harness"
 )
 
 // process is the test binary, running as dengine-node.
@@ -81,6 +79,8 @@ func TestKVAndLock(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *nodetest.Cluster){
 		"verbs": testVerbs, "watch": testWatch, "lost response": testLostResponse, "pages": testPages,
 		"turns": testLockTurns, "cut off": testLockCutOff, "taken away": testLockTakenAway, "signals": testLockSignals,
+		"own group": testLockOwnGroup, "whole group": testLockWholeGroup, "lost unnoticed": testLockLostUnnoticed,
+		"second signal": testLockSecondSignal, "cannot start": testLockCannotStart, "outage": testOutage,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -107,6 +107,8 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 		{[]string{"put", "v/n", "2", "--ttl", "1ms"}, 1, ""},
 		{[]string{"delete", "v/n", "--if-match", "999999"}, 3, ""},
 		{[]string{"delete", "v/", "--prefix"}, 1, ""},
+		{[]string{"delete", "v/n", "--if-locked"}, 1, ""}, // not under lock
+		{[]string{"put", "v/n", "2", "--ttl", "0"}, 1, ""},
 		{[]string{"delete", odd, "--certs", "missing"}, 1, ""}, // also a setting of the node
 		{[]string{"delete", odd}, 0, ""},
 		{[]string{"get", odd}, 2, ""},
@@ -153,43 +155,19 @@ func testPages(t *testing.T, c *nodetest.Cluster) {
 	start(t, c.URL, "kv", "list", "p/").ends(0, want)
 }
 
-func testLockTurns(t *testing.T, c *nodetest.Cluster) {
-	first := start(t, c.URL, "lock", "--ttl", "1h", "turns", "--", "sh", "-c", "echo $DENGINE_LOCK_TOKEN; read line; exit 7")
-	token := first.line()
-	second := start(t, c.URL, "lock", "turns", "--wait", "1m", "--", "echo", "--ttl", "-h")
-	start(t, c.URL, "kv", "get", "--etag", "locks/turns").ends(0, token+"\n")
-	start(t, c.URL, "lock", "--wait", "50ms", "turns", "--", "echo", "overlap").ends(75, "")
-	first.stdin.Close()
-	first.ends(7, "")
-	second.ends(0, "--ttl -h\n")
-}
-
-// A holder renews its lock. Without responses, it ends even a command that survives SIGTERM.
-func testLockCutOff(t *testing.T, c *nodetest.Cluster) {
-	var responses atomic.Int32
-	flaky := proxy(t, c.URL, func() bool { return responses.Add(1) > 2 })
-	holder := start(t, flaky.URL, "lock", "--ttl", "2s", "cut", "--", "sh", "-c", "trap '' TERM; sleep 60; echo survived")
-	holder.ends(76, "")
-	if n := responses.Load(); n < 3 {
-		t.Errorf("the holder has sent %d requests, want at least 3", n)
+// Commands that wait go on after an outage that is longer than --timeout.
+func testOutage(t *testing.T, c *nodetest.Cluster) {
+	start(t, c.URL, "kv", "put", "o/a", "on").ends(0, "")
+	run := func(args ...string) *process {
+		var responses atomic.Int32
+		down := proxy(t, c.URL, func() bool { return responses.Add(1) <= 6 })
+		return start(t, down.URL, append([]string{args[0], "--timeout", "1ms"}, args[1:]...)...)
 	}
-}
-
-func testLockTakenAway(t *testing.T, c *nodetest.Cluster) {
-	holder := start(t, c.URL, "lock", "--ttl", "4s", "away", "--", "sh", "-c", "trap 'echo TERM; exit' TERM; sleep 60 & echo held; wait")
-	holder.line()
-	start(t, c.URL, "kv", "put", "locks/away", "other").ends(0, "")
-	holder.ends(76, "TERM\n")
-	start(t, c.URL, "kv", "get", "locks/away").ends(0, "other")
-}
-
-// Neither the command nor its children outlive lock.
-func testLockSignals(t *testing.T, c *nodetest.Cluster) {
-	for signal, status := range map[syscall.Signal]int{syscall.SIGTERM: 143, syscall.SIGKILL: -1} {
-		holder := start(t, c.URL, "lock", signal.String(), "--", "sh", "-c", "sleep 100 & echo $!; wait")
-		child, _ := strconv.Atoi(holder.line())
-		_ = holder.cmd.Process.Signal(signal)
-		harness.Until(t, "the end of the command's child", func() bool { return !harness.Lives(child) })
-		holder.ends(status, "")
+	key := run("kv", "watch", "o/a")
+	list := run("kv", "watch", "--prefix", "o/")
+	lock := run("lock", "--wait", "1h", "outage", "--", "echo", "ran")
+	if got, want := key.line()+"|"+list.line()+"|"+lock.line(), "on|o/a\ton|ran"; got != want {
+		t.Errorf("lines = %q, want %q", got, want)
 	}
+	run("kv", "get", "o/a").ends(1, "")
 }

@@ -1,0 +1,119 @@
+package command_test
+
+import (
+	"os"
+	ossignal "os/signal"
+	"path/filepath"
+	"strconv"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// TestKVAndLock runs the tests in this file.
+
+func testLockTurns(t *testing.T, c *nodetest.Cluster) {
+	first := start(t, c.URL, "lock", "--ttl", "1h", "turns", "--", "sh", "-c", "echo $DENGINE_LOCK_TOKEN; read line; exit 7")
+	token := first.line()
+	second := start(t, c.URL, "lock", "turns", "--wait", "1m", "--", "echo", "--ttl", "-h")
+	start(t, c.URL, "kv", "get", "--etag", "locks/turns").ends(0, token+"\n")
+	start(t, c.URL, "lock", "--wait", "50ms", "turns", "--", "echo", "overlap").ends(75, "")
+	first.stdin.Close()
+	first.ends(7, "")
+	second.ends(0, "--ttl -h\n")
+}
+
+// Without responses, a holder ends even a command that survives SIGTERM, and does so within the TTL.
+func testLockCutOff(t *testing.T, c *nodetest.Cluster) {
+	var isCut atomic.Bool
+	flaky := proxy(t, c.URL, isCut.Load)
+	holder := start(t, flaky.URL, "lock", "--ttl", "4s", "cut", "--", "sh", "-c", "trap '' TERM; echo held; sleep 8; echo survived")
+	holder.line()
+	isCut.Store(true)
+	holder.ends(76, "")
+}
+
+func testLockTakenAway(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "4s", "away", "--", "sh", "-c", "trap 'echo TERM; exit' TERM; sleep 60 & echo held; wait")
+	holder.line()
+	start(t, c.URL, "kv", "put", "locks/away", "other").ends(0, "")
+	holder.ends(76, "TERM\n")
+	start(t, c.URL, "kv", "get", "locks/away").ends(0, "other")
+}
+
+// Neither the command nor its children outlive lock. Unless lock is killed, the command gets a signal
+// that it can handle, even if it is stopped, and the lock is released.
+func testLockSignals(t *testing.T, c *nodetest.Cluster) {
+	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGKILL} {
+		if signal == syscall.SIGHUP && ossignal.Ignored(signal) { // under nohup, lock ignores it too
+			signal = syscall.SIGTERM
+		}
+		holder := start(t, c.URL, "lock", "--ttl", "1h", signal.String(), "--", "sh", "-c",
+			"trap 'echo cleaned; exit 9' TERM; sh -c 'echo $$; exec sleep 100' & wait")
+		child, _ := strconv.Atoi(holder.line())
+		group, err := syscall.Getpgid(child)
+		if err != nil || group <= 1 {
+			t.Fatalf("the group of process %d is %d, error %v", child, group, err)
+		}
+		if signal == syscall.SIGQUIT {
+			_ = syscall.Kill(group, syscall.SIGSTOP)
+		}
+		_ = holder.cmd.Process.Signal(signal)
+		harness.Until(t, "the end of the command's child", func() bool { return !harness.Lives(child) })
+		if signal == syscall.SIGKILL {
+			holder.ends(-1, "")
+			continue
+		}
+		holder.ends(9, "cleaned\n")
+		start(t, c.URL, "kv", "get", "locks/"+signal.String()).ends(2, "")
+	}
+}
+
+func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "twice", "--", "sh", "-c", "trap '' TERM; echo $$; sleep 8; echo survived")
+	command, _ := strconv.Atoi(holder.line())
+	harness.Until(t, "the end of the command", func() bool {
+		if !harness.Lives(command) {
+			return true
+		}
+		_ = holder.cmd.Process.Signal(syscall.SIGTERM)
+		return false
+	})
+	holder.ends(137, "")
+	start(t, c.URL, "kv", "get", "locks/twice").ends(2, "")
+}
+
+// timeout(1) makes itself the leader of a group, and so stays in reach only if it leads one already.
+func testLockOwnGroup(t *testing.T, c *nodetest.Cluster) {
+	if _, err := harness.Find("timeout"); err != nil {
+		harness.Skip(t, err)
+	}
+	holder := start(t, c.URL, "lock", "own", "--", "timeout", "100", "sh", "-c", "echo $$; exec sleep 100")
+	child, _ := strconv.Atoi(holder.line())
+	_ = holder.cmd.Process.Kill()
+	harness.Until(t, "the end of timeout's child", func() bool { return !harness.Lives(child) })
+}
+
+// A child that outlives the command gets SIGTERM, and the lock is held until that child has ended.
+func testLockWholeGroup(t *testing.T, c *nodetest.Cluster) {
+	const child = `trap '"$0" kv put --if-locked whole late; exit' TERM; sh -c 'echo ready; exec sleep 100' & wait`
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "whole", "--", "sh", "-c", `sh -c "$1" "$0" & read line; exit 5`, os.Args[0], child)
+	holder.line()
+	holder.stdin.Close()
+	holder.ends(5, "")
+	start(t, c.URL, "kv", "get", "whole").ends(0, "late")
+}
+
+// The command ends before the next renewal would notice the loss.
+func testLockLostUnnoticed(t *testing.T, c *nodetest.Cluster) {
+	const script = `"$0" kv delete "$DENGINE_LOCK_KEY"; "$0" kv put --if-locked unnoticed 1; echo $?`
+	start(t, c.URL, "lock", "--ttl", "1h", "unnoticed", "--", "sh", "-c", script, os.Args[0]).ends(76, "3\n")
+}
+
+func testLockCannotStart(t *testing.T, c *nodetest.Cluster) {
+	start(t, c.URL, "lock", "--ttl", "1h", "missing", "--", filepath.Join(t.TempDir(), "missing")).ends(1, "")
+	start(t, c.URL, "kv", "get", "locks/missing").ends(2, "")
+}
