@@ -13,7 +13,6 @@ import (
 
 var (
 	scriptName  = regexp.MustCompile(`^(?:#|//) (\w+\.\w+)\n`)
-	interpreter = regexp.MustCompile(`(?m)^\$ (python3|node) `)
 	killedNode  = regexp.MustCompile(`(n\d).* was killed`)
 )
 
@@ -22,13 +21,22 @@ var (
 func TestRecipes(t *testing.T) {
 	t.Parallel()
 	doc := openDocument(t, "docs/recipes.md")
+	module, err := filepath.Abs("../../client/python")
+	if err != nil {
+		t.Fatal(err)
+	}
+	doc.vars = []string{"PYTHONPATH=" + module, "PYTHONPYCACHEPREFIX=" + doc.dir}
 	for _, block := range codeBlock.FindAllStringSubmatch(doc.text, -1) {
 		name := scriptName.FindStringSubmatch(block[2])
 		if name == nil {
 			continue
 		}
-		if lines := strings.Count(block[2], "\n"); lines > 25 {
-			t.Errorf("%s has %d lines, limit is 25", name[1], lines)
+		limit := 15
+		if name[1] == "main.go" { // a whole node
+			limit = 40
+		}
+		if lines := strings.Count(block[2], "\n"); lines > limit {
+			t.Errorf("%s has %d lines, limit is %d", name[1], lines, limit)
 		}
 		if err := os.WriteFile(filepath.Join(doc.dir, name[1]), []byte(doc.here(block[2])), 0o600); err != nil {
 			t.Fatal(err)
@@ -45,10 +53,8 @@ func TestRecipes(t *testing.T) {
 		title, _, _ := strings.Cut(text, "\n")
 		t.Run(title, func(t *testing.T) {
 			t.Parallel()
-			if program := interpreter.FindStringSubmatch(text); program != nil {
-				if _, err := harness.Find(program[1]); err != nil {
-					harness.Skip(t, err)
-				}
+			if _, err := harness.Find("python3"); err != nil {
+				harness.Skip(t, err)
 			}
 			recipe := *doc
 			recipe.t = t

@@ -14,13 +14,17 @@ import (
 )
 
 // docs/api.md lists every path and every error code in the source of dengine-node and dengine-lb, and no other error codes.
+// Those that only balancers see are in the notes on the design of the API instead.
 func TestCodesAndPathsAreDocumented(t *testing.T) {
 	t.Parallel()
-	text, err := os.ReadFile("../../docs/api.md")
-	if err != nil {
-		t.Fatal(err)
+	doc := ""
+	for _, file := range []string{"../../docs/api.md", "../../node/internal/httpapi/DESIGN.md"} {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		doc += string(text)
 	}
-	doc := string(text)
 	var files []*ast.File
 	packages := list(t)
 	for _, p := range packages {

@@ -20,7 +20,7 @@ var (
 	version = regexp.MustCompile(`(?m)^## (\S+ v?\d\S*)$`)
 
 	goFile      = regexp.MustCompile(`\b[\w/]+\.go\b`)
-	projectPath = regexp.MustCompile(`^(?:bench|cmd|deploy|docs|examples|healthcheck|internal|launcher|lb|node|test|testdata)/[\w./-]*$`)
+	projectPath = regexp.MustCompile(`^(?:bench|client|cmd|deploy|docs|examples|healthcheck|internal|launcher|lb|node|test|testdata)/[\w./-]*$`)
 	// goName matches names with a capital letter, such as Open, kv.Machine and takeUnread().
 	goName     = regexp.MustCompile(`^((?:\w+\.)*[A-Za-z]*[A-Z][a-z]\w*(?:\.\w+)*)(?:\(.*\))?$`)
 	ourCommand = regexp.MustCompile(`\bdengine-(?:node|lb|up) [^|;&\n` + "`" + `]*`)
@@ -68,7 +68,7 @@ func readTree(t *testing.T) *tree {
 		case ".go":
 			r.goFiles += "/" + file + "\n"
 			r.addCode(text)
-		case ".yml", ".yaml", ".cfg", ".conf", ".lua", ".service", ".sh", ".js":
+		case ".yml", ".yaml", ".cfg", ".conf", ".lua", ".service", ".sh", ".js", ".py":
 			r.addWords(string(text))
 		}
 		return err
