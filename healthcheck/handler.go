@@ -53,10 +53,12 @@ func (h *Handler) Serve(ctx *fasthttp.RequestCtx) {
 // ServeHTTP implements http.Handler.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	query := req.URL.Query()
-	if req.Method != http.MethodGet && req.Method != http.MethodHead {
-		w.Header().Set("Allow", "GET, HEAD")
+	switch req.Method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions: // HAProxy checks with OPTIONS by default
+	default:
+		w.Header().Set("Allow", "GET, HEAD, OPTIONS")
 		refuse(w, h.Source.Report(), http.StatusMethodNotAllowed, "method_not_allowed",
-			"the health port answers GET and HEAD only")
+			"the health port answers GET, HEAD and OPTIONS only")
 		return
 	}
 	if req.URL.Path == PathRole && query.Has("wait") {

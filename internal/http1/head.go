@@ -1,6 +1,6 @@
-// Package http1 has the rules for requests that nodes and balancer share. fasthttp parses each
-// request, and accepts some that two readers could understand differently. This package rejects
-// those (RFC 9112, sections 2.2, 3, 5.2, 6.1 and 11.2).
+// Package http1 has the rules for messages that nodes and balancer share. fasthttp parses each
+// head, and accepts some that two readers could understand differently. This package rejects
+// those (RFC 9112, sections 2.2, 3, 5.2, 6.1 and 11.2), and decodes bodies in chunks.
 package http1
 
 import (

@@ -33,7 +33,7 @@ func (s *Server) ServeFrames(serve func(*Frames)) (ok bool) {
 	}
 	f.exchange.server = s
 	f.exchange.Response = &f.response
-	f.exchange.body.hasEnded = true
+	f.exchange.body.hasEnded.Store(true)
 	f.exchange.arrival++
 	serve(f)
 	framesPool.Put(f)

@@ -2,9 +2,9 @@ package httpserver
 
 import (
 	"bytes"
+	"io"
 	"net"
 	"slices"
-	"time"
 
 	"github.com/dengine/dengine/internal/http1"
 	"github.com/dengine/dengine/internal/protocol"
@@ -22,27 +22,32 @@ func trackState(nc net.Conn, state fasthttp.ConnState) {
 		c.beginRequest()
 	case fasthttp.StateIdle:
 		c.exchange.finish()
+		c.discardBody()
 		c.setIdle()
 	}
 }
 
-// prepareBody is called after the head has been parsed. It keeps fasthttp from waiting for more of
-// the body than necessary, so that a client gets a refusal at once.
-func (s *Server) prepareBody(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
-	length := h.ContentLength()
-	if length == http1.Unframed {
-		return fasthttp.RequestConfig{}
+// discardBody reads what the handler has left of a short body, so that the next request can follow.
+func (c *Conn) discardBody() {
+	if c.exchange.body.hasEnded.Load() {
+		return
 	}
-	if length > s.limits.Load().BodyBytes {
-		h.SetContentLength(0) // admit still sees the length that the client has sent
+	if _, err := io.Copy(io.Discard, &c.exchange.body); err != nil {
+		c.setUnread(nil) // a part of the body must not be taken for a request
+		c.CloseSoon()
 	}
-	if bytes.Contains(h.RawHeaders(), []byte("100-")) {
-		normalizeExpect(h)
+}
+
+// hideBody is called after the head has been parsed. It makes fasthttp believe that no body follows,
+// because bodyReader reads it. admit still sees the headers that the client has sent.
+func hideBody(h *fasthttp.RequestHeader) fasthttp.RequestConfig {
+	if h.ContentLength() != http1.Unframed {
+		h.SetContentLength(0)
+		if bytes.Contains(h.RawHeaders(), []byte("100-")) {
+			normalizeExpect(h)
+		}
 	}
-	return fasthttp.RequestConfig{
-		MaxRequestBodySize: 1,         // fasthttp reads this much before it calls the handler
-		ReadTimeout:        time.Hour, // any value: see Conn.SetReadDeadline
-	}
+	return fasthttp.RequestConfig{}
 }
 
 // normalizeExpect lets fasthttp find an Expect header whose name has another case.
@@ -76,7 +81,7 @@ func (s *Server) handleExpect(ctx *fasthttp.RequestCtx) int {
 	return ctx.Response.StatusCode()
 }
 
-// maxDiscarded is the longest body that fasthttp may read and discard after the response, so that
+// maxDiscarded is the longest body that the server reads and discards after the response, so that
 // the connection can stay open.
 const maxDiscarded = 64 << 10
 
@@ -93,9 +98,10 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx) {
 			x.conn.isOverMemoryLimit = true
 		}
 	}
+	// The rest of a body would reset a connection that is closed without lingering.
 	isLong := x.Head.Length == http1.Chunked || x.Head.Length > maxDiscarded
-	hasLongRest := isLong && !x.body.hasEnded
-	if hasLongRest || x.conn.isAborted.Load() || s.IsDraining() || ctx.Response.ConnectionClose() {
+	leavesRest := !x.body.hasEnded.Load() && (isLong || ctx.Request.Header.ConnectionClose())
+	if leavesRest || x.conn.isAborted.Load() || s.IsDraining() || ctx.Response.ConnectionClose() {
 		x.conn.closeAfterResponse()
 	}
 }
@@ -114,19 +120,14 @@ func (s *Server) admit(x *Exchange) bool {
 	c.isOverMemoryLimit = false
 	limits := s.limits.Load()
 	problem := limits.check(&x.Head, &x.ctx.Request.Header)
-	x.body = bodyReader{exchange: x, hasEnded: !x.Head.HasBody()}
+	x.body.begin(x)
 	switch {
 	case problem != nil: // the first problem counts
-	case c.requestLine.HasBareLF:
+	case c.head.HasBareLF || !c.head.HasEnded:
 		problem = protocol.BadRequest("lines must end in CR LF")
-	case c.followsChunks:
-		// fasthttp ends trailers at a bare LF. A proxy that does not could take this request for
-		// trailers, and let it pass unchecked.
-		problem = protocol.BadRequest("a request must not be pipelined behind a body in chunks: " +
-			"wait for the response first")
 	case s.config.TLSOnly && c.tls == nil && !slices.Contains(s.config.PlainPaths, string(x.Head.Target)):
 		problem = httpsOnly(x.Head.Host)
-	case x.body.hasEnded && !c.client.SetBusy(): // otherwise, bodyReader.Read calls SetBusy
+	case !x.Head.HasBody() && !c.client.SetBusy(): // otherwise, bodyReader.Read calls SetBusy
 		problem = ReadProblem(errEvicted, limits)
 	}
 	if problem != nil {

@@ -44,6 +44,7 @@ func (h OperatorHandler) Serve(x *Exchange) {
 		return
 	}
 	x.ctx.Request.SetBody(x.Body)
+	x.ctx.Request.Header.SetContentLength(len(x.Body))
 	h(x.ctx)
 }
 

@@ -173,5 +173,8 @@ func TestRequestLineEndsInCRLF(t *testing.T) {
 		if got, _ := c.in.ReadString('\n'); !strings.HasPrefix(got, "HTTP/1.1 400") {
 			t.Errorf("%q: got %q, want status 400", line, got)
 		}
+		if got := exchange(t, s.addr, quickGet+line+"Host: x\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "HTTP/1.1 400") {
+			t.Errorf("%q in a pipeline: got %q, want status 400", line, got)
+		}
 	}
 }

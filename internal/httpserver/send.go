@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"github.com/dengine/dengine/internal/http1"
+	"github.com/valyala/fasthttp"
 )
 
 // Send makes write the source of a long body, whose length is a number of bytes or negative if it
@@ -16,11 +17,14 @@ import (
 //
 // The server calls write after the handler has returned. It calls done at the end, even if the
 // client left before write could be called.
+//
+// Another goroutine may read Stream until done returns. If the request's body has not ended when Send
+// is called, this response is the last one of the connection.
 func (x *Exchange) Send(length int, write func(io.Writer) error, done func()) {
 	x.done = done
 	body := &longBody{exchange: x, write: write, length: max(length, http1.Chunked)}
-	if length < 0 && x.Head.IsHTTP10 {
-		x.sendUnframed(body)
+	if !x.body.hasEnded.Load() || (length < 0 && x.Head.IsHTTP10) {
+		x.sendLast(body)
 		return
 	}
 	x.Response.ImmediateHeaderFlush = true
@@ -81,14 +85,27 @@ func (b *longBody) Close() error {
 	return nil
 }
 
-// sendUnframed sends a body that ends with the connection. fasthttp would send chunks, which
-// HTTP/1.0 does not have.
-func (x *Exchange) sendUnframed(body *longBody) {
+// sendLast sends a response without fasthttp, and then ends the connection. fasthttp would send
+// chunks to HTTP/1.0, and would keep the last chunk until done has returned.
+func (x *Exchange) sendLast(body *longBody) {
 	hasBody := string(x.Head.Method) != http.MethodHead && http1.AllowsBody(x.Response.StatusCode())
+	isUnframed := body.length < 0 && x.Head.IsHTTP10
+	x.Response.Header.SetContentLength(body.length)
+	if isUnframed {
+		x.Response.Header.Del(fasthttp.HeaderTransferEncoding)
+	}
 	x.conn.closeAfterResponse()
-	x.hijack(x.Response.Header.AppendBytes(nil), func(io.Reader) {
-		if hasBody && body.copyTo(x.conn) != nil {
+	x.hijack(x.Response.Header.AppendBytes(nil), func() {
+		switch {
+		case !hasBody:
+		case body.length < 0 && !isUnframed:
+			chunks := http1.ChunkWriter{To: x.conn}
+			if body.copyTo(&chunks) == nil {
+				_ = chunks.Close() // fails if the client has left
+			}
+		case body.copyTo(x.conn) != nil && isUnframed:
 			x.conn.socket.Reset() // shows the client that a part is missing
 		}
+		_ = x.conn.closeWrite() // done may take long
 	})
 }

@@ -2,9 +2,10 @@ package httpserver
 
 import (
 	"context"
-	"io"
 	"net"
 	"slices"
+
+	"github.com/dengine/dengine/internal/http1"
 )
 
 // maxResuming is how many resumed requests are handled at the same time. One event can end thousands
@@ -28,23 +29,14 @@ func (x *Exchange) Suspend(wait func(context.Context)) {
 	space := []byte(" ")
 	head := slices.Concat(h.Method(), space, h.RequestURI(), space, h.Protocol(), []byte("\r\n"), fields)
 	x.ctx.HijackSetNoResponse(true)
-	x.ctx.Hijack(func(in net.Conn) {
-		pipelined := c.takeUnread(in)
-		c.unread = append(head, pipelined...)
+	x.ctx.Hijack(func(net.Conn) {
+		c.setUnread(append(head, c.unread...))
 		c.afterClose = func() { c.resume(wait) } // fasthttp now calls Close
 	})
 }
 
 // IsResumed reports whether the handler has suspended this request before.
 func (x *Exchange) IsResumed() bool { return x.isResumed }
-
-// takeUnread returns the bytes that have arrived behind the current request. in is fasthttp's reader
-// of a hijacked connection.
-func (c *Conn) takeUnread(in io.Reader) []byte {
-	c.phase = phaseHandover
-	unread, _ := io.ReadAll(in) // in this phase, Read does not fail
-	return unread
-}
 
 // resume runs the wait of a suspended request, and gives the connection back to fasthttp.
 func (c *Conn) resume(wait func(context.Context)) {
@@ -54,6 +46,8 @@ func (c *Conn) resume(wait func(context.Context)) {
 	c.exchange.finish()
 	c.exchange.isResumed = true
 	c.phase = phaseIdle
+	c.head = http1.HeadScanner{}
+	c.reads++ // the request must not get a state from before its wait
 	c.server.resumeSlots <- struct{}{}
 	c.hasResumeSlot = true
 	c.wasSuspended = true

@@ -16,17 +16,16 @@ import (
 func (x *Exchange) Tunnel(serve func(*Tunnel), done func()) {
 	x.done = done
 	c := x.conn
-	x.hijack(x.Response.Header.AppendBytes(nil), func(in io.Reader) {
-		serve(c.beginTunnel(in))
-	})
+	x.hijack(x.Response.Header.AppendBytes(nil), func() { serve(c.beginTunnel()) })
 }
 
-func (c *Conn) beginTunnel(in io.Reader) *Tunnel {
+func (c *Conn) beginTunnel() *Tunnel {
 	c.isTunnel.Store(true)
-	c.phase = phaseTunnel
 	c.mustLinger = false
 	c.socket.ClearDeadlines()
-	return &Tunnel{Conn: c.stream, conn: c, in: in}
+	unread := bytes.NewReader(bytes.Clone(c.unread)) // a Read may outlive the connection
+	c.setUnread(nil)
+	return &Tunnel{Conn: c.stream, conn: c, in: io.MultiReader(unread, c.stream)}
 }
 
 // Hijack is Tunnel for code that expects a connection of package net/http. It sends no head, and
@@ -35,10 +34,8 @@ func (c *Conn) beginTunnel(in io.Reader) *Tunnel {
 func (x *Exchange) Hijack(ctx context.Context, result chan<- net.Conn, done func()) {
 	x.done = done
 	c := x.conn
-	x.hijack(nil, func(in io.Reader) {
-		// fasthttp reuses in when this function returns, perhaps during a Read.
-		unread := bytes.NewReader(c.takeUnread(in))
-		tunnel := c.beginTunnel(io.MultiReader(unread, c.stream))
+	x.hijack(nil, func() {
+		tunnel := c.beginTunnel()
 		open, cancel := context.WithCancel(ctx)
 		defer cancel()
 		result <- &hijacked{Tunnel: tunnel, cancel: cancel}
@@ -63,12 +60,12 @@ func (h *hijacked) Close() error {
 
 // hijack sends head, and takes the connection from fasthttp. The caller has taken the head from the
 // response, because a drain would add "Connection: close" to it later.
-func (x *Exchange) hijack(head []byte, serve func(in io.Reader)) {
+func (x *Exchange) hijack(head []byte, serve func()) {
 	x.ctx.HijackSetNoResponse(true)
-	x.ctx.Hijack(func(in net.Conn) {
+	x.ctx.Hijack(func(net.Conn) {
 		defer func() { x.server.logPanic(recover()) }()
 		if _, err := x.conn.Write(head); err == nil {
-			serve(in)
+			serve()
 		}
 	})
 }
@@ -78,7 +75,7 @@ func (x *Exchange) hijack(head []byte, serve func(in io.Reader)) {
 type Tunnel struct {
 	net.Conn
 	conn *Conn
-	in   io.Reader // begins with what fasthttp has read ahead
+	in   io.Reader // begins with what had arrived behind the head
 }
 
 // Read implements net.Conn.

@@ -43,7 +43,8 @@ type Response struct {
 	Outcome    protocol.Outcome
 	Sequence   uint64 // of the write that the state machine has decided; 0: none
 
-	parsed  fasthttp.Response
+	parsed  fasthttp.ResponseHeader
+	chunks  http1.ChunkReader
 	options options
 	codings []byte // all values of Content-Encoding
 
@@ -122,7 +123,7 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 	if err := r.checkLines(head); err != nil {
 		return err
 	}
-	header := &r.parsed.Header
+	header := &r.parsed
 	header.DisableNormalizing()
 	header.SetNoDefaultContentType(true)
 	if err := header.Read(in); err != nil { // err quotes the head, which the client must not see
@@ -145,7 +146,7 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 // two framings, and keeps only the last Content-Encoding. head is without its empty line.
 func (r *Response) checkLines(head []byte) error {
 	status, fields, _ := bytes.Cut(head, []byte("\r\n"))
-	if len(status) == 0 || bytes.ContainsFunc(status, isControl) {
+	if len(status) == 0 || bytes.ContainsFunc(status, http1.IsControl) {
 		return badResponse("status line")
 	}
 	r.codings = r.codings[:0]
@@ -175,8 +176,6 @@ func (r *Response) checkLines(head []byte) error {
 	return nil
 }
 
-func isControl(c rune) bool { return (c < ' ' && c != '\t') || c == 0x7f }
-
 // readFields reads the headers that the balancer acts on.
 func (r *Response) readFields() error {
 	r.options = r.options[:0]
@@ -184,7 +183,7 @@ func (r *Response) readFields() error {
 	r.IsFromNode = false
 	r.Outcome = ""
 	r.Sequence = 0
-	for name, value := range r.parsed.Header.All() {
+	for name, value := range r.parsed.All() {
 		switch {
 		case http1.EqualFold(name, fasthttp.HeaderConnection):
 			r.options.add(value)
@@ -226,10 +225,8 @@ func (r *Response) Body(in *bufio.Reader, skipped int) io.Reader {
 	case http1.Unframed:
 		return in
 	case http1.Chunked:
-		r.parsed.StreamBody = true
-		_ = r.parsed.CloseBodyStream() // of an earlier response
-		_ = r.parsed.ReadBody(in, 0)   // only makes the stream
-		return r.parsed.BodyStream()
+		r.chunks = http1.ChunkReader{From: in}
+		return &r.chunks
 	}
 	return io.LimitReader(in, int64(r.Length-skipped))
 }
@@ -243,7 +240,7 @@ type Changes struct {
 
 // Fill makes out the head for the client. fasthttp adds the headers of the client's connection.
 func (r *Response) Fill(out *fasthttp.ResponseHeader, c Changes) {
-	in := &r.parsed.Header
+	in := &r.parsed
 	out.SetStatusCode(r.Status)
 	if reason := in.StatusMessage(); string(reason) != fasthttp.StatusMessage(r.Status) {
 		out.SetStatusMessage(reason)

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"time"
 
@@ -100,15 +99,10 @@ func (x *exchange) copyBody(w io.Writer) error {
 		return io.ErrUnexpectedEOF
 	case errRead == io.EOF:
 		return nil
-	case response.Length == http1.Chunked && !isConnError(errRead):
+	case errRead == http1.ErrBadChunks:
 		return fmt.Errorf("%w: chunk", message.ErrBadResponse)
 	}
 	return errRead
-}
-
-// isConnError reports whether a read has failed because of the connection, and not of its data.
-func isConnError(err error) bool {
-	return errors.As(err, new(net.Error)) || isAnyOf(err, errClientGone, io.EOF, io.ErrUnexpectedEOF)
 }
 
 // breakReason describes why a body was not sent to its end, and logs it unless the client was the
