@@ -96,7 +96,6 @@ func TestNothingAmbiguousReachesTheBackend(t *testing.T) {
 			"expected too large":   {"POST / HTTP/1.1\r\n" + host + "Expect: 100-continue\r\nContent-Length: 1025\r\n\r\n", "413"},
 			"slow header":          {"GET / HTTP/1.1\r\n" + strings.Repeat("A\x00", 100), "408"},
 			"body never comes":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408"},
-			"chunks never come":    {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n5\r\nab", "408"},
 			"bad chunk size":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\n\r\nxyz\r\n", "400"},
 			"too many options":     {"GET / HTTP/1.1\r\n" + host + "Connection: " + strings.Repeat("a,", 100) + "\r\n\r\n", "400"},
 			"lost condition":       {"PUT /kv/a HTTP/1.1\r\n" + host + "If-Match: \"x\"\r\nConnection: close, If-Match\r\nContent-Length: 0\r\n\r\n", "400"},

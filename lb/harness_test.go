@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"io"
 	"net"
@@ -153,6 +154,8 @@ type proxy struct {
 	stop context.CancelFunc
 	done chan struct{}
 	err  error // of Run, after done is closed
+
+	clientTLS *tls.Config // see connect
 }
 
 func (p *proxy) url(path string) string { return "http://" + p.Addr() + path }

@@ -3,6 +3,7 @@ package lb_test
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"crypto/tls"
 	"fmt"
 	"io"
@@ -11,12 +12,16 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/lb"
+	"go.uber.org/zap"
 )
 
 // withAndWithoutTLS runs a test twice. The test calls its argument to start a balancer in front of
-// a scripted backend, whose connections are plain in one run and have TLS in the other.
+// a scripted backend, whose connections are plain in one run and have TLS in the other. So have those
+// of proxy.connect.
 func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve func(net.Conn, *bufio.Reader)) *proxy)) {
 	for _, hasTLS := range []bool{false, true} {
 		t.Run(fmt.Sprint("TLS=", hasTLS), func(t *testing.T) {
@@ -37,6 +42,13 @@ func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve fu
 					cfg.TLS = "both"
 				}
 				p := start(t, cfg)
+				if hasTLS {
+					ca, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop())
+					if err != nil {
+						t.Fatal(err)
+					}
+					p.clientTLS = ca.HostClient("localhost")
+				}
 				eventually(t, "the backend to be ready", func() bool { return p.Status().Backends[0].Ready })
 				return p
 			})
@@ -127,6 +139,7 @@ func TestConnectionWithALoginIsNotReused(t *testing.T) {
 			}
 		})
 		c := client(t)
+		c.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return p.connect(t), nil }
 		for _, login := range [][]string{
 			{"Authorization", "NTLM abc"},
 			{"Authorization", "negotiate abc"},
@@ -161,7 +174,7 @@ func TestRefusalOfAnUnreadUpload(t *testing.T) {
 			}
 		})
 		const size = 64 << 20 // more than the buffers of two connections hold
-		c := dial(t, p.Addr())
+		c := p.connect(t)
 		write(t, c, fmt.Sprintf("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", size))
 		go func() {
 			part := strings.Repeat("x", 1<<20)

@@ -9,12 +9,12 @@ import (
 )
 
 // A request whose body stops to arrive is rejected after the body timeout. The backend gets nothing
-// of a buffered body, and only a part of a streamed one.
+// of a buffered body, and only a part of a streamed one. A body in chunks is streamed after a pause.
 func TestStalledBody(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ raw, outcome, arrives string }{
 		"read whole": {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 500\r\n\r\nab", "not-applied", ""},
-		"in chunks":  {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab", "not-applied", ""},
+		"in chunks":  {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab", "unknown", "half: "},
 		"streamed":   {"PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 300000\r\n\r\n" + strings.Repeat("a", 200_000), "unknown", "half: "},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -96,6 +96,9 @@ func (b *bodyReader) release() {
 // Stream returns the body as it arrives. After Buffer, it begins with what Buffer has read. Each
 // pause of the client has the body timeout. ReadProblem returns the response to an error.
 func (x *Exchange) Stream() io.Reader {
+	if len(x.Body) == 0 {
+		return &x.body
+	}
 	return io.MultiReader(bytes.NewReader(x.Body), &x.body)
 }
 
@@ -140,6 +143,7 @@ func (x *Exchange) Buffer(limit int) (isWhole bool, err error) {
 }
 
 // BufferUntil is Buffer, but stops waiting for the body at a deadline. That is not an error.
+// The zero time means no deadline.
 func (x *Exchange) BufferUntil(limit int, deadline time.Time) (isWhole bool, err error) {
 	x.body.bufferUntil = deadline
 	isWhole, err = x.Buffer(limit)

@@ -55,8 +55,7 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 	}
 	r.Upgrade = nil
 	asksToSwitch := len(head.Upgrade) > 0 && r.options.has([]byte("upgrade"))
-	canSwitch := string(head.Method) == fasthttp.MethodGet && !head.IsHTTP10 && head.Length == http1.Unframed
-	if asksToSwitch && canSwitch && !bypasses(head.Upgrade) {
+	if asksToSwitch && !head.IsHTTP10 && !bypasses(head.Upgrade) {
 		r.Upgrade = head.Upgrade
 	}
 	return nil

@@ -144,8 +144,6 @@ func breakCause(err error) string {
 	switch {
 	case errors.Is(err, message.ErrBadResponse):
 		return "'s " + err.Error()
-	case errors.Is(err, errEarlyError):
-		return " stopped reading the request"
 	case isAnyOf(err, syscall.ECONNRESET, syscall.EPIPE):
 		return " reset the connection" + early
 	case isAnyOf(err, io.EOF, io.ErrUnexpectedEOF):

@@ -51,12 +51,18 @@ func (x *exchange) stream() {
 	x.endLong() // watchEviction counts the request from now on
 	backend.InFlight.Add(1)
 	stopWatching := x.watchEviction()
-	err := errClientGone // unless the server asks for the body
+	var err error
+	if x.buffers.response.Length != 0 {
+		err = errClientGone // unless the server asks for the body
+	}
 	write := func(w io.Writer) error {
 		err = x.copyBody(w)
 		return err
 	}
 	x.client.Send(x.buffers.response.Length, write, func() {
+		if err == nil {
+			x.endSender()
+		}
 		if stopWatching() {
 			err = errEvicted
 		}

@@ -24,8 +24,11 @@ const maxCheckInterval = time.Second
 // request that waits for a backend needs no goroutine that watches it.
 func (x *exchange) NextTimeout(silence time.Duration) (time.Duration, error) {
 	now := time.Now()
+	if isUploading, err := x.followSender(now); isUploading || err != nil {
+		return checkInterval, err
+	}
 	isStreaming := x.attempt.deadline.IsZero()
-	left := x.settings.BackendTimeout - silence // each part of a stream has its own timeout
+	left := x.settings.BackendTimeout - x.sinceSent(now, silence) // each part of a stream has its own timeout
 	if !isStreaming {
 		left = x.attempt.deadline.Sub(now)
 		x.noteSlow(now)
