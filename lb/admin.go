@@ -211,8 +211,8 @@ func (b *Balancer) serveAdmin(ctx *fasthttp.RequestCtx) {
 		}
 		return
 	}
-	if !ctx.IsGet() && !ctx.IsHead() {
-		serve = protocol.MethodNotAllowed("GET, HEAD").Write
+	if !ctx.IsGet() && !ctx.IsHead() && !ctx.IsOptions() { // HAProxy checks with OPTIONS by default
+		serve = protocol.MethodNotAllowed("GET, HEAD, OPTIONS").Write
 	}
 	serve(ctx)
 }
@@ -272,7 +272,12 @@ func (b *Balancer) serveReady(ctx *fasthttp.RequestCtx) {
 		protocol.NewProblem(fasthttp.StatusServiceUnavailable, "not_ready", why).Write(ctx)
 		return
 	}
-	writeJSON(ctx, fasthttp.StatusOK, map[string]bool{"ready": true})
+	// Without a session, the balancer still serves requests. Status 503 would take all balancers out
+	// of service at once.
+	writeJSON(ctx, fasthttp.StatusOK, struct {
+		Ready    bool     `json:"ready"`
+		Warnings []string `json:"warnings,omitempty"`
+	}{true, b.sessionWarnings()})
 }
 
 func writeJSON(ctx *fasthttp.RequestCtx, status int, v any) {

@@ -357,8 +357,8 @@ func TestAdmin(t *testing.T) {
 	if r := do(t, c, "GET", admin+"/nothing", ""); r.status != 404 || r.code() != "not_found" {
 		t.Errorf("unknown path: got %+v, want 404 not_found", r)
 	}
-	if r := do(t, c, "POST", admin+"/status", ""); r.status != 405 || r.header.Get("Allow") != "GET, HEAD" {
-		t.Errorf("POST: got %+v, want 405 that allows GET and HEAD", r)
+	if r := do(t, c, "POST", admin+"/status", ""); r.status != 405 || r.header.Get("Allow") != "GET, HEAD, OPTIONS" {
+		t.Errorf("POST: got %+v, want 405 that allows GET, HEAD and OPTIONS", r)
 	}
 	nodes[0].follow(8)
 	p.settled(t, 3, "")

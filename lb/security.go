@@ -41,11 +41,17 @@ func (c *Config) security(b *Balancer) access.Settings {
 			if b == nil {
 				return warnings
 			}
-			if state, _, _ := b.sessions.Report(); state == session.Refused {
-				warnings = append(warnings, "the nodes open no session, so writes can fail when the leader does: "+
-					"set certs if the nodes have certificates, and otherwise their tokens file; the log has their response")
-			}
-			return warnings
+			return append(warnings, b.sessionWarnings()...)
 		},
 	}
+}
+
+// sessionWarnings returns a warning if the nodes refuse the balancer a session.
+func (b *Balancer) sessionWarnings() []string {
+	if state, _, _ := b.sessions.Report(); state != session.Refused {
+		return nil
+	}
+	return []string{"the nodes open no session, so the balancer repeats no writes, and they can fail when the leader does: " +
+		"set certs if the nodes have certificates, and otherwise their tokens file, " +
+		"or give requests without a token the right session; the log has the nodes' response"}
 }

@@ -146,6 +146,10 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 			if s := p.Status().Session; s.State != c.state {
 				t.Errorf("session: got %+v, want state %s", s, c.state)
 			}
+			ready := do(t, client(t), "OPTIONS", "http://"+p.AdminAddr()+"/readyz", "")
+			if ready.status != 200 || strings.Contains(ready.body, "no session") != (c.state == "refused") {
+				t.Errorf("/readyz: got %+v, want 200, with a warning exactly if the session is refused", ready)
+			}
 			k.locked(func() {
 				if k.plain["/kv/a"] != 3 {
 					t.Errorf("%d arrived without a number, others under %v, want 3 without", k.plain["/kv/a"], k.numbers["/kv/a"])

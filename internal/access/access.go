@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/http1"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/prometheus/client_golang/prometheus"
@@ -186,7 +187,7 @@ func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 func (t *Tokens) Reload() error {
 	text, err := os.ReadFile(t.path)
 	if err != nil {
-		return fmt.Errorf("tokens: %w", err)
+		return fmt.Errorf("tokens: %w", certs.ExplainPermission(err))
 	}
 	parsed, err := parse(string(text))
 	if err != nil {

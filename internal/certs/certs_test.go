@@ -298,6 +298,16 @@ func TestExpiredCA(t *testing.T) {
 	}
 }
 
+func TestExplainPermission(t *testing.T) {
+	t.Parallel()
+	if err := certs.ExplainPermission(os.ErrPermission); !strings.Contains(err.Error(), "fsGroup") {
+		t.Errorf("error = %v, want advice that names fsGroup", err)
+	}
+	if err := certs.ExplainPermission(os.ErrNotExist); err != os.ErrNotExist {
+		t.Errorf("error = %v, want it unchanged", err)
+	}
+}
+
 // Errors name the file and what to do.
 func TestUnusableFiles(t *testing.T) {
 	t.Parallel()
@@ -308,6 +318,7 @@ func TestUnusableFiles(t *testing.T) {
 	}{
 		{"no certificate", func(dir string) error { return os.Remove(dir + "/n1/node.crt") }, "n1/node.crt: no such file or directory: dengine-node certs creates"},
 		{"a key that others can read", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o644) }, "n1/node.key has mode 0644, and a key must have 0600 or 0640: run chmod 600 "},
+		{"such a key in a Secret", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o444) }, "set defaultMode: 0440"},
 		{"an empty ca.crt", func(dir string) error { return os.Truncate(dir+"/n1/ca.crt", 0) }, "n1/ca.crt: it has no certificate in PEM format"},
 		{"the ca.crt of another CA", func(dir string) error { return os.Rename(issue(t, "n1")+"/ca.crt", dir+"/n1/ca.crt") }, "ca.crt does not accept the certificate"},
 		{"a certificate for a node and a balancer", func(dir string) error {

@@ -229,17 +229,32 @@ func (s *Store) read(name string) ([]byte, error) {
 	path := s.path(name)
 	info, err := os.Stat(path)
 	if err != nil {
-		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts; a balancer without nodes needs only public.crt and public.key", err)
+		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts; a balancer without nodes needs only public.crt and public.key; "+
+			"in Kubernetes, the items of a Secret's volume can rename files", err)
 	}
 	if mode := info.Mode().Perm(); filepath.Ext(path) == ".key" && mode&^0o640 != 0 {
 		if !isReadOnly(path) {
-			return nil, fmt.Errorf("%s has mode %04o, and a key must have 0600 or 0640: run chmod 600 %[1]s", path, mode)
+			return nil, fmt.Errorf("%s has mode %04o, and a key must have 0600 or 0640: run chmod 600 %[1]s, or %[3]s", path, mode, secretAdvice)
 		}
 		s.warnOfMode.Do(func() {
-			s.log.Warn("other users may be able to read a key on a read-only volume", zap.String("file", path), zap.Stringer("mode", mode))
+			s.log.Warn("other users may be able to read a key on a read-only volume: "+secretAdvice,
+				zap.String("file", path), zap.Stringer("mode", mode))
 		})
 	}
-	return os.ReadFile(path)
+	text, err := os.ReadFile(path)
+	return text, ExplainPermission(err)
+}
+
+// secretAdvice says how the files of a Secret get a mode with which only the program can read them.
+const secretAdvice = "in Kubernetes, set defaultMode: 0440 for the Secret's volume, and fsGroup for the pod"
+
+// ExplainPermission adds the remedy to an error that denies the reading of a file with secrets. It
+// returns any other error unchanged.
+func ExplainPermission(err error) error {
+	if errors.Is(err, fs.ErrPermission) {
+		return fmt.Errorf("%w: give the file to the user or the group of this program, or %s", err, secretAdvice)
+	}
+	return err
 }
 
 // isReadOnly reports whether a file is on a volume that is mounted read-only.

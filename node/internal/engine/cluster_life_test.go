@@ -418,6 +418,9 @@ func TestHealthPort(t *testing.T) {
 			t.Errorf("%s: got headers %v, want the node's id, a term and the cluster's id", s.path, a.header)
 		}
 	}
+	if a := c.do("OPTIONS", c.health(l, "/primary"), ""); a.status != 200 {
+		t.Errorf("OPTIONS /primary: got %+v, want 200", a)
+	}
 	if a := c.do("POST", c.health(l, "/primary"), ""); a.status != 405 || a.header.Get("Allow") != "GET, HEAD, OPTIONS" {
 		t.Errorf("POST /primary: got %+v, want 405 that allows GET, HEAD, OPTIONS", a)
 	}
