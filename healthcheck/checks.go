@@ -20,7 +20,7 @@ type Checks struct {
 	Target      string        // host:port to connect to; empty means the backend's address
 	Host        string        // Host header of the requests; empty means the backend's address
 	Interval    time.Duration // from the end of a check to the start of the next one
-	Timeout     time.Duration // for one check, including the time to connect
+	Timeout     time.Duration // for one check, including the time to connect; a slow dengine node gets more
 	// TLS is for an address that begins with HTTPS; nil: the certificate must be from one of the
 	// system's CAs. TLS is also for a dengine node that is known only by its API port, if that port
 	// accepts only TLS; nil: such a node counts as down.

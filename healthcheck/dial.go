@@ -2,6 +2,7 @@ package healthcheck
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync/atomic"
 	"syscall"
@@ -14,6 +15,9 @@ const (
 	minRedialPause = 20 * time.Millisecond
 	maxRedialPause = 100 * time.Millisecond
 )
+
+// redialTime is how long a further attempt of Dial lasts, so that a long wait uses few sockets.
+const redialTime = time.Second
 
 // Dial connects to addr as DialOnce does. While its SYN gets no answer, it starts further attempts
 // after short pauses, and returns the first result. So it succeeds soon after a network cut has
@@ -34,8 +38,7 @@ func Dial(ctx context.Context, addr string) (net.Conn, error) {
 		newest.Store(&socket)
 		return nil
 	}}
-	attempt := func() {
-		conn, err := DialOnce(ctx, dialer, addr)
+	report := func(conn net.Conn, err error) {
 		select {
 		case results <- result{conn, err}:
 		case <-done:
@@ -44,7 +47,16 @@ func Dial(ctx context.Context, addr string) (net.Conn, error) {
 			}
 		}
 	}
-	go attempt()
+	redial := func() {
+		ctx, cancel := context.WithTimeout(ctx, redialTime)
+		defer cancel()
+		conn, err := DialOnce(ctx, dialer, addr)
+		timeout, isNetError := errors.AsType[net.Error](err)
+		if !isNetError || !timeout.Timeout() { // only the first attempt reports a timeout
+			report(conn, err)
+		}
+	}
+	go func() { report(DialOnce(ctx, dialer, addr)) }()
 	for pause := minRedialPause; ; pause = min(2*pause, maxRedialPause) {
 		select {
 		case r := <-results:
@@ -55,7 +67,7 @@ func Dial(ctx context.Context, addr string) (net.Conn, error) {
 		// would make a process that lacks CPU time even slower.
 		if socket := newest.Load(); socket != nil && !isConnected(*socket) {
 			newest.Store(nil)
-			go attempt()
+			go redial()
 		}
 	}
 }

@@ -41,6 +41,8 @@ type Prober struct {
 	checks Checks
 	http   *http.Transport
 
+	adaptive AdaptiveTimeout // raises checks.Timeout: see Watcher.adaptTimeout
+
 	isNode     atomic.Bool // the backend has answered as only a dengine node does, or belongs to a cluster of nodes
 	hasAnyPath atomic.Bool // the backend answers paths that it does not know with a 2xx status
 	isNoNode   atomic.Bool // the response to PathAPIRole was no report, and no error of a proxy
@@ -66,8 +68,11 @@ func NewProber(addr string, c Checks) *Prober {
 // Close closes idle connections.
 func (p *Prober) Close() { p.http.CloseIdleConnections() }
 
+// timeout returns the present time limit for a check.
+func (p *Prober) timeout() time.Duration { return p.adaptive.Raise(p.checks.Timeout) }
+
 func (p *Prober) dial(ctx context.Context) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.checks.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, p.timeout())
 	defer cancel()
 	return Dial(ctx, cmp.Or(p.checks.Target, p.addr))
 }
@@ -105,7 +110,7 @@ func (p *Prober) Role(ctx context.Context, epoch string, wait time.Duration) (Re
 // report requests a Report, and notes whether the response shows that the backend is a node.
 func (p *Prober) report(ctx context.Context, scheme, path string, wait time.Duration) (Report, error) {
 	r := Report{Kind: KindDengine}
-	resp, body, err := p.get(ctx, scheme, path, wait+p.checks.Timeout)
+	resp, body, err := p.get(ctx, scheme, path, wait+p.timeout())
 	switch {
 	case err != nil:
 		return r, err
@@ -253,8 +258,8 @@ func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Dura
 	// port.
 	path, _, _ = strings.Cut(path, "?")
 	var op *net.OpError
-	if errors.Is(err, context.DeadlineExceeded) && timeout == p.checks.Timeout {
-		err = fmt.Errorf("no response within %v (health-timeout): %w", timeout, context.DeadlineExceeded)
+	if errors.Is(err, context.DeadlineExceeded) && timeout <= p.timeout() {
+		err = fmt.Errorf("no response within %v (health-timeout): %w", p.checks.Timeout, context.DeadlineExceeded)
 	} else if errors.As(err, &op) {
 		if op.Op == "dial" {
 			return nil, nil, err // as from connect

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"io"
+	"os"
 	"sync"
 	"syscall"
 	"time"
@@ -39,7 +40,9 @@ type Watcher struct {
 	primaryStatus int                // see Observation.PrimaryStatus
 	abandon       context.CancelFunc // ends the open long poll
 
-	promoted time.Time // since when the backend has answered as primary and as replica; only for checkEach
+	// The following fields belong to checkEach.
+	promoted time.Time // since when the backend has answered as primary and as replica
+	timeouts int       // successive checks that have timed out
 }
 
 // Observation is the state of a backend at one moment.
@@ -50,6 +53,8 @@ type Observation struct {
 	// PrimaryStatus is the last status of PathPrimary in a plain service, which may have a leader
 	// although its settings name none; 0: not known.
 	PrimaryStatus int
+	// Took is how long a dengine node took to respond to a check; 0 for any other observation.
+	Took time.Duration
 }
 
 // NoRole is the error of a backend that answers, but is neither a primary nor a replica, or not
@@ -132,19 +137,42 @@ func (w *Watcher) Run(ctx context.Context) {
 func (w *Watcher) checkEach(ctx context.Context) {
 	for {
 		before := w.responseCount()
+		began := time.Now()
 		r, err := w.check(ctx)
 		if ctx.Err() != nil {
 			return
 		}
+		took := time.Since(began)
+		w.adaptTimeout(took, err)
 		if err != nil {
 			w.fail(err, before)
 		} else {
-			w.handleCheck(r, before)
+			w.handleCheck(r, before, took)
 		}
 		select {
 		case <-time.After(w.checks.Interval):
 		case <-w.poke:
 		case <-ctx.Done():
+		}
+	}
+}
+
+// adaptTimeout sets the timeout of later checks after one has ended with err. A slow node must not
+// stay down, so its timeout doubles until it responds. The checks that find it down have the usual
+// timeout, so a dead node is found as soon as ever. Other services keep their setting.
+func (w *Watcher) adaptTimeout(took time.Duration, err error) {
+	adaptive := &w.prober.adaptive
+	mayBeNode := w.prober.isNode.Load() || !w.isIdentified()
+	switch {
+	case !mayBeNode:
+		adaptive.set(0)
+	case err == nil:
+		w.timeouts = 0
+		adaptive.Observe(took)
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
+		w.timeouts++
+		if w.timeouts >= maxFailures {
+			adaptive.set(2 * w.prober.timeout())
 		}
 	}
 }
@@ -219,7 +247,7 @@ func (w *Watcher) responseCount() uint64 {
 // handleCheck handles the response to a check that was sent after `before` responses. If there were
 // others since then, it discards this one, which may be older. Otherwise, an old state could last
 // until the next check.
-func (w *Watcher) handleCheck(r Report, before uint64) {
+func (w *Watcher) handleCheck(r Report, before uint64, took time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if before != w.responses {
@@ -228,16 +256,19 @@ func (w *Watcher) handleCheck(r Report, before uint64) {
 	if r.Epoch != w.epoch {
 		w.abandon()
 	}
-	w.take(r)
+	if r.Kind != KindDengine {
+		took = 0
+	}
+	w.take(r, took)
 }
 
-// take processes a response. The caller holds the lock.
-func (w *Watcher) take(r Report) {
+// take processes a response. took is for Observation.Took. The caller holds the lock.
+func (w *Watcher) take(r Report, took time.Duration) {
 	w.responses++
 	w.failures = 0
 	w.wasPrimary = r.Primary && !r.Replica
 	w.epoch = r.Epoch
-	w.observe(Observation{Up: true, Report: r, PrimaryStatus: w.primaryStatus})
+	w.observe(Observation{Up: true, Report: r, PrimaryStatus: w.primaryStatus, Took: took})
 }
 
 // fail handles the failure of a check that was sent after `before` responses. It ignores the
@@ -375,7 +406,7 @@ func (w *Watcher) longPoll(ctx context.Context, epoch string) (Report, error) {
 		return Report{}, errAbandoned
 	}
 	if err == nil {
-		w.take(r)
+		w.take(r, 0)
 	}
 	return r, err
 }

@@ -26,9 +26,9 @@ func TestOlderResponseNeverOverridesANewerOne(t *testing.T) {
 		both.Go(func() {
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			w.take(Report{Epoch: "new"})
+			w.take(Report{Epoch: "new"}, 0)
 		})
-		both.Go(func() { w.handleCheck(Report{Epoch: "old"}, before) })
+		both.Go(func() { w.handleCheck(Report{Epoch: "old"}, before, 0) })
 		both.Wait()
 		if last.Epoch != "new" {
 			t.Fatalf("the last observation is %+v, want epoch new", last)

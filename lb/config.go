@@ -96,7 +96,9 @@ type Config struct {
 	// numbered write loses its leader, the time begins again, but only once.
 	HoldTimeout time.Duration
 
-	ConnectTimeout time.Duration // for a connection to a backend, including the wait for a free one
+	// ConnectTimeout is how long an attempt waits for a new or a free connection to a backend. A slow
+	// dengine node gets more. The opening of a connection for HTTP goes on, for a later attempt.
+	ConnectTimeout time.Duration
 	// BackendTimeout is how long a backend may send nothing: before its response, during it, and on
 	// an upgraded connection. For requests to the nodes' API, a response must begin within 30 s, or
 	// within HoldTimeout if that is longer.
@@ -148,9 +150,8 @@ type Config struct {
 // too, are not used.
 type tuning struct {
 	proxy.Settings
-	Discover       bool // add and remove backends as the leader lists the members
-	LookUp         func(ctx context.Context, network, host string) ([]netip.Addr, error)
-	SessionTimeout time.Duration // how long writes wait for a session; 0: the default
+	Discover bool // add and remove backends as the leader lists the members
+	LookUp   func(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
 // Control has the control socket of the launcher that runs the nodes, and the token that a browser
@@ -189,8 +190,8 @@ func DefaultConfig() Config {
 				BufferBody:         8 << 20,
 				HoldRequests:       4096,
 				HoldBytes:          64 << 20,
-				ReadAttemptTimeout: time.Second,
-				MuxReadTimeout:     400 * time.Millisecond,
+				ReadAttemptTimeout: 300 * time.Millisecond,
+				MuxReadTimeout:     time.Second,
 				BackendIdleConns:   256,
 				BackendIdleTimeout: 30 * time.Second,
 			},
@@ -238,10 +239,11 @@ func (b *Balancer) routingConfig(c *Config) routing.Config {
 		Muxes:    c.tuning.MuxFrom > 0,
 		LookUp:   c.tuning.LookUp,
 		Conns: pool.Limits{
-			Open:       c.BackendConns,
-			Idle:       c.tuning.BackendIdleConns,
-			IdleFor:    c.tuning.BackendIdleTimeout,
-			BufferSize: c.Limits.HeaderBytes,
+			Open:           c.BackendConns,
+			Idle:           c.tuning.BackendIdleConns,
+			IdleFor:        c.tuning.BackendIdleTimeout,
+			BufferSize:     c.Limits.HeaderBytes,
+			ConnectTimeout: c.ConnectTimeout,
 		},
 	}
 	if b.security.Certs.Authorities() != nil { // otherwise, the certificate is only for clients

@@ -96,7 +96,6 @@ func TestWriteWaitsForTheSession(t *testing.T) {
 	slow := make(chan struct{})
 	k.locked(func() { k.slowOpen = slow })
 	cfg := config(k.nodes...)
-	lb.SetLongTimeouts(&cfg, deadline)
 	p := start(t, cfg)
 	p.settled(t, 3, "n1")
 	p.session(t, "opening")
@@ -113,14 +112,24 @@ func TestWriteWaitsForTheSession(t *testing.T) {
 	})
 }
 
-// If there is no session after a short time, writes are sent without a number.
+// If there is no session when the hold timeout is over, or none is to be expected, writes are sent
+// without a number.
 func TestWriteGoesWithoutASession(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		change func(*keepers)
 		state  string
 	}{
-		"slow":        {func(k *keepers) { k.slowOpen = make(chan struct{}) }, "opening"},
+		"slow": {func(k *keepers) { k.slowOpen = make(chan struct{}) }, "opening"},
+		"no room": {func(k *keepers) {
+			k.nodes[0].answer(func(ctx *fasthttp.RequestCtx) {
+				if ctx.IsPost() {
+					problem(ctx, 503, "no_room", "not-applied")
+					return
+				}
+				k.serve(k.nodes[0], ctx)
+			})
+		}, "opening"},
 		"full":        {func(k *keepers) { k.refuse = true }, "refused"},
 		"none is had": {func(k *keepers) { k.nodes[0].set(func(r *healthcheck.Report) { r.Identities = false }) }, "none"},
 	} {
@@ -135,6 +144,9 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 			})
 			cfg := config(k.nodes...)
 			cfg.HoldTimeout = time.Hour
+			if name == "slow" {
+				cfg.HoldTimeout = 200 * time.Millisecond
+			}
 			p := start(t, cfg)
 			p.settled(t, 3, "n1")
 			p.session(t, c.state)
@@ -198,7 +210,6 @@ func TestSessionExpires(t *testing.T) {
 		t.Parallel()
 		k := startKeepers(t)
 		cfg := config(k.nodes...)
-		lb.SetLongTimeouts(&cfg, deadline)
 		p := k.start(t, cfg)
 		expire(k)
 		if r := do(t, client(t), "PUT", p.url("/kv/a"), "x"); r.status != 200 || r.body != "/kv/a" {

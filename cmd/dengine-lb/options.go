@@ -117,7 +117,7 @@ func (o *options) list() []settings.Setting {
 		},
 		{
 			Name:  "health-timeout",
-			Usage: "time limit for a health check",
+			Usage: "time limit for a health check; a slow dengine node gets more",
 			Value: settings.Duration(&checks.Timeout),
 		},
 		{
@@ -172,7 +172,7 @@ func (o *options) list() []settings.Setting {
 		},
 		{
 			Name:  "connect-timeout",
-			Usage: "time limit for opening a connection to a backend",
+			Usage: "how long a request waits for a connection to a backend before it tries again; a slow dengine node gets more",
 			Value: settings.Duration(&c.ConnectTimeout),
 		},
 		{

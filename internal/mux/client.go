@@ -10,8 +10,9 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 )
 
-// clientWriteTimeout is how long a node may take to accept frames.
-const clientWriteTimeout = time.Second
+// clientWriteTimeout is how long a node may take to accept a part of the frames. On a thin link, the
+// kernel makes room in its buffer only every few seconds.
+const clientWriteTimeout = 10 * time.Second
 
 // errUnexpectedResponse means that a node sent a response on a stream without a request.
 var errUnexpectedResponse = errors.New("a response on the mux was not asked for")
@@ -29,7 +30,7 @@ type Client struct {
 	isClosing bool     // Start accepts no more calls
 }
 
-// Call is a request on a mux. The zero value is ready for use, and can be used again after Do or
+// Call is a request on a mux. The zero value is ready for use, and can be used again after Finish or
 // Cancel.
 type Call struct {
 	client    *Client
@@ -37,10 +38,12 @@ type Call struct {
 	responses uint64 // Client.responses when the call started
 	response  []byte
 	ended     chan error // receives exactly one value for each Start
+	hasEnded  bool       // Await has received that value
+	err       error      // the value
 	timer     *time.Timer
 }
 
-// abandoned takes the place of a call that has reached its deadline, until its response arrives.
+// abandoned takes the place of a call whose caller has stopped waiting, until its response arrives.
 // Otherwise, the next call on the stream would get that response.
 var abandoned = new(Call)
 
@@ -50,7 +53,7 @@ func NewClient(c net.Conn) *Client {
 }
 
 // Start gives a call a stream. It returns false if none is free, or the connection is ending.
-// Otherwise, the caller must call Call.Do or Call.Cancel.
+// Otherwise, the caller must call Call.Send and Call.Finish, or Call.Cancel.
 func (c *Client) Start(call *Call) bool {
 	if call.ended == nil {
 		call.ended = make(chan error, 1)
@@ -71,6 +74,7 @@ func (c *Client) Start(call *Call) bool {
 	}
 	last := len(c.free) - 1
 	call.client = c
+	call.hasEnded = false
 	call.stream = c.free[last]
 	call.responses = c.responses
 	c.free = c.free[:last]
@@ -90,27 +94,38 @@ func (call *Call) Cancel() {
 	<-call.ended
 }
 
-// Do sends a request of at most protocol.MaxMessage bytes, and returns the response, which is valid
-// until the Call is used again. After an error, the node may have executed the request. The error
-// is os.ErrDeadlineExceeded if no response has arrived within the timeout.
-func (call *Call) Do(request []byte, timeout time.Duration) ([]byte, error) {
-	c := call.client
-	call.timer.Reset(timeout)
-	c.out.add(call.stream, request)
-	c.out.flush()
-	var err error
-	select {
-	case err = <-call.ended:
-		call.timer.Stop()
-	case <-call.timer.C:
-		c.abandon(call)
-		err = <-call.ended
-	}
-	return call.response, err
+// Send sends a request of at most protocol.MaxMessage bytes.
+func (call *Call) Send(request []byte) {
+	call.client.out.add(call.stream, request)
+	call.client.out.flush()
 }
 
-// abandon ends a call that has reached its deadline. If no response at all has arrived since it
-// started, the connection may be dead, and is closed after its other calls.
+// Await blocks until the call has ended or the timeout is over, and reports whether the call has
+// ended. After false, the caller may wait again.
+func (call *Call) Await(timeout time.Duration) bool {
+	call.timer.Reset(timeout)
+	select {
+	case call.err = <-call.ended:
+		call.timer.Stop()
+		call.hasEnded = true
+	case <-call.timer.C:
+	}
+	return call.hasEnded
+}
+
+// Finish returns the response, which is valid until the Call is used again. It does not wait: the
+// error is os.ErrDeadlineExceeded if no response has arrived yet. After an error, the node may have
+// executed the request.
+func (call *Call) Finish() ([]byte, error) {
+	if !call.hasEnded {
+		call.client.abandon(call)
+		call.err = <-call.ended
+	}
+	return call.response, call.err
+}
+
+// abandon ends a call that still waits. If no response at all has arrived since it started, the
+// connection may be dead, and is closed after its other calls.
 func (c *Client) abandon(call *Call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

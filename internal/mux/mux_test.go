@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -78,7 +79,9 @@ func ask(c *mux.Client, message string, timeout time.Duration) error {
 	if !c.Start(&call) {
 		return errNoStream
 	}
-	got, err := call.Do([]byte(message), timeout)
+	call.Send([]byte(message))
+	call.Await(timeout)
+	got, err := call.Finish()
 	if err == nil && string(got) != message {
 		return fmt.Errorf("response = %q, want %q", got, message)
 	}
@@ -245,4 +248,30 @@ func FuzzServer(f *testing.F) {
 		}
 		<-n.ended
 	})
+}
+
+// On a thin link, requests wait for seconds until the kernel accepts them. The mux stays open.
+func TestThinLink(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	c := mux.NewClient(thinConn{n.conn})
+	go c.Run()
+	message := strings.Repeat("x", protocol.MaxMessage)
+	var callers sync.WaitGroup
+	for range 6 {
+		callers.Go(func() {
+			if err := ask(c, message, time.Minute); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	callers.Wait()
+}
+
+// thinConn sends 1 Mbit/s.
+type thinConn struct{ net.Conn }
+
+func (c thinConn) Write(p []byte) (int, error) {
+	<-time.After(time.Duration(len(p)) * 8 * time.Microsecond)
+	return c.Conn.Write(p)
 }

@@ -6,6 +6,7 @@ package mux
 import (
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,6 +18,8 @@ const (
 	maxWaiting = 128 << 10
 	// maxKeptBuffer is the largest buffer that is kept for reuse.
 	maxKeptBuffer = 256 << 10
+	// maxWrite is how many bytes share one timeout. So the deadline moves while bytes flow.
+	maxWrite = 128 << 10
 )
 
 // writer sends the frames of several goroutines over one connection. If that fails, it closes the
@@ -92,8 +95,11 @@ func (w *writer) sendAll() {
 }
 
 func (w *writer) send(frames []byte) {
-	_ = w.conn.SetWriteDeadline(time.Now().Add(w.timeout)) // if this fails, so does Write
-	if _, err := w.conn.Write(frames); err != nil {
-		_ = w.conn.Close()
+	for part := range slices.Chunk(frames, maxWrite) {
+		_ = w.conn.SetWriteDeadline(time.Now().Add(w.timeout)) // if this fails, so does Write
+		if _, err := w.conn.Write(part); err != nil {
+			_ = w.conn.Close()
+			return
+		}
 	}
 }

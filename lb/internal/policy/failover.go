@@ -6,11 +6,11 @@ import "time"
 // executed twice, so it only leaves a backend that hangs.
 type ReadWait struct {
 	Unusable       bool          // the backend fails its checks or cannot serve the read, and another one can
-	HasAlternative bool          // another backend is ready, and the read has not been there
+	HasAlternative bool          // another backend is ready and does not hang, and the read has not been there
 	Age            time.Duration // of the attempt
 	Silence        time.Duration // time since the last response of the backend to any request, but at most Age
 	ProbeAge       time.Duration // how long the balancer's own probe has waited there; 0: there is none
-	AttemptTimeout time.Duration // Config.ReadAttemptTimeout
+	AttemptTimeout time.Duration // Settings.ReadAttemptTimeout, or more for a slow node
 }
 
 // Step says what a waiting read does next.

@@ -2,15 +2,19 @@ package pool
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"os"
 	"runtime"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
 
@@ -185,38 +189,30 @@ func TestBreakOffSparesOthers(t *testing.T) {
 	}
 }
 
-// The pool opens a limited number of connections at the same time. Further requests get the first
-// free connection.
+// The pool opens a limited number of connections at the same time, and one for each request.
 func TestPoolDialsAFewAtOnce(t *testing.T) {
 	t.Parallel()
-	p := New(acceptor(t), Limits{Open: 10 * maxDials, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
-	far := time.Now().Add(time.Hour)
-	u, err := p.Get(context.Background(), netip.Addr{}, far, false)
-	if err != nil {
-		t.Fatal(err)
+	limits := Limits{Open: 10 * maxDials, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}
+	dials := make(chan func(), limits.Open) // they never begin, unless the test runs them
+	p := New(acceptor(t), limits, func(run func()) { dials <- run }, zap.NewNop())
+	defer p.Close()
+	var results []<-chan error
+	for i := range maxDials + 2 {
+		results = append(results, p.want(time.Now().Add(time.Minute)))
+		p.waiters(t, i+1)
 	}
-	p.mu.Lock()
-	p.dialing = maxDials
-	p.mu.Unlock()
-	first := p.want(far)
-	p.waiters(t, 1)
-	second := p.want(far)
-	p.waiters(t, 2)
-	p.Put(u) // the first wait gets the connection, and drops it
-	if err := <-first; err != nil {
-		t.Error(err)
+	if len(dials) != maxDials {
+		t.Fatalf("%d connections are being opened, want %d", len(dials), maxDials)
 	}
-	p.waiters(t, 1)
-	p.mu.Lock()
-	p.dialing--
-	p.letDial()
-	p.mu.Unlock()
-	if err := <-second; err != nil {
-		t.Error(err)
+	for _, result := range results {
+		dial := <-dials
+		dial()
+		if err := <-result; err != nil {
+			t.Fatal(err)
+		}
 	}
-	p.waiters(t, 0)
-	if p.dialing != maxDials-1 || len(p.all) != 0 {
-		t.Errorf("%d are being dialled, %d open, want %d and 0", p.dialing, len(p.all), maxDials-1)
+	if n := p.Size(); n != 0 {
+		t.Errorf("%d connections are open, want 0", n)
 	}
 }
 
@@ -247,6 +243,45 @@ func TestPoolWithTLS(t *testing.T) {
 		t.Error(err)
 	}
 	p.Drop(u)
+}
+
+// A handshake goes on when its request stops waiting. Later requests wait for the same one.
+func TestHandshakeOutlastsItsRequest(t *testing.T) {
+	t.Parallel()
+	var handshakes atomic.Int64
+	proceed := make(chan struct{})
+	backend := httptest.NewUnstartedServer(http.NotFoundHandler())
+	backend.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		handshakes.Add(1)
+		<-proceed
+		return nil, nil
+	}}
+	backend.StartTLS()
+	defer backend.Close()
+	limits := Limits{Open: 4, Idle: 4, IdleFor: time.Minute, BufferSize: 4096, ConnectTimeout: time.Minute}
+	p := New(backend.Listener.Addr().String(), limits, func(run func()) { go run() }, zap.NewNop())
+	defer p.Close()
+	config := backend.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
+	config.ServerName = "example.com"                           // of the test certificate
+	config.ClientSessionCache = tls.NewLRUClientSessionCache(1) // so that the server sends a ticket
+	p.TLS.Store(config)
+	for range 3 {
+		if err := <-p.want(time.Now().Add(20 * time.Millisecond)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("during the handshake: got %v, want a timeout", err)
+		}
+	}
+	close(proceed)
+	harness.Eventually(t, "an idle connection", func() error {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if len(p.idle) == 0 {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+	if err := <-p.want(time.Now().Add(time.Minute)); err != nil || handshakes.Load() != 1 {
+		t.Errorf("got error %v after %d handshakes, want a connection after 1", err, handshakes.Load())
+	}
 }
 
 // A long response ends only for a request of another client, once for each, and leaves its client

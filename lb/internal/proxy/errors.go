@@ -8,6 +8,7 @@ import (
 	"os"
 	"strconv"
 	"syscall"
+	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/httpserver"
@@ -117,8 +118,7 @@ func (x *exchange) logFailure(problem *protocol.Problem) {
 }
 
 // attemptProblem returns the error for an attempt that brought no response. The message says what
-// happened. After a timeout, it names x.timeout() and --backend-timeout, even if nodeTimeout or
-// beginAttempt has set a shorter limit than that flag.
+// happened.
 func (x *exchange) attemptProblem(result policy.Attempt) *protocol.Problem {
 	problem := &protocol.Problem{Status: fasthttp.StatusBadGateway, Code: "backend_broken", Message: x.attempt.err.Error()}
 	switch {
@@ -126,7 +126,7 @@ func (x *exchange) attemptProblem(result policy.Attempt) *protocol.Problem {
 		problem.Status = fasthttp.StatusGatewayTimeout
 		problem.Code = "backend_timeout"
 		if errors.Is(x.attempt.err, os.ErrDeadlineExceeded) {
-			problem.Message = "the backend did not answer within " + x.timeout().String() + " (--backend-timeout)"
+			problem.Message = "the backend did not answer within " + x.describeTimeout()
 		}
 	case result.End == policy.TooLong:
 		problem.Code = "backend_header_too_large"
@@ -136,6 +136,27 @@ func (x *exchange) attemptProblem(result policy.Attempt) *protocol.Problem {
 		problem.Message = "the backend" + breakCause(x.attempt.err)
 	}
 	return problem
+}
+
+// describeTimeout returns the time limit of the last attempt, and the setting that decides it.
+func (x *exchange) describeTimeout() string {
+	if x.attempt.isEarly {
+		limit := x.attempt.deadline.Sub(x.attempt.began).Round(time.Millisecond)
+		return limit.String() + " (half of what was left of --hold-timeout)"
+	}
+	var source string
+	switch x.timeout() - x.pollTime {
+	case x.settings.BackendTimeout:
+		source = "--backend-timeout"
+	case x.settings.HoldTimeout:
+		source = "--hold-timeout"
+	default:
+		source = "the limit for the API of a node, which a longer --hold-timeout raises"
+	}
+	if x.pollTime > 0 {
+		source = "the request's wait, and " + source
+	}
+	return x.timeout().String() + " (" + source + ")"
 }
 
 // breakCause describes how a response ended with err. The text follows the words "the backend".
@@ -195,7 +216,7 @@ func (x *exchange) waitFailure(waited waitResult) (code, message string) {
 		return code, "no leader took the write" + within + ": it was not applied, send it again"
 	}
 	if x.isRead && x.timeout() < settings.HoldTimeout {
-		within = " within " + x.timeout().String() + " (--backend-timeout)"
+		within = " within " + x.describeTimeout()
 	}
 	return code, "no backend could serve the request" + within + ": send it again"
 }

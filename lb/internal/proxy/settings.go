@@ -35,9 +35,10 @@ type Settings struct {
 	BackendTimeout time.Duration
 	// ReadAttemptTimeout is how long a node may send no response at all, not even to a probe, before
 	// waiting reads go to another node. Reads do not leave a node that is slow with some requests.
+	// A node that has responded slowly of late gets more time.
 	ReadAttemptTimeout time.Duration
-	// MuxReadTimeout is how long a read waits on a mux. Then it is sent again over a connection of
-	// its own, where it can leave a node that hangs.
+	// MuxReadTimeout is how long a read waits on a mux that brings no response at all. Then it is
+	// sent again over a connection of its own, because the network may have dropped only the mux.
 	MuxReadTimeout time.Duration
 	DrainTimeout   time.Duration
 

@@ -16,8 +16,11 @@ var (
 	errBackendHangs = errors.New("the backend answers no requests, not even a probe of the balancer")
 )
 
-// maxCheckInterval is the longest time between two checks of a waiting request.
-const maxCheckInterval = time.Second
+// The shortest and the longest time between two checks of a request that waits for its backend.
+const (
+	minCheckInterval = 75 * time.Millisecond
+	maxCheckInterval = time.Second
+)
 
 // NextTimeout implements pool.Supervisor. The connection calls it before each read of the response,
 // and again whenever the returned time has passed. silence is how long that read has waited. So a
@@ -41,11 +44,16 @@ func (x *exchange) NextTimeout(silence time.Duration) (time.Duration, error) {
 			return 0, err
 		}
 	}
+	return min(left, x.nextCheck(now)), nil
+}
+
+// nextCheck returns the time until a request that waits for its backend is checked again.
+func (x *exchange) nextCheck(now time.Time) time.Duration {
 	if x.pollTime > 0 {
-		return min(left, pollCheckInterval), nil
+		return pollCheckInterval
 	}
-	interval := max(now.Sub(x.attempt.began)/8, checkInterval) // old attempts are checked less often
-	return min(left, interval, maxCheckInterval), nil
+	interval := max(now.Sub(x.attempt.began)/8, minCheckInterval) // old attempts are checked less often
+	return min(interval, maxCheckInterval)
 }
 
 // checkWait returns an error if the request should stop waiting for its backend.
@@ -68,6 +76,13 @@ func (x *exchange) checkWait(now time.Time, isStreaming bool) error {
 	return nil
 }
 
+// hasOtherReader reports whether a read could go to a backend that it has not tried. Backends that
+// hang do not count: if all nodes are slow, each of them would execute the read.
+func (x *exchange) hasOtherReader() bool {
+	other := x.view().PickReader(x.api, 0, x.buffers.tried)
+	return other != nil && !other.Outlier.Hangs()
+}
+
 // checkBackend returns an error if a waiting read should go elsewhere.
 func (x *exchange) checkBackend(now time.Time) error {
 	backend := x.attempt.backend
@@ -80,11 +95,11 @@ func (x *exchange) checkBackend(now time.Time) error {
 	keepsClient := x.isRoute && view.PickByCookie(x.cookieHashes(), nil) == backend
 	wait := policy.ReadWait{
 		Unusable:       view.ShouldMoveRead(backend) && !keepsClient,
-		HasAlternative: view.PickReader(x.api, 0, x.buffers.tried) != nil,
+		HasAlternative: x.hasOtherReader(),
 		Age:            now.Sub(x.attempt.began),
 		Silence:        now.Sub(x.attempt.respondedAt),
 		ProbeAge:       backend.Outlier.ProbeAge(now),
-		AttemptTimeout: x.settings.ReadAttemptTimeout,
+		AttemptTimeout: backend.Timeouts.Raise(x.settings.ReadAttemptTimeout),
 	}
 	if x.pollTime > 0 { // its age says nothing about the work that another node would repeat
 		wait.Age = 0

@@ -79,6 +79,8 @@ type Backend struct {
 	Ended atomic.Pointer[time.Time]
 
 	Outlier outlier
+	// Timeouts follows how long a dengine node takes to respond to checks and probes.
+	Timeouts healthcheck.AdaptiveTimeout
 
 	// The registry's lock protects the following fields.
 	nodeID      string // the name of the dengine node there, as its last report says
@@ -180,6 +182,9 @@ func (o *outlier) NoteResponse() {
 	}
 }
 
+// Hangs reports whether reads avoid the backend.
+func (o *outlier) Hangs() bool { return o.hangs.Load() }
+
 // MarkHung notes that the backend hangs, unless it has sent a response since Responses had the
 // given value.
 func (o *outlier) MarkHung(responses uint64) {
@@ -222,8 +227,12 @@ func (g *Registry) Probe(be *Backend, limit time.Duration) {
 	}
 	isNode := g.View().Kind == healthcheck.KindDengine
 	g.wg.Go(func() {
-		status := sendProbe(g.ctx, be, isNode, max(limit, minProbeTimeout))
+		began := time.Now()
+		status := sendProbe(g.ctx, be, isNode, be.Timeouts.Raise(max(limit, minProbeTimeout)))
 		if status != 0 && status != fasthttp.StatusServiceUnavailable {
+			if isNode {
+				be.Timeouts.Observe(time.Since(began))
+			}
 			be.Outlier.NoteResponse()
 		}
 		be.Outlier.probed.Store(0)

@@ -3,7 +3,6 @@
 package session
 
 import (
-	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -20,11 +19,13 @@ import (
 )
 
 const (
-	// defaultOpenWait is how long writes wait by default while a session is being opened. Then they
-	// are sent without a number.
-	defaultOpenWait = time.Second
-	requestTimeout  = 2 * time.Second // for opening or renewing a session
-	closeTimeout    = 500 * time.Millisecond
+	// requestTimeout is for opening or renewing a session. Each is a write, and takes seconds on slow
+	// disks. A new leader ends the request earlier.
+	requestTimeout = 20 * time.Second
+	// retryWait is how long writes go on waiting for a session after a request for one has failed.
+	// Then they are sent without a number.
+	retryWait    = time.Second
+	closeTimeout = 500 * time.Millisecond
 	// The pause after a failed request, and after the opening of a session. It doubles each time.
 	minRetryPause = 10 * time.Millisecond
 	maxRetryPause = time.Second
@@ -58,7 +59,7 @@ type State string
 const (
 	Off     State = "off"     // disabled by the settings
 	None    State = "none"    // there is no leader that supports sequence numbers
-	Opening State = "opening" // writes wait for a short time
+	Opening State = "opening" // writes wait, unless a request for a session has failed
 	Open    State = "open"
 	Refused State = "refused" // the cluster opens no session, and writes are sent without a number
 )
@@ -69,29 +70,26 @@ const (
 type Keeper struct {
 	registry *routing.Registry
 	log      *zap.Logger
-	openWait time.Duration // how long writes wait while a session is being opened
 	enabled  atomic.Bool
 	wake     chan struct{}           // makes Run call step
 	Waits    atomic.Uint64           // writes that had to wait for a number
 	current  atomic.Pointer[session] // nil if there is none; mu protects changes
 
-	mu      sync.Mutex
-	state   State
-	since   time.Time     // when state became Opening
-	changed chan struct{} // closed when the state changes
+	mu        sync.Mutex
+	state     State
+	waitUntil time.Time     // how long writes wait while the state is Opening
+	changed   chan struct{} // closed when state or waitUntil changes
 
 	// The following fields belong to Run.
 	epoch   uint64 // of the last View
 	opening schedule
 }
 
-// New returns a Keeper of sessions with the cluster of registry. openWait is how long writes wait
-// while a session is being opened; 0: a second.
-func New(registry *routing.Registry, enabled bool, openWait time.Duration, log *zap.Logger) *Keeper {
+// New returns a Keeper of sessions with the cluster of registry.
+func New(registry *routing.Registry, enabled bool, log *zap.Logger) *Keeper {
 	k := &Keeper{
 		registry: registry,
 		log:      log,
-		openWait: cmp.Or(openWait, defaultOpenWait),
 		state:    None,
 		wake:     make(chan struct{}, 1),
 		changed:  make(chan struct{}),
@@ -127,11 +125,26 @@ func (k *Keeper) setStateLocked(s State) {
 		return
 	}
 	if s == Opening {
-		k.since = time.Now()
+		k.waitUntil = time.Now().Add(requestTimeout)
 	}
 	k.state = s
+	k.announce()
+}
+
+// announce wakes the writes that wait for a session. The lock is held.
+func (k *Keeper) announce() {
 	close(k.changed)
 	k.changed = make(chan struct{})
+}
+
+// shortenWait lets writes wait for a session for at most retryWait from now on.
+func (k *Keeper) shortenWait() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if until := time.Now().Add(retryWait); until.Before(k.waitUntil) {
+		k.waitUntil = until
+		k.announce()
+	}
 }
 
 // Await tells a write that has found no session what to do. If isOpen is true, there is one now.
@@ -144,9 +157,9 @@ func (k *Keeper) Await() (isOpen bool, changed <-chan struct{}, until time.Time)
 	case Open: // just now
 		return true, nil, time.Time{}
 	case Opening:
-		return false, k.changed, k.since.Add(k.openWait)
+		return false, k.changed, k.waitUntil
 	case None: // the caller has seen a leader that Run has not seen yet
-		return false, k.changed, time.Now().Add(k.openWait)
+		return false, k.changed, time.Now().Add(retryWait)
 	}
 	return false, nil, time.Time{}
 }
@@ -273,6 +286,7 @@ func (k *Keeper) open(ctx context.Context, view *routing.View) {
 		k.log.Warn("the cluster opens no session: writes are sent without a number, and are not sent again if their outcome is unknown",
 			zap.Int("status", reply.Status), zap.String("code", reply.Code()))
 	default:
+		k.shortenWait()
 		k.log.Debug("cannot open a session yet", zap.Int("status", reply.Status), zap.Error(err))
 	}
 }

@@ -1,0 +1,32 @@
+package proxy
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb/internal/policy"
+)
+
+// The error after a timeout names the limit that has ended the attempt, and its setting.
+func TestTimeoutNamesItsSetting(t *testing.T) {
+	t.Parallel()
+	const s = time.Second
+	now := time.Now()
+	early := attempt{began: now, deadline: now.Add(5 * s), isEarly: true}
+	for want, x := range map[string]*exchange{
+		"5m0s (--backend-timeout)":                       {isAppRequest: true, settings: &Settings{BackendTimeout: 300 * s}},
+		"2s (--backend-timeout)":                         {settings: &Settings{BackendTimeout: 2 * s, HoldTimeout: 10 * s}},
+		"1m0s (--hold-timeout)":                          {settings: &Settings{BackendTimeout: 300 * s, HoldTimeout: 60 * s}},
+		"30s (the limit for the API of a node":           {settings: &Settings{BackendTimeout: 300 * s, HoldTimeout: 10 * s}},
+		"7s (the request's wait, and --backend-timeout)": {pollTime: 5 * s, settings: &Settings{BackendTimeout: 2 * s}},
+		"5s (half of what was left of --hold-timeout)":   {attempt: early, settings: &Settings{BackendTimeout: 300 * s}},
+	} {
+		x.attempt.err = os.ErrDeadlineExceeded
+		got := x.attemptProblem(policy.Attempt{End: policy.TimedOut}).Message
+		if !strings.Contains(got, "within "+want) {
+			t.Errorf("message = %q, want the text %q", got, want)
+		}
+	}
+}
