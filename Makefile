@@ -120,7 +120,7 @@ steady: ## check that healthy clusters keep their leaders on a busy machine (12 
 	@$(GO) build -o $(BIN)/ ./bench/steady
 	@$(BIN)/steady $(call option,LOOPS,--loops) $(if $(MINUTES),--for $(MINUTES)m)
 
-# ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|lease|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
+# ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
 # JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/chaos.md.
 chaos: ## check the histories of clusters under faults with porcupine (25 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/chaos

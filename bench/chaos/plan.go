@@ -20,7 +20,6 @@ func levels(o options) []workload.Consistency {
 	}
 	return []workload.Consistency{
 		{Level: "linearizable"},
-		{Level: "lease"},
 		{Level: "eventual", MaxStaleness: 500 * time.Millisecond},
 	}
 }

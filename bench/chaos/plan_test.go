@@ -58,8 +58,8 @@ func TestPlanOfManyRounds(t *testing.T) {
 		}
 		settings[fmt.Sprint(s.Reads, s.Store, s.Nodes)]++
 	}
-	if len(alone) != len(nemesis.Faults()) || len(pairs) < 20 || len(settings) != 12 {
-		t.Errorf("got %d faults alone, %d pairs and %d settings, want every fault, at least 20 and 12: %v, %v, %v", len(alone), len(pairs), len(settings), alone, pairs, settings)
+	if len(alone) != len(nemesis.Faults()) || len(pairs) < 20 || len(settings) != 8 {
+		t.Errorf("got %d faults alone, %d pairs and %d settings, want every fault, at least 20 and 8: %v, %v, %v", len(alone), len(pairs), len(settings), alone, pairs, settings)
 	}
 	for what, counts := range map[string]map[string]int{"fault": alone, "setting": settings} {
 		for name, n := range counts {

@@ -128,22 +128,6 @@ func (w *leakWatch) note(name string, pid int, now sample) {
 	w.lives = append(w.lives, &life{name, pid, []sample{now}})
 }
 
-// leased returns the number of reads that were served under a lease, according to the samples.
-func (w *leakWatch) leased() int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	runs := map[int]float64{} // by process id, because the metric starts at 0 in each run
-	for _, l := range w.lives {
-		last := l.samples[len(l.samples)-1]["dengine_node_reads_leased_total"]
-		runs[l.pid] = max(runs[l.pid], last)
-	}
-	sum := 0.0
-	for _, n := range runs {
-		sum += n
-	}
-	return int(sum)
-}
-
 // judge returns notes on the resources of each process during its longest life, and on each resource that has grown.
 // bad lists the growth that makes a round fail; it is empty if there is none.
 func (w *leakWatch) judge() (summary, bad string) {

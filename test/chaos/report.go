@@ -30,7 +30,6 @@ type Row struct {
 	PerSecond  float64        `json:"per_second"`
 	Healthy    float64        `json:"healthy_per_second"` // operations per second before the first fault
 	Reads      int            `json:"reads"`
-	Leased     int            `json:"leased"`       // reads served under a lease, according to samples of the metrics
 	Acked      int            `json:"acknowledged"` // acknowledged writes
 	Unknown    int            `json:"unknown"`      // writes with an unknown outcome
 	Elections  uint64         `json:"elections"`    // number of new terms, without those that recoveries skip
@@ -64,7 +63,6 @@ func (r *round) row(healthy float64) Row {
 	const recoveryStep = 1 << 20 // a recovery adds this to the term: see node/internal/kv/newcluster.go
 	out.Elections = (newestTerm(r.c) - r.term) % recoveryStep
 	out.Faults = len(r.faulty.Events())
-	out.Leased = r.leaks.leased()
 	for _, o := range ops {
 		last = max(last, o.Call)
 		switch {
@@ -82,7 +80,7 @@ func (r *round) row(healthy float64) Row {
 
 // WriteTable writes the rows as a table in Markdown, with notes below it.
 func WriteTable(w io.Writer, rows []Row) error {
-	head := []string{"round", "fault", "level", "nodes", "store", "operations", "ops/s", "healthy ops/s", "reads", "leased", "acknowledged writes", "unknown outcomes", "elections", "faults caused", "longest stall", "seed", "verdict"}
+	head := []string{"round", "fault", "level", "nodes", "store", "operations", "ops/s", "healthy ops/s", "reads", "acknowledged writes", "unknown outcomes", "elections", "faults caused", "longest stall", "seed", "verdict"}
 	var lines [][]string
 	var notes strings.Builder
 	for i, r := range rows {
@@ -100,7 +98,7 @@ func WriteTable(w io.Writer, rows []Row) error {
 		for _, why := range slices.Sorted(maps.Keys(r.Reasons)) {
 			fmt.Fprintf(&notes, "\n- round %d: %d × %s", i+1, r.Reasons[why], why)
 		}
-		lines = append(lines, cells(i+1, r.Fault, r.Level, r.Nodes, r.Store, r.Operations, r.PerSecond, r.Healthy, r.Reads, r.Leased, r.Acked, r.Unknown, r.Elections, r.Faults, seconds(r.Stall), r.Seed, verdict))
+		lines = append(lines, cells(i+1, r.Fault, r.Level, r.Nodes, r.Store, r.Operations, r.PerSecond, r.Healthy, r.Reads, r.Acked, r.Unknown, r.Elections, r.Faults, seconds(r.Stall), r.Seed, verdict))
 	}
 	_, err := io.WriteString(w, benchmark.Table(head, lines)+notes.String()+"\n")
 	return err

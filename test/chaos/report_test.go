@@ -14,7 +14,7 @@ func TestTable(t *testing.T) {
 	var out strings.Builder
 	err := WriteTable(&out, []Row{
 		{
-			Level: "lease", Fault: "kill", Nodes: 3, Store: "wal", Seed: 7, Operations: 9, PerSecond: 3, Healthy: 4, Reads: 5, Leased: 4, Acked: 3, Unknown: 1,
+			Level: "lease", Fault: "kill", Nodes: 3, Store: "wal", Seed: 7, Operations: 9, PerSecond: 3, Healthy: 4, Reads: 5, Acked: 3, Unknown: 1,
 			Elections: 2, Faults: 2, Stall: 1500 * time.Millisecond, Verdict: Passed, Reasons: map[string]int{"read: EOF": 6},
 		},
 		Unfinished(Setup{Reads: workload.Consistency{Level: "eventual", MaxStaleness: time.Second}, Faults: []nemesis.Fault{{Name: "pause"}, {Name: "slow"}}, Nodes: 5, Seed: 8}, "no leader"),
@@ -22,10 +22,10 @@ func TestTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := `| round | fault | level | nodes | store | operations | ops/s | healthy ops/s | reads | leased | acknowledged writes | unknown outcomes | elections | faults caused | longest stall | seed | verdict |
-|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|
-| 1 | kill | lease | 3 | wal | 9 | 3 | 4 | 5 | 4 | 3 | 1 | 2 | 2 | 1.50 s | 7 | OK |
-| 2 | pause+slow | eventual, 1s | 5 | bolt | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0.00 s | 8 | FAILED |
+	want := `| round | fault | level | nodes | store | operations | ops/s | healthy ops/s | reads | acknowledged writes | unknown outcomes | elections | faults caused | longest stall | seed | verdict |
+|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|
+| 1 | kill | lease | 3 | wal | 9 | 3 | 4 | 5 | 3 | 1 | 2 | 2 | 1.50 s | 7 | OK |
+| 2 | pause+slow | eventual, 1s | 5 | bolt | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0.00 s | 8 | FAILED |
 
 - round 1: 6 × read: EOF
 - round 2: the round was not completed: no leader

@@ -133,8 +133,6 @@ func (r *round) judge(t harness.T, row *Row) {
 		row.Verdict = unexplained
 	case grew != "":
 		row.Verdict = grew
-	case r.Reads.Level == "lease" && row.Leased == 0:
-		row.Verdict = "no read was served under a lease, so leases were not tested"
 	default:
 		row.Verdict = Passed
 		return

@@ -53,7 +53,7 @@ func named(t *testing.T, names ...string) []nemesis.Fault {
 	return out
 }
 
-// Reads under a lease return the newest data, and bounded reads are not older than their bound, while nodes are killed,
+// Linearizable reads return the newest data, and bounded reads are not older than their bound, while nodes are killed,
 // stopped and cut off. Two faults of a round overlap, and each occurs as often as it would alone. TestEveryNemesis covers
 // linearizable reads.
 func TestPromisesAreKept(t *testing.T) {
@@ -64,7 +64,7 @@ func TestPromisesAreKept(t *testing.T) {
 		lasts  time.Duration
 		rounds [][]string
 	}{
-		{workload.Consistency{Level: "lease"}, "wal", brokenLasts, [][]string{{"kill-all"}, {"pause", "one-way"}, {"two-way"}}},
+		{workload.Consistency{Level: "linearizable"}, "wal", brokenLasts, [][]string{{"kill-all"}, {"pause", "one-way"}, {"two-way"}}},
 		{workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}, "bolt", 3 * time.Second, [][]string{{"pause"}, {"two-way", "one-way"}}},
 	} {
 		t.Run(tt.reads.Level, func(t *testing.T) {

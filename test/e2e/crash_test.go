@@ -126,39 +126,6 @@ func TestStoppedLeader(t *testing.T) {
 	}
 }
 
-// A leader may crash and restart before a follower checks its port. The followers notice that another run of the leader
-// responds. They are stopped during the restart, for less than their heartbeat timeout.
-func TestLeaderRestartsAtOnce(t *testing.T) {
-	t.Parallel()
-	c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: []string{"--heartbeat-timeout", "10s"}})
-	leader, term := watchedLeader(c)
-	followers := c.Followers()
-	for _, p := range followers {
-		pause(t, p)
-	}
-	leader.Kill()
-	// Otherwise, the new run may ask for an election before a follower has noticed the restart.
-	leader.Setenv("DENGINE_CRASH_DETECTION=false")
-	leader.Start()
-	harness.Eventually(t, "the leader to respond again", func() error {
-		_, err := c.Role(leader)
-		return err
-	})
-	for _, p := range followers {
-		p.Signal(syscall.SIGCONT)
-	}
-	next, newTerm := nextPrimary(c, leader, term)
-	if elections := crashElections(c, leader, 1); elections != 1 || newTerm != term+1 {
-		t.Errorf("%d elections because of the crash, and term %d after %d; want 1 election, and the next term", elections, newTerm, term)
-	}
-	harness.Eventually(t, next.Name+" to log the restart as the cause of its election", func() error {
-		if !strings.Contains(next.Log(), "the leader has restarted") {
-			return errors.New("its log does not name the restart")
-		}
-		return nil
-	})
-}
-
 // On a busy machine, all processes of a cluster may stop for longer than the heartbeat timeout. When they continue, the
 // followers must not conclude that the leader hangs.
 func TestAllNodesStopForAWhile(t *testing.T) {

@@ -13,11 +13,10 @@ import (
 // test includes.
 var shownElsewhere = []string{
 	"none", "million-keys",
-	"kill-leader",            // mute-leader
-	"kill-follower",          // restart-leader, majority-returns
-	"term-leader",            // rolling
-	"kill-leader-undetected", // stop-leader
-	"disk-hang",              // TestLeaderWithHungDiskUnderLoad
+	"kill-leader",   // mute-leader
+	"kill-follower", // restart-leader, majority-returns
+	"term-leader",   // rolling
+	"disk-hang",     // TestLeaderWithHungDiskUnderLoad
 }
 
 // TestFaults causes each fault of "make failover" once. No request may fail, and no write may be lost or executed twice.

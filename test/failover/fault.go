@@ -117,11 +117,6 @@ func Faults() []Fault {
 func extras() []Fault {
 	return []Fault{
 		{
-			Name: "kill-leader-undetected", What: "SIGKILL of the leader, crash detection off", Attempts: 10, Lasts: down,
-			Needs:  harness.Options{NodeArgs: []string{"--crash-detection=false"}},
-			Victim: (*harness.Cluster).Leader, Strike: kill, Heal: restart,
-		},
-		{
 			Name: "mute-leader", What: "SIGKILL of a leader that has applied writes and sent no responses", Attempts: 10, Lasts: down, Extra: true,
 			Needs:  harness.Options{Relays: true, Faults: true},
 			Victim: (*harness.Cluster).Leader, Strike: muteAndKill, Heal: restart,

@@ -73,7 +73,7 @@ func (c *Cluster) RoleWithin(p *Process, limit time.Duration) (r healthcheck.Rep
 	return r, c.Ask(p, healthcheck.PathRole, limit, &r)
 }
 
-// Metrics returns the metrics without labels of a node or the balancer, such as dengine_node_reads_leased_total.
+// Metrics returns the metrics without labels of a node or the balancer, such as dengine_node_suspicions_total.
 func (c *Cluster) Metrics(p *Process, limit time.Duration) (map[string]float64, error) {
 	b, err := c.fetch(p, "/metrics", limit)
 	if err != nil {

@@ -189,7 +189,6 @@ func (a Responses) checkTimers() Check {
 // consequences has the consequence of a setting that is not the same on all members.
 var consequences = map[string]string{
 	"heartbeat-timeout":  "The member with the shortest timeout starts elections while the others still accept the leader.",
-	"crash-detection":    "A crashed leader is replaced at once only if a majority has this setting on.",
 	"max-value-bytes":    "One leader accepts a value that the next leader rejects.",
 	"read-consistency":   "The consistency of a read depends on the node that serves it.",
 	"weaker-reads":       "One node serves a read that another node rejects.",

@@ -35,7 +35,7 @@ func (c *cluster) startTogether(which ...int) {
 // reading their logs.
 func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, func(cfg *engine.Config) { cfg.CrashDetection = false }) // such nodes wait before they start Raft: see awaitEarlierLeases
+	c := startCluster(t, 3)
 	c.putAnywhere("a", "precious")
 	c.stop(1)
 	c.stop(2)

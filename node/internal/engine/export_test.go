@@ -128,9 +128,6 @@ func (n *Node) CheckUnreachable(id string) error {
 // HasWaitingReads reports whether a read waits until the node has applied an index.
 func (n *Node) HasWaitingReads() bool { return n.fsm.Awaited.Load() != nil }
 
-// LeasedReads returns how many reads the node has served under its lease.
-func (n *Node) LeasedReads() uint64 { return n.reads.LeaseReadCount.Load() }
-
 // ReadRounds returns how many rounds for reads the node has run as the leader.
 func (n *Node) ReadRounds() uint64 { return n.reads.QuorumRoundCount.Load() }
 
@@ -172,26 +169,9 @@ func (n *Node) header() raft.RPCHeader {
 	}
 }
 
-// SendHeartbeat sends another node a heartbeat as the leader of this term, and reports whether the
-// node has accepted it.
-func (n *Node) SendHeartbeat(to string, term uint64) (accepted bool, err error) {
-	var resp raft.AppendEntriesResponse
-	err = n.transport.NetworkTransport.AppendEntries(n.idOf(to), "",
-		&raft.AppendEntriesRequest{RPCHeader: n.header(), Term: term}, &resp)
-	return resp.Success && resp.Term == term, err
-}
-
 // Heartbeat sends a heartbeat in the same way as raft.
 func (n *Node) Heartbeat(to string, term uint64) error {
 	return n.transport.AppendEntries(n.idOf(to), "", &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: term}, new(raft.AppendEntriesResponse))
-}
-
-// SendVote asks another node for its vote, for a log that is longer than all others.
-func (n *Node) SendVote(to string, term uint64) (granted bool, err error) {
-	var resp raft.RequestVoteResponse
-	err = n.transport.NetworkTransport.RequestVote(n.idOf(to), "",
-		&raft.RequestVoteRequest{RPCHeader: n.header(), Term: term, LastLogIndex: 1 << 60, LastLogTerm: term - 1}, &resp)
-	return resp.Granted, err
 }
 
 // SendTimeoutNow sends another node a TimeoutNow, as a leader does to transfer leadership.
@@ -217,18 +197,6 @@ func (n *Node) Send(to string, message any, state []byte) error {
 		return trans.InstallSnapshot(id, "", q, new(raft.InstallSnapshotResponse), bytes.NewReader(state))
 	}
 	return fmt.Errorf("unknown message %T", message)
-}
-
-// RaftIsBusy reports whether raft's main loop accepts no messages. It tries this with a message of
-// an old term, which changes nothing.
-func (n *Node) RaftIsBusy() bool {
-	rpc := raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: n.header()}, RespChan: make(chan raft.RPCResponse, 1)}
-	select {
-	case n.transport.RPCs <- rpc:
-		return false
-	case <-time.After(500 * time.Millisecond):
-		return true
-	}
 }
 
 // idOf returns the id of the member with this name, or the name if there is no such member.

@@ -17,9 +17,8 @@ const (
 	// Linearizable reads see every write that any node acknowledged before the read began (Herlihy
 	// and Wing, 1990). They do not depend on clocks.
 	Linearizable
-	// Lease reads promise the same as long as all clocks run at about the same speed. A leader with
-	// a valid lease serves them without a message to other nodes. All other nodes treat them as
-	// Linearizable. There are leases only if Config.CrashDetection is off.
+	// Lease reads are served as Linearizable ones. Nodes have no leases, because a lease would delay
+	// the replacement of a crashed leader.
 	Lease
 	// Eventual reads see a committed state of this node. ReadOptions.MaxStaleness limits the age of
 	// this state.

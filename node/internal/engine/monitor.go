@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// monitorInterval is the maximum time between two updates of the role. Leases and timeouts expire
+// monitorInterval is the maximum time between two updates of the role. Timeouts expire
 // without an event that would cause an update.
 const monitorInterval = 100 * time.Millisecond
 

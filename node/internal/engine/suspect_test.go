@@ -350,26 +350,3 @@ func TestOpinionOfALiveLeader(t *testing.T) {
 		t.Errorf("an unknown node gets the error %q, want one that says that it is not a voter", why)
 	}
 }
-
-func TestCrashDetectionOff(t *testing.T) {
-	t.Parallel()
-	c, relays := startWithRelays(t, 3, func(cfg *engine.Config) { cfg.CrashDetection = false })
-	l := c.leader()
-	watches := func() (n int) { // of the leader; candidates use the same kind of connection to find out whether the other one runs
-		for _, i := range c.others(l) {
-			n += relays[i][l].count('W')
-		}
-		return n
-	}
-	before := watches()
-	term := c.nodes[l].Report().Term
-	c.simulateCrash(relays, l)
-	c.waitForSuccessor(l, term, "an election by the heartbeat timeout")
-	c.checkNoSuspicion()
-	if _, _, why := c.nodes[l].Opinion(c.configs[c.others(l)[0]].ID); !strings.Contains(why, "no part") {
-		t.Errorf("a request for support gets the error %q, want one that says that the node takes no part", why)
-	}
-	if now := watches(); now > before {
-		t.Errorf("%d new connections for crash detection, want none", now-before)
-	}
-}

@@ -101,3 +101,19 @@ func TestTimeoutNowAtALeader(t *testing.T) {
 	}
 	c.sameState()
 }
+
+// A leader that was paused during a transfer of leadership may send its TimeoutNow when another
+// node leads. The receiver must reject it.
+func TestTimeoutNowOfAnotherThanTheLeader(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, timeouts2s)
+	l := c.leader()
+	term := c.nodes[l].Report().Term
+	heir, former := c.others(l)[0], c.others(l)[1]
+	if err := c.nodes[former].SendTimeoutNow(c.configs[heir].ID); err == nil {
+		t.Error("the TimeoutNow was accepted")
+	}
+	never(t, 500*time.Millisecond, "another leader", func() bool {
+		return c.nodes[heir].Report().Term != term || c.nodes[heir].Report().Role != "follower"
+	})
+}

@@ -156,13 +156,8 @@ func (c Consistency) strong() string {
 	return c.query()
 }
 
-// NodeArgs returns the flags of the nodes for a load. Nodes grant leases only without crash detection, because a voter
-// must not replace a leader while its lease lasts.
+// NodeArgs returns the flags of the nodes for a load.
 func (c Consistency) NodeArgs() []string {
 	// With this heartbeat timeout, a fault of about a second makes the leader lose its leadership.
-	args := []string{"--session-timeout", checker.SessionLife.String(), "--idempotency-window", checker.KeyLife.String(), "--heartbeat-timeout", "300ms"}
-	if c.Level == "lease" {
-		args = append(args, "--crash-detection=false")
-	}
-	return args
+	return []string{"--session-timeout", checker.SessionLife.String(), "--idempotency-window", checker.KeyLife.String(), "--heartbeat-timeout", "300ms"}
 }

@@ -154,8 +154,7 @@ func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) e
 // a transfer, so if this node still leads, it calls an election, which it can win itself. Otherwise
 // the voters agree on an election, which may need this node's vote even if it is stopping.
 //
-// A leader calls this election without a poll, even if it is stopping or has no CrashDetection.
-// No lease is broken, because raft stops leading before it requests the votes.
+// A leader calls this election without a poll, even if it is stopping.
 func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	isLeader := func() bool { return e.raft.State() == raft.Leader }
 	if !e.cfg.Transport.CallElection(raftBusyTimeout, isLeader) {

@@ -189,8 +189,7 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 }
 
 // Dial connects raft to a member. It implements raft.StreamLayer, but raft passes the member's id
-// as the address (see package engine). OnRaftDial is called before raft sends anything, so that the
-// peer's lease duration is known in time.
+// as the address (see package engine).
 func (p *Port) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	if !p.RaftOpen.Load() {
 		return nil, errors.New("this node does not take part in Raft yet")

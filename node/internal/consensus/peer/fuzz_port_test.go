@@ -153,7 +153,7 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 // Any input is either rejected as a frame, or means the same after it was written again.
 func FuzzFrame(f *testing.F) {
 	for _, v := range []any{
-		Hello{Cluster: "c", From: "a", Run: "r"}, HelloReply{Error: "no", LeaseDuration: time.Second},
+		Hello{Cluster: "c", From: "a", Run: "r"}, HelloReply{Error: "no"},
 		Introduction{Member: "m"}, Inquiry{Join: "j"}, challenge{Nonce: "n", NeedsKey: true}, credentials{Proof: "p"},
 	} {
 		var b bytes.Buffer

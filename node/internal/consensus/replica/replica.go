@@ -63,7 +63,7 @@ func (r *Replica) HasMember(id raft.ServerID) bool {
 	return slices.ContainsFunc(r.Raft.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id })
 }
 
-// Voters returns the ids of the voters. It avoids Members, because each read under a lease calls it.
+// Voters returns the ids of the voters. It is cheaper than Members.
 func (r *Replica) Voters() []raft.ServerID {
 	voters := make([]raft.ServerID, 0, membership.MaxMembers)
 	for _, s := range r.Raft.GetConfiguration().Configuration().Servers {

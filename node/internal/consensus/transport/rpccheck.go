@@ -65,8 +65,7 @@ func (p localState) check(message any) error {
 	case *raft.RequestPreVoteRequest:
 		return p.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
 	case *raft.TimeoutNowRequest:
-		// A leader that was paused during a transfer may send this message much later, in a term
-		// with leases.
+		// A leader that was paused during a transfer may send this message much later.
 		if raft.ServerID(req.ID) != p.leader || !bytes.Equal(req.Addr, termOfTransfer(p.term)) {
 			return errors.New("a transfer of leadership from a node that does not lead in the current term")
 		}

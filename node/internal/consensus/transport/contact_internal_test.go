@@ -1,0 +1,35 @@
+package transport
+
+import (
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+func TestQuorumSent(t *testing.T) {
+	t.Parallel()
+	base := time.Now()
+	at := func(ms int) time.Time { return base.Add(time.Duration(ms) * time.Millisecond) }
+	c := NewContact()
+	c.note("b", ack{term: 3, sent: at(10)})
+	c.note("b", ack{term: 3, sent: at(5)}) // out of order
+	c.note("c", ack{term: 3, sent: at(20)})
+	c.note("d", ack{term: 2, sent: at(30)}) // of an earlier term
+	for _, s := range []struct {
+		voters []raft.ServerID
+		want   time.Time
+	}{
+		{[]raft.ServerID{"a"}, at(50)},
+		{[]raft.ServerID{"a", "b", "c"}, at(20)},
+		{[]raft.ServerID{"a", "b", "d"}, at(10)},
+		{[]raft.ServerID{"a", "b", "c", "d", "e"}, at(10)},
+		{[]raft.ServerID{"a", "d", "e"}, time.Time{}},
+		{[]raft.ServerID{"b", "c", "d"}, at(10)}, // the leader is not a voter
+		{nil, time.Time{}},
+	} {
+		if got := c.QuorumSent(s.voters, "a", 3, at(50)); !got.Equal(s.want) {
+			t.Errorf("%v: %v, want %v", s.voters, got, s.want)
+		}
+	}
+}
