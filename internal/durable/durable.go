@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// partialSuffix is appended to the name of a file while the file is being written.
-const partialSuffix = ".part"
+// PartialSuffix is appended to the name of a file while the file is being written.
+const PartialSuffix = ".part"
 
 // WriteFile creates or replaces the file at path, and returns once data and the name are on disk.
 // See Write.
@@ -34,7 +34,7 @@ func WriteFile(path string, data []byte, perm fs.FileMode) error {
 // one. A crash can leave the file path+".part", which the next call removes. Calls with the same
 // path must not overlap.
 func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
-	partial := path + partialSuffix
+	partial := path + PartialSuffix
 	// A file that is left could have a wider mode, or be a link. If it stays, OpenFile fails.
 	_ = os.Remove(partial)
 	f, err := os.OpenFile(partial, os.O_CREATE|os.O_EXCL|os.O_WRONLY, perm)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"os"
 	"path/filepath"
 	"syscall"
 
@@ -32,6 +33,28 @@ func Free(dir string) uint64 {
 		return free
 	}
 	return math.MaxUint64
+}
+
+// CacheUnitBytes is the size of the largest units (folios) in which Linux caches a file. DropCache
+// keeps a unit of which a part is outside the given range.
+const CacheUnitBytes = 2 << 20
+
+// DataEnd returns an offset after which f has only zeros, without reading f. It returns the maximum
+// if the file system cannot tell. DataEnd changes the position of f.
+func DataEnd(f *os.File) int64 {
+	for end := int64(0); ; {
+		data, err := f.Seek(end, unix.SEEK_DATA)
+		if errors.Is(err, syscall.ENXIO) {
+			return end
+		}
+		if err != nil {
+			return math.MaxInt64
+		}
+		end, err = f.Seek(data, unix.SEEK_HOLE)
+		if err != nil || end <= data {
+			return math.MaxInt64
+		}
+	}
 }
 
 // MiB formats n bytes in mebibytes, such as "1.5 MiB".

@@ -37,3 +37,10 @@ func WriteOut(f *os.File) error {
 func PunchHole(f *os.File, offset, length int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
 }
+
+// DropCache removes length bytes of f, starting at offset, from the page cache. A length of 0 means
+// up to the end of the file. f must be synced. After a failed fsync, Linux keeps the pages in its
+// cache and counts them as written, so only a read after DropCache shows what the disk has.
+func DropCache(f *os.File, offset, length int64) error {
+	return os.NewSyscallError("fadvise", unix.Fadvise(int(f.Fd()), offset, length, unix.FADV_DONTNEED))
+}

@@ -15,3 +15,6 @@ func WriteOut(f *os.File) error { return f.Sync() }
 
 // PunchHole is not supported on this platform.
 func PunchHole(*os.File, int64, int64) error { return errors.ErrUnsupported }
+
+// DropCache has no effect on this platform.
+func DropCache(*os.File, int64, int64) error { return nil }

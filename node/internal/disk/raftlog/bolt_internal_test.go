@@ -2,6 +2,7 @@ package raftlog
 
 import (
 	"bytes"
+	"os"
 	"path/filepath"
 	"testing"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+	"go.etcd.io/bbolt"
 )
 
 // If a bbolt file with many unused pages has filled the disk, the next start compacts the file.
@@ -46,6 +48,32 @@ func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 		var l raft.Log
 		if err := b.GetLog(i, &l); err != nil || !bytes.Equal(l.Data, bytes.Repeat([]byte{byte(i)}, entry)) {
 			t.Errorf("entry %d: got %d bytes and error %v, want the bytes that were written", i, len(l.Data), err)
+		}
+	}
+}
+
+// A power failure can tear raft.db while the first start creates it. For a member, the same file is
+// damage.
+func TestTornFirstBoltFile(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "raft.db")
+	db, err := bbolt.Open(path, 0o600, boltOptions())
+	must(t, err)
+	must(t, db.Close())
+	whole := readFile(t, path)
+	page := os.Getpagesize()
+	for lost := range 4 {
+		zeroed := bytes.Clone(whole)
+		clear(zeroed[lost*page:][:page])
+		for _, torn := range [][]byte{zeroed, whole[:lost*page]} {
+			must(t, os.WriteFile(path, torn, 0o600))
+			if _, err := openBolt(path, true, hclog.NewNullLogger()); err == nil || !bytes.Equal(readFile(t, path), torn) {
+				t.Fatalf("without page %d: a member has accepted or changed the file (%v)", lost, err)
+			}
+			b, err := openBolt(path, false, hclog.NewNullLogger())
+			must(t, err)
+			must(t, b.StoreLogs(entries(1, 1)))
+			must(t, b.Close())
 		}
 	}
 }

@@ -91,11 +91,13 @@ func (e *endFile) record(last entryID) error {
 }
 
 // lower must be called before entries after index are removed. The file then names none of them.
+// lower also writes a file that seems low enough: an earlier run may have lowered it without a sync.
 func (e *endFile) lower(index uint64) error {
-	if index >= e.last.index {
-		return nil
+	last := e.last
+	if index < last.index {
+		last = entryID{index: index}
 	}
-	if err := e.record(entryID{index: index}); err != nil {
+	if err := e.record(last); err != nil {
 		return err
 	}
 	return e.file.Sync()

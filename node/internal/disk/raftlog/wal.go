@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dengine/dengine/internal/durable"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -31,6 +32,10 @@ type walLog struct {
 // openWAL opens the raft-wal log in the directory path, and creates both if necessary.
 func openWAL(path string, _ bool, log hclog.Logger) (backend, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
+		return nil, err
+	}
+	// A node that was killed may have left the list of segments, or the name of the last one, unsynced.
+	if err := durable.SyncDir(path); err != nil {
 		return nil, err
 	}
 	f, err := newWALFiler(path, uint32(maxSegmentBytes(path)))

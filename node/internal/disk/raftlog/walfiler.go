@@ -3,7 +3,6 @@ package raftlog
 import (
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 
@@ -13,7 +12,7 @@ import (
 )
 
 // walFiler is raft-wal's SegmentFiler, with limits on the size and the mode of its files, faster
-// reads (walReader), and faster deletes (walRemover).
+// reads (walReader), faster deletes (walRemover), and a safe start after a crash (tailFile).
 type walFiler struct {
 	types.SegmentFiler
 	dir             string
@@ -25,7 +24,7 @@ type walFiler struct {
 func newWALFiler(dir string, maxSegmentBytes uint32) (*walFiler, error) {
 	r, err := newWALRemover(dir)
 	return &walFiler{
-		SegmentFiler:    segment.NewFiler(dir, walfs.New()),
+		SegmentFiler:    segment.NewFiler(dir, walFS{walfs.New()}),
 		dir:             dir,
 		meta:            new(walMeta),
 		remover:         r,
@@ -91,13 +90,8 @@ func (f *walFiler) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, err
 	if err != nil {
 		return nil, err
 	}
-	// The entries may only be in the page cache, if the node was killed before their fsync. raft
-	// acknowledges entries that it finds in the log without storing them again.
-	if err := tail.reader.file.Sync(); err != nil {
-		return nil, errors.Join(fmt.Errorf("sync the end of the log: %w", err), tail.Close())
-	}
 	last := tail.LastIndex()
-	if sealed, _, err := tail.Sealed(); !sealed || last == 0 {
+	if sealed, _, err := tail.Sealed(); !sealed {
 		return tail, err
 	}
 	closeErr := tail.Close()
@@ -155,12 +149,8 @@ type walReader struct {
 	offset func(index uint64) (uint32, error) // returns where the frame of an entry begins
 }
 
-// frameHeaderBytes is the length of a frame's header: the type and the length of the frame
-// (raft-wal/segment/format.go). A frame of up to shortBytes is read at once.
-const (
-	frameHeaderBytes = 8
-	shortBytes       = 1 << 10
-)
+// shortBytes is the length up to which a frame is read at once.
+const shortBytes = 1 << 10
 
 // GetLog implements types.SegmentReader. raft-wal reads the entries that are long or damaged.
 func (r walReader) GetLog(index uint64) (*types.PooledBuffer, error) {

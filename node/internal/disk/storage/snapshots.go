@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/durable"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/hashicorp/raft"
@@ -70,7 +71,15 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, 1, store.cfg.Logger)
+	// A node that was killed may have left the name of the newest snapshot unsynced. The log must not
+	// be compacted up to a snapshot that a power failure can take away.
+	err = durable.SyncDir(s.path)
+	if errors.Is(err, os.ErrNotExist) {
+		err = durable.MkdirAll(s.path, 0o700)
+	}
+	if err == nil {
+		s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, 1, store.cfg.Logger)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.Remedy(s.path, err))
 	}
