@@ -209,6 +209,9 @@ func TestDamagedBackup(t *testing.T) {
 	reject("JSON without its last line", bytes.Join(lines[:len(lines)-2], nil))
 	reject("JSON that ends within a line", form[:len(form)-5])
 	reject("JSON with a key twice", []byte(`{"key":"a","value":"1"}{"key":"a","value":"2"}`))
+	for _, field := range []string{`"etag":"x"`, `"etag":"0"`, `"etag":"18446744073709551615"`, `"writes":0`, `"ttl":"-1s"`, `"ttl":"8761h"`, `"ttl":5`} {
+		reject("JSON with "+field, []byte(`{"key":"a","value":"1",`+field+`}`))
+	}
 	reject("other JSON", []byte(`{"name":"a"}`))
 	if _, err := recovery.Restore(cfg, bytes.NewReader(form), quiet(t)); err != nil {
 		t.Errorf("Restore of a valid backup after the rejected ones: got %v, want no error", err)
@@ -281,8 +284,8 @@ func recoverFromLostMajority(t *testing.T, c *cluster) {
 		c.put(l, fmt.Sprint("k", k), "v")
 	}
 	c.sameState()
-	want := keysOf(asJSON(t, c.backup(l)))
 	old := c.do("PUT", c.api(l, "/kv/k0"), "v")
+	want := keysOf(asJSON(t, c.backup(l)))
 	survivor, stopped, running := l, c.others(l)[0], c.others(l)[1]
 	cfg := c.configs[survivor]
 	if _, err := recovery.OpenSurvivor(cfg, quiet(t)); err == nil || !strings.Contains(err.Error(), "is in use by process") {

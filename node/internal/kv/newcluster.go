@@ -25,3 +25,18 @@ func (m *Machine) BeginNewCluster(microseconds uint64) {
 	m.names = nil
 	m.quota = Quota{}
 }
+
+// Import adds a key of another cluster to the first state of a new cluster. If the item has no
+// revision, it gets a new one. Writes must be at least 1. Import reports whether the key was new,
+// and changes nothing otherwise.
+func (m *Machine) Import(key []byte, it Item) bool {
+	if _, found := m.Get(key); found {
+		return false
+	}
+	if it.Rev == 0 {
+		it.Rev = m.rev + 1
+	}
+	m.rev = max(m.rev, it.Rev)
+	m.keys.store(newRecord(key, it), 0)
+	return true
+}

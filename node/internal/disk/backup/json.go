@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 	"time"
 
@@ -21,28 +22,41 @@ type jsonHeader struct {
 }
 
 // WriteJSON writes a backup as JSON, for people and other programs: a line that describes the
-// backup, and one line for each key. It omits the sessions and idempotency keys.
+// backup, and one line for each key, with the fields that a list of keys has in the HTTP API. It
+// omits the sessions and idempotency keys.
 func (b *Reader) WriteJSON(w io.Writer) error {
 	out := bufio.NewWriterSize(w, 256<<10)
 	if err := json.NewEncoder(out).Encode(jsonHeader{1, b.Info}); err != nil {
 		return err
 	}
 	var line []byte
-	_, err := kv.ScanSnapshot(b, func(key string, it kv.Item) {
-		line = append(line[:0], '{')
-		line = input.AppendField(line, "key", []byte(key))
-		line = append(line, ',')
-		line = input.AppendField(line, "value", it.Value)
-		line = append(line, "}\n"...)
+	_, err := kv.ScanSnapshot(b, func(key string, it kv.Item, now uint64) {
+		line = appendItem(line[:0], key, it, now)
 		_, _ = out.Write(line) // Flush returns the first error
 	})
 	return errors.Join(err, out.Flush())
 }
 
-// itemFields are the fields in the line of a key.
-var itemFields = []string{"key", "key_base64", "value", "value_base64"}
+// appendItem appends the line of a key. now is the cluster time of the backup.
+func appendItem(b []byte, key string, it kv.Item, now uint64) []byte {
+	b = append(b, '{')
+	b = input.AppendField(b, "key", []byte(key))
+	b = append(b, ',')
+	b = input.AppendField(b, "value", it.Value)
+	b = fmt.Appendf(b, `,"etag":"\"%d\"","writes":%d`, it.Rev, it.Writes)
+	if it.Deadline != 0 {
+		// A key stays for a moment after its deadline, and must then expire after a restore too.
+		left := time.Duration(it.Deadline - min(it.Deadline, now))
+		b = fmt.Appendf(b, `,"ttl":"%v"`, max(left, time.Millisecond))
+	}
+	return append(b, "}\n"...)
+}
 
-// readJSON returns a new state with the keys of a backup in JSON. Each key gets a new revision.
+// itemFields are the fields in the line of a key. Only the key and the value are required.
+var itemFields = []string{"key", "key_base64", "value", "value_base64", "etag", "writes", "ttl"}
+
+// readJSON returns a new state with the keys of a backup in JSON. A key without an ETag gets a new
+// one.
 func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 	m := new(kv.Machine)
 	m.BeginNewCluster(uint64(time.Now().UnixMicro())) // revisions must not occur twice
@@ -78,30 +92,78 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 // putJSON stores the key of one line.
 func putJSON(m *kv.Machine, raw []byte) error {
 	fields := make(map[string][]byte, 2)
-	err := input.EachField(raw, itemFields, func(o *input.Object, name string) error {
-		v, err := o.Value(name)
-		name = strings.TrimSuffix(name, "_base64")
-		if fields[name] != nil {
-			return fmt.Errorf("want either %s or %s_base64", name, name)
+	it := kv.Item{Writes: 1}
+	err := input.EachField(raw, itemFields, func(o *input.Object, name string) (err error) {
+		switch name {
+		case "etag":
+			it.Rev, err = readETag(o)
+		case "writes":
+			it.Writes, err = readWrites(o)
+		case "ttl":
+			it.Deadline, err = readTTL(o) // the cluster clock of a new state is 0
+		default:
+			plain := strings.TrimSuffix(name, "_base64")
+			if fields[plain] != nil {
+				return fmt.Errorf("want either %s or %s_base64", plain, plain)
+			}
+			fields[plain], err = o.Value(name)
 		}
-		fields[name] = v
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	key := fields["key"]
-	value := fields["value"]
-	if key == nil || value == nil {
+	it.Value = fields["value"]
+	if key == nil || it.Value == nil {
 		return errors.New("want a key and a value")
 	}
 	if err := input.CheckKey(key); err != nil {
 		return err
 	}
-	put := kv.Command{Op: kv.OpPut, Key: key, Value: value}
-	results := m.Apply(m.Index(), m.Term(), &kv.Entry{Commands: []kv.Command{put}}, nil)
-	if results[0].Found {
+	if !m.Import(key, it) {
 		return fmt.Errorf("key %q occurs twice", key)
 	}
 	return nil
+}
+
+// revisionBits limits the revisions in a backup, so that those of the new cluster cannot overflow.
+const revisionBits = 62
+
+// readETag consumes an ETag, and returns its revision.
+func readETag(o *input.Object) (uint64, error) {
+	text, err := o.Value("etag")
+	if err != nil {
+		return 0, err
+	}
+	rev, err := strconv.ParseUint(strings.Trim(string(text), `"`), 10, revisionBits)
+	if err != nil || rev == 0 {
+		return 0, fmt.Errorf("etag: %q: want an ETag of dengine, or leave the field out", text)
+	}
+	return rev, nil
+}
+
+// readWrites consumes the number of writes to a key.
+func readWrites(o *input.Object) (uint64, error) {
+	n, err := o.Int("writes")
+	if err != nil {
+		return 0, err
+	}
+	if n < 1 {
+		return 0, fmt.Errorf("writes: %d: want at least 1, or leave the field out", n)
+	}
+	return uint64(n), nil
+}
+
+// readTTL consumes the time that a key has left, and returns it in nanoseconds.
+func readTTL(o *input.Object) (uint64, error) {
+	text, err := o.Value("ttl")
+	if err != nil {
+		return 0, err
+	}
+	ttl, err := time.ParseDuration(string(text))
+	if err != nil || ttl < 0 || ttl > kv.MaxTTL {
+		return 0, fmt.Errorf("ttl: %q: want a duration from 0s to 8760h, or leave the field out", text)
+	}
+	return uint64(max(ttl, time.Millisecond)), nil
 }

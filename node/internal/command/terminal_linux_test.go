@@ -1,0 +1,33 @@
+package command
+
+import (
+	"io"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// backup refuses a terminal before it asks a node. No node runs here, so every call fails.
+func TestBackupWritesNoBinaryToATerminal(t *testing.T) {
+	t.Parallel()
+	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
+	if err != nil {
+		harness.Skip(t, "this machine has no pseudoterminals:", err)
+	}
+	defer terminal.Close()
+	for flags, wantRefusal := range map[string]bool{
+		"":                true,
+		"--out /dev/ptmx": true,
+		"--out /dev/null": false,
+		"--format json":   false,
+	} {
+		args := append([]string{"dengine-node", "backup", "--at", t.TempDir()}, strings.Fields(flags)...)
+		err := run(t.Context(), args, terminal, io.Discard, nil)
+		isRefused := err != nil && strings.Contains(err.Error(), "is a terminal: name a file with --out")
+		if isRefused != wantRefusal {
+			t.Errorf("backup %s: error = %v, want a refusal of the terminal: %t", flags, err, wantRefusal)
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package backup_test
+
+import (
+	"bytes"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+func apply(m *kv.Machine, at time.Duration, commands ...kv.Command) []kv.Result {
+	return m.Apply(m.Index()+1, 1, &kv.Entry{Term: 1, Elapsed: uint64(at), Commands: commands}, nil)
+}
+
+func put(key string, ttl time.Duration) kv.Command {
+	return kv.Command{Op: kv.OpPut, Key: []byte(key), Value: []byte("value of " + key), TTL: uint64(ttl)}
+}
+
+// shown returns the item of a key, with the time that is left in place of the deadline.
+func shown(m *kv.Machine, key string) kv.Item {
+	it, _ := m.Get([]byte(key))
+	if it.Deadline != 0 {
+		it.Deadline -= m.Now()
+	}
+	return it
+}
+
+// Each format has all that a read can show of a key.
+func TestFormatsKeepWholeItems(t *testing.T) {
+	t.Parallel()
+	old := new(kv.Machine)
+	apply(old, time.Hour, put("plain", 0), put("lock", time.Minute), put("lock", time.Minute), put("\xff", kv.MaxTTL))
+	apply(old, time.Hour+time.Minute-1500*time.Microsecond, put("plain", 0))
+	lock := reflect.ValueOf(shown(old, "lock"))
+	for i := range lock.NumField() {
+		if lock.Field(i).IsZero() {
+			t.Fatalf("the test does not cover the field %s of kv.Item", lock.Type().Field(i).Name)
+		}
+	}
+	var binary, text bytes.Buffer
+	if err := backup.Write(t.Context(), &binary, []datadir.Predecessor{{Cluster: "c"}}, old.View()); err != nil {
+		t.Fatal(err)
+	}
+	r, err := backup.Open(bytes.NewReader(binary.Bytes()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := r.WriteJSON(&text); err != nil {
+		t.Fatal(err)
+	}
+	for format, file := range map[string]*bytes.Buffer{"binary": &binary, "json": &text} {
+		restored, _, err := backup.ReadState(file)
+		if err != nil {
+			t.Fatalf("%s: %v", format, err)
+		}
+		for _, key := range []string{"plain", "lock", "\xff"} {
+			if got, want := shown(restored, key), shown(old, key); !reflect.DeepEqual(got, want) {
+				t.Errorf("%s: key %q = %+v, want %+v", format, key, got, want)
+			}
+		}
+		if left, _ := restored.NextExpiry(); time.Duration(left) != 1500*time.Microsecond {
+			t.Errorf("%s: the next key expires in %v, want 1.5ms", format, time.Duration(left))
+		}
+	}
+}
+
+// A write after a restore gets an ETag that no restored key has, even if the clock is behind.
+func TestETagsContinueAfterThoseOfTheBackup(t *testing.T) {
+	t.Parallel()
+	m, _, err := backup.ReadState(strings.NewReader(`{"key":"a","value":"1","etag":"\"4000000000000000000\""}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := apply(m, 0, put("b", 0))[0].Rev; got <= 4e18 {
+		t.Errorf("revision = %d, want more than 4e18", got)
+	}
+}
