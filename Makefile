@@ -5,7 +5,7 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test race e2e page-test kubernetes-test failover hostile steady chaos chaos-broken alerts compare upgrade bench patroni lint fuzz dist dist-test clean
+.PHONY: help build up down test race e2e page-test kubernetes-test failover hostile steady chaos chaos-broken power alerts compare upgrade bench patroni lint fuzz dist dist-test clean
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
@@ -33,7 +33,7 @@ UNRACED := Allocates?Nothing$$|^Test(DamagedLogIsRefusedOrWhole|GetManyRefuses|L
 
 # Packages whose tests start the real programs. The race detector would watch only the test process and make it ten times
 # slower, so it is off here. Instead, some of these tests start programs that are built with the race detector.
-PROGRAMS := ./test/e2e ./test/chaos ./test/chaos/nemesis ./cmd/dengine-lb ./cmd/dengine-up ./launcher ./test/harness
+PROGRAMS := ./test/e2e ./test/chaos ./test/chaos/nemesis ./test/power ./cmd/dengine-lb ./cmd/dengine-up ./launcher ./test/harness
 
 # Packages that start no goroutines, so that the race detector cannot find a fault there, and the tools that measure.
 PURE := ./node/internal/kv ./node/internal/consensus/membership ./test/rules ./bench/chaos ./bench/failover ./bench/revisions ./bench/steady \
@@ -85,6 +85,10 @@ kubernetes-test: ## test deploy/kubernetes on the cluster CONTEXT with IMAGE, un
 # $(call verbatim,KILL) is the text of the variable KILL as one word for the shell.
 verbatim = '$(subst ','\'',$(value $1))'
 unexport STOP_DNS START_DNS KILL
+
+# CUTS=100 is the number of power cuts, and SEED=2 selects other random choices.
+power: ## cut the power of nodes 500 times, at chosen file operations (7 minutes)
+	$(GOTEST) -v ./test/power -run TestPowerCuts -cuts $(or $(CUTS),500) -seed $(or $(SEED),1)
 
 # FUZZTIME=10m is the time for each fuzz target. FUZZ=Cursor runs only the targets whose name matches.
 FUZZTIME ?= 10s

@@ -15,9 +15,13 @@ import (
 	"github.com/dengine/dengine/test/chaos"
 	"github.com/dengine/dengine/test/chaos/nemesis"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/powerdisk"
 )
 
-func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
+func main() {
+	powerdisk.EnterNamespace()
+	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
+}
 
 func run(args []string, stdout, stderr io.Writer) int {
 	return benchmark.Run("chaos", stderr, func() (func(*harness.Program) error, error) {

@@ -15,9 +15,13 @@ import (
 	"github.com/dengine/dengine/test/chaos/nemesis"
 	"github.com/dengine/dengine/test/chaos/workload"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/powerdisk"
 )
 
-func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
+func TestMain(m *testing.M) {
+	powerdisk.EnterNamespace()
+	os.Exit(harness.Test(m))
+}
 
 // run runs a short round and checks that there were enough operations and a fault.
 func run(t *testing.T, c *harness.Cluster, s Setup) Row {
@@ -171,8 +175,9 @@ var linearizable = workload.Consistency{Level: "linearizable"}
 // report that.
 func TestEveryNemesis(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, Setup{Reads: linearizable, Faults: nemesis.Faults()}.Options())
-	faults := slices.DeleteFunc(nemesis.Faults(), func(f nemesis.Fault) bool { return f.Members && f.Name != "empty" && f.Name != "stranger" })
+	faults := slices.DeleteFunc(nemesis.Faults(), func(f nemesis.Fault) bool { return f.Power }) // see TestPowerCutRound
+	c := harness.Start(t, Setup{Reads: linearizable, Faults: faults}.Options())
+	faults = slices.DeleteFunc(faults, func(f nemesis.Fault) bool { return f.Members && f.Name != "empty" && f.Name != "stranger" })
 	elections := uint64(0)
 	for pair := range slices.Chunk(faults, 2) {
 		row := run(t, c, Setup{Reads: linearizable, Faults: pair, Lasts: time.Second, Seed: seed})

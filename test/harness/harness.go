@@ -48,6 +48,13 @@ type Options struct {
 	Guests []string
 	// Programs is the directory of the programs to run, which may be of another revision. Empty: those of this revision.
 	Programs string
+	// NewDisk returns the disk for a node's data directory. nil: all nodes use a temporary directory.
+	NewDisk func(T) Disk
+}
+
+// Disk is a file system that belongs to one node, such as that of package powerdisk.
+type Disk interface {
+	Path() string // where it is mounted
 }
 
 // Cluster is a running cluster.
@@ -125,6 +132,12 @@ func Prepare(t T, o Options) *Cluster {
 	}
 	for i := range o.Nodes {
 		c.Nodes = append(c.Nodes, add(fmt.Sprintf("n%d", i+1), ports[3*i:]))
+	}
+	if o.NewDisk != nil {
+		for _, p := range c.Nodes {
+			p.Disk = o.NewDisk(t)
+			p.Dir = filepath.Join(p.Disk.Path(), p.Name)
+		}
 	}
 	for _, name := range o.Guests {
 		c.Guests = append(c.Guests, add(name, FreePorts(t, 3)))

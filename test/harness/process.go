@@ -21,6 +21,7 @@ type Process struct {
 	Health string // address of a node's health port, or of the balancer's admin port
 	Raft   string
 	Dir    string    // data directory of a node
+	Disk   Disk      // the disk that has Dir; nil without Options.NewDisk
 	Known  Addresses // known addresses of a node
 
 	t     T

@@ -58,6 +58,7 @@ var importRules = []rule{
 	{"launcher/internal/process", []string{module + "healthcheck", module + "internal", module + "launcher/internal/monitor", module + "launcher/internal/report"}, "it starts and stops programs of any kind"},
 	{"launcher/internal/monitor", []string{module + "launcher/internal/cluster", module + "launcher/internal/datadir", "os"}, "events follow from what is observed, and not from how the cluster was started"},
 	{"launcher/internal/control", []string{module + "launcher/internal/cluster", module + "launcher/internal/datadir"}, "commands know only the socket of the dengine-up that runs"},
+	{"cmd", []string{"github.com/hanwen/go-fuse"}, "FUSE is only for the tests of power cuts"},
 	{"cmd/dengine-node", []string{module + "lb", module + "launcher", module + "cmd", module + "test", module + "bench"}, "a program contains its own package and no other"},
 	{"cmd/dengine-lb", []string{module + "node", module + "launcher", module + "cmd", module + "test", module + "bench", raft}, "a program contains its own package and no other"},
 	{"cmd/dengine-up", []string{module + "node", module + "lb", module + "cmd", module + "test", module + "bench", raft}, "a program contains its own package and no other"},

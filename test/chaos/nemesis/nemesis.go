@@ -24,6 +24,7 @@ type Fault struct {
 	Alone       bool          // dengine keeps its promises under this fault only if there is no other one
 	Least, Most time.Duration // range of the time between Strike and heal
 	guests      bool          // it needs guests
+	Power       bool          // it needs disks whose power can be cut, and thus FUSE
 	// Strike causes the fault, even if others are active, and describes it. heal removes this fault and no other.
 	Strike func(*Cluster, *Random) (what string, heal func())
 }
@@ -37,6 +38,7 @@ func Faults() []Fault {
 		{Name: "kill-any", What: "SIGKILL of any node", Least: 100 * ms, Most: 1500 * ms, Strike: killAny},
 		{Name: "kill-minority", What: "SIGKILL of as many nodes as may fail, at once", Least: 100 * ms, Most: 1500 * ms, Strike: killMinority},
 		{Name: "kill-all", What: "SIGKILL of every node, at once", Least: 100 * ms, Most: 1500 * ms, Strike: killAll},
+		{Name: "power", Power: true, What: "a power cut of one node, two or all: their disks lose or tear what was not synced", Least: 100 * ms, Most: 1500 * ms, Strike: cutPower},
 		{Name: "pause", What: "SIGSTOP of a node for 0.5 to 5 s", Least: 500 * ms, Most: 5000 * ms, Strike: pause},
 		{Name: "restart", What: "SIGTERM and start of every node, one after the other", Least: 10 * ms, Most: 100 * ms, Strike: restart},
 		{Name: "leader-back", What: "the leader killed and started at once, while as many others as may fail are away", Least: 1000 * ms, Most: 3000 * ms, Strike: restartLeader},
@@ -82,6 +84,9 @@ func Options(faults []Fault, nodes int) harness.Options {
 	o := harness.Options{Nodes: nodes, Relays: true, Faults: true}
 	if slices.ContainsFunc(faults, func(f Fault) bool { return f.guests }) {
 		o.Guests = guests(nodes)
+	}
+	if slices.ContainsFunc(faults, func(f Fault) bool { return f.Power }) {
+		o.NewDisk = newPowerDisk
 	}
 	return o
 }

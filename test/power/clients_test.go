@@ -1,0 +1,206 @@
+package power
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// outcome is what the client of a write was told.
+type outcome int
+
+const (
+	unknown outcome = iota
+	acknowledged
+	notApplied
+)
+
+// clients write short values, each under a new key, and long values under one key.
+type clients struct {
+	stop    context.CancelFunc // nil while no client writes
+	running sync.WaitGroup
+	longKey string // "" if there is no long value
+
+	mu       sync.Mutex
+	last     int             // number of the last write that was sent
+	outcomes map[int]outcome // of the short writes, by number, unless unknown
+	acks     int
+	lastLong int // number of the last long write that was acknowledged
+}
+
+func shortKey(n int) string   { return fmt.Sprint("short/", n) }
+func shortValue(n int) string { return fmt.Sprint(n, strings.Repeat(".", n*n%7*(n%211))) }
+
+// longValue returns n and nearly 1 MiB of small 64-bit integers, which raft-wal can take for frames.
+func longValue(n int) string {
+	dice := rand.New(rand.NewPCG(uint64(n), 0))
+	b := fmt.Appendf(make([]byte, 0, 1<<20), "%d %*s", n, n%8, "")
+	for len(b) < 1<<20-8 {
+		b = binary.LittleEndian.AppendUint64(b, 1+dice.Uint64N(3))
+	}
+	return string(b)
+}
+
+// put sends a write to a node.
+func put(ctx context.Context, p node, key, value string) outcome {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPut, "http://"+p.HTTP+"/kv/"+key, strings.NewReader(value))
+	if err != nil {
+		return unknown
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return unknown
+	}
+	defer resp.Body.Close()
+	_, _ = io.Copy(io.Discard, resp.Body) // lets the next request use the connection
+	switch {
+	case resp.StatusCode == http.StatusOK:
+		return acknowledged
+	case resp.Header.Get("Dengine-Outcome") == "not-applied":
+		return notApplied
+	}
+	return unknown
+}
+
+// repeat calls write with new numbers, at most once an interval, until ctx ends or write returns false.
+func (c *clients) repeat(ctx context.Context, interval time.Duration, write func(n int) bool) {
+	c.running.Go(func() {
+		tick := time.NewTicker(interval)
+		defer tick.Stop()
+		for ; ctx.Err() == nil; <-tick.C {
+			c.mu.Lock()
+			c.last++
+			n := c.last
+			c.mu.Unlock()
+			if !write(n) {
+				return
+			}
+		}
+	})
+}
+
+// writeShort sends short writes to every node until stopWriting. It returns after some
+// acknowledgements, with a context that stopWriting ends.
+func (c *cluster) writeShort() context.Context {
+	c.t.Helper()
+	w := &c.clients
+	ctx, stop := context.WithCancel(context.Background())
+	w.stop = stop
+	for _, p := range c.Nodes {
+		w.repeat(ctx, 5*time.Millisecond, func(n int) bool {
+			result := put(ctx, p, shortKey(n), shortValue(n))
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			if result != unknown {
+				w.outcomes[n] = result
+			}
+			if result == acknowledged {
+				w.acks++
+			}
+			return true
+		})
+	}
+	goal := w.ackCount() + 1 + c.dice.IntN(10)
+	c.await("writes to be acknowledged", func() bool { return w.ackCount() >= goal })
+	return ctx
+}
+
+// writeLong is writeShort, and also sends long writes to the leader until one of them fails.
+func (c *cluster) writeLong() {
+	c.t.Helper()
+	ctx := c.writeShort()
+	leader, _ := c.roles()
+	w := &c.clients
+	key := fmt.Sprint("long/", c.dice.Uint64())
+	w.longKey = key
+	w.repeat(ctx, 20*time.Millisecond, func(n int) bool {
+		if put(ctx, leader, key, longValue(n)) != acknowledged {
+			return false // the write may still overwrite a later one
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.lastLong = n
+		return true
+	})
+}
+
+func (c *clients) ackCount() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.acks
+}
+
+func (c *cluster) stopWriting() {
+	if c.clients.stop != nil {
+		c.clients.stop()
+		c.clients.running.Wait()
+		c.clients.stop = nil
+	}
+}
+
+// check starts nodes, and compares the data of each with what the clients were told. The clients
+// write until there is a leader.
+func (c *cluster) check(nodes ...node) {
+	c.t.Helper()
+	c.start(nodes...)
+	c.roles()
+	c.stopWriting()
+	for _, p := range nodes {
+		c.checkLong(p) // its read is linearizable, so the node has applied all writes afterwards
+		items := c.Items(p, "short/")
+		for n, told := range c.clients.outcomes {
+			item, found := items[shortKey(n)]
+			isWhole := item.Value == shortValue(n) && item.Writes == 1
+			if told == acknowledged && !isWhole {
+				c.t.Fatalf("write %d was acknowledged, and %s has %+v", n, p.Name, item)
+			}
+			if told == notApplied && found {
+				c.t.Fatalf("write %d was not applied, and %s has it", n, p.Name)
+			}
+		}
+	}
+}
+
+// checkLong verifies that a node has the last long value that was acknowledged, or a later one.
+func (c *cluster) checkLong(p node) {
+	c.t.Helper()
+	url := "http://" + p.HTTP + "/kv/" + cmp.Or(c.clients.longKey, "none") + "?raw"
+	var a harness.Answer
+	c.await(p.Name+" to serve a read", func() bool {
+		a, _ = c.Try(http.MethodGet, url, "") // without a response, the status is 0
+		return a.Status == http.StatusOK || a.Status == http.StatusNotFound
+	})
+	if c.clients.lastLong == 0 {
+		return
+	}
+	number, _, _ := strings.Cut(a.Body, " ")
+	n, _ := strconv.Atoi(number) // 0 if the key is missing
+	if n < c.clients.lastLong || a.Body != longValue(n) {
+		c.t.Fatalf("long write %d was acknowledged, and %s has %d bytes of write %d", c.clients.lastLong, p.Name, len(a.Body), n)
+	}
+}
+
+// dropLong deletes the long value, so that the state stays small.
+func (c *cluster) dropLong() {
+	c.t.Helper()
+	if c.clients.longKey == "" {
+		return
+	}
+	c.await("the long value to be deleted", func() bool {
+		leader, _ := c.roles()
+		a, _ := c.Try(http.MethodDelete, "http://"+leader.HTTP+"/kv/"+c.clients.longKey, "")
+		return a.Status == http.StatusOK || a.Status == http.StatusNotFound
+	})
+	c.clients.longKey = ""
+	c.clients.lastLong = 0
+}

@@ -1,0 +1,114 @@
+package power
+
+import (
+	"bytes"
+	"crypto/tls"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/powerdisk"
+)
+
+// A cut at any moment of certs leaves a directory in which the command can be repeated, with the
+// same CA if there was one. Once certs has succeeded, a cut changes nothing.
+func TestCertsSurviveACut(t *testing.T) {
+	t.Parallel()
+	powerdisk.SkipWithoutFUSE(t)
+	program := filepath.Join(harness.FaultyPrograms(t), "dengine-node")
+	dice := rand.New(rand.NewPCG(*firstSeed, 2))
+	disk := powerdisk.New(t)
+	for _, tt := range []struct {
+		name  string
+		hasCA bool
+		args  []string
+	}{
+		{"first", false, []string{"n1"}},
+		{"renewal", true, []string{"n1"}},
+		{"new-ca", true, []string{"--new-ca", "n1"}},
+	} {
+		for step := 0; ; step += 1 + dice.IntN(4) {
+			dir := filepath.Join(disk.Path(), fmt.Sprint(tt.name, step), "certs")
+			issue := func() {
+				if out, err := exec.Command(program, "certs", "--out", dir, "n1").CombinedOutput(); err != nil {
+					t.Fatalf("%s, cut at change %d: %v: %s", tt.name, step, err, out)
+				}
+			}
+			if tt.hasCA {
+				issue()
+			}
+			oldCA, _ := os.ReadFile(filepath.Join(dir, "ca.crt")) // empty without a CA
+			disk.FreezeAt(".", step)
+			p := harness.Foreign(t, t.TempDir(), program, append([]string{"certs", "--out", dir}, tt.args...))
+			harness.Within(harness.Patience, func() bool { return disk.IsFrozen() || !p.Running() })
+			p.Kill()
+			if !disk.IsFrozen() {
+				wantCutToChangeNothing(t, disk, dir)
+				break
+			}
+			disk.Cut(powerdisk.RandomLoss(dice))
+			issue()
+			_, err := tls.LoadX509KeyPair(filepath.Join(dir, "n1", "node.crt"), filepath.Join(dir, "n1", "node.key"))
+			cas, _ := os.ReadFile(filepath.Join(dir, "ca.crt"))
+			if err != nil || !bytes.Contains(cas, oldCA) {
+				t.Fatalf("%s, cut at change %d: the old CA is lost, or the new certificate is unusable (%v)", tt.name, step, err)
+			}
+		}
+	}
+}
+
+func wantCutToChangeNothing(t *testing.T, disk *powerdisk.Disk, dir string) {
+	t.Helper()
+	before := harness.ReadDir(t, dir)
+	disk.Cut(powerdisk.Loss{})
+	after := harness.ReadDir(t, dir)
+	isSame := func(a, b harness.DirFile) bool { return bytes.Equal(a.Data, b.Data) }
+	if len(before) == 0 || !maps.EqualFunc(before, after, isSame) {
+		t.Errorf("%s had %d files, and the cut has lost or changed some", dir, len(before))
+	}
+}
+
+// After a cut, dengine-up starts the same nodes again, with their data.
+func TestLauncherSurvivesACut(t *testing.T) {
+	t.Parallel()
+	powerdisk.SkipWithoutFUSE(t)
+	disk := powerdisk.New(t)
+	program := filepath.Join(harness.FaultyPrograms(t), "dengine-up")
+	offset := harness.FreeOffset(t, 9, 8080, 9081, 10001)
+	url := fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+offset)
+	launch := func(more ...string) *harness.Process {
+		args := append([]string{"--data-dir", filepath.Join(disk.Path(), "a", "cluster"), "--port-offset", fmt.Sprint(offset)}, more...)
+		p := harness.Foreign(t, t.TempDir(), program, args, "TMPDIR="+t.TempDir(), "XDG_RUNTIME_DIR=")
+		harness.Within(harness.Patience, func() bool { return !p.Running() || strings.Contains(p.Log(), "end everything") })
+		return p
+	}
+	p := launch("--nodes", "1")
+	if a, err := harness.Ask(http.DefaultClient, http.MethodPut, url, "1"); a.Status != http.StatusOK {
+		t.Fatalf("write: got %+v (%v), want 200", a, err)
+	}
+	disk.Freeze()
+	p.Kill()
+	for _, port := range []int{8080, 8081} { // the balancer and the node end with dengine-up
+		harness.Eventually(t, "a free port", func() error {
+			l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port+offset))
+			if err != nil {
+				return err
+			}
+			return l.Close()
+		})
+	}
+	disk.Cut(powerdisk.Loss{})
+	p = launch()
+	a, err := harness.Ask(http.DefaultClient, http.MethodGet, url, "")
+	if a.Status != http.StatusOK || strings.Contains(p.Log(), " n2 ") {
+		t.Errorf("read: got %+v (%v), want 200 from a cluster of one node", a, err)
+	}
+}

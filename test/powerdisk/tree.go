@@ -1,0 +1,180 @@
+package powerdisk
+
+import (
+	"cmp"
+	"maps"
+	"math/rand/v2"
+	"slices"
+)
+
+// file is a file or a directory. It has two states: what programs see, and what is durable.
+type file struct {
+	inode uint64
+	mode  uint32
+
+	data, durableData []byte
+	writes            []write // since the last fsync, the oldest first
+
+	names, durableNames map[string]*file
+}
+
+// write puts data at an offset. Without data, it sets the size of the file to the offset.
+type write struct {
+	offset int
+	data   []byte
+}
+
+// applyTo returns the contents b after the write.
+func (w write) applyTo(b []byte) []byte {
+	end := w.offset + len(w.data)
+	if end > len(b) {
+		b = append(b, make([]byte, end-len(b))...)
+	}
+	if w.data == nil {
+		return b[:end]
+	}
+	copy(b[w.offset:], w.data)
+	return b
+}
+
+// sectors splits a write at the borders of sectors.
+func (w write) sectors(sectorBytes int) []write {
+	var out []write
+	for {
+		n := min(len(w.data), sectorBytes-w.offset%sectorBytes)
+		out = append(out, write{w.offset, w.data[:n]})
+		if n == len(w.data) {
+			return out
+		}
+		w = write{w.offset + n, w.data[n:]}
+	}
+}
+
+func (f *file) write(w write) {
+	f.data = w.applyTo(f.data)
+	f.writes = append(f.writes, w)
+}
+
+func (f *file) syncData() {
+	for _, w := range f.writes {
+		f.durableData = w.applyTo(f.durableData)
+	}
+	f.writes = nil
+}
+
+// dropWrites undoes the writes since the last fsync. The file keeps its size.
+func (f *file) dropWrites() {
+	size := len(f.data)
+	f.data = slices.Clone(f.durableData)
+	f.writes = nil
+	f.write(write{offset: size})
+}
+
+// link is a change of one name in a directory.
+type link struct {
+	dir    *file
+	name   string
+	target *file // nil removes the name
+}
+
+func (l link) applyTo(names map[string]*file) {
+	if l.target == nil {
+		delete(names, l.name)
+		return
+	}
+	names[l.name] = l.target
+}
+
+// nameChange is an atomic change of names. A rename has two links.
+type nameChange struct {
+	links     []link
+	isDurable bool
+}
+
+// sharesNameWith reports whether both changes affect the same name in the same directory.
+func (c *nameChange) sharesNameWith(other *nameChange) bool {
+	return slices.ContainsFunc(c.links, func(a link) bool {
+		return slices.ContainsFunc(other.links, func(b link) bool { return a.dir == b.dir && a.name == b.name })
+	})
+}
+
+// tree has the state that all files of a disk share.
+type tree struct {
+	lastInode uint64
+	pending   []*nameChange // not durable yet, the oldest first
+}
+
+func (t *tree) newFile(mode uint32) *file {
+	t.lastInode++
+	return &file{inode: t.lastInode, mode: mode, names: map[string]*file{}, durableNames: map[string]*file{}}
+}
+
+func (t *tree) changeNames(links ...link) {
+	for _, l := range links {
+		l.applyTo(l.dir.names)
+	}
+	t.pending = append(t.pending, &nameChange{links: links})
+}
+
+// syncNames makes the pending changes durable that isChosen selects, and the earlier ones of the
+// same names.
+func (t *tree) syncNames(isChosen func(*nameChange) bool) {
+	for i, c := range slices.Backward(t.pending) {
+		isNeeded := slices.ContainsFunc(t.pending[i+1:], func(later *nameChange) bool {
+			return later.isDurable && later.sharesNameWith(c)
+		})
+		c.isDurable = isNeeded || isChosen(c)
+	}
+	for _, c := range t.pending {
+		if !c.isDurable {
+			continue
+		}
+		for _, l := range c.links {
+			l.applyTo(l.dir.durableNames)
+		}
+	}
+	t.pending = slices.DeleteFunc(t.pending, func(c *nameChange) bool { return c.isDurable })
+}
+
+// sync is the fsync of a file or a directory.
+func (t *tree) sync(f *file) {
+	f.syncData()
+	t.syncNames(func(c *nameChange) bool {
+		return slices.ContainsFunc(c.links, func(l link) bool { return l.dir == f })
+	})
+}
+
+// syncAll syncs f and everything below it.
+func (t *tree) syncAll(f *file) {
+	t.sync(f)
+	for _, child := range f.names {
+		t.syncAll(child)
+	}
+}
+
+// afterCut returns what a cut leaves of root and everything below it, as new files.
+func (t *tree) afterCut(root *file, loss Loss) *file {
+	dice := rand.New(rand.NewPCG(loss.Seed, 0))
+	survives := func() bool { return dice.Float64() < loss.Keep }
+	t.syncNames(func(*nameChange) bool { return survives() })
+	t.pending = nil
+	return t.remainsOf(root, cmp.Or(loss.SectorBytes, 512), survives)
+}
+
+func (t *tree) remainsOf(f *file, sectorBytes int, survives func() bool) *file {
+	next := t.newFile(f.mode)
+	next.data = slices.Clone(f.durableData)
+	for _, w := range f.writes {
+		for _, sector := range w.sectors(sectorBytes) {
+			if survives() {
+				next.data = sector.applyTo(next.data)
+			}
+		}
+	}
+	next.durableData = slices.Clone(next.data)
+	for _, name := range slices.Sorted(maps.Keys(f.durableNames)) {
+		next.names[name] = t.remainsOf(f.durableNames[name], sectorBytes, survives)
+	}
+	next.durableNames = maps.Clone(next.names)
+	return next
+}
