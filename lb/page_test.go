@@ -122,6 +122,33 @@ func TestPageShowsAFailover(t *testing.T) {
 	<-p.done // open pages do not delay the end
 }
 
+// The page calls a node by the name that it reports, although the settings have only its address.
+// Learning the name is no event.
+func TestPageNamesNodes(t *testing.T) {
+	t.Parallel()
+	nodes := cluster(t)
+	nodes[1].lead(1)
+	cfg := config(nodes...)
+	for i := range cfg.Backends {
+		cfg.Backends[i].ID = ""
+	}
+	p := start(t, cfg)
+	p.settled(t, 3, "n2")
+	next := watchPage(t, p)
+	m := next()
+	for m.Leader == "" {
+		m = next()
+	}
+	if m.Leader != "n2" {
+		t.Errorf("the leader is called %q, want n2", m.Leader)
+	}
+	for _, e := range watchPage(t, p)().Events {
+		if e.Kind != "leader" {
+			t.Errorf("the history has %+v, want only the leader", e)
+		}
+	}
+}
+
 func TestViewersAreLimited(t *testing.T) {
 	t.Parallel()
 	p := start(t, config(startNode(t, "n1")))

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -160,10 +161,15 @@ func stateOf(v *routing.View, conditions []routing.Condition) state {
 	for i, n := range v.Nodes {
 		leads := i == v.LeaderIndex && !v.IsLeaderPending
 		name := n.Backend.Name()
+		hasSameName := func(other routing.Node) bool { return other.Backend != n.Backend && other.Backend.Name() == name }
+		if slices.ContainsFunc(v.Nodes, hasSameName) { // for example, nodes of two clusters
+			name = n.HTTP
+		}
 		if leads {
 			s.Leader = name
 		}
 		s.Nodes = append(s.Nodes, node{
+			backend:  n.Backend,
 			Name:     name,
 			Role:     string(n.Role),
 			Leads:    leads,

@@ -1,6 +1,7 @@
 package page
 
 import (
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/lb/internal/policy"
@@ -36,6 +37,8 @@ type state struct {
 
 // node is one backend.
 type node struct {
+	backend *routing.Backend // identifies the node: its name changes with its first report
+
 	Name     string `json:"name"`
 	Role     string `json:"role"`
 	Leads    bool   `json:"leads"`
@@ -138,7 +141,11 @@ func shorten(text string) string {
 func (r *record) compare(before, now state) (out []event) {
 	missing := make(map[string]bool) // nodes of before that have not been found in now
 	for _, n := range before.Nodes {
-		missing[n.Name] = true
+		name := n.Name
+		if i := slices.IndexFunc(now.Nodes, func(o node) bool { return o.backend != nil && o.backend == n.backend }); i >= 0 {
+			name = now.Nodes[i].Name
+		}
+		missing[name] = true
 	}
 	for _, n := range now.Nodes {
 		isKnown := missing[n.Name]

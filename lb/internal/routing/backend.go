@@ -19,7 +19,7 @@ import (
 
 // Address has the addresses of a backend.
 type Address struct {
-	ID     string // name in logs and metrics; empty: the HTTP address is the name
+	ID     string // see Backend.Name; may be empty
 	HTTP   string // host:port for requests, or https://host:port
 	Health string // the same for health checks
 
@@ -82,8 +82,9 @@ type Backend struct {
 	// Timeouts follows how long a dengine node takes to respond to checks and probes.
 	Timeouts healthcheck.AdaptiveTimeout
 
+	nodeID atomic.Value // a string: the name of the dengine node there, as its last report says
+
 	// The registry's lock protects the following fields.
-	nodeID      string // the name of the dengine node there, as its last report says
 	health      string // the port that the watcher checks: Address.Health, or what findHealthPort has found
 	watcher     *healthcheck.Watcher
 	stop        context.CancelFunc
@@ -99,12 +100,22 @@ type Backend struct {
 	logged    loggedCondition
 }
 
-// Name returns the backend's name in logs and metrics; "" for nil.
+// Name returns the backend's name in logs and on the page: the id from the settings, or the last one
+// that its node has reported, or else its address. It returns "" for nil.
 func (be *Backend) Name() string {
 	if be == nil {
 		return ""
 	}
-	return cmp.Or(be.ID, be.shown(be.HTTP))
+	return cmp.Or(be.ID, be.reportedID(), be.shown(be.HTTP))
+}
+
+// givenName is Name without what the node has reported, so it never changes.
+func (be *Backend) givenName() string { return cmp.Or(be.ID, be.shown(be.HTTP)) }
+
+// reportedID returns the last name that the backend's node has reported, or "".
+func (be *Backend) reportedID() string {
+	id, _ := be.nodeID.Load().(string)
+	return id
 }
 
 // node returns the state of the backend for a View.

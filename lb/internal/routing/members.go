@@ -78,7 +78,7 @@ func (g *Registry) onlyFindsMembers(n Node) bool {
 	be := n.Backend
 	isEntrance := g.kind == healthcheck.KindDengine && be.isEntrance()
 	return isEntrance && slices.ContainsFunc(g.backends, func(member *Backend) bool {
-		return member != be && member.ID != "" && (be.IsShared || member.ID == be.nodeID)
+		return member != be && member.ID != "" && (be.IsShared || member.ID == be.reportedID())
 	})
 }
 
