@@ -28,6 +28,7 @@ func TestHoist(t *testing.T) {
 		"up logs -- -f":                        "up logs -- -f",
 		"up --node-arg --x=1 --nodes 3":        "up --node-arg --x=1 --nodes 3",
 		"up status --help":                     "up status --help",
+		"up kill leader --help":                "up kill --help",
 		"up bogus -f":                          "up -f bogus",
 	} {
 		args := strings.Fields(in)

@@ -88,6 +88,10 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	if cmd != nil {
 		ofProgram = append(ofProgram, cmd.Name)
 	}
+	wantsHelp := slices.ContainsFunc(flags, func(f typedFlag) bool { return slices.Contains(cli.HelpFlag.Names(), f.name) })
+	if wantsHelp {
+		operands = nil // package cli would take "put" in "kv put --help" for an unknown help topic
+	}
 	return slices.Concat(args[:1], ofProgram, ofCommand, operands), nil
 }
 
