@@ -39,10 +39,14 @@ const (
 	PathTransfer = "/transfer"
 	PathBackup   = "/backup"
 	PathRestore  = "/restore"
+	PathProfile  = "/profile/"
 )
 
-// Socket is the file name of the admin socket in a data directory.
-const Socket = "admin.sock"
+// File names of the sockets in a data directory.
+const (
+	Socket   = "admin.sock" // for the requests of this package
+	KVSocket = "kv.sock"    // for /kv, without tokens
+)
 
 // BackupFile is the file in a data directory that a request for PathRestore restores.
 const BackupFile = "restore.backup"
@@ -76,7 +80,7 @@ func At(target string, tlsConfig *tls.Config) *Client {
 		TLSClientConfig:   tlsConfig,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			if isLocal {
-				return dialDir(ctx, target)
+				return Dial(ctx, target, Socket)
 			}
 			return new(net.Dialer).DialContext(ctx, "tcp", target)
 		},
@@ -199,22 +203,22 @@ func (c *Client) send(ctx context.Context, method, path string) (*http.Response,
 	return nil, rejection
 }
 
-// Listen opens the admin socket in a data directory. Only the owner of the directory can connect to
-// the socket.
-func Listen(directory string) (net.Listener, error) {
+// Listen opens a socket in a data directory. Only the owner of the directory can connect to the
+// socket. Closing the listener does not remove the file.
+func Listen(directory, name string) (net.Listener, error) {
 	dir, err := os.Open(directory)
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
-	path := filepath.Join(directory, Socket)
+	path := filepath.Join(directory, name)
 	// The previous run has left its socket.
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	ln, err := net.Listen("unix", socketPath(dir))
+	ln, err := net.Listen("unix", socketPath(dir, name))
 	if err != nil {
-		return nil, fmt.Errorf("open the admin socket in %s: %w", directory, err)
+		return nil, fmt.Errorf("open the socket %s: %w", path, err)
 	}
 	ln.(*net.UnixListener).SetUnlinkOnClose(false) // the name below /proc no longer works then
 	if err := os.Chmod(path, 0o600); err != nil {
@@ -223,14 +227,14 @@ func Listen(directory string) (net.Listener, error) {
 	return ln, nil
 }
 
-// dialDir connects to the admin socket in a data directory.
-func dialDir(ctx context.Context, directory string) (net.Conn, error) {
+// Dial connects to a socket in a data directory.
+func Dial(ctx context.Context, directory, name string) (net.Conn, error) {
 	dir, err := os.Open(directory)
 	if err != nil {
 		return nil, err
 	}
 	defer dir.Close()
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", socketPath(dir))
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socketPath(dir, name))
 	if errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED) {
 		return nil, errNotRunning
 	}
@@ -239,11 +243,11 @@ func dialDir(ctx context.Context, directory string) (net.Conn, error) {
 
 var errNotRunning = errors.New("no node runs with this data directory")
 
-// socketPath returns a path for the admin socket in an open directory. Linux allows only 107 bytes
+// socketPath returns a path for a socket in an open directory. Linux allows only 107 bytes
 // for the path of a socket, and macOS 103. On Linux, the path is short for every directory.
-func socketPath(dir *os.File) string {
+func socketPath(dir *os.File, name string) string {
 	if runtime.GOOS != "linux" {
-		return filepath.Join(dir.Name(), Socket)
+		return filepath.Join(dir.Name(), name)
 	}
-	return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), Socket)
+	return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), name)
 }

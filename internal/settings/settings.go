@@ -26,6 +26,9 @@ type Setting struct {
 	Name  string
 	Usage string
 	Value flag.Value // parses and formats the value; see String, Int, List and so on
+	// IsForeign means that a program which embeds a node has defined the setting. Its value may be a
+	// secret, so Print leaves it out.
+	IsForeign bool
 }
 
 // Set holds all settings of a program.
@@ -78,10 +81,10 @@ func (s *Set) IsDefault(name string) bool { return s.named(name).origin == "defa
 // Value returns the value of the flag of the setting with this name.
 func (s *Set) Value(name string) flag.Value { return s.named(name) }
 
-// named returns the setting with this name, or nil.
+// named returns the setting with this name, or nil. "-" and "_" count as equal.
 func (s *Set) named(name string) *entry {
 	for _, e := range s.list {
-		if e.Name == name {
+		if key(e.Name) == key(name) {
 			return e
 		}
 	}
@@ -97,8 +100,30 @@ func New(prefix string, list []Setting) *Set {
 	return s
 }
 
+// Add adds a setting, and returns its flag. It fails if the environment could not tell the setting
+// from another one.
+func (s *Set) Add(one Setting) (cli.Flag, error) {
+	names := []string{ConfigFlag}
+	for _, e := range s.list {
+		names = append(names, e.Name)
+	}
+	for _, name := range names {
+		if s.env(name) == s.env(one.Name) {
+			return nil, fmt.Errorf("--%s and --%s would both be %s", one.Name, name, s.env(name))
+		}
+	}
+	e := &entry{Setting: one, origin: "default"}
+	s.list = append(s.list, e)
+	return s.flagOf(e), nil
+}
+
+// env returns the name of a setting's environment variable.
 func (s *Set) env(name string) string {
-	return s.prefix + "_" + strings.ToUpper(key(name))
+	return s.prefix + "_" + strings.ToUpper(strings.ReplaceAll(key(name), ".", "_"))
+}
+
+func (s *Set) flagOf(e *entry) cli.Flag {
+	return &cli.GenericFlag{Name: e.Name, Usage: e.Usage + " [$" + s.env(e.Name) + "]", Value: e}
 }
 
 // Flags returns a flag for each setting, and --config, which names the TOML file.
@@ -107,7 +132,7 @@ func (s *Set) Flags() []cli.Flag {
 		Name: ConfigFlag, Usage: "read settings from this TOML file [$" + s.env(ConfigFlag) + "]", Value: String(&s.file),
 	}}
 	for _, e := range s.list {
-		out = append(out, &cli.GenericFlag{Name: e.Name, Usage: e.Usage + " [$" + s.env(e.Name) + "]", Value: e})
+		out = append(out, s.flagOf(e))
 	}
 	return out
 }
@@ -136,7 +161,10 @@ func (s *Set) Load(lookupEnv func(string) (string, bool)) error {
 		if e.origin == "flag" || values == nil {
 			continue
 		}
-		if !isList && len(values) != 1 {
+		// The single values of package flag have a method Get. Other foreign flags may be lists.
+		_, isSingle := e.Value.(flag.Getter)
+		mayRepeat := isList || (e.IsForeign && !isSingle)
+		if !mayRepeat && len(values) != 1 {
 			return fmt.Errorf("%s: %s: want a single value", origin, key(e.Name))
 		}
 		if err := e.set(origin, values); err != nil {
@@ -157,14 +185,14 @@ func (s *Set) readFile() (map[string][]string, error) {
 	}
 	out := make(map[string][]string)
 	for _, k := range slices.Sorted(maps.Keys(doc)) {
-		name := strings.ReplaceAll(k, "_", "-")
-		if s.named(name) == nil {
-			return nil, fmt.Errorf("%s: unknown setting %q: --help lists the settings; in the file, write _ for -", s.file, k)
+		e := s.named(k)
+		if e == nil {
+			return nil, fmt.Errorf("%s: unknown setting %q: --help lists the settings; in the file, write _ for -, and quote a name with a dot", s.file, k)
 		}
-		if _, twice := out[name]; twice {
+		if _, twice := out[e.Name]; twice {
 			return nil, fmt.Errorf("%s: %s is set twice, once with - and once with _: remove one", s.file, k)
 		}
-		out[name] = flatten(doc[k])
+		out[e.Name] = flatten(doc[k])
 	}
 	return out, nil
 }
@@ -198,7 +226,11 @@ func flatten(v any) []string {
 func (s *Set) Print(w io.Writer) error {
 	for _, e := range s.list {
 		value := strings.ReplaceAll(e.String(), `", "`, "\",\n  \"") // each element of a list on a line of its own
-		if _, err := fmt.Fprintf(w, "%s = %s # %s\n", key(e.Name), value, e.origin); err != nil {
+		line := key(e.Name) + " = " + value
+		if e.IsForeign {
+			line = "# " + key(e.Name) + " = (not shown)"
+		}
+		if _, err := fmt.Fprintf(w, "%s # %s\n", line, e.origin); err != nil {
 			return err
 		}
 	}

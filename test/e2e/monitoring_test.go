@@ -151,8 +151,9 @@ func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true})
+	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true, Bank: true})
 	c.Put("a", "v")
+	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // a route has metrics from its first request on
 	var all []series
 	for _, p := range c.All() {
 		all = append(all, scrape(c, p)...)

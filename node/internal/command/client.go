@@ -1,10 +1,15 @@
 package command
 
 import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
 	"strings"
 	"time"
 
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/internal/admin"
 	"github.com/urfave/cli/v2"
 )
 
@@ -19,9 +24,21 @@ func clientFlags(more ...cli.Flag) []cli.Flag {
 
 // newClient returns a client for the servers that the flags of a command name.
 func newClient(c *cli.Context) (*client.Client, error) {
-	return client.New(client.Config{
-		URLs:    strings.Split(c.String("url"), ","),
-		Certs:   c.String("certs"),
-		Timeout: max(c.Duration("timeout"), time.Nanosecond), // for the client, 0 is the default
-	})
+	timeout := max(c.Duration("timeout"), time.Nanosecond) // for the client, 0 is the default
+	if c.IsSet("at") {
+		return newSocketClient(c.Context, c.String("at"), timeout)
+	}
+	return client.New(client.Config{URLs: strings.Split(c.String("url"), ","), Certs: c.String("certs"), Timeout: timeout})
+}
+
+// newSocketClient returns a client for the node with a data directory, or an error if no node runs
+// there.
+func newSocketClient(ctx context.Context, dir string, timeout time.Duration) (*client.Client, error) {
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return admin.Dial(ctx, dir, admin.KVSocket) }
+	conn, err := dial(ctx, "", "")
+	if err != nil {
+		return nil, fmt.Errorf("--at %s: %w: name the data directory of a node that runs on this host, as its owner or as root", dir, err)
+	}
+	conn.Close()
+	return client.New(client.Config{URLs: []string{"localhost"}, Transport: &http.Transport{DialContext: dial}, Timeout: timeout})
 }

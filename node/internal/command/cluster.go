@@ -16,6 +16,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/httpapi"
 )
 
 // standardDataDir is the data directory of the packages.
@@ -24,10 +25,9 @@ const standardDataDir = "/var/lib/dengine"
 // lookupTimeout is how long a node waits for DNS to learn its name.
 const lookupTimeout = 30 * time.Second
 
-// applyCluster derives the node's name, the members and the addresses to listen on from the setting
-// cluster.
-func (c *config) applyCluster(ctx context.Context) error {
-	text := strings.Join(c.cluster, ",")
+// ApplyCluster derives the node's name, the members and the addresses to listen on from text, the
+// setting cluster. isDefault reports whether the user has left out a setting such as "raft-listen".
+func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *httpapi.Config, isDefault func(setting string) bool) error {
 	listed, err := hostlist.Parse(text)
 	if err != nil {
 		return err
@@ -49,32 +49,32 @@ func (c *config) applyCluster(ctx context.Context) error {
 		})
 	}
 	founders := members[:len(listed)]
-	if c.node.InitialCluster != nil && !slices.Equal(c.node.InitialCluster, founders) {
+	if node.InitialCluster != nil && !slices.Equal(node.InitialCluster, founders) {
 		return errors.New("initial-cluster is set too: remove one of the two settings")
 	}
-	c.node.InitialCluster = founders
-	c.node.FutureMembers = members[len(listed):]
-	c.node.DataDir = cmp.Or(c.node.DataDir, standardDataDir)
+	node.InitialCluster = founders
+	node.FutureMembers = members[len(listed):]
+	node.DataDir = cmp.Or(node.DataDir, standardDataDir)
 
-	host, err := findOwnHost(ctx, hosts, len(listed), c.node.ID)
+	host, err := findOwnHost(ctx, hosts, len(listed), node.ID)
 	if err != nil {
 		return err
 	}
-	c.node.ID = hostlist.Name(host)
-	own, _ := c.node.Member(c.node.ID)
+	node.ID = hostlist.Name(host)
+	own, _ := node.Member(node.ID)
 	return cmp.Or(
-		c.listenAt("raft-listen", &c.node.RaftListen, own.Raft),
-		c.listenAt("http-listen", &c.ports.Listen, own.HTTP),
-		c.listenAt("health-listen", &c.ports.HealthListen, own.Health),
+		listenAt("raft-listen", &node.RaftListen, own.Raft, isDefault),
+		listenAt("http-listen", &ports.Listen, own.HTTP, isDefault),
+		listenAt("health-listen", &ports.HealthListen, own.Health, isDefault),
 	)
 }
 
 // listenAt makes a port listen where other hosts expect it. The default is all of the host's
 // addresses, because the node's name may not be in DNS yet, or may be a loopback address in its own
 // /etc/hosts. Nodes that share a host keep to their loopback addresses.
-func (c *config) listenAt(setting string, listen *string, advertised string) error {
+func listenAt(setting string, listen *string, advertised string, isDefault func(string) bool) error {
 	_, port, _ := net.SplitHostPort(advertised)
-	if c.set.IsDefault(setting) {
+	if isDefault(setting) {
 		*listen = ":" + port
 		if access.IsLoopback(advertised) {
 			*listen = advertised

@@ -32,6 +32,7 @@ func kvCommand(stdout io.Writer) *cli.Command {
 			"watch prints the value now and after each change, or an empty line if the key does not exist. It outlasts outages.\n" +
 			"The exit status is 2 if the key does not exist, and 3 if a condition does not hold.",
 		Flags: clientFlags(
+			&cli.StringFlag{Name: "at", Usage: "instead of --url: the data directory of a node that runs on this host; this needs no token, and works while /kv is closed"},
 			&cli.DurationFlag{Name: "ttl", Usage: "put: the key expires after this duration", DefaultText: "never"},
 			&cli.BoolFlag{Name: "if-absent", Usage: "put: only if the key does not exist"},
 			&cli.Uint64Flag{Name: "if-match", Usage: "put, delete: only if the key has this ETag", DefaultText: "any"},

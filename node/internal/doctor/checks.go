@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dengine/dengine/internal/buildinfo"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -230,7 +231,7 @@ func (a Responses) checkSecurity() Check {
 
 func (a Responses) checkVersions() Check {
 	c := Check{Name: "versions"}
-	values := a.groupBy(func(m Response) []string { return []string{m.Status.Version} })
+	values := a.groupBy(func(m Response) []string { return []string{buildinfo.Join(m.Status.Program, m.Status.Version)} })
 	if len(values) > 1 {
 		c.addFinding("they run different versions: "+values.String(),
 			"That is fine during an upgrade. New features start when all members run the new version.",

@@ -60,6 +60,13 @@ func TestFindings(t *testing.T) {
 			o.Status.Voters = len(o.Status.Members)
 		}
 	}
+	withoutHealthPorts := func(m []doctor.Response) { // n3 has answered at its admin socket
+		for i := range m {
+			m[2].Status.Members[i].Health = ""
+		}
+		silent(&m[0])
+		silent(&m[1])
+	}
 	var out strings.Builder
 	for _, c := range []struct {
 		name string
@@ -164,6 +171,17 @@ func TestFindings(t *testing.T) {
 			open := "connections are not encrypted: create certificates"
 			m[0].Status.Warnings, m[1].Status.Warnings = []string{open}, []string{open, "/etc/dengine/certs/node.crt is valid until 2026-12-31T00:00:00Z: replace the file"}
 		}, 2},
+		{"members without health ports", 3, func(m []doctor.Response) {
+			withoutHealthPorts(m)
+			m[2].Status.Following, m[2].Status.Leader.ID = true, "n1"
+		}, 0},
+		{"members without health ports, and no leader", 3, func(m []doctor.Response) {
+			withoutHealthPorts(m)
+			follows(&m[2])
+		}, 1},
+		{"an upgrade of the program", 3, func(m []doctor.Response) {
+			m[0].Status.Program, m[1].Status.Program, m[2].Status.Program = "v7", "v7", "v8"
+		}, 1},
 		{"an upgrade from a version that tells less", 3, func(m []doctor.Response) {
 			m[2].Status.Version, m[2].Status.Settings, m[2].Status.Now, m[2].Status.TimersLate = "v1.1.0", nil, time.Time{}, ""
 		}, 1},

@@ -104,12 +104,18 @@ func (a Response) hasData() bool {
 func (c cluster) checkMembers() Check {
 	out := Check{Name: "members"}
 	var silent, lost, removals []string
-	unreachable := 0 // silent voters that may run
+	unreachable := 0      // silent voters that may run
+	var unseen []Response // members without a health port: nothing is known of them
+	mayRun := c.running   // voters
 	for _, m := range c.members {
 		switch {
+		case m.Status == nil && m.Health == "":
+			unseen = append(unseen, m)
+			if m.Voter {
+				mayRun++
+			}
 		case m.Status == nil:
-			addr := cmp.Or(m.Health, "its health port")
-			silent = append(silent, fmt.Sprintf("%s does not answer at %s: %s", m.ID, addr, m.Silent))
+			silent = append(silent, fmt.Sprintf("%s does not answer at %s: %s", m.ID, m.Health, m.Silent))
 			removals = append(removals, `"dengine-node remove `+m.ID+`"`)
 			if m.Voter && m.Silent != syscall.ECONNREFUSED.Error() {
 				unreachable++
@@ -129,6 +135,10 @@ func (c cluster) checkMembers() Check {
 			"The nodes that answer must not accept writes.",
 			"Start the nodes of the new cluster, and run this command with the address of one of them.")
 		return out
+	case c.voters > 0 && c.running < majority && c.leaderName == "" && mayRun >= majority:
+		out.addFinding(strings.Join(slices.Concat(silent, lost, []string{"no member that answers knows a leader"}), ", and "),
+			"Writes and linearizable reads wait for a leader.",
+			"Run this command with the data directory of "+names(unseen)+": without a health port, a node can be examined only on its own host.")
 	case c.voters > 0 && c.running < majority && c.leaderName == "":
 		consequence := "The majority is lost"
 		steps := ""
@@ -138,7 +148,7 @@ func (c cluster) checkMembers() Check {
 		}
 		out.addFinding(strings.Join(append(silent, lost...), ", and "),
 			fmt.Sprintf("%s (%d of %d voters with data, %d needed). Nothing can be written here, and at most eventual reads are served.", consequence, c.running, c.voters, majority),
-			steps+c.remedy(len(silent) >= majority-c.running))
+			steps+c.remedy(len(silent) >= majority-mayRun))
 	default:
 		if len(silent) > 0 {
 			out.addFinding(strings.Join(silent, ", and "),
@@ -148,6 +158,9 @@ func (c cluster) checkMembers() Check {
 					"stays a member until you run "+strings.Join(removals, " and ")+".")
 		}
 		c.checkReady(&out)
+		if len(unseen) > 0 {
+			out.Summary = fmt.Sprintf("%s leads; not examined, for lack of a health port: %s", cmp.Or(c.leaderName, "no member"), names(unseen))
+		}
 	}
 	c.checkNonMembers(&out)
 	return out

@@ -40,11 +40,21 @@ type Response struct {
 
 // Ask requests the status of the members, of the node that returned m, and of the other nodes that
 // their settings name: after a restore or a recovery, these may belong to the old cluster. Each
-// node has the time limit to respond.
-func Ask(ctx context.Context, m healthcheck.Membership, limit time.Duration) Responses {
+// node has the time limit to respond. node is the client that has requested m. It also requests the
+// status of its node, if that has no health port.
+func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limit time.Duration) Responses {
 	first := m
 	m = admin.FromLeader(ctx, m)
 	out := Responses{Taken: time.Now(), By: buildinfo.Version(), Cluster: m.Cluster}
+	portOf := func(one healthcheck.Member) *admin.Client {
+		switch {
+		case one.Health != "":
+			return admin.At(one.Health, nil)
+		case one.ID == first.Node:
+			return node
+		}
+		return nil
+	}
 	asked := make(map[string]bool) // by health address and name
 	askAll := func(nodes []healthcheck.Member) {
 		nodes = slices.DeleteFunc(nodes, func(m healthcheck.Member) bool {
@@ -59,7 +69,7 @@ func Ask(ctx context.Context, m healthcheck.Membership, limit time.Duration) Res
 			all.Go(func() {
 				ctx, cancel := context.WithTimeout(ctx, limit)
 				defer cancel()
-				responses[i] = ask(ctx, one)
+				responses[i] = ask(ctx, one, portOf(one))
 			})
 		}
 		all.Wait()
@@ -82,10 +92,14 @@ func Ask(ctx context.Context, m healthcheck.Membership, limit time.Duration) Res
 	return out
 }
 
-func ask(ctx context.Context, m healthcheck.Member) Response {
+// ask requests the status of a member from node, which is nil if the member cannot be asked.
+func ask(ctx context.Context, m healthcheck.Member, node *admin.Client) Response {
 	a := Response{Member: m}
 	var port sync.WaitGroup
 	port.Go(func() {
+		if m.HTTP == "" { // the program serves its clients on a port of its own
+			return
+		}
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", m.HTTP)
 		if err == nil {
 			err = conn.Close()
@@ -93,7 +107,7 @@ func ask(ctx context.Context, m healthcheck.Member) Response {
 		a.NoAPI = reason(ctx, err)
 	})
 	a.Asked = time.Now()
-	status, err := statusOf(ctx, m.Health, "")
+	status, err := statusOf(ctx, node, "")
 	if err == nil && status.ID != m.ID {
 		err = fmt.Errorf("%s answers there: compare the addresses in the settings of both nodes", status.ID)
 	}
@@ -103,7 +117,7 @@ func ask(ctx context.Context, m healthcheck.Member) Response {
 		a.Answered = time.Now()
 		// Connecting to the other nodes may take seconds, which would spoil the comparison of the
 		// clocks. So it has a request of its own.
-		if s, err := statusOf(ctx, m.Health, "?connect=true"); err == nil {
+		if s, err := statusOf(ctx, node, "?connect=true"); err == nil {
 			a.Status.Unreachable = s.Unreachable
 		}
 	}
@@ -111,13 +125,13 @@ func ask(ctx context.Context, m healthcheck.Member) Response {
 	return a
 }
 
-// statusOf requests the status from a health port.
-func statusOf(ctx context.Context, addr, query string) (*engine.Status, error) {
-	if addr == "" {
+// statusOf requests the status from a node, which may be nil.
+func statusOf(ctx context.Context, node *admin.Client, query string) (*engine.Status, error) {
+	if node == nil {
 		return nil, errors.New("no health address is known for this node")
 	}
 	s := new(engine.Status)
-	err := admin.At(addr, nil).Ask(ctx, http.MethodGet, healthcheck.PathStatus+query, s)
+	err := node.Ask(ctx, http.MethodGet, healthcheck.PathStatus+query, s)
 	return s, err
 }
 

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/internal/connlimit"
 	"github.com/dengine/dengine/internal/httpserver"
@@ -32,7 +33,7 @@ type adminServer struct {
 
 // openAdmin opens the admin ports and starts to serve them.
 func (n *Node) openAdmin() (*adminServer, error) {
-	socket, err := admin.Listen(n.dir.Path)
+	socket, err := admin.Listen(n.dir.Path, admin.Socket)
 	if err != nil {
 		return nil, err
 	}
@@ -89,6 +90,10 @@ func (a *adminServer) routes() http.Handler {
 		return nil
 	}))
 	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
+	mux.HandleFunc("GET "+admin.PathProfile+"{name}", a.serveProfile)
+	mux.HandleFunc("GET "+healthcheck.PathStatus, func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, n.Status()) // for doctor, if the node has no health port
+	})
 	return mux
 }
 

@@ -11,7 +11,8 @@ import (
 )
 
 var errKVClosed = protocol.NewProblem(http.StatusForbidden, "kv_closed",
-	"/kv is closed, because the data belong to this program: start its nodes with the setting tokens, or with kv-api")
+	"/kv is closed, because the data belong to this program: start its nodes with the setting tokens, or with kv-api; "+
+		"on a node's host, kv --at DIR works without them")
 
 // parseAndAuthorize reads what a request asks for, and finds its token. It checks the right for a
 // key in the path. All other rights are checked when the body is decoded, since it may have the

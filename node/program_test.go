@@ -1,0 +1,209 @@
+package node_test
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// programEnv makes the test binary a program on node.Main. Its value is the name of one more flag.
+const programEnv = "NODE_TEST_PROGRAM"
+
+func TestMain(m *testing.M) {
+	if name := os.Getenv(programEnv); name != "" {
+		pageSize := flag.Int("page-size", 20, "items on a page")
+		secret := flag.String("mail_password", "", "")
+		var admins []string
+		flag.Func(name, "", func(s string) error { admins = append(admins, s); return nil })
+		node.Main(func(*node.Node) {
+			fmt.Println(*pageSize, *secret, admins)
+			os.Exit(0)
+		})
+	}
+	os.Exit(m.Run())
+}
+
+// runProgram runs the test binary as a program, and returns its output.
+func runProgram(t *testing.T, env []string, args ...string) (output string, err error) {
+	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
+	cmd.Env = append(append(os.Environ(), programEnv+"=site.admin", "GORACE=atexit_sleep_ms=0"), env...)
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func TestFlagsOfAProgramAreSettings(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "node.toml")
+	settings := fmt.Sprintf("id = 'n1'\ndata_dir = %q\nraft_listen = %[2]q\ninitial_cluster = 'id=n1,raft=%[2]s'\n",
+		filepath.Join(t.TempDir(), "n1"), harness.FreePorts(t, 1)[0])
+	settings += "page_size = 5\nmail_password = 'hunter2'\n'site.admin' = ['ada', 'bob']\n"
+	if err := os.WriteFile(file, []byte(settings), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		env, args, want string
+		fails           bool
+	}{
+		{want: "5 hunter2 [ada bob]\n"},
+		{env: "DENGINE_PAGE_SIZE=6 DENGINE_SITE_ADMIN=eve", want: "6 hunter2 [eve]\n"},
+		{env: "DENGINE_PAGE_SIZE=6", args: "--page-size 7", want: "7 hunter2 [ada bob]\n"},
+		{env: "DENGINE_PAGE_SIZE=many", want: "environment DENGINE_PAGE_SIZE: page_size: ", fails: true},
+		{args: "--check", want: "# mail_password = (not shown) # " + file + "\n"},
+		{args: "--help", want: "items on a page [$DENGINE_PAGE_SIZE]"},
+		{args: "--version", want: " on dengine " + buildinfo.Version()},
+		{env: programEnv + "=data_dir", want: "--data_dir and --data-dir would both be DENGINE_DATA_DIR", fails: true},
+	} {
+		out, err := runProgram(t, strings.Fields(c.env), append(strings.Fields(c.args), "--config", file)...)
+		showsSecret := strings.Contains(out, "hunter2") && !strings.Contains(c.want, "hunter2")
+		if (err != nil) != c.fails || !strings.Contains(out, c.want) || showsSecret {
+			t.Errorf("%s %s: got %q and error %v, want %q", c.env, c.args, out, err, c.want)
+		}
+	}
+}
+
+func TestHelpAfterAnOperand(t *testing.T) {
+	t.Parallel()
+	for args, want := range map[string]string{"kv put --help": "--ttl", "lock job -h": "--wait", "remove n1 --help": "--at"} {
+		if out, err := runProgram(t, nil, strings.Fields(args)...); err != nil || !strings.Contains(out, want) {
+			t.Errorf("%s: got %q and error %v, want help with %s", args, out, err, want)
+		}
+	}
+}
+
+// The owner of a data directory can use keys and doctor, although the nodes have only Raft ports,
+// and their clients need tokens.
+func TestCommandsAtADataDirectory(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	tokens := filepath.Join(root, "tokens")
+	if err := os.WriteFile(tokens, []byte("- - route:/\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var members []node.Member
+	for i, addr := range harness.FreePorts(t, 3) {
+		members = append(members, node.Member{ID: fmt.Sprint("n", i+1), Raft: addr})
+	}
+	var nodes []*node.Node
+	for _, m := range members {
+		n, err := node.Open(node.Config{ID: m.ID, DataDir: filepath.Join(root, m.ID), InitialCluster: members, Tokens: tokens}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close()
+		nodes = append(nodes, n)
+	}
+	for i, n := range nodes { // at least two of them are followers
+		get(t, n, "a")
+		if out, err := runProgram(t, nil, "kv", "--at", filepath.Join(root, n.Name()), "put", n.Name(), "v"); err != nil {
+			t.Errorf("kv put at %s: %v: %s", n.Name(), err, out)
+		}
+		if got := get(t, nodes[(i+1)%3], n.Name()); got != "v" {
+			t.Errorf("after kv put at %s, another node has %q, want v", n.Name(), got)
+		}
+	}
+	dir := filepath.Join(root, "n1")
+	if out, err := runProgram(t, nil, "kv", "list", "--at", dir); out != "n1\tv\nn2\tv\nn3\tv\n" {
+		t.Errorf("kv list = %q and error %v, want three keys", out, err)
+	}
+	socket := filepath.Join(dir, admin.KVSocket)
+	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("the socket is %v with error %v, want the mode 0600", info, err)
+	}
+	harness.Eventually(t, "doctor to see the leader and the program's version", func() error {
+		out, _ := runProgram(t, nil, "doctor", "--at", dir) // a busy machine may cause other findings
+		if !strings.Contains(out, "for lack of a health port: n2 and n3\naddresses  all") || !strings.Contains(out, " on dengine ") {
+			return fmt.Errorf("it prints %q", out)
+		}
+		return nil
+	})
+	nodes[0].Close()
+	if _, err := os.Stat(socket); err == nil {
+		t.Error("a closed node has left its socket")
+	}
+	if out, err := runProgram(t, nil, "kv", "list", "--at", dir); err == nil || !strings.Contains(out, "no node runs") {
+		t.Errorf("kv list at a closed node = %q and error %v, want no node runs", out, err)
+	}
+}
+
+func TestProfilesAreForAdmins(t *testing.T) {
+	t.Parallel()
+	var lines string
+	secrets := make(map[string]string)
+	for _, right := range []string{"admin", "route:/"} {
+		line, secret, err := access.New(right[:5], right)
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines += line + "\n"
+		secrets[right] = "Authorization: Bearer " + secret
+	}
+	cfg := node.Config{
+		DataDir:     filepath.Join(t.TempDir(), "n1"),
+		Tokens:      filepath.Join(t.TempDir(), "tokens"),
+		AdminListen: harness.FreePorts(t, 1)[0],
+	}
+	if err := os.WriteFile(cfg.Tokens, []byte(lines), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	alone(t, cfg, nil)
+	url := "http://" + cfg.AdminListen + "/profile/"
+	socket := &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return admin.Dial(ctx, cfg.DataDir, admin.Socket)
+	}}}
+	const gzipMagic = "\x1f\x8b"
+	var cpu sync.WaitGroup
+	cpu.Go(func() {
+		if a, err := harness.Ask(socket, "GET", url+"cpu", ""); a.Status != 200 || !strings.HasPrefix(a.Body, gzipMagic) {
+			t.Errorf("cpu at the socket = %d %.40q and error %v, want a profile", a.Status, a.Body, err)
+		}
+	})
+	defer cpu.Wait()
+	for _, c := range []struct {
+		name, right string
+		status      int
+		body        string
+	}{{"heap", "admin", 200, gzipMagic}, {"heap", "route:/", 403, ""}, {"colour", "admin", 400, "goroutine"}} {
+		if a := ask(t, "GET", url+c.name, secrets[c.right]); a.Status != c.status || !strings.Contains(a.Body, c.body) {
+			t.Errorf("%s with the right %s = %d %.80q, want %d", c.name, c.right, a.Status, a.Body, c.status)
+		}
+	}
+	req, _ := http.NewRequest("GET", "/debug/pprof/", nil)
+	if _, pattern := http.DefaultServeMux.Handler(req); pattern != "" {
+		t.Errorf("http.DefaultServeMux has the pattern %q", pattern)
+	}
+}
+
+// Open takes the short form of a cluster, with the standard ports.
+func TestOpenWithCluster(t *testing.T) {
+	t.Parallel()
+	host := fmt.Sprintf("127.52.%d.%d", os.Getpid()>>8&0xff, 1+os.Getpid()%250) // of this test alone
+	n, err := node.Open(node.Config{Cluster: host, DataDir: filepath.Join(t.TempDir(), "data")}, counter)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	get(t, n, "a")
+	if a := ask(t, "POST", "http://"+host+":8081/count"); a.Body != "1" {
+		t.Errorf("the route = %+v, want 1", a)
+	}
+	if a := ask(t, "GET", "http://"+host+":10001/metrics"); !strings.Contains(a.Body, `program_version="`+buildinfo.Program()+`"`) {
+		t.Error("the metrics lack the program's version")
+	}
+	if _, err := node.Open(node.Config{Cluster: "n1:9081"}, nil); err == nil || !strings.HasPrefix(err.Error(), "cluster: ") {
+		t.Errorf("Open with a port in Cluster = %v, want an error about cluster", err)
+	}
+}
