@@ -1,0 +1,103 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node"
+	"go.uber.org/zap"
+)
+
+const (
+	dueFormat   = "20060102T150405.000" // sorts like the times
+	batchSize   = 32                    // jobs that are delivered at the same time
+	maxAttempts = 10
+	callTimeout = 5 * time.Second // less than the 10 s for which a stopping node waits
+)
+
+// deliverAll is the leader's task. After an error, the node calls it again.
+func (s *scheduler) deliverAll(ctx context.Context) error {
+	for ctx.Err() == nil {
+		var due map[string]string // the records, by their keys in the index
+		err := s.node.View(ctx, func(tx *node.Tx) error {
+			due = make(map[string]string)
+			wait := node.ErrNotYet // until a job arrives
+			for entry, key := range tx.Scan("due/", "") {
+				at, _ := time.Parse(dueFormat, strings.Split(entry, "/")[1]) // a bad time is due now
+				if at.After(time.Now()) || len(due) == batchSize {
+					wait = node.NotBefore(at) // until then, or until an earlier job arrives
+					break
+				}
+				due[entry], _ = tx.Get(key)
+			}
+			if len(due) == 0 {
+				return wait
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		var calls sync.WaitGroup
+		results := make(chan error, len(due))
+		for entry, record := range due {
+			calls.Go(func() { results <- s.deliver(entry, record) })
+		}
+		calls.Wait()
+		for range due {
+			err = errors.Join(err, <-results)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// deliver makes one attempt, and stores the result. It uses the node's context, so that a deployment
+// does not cut the call. If the leader dies in between, the next one repeats the call.
+func (s *scheduler) deliver(entry, record string) error {
+	ctx := s.node.Context()
+	var j job
+	if err := json.Unmarshal([]byte(record), &j); err != nil { // a damaged job must not block the others
+		s.node.Log().Error("a job is damaged, and is skipped", zap.String("entry", entry), zap.Error(err))
+		return s.node.Update(ctx, func(tx *node.Tx) error { tx.Delete(entry); return nil })
+	}
+	j.Attempts++
+	switch {
+	case j.call(ctx):
+		j.State = "delivered"
+	case j.Attempts >= maxAttempts:
+		j.State = "failed"
+	default:
+		j.At = time.Now().Add(time.Second << (j.Attempts - 1)).UTC()
+	}
+	return s.node.Update(ctx, func(tx *node.Tx) error {
+		if _, isDue := tx.Get(entry); isDue { // otherwise, another leader was faster
+			tx.Delete(entry)
+			j.store(tx)
+			tx.OnCommit(s.attempts.WithLabelValues(j.State).Inc)
+		}
+		return nil
+	})
+}
+
+// call posts a job's body, and reports whether the receiver has accepted it.
+func (j *job) call(ctx context.Context) bool {
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, j.URL, strings.NewReader(j.Body))
+	if err != nil {
+		return false
+	}
+	req.Header.Set("Idempotency-Key", j.User+"/"+j.ID) // lets the receiver recognise a repeated call
+	resp, err := (&http.Client{Timeout: callTimeout}).Do(req)
+	if err != nil {
+		return false
+	}
+	resp.Body.Close()
+	return resp.StatusCode < http.StatusMultipleChoices
+}

@@ -1,0 +1,162 @@
+package main
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/node/nodetest"
+)
+
+// service is a cluster with the users ada and bob, whose API keys are their names.
+type service struct {
+	*nodetest.Cluster
+	t *testing.T
+}
+
+func start(t *testing.T) service {
+	s := service{nodetest.Start(t, setup), t}
+	s.update(func(tx *node.Tx) {
+		tx.Put(keyOf("ada"), "ada")
+		tx.Put(keyOf("bob"), "bob")
+	})
+	return s
+}
+
+func keyOf(apiKey string) string { return fmt.Sprintf("apikey/%x", sha256.Sum256([]byte(apiKey))) }
+
+func (s service) update(f func(*node.Tx)) {
+	s.t.Helper()
+	if err := s.Nodes[0].Update(s.t.Context(), func(tx *node.Tx) error { f(tx); return nil }); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// send sends a request, checks its status, and decodes the response into out, unless that is nil.
+func (s service) send(request, apiKey, idempotencyKey, body string, status int, out any) {
+	s.t.Helper()
+	method, path, _ := strings.Cut(request, " ")
+	req, _ := http.NewRequest(method, s.URL+path, strings.NewReader(body))
+	req.Header.Set("X-Api-Key", apiKey)
+	if idempotencyKey != "" {
+		req.Header.Set("Idempotency-Key", idempotencyKey)
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		s.t.Error(err)
+		return
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	if err == nil && out != nil {
+		err = json.Unmarshal(text, out)
+	}
+	if err != nil || resp.StatusCode != status {
+		s.t.Errorf("%s as %s: got %s %q and error %v, want %d", request, apiKey, resp.Status, text, err, status)
+	}
+}
+
+// jobAt returns the request for a job.
+func jobAt(url string, at time.Time) string {
+	return fmt.Sprintf(`{"url":%q,"body":"hello","at":%q}`, url, at.Format(time.RFC3339Nano))
+}
+
+var tomorrow = jobAt("http://127.0.0.1:1/", time.Now().Add(24*time.Hour))
+
+func TestUsersHaveTheirOwnJobs(t *testing.T) {
+	t.Parallel()
+	s := start(t)
+	s.send("POST /jobs", "eve", "", tomorrow, http.StatusUnauthorized, nil)
+	s.send("POST /jobs", "ada", "", `{"url":"nowhere"}`, http.StatusBadRequest, nil)
+	for _, user := range []string{"ada", "bob", "ada"} { // the last request is a retry
+		var j job
+		s.send("POST /jobs", user, "k", tomorrow, http.StatusCreated, &j)
+		if j.User != user || j.ID != "000000000001" {
+			t.Errorf("%s got the job %s of %s, want their own first job", user, j.ID, j.User)
+		}
+	}
+	s.update(func(tx *node.Tx) { tx.Delete(keyOf("ada")) })
+	s.send("POST /jobs", "ada", "k", tomorrow, http.StatusUnauthorized, nil)
+}
+
+// Requests that conflict create one job each, and count once. The pages have each job once.
+func TestConflictsAndPages(t *testing.T) {
+	t.Parallel()
+	s := start(t)
+	const jobs = 45
+	var clients sync.WaitGroup
+	for range 5 {
+		clients.Go(func() {
+			for range jobs / 5 {
+				s.send("POST /jobs", "ada", "", tomorrow, http.StatusCreated, nil)
+			}
+		})
+	}
+	clients.Wait()
+	want := jobs
+	for next, isFirst := "", true; isFirst || next != ""; isFirst = false {
+		var page struct {
+			Jobs []job
+			Next string
+		}
+		s.send("GET /jobs?before="+next, "ada", "", "", http.StatusOK, &page)
+		for _, j := range page.Jobs {
+			if j.ID != fmt.Sprintf("%012d", want) {
+				t.Fatalf("the list has the job %s, want %d", j.ID, want)
+			}
+			want--
+		}
+		next = page.Next
+	}
+	created := 0.0
+	for _, n := range s.Nodes {
+		families, _ := n.Metrics().Gather()
+		for _, f := range families {
+			if f.GetName() == "webhooks_jobs_created_total" {
+				created += f.GetMetric()[0].GetCounter().GetValue()
+			}
+		}
+	}
+	if want != 0 || created != jobs {
+		t.Errorf("the list lacks %d jobs, and the counter has %v, want 0 and %d", want, created, jobs)
+	}
+}
+
+// A job is delivered after its time, in spite of a damaged job, a failed attempt and a new leader.
+func TestDelivery(t *testing.T) {
+	t.Parallel()
+	at := time.Now().Add(200 * time.Millisecond).Truncate(time.Millisecond)
+	var calls atomic.Int64
+	receiver := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		if key := r.Header.Get("Idempotency-Key"); string(body) != "hello" || key != "ada/000000000001" || time.Now().Before(at) {
+			t.Errorf("got %q with the key %q, %v before its time, want hello for ada's first job", body, key, time.Until(at))
+		}
+		if calls.Add(1) == 1 {
+			w.WriteHeader(http.StatusBadGateway)
+		}
+	}))
+	t.Cleanup(receiver.Close)
+	s := start(t)
+	s.update(func(tx *node.Tx) { tx.Put("due/damaged", "job/missing") })
+	s.send("POST /jobs", "ada", "", jobAt(receiver.URL, at), http.StatusCreated, nil)
+	s.RestartLeader()
+	err := s.Nodes[0].View(t.Context(), func(tx *node.Tx) error {
+		if record, _ := tx.Get("job/ada/000000000001"); !strings.Contains(record, `"delivered"`) {
+			return node.ErrNotYet
+		}
+		return nil
+	})
+	if err != nil || calls.Load() < 2 {
+		t.Errorf("the job was delivered after %d calls with error %v, want at least 2 calls", calls.Load(), err)
+	}
+}
