@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"math"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -52,6 +53,7 @@ type Setup struct {
 // attempt has the measurements of one fault.
 type attempt struct {
 	stall time.Duration // longest time without a successful write in the window
+	sync  time.Duration // longest fdatasync of the diskProbe during the stall
 	back  time.Duration // time from the start of Heal until the cluster is complete
 }
 
@@ -79,15 +81,17 @@ func Measure(t harness.T, s Setup) Row {
 	if s.FlushesDisk {
 		syscall.Sync()
 	}
+	disk := startDiskProbe(t, filepath.Dir(c.Nodes[0].Dir))
 	l = load.Start(front, c.TLS, s.Load)
 	AwaitWrites(t, l, warmUp)
 
 	var attempts []attempt
 	cpu := benchmark.ReadMachineTime()
 	for i := range s.Attempts {
-		a := attemptOne(t, l, c, s.Fault, s.Settle)
+		a := attemptOne(t, l, c, disk, s.Fault, s.Settle)
 		attempts = append(attempts, a)
-		t.Logf("attempt %d of %d: stall %v, recovery %v", i+1, s.Attempts, a.stall.Round(time.Millisecond), a.back.Round(time.Millisecond))
+		t.Logf("attempt %d of %d: stall %v (longest fdatasync in it %v), recovery %v", i+1, s.Attempts,
+			a.stall.Round(time.Millisecond), a.sync.Round(time.Millisecond), a.back.Round(time.Millisecond))
 	}
 	stolen := benchmark.ReadMachineTime().StolenSince(cpu)
 	l.End()
@@ -151,7 +155,7 @@ func CheckNodes(l *load.Load, c *harness.Cluster) (found []load.Violation) {
 }
 
 // attemptOne causes the fault once.
-func attemptOne(t harness.T, l *load.Load, c *harness.Cluster, f Fault, settle time.Duration) (a attempt) {
+func attemptOne(t harness.T, l *load.Load, c *harness.Cluster, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
 	var victim *harness.Process
 	if f.Victim != nil {
 		victim = f.Victim(c)
@@ -167,6 +171,7 @@ func attemptOne(t harness.T, l *load.Load, c *harness.Cluster, f Fault, settle t
 	time.Sleep(settle)
 	found := l.Second()
 	a.stall = found.Stall
+	a.sync = disk.longest(span{found.Stalled, found.Stalled.Add(found.Stall)})
 	if before := start.Sub(found.Stalled); f.FromHeal && before > 0 {
 		a.stall -= before
 	}
@@ -187,7 +192,7 @@ func explain(t harness.T, c *harness.Cluster, begin time.Time, length time.Durat
 			lines = append(lines, readLog(p.Name, p.Log())...)
 		}
 	}
-	const none = "No process logged anything, so there was no election. The disk or the machine may have stalled."
+	const none = "No process logged anything, so there was no election. If fdatasync took as long, the disk has stalled."
 	t.Logf("a stall of %v, and the logs around it (0 is its start):\n%s",
 		length.Round(time.Millisecond), cmp.Or(window(lines, begin, begin.Add(length)), none))
 }

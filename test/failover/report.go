@@ -31,12 +31,13 @@ type Row struct {
 	Reasons     map[string]int `json:"reasons,omitempty"`
 	Examples    []string       `json:"examples,omitempty"` // keys with lost or doubled writes
 
-	StallP50 float64 `json:"stall_p50_ms"`
-	StallP99 float64 `json:"stall_p99_ms"`
-	StallMax float64 `json:"stall_max_ms"`
-	Slowest  float64 `json:"slowest_ms"`  // slowest request
-	BackP50  float64 `json:"back_p50_ms"` // from the end of the fault until the cluster is complete
-	BackMax  float64 `json:"back_max_ms"`
+	StallP50  float64 `json:"stall_p50_ms"`
+	StallP99  float64 `json:"stall_p99_ms"`
+	StallMax  float64 `json:"stall_max_ms"`
+	SyncInMax float64 `json:"sync_in_max_ms"` // longest fdatasync of the tool's own file during that stall
+	Slowest   float64 `json:"slowest_ms"`     // slowest request
+	BackP50   float64 `json:"back_p50_ms"`    // from the end of the fault until the cluster is complete
+	BackMax   float64 `json:"back_max_ms"`
 
 	Stolen float64 `json:"stolen_percent"` // processor time that the host gave to other virtual machines
 
@@ -65,6 +66,9 @@ func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.V
 	var stalls, backs []time.Duration
 	for _, a := range attempts {
 		stalls, backs = append(stalls, a.stall), append(backs, a.back)
+		if a.stall == slices.Max(stalls) {
+			r.SyncInMax = ms(a.sync)
+		}
 	}
 	r.StallP50, r.StallP99, r.StallMax = ms(benchmark.Quantile(stalls, 0.5)), ms(benchmark.Quantile(stalls, 0.99)), ms(benchmark.Quantile(stalls, 1))
 	r.BackP50, r.BackMax = ms(benchmark.Quantile(backs, 0.5)), ms(benchmark.Quantile(backs, 1))
@@ -97,7 +101,7 @@ func (r Row) Bad() bool {
 
 // WriteTable writes the rows as a table in Markdown, with notes below it.
 func WriteTable(w io.Writer, rows []Row) error {
-	head := []string{"fault", "through", "attempts", "writes", "failed", "failed reads", "lost", "doubled", "stall p50", "p99", "max", "slowest request", "back after", "CPU stolen"}
+	head := []string{"fault", "through", "attempts", "writes", "failed", "failed reads", "lost", "doubled", "stall p50", "p99", "max", "fdatasync in max", "slowest request", "back after", "CPU stolen"}
 	var cells [][]string
 	for _, r := range rows {
 		cells = append(cells, r.cells())
@@ -114,7 +118,7 @@ func WriteTable(w io.Writer, rows []Row) error {
 
 func (r Row) cells() []string {
 	if r.Problem != "" {
-		return append([]string{r.Fault, r.Front, "not measured"}, make([]string, 11)...)
+		return append([]string{r.Fault, r.Front, "not measured"}, make([]string, 12)...)
 	}
 	mark := ""
 	if len(r.Over) > 0 {
@@ -124,8 +128,8 @@ func (r Row) cells() []string {
 	for _, n := range []int{r.Attempts, r.Writes, r.Failed, r.FailedReads, r.Lost, r.Doubled} {
 		out = append(out, fmt.Sprint(n))
 	}
-	return append(out, FormatMillis(r.StallP50), FormatMillis(r.StallP99), FormatMillis(r.StallMax)+mark, FormatMillis(r.Slowest), FormatMillis(r.BackP50),
-		fmt.Sprintf("%.0f %%", r.Stolen))
+	return append(out, FormatMillis(r.StallP50), FormatMillis(r.StallP99), FormatMillis(r.StallMax)+mark, FormatMillis(r.SyncInMax),
+		FormatMillis(r.Slowest), FormatMillis(r.BackP50), fmt.Sprintf("%.0f %%", r.Stolen))
 }
 
 // FormatMillis formats milliseconds for people.
