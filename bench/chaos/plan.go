@@ -105,15 +105,12 @@ func named(list string, all []nemesis.Fault) ([][]nemesis.Fault, error) {
 	return out, nil
 }
 
-// pairsOf returns all pairs of faults that may overlap. Each pair has the order of all, in which it
-// is printed.
+// pairsOf returns all pairs of faults. Each pair has the order of all, in which it is printed.
 func pairsOf(all []nemesis.Fault) [][]nemesis.Fault {
 	var out [][]nemesis.Fault
 	for i, a := range all {
 		for _, b := range all[i+1:] {
-			if !a.Alone && !b.Alone {
-				out = append(out, []nemesis.Fault{a, b})
-			}
+			out = append(out, []nemesis.Fault{a, b})
 		}
 	}
 	return out

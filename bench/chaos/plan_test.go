@@ -42,19 +42,16 @@ func planned(t *testing.T, args string) []chaos.Setup {
 	return setups
 }
 
-// Two hundred rounds include every fault alone, many pairs, and all settings equally often. Another
+// A few hundred rounds include every fault alone, many pairs, and all settings equally often. Another
 // seed selects other pairs.
 func TestPlanOfManyRounds(t *testing.T) {
 	t.Parallel()
 	alone, pairs, settings := map[string]int{}, map[string]int{}, map[string]int{}
-	for _, s := range planned(t, "--rounds 200 --seed 1") {
+	for _, s := range planned(t, fmt.Sprint("--seed 1 --rounds ", 4*(len(nemesis.Faults())+pairsAtATime))) {
 		if name := nemesis.Names(s.Faults); len(s.Faults) == 1 {
 			alone[name]++
 		} else {
 			pairs[name]++
-			if s.Faults[0].Alone || s.Faults[1].Alone {
-				t.Errorf("got the pair %s, want no pair with a fault that must be alone", name)
-			}
 		}
 		settings[fmt.Sprint(s.Reads, s.Store, s.Nodes)]++
 	}

@@ -33,6 +33,7 @@ type Row struct {
 	Acked      int            `json:"acknowledged"` // acknowledged writes
 	Unknown    int            `json:"unknown"`      // writes with an unknown outcome
 	Elections  uint64         `json:"elections"`    // number of new terms, without those that recoveries skip
+	Snapshots  int            `json:"snapshots"`    // snapshots of a leader that followers have installed
 	Faults     int            `json:"faults"`
 	Stall      time.Duration  `json:"stall_ns"`         // longest time without an acknowledged write through the balancer while writes were waiting
 	Levels     string         `json:"levels,omitempty"` // resources that the processes used, and whether they grew
@@ -62,6 +63,7 @@ func (r *round) row(healthy float64) Row {
 	out.Unknown, out.Reasons = r.load.Failures()
 	const recoveryStep = 1 << 20 // a recovery adds this to the term: see node/internal/kv/newcluster.go
 	out.Elections = (newestTerm(r.c) - r.term) % recoveryStep
+	out.Snapshots = r.faulty.Snapshots() - r.snapshots
 	out.Faults = len(r.faulty.Events())
 	for _, o := range ops {
 		last = max(last, o.Call)
@@ -80,7 +82,7 @@ func (r *round) row(healthy float64) Row {
 
 // WriteTable writes the rows as a table in Markdown, with notes below it.
 func WriteTable(w io.Writer, rows []Row) error {
-	head := []string{"round", "fault", "level", "nodes", "store", "operations", "ops/s", "healthy ops/s", "reads", "acknowledged writes", "unknown outcomes", "elections", "faults caused", "longest stall", "seed", "verdict"}
+	head := []string{"round", "fault", "level", "nodes", "store", "operations", "ops/s", "healthy ops/s", "reads", "acknowledged writes", "unknown outcomes", "elections", "installed snapshots", "faults caused", "longest stall", "seed", "verdict"}
 	var lines [][]string
 	var notes strings.Builder
 	for i, r := range rows {
@@ -98,7 +100,7 @@ func WriteTable(w io.Writer, rows []Row) error {
 		for _, why := range slices.Sorted(maps.Keys(r.Reasons)) {
 			fmt.Fprintf(&notes, "\n- round %d: %d × %s", i+1, r.Reasons[why], why)
 		}
-		lines = append(lines, cells(i+1, r.Fault, r.Level, r.Nodes, r.Store, r.Operations, r.PerSecond, r.Healthy, r.Reads, r.Acked, r.Unknown, r.Elections, r.Faults, seconds(r.Stall), r.Seed, verdict))
+		lines = append(lines, cells(i+1, r.Fault, r.Level, r.Nodes, r.Store, r.Operations, r.PerSecond, r.Healthy, r.Reads, r.Acked, r.Unknown, r.Elections, r.Snapshots, r.Faults, seconds(r.Stall), r.Seed, verdict))
 	}
 	_, err := io.WriteString(w, benchmark.Table(head, lines)+notes.String()+"\n")
 	return err
@@ -156,13 +158,14 @@ func sums(what string, rows []Row, name func(Row) string) string {
 		s.Unknown += r.Unknown
 		s.Faults += r.Faults
 		s.Elections += r.Elections
+		s.Snapshots += r.Snapshots
 		s.Stall = max(s.Stall, r.Stall)
 		byName[name(r)] = s
 	}
 	var lines [][]string
 	for _, n := range slices.Sorted(maps.Keys(byName)) {
 		s := byName[n]
-		lines = append(lines, cells(n, s.rounds, s.failed, s.Faults, s.Operations, s.Acked, s.Unknown, s.Elections, seconds(s.Stall)))
+		lines = append(lines, cells(n, s.rounds, s.failed, s.Faults, s.Operations, s.Acked, s.Unknown, s.Elections, s.Snapshots, seconds(s.Stall)))
 	}
-	return "\n" + benchmark.Table([]string{what, "rounds", "failed", "faults", "operations", "acknowledged writes", "unknown outcomes", "elections", "longest stall"}, lines)
+	return "\n" + benchmark.Table([]string{what, "rounds", "failed", "faults", "operations", "acknowledged writes", "unknown outcomes", "elections", "installed snapshots", "longest stall"}, lines)
 }

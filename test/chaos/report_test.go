@@ -22,10 +22,10 @@ func TestTable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := `| round | fault | level | nodes | store | operations | ops/s | healthy ops/s | reads | acknowledged writes | unknown outcomes | elections | faults caused | longest stall | seed | verdict |
-|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|
-| 1 | kill | lease | 3 | wal | 9 | 3 | 4 | 5 | 3 | 1 | 2 | 2 | 1.50 s | 7 | OK |
-| 2 | pause+slow | eventual, 1s | 5 | bolt | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0.00 s | 8 | FAILED |
+	want := `| round | fault | level | nodes | store | operations | ops/s | healthy ops/s | reads | acknowledged writes | unknown outcomes | elections | installed snapshots | faults caused | longest stall | seed | verdict |
+|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|
+| 1 | kill | lease | 3 | wal | 9 | 3 | 4 | 5 | 3 | 1 | 2 | 0 | 2 | 1.50 s | 7 | OK |
+| 2 | pause+slow | eventual, 1s | 5 | bolt | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0 | 0.00 s | 8 | FAILED |
 
 - round 1: 6 × read: EOF
 - round 2: the round was not completed: no leader
@@ -40,7 +40,7 @@ func TestSummary(t *testing.T) {
 	row := func(fault, level string, seed uint64, stall time.Duration, verdict string) Row {
 		return Row{
 			Level: level, Fault: fault, Nodes: 3, Store: "bolt", Seed: seed, Operations: 10, Acked: 4, Unknown: 1,
-			Elections: 2, Faults: 3, Healthy: 100, Stall: stall, Verdict: verdict,
+			Elections: 2, Snapshots: 1, Faults: 3, Healthy: 100, Stall: stall, Verdict: verdict,
 		}
 	}
 	var out strings.Builder
@@ -51,13 +51,13 @@ func TestSummary(t *testing.T) {
 		row("pause", "linearizable", 4, 2*time.Second, Passed),
 	})
 	head := func(what string) string {
-		return "| " + what + " | rounds | failed | faults | operations | acknowledged writes | unknown outcomes | elections | longest stall |\n|---|---|---|---|---|---|---|---|---|\n"
+		return "| " + what + " | rounds | failed | faults | operations | acknowledged writes | unknown outcomes | elections | installed snapshots | longest stall |\n|---|---|---|---|---|---|---|---|---|---|\n"
 	}
 	want := "`make chaos ROUNDS=4`; before the first fault of a round 100 operations a second (median).\n\n" +
-		head("all") + "| rounds | 4 | 1 | 12 | 40 | 16 | 4 | 8 | 3.00 s |\n\n" +
-		head("fault") + "| kill | 1 | 0 | 3 | 10 | 4 | 1 | 2 | 1.00 s |\n| pause | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2.00 s |\n\n" +
-		head("two at once") + "| kill+pause | 1 | 1 | 3 | 10 | 4 | 1 | 2 | 3.00 s |\n\n" +
-		head("reads; cluster") + "| lease; 3 nodes, bolt | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 1.00 s |\n| linearizable; 3 nodes, bolt | 2 | 1 | 6 | 20 | 8 | 2 | 4 | 3.00 s |\n"
+		head("all") + "| rounds | 4 | 1 | 12 | 40 | 16 | 4 | 8 | 4 | 3.00 s |\n\n" +
+		head("fault") + "| kill | 1 | 0 | 3 | 10 | 4 | 1 | 2 | 1 | 1.00 s |\n| pause | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 2.00 s |\n\n" +
+		head("two at once") + "| kill+pause | 1 | 1 | 3 | 10 | 4 | 1 | 2 | 1 | 3.00 s |\n\n" +
+		head("reads; cluster") + "| lease; 3 nodes, bolt | 2 | 0 | 6 | 20 | 8 | 2 | 4 | 2 | 1.00 s |\n| linearizable; 3 nodes, bolt | 2 | 1 | 6 | 20 | 8 | 2 | 4 | 2 | 3.00 s |\n"
 	if err != nil || out.String() != want {
 		t.Errorf("got (%v)\n%s\nwant\n%s", err, out.String(), want)
 	}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
@@ -53,24 +54,28 @@ func (s Setup) Command() string {
 }
 
 // Options returns the options of a cluster for the round. The nodes take snapshots all the time, and keep few log
-// entries behind them.
+// entries behind them. With lasting slowness, they have the default timeouts, for which dengine promises writes.
 func (s Setup) Options() harness.Options {
 	s = s.complete() // so that Command describes this cluster
 	o := nemesis.Options(s.Faults, s.Nodes)
 	o.Bank = true
-	o.NodeArgs = append(s.Reads.NodeArgs(), "--log-store", s.Store, "--snapshot-threshold", "200", "--snapshot-interval", "500ms", "--trailing-logs", "100")
+	o.NodeArgs = []string{"--log-store", s.Store, "--snapshot-threshold", "200", "--snapshot-interval", "500ms", "--trailing-logs", "100"}
+	if !slices.ContainsFunc(s.Faults, func(f nemesis.Fault) bool { return f.Lasting }) {
+		o.NodeArgs = append(o.NodeArgs, s.Reads.NodeArgs()...)
+	}
 	return o
 }
 
 // round is a running round.
 type round struct {
 	Setup
-	c      *harness.Cluster
-	faulty *nemesis.Cluster // c with its current faults
-	load   *workload.Load
-	leaks  *leakWatch
-	term   uint64 // term at the start
-	done   bool
+	c         *harness.Cluster
+	faulty    *nemesis.Cluster // c with its current faults
+	load      *workload.Load
+	leaks     *leakWatch
+	term      uint64 // term at the start
+	snapshots int    // installed before the round
+	done      bool
 }
 
 // Run runs a round and checks its history. It fails t only if the round cannot be completed, for example because the
@@ -81,6 +86,7 @@ func Run(t harness.T, c *harness.Cluster, s Setup) Row {
 		t.Fatal(err)
 	}
 	r := &round{Setup: s, c: c, faulty: nemesis.New(c), term: newestTerm(c)}
+	r.snapshots = r.faulty.Snapshots()
 	r.load = workload.New(s.Load, s.Reads, fmt.Sprintf("%s-%x-", nemesis.Names(s.Faults), s.Seed))
 	t.Cleanup(func() { r.end(t) })
 	r.leaks = watchLeaks(c, sampleEvery)
@@ -133,6 +139,8 @@ func (r *round) judge(t harness.T, row *Row) {
 		row.Verdict = unexplained
 	case grew != "":
 		row.Verdict = grew
+	case len(r.Faults) == 1 && r.Faults[0].Snapshots && row.Snapshots == 0: // a second fault may prevent them
+		row.Verdict = "no follower installed a snapshot, so that was not tested"
 	default:
 		row.Verdict = Passed
 		return

@@ -175,7 +175,8 @@ var linearizable = workload.Consistency{Level: "linearizable"}
 // report that.
 func TestEveryNemesis(t *testing.T) {
 	t.Parallel()
-	faults := slices.DeleteFunc(nemesis.Faults(), func(f nemesis.Fault) bool { return f.Power }) // see TestPowerCutRound
+	hasOwnTest := func(f nemesis.Fault) bool { return f.Power || f.Lasting || f.Snapshots }
+	faults := slices.DeleteFunc(nemesis.Faults(), hasOwnTest)
 	c := harness.Start(t, Setup{Reads: linearizable, Faults: faults}.Options())
 	faults = slices.DeleteFunc(faults, func(f nemesis.Fault) bool { return f.Members && f.Name != "empty" && f.Name != "stranger" })
 	elections := uint64(0)

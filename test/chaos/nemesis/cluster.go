@@ -17,8 +17,8 @@ import (
 type Cluster struct {
 	*harness.Cluster
 
-	directories sync.Mutex // locked while a fault changes a data directory: one at a time
-	joining     sync.Mutex // locked while grow adds members, or while oldCopy must not meet a new one
+	directories sync.Mutex   // locked while a fault changes a data directory: one at a time
+	turn        sync.RWMutex // shared by active faults; locked while a fault starts alone
 
 	mu        sync.Mutex
 	down      map[*harness.Process]int    // number of faults that keep a node from running
@@ -29,6 +29,9 @@ type Cluster struct {
 	strangers map[string]int              // number of acknowledged writes of other clusters, by data directory
 	findings  []string                    // events that no fault explains
 	events    []Event
+
+	disturbances int       // number of active faults that are not Lasting
+	disturbedAt  time.Time // when that number last changed
 }
 
 // New returns the Cluster for a cluster started with Options.

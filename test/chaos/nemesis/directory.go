@@ -103,9 +103,6 @@ const (
 func oldCopy(c *Cluster, r *Random) (string, func()) {
 	c.directories.Lock()
 	defer c.directories.Unlock()
-	// A member that joins now would not know of the last run. It would accept the older copy, and then refuse the newest.
-	c.joining.Lock()
-	defer c.joining.Unlock()
 	p := c.any(r)
 	up := c.keepDown(p)
 	old, kept := p.Dir+".old", p.Dir+".kept"

@@ -147,8 +147,6 @@ func emptied(dir string) error {
 // grow adds one or two members, and removes them after all have joined. A removed node runs until all others know that
 // it is not a member any more.
 func grow(c *Cluster, r *Random) (string, func()) {
-	c.joining.Lock()
-	defer c.joining.Unlock()
 	var new []*harness.Process
 	for i := range 1 + r.IntN(newcomers) {
 		new = append(new, c.guest(fmt.Sprint("n", len(c.Nodes)+i+1)))

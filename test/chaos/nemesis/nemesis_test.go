@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/test/harness"
 )
@@ -71,6 +72,24 @@ func TestFaultsHealOnlyThemselves(t *testing.T) {
 	p.Kill()
 	if c.awaitComplete(); !strings.Contains(c.Finding(), "ended by itself") {
 		t.Errorf("want the finding that the node ended by itself, got %q", c.Finding())
+	}
+}
+
+// The wait for a write during lasting slowness fails without a majority, but not while another fault explains that.
+func TestWritesMustGoOn(t *testing.T) {
+	t.Parallel()
+	o := Options(nil, 3)
+	o.LBArgs = []string{"--hold-timeout", "100ms"}
+	c := New(harness.Start(t, o))
+	up := c.keepDown(c.Nodes...)
+	if c.awaitWrite(200 * ms) {
+		t.Error("without a node, awaitWrite reports a write")
+	}
+	_, ended := c.admit(Fault{})
+	defer ended()
+	time.AfterFunc(time.Second, up)
+	if !c.awaitWrite(200 * ms) {
+		t.Error("awaitWrite gave up while another fault was active")
 	}
 }
 

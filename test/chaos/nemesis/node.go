@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dengine/dengine/internal/relay"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -14,7 +15,25 @@ func (c *Cluster) killed(victims ...*harness.Process) (string, func()) {
 	return "killed " + strings.Join(names(victims), "+"), c.keepDown(victims...)
 }
 
-func kill(c *Cluster, r *Random) (string, func())    { return c.killed(c.leader(r)) }
+// lostResponses is how long the responses of a leader are lost before some kills.
+const lostResponses = 150 * ms
+
+// kill kills the leader. A plain kill rarely meets a write that is committed but has no response yet, which the next
+// leader must not execute again. So every other time, the last responses to the balancer are lost.
+func kill(c *Cluster, r *Random) (string, func()) {
+	leader := c.leader(r)
+	if r.deal(2) == 0 {
+		return c.killed(leader)
+	}
+	mend := c.Net.Sever(relay.Link{From: leader.Name, To: relay.Clients})
+	defer mend()
+	time.Sleep(lostResponses)
+	what, up := c.killed(leader)
+	rejoin := c.Net.Isolate(leader.Name)
+	rejoin() // resets the connections, or the relay would deliver the responses late
+	return fmt.Sprintf("%s, whose responses of the last %v were lost", what, lostResponses), up
+}
+
 func killAny(c *Cluster, r *Random) (string, func()) { return c.killed(c.any(r)) }
 func killMinority(c *Cluster, r *Random) (string, func()) {
 	return c.killed(c.some(r, c.minority())...)
