@@ -11,6 +11,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/forward"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/txn"
 )
@@ -26,7 +27,7 @@ const retryPause = 10 * time.Millisecond
 // writes and a check for each of its reads. If another write has changed what f has read, the state
 // machine reports a conflict, and Update runs f again.
 func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*txn.Tx) error) (result Result, _ error) {
-	if err := id.validate(); err != nil {
+	if err := cmp.Or(input.CheckContext(ctx), id.validate()); err != nil {
 		return Result{}, replica.NotApplied(err)
 	}
 	if id.Sequence != 0 { // not forwarded: see Do
@@ -43,6 +44,8 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 	for {
 		res, err := u.attempt(ctx)
 		switch {
+		case err == errDeposed:
+			continue
 		case errors.Is(err, ErrNotYet):
 			deadline = time.Time{}
 			if err := n.awaitNextRun(ctx, u.command.Txn.Checks, err); err != nil {
@@ -89,7 +92,13 @@ type update struct {
 	ticket  forward.Ticket // proves to the leader that it is the next attempt's turn; 0 before a conflict
 }
 
+// errDeposed means that an attempt may have read an old state, and must be repeated.
+var errDeposed = errors.New("the leader has changed during the transaction")
+
 // attempt runs the function once, and commits its writes.
+//
+// The leader runs the function without asking a majority whether it still leads, because the commit
+// checks all reads anyway. That saves a round trip. Only a result without a commit needs that proof.
 func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	n := u.node
 	defer func() {
@@ -98,46 +107,71 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 			u.ticket = 0
 		}
 	}()
-	if err := n.awaitLinearizable(ctx); err != nil {
-		return kv.Result{}, replica.NotApplied(err)
+	var unconfirmedTerm uint64 // 0: the state is known to be linearizable
+	if n.checkLeader() == nil && ctx.Err() == nil {
+		unconfirmedTerm = n.reads.AwaitOwnCommits(ctx)
 	}
-	t := u.command.Txn
+	if unconfirmedTerm == 0 {
+		if err := n.awaitLinearizable(ctx); err != nil {
+			return kv.Result{}, replica.NotApplied(err)
+		}
+	}
 	// Take the state before looking for a stored result. In the other order, a retry of the request
 	// could commit in between, and f would see its effects.
 	state := n.fsm.Items()
-	hasIdentity := u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0
-	if hasIdentity {
-		if res, found := n.fsm.StoredResult(&u.command.ID, t.Checksum); found {
+	if u.hasIdentity() {
+		if res, found := n.fsm.StoredResult(&u.command.ID, u.command.Txn.Checksum); found {
 			return res, nil
 		}
 	}
+	needsCommit, err := u.run(ctx, state)
+	if needsCommit {
+		ticket := u.ticket
+		u.ticket = 0 // the proposal ends the turn
+		return n.commitViaLeader(ctx, &u.command, ticket)
+	}
+	if unconfirmedTerm != 0 {
+		if err := n.awaitLinearizable(ctx); err != nil {
+			return kv.Result{}, replica.NotApplied(err)
+		}
+		if n.raft.CurrentTerm() != unconfirmedTerm {
+			return kv.Result{}, errDeposed
+		}
+	}
+	return kv.Result{Index: state.Index(), Response: string(u.command.Txn.Response)}, err
+}
+
+func (u *update) hasIdentity() bool { return u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0 }
+
+// run calls the function on a state, fills the command, and reports whether it must enter the log.
+func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err error) {
+	n := u.node
 	if n.cfg.RepeatUpdates {
 		_ = u.f(txn.New(state, n.Cluster(), n.cfg.MaxValueBytes))
 	}
 	tx := txn.New(state, n.Cluster(), n.cfg.MaxValueBytes)
-	err := u.f(tx)
+	err = u.f(tx)
 	if err != nil && !errors.Is(err, ErrNotYet) {
 		// tx must not be read: a handler that has timed out may still be using it.
-		return kv.Result{}, err
+		return false, err
 	}
+	t := u.command.Txn
 	t.Checks = tx.Checks()
 	t.Changes = tx.Changes()
 	t.Response = tx.Response
 	if invalid := cmp.Or(tx.Err(), context.Cause(ctx)); invalid != nil {
-		return kv.Result{}, replica.NotApplied(invalid)
+		return false, replica.NotApplied(invalid)
 	}
 	// With an identity, even a transaction without writes enters the log. Otherwise, a retry could
 	// answer "no funds" while the original request is still on its way, and commits later.
-	isRead := len(t.Changes) == 0 && !hasIdentity
+	isRead := len(t.Changes) == 0 && !u.hasIdentity()
 	if err != nil || isRead {
-		return kv.Result{Index: state.Index(), Response: string(tx.Response)}, err
+		return false, err
 	}
 	if err := txn.Check(t, n.cfg.MaxValueBytes); err != nil {
-		return kv.Result{}, replica.NotApplied(err)
+		return false, replica.NotApplied(err)
 	}
-	ticket := u.ticket
-	u.ticket = 0 // the proposal ends the turn
-	return n.commitViaLeader(ctx, &u.command, ticket)
+	return true, nil
 }
 
 // awaitLinearizable waits until this node has applied all writes that were acknowledged before the

@@ -156,9 +156,11 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) respo
 	a := c.api
 	id, fingerprint := c.identify(User(ctx))
 	var onCommit []func() // of the last run
+	hasTimedOut := false
 	result, err := a.node.Update(ctx, id, fingerprint, func(tx *txn.Tx) error {
 		message, err := c.runHandler(tx, copyRequest(ctx, req, body), maxStoredResponse)
 		if err != nil {
+			hasTimedOut = err == errSlowHandler
 			return err
 		}
 		switch status := statusOf(string(message[:3])); {
@@ -173,6 +175,9 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) respo
 	})
 	c.route.conflicts.Add(float64(result.Conflicts.Count))
 	c.conflict = result.Conflicts.Prefix()
+	if hasTimedOut { // Update may report only that ctx has ended
+		return a.refuse(errSlowHandler)
+	}
 	if failure, ok := errors.AsType[serverError](err); ok {
 		return messageResponse(string(failure), a.node.AppliedIndex())
 	}

@@ -1,6 +1,7 @@
 package readindex
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"time"
@@ -107,6 +108,17 @@ func (r *Reader) claimCommit() (c commitClaim, ok bool) {
 	c.voters, c.needed = r.Replica.OtherVoters()
 	term, isStillLeading := r.Replica.Leading()
 	return c, ok && isStillLeading && term == c.term
+}
+
+// AwaitOwnCommits is AwaitReadIndex without the round, for a node that believes that it leads. It
+// waits until the node has applied its commit index, and returns its term, or 0 if it does not lead
+// or the wait fails. The state is linearizable only if a later AwaitReadIndex succeeds in that term.
+func (r *Reader) AwaitOwnCommits(ctx context.Context) (term uint64) {
+	claim, ok := r.claimCommit()
+	if !ok || r.AwaitIndex(ctx, claim.index) != nil {
+		return 0
+	}
+	return claim.term
 }
 
 // confirmLeadership returns the next round of this leader, once it has a result.
