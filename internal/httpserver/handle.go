@@ -100,7 +100,7 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx) {
 	}
 	// The rest of a body would reset a connection that is closed without lingering.
 	isLong := x.Head.Length == http1.Chunked || x.Head.Length > maxDiscarded
-	leavesRest := !x.body.hasEnded.Load() && (isLong || ctx.Request.Header.ConnectionClose())
+	leavesRest := !x.body.hasEnded.Load() && (isLong || x.IsLast())
 	if leavesRest || x.conn.isAborted.Load() || s.IsDraining() || ctx.Response.ConnectionClose() {
 		x.conn.closeAfterResponse()
 	}

@@ -61,7 +61,7 @@ func (c *call) serveMiddleware() response {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	ch := &chain{call: c, ctx: ctx, ended: make(chan struct{})}
-	w := newRecorder(maxResponseBytes)
+	w := newRecorder(c.req, maxResponseBytes)
 	err := c.run(c.route.middleware, w, copyRequest(context.WithValue(ctx, chainKey{}, ch), c.req, c.body))
 	hasWaited := err == nil && ch.hasPassedOn.Load()
 	hasBegun := ch.isTaken.Swap(true)
@@ -73,7 +73,7 @@ func (c *call) serveMiddleware() response {
 	if err == nil {
 		message, err = w.limitedMessage()
 		if err != nil {
-			c.logMisuse("it has written a response of more than 64 MiB")
+			c.logMisuse("it has written a response of more than 64 MiB, or not as long as its Content-Length")
 			err = errPanic
 		}
 	}

@@ -4,32 +4,43 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"math"
 	"net"
 	"net/http"
-	"strconv"
-	"sync"
+	"os"
+	"time"
 
+	"github.com/dengine/dengine/internal/http1"
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 )
 
 // streamer is the http.ResponseWriter of an ordinary route. fasthttp sends a response after its
 // handler has returned, so the program's handler has a goroutine of its own. It collects a short
-// response, and passes any other one through a pipe.
+// response, and passes any other one through a pipe. docs/embedding.md lists how it differs from
+// package net/http.
 type streamer struct {
-	recorder   *recorder
-	started    chan responseStart // receives one value: how the response begins
-	pipe       *io.PipeWriter     // nil until the response is streamed
-	isHijacked bool               // the handler has hijacked the connection
+	recorder  *recorder
+	ctx       context.Context // of the request
+	body      *requestBody
+	started   chan responseStart // receives interim responses, and then how the response begins
+	abandoned <-chan struct{}    // closed when nothing receives from started any more
+
+	pipe       *io.PipeWriter // nil until the response is streamed
+	writes     deadline
+	switchHead []byte // of status 101, which Hijack sends
+	isHijacked bool
 }
 
 // responseStart is how a response begins.
 type responseStart struct {
+	interim   []byte          // a head with a status 1xx; if it is set, nothing else is
 	message   string          // the head, and the whole body unless rest is set
 	rest      *io.PipeReader  // the rest of the body
 	length    int             // of a body with a rest; negative if it is not known
+	isLast    bool            // the handler has asked for the end of the connection
 	hijack    chan<- net.Conn // receives the connection
 	hasFailed bool            // the handler has panicked
 }
@@ -37,20 +48,26 @@ type responseStart struct {
 // servePlain answers a request to an ordinary route.
 func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) {
 	ctx, cancel := x.Conn().WhileOpen(a.node.Context())
-	body := &requestBody{from: x.Stream()}
-	req = req.WithContext(ctx)
-	req.Body = body
-	w := &streamer{recorder: newRecorder(math.MaxInt), started: make(chan responseStart, 1)}
+	req = req.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, x.Conn().LocalAddr()))
+	body := newRequestBody(x, a.limits.BodyBytes)
+	req.Body = http.NoBody
+	if x.Head.HasBody() {
+		req.Body = body
+	}
+	w := &streamer{
+		recorder:  newRecorder(req, math.MaxInt),
+		ctx:       ctx,
+		body:      body,
+		started:   make(chan responseStart),
+		abandoned: a.serving.Done(),
+	}
 	go func() {
 		a.callHandler(&a.routes.mux, w, req, w.finish)
 	}()
-	var start responseStart
-	select {
-	case start = <-w.started:
-	case <-a.serving.Done(): // the node has waited long enough for its last responses
-		start.hasFailed = true
+	start := w.awaitStart(x)
+	if start.rest == nil {
+		body.end()
 	}
-	body.end(x)
 	if start.hijack != nil {
 		x.Hijack(a.serving, start.hijack, func() {
 			close(start.hijack)
@@ -64,6 +81,9 @@ func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) 
 		resp.outcome = protocol.OutcomeUnknown
 	}
 	a.respond(x, r, &resp)
+	if start.isLast {
+		x.Response.SetConnectionClose()
+	}
 	if start.rest == nil {
 		cancel()
 		return
@@ -78,43 +98,150 @@ func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) 
 		stop()
 		start.rest.Close()
 		cancel()
+		body.end()
 	})
+}
+
+// awaitStart sends interim responses until the final one begins, and returns that.
+func (w *streamer) awaitStart(x *httpserver.Exchange) responseStart {
+	for {
+		select {
+		case start := <-w.started:
+			if start.interim == nil {
+				return start
+			}
+			if !x.Head.IsHTTP10 {
+				_, _ = x.Conn().Write(start.interim) // if this fails, so does the final response
+			}
+		case <-w.abandoned: // the node has waited long enough for its last responses
+			return responseStart{hasFailed: true}
+		}
+	}
+}
+
+// begin passes start to the goroutine of the connection, and reports whether that still waits.
+func (w *streamer) begin(start responseStart) bool {
+	select {
+	case w.started <- start:
+		return true
+	case <-w.abandoned:
+		return false
+	}
 }
 
 // Header implements http.ResponseWriter.
 func (w *streamer) Header() http.Header { return w.recorder.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (w *streamer) WriteHeader(status int) { w.recorder.WriteHeader(status) }
+func (w *streamer) WriteHeader(status int) {
+	isInterim := status > http.StatusContinue && status < http.StatusOK // the server has sent 100
+	switch {
+	case w.isHijacked || w.switchHead != nil:
+	case !isInterim || w.recorder.status != 0:
+		w.recorder.WriteHeader(status)
+	case status == http.StatusSwitchingProtocols:
+		w.switchHead = interimHead(status, w.Header())
+	default:
+		w.begin(responseStart{interim: interimHead(status, w.Header())})
+	}
+}
+
+// interimHead returns the head of a response with a status 1xx.
+func interimHead(status int, header http.Header) []byte {
+	head := bytes.NewBuffer(fmt.Appendf(nil, "HTTP/1.1 %d %s\r\n", status, http.StatusText(status)))
+	framing := map[string]bool{"Content-Length": true, "Transfer-Encoding": true}
+	_ = header.WriteSubset(head, framing) // a Buffer accepts everything
+	head.WriteString("\r\n")
+	return head.Bytes()
+}
 
 // Write implements http.ResponseWriter.
 func (w *streamer) Write(p []byte) (int, error) {
 	switch {
 	case w.isHijacked:
 		return 0, http.ErrHijacked
-	case w.pipe != nil && len(p) > 0:
-		return w.pipe.Write(p)
+	case w.switchHead != nil:
+		return 0, http.ErrBodyNotAllowed
 	}
-	n, _ := w.recorder.Write(p[:min(len(p), longBody)]) // it has no limit
-	if len(w.recorder.body) < longBody || len(p) == 0 {
-		return n, nil
+	if err := w.recorder.count(len(p)); err != nil || len(p) == 0 {
+		return 0, err
 	}
-	w.Flush()
-	rest, err := w.Write(p[n:])
-	return n + rest, err
+	if w.pipe != nil {
+		return w.send(p)
+	}
+	kept := min(len(p), longBody-len(w.recorder.body))
+	w.recorder.body = append(w.recorder.body, p[:kept]...)
+	switch {
+	case len(w.recorder.body) < longBody:
+		return kept, nil
+	case w.recorder.isHead: // the rest is only counted; the error ends an endless body
+		return len(p), w.ctx.Err()
+	}
+	w.startStream()
+	n, err := w.send(p[kept:])
+	return kept + n, err
+}
+
+// send passes a part of the body to the connection, after the earlier parts have been sent.
+func (w *streamer) send(p []byte) (int, error) {
+	return w.writes.during(func() (int, error) { return w.pipe.Write(p) })
+}
+
+// startStream begins the response with what the handler has written so far.
+func (w *streamer) startStream() {
+	start := w.recordedStart()
+	start.rest, w.pipe = io.Pipe()
+	w.writes.interrupt = func() { start.rest.CloseWithError(os.ErrDeadlineExceeded) }
+	if !w.begin(start) {
+		start.rest.Close()
+	}
+}
+
+func (w *streamer) recordedStart() responseStart {
+	message := w.recorder.message()
+	return responseStart{message: string(message), length: w.recorder.length, isLast: w.recorder.isLast}
 }
 
 // Flush implements http.Flusher. After the first call, each Write is sent at once.
-func (w *streamer) Flush() {
-	if w.pipe != nil || w.isHijacked {
-		return
+func (w *streamer) Flush() { _ = w.FlushError() }
+
+// FlushError is Flush for http.ResponseController.
+func (w *streamer) FlushError() error {
+	switch {
+	case w.isHijacked:
+		return http.ErrHijacked
+	case w.switchHead != nil:
+		return nil
+	case w.pipe == nil:
+		w.startStream()
 	}
-	start := responseStart{message: string(w.recorder.message()), length: -1}
-	if length, err := strconv.Atoi(w.Header().Get("Content-Length")); err == nil {
-		start.length = length
+	if w.recorder.isHead || !http1.AllowsBody(w.recorder.status) {
+		return nil
 	}
-	start.rest, w.pipe = io.Pipe()
-	w.started <- start
+	_, err := w.send(nil)
+	return err
+}
+
+// SetReadDeadline limits the reads of the request's body, for http.ResponseController.
+func (w *streamer) SetReadDeadline(t time.Time) error {
+	w.body.reads.set(t)
+	return nil
+}
+
+// SetWriteDeadline limits the writes of a streamed response, for http.ResponseController.
+func (w *streamer) SetWriteDeadline(t time.Time) error {
+	w.writes.set(t)
+	return nil
+}
+
+// EnableFullDuplex is for http.ResponseController. A handler can always read while it writes.
+func (*streamer) EnableFullDuplex() error { return nil }
+
+// CloseNotify implements http.CloseNotifier, which some routers take for granted.
+func (w *streamer) CloseNotify() <-chan bool {
+	closed := make(chan bool, 1)
+	context.AfterFunc(w.ctx, func() { closed <- true })
+	return closed
 }
 
 // Hijack implements http.Hijacker.
@@ -124,10 +251,15 @@ func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	}
 	w.isHijacked = true
 	result := make(chan net.Conn, 1)
-	w.started <- responseStart{hijack: result}
+	if !w.begin(responseStart{hijack: result}) {
+		return nil, nil, net.ErrClosed
+	}
 	c, ok := <-result
 	if !ok {
 		return nil, nil, net.ErrClosed
+	}
+	if w.switchHead != nil {
+		_, _ = c.Write(w.switchHead) // if this fails, so does the handler's next call
 	}
 	return c, bufio.NewReadWriter(bufio.NewReader(c), bufio.NewWriter(c)), nil
 }
@@ -136,38 +268,23 @@ func (w *streamer) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 func (w *streamer) finish(hasReturned bool) {
 	switch {
 	case w.isHijacked:
-	case w.pipe == nil:
-		w.started <- responseStart{message: string(w.recorder.message()), hasFailed: !hasReturned}
-	case hasReturned:
+	case w.pipe != nil && hasReturned:
+		w.pipe.Close()
+	case w.pipe != nil:
+		w.pipe.CloseWithError(io.ErrUnexpectedEOF) // the client must see that a part is missing
+	case !hasReturned:
+		w.begin(responseStart{hasFailed: true})
+	case w.switchHead != nil:
+		if c, _, err := w.Hijack(); err == nil {
+			c.Close()
+		}
+	case w.recorder.isShort(): // Exchange.Send breaks the connection
+		w.startStream()
 		w.pipe.Close()
 	default:
-		w.pipe.CloseWithError(io.ErrUnexpectedEOF) // the client must see that a part is missing
+		if w.recorder.isHead && w.recorder.length < 0 && w.recorder.written > 0 {
+			w.recorder.length = w.recorder.written
+		}
+		w.begin(w.recordedStart())
 	}
-}
-
-// requestBody is the body of a request until its response begins, as in package net/http.
-type requestBody struct {
-	mu   sync.Mutex
-	from io.Reader // nil after the end
-}
-
-func (b *requestBody) Read(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.from == nil {
-		return 0, http.ErrBodyReadAfterClose
-	}
-	return b.from.Read(p)
-}
-
-func (*requestBody) Close() error { return nil }
-
-// end returns the body to the server. It interrupts a Read that waits for the client.
-func (b *requestBody) end(x *httpserver.Exchange) {
-	if !b.mu.TryLock() {
-		x.AbortBody()
-		b.mu.Lock()
-	}
-	b.from = nil
-	b.mu.Unlock()
 }

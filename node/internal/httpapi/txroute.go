@@ -232,7 +232,7 @@ func copyRequest(ctx context.Context, req *http.Request, body []byte) *http.Requ
 func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, error) {
 	c.runs++
 	began := time.Now()
-	w := newRecorder(limit)
+	w := newRecorder(req, limit)
 	err := c.run(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { c.route.handler(tx, w, r) }), w, req)
 	c.inHandler += time.Since(began)
 	if err != nil {

@@ -1,0 +1,311 @@
+package node_test
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+)
+
+// comparedHandler is a handler that returns what it has seen, such as the errors of its writes.
+type comparedHandler func(w http.ResponseWriter, r *http.Request) (seen any)
+
+// writing returns a handler that sets a status and headers, and writes parts of these sizes. The
+// size 0 stands for Flush.
+func writing(status int, header http.Header, sizes ...int) comparedHandler {
+	return func(w http.ResponseWriter, r *http.Request) any {
+		for name, values := range header {
+			w.Header()[name] = values
+		}
+		w.WriteHeader(status)
+		w.Header().Set("Too-Late", "1")
+		w.Header().Set("Content-Length", "1")
+		var results []any
+		for _, size := range sizes {
+			if size == 0 {
+				results = append(results, http.NewResponseController(w).Flush())
+				if r.Method == http.MethodHead || status != 200 {
+					break // the response has ended: a documented difference
+				}
+				continue
+			}
+			n, err := io.WriteString(w, strings.Repeat("x", size))
+			results = append(results, n, err)
+		}
+		return results
+	}
+}
+
+// comparedHandlers returns the handlers that are compared, by their paths.
+func comparedHandlers() map[string]comparedHandler {
+	all := map[string]comparedHandler{
+		"/empty":         func(http.ResponseWriter, *http.Request) any { return nil },
+		"/no-type":       writing(200, http.Header{"Content-Type": nil}, 5),
+		"/encoded":       writing(200, http.Header{"Content-Encoding": {"gzip", "br"}}, 5),
+		"/headers":       writing(418, http.Header{"Set-Cookie": {"a=1", "a=2"}, "Empty": {""}, "Split": {"a\r\nB: c"}, "Server": {"mine"}}, 5),
+		"/close":         writing(200, http.Header{"Connection": {"close"}}, 5),
+		"/close-flushed": writing(200, http.Header{"Connection": {"close"}}, 5, 0),
+		"/not-modified":  writing(304, http.Header{"Content-Type": {"a/b"}, "Etag": {`"1"`}}),
+		"/file": func(w http.ResponseWriter, r *http.Request) any {
+			http.ServeContent(w, r, "a.txt", time.Time{}, strings.NewReader(strings.Repeat("x", 500_000)))
+			return nil
+		},
+		"/redirect": func(w http.ResponseWriter, r *http.Request) any {
+			http.Redirect(w, r, "elsewhere", http.StatusFound)
+			return nil
+		},
+		"/hints": func(w http.ResponseWriter, _ *http.Request) any {
+			w.Header().Set("Link", "</a>")
+			w.WriteHeader(http.StatusEarlyHints)
+			_, err := io.WriteString(w, "page")
+			return err
+		},
+		"/abort": func(w http.ResponseWriter, r *http.Request) any {
+			writing(200, nil, 5, 0)(w, r)
+			panic(http.ErrAbortHandler)
+		},
+		"/request": func(_ http.ResponseWriter, r *http.Request) any {
+			body, err := io.ReadAll(r.Body)
+			_, hasAddr := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+			return []any{r.Method, r.URL, r.RequestURI, r.Proto, r.ProtoMinor, r.Host, r.Header, r.Close, r.Pattern,
+				r.ContentLength, r.TransferEncoding, r.Body == http.NoBody, string(body), err, hasAddr}
+		},
+		"/closed-body": func(_ http.ResponseWriter, r *http.Request) any {
+			r.Body.Close()
+			_, err := r.Body.Read(make([]byte, 1))
+			return err
+		},
+		"/moved-deadline": func(w http.ResponseWriter, r *http.Request) any {
+			control := http.NewResponseController(w)
+			return []any{control.SetWriteDeadline(time.Unix(1, 0)), control.SetWriteDeadline(time.Time{}), writing(200, nil, 5, 0)(w, r)}
+		},
+	}
+	for _, status := range []int{200, 204, 304} {
+		for _, length := range []string{"", "0", "10", "40000"} {
+			for _, sizes := range [][]int{{}, {10}, {5, 6, 5}, {10, 1}, {5, 0, 5}, {10, 0, 1}, {40_000}, {20_000, 20_000, 1}, {30_000, 30_000}} {
+				header := http.Header{}
+				if length != "" {
+					header.Set("Content-Length", length)
+				}
+				path := fmt.Sprintf("/%d/length=%s/writes=%v", status, length, sizes)
+				all[strings.ReplaceAll(path, " ", ",")] = writing(status, header, sizes...)
+			}
+		}
+	}
+	return all
+}
+
+// underBothServers serves handlers with net/http and with a node, and returns their addresses. Each
+// call of a handler sends what it has seen to the channel.
+func underBothServers(t *testing.T, handlers map[string]comparedHandler) (addrs [2]string, seen chan string) {
+	seen = make(chan string, 1)
+	mux := http.NewServeMux()
+	for path, h := range handlers {
+		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
+			var result any
+			defer func() { seen <- fmt.Sprint(result) }()
+			result = h(w, r)
+		})
+	}
+	reference := httptest.NewUnstartedServer(mux)
+	reference.Config.ErrorLog = zap.NewStdLog(zap.NewNop())
+	reference.Start()
+	t.Cleanup(reference.Close)
+	_, url := alone(t, node.Config{}, func(n *node.Node) { n.Handle("/", mux) })
+	return [2]string{reference.Listener.Addr().String(), strings.TrimPrefix(url, "http://")}, seen
+}
+
+// sendRaw opens a connection, and sends bytes over it.
+func sendRaw(t *testing.T, addr, request string) (net.Conn, *bufio.Reader) {
+	t.Helper()
+	c, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	c.SetDeadline(time.Now().Add(harness.Patience))
+	io.WriteString(c, request)
+	return c, bufio.NewReader(c)
+}
+
+// describeResponse reads a response, and returns all that its client can rely on. A server is free
+// to choose the framing, and to add the length of a body.
+func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
+	resp, err := http.ReadResponse(in, &http.Request{Method: method})
+	if err != nil {
+		return err.Error()
+	}
+	for name := range resp.Header {
+		if name == "Date" || name == "Connection" || strings.HasPrefix(name, "Dengine-") || (name == "Content-Length" && !hasLength) {
+			delete(resp.Header, name)
+		}
+	}
+	if codings := resp.Header["Content-Encoding"]; codings != nil {
+		resp.Header.Set("Content-Encoding", strings.Join(codings, ", "))
+	}
+	if resp.StatusCode < 200 {
+		return fmt.Sprint(resp.StatusCode, resp.Header, describeResponse(in, method, hasLength))
+	}
+	n, err := io.Copy(io.Discard, resp.Body)
+	return fmt.Sprint(resp.StatusCode, resp.Header, n, err, resp.Close)
+}
+
+// The same handlers run under net/http and in a node. Handler and client see the same under both.
+// docs/embedding.md lists the differences that remain.
+func TestRoutesAreServedAsByNetHTTP(t *testing.T) {
+	t.Parallel()
+	handlers := comparedHandlers()
+	addrs, seen := underBothServers(t, handlers)
+	for path := range handlers {
+		for _, request := range []string{
+			"GET %s?a=%%20 HTTP/1.1\r\nHost: x\r\na: 1\r\nA: 2\r\n\r\n",
+			"HEAD %s HTTP/1.1\r\nHost: x\r\n\r\n",
+			"GET %s HTTP/1.0\r\nRange: bytes=1-2\r\n\r\n",
+			"POST %s HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n",
+		} {
+			if (path == "/hints" || path == "/abort") && strings.Contains(request, "HTTP/1.0") {
+				continue // a documented difference
+			}
+			request = fmt.Sprintf(request, path)
+			method, _, _ := strings.Cut(request, " ")
+			hasLength := path == "/file" || (strings.HasPrefix(path, "/200/length=") && !strings.Contains(path, "=/"))
+			var results [2]string
+			for i, addr := range addrs {
+				c, in := sendRaw(t, addr, request)
+				results[i] = describeResponse(in, method, hasLength) + "; the handler saw " + <-seen
+				c.Close()
+			}
+			if results[0] != results[1] {
+				t.Errorf("%q:\nnet/http: %s\nnode:     %s", request, results[0], results[1])
+			}
+		}
+	}
+}
+
+// Both servers give a handler the same control of its connection.
+func TestRoutesControlTheirConnection(t *testing.T) {
+	t.Parallel()
+	addrs, seen := underBothServers(t, map[string]comparedHandler{
+		"/echo": func(w http.ResponseWriter, r *http.Request) any {
+			control := http.NewResponseController(w)
+			err := control.EnableFullDuplex()
+			for lines := bufio.NewScanner(r.Body); lines.Scan(); {
+				fmt.Fprintln(w, lines.Text())
+				err = errors.Join(err, control.Flush())
+			}
+			return err
+		},
+		"/read-deadline": func(w http.ResponseWriter, r *http.Request) any {
+			http.NewResponseController(w).SetReadDeadline(time.Now().Add(10 * time.Millisecond))
+			began := time.Now()
+			_, err := io.ReadAll(r.Body)
+			return errors.Is(err, os.ErrDeadlineExceeded) && time.Since(began) < 25*time.Second
+		},
+		"/write-deadline": func(w http.ResponseWriter, _ *http.Request) any {
+			http.NewResponseController(w).SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
+			_, err := w.Write(make([]byte, 64<<20))
+			return errors.Is(err, os.ErrDeadlineExceeded)
+		},
+		"/switch": func(w http.ResponseWriter, _ *http.Request) any {
+			w.Header().Set("Upgrade", "echo")
+			w.WriteHeader(http.StatusSwitchingProtocols)
+			c, buffered, err := http.NewResponseController(w).Hijack()
+			if err == nil {
+				defer c.Close()
+				_, err = io.CopyN(c, buffered, 5)
+			}
+			return err
+		},
+		"/notify": func(w http.ResponseWriter, _ *http.Request) any {
+			closed := w.(interface{ CloseNotify() <-chan bool }).CloseNotify()
+			fmt.Fprintln(w, "waiting")
+			w.(http.Flusher).Flush()
+			return <-closed
+		},
+	})
+	const chunked = " HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+	const plain = " HTTP/1.1\r\nHost: x\r\n\r\n"
+	for _, addr := range addrs {
+		for _, c := range []struct {
+			turns []string // what the client sends, and a line that it then waits for
+			want  string
+		}{
+			{[]string{"POST /echo" + chunked + "2\r\na\n\r\n", "a", "2\r\nb\n\r\n", "b", "0\r\n\r\n", "0"}, "<nil>"},
+			{[]string{"POST /read-deadline" + chunked, "HTTP/1.1 200 OK"}, "true"},
+			{[]string{"GET /switch" + plain, "Upgrade: echo", "ping\n", "ping"}, "<nil>"},
+			{[]string{"GET /notify" + plain, "waiting"}, "true"},
+		} {
+			conn, in := sendRaw(t, addr, "")
+			lines := bufio.NewScanner(in)
+			for i := 0; i < len(c.turns); i += 2 {
+				io.WriteString(conn, c.turns[i])
+				for lines.Text() != c.turns[i+1] {
+					if !lines.Scan() {
+						t.Fatalf("%s, %q: the line %q is missing: %v", addr, c.turns[0], c.turns[i+1], lines.Err())
+					}
+				}
+			}
+			conn.Close()
+			if got := <-seen; got != c.want {
+				t.Errorf("%s, %q: the handler saw %s, want %s", addr, c.turns[0], got, c.want)
+			}
+		}
+		sendRaw(t, addr, "GET /write-deadline"+plain)
+		if got := <-seen; got != "true" {
+			t.Errorf("%s: a write to a client that reads nothing has not reached its deadline", addr)
+		}
+	}
+}
+
+// A transactional route keeps its Content-Length too. It commits nothing with an incomplete response.
+func TestLengthOfTransactionalResponses(t *testing.T) {
+	t.Parallel()
+	_, url := alone(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("/{text}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPost {
+				tx.Put("text", r.PathValue("text"))
+			}
+			kept, _ := tx.Get("text")
+			w.Header().Set("Kept", kept)
+			w.Header().Set("Content-Length", "3")
+			io.WriteString(w, r.PathValue("text"))
+		})
+	})
+	for text, want := range map[string]int{"abc": 200, "ab": 500, "abcd": 500} {
+		if a := ask(t, "POST", url+"/"+text); a.Status != want {
+			t.Errorf("a body of %q: got %+v, want status %d", text, a, want)
+		}
+	}
+	if a := ask(t, "HEAD", url+"/a"); a.Header.Get("Content-Length") != "3" || a.Header.Get("Kept") != "abc" {
+		t.Errorf("HEAD: got %+v, want the length 3 and the text abc", a)
+	}
+}
+
+// The limit on the body of an ordinary route is the one that docs/embedding.md names.
+func TestLimitOfAnOrdinaryBody(t *testing.T) {
+	t.Parallel()
+	_, url := alone(t, node.Config{}, func(n *node.Node) {
+		n.Handle("/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, err := io.Copy(io.Discard, r.Body)
+			if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
+				fmt.Fprintf(w, "%.1f MB", float64(tooLarge.Limit)/1e6)
+			}
+		}))
+	})
+	request := "POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n700000\r\n" + strings.Repeat("x", 7<<20)
+	_, in := sendRaw(t, strings.TrimPrefix(url, "http://"), request)
+	if got, _ := io.ReadAll(in); !strings.HasSuffix(string(got), "\r\n\r\n6.3 MB") {
+		t.Errorf("got %q, want the body 6.3 MB", got)
+	}
+}
