@@ -1,0 +1,258 @@
+// Package mixup tests that no client gets a byte of the response to another client.
+package mixup
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+)
+
+// tagMark begins each tag. The number of the connection and that of the request follow.
+const tagMark = "~"
+
+// kind is a kind of request. In all texts, TAG stands for the tag of the request.
+type kind struct {
+	head     string // without Host and the empty line
+	body     string
+	status   int
+	want     string // the body of the response; for an error status, a part of it
+	isBroken bool   // the response never ends properly
+}
+
+var (
+	long  = strings.Repeat("TAG", longTags)
+	kinds = map[string]kind{
+		"write":       {head: "PUT /kv/TAG", body: "TAG", status: 200, want: "{}\n"},
+		"long write":  {head: "PUT /kv/TAG", body: long, status: 200, want: "{}\n"},
+		"read":        {head: "GET /kv/TAG", status: 404, want: "not_found"},
+		"waiting":     {head: "GET /kv/TAG?wait=20ms", status: 404, want: "not_found"},
+		"refused":     {head: "PUT /kv/TAG?TAG=1", body: long, status: 400, want: "TAG"},
+		"transaction": {head: "POST /tx/TAG", body: "TAG", status: 200, want: "TAG"},
+		"download":    {head: "GET /file/TAG", status: 200, want: long},
+		"head":        {head: "HEAD /file/TAG", status: 200},
+		"echo":        {head: "POST /echo/TAG", body: long, status: 200, want: long},
+		"surplus":     {head: "GET /surplus/TAG", status: 200, want: "TAG"},
+		"no content":  {head: "GET /nothing/TAG", status: 204},
+		"late read":   {head: "POST /late/TAG", body: long, status: 200, want: "TAG"},
+		"short":       {head: "GET /short/TAG", status: 200, want: "TAG", isBroken: true},
+		"panic":       {head: "GET /panic/TAG", status: 200, want: long, isBroken: true},
+	}
+	kindNames = slices.Sorted(maps.Keys(kinds))
+)
+
+// request returns the bytes of a request. Its body may be in chunks.
+func (k kind) request(tag string) string {
+	line, fields, _ := strings.Cut(strings.ReplaceAll(k.head, "TAG", tag)+"\r\n", "\r\n")
+	head := line + " HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: " + tag[1:] + "\r\n" + fields
+	body := strings.ReplaceAll(k.body, "TAG", tag)
+	switch {
+	case body == "":
+		return head + "\r\n"
+	case rand.N(2) == 0:
+		return fmt.Sprintf("%sTransfer-Encoding: chunked\r\n\r\n%016x\r\n%s\r\n0\r\n\r\n", head, len(body), body)
+	}
+	return fmt.Sprintf("%sContent-Length: %d\r\n\r\n%s", head, len(body), body)
+}
+
+// traffic sends requests, and checks the responses.
+type traffic struct {
+	t     *testing.T
+	addrs []string
+	tls   *tls.Config
+
+	mu          sync.Mutex
+	connections int
+	correct     map[string]int // responses, by kind
+}
+
+// converse sends a pipeline over a new connection. It may break the pipeline off, or close its half
+// of the connection. Faults may end the connection at any time.
+func (tr *traffic) converse() {
+	tr.mu.Lock()
+	tr.connections++
+	prefix := fmt.Sprintf("%s%06d.", tagMark, tr.connections)
+	tr.mu.Unlock()
+	c, err := net.Dial("tcp", tr.addrs[rand.N(len(tr.addrs))])
+	if err != nil {
+		return
+	}
+	defer c.Close()
+	if rand.N(4) == 0 { // handshakes are slow under the race detector
+		c = tls.Client(c, tr.tls)
+	}
+	var names []string
+	var pipeline string
+	for i := range 1 + rand.N(5) {
+		names = append(names, kindNames[rand.N(len(kindNames))])
+		pipeline += kinds[names[i]].request(fmt.Sprint(prefix, i))
+	}
+	ending := rand.N(6)
+	if ending == 0 {
+		pipeline = pipeline[:rand.N(len(pipeline))]
+	}
+	go func() {
+		_, _ = io.WriteString(c, pipeline)
+		if ending <= 1 {
+			_ = c.(interface{ CloseWrite() error }).CloseWrite()
+		}
+	}()
+	if ending == 2 { // the client leaves before the last response
+		names = names[:len(names)-1]
+	}
+	var received bytes.Buffer
+	in := bufio.NewReader(io.TeeReader(c, &received))
+	for i, name := range names {
+		// The time is shorter than the idle timeout, which would hide a lost request.
+		_ = c.SetDeadline(time.Now().Add(harness.Patience))
+		if !tr.check(in, name, fmt.Sprint(prefix, i), ending == 0) {
+			break
+		}
+	}
+	// A chunk or the end of the connection may split a tag.
+	for _, rest := range strings.Split(received.String(), tagMark)[1:] {
+		got, _, _ := strings.Cut(tagMark+rest[:min(len(rest), len(prefix)-1)], "\r")
+		if !strings.HasPrefix(prefix, got) {
+			tr.t.Errorf("connection %s has received the tag %s after the requests %q", prefix, got, names)
+			return
+		}
+	}
+}
+
+// check reads and checks a response, and reports whether another one may follow.
+func (tr *traffic) check(in *bufio.Reader, name, tag string, mayBeCutOff bool) bool {
+	k := kinds[name]
+	method, _, _ := strings.Cut(k.head, " ")
+	resp, err := http.ReadResponse(in, &http.Request{Method: method})
+	if err != nil {
+		hasEnded := errors.As(err, new(*net.OpError)) || errors.Is(err, io.ErrUnexpectedEOF)
+		if !hasEnded || errors.Is(err, os.ErrDeadlineExceeded) {
+			tr.t.Errorf("%s %s: %v", name, tag, err)
+		}
+		return false
+	}
+	body, err := io.ReadAll(resp.Body)
+	want := strings.ReplaceAll(k.want, "TAG", tag)
+	gotTag := resp.Header.Get("Tag")
+	isFault := gotTag == "" && (resp.StatusCode >= 500 || (mayBeCutOff && resp.StatusCode == 400))
+	var isRight bool
+	switch {
+	case isFault:
+		return err == nil && !resp.Close
+	case resp.StatusCode != k.status || (gotTag != "" && gotTag != tag):
+	case k.status >= 400:
+		isRight = err != nil || strings.Contains(string(body), want)
+	case err != nil:
+		isRight = strings.HasPrefix(want, string(body)) && !errors.Is(err, os.ErrDeadlineExceeded)
+	default:
+		isRight = string(body) == want && !k.isBroken
+	}
+	if name == "head" && resp.ContentLength != int64(len(tag)*longTags) {
+		isRight = false
+	}
+	if !isRight {
+		tr.t.Errorf("%s %s: got status %d, %v and the body %.80q, %v", name, tag, resp.StatusCode, resp.Header, body, err)
+	}
+	if (err != nil) == k.isBroken {
+		tr.mu.Lock()
+		tr.correct[name]++
+		tr.mu.Unlock()
+	}
+	return isRight && err == nil && !resp.Close
+}
+
+// awaitEachKind blocks until each kind of request has had some more correct responses.
+func (tr *traffic) awaitEachKind() {
+	tr.mu.Lock()
+	clear(tr.correct)
+	tr.mu.Unlock()
+	harness.Until(tr.t, "correct responses of each kind", func() bool {
+		tr.mu.Lock()
+		defer tr.mu.Unlock()
+		return tr.t.Failed() || !slices.ContainsFunc(kindNames, func(name string) bool { return tr.correct[name] < 2 })
+	})
+}
+
+// startBalancer runs a balancer in this process, which has TLS towards the nodes, and returns its address.
+func startBalancer(t *testing.T, c *harness.Cluster) string {
+	if _, err := certs.Issue(c.Certs, time.Now(), false, certs.Host{Kind: certs.Balancer, Name: "lb"}); err != nil {
+		t.Fatal(err)
+	}
+	cfg := lb.DefaultConfig()
+	cfg.Listen = "127.0.0.1:0"
+	cfg.Admin = "127.0.0.1:0"
+	cfg.Certs = filepath.Join(c.Certs, "lb")
+	cfg.TLS = string(certs.Both)
+	cfg.Backends = nil
+	for _, p := range c.Nodes {
+		cfg.Backends = append(cfg.Backends, lb.Backend{ID: p.Name, HTTP: p.HTTP, Health: p.Health})
+	}
+	b, err := lb.New(cfg, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	var running sync.WaitGroup
+	running.Go(func() { _ = b.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	return b.Addr()
+}
+
+// Clients send all kinds of requests to the balancer and to the nodes, while leaders are killed. Each
+// response that arrives is the one to its request, or an error. No connection gets another one's tag.
+func TestNoClientGetsAnothersBytes(t *testing.T) {
+	programs := t.TempDir()
+	self, err := os.Executable()
+	if err == nil {
+		err = os.Symlink(self, filepath.Join(programs, "dengine-node"))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := harness.Start(t, harness.Options{Programs: programs, NoLB: true, TLS: true, NodeArgs: []string{"--kv-api"}})
+	front := startBalancer(t, c)
+	tr := &traffic{t: t, addrs: slices.Repeat([]string{front}, 6), tls: c.TLS, correct: make(map[string]int)}
+	for _, p := range c.Nodes {
+		tr.addrs = append(tr.addrs, p.HTTP)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	for range 8 {
+		clients.Go(func() {
+			for pace := time.Tick(100 * time.Millisecond); ctx.Err() == nil && !t.Failed(); <-pace {
+				tr.converse()
+			}
+		})
+	}
+	for range 2 {
+		tr.awaitEachKind()
+		leader := c.Leader()
+		leader.Kill()
+		leader.Start()
+		c.WaitReady()
+	}
+	tr.awaitEachKind()
+	stop()
+	clients.Wait()
+	t.Logf("%d connections", tr.connections)
+}

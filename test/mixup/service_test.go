@@ -1,0 +1,79 @@
+package mixup
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node"
+)
+
+// TestMain lets the test binary be the program of the nodes, which so have the race detector too.
+func TestMain(m *testing.M) {
+	if filepath.Base(os.Args[0]) == "dengine-node" {
+		node.Main(setup)
+		return
+	}
+	os.Exit(m.Run())
+}
+
+// longTags is how many tags a long body has. It is streamed by the node and by the balancer.
+const longTags = 8000
+
+// forged returns a response that a route writes where no response belongs.
+func forged(tag string) string {
+	return fmt.Sprintf("HTTP/1.1 200 OK\r\nTag: %s\r\nContent-Length: %d\r\n\r\n%s", tag, len(tag), tag)
+}
+
+// setup adds routes that put the tag of the request into all that they write. Most of them misbehave.
+func setup(n *node.Node) {
+	route := func(name string, h func(w http.ResponseWriter, r *http.Request, tag string)) {
+		n.Handle("/"+name+"/{tag}", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Tag", r.PathValue("tag"))
+			h(w, r, r.PathValue("tag"))
+		}))
+	}
+	route("file", func(w http.ResponseWriter, r *http.Request, tag string) {
+		http.ServeContent(w, r, "a.txt", time.Time{}, strings.NewReader(strings.Repeat(tag, longTags)))
+	})
+	route("echo", func(w http.ResponseWriter, r *http.Request, _ string) {
+		if _, err := io.Copy(w, r.Body); err != nil {
+			panic(http.ErrAbortHandler)
+		}
+	})
+	route("surplus", func(w http.ResponseWriter, _ *http.Request, tag string) {
+		w.Header().Set("Content-Length", strconv.Itoa(len(tag)))
+		_, _ = io.WriteString(w, tag)
+		w.(http.Flusher).Flush()
+		<-time.After(50 * time.Millisecond) // the balancer gives the connection to another client
+		_, _ = io.WriteString(w, forged(tag))
+	})
+	route("nothing", func(w http.ResponseWriter, _ *http.Request, tag string) {
+		w.WriteHeader(http.StatusNoContent)
+		w.(http.Flusher).Flush()
+		_, _ = io.WriteString(w, forged(tag))
+	})
+	route("short", func(w http.ResponseWriter, _ *http.Request, tag string) {
+		w.Header().Set("Content-Length", "1000")
+		_, _ = io.WriteString(w, tag)
+	})
+	route("panic", func(w http.ResponseWriter, _ *http.Request, tag string) {
+		_, _ = io.WriteString(w, strings.Repeat(tag, longTags))
+		panic(http.ErrAbortHandler)
+	})
+	route("late", func(w http.ResponseWriter, r *http.Request, tag string) {
+		go func() { _, _ = io.Copy(io.Discard, r.Body) }() // outlives the request
+		_, _ = io.WriteString(w, tag)
+	})
+	n.HandleTx("POST /tx/{tag}", func(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
+		tx.Put(r.PathValue("tag"), "")
+		w.Header().Set("Tag", r.PathValue("tag"))
+		_, _ = io.Copy(w, r.Body)
+	})
+}
