@@ -222,7 +222,7 @@ func refusal(resp response) Error {
 	_ = json.Unmarshal(resp.body, &problem) // the errors of a proxy are not JSON
 	message := cmp.Or(problem.Message, fmt.Sprintf("%d %s", resp.status, http.StatusText(resp.status)))
 	for _, check := range problem.Failed[:min(len(problem.Failed), 3)] {
-		message += fmt.Sprintf(", key %.100q", check.item().Key)
+		message += fmt.Sprintf(" (key %.100q)", check.item().Key)
 	}
 	return Error{Status: resp.status, Code: problem.Error, Message: message}
 }

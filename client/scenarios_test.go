@@ -61,6 +61,7 @@ func TestScenarios(t *testing.T) {
 			}
 			if language == "Python" {
 				run(t, newDriver, "fork", fork)
+				run(t, newDriver, "interrupt", interrupt)
 			}
 		})
 	}
@@ -376,4 +377,21 @@ func tokensAndTLS(s *stage) {
 func fork(s *stage) {
 	s.do(s.put("@a", "1"), s.put("@b", "2"))
 	s.connect(s.url).want("get-after-fork @a @b", "ok")
+}
+
+// Ctrl-C during the put of a lock leaves no key. For Go, see TestCanceledPutLeavesNoKey.
+func interrupt(s *stage) {
+	puts := 0
+	c := s.connect(s.proxy(func(_ *http.Request, body string) fate {
+		if !strings.Contains(body, "put_base64") {
+			return forward
+		}
+		puts++
+		if puts == 1 {
+			return holdResponse
+		}
+		return forward
+	}))
+	c.want("lock-and-interrupt @a", "interrupted")
+	s.wantAbsent("locks/@a")
 }

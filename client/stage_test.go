@@ -108,6 +108,7 @@ const (
 	loseRequest       // close the connection
 	loseResponse      // forward the request, and close the connection
 	hang              // never respond
+	holdResponse      // forward the request, and never respond
 )
 
 // proxy returns the address of a proxy to the cluster. It calls decide for one request at a time, with
@@ -129,6 +130,9 @@ func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 			return
 		case loseResponse:
 			cluster.ServeHTTP(httptest.NewRecorder(), r)
+		case holdResponse:
+			cluster.ServeHTTP(httptest.NewRecorder(), r)
+			<-r.Context().Done()
 		case hang:
 			<-r.Context().Done()
 		case loseRequest:

@@ -253,7 +253,7 @@ class Client:
                 _outlast(prefix, error)
                 continue
             updates.update((item.key, item) for item in map(_to_item, page["items"]))
-            since = page["since"]
+            since = str(page["since"])
             if not page["more"]:
                 return since
             wait = 0
@@ -667,6 +667,6 @@ def _to_error(url: str, attempt: _Attempt) -> Error:
     fields = _parse(attempt.body)
     message = fields.get("message") or f"status {attempt.status}"
     for check in fields.get("failed", [])[:3]:
-        message += f", key {_to_item(check).key[:100]!r}"
+        message += f" (key {_to_item(check).key[:100]!r})"
     kind = ConditionFailed if attempt.status == 412 else Error
     return kind(f"{url}: {message}", attempt.status, fields.get("error", ""))

@@ -2,6 +2,7 @@
 
 import logging
 import os
+import signal
 import sys
 import time
 from urllib.parse import quote_plus, unquote_plus
@@ -43,7 +44,14 @@ def run(verb, key="", value="", third=""):
         if child == 0:
             os._exit(0 if is_right else 1)
         return "ok" if os.waitpid(child, 0)[1] == 0 and is_right else "crossed"
-    if verb == "put":
+    if verb == "lock-and-interrupt":
+        signal.signal(signal.SIGALRM, signal.default_int_handler)
+        try:
+            signal.alarm(1)
+            db.lock(key, ttl=3600)
+        except KeyboardInterrupt:
+            return "interrupted"
+    elif verb == "put":
         db.put(key, value)
     elif verb == "put-if":
         db.put(key, value, etag=int(third))
