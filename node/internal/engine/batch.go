@@ -12,6 +12,10 @@ import (
 // write to the next one.
 var ErrBatchFull = errors.New("the batch is full")
 
+// ErrHeld means that a write must wait for a transaction, and would delay the rest of its batch. Pass
+// the write to Node.Do.
+var ErrHeld = errors.New("a transaction holds the keys of the write")
+
 // Batch has writes that share log entries, which is much faster than one entry for each. Each write
 // has its own condition, identity and outcome: a batch is no transaction. The writes are executed
 // in the order in which they were added. NewBatch makes a Batch. Only one goroutine at a time can
@@ -31,8 +35,8 @@ type Outcome struct {
 // NewBatch returns an empty batch.
 func (n *Node) NewBatch() *Batch { return &Batch{node: n} }
 
-// Add adds a copy of a write. The error is ErrBatchFull, or the one that Node.Do would return for
-// an invalid write. After an error, the batch is unchanged.
+// Add adds a copy of a write. The error is ErrBatchFull, ErrHeld, or the one that Node.Do would
+// return for an invalid write. After an error, the batch is unchanged.
 func (b *Batch) Add(w Write) error {
 	cmd, err := b.node.commandOf(&w)
 	if err == nil {
@@ -40,6 +44,9 @@ func (b *Batch) Add(w Write) error {
 	}
 	if err != nil {
 		return replica.NotApplied(err)
+	}
+	if b.node.hasRaft.Load() && b.node.forwarder.IsHeld(&cmd) {
+		return ErrHeld
 	}
 	if !b.commands.Add(&cmd, b.node.cfg.MaxEntryBytes) {
 		return ErrBatchFull

@@ -41,7 +41,9 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 	var conflicts Conflicts
 	defer func() { result.Conflicts = conflicts }()
 	var deadline time.Time // for conflicts; it starts with the first one
+	var contender forward.Contender
 	for {
+		attemptBegan := time.Now()
 		res, err := u.attempt(ctx)
 		switch {
 		case err == errDeposed:
@@ -66,7 +68,8 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		if left <= 0 {
 			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v", ErrContended, n.cfg.WriteTimeout))
 		}
-		u.ticket = n.forwarder.AwaitTurn(ctx, keys, left)
+		contender.NoteConflict(u.command.Txn, time.Since(attemptBegan))
+		u.ticket = n.forwarder.AwaitTurn(ctx, keys, &contender, left)
 	}
 }
 

@@ -97,6 +97,10 @@ func (b *batch) serve(stream uint32) {
 		if err == nil {
 			return // executeWrites responds
 		}
+		if errors.Is(err, engine.ErrHeld) {
+			resp = sendAlone
+			break
+		}
 		resp = a.fail(err, true)
 	case r.route.isKeyed && !r.isHead() && r.fields[fieldMinIndex] == nil:
 		resp = a.serveGet(x, r)

@@ -8,6 +8,19 @@ type Range struct {
 	Last     string // if IsPrefix: keys that are greater are left out, unless Last is empty
 }
 
+// Bounds returns the least key of a range, and the least key after it, which is "" if there is none.
+func (r Range) Bounds() (from, to string) {
+	if !r.IsPrefix {
+		return r.Key, r.Key + "\x00"
+	}
+	to = prefixEnd(r.Key)
+	endsEarlier := r.Last != "" && (to == "" || r.Last < to)
+	if endsEarlier {
+		to = r.Last + "\x00"
+	}
+	return max(r.Key, r.Start), to
+}
+
 // Summary changes exactly if a key in a range does. Revisions only grow, so a put into the range
 // raises Rev, and deletions alone lower Count. It is the same on all nodes.
 type Summary struct {
@@ -26,12 +39,7 @@ func (v version) Summarize(r Range) Summary {
 		it, found := v.item([]byte(r.Key))
 		return Summary{Count: uint64(boolByte(found)), Rev: it.Rev}
 	}
-	from := max(r.Key, r.Start)
-	to := prefixEnd(r.Key)
-	endsEarlier := r.Last != "" && (to == "" || r.Last < to)
-	if endsEarlier {
-		to = r.Last + "\x00"
-	}
+	from, to := r.Bounds()
 	isEmpty := to != "" && to <= from
 	if v.root == nil || isEmpty {
 		return Summary{}

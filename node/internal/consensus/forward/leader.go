@@ -65,6 +65,7 @@ func (r Reply) deliver(refused chan<- fsm.Outcome) {
 
 // propose puts a write of this node or of a follower into the log.
 func (f *Forwarder) propose(ctx context.Context, c *kv.Command, ticket Ticket) Reply {
+	f.turns.holds.await(ctx, c, ticket)
 	if ticket != 0 {
 		defer f.turns.release(ticket)
 	} else if i := f.turns.firstTaken(c.Txn); i >= 0 {
@@ -158,14 +159,15 @@ func (s *linkServer) Propose(p *Proposal, r *Reply) error {
 // TurnRequest asks for the turn at some keys.
 type TurnRequest struct {
 	Keys    []string
+	Hold    []kv.Range // writes into these ranges should wait during the turn
 	Timeout time.Duration
 }
 
-// AwaitTurn returns 0 if the turn has not come in time.
-func (s *linkServer) AwaitTurn(q *TurnRequest, ticket *Ticket) error {
+// AwaitTurn returns when the turn has begun, or its time is over.
+func (s *linkServer) AwaitTurn(q *TurnRequest, turn *Turn) error {
 	ctx, cancel := context.WithTimeout(s.conn.ctx, q.Timeout)
 	defer cancel()
-	*ticket = s.f.turns.await(ctx, q.Keys)
+	*turn = s.f.grantTurn(ctx, q)
 	return nil
 }
 

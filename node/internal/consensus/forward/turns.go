@@ -21,11 +21,27 @@ const (
 // Ticket identifies a turn. 0 stands for none.
 type Ticket uint64
 
+// Turn is the leader's response to a TurnRequest.
+type Turn struct {
+	Ticket  Ticket // 0 if the turn has not come in time
+	HasHold bool
+}
+
 // AwaitTurn blocks after a conflict until it is the caller's turn at all of some keys, so that
 // transactions on hot keys run one after the other, whichever node they come from. It returns 0 if
 // the leader changes, or after timeout. The caller passes the ticket to Commit or EndTurn.
-func (f *Forwarder) AwaitTurn(ctx context.Context, keys []string, timeout time.Duration) Ticket {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+// After repeated conflicts, the turn also holds writes into what the transaction has read.
+func (f *Forwarder) AwaitTurn(ctx context.Context, keys []string, c *Contender, timeout time.Duration) Ticket {
+	turn := f.requestTurn(ctx, &TurnRequest{Keys: keys, Hold: c.reads, Timeout: timeout})
+	if turn.HasHold {
+		c.noteHold()
+	}
+	return turn.Ticket
+}
+
+// requestTurn passes a request to the leader, and waits for the turn.
+func (f *Forwarder) requestTurn(ctx context.Context, q *TurnRequest) Turn {
+	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
 	defer cancel()
 	r := f.cfg.Replica
 	term := r.Raft.CurrentTerm()
@@ -36,14 +52,25 @@ func (f *Forwarder) AwaitTurn(ctx context.Context, keys []string, timeout time.D
 	})
 	leader, isOther := r.OtherLeader()
 	if !isOther {
-		return f.turns.await(ctx, keys)
+		return f.grantTurn(ctx, q)
 	}
 	l, err := f.connect(ctx, leader, term)
 	if err != nil {
-		return 0
+		return Turn{}
 	}
-	ticket, _ := call[Ticket](ctx, l, "Leader.AwaitTurn", &TurnRequest{keys, timeout}) // no result depends on turns
-	return ticket
+	turn, _ := call[Turn](ctx, l, "Leader.AwaitTurn", q) // no result depends on turns
+	return turn
+}
+
+// grantTurn waits at the leader until a turn begins.
+func (f *Forwarder) grantTurn(ctx context.Context, q *TurnRequest) Turn {
+	turn := f.turns.await(ctx, q.Keys, q.Hold)
+	if turn.HasHold {
+		// Writes from before the hold may be on their way through the log, and the transaction must read
+		// them. They are applied once a later entry is. After an error, the transaction only loses again.
+		_, _ = f.cfg.Propose(ctx, &kv.Command{Op: kv.OpTick})
+	}
+	return turn
 }
 
 // EndTurn ends a turn that the caller does not use. It does not wait for the leader.
@@ -68,19 +95,23 @@ type turns struct {
 	mu     sync.Mutex
 	queues map[string][]*turn
 	held   map[Ticket]*turn // all that are in the queues
+	holds  holds
 }
 
 // turn is a place in the queues of some keys.
 type turn struct {
 	keys   []string
+	reads  spans // the keys that the turn asks to hold
+	hold   *hold // nil unless the turn has begun with one
 	ticket Ticket
 	begun  chan struct{}
 	expiry *time.Timer // nil until the turn begins
 }
 
-// await joins the queues of keys, and blocks until the turn begins. It returns 0 if ctx ends first.
-func (t *turns) await(ctx context.Context, keys []string) Ticket {
-	own := &turn{keys: keys, ticket: Ticket(max(1, rand.Uint64())), begun: make(chan struct{})}
+// await joins the queues of keys, and blocks until the turn begins. The turn holds the writes into
+// reads, if that is possible then. If ctx ends first, await returns the zero Turn.
+func (t *turns) await(ctx context.Context, keys []string, reads []kv.Range) Turn {
+	own := &turn{keys: keys, reads: spansOf(reads), ticket: Ticket(max(1, rand.Uint64())), begun: make(chan struct{})}
 	t.mu.Lock()
 	t.held[own.ticket] = own
 	for _, key := range keys {
@@ -90,10 +121,10 @@ func (t *turns) await(ctx context.Context, keys []string) Ticket {
 	t.mu.Unlock()
 	select {
 	case <-own.begun:
-		return own.ticket
+		return Turn{Ticket: own.ticket, HasHold: own.hold != nil}
 	case <-ctx.Done():
 		t.release(own.ticket)
-		return 0
+		return Turn{}
 	}
 }
 
@@ -102,6 +133,7 @@ func (t *turns) tryBegin(own *turn) {
 	isBehind := func(key string) bool { return t.queues[key][0] != own }
 	if own.expiry == nil && !slices.ContainsFunc(own.keys, isBehind) {
 		own.expiry = time.AfterFunc(maxTurnDuration, func() { t.release(own.ticket) })
+		own.hold = t.holds.begin(own.ticket, own.reads)
 		close(own.begun)
 	}
 }
@@ -116,6 +148,9 @@ func (t *turns) release(ticket Ticket) {
 	}
 	if own.expiry != nil {
 		own.expiry.Stop()
+	}
+	if own.hold != nil {
+		t.holds.end(own.hold)
 	}
 	delete(t.held, ticket)
 	for _, key := range own.keys {

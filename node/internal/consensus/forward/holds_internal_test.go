@@ -1,0 +1,181 @@
+package forward
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+func put(key string) *kv.Command { return &kv.Command{Op: kv.OpPut, Key: []byte(key)} }
+
+func change(kind kv.ChangeKind, key string) *kv.Command {
+	return &kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{Changes: []kv.Change{{Kind: kind, Key: []byte(key)}}}}
+}
+
+// idleLeader returns a Forwarder whose log takes each command at once.
+func idleLeader() *Forwarder {
+	return New(Config{Propose: func(context.Context, *kv.Command) (kv.Result, error) { return kv.Result{}, nil }})
+}
+
+func (f *Forwarder) holdPrefix(prefix string) Turn {
+	return f.grantTurn(context.Background(), &TurnRequest{Keys: []string{prefix}, Hold: []kv.Range{{Key: prefix, IsPrefix: true}}})
+}
+
+// delayOf returns how long a write takes.
+func (f *Forwarder) delayOf(c *kv.Command, ticket Ticket) time.Duration {
+	began := time.Now()
+	f.propose(context.Background(), c, ticket)
+	return time.Since(began)
+}
+
+func TestWhichWritesAreHeld(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		write *kv.Command
+		want  time.Duration
+	}{
+		"put":            {put("p/a"), maxTurnDuration},
+		"add":            {change(kv.ChangeAdd, "p/a"), maxTurnDuration},
+		"shorter prefix": {change(kv.ChangeDeletePrefix, ""), maxTurnDuration},
+		"longer prefix":  {change(kv.ChangeDeletePrefix, "p/a/"), maxTurnDuration},
+		"other prefix":   {change(kv.ChangeDeletePrefix, "p0"), 0},
+		"other key":      {put("p"), 0},
+		"touch":          {change(kv.ChangeTouch, "p/a"), 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := idleLeader()
+			f.holdPrefix("p/")
+			isHeld := f.IsHeld(c.write)
+			if got := f.delayOf(c.write, 0); got != c.want || isHeld != (c.want > 0) {
+				t.Errorf("%s: waited %v, IsHeld = %t, want %v", name, got, isHeld, c.want)
+			}
+		})
+	}
+}
+
+func TestHoldEndsWithItsCommit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := idleLeader()
+		f.holdPrefix("q/")
+		turn := f.holdPrefix("p/")
+		held := make(chan time.Duration)
+		go func() { held <- f.delayOf(put("p/a"), 0) }()
+		time.Sleep(20 * time.Millisecond)
+		if got := f.delayOf(put("q/a"), turn.Ticket); got != 0 {
+			t.Errorf("a transaction with a hold has waited %v for another hold", got)
+		}
+		if got := <-held; got != 20*time.Millisecond {
+			t.Errorf("the held write has waited %v, want 20ms", got)
+		}
+	})
+}
+
+// Transactions that never commit ask for overlapping holds all the time, in several queues.
+func TestWritesRunHalfOfTheTime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := idleLeader()
+		end := time.Now().Add(10 * time.Second)
+		for _, prefix := range []string{"", "p", "p/", "p/"} {
+			go func() {
+				for time.Now().Before(end) {
+					f.holdPrefix(prefix)
+				}
+			}()
+		}
+		var total time.Duration
+		for time.Now().Before(end) {
+			waited := f.delayOf(put("p/a"), 0)
+			if waited > maxTurnDuration {
+				t.Errorf("a write has waited %v", waited)
+			}
+			total += waited
+			time.Sleep(time.Millisecond)
+		}
+		if total < time.Second || total > 5*time.Second {
+			t.Errorf("writes have waited for %v of 10s, want 1s to 5s", total)
+		}
+		time.Sleep(time.Second) // the last turns end
+	})
+}
+
+// The transaction must read the writes that were proposed before its hold.
+func TestHoldBeginsBehindEarlierWrites(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const commit = 30 * time.Millisecond
+		f := New(Config{Propose: func(context.Context, *kv.Command) (kv.Result, error) {
+			time.Sleep(commit)
+			return kv.Result{}, nil
+		}})
+		began := time.Now()
+		if turn := f.holdPrefix("p/"); !turn.HasHold || time.Since(began) != commit {
+			t.Errorf("turn = %+v after %v, want a hold after %v", turn, time.Since(began), commit)
+		}
+	})
+}
+
+func TestWhichTurnsAskForAHold(t *testing.T) {
+	t.Parallel()
+	txn := &kv.Txn{Checks: []kv.Check{{Range: kv.Range{Key: "a"}}}}
+	for _, c := range []struct {
+		took      time.Duration
+		isGranted bool
+		want      string // for each turn: H if it asks
+	}{
+		{20 * time.Millisecond, true, ".H.H..H....H"},
+		{20 * time.Millisecond, false, ".HHHH"},
+		{maxTurnDuration + 1, true, "....."},
+	} {
+		var contender Contender
+		got := []byte(strings.Repeat(".", len(c.want)))
+		for i := range got {
+			contender.NoteConflict(txn, c.took)
+			if len(contender.reads) == 0 {
+				continue
+			}
+			got[i] = 'H'
+			if c.isGranted {
+				contender.noteHold()
+			}
+		}
+		if string(got) != c.want {
+			t.Errorf("runs of %v, granted %t: turns = %s, want %s", c.took, c.isGranted, got, c.want)
+		}
+	}
+}
+
+func TestSpansHaveTheKeysOfTheirRanges(t *testing.T) {
+	t.Parallel()
+	random := rand.New(rand.NewPCG(1, 2))
+	key := func() (k string) {
+		for range random.IntN(4) {
+			k += []string{"\x00", "a", "b", "\xff"}[random.IntN(4)]
+		}
+		return k
+	}
+	for range 3000 {
+		ranges := make([]kv.Range, random.IntN(6))
+		for i := range ranges {
+			ranges[i] = kv.Range{Key: key(), IsPrefix: random.IntN(3) > 0, Start: key(), Last: key()}
+		}
+		set := spansOf(ranges)
+		for range 20 {
+			k := key()
+			want := slices.ContainsFunc(ranges, func(r kv.Range) bool {
+				isInPrefix := strings.HasPrefix(k, r.Key) && k >= r.Start && (r.Last == "" || k <= r.Last)
+				return (r.IsPrefix && isInPrefix) || (!r.IsPrefix && k == r.Key)
+			})
+			if got := set.isWrittenBy(put(k)); got != want {
+				t.Fatalf("%#v has %q: got %t, want %t", ranges, k, got, want)
+			}
+		}
+	}
+}
