@@ -42,7 +42,8 @@ var nodeErrors = []nodeError{
 	{engine.ErrKeyShare, unavailable, "client_share",
 		"the remaining room for idempotency keys is for other clients: try again when some have expired"},
 	{engine.ErrKeyReused, http.StatusUnprocessableEntity, "idempotency_key_reused",
-		"this Idempotency-Key was used for another request: take a new key for each"},
+		"an earlier request had this Idempotency-Key, and differs from this one; " +
+			"it may have been the same order, so read what it has written"},
 	{engine.ErrQuotaExceeded, http.StatusInsufficientStorage, "quota_exceeded",
 		"delete keys, or give the nodes more memory and raise max-data-bytes"},
 	{kv.ErrTooOld, http.StatusGone, "too_old",

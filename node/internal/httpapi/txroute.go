@@ -217,7 +217,8 @@ func (c *call) identify(user string) (id engine.Identity, fingerprint []byte) {
 	if hasHost {
 		fingerprint = fmt.Appendf(fingerprint, "%s\n", req.Host)
 	}
-	return id, fmt.Appendf(fingerprint, "%q\n%s", cookies, c.body)
+	fingerprint = fmt.Appendf(fingerprint, "%q\n", cookies)
+	return id, appendComparableBody(fingerprint, req.Header.Get("Content-Type"), c.body)
 }
 
 // copyRequest returns a request that the program may change.
