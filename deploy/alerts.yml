@@ -86,6 +86,14 @@ groups:
           summary: "The data of cluster {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of its quota."
           runbook: docs/operations.md#denginequotanearlyfull
 
+      - alert: DengineTableNearlyFull
+        expr: max by (cluster, table) (dengine_node_table_fill_ratio) >= 0.6
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The table {{ $labels.table }} of cluster {{ $labels.cluster }} is {{ $value | humanizePercentage }} full: writes may soon be refused."
+          runbook: docs/operations.md#denginetablenearlyfull
+
       - alert: DengineCertificateExpires
         # Renewal is due when less than a third of the lifetime is left, whether the certificate is valid for a day or for a year.
         expr: dengine_tls_expires_timestamp_seconds - time() and dengine_tls_renew_timestamp_seconds < time()

@@ -483,6 +483,122 @@ tests:
         eval_time: 5m45s
         exp_samples:
           - { labels: '{alertname="DengineQuotaNearlyFull"}', value: 1 }
+  - name: the table of idempotency keys is nearly full
+    interval: 15s
+    input_series:
+      - { series: 'dengine_lb_backend_up{address="127.0.0.1:20896",backend="n1",cluster="main",instance="lb",job="dengine-lb"}', values: '1+0x23' }
+      - { series: 'dengine_lb_backend_up{address="127.0.0.1:27372",backend="n3",cluster="main",instance="lb",job="dengine-lb"}', values: '1+0x23' }
+      - { series: 'dengine_lb_backend_up{address="127.0.0.1:31004",backend="n2",cluster="main",instance="lb",job="dengine-lb"}', values: '1+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="1xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="2xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="3xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="4xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="5xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="read",cluster="main",code="left",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="1xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="2xx",instance="lb",job="dengine-lb"}', values: '0+0x3 1460 3066 4903 5200+0x16' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="3xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="4xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="5xx",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_lb_requests_total{class="write",cluster="main",code="left",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_node_cluster_info{cluster="main",cluster_id="6a4c9de94b5b75f4ff09443cee5f4ec4",instance="n1",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'dengine_node_cluster_info{cluster="main",cluster_id="6a4c9de94b5b75f4ff09443cee5f4ec4",instance="n2",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'dengine_node_cluster_info{cluster="main",cluster_id="6a4c9de94b5b75f4ff09443cee5f4ec4",instance="n3",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'dengine_node_data_bytes{cluster="main",instance="n1",job="dengine-node"}', values: '0+0x3 130+0x19' }
+      - { series: 'dengine_node_data_bytes{cluster="main",instance="n2",job="dengine-node"}', values: '0+0x3 130+0x19' }
+      - { series: 'dengine_node_data_bytes{cluster="main",instance="n3",job="dengine-node"}', values: '0+0x3 130+0x19' }
+      - { series: 'dengine_node_data_quota_bytes{cluster="main",instance="n1",job="dengine-node"}', values: '16777216+0x23' }
+      - { series: 'dengine_node_data_quota_bytes{cluster="main",instance="n2",job="dengine-node"}', values: '16777216+0x23' }
+      - { series: 'dengine_node_data_quota_bytes{cluster="main",instance="n3",job="dengine-node"}', values: '16777216+0x23' }
+      - { series: 'dengine_node_disk_free_bytes{cluster="main",instance="n1",job="dengine-node"}', values: '24831205376 24808148992 24775684096 24422879232 24401223680 24488824832 24808321024 24602157056 24790929408 24781148160 24105869312 24236666880 24352145408 24324685824 24293797888 24474554368 24441352192 24414425088 24543637504 24339234816 23987691520 24490614784 24478642176 24053858304' }
+      - { series: 'dengine_node_disk_free_bytes{cluster="main",instance="n2",job="dengine-node"}', values: '24830963712 24808148992 24775684096 24422879232 24401223680 24488824832 24806318080 24602157056 24790929408 24781148160 24105185280 24236666880 24352145408 24324571136 24290107392 24474554368 24441352192 24414425088 24543637504 24339234816 23987691520 24490545152 24478642176 24053854208' }
+      - { series: 'dengine_node_disk_free_bytes{cluster="main",instance="n3",job="dengine-node"}', values: '24830963712 24808148992 24775684096 24422879232 24401223680 24488824832 24806318080 24602157056 24790929408 24781148160 24104390656 24236666880 24352145408 24324399104 24286384128 24474554368 24441352192 24414425088 24543637504 24338726912 23987691520 24490491904 24478642176 24053858304' }
+      - { series: 'dengine_node_disk_size_bytes{cluster="main",instance="n1",job="dengine-node"}', values: '25273536512+0x23' }
+      - { series: 'dengine_node_disk_size_bytes{cluster="main",instance="n2",job="dengine-node"}', values: '25273536512+0x23' }
+      - { series: 'dengine_node_disk_size_bytes{cluster="main",instance="n3",job="dengine-node"}', values: '25273536512+0x23' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="+Inf"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0001"}', values: '9 10 11 12 1296 2681 4365 4628 4644 4660 4676 4691 4703 4717 4733 4749 4766 4782 4799 4814 4831 4847 4864 4879' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0002"}', values: '10 11 12 13 1367 2837 4587 4872 4888 4904 4921 4936 4951 4966 4983 4999 5016 5032 5049 5065 5082 5098 5115 5131' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0004"}', values: '10 11 12 13 1378 2878 4655 4949 4966 4982 4999 5014 5029 5044 5061 5077 5094 5110 5127 5143 5160 5176 5193 5209' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0008"}', values: '10 11 12 13 1399 2922 4711 5008 5025 5041 5058 5074 5089 5104 5121 5137 5154 5170 5187 5203 5220 5236 5253 5269' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0016"}', values: '10 11 12 13 1412 2957 4754 5053 5070 5086 5103 5119 5136 5151 5168 5184 5201 5217 5234 5250 5267 5283 5300 5316' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0032"}', values: '11 12 13 14 1442 3021 4838 5139 5156 5172 5189 5205 5222 5238 5255 5271 5288 5304 5321 5337 5354 5370 5387 5403' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0064"}', values: '11 12 13 14 1458 3061 4890 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432 5449 5465' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0128"}', values: '11 12 13 14 1465 3076 4911 5227 5244 5260 5277 5293 5310 5326 5343 5359 5376 5392 5409 5425 5442 5458 5475 5491' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0256"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.0512"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.1024"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.2048"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.4096"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="0.8192"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="1.6384"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="3.2768"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n1",job="dengine-node",le="6.5536"}', values: '11 12 13 14 1465 3076 4912 5228 5245 5261 5278 5294 5311 5327 5344 5360 5377 5393 5410 5426 5443 5459 5476 5492' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="+Inf"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0001"}', values: '6 6 7 8 1353 2844 4543 4833 4850 4865 4882 4898 4914 4929 4945 4959 4976 4992 5009 5025 5042 5058 5074 5090' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0002"}', values: '6 6 7 8 1385 2907 4637 4936 4953 4969 4986 5002 5019 5034 5050 5064 5081 5097 5114 5130 5147 5163 5180 5196' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0004"}', values: '6 6 7 8 1411 2962 4728 5030 5047 5063 5080 5096 5113 5128 5144 5159 5176 5192 5209 5225 5242 5258 5275 5291' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0008"}', values: '6 6 7 8 1426 2988 4762 5065 5082 5098 5115 5131 5148 5163 5179 5194 5211 5227 5244 5260 5277 5293 5310 5326' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0016"}', values: '6 6 7 8 1433 3006 4793 5098 5115 5131 5148 5164 5181 5197 5214 5230 5247 5263 5280 5296 5313 5329 5346 5362' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0032"}', values: '6 6 7 8 1441 3036 4839 5145 5162 5178 5195 5211 5228 5244 5261 5277 5294 5310 5327 5343 5360 5376 5393 5409' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0064"}', values: '6 6 7 8 1457 3064 4879 5188 5205 5221 5238 5254 5271 5287 5304 5320 5337 5353 5370 5386 5403 5419 5436 5452' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0128"}', values: '7 7 8 9 1459 3068 4887 5199 5216 5232 5249 5265 5282 5298 5315 5331 5348 5364 5381 5397 5414 5430 5447 5463' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0256"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.0512"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.1024"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.2048"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.4096"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="0.8192"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="1.6384"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="3.2768"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n2",job="dengine-node",le="6.5536"}', values: '7 7 8 9 1460 3070 4890 5202 5219 5235 5252 5268 5285 5301 5318 5334 5351 5367 5384 5400 5417 5433 5450 5466' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="+Inf"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0001"}', values: '8 8 9 10 1351 2801 4446 4731 4748 4764 4781 4795 4812 4826 4843 4856 4873 4889 4906 4922 4938 4954 4971 4987' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0002"}', values: '9 9 10 11 1393 2880 4577 4872 4889 4905 4922 4937 4954 4969 4986 5000 5017 5033 5050 5066 5082 5098 5115 5131' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0004"}', values: '9 9 10 11 1411 2926 4650 4948 4965 4981 4998 5013 5030 5045 5062 5076 5093 5109 5126 5142 5158 5174 5191 5207' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0008"}', values: '9 9 10 11 1430 2973 4710 5010 5027 5043 5060 5075 5092 5107 5124 5139 5156 5172 5189 5205 5221 5237 5254 5270' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0016"}', values: '9 9 10 11 1440 3005 4755 5056 5073 5089 5106 5122 5139 5155 5172 5188 5205 5221 5238 5254 5270 5286 5303 5319' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0032"}', values: '9 9 10 11 1454 3037 4812 5119 5136 5152 5169 5185 5202 5218 5235 5251 5268 5284 5301 5317 5334 5350 5367 5383' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0064"}', values: '9 9 10 11 1463 3061 4847 5160 5177 5193 5210 5226 5243 5259 5276 5292 5309 5325 5342 5358 5375 5391 5408 5424' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0128"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0256"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.0512"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.1024"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.2048"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.4096"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="0.8192"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="1.6384"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="3.2768"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_fsync_duration_seconds_bucket{cluster="main",instance="n3",job="dengine-node",le="6.5536"}', values: '9 9 10 11 1467 3067 4855 5168 5185 5201 5218 5234 5251 5267 5284 5300 5317 5333 5350 5366 5383 5399 5416 5432' }
+      - { series: 'dengine_node_peer_lag_entries{cluster="main",instance="n1",job="dengine-node",peer="n2"}', values: '0+0x3 1 0+0x18' }
+      - { series: 'dengine_node_peer_lag_entries{cluster="main",instance="n1",job="dengine-node",peer="n3"}', values: '0+0x3 1 0+0x18' }
+      - { series: 'dengine_node_peer_last_contact_seconds{cluster="main",instance="n1",job="dengine-node",peer="n2"}', values: '0.108 0.023 0.048 0.013 0.016 0.016 0.01 0.003 0.1 0.037 0.007 0.041 0.085 0.064 0.043 0.119 0.031 0.017 0.069 0.172 0.065 0.08 0.002 0.036' }
+      - { series: 'dengine_node_peer_last_contact_seconds{cluster="main",instance="n1",job="dengine-node",peer="n3"}', values: '0.044 0.038 0.032 0.013 0.018 0.011 0.01 0.057 0.101 0.142 0.007 0.116 0.023 0.078 0.043 0.114 0.082 0.022 0.07 0.179 0.019 0.121 0.046 0.002' }
+      - { series: 'dengine_node_primary{cluster="main",instance="n1",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'dengine_node_primary{cluster="main",instance="n2",job="dengine-node"}', values: '0+0x23' }
+      - { series: 'dengine_node_primary{cluster="main",instance="n3",job="dengine-node"}', values: '0+0x23' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n1",job="dengine-node",table="idempotency_keys"}', values: '0+0x3 0.182 0.385 0.615 0.653+0x16' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n1",job="dengine-node",table="session_responses"}', values: '0+0x23' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n1",job="dengine-node",table="sessions"}', values: '0.004+0x23' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n2",job="dengine-node",table="idempotency_keys"}', values: '0+0x3 0.182 0.385 0.616 0.653+0x16' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n2",job="dengine-node",table="session_responses"}', values: '0+0x23' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n2",job="dengine-node",table="sessions"}', values: '0.004+0x23' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n3",job="dengine-node",table="idempotency_keys"}', values: '0+0x3 0.183 0.385 0.615 0.653+0x16' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n3",job="dengine-node",table="session_responses"}', values: '0+0x23' }
+      - { series: 'dengine_node_table_fill_ratio{cluster="main",instance="n3",job="dengine-node",table="sessions"}', values: '0.004+0x23' }
+      - { series: 'dengine_security_warnings{cluster="main",instance="lb",job="dengine-lb"}', values: '0+0x23' }
+      - { series: 'dengine_security_warnings{cluster="main",instance="n1",job="dengine-node"}', values: '0+0x23' }
+      - { series: 'dengine_security_warnings{cluster="main",instance="n2",job="dengine-node"}', values: '0+0x23' }
+      - { series: 'dengine_security_warnings{cluster="main",instance="n3",job="dengine-node"}', values: '0+0x23' }
+      - { series: 'up{cluster="main",instance="lb",job="dengine-lb"}', values: '1+0x23' }
+      - { series: 'up{cluster="main",instance="n1",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'up{cluster="main",instance="n2",job="dengine-node"}', values: '1+0x23' }
+      - { series: 'up{cluster="main",instance="n3",job="dengine-node"}', values: '1+0x23' }
+    promql_expr_test:
+      - expr: 'group by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 5m45s
+        exp_samples:
+          - { labels: '{alertname="DengineTableNearlyFull"}', value: 1 }
   - name: the balancer has no backend
     interval: 15s
     input_series:

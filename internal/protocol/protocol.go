@@ -49,6 +49,13 @@ const (
 	HeaderIdempotencyKey = "Idempotency-Key"  // 1 to 255 visible ASCII characters, bare or quoted
 )
 
+// HeaderDelivered is a header of a session's renewal. It lists sequence numbers whose responses the
+// cluster may free, with commas between them.
+const HeaderDelivered = "Dengine-Delivered"
+
+// MaxDelivered is how many numbers HeaderDelivered may have.
+const MaxDelivered = 512
+
 // MaxRouteRequest is the longest body of a request to a route that runs in a transaction.
 const MaxRouteRequest = 1 << 20
 

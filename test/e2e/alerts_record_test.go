@@ -43,6 +43,11 @@ var incidents = []incident{
 	{name: "the quota is nearly full", options: harness.Options{NodeArgs: []string{"--max-data-bytes", "1MiB"}}, cause: func(c *harness.Cluster, _ *recording) {
 		c.Put("large", strings.Repeat("v", 850<<10))
 	}, fires: []string{"DengineQuotaNearlyFull"}},
+	{name: "the table of idempotency keys is nearly full", options: harness.Options{NodeEnv: []string{"GOMEMLIMIT=64MiB"}}, cause: func(c *harness.Cluster, _ *recording) {
+		for i := range 5200 { // each takes 527 bytes of 4 MiB
+			c.Do("PUT", "http://"+c.Front+"/kv/a", "v", fmt.Sprintf("Idempotency-Key: %0255d", i))
+		}
+	}, fires: []string{"DengineTableNearlyFull"}},
 	{name: "the balancer has no backend", cause: func(c *harness.Cluster, _ *recording) {
 		for _, p := range c.Nodes {
 			p.Kill()

@@ -252,6 +252,7 @@ func (k *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 		if s.renewal.isDue() {
 			k.renew(ctx, view, s)
 		}
+		s.hastenRenewal()
 		return time.Until(s.renewal.due)
 	}
 	if k.opening.isDue() {
@@ -292,9 +293,15 @@ func (k *Keeper) open(ctx context.Context, view *routing.View) {
 }
 
 // ask sends a request that opens, renews or closes a session to the leader of view.
-func (k *Keeper) ask(ctx context.Context, view *routing.View, method, id string, timeout time.Duration) (routing.Response, error) {
+func (k *Keeper) ask(
+	ctx context.Context, view *routing.View, method, id string, timeout time.Duration,
+	delivered ...uint64,
+) (routing.Response, error) {
 	request := view.Leader().Pool.NewRequest(method, protocol.PathSession)
 	request.Set(protocol.HeaderSession, id)
+	if len(delivered) > 0 {
+		request.Set(protocol.HeaderDelivered, formatNumbers(delivered))
+	}
 	return k.registry.RequestLeader(ctx, view, request, time.Now().Add(timeout))
 }
 
@@ -307,13 +314,15 @@ func refuses(reply routing.Response) bool {
 	return reply.Status > fasthttp.StatusOK
 }
 
-// renew keeps a session alive.
+// renew keeps a session alive, and reports the responses that were delivered.
 func (k *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
 	interval := s.timeout / 3 // so that a renewal can fail without the loss of the session
-	reply, err := k.ask(ctx, view, fasthttp.MethodPut, s.id, min(requestTimeout, interval))
+	delivered := s.unreported()
+	reply, err := k.ask(ctx, view, fasthttp.MethodPut, s.id, min(requestTimeout, interval), delivered...)
 	switch {
 	case err == nil && reply.Status == fasthttp.StatusOK:
 		s.renewal = schedule{due: time.Now().Add(interval)}
+		s.noteReported(delivered)
 	case err == nil && reply.Status == fasthttp.StatusConflict && reply.Code() == protocol.CodeSessionUnknown:
 		k.NoteExpired(Sequence{session: s})
 	default:
@@ -351,9 +360,10 @@ func readSession(body []byte) (*session, error) {
 		return nil, errors.New("read the new session: the number of slots or the timeout is invalid")
 	}
 	return &session{
-		id:      opened.ID,
-		timeout: timeout,
-		size:    opened.Slots,
-		renewal: schedule{due: time.Now().Add(timeout / 3)},
+		id:        opened.ID,
+		timeout:   timeout,
+		size:      opened.Slots,
+		delivered: make(map[uint64]uint64),
+		renewal:   schedule{due: time.Now().Add(timeout / 3)},
 	}, nil
 }

@@ -42,6 +42,7 @@ func Examine(a Responses) []Check {
 		a.checkClocks(),
 		a.checkDisks(),
 		a.checkQuota(),
+		a.checkTables(),
 		a.checkTimers(),
 		a.checkSettings(),
 		a.checkSecurity(),
@@ -56,6 +57,16 @@ func (c *Check) addFinding(problem, consequence, remedy string) {
 // withStatus returns the members that have sent their status.
 func (a Responses) withStatus() []Response {
 	return slices.DeleteFunc(slices.Clone(a.Members), func(m Response) bool { return m.Status == nil })
+}
+
+// newestStatus returns the status of the member that has applied the most entries.
+func (a Responses) newestStatus() (newest engine.Status) {
+	for _, m := range a.withStatus() {
+		if m.Status.Applied >= newest.Applied {
+			newest = *m.Status
+		}
+	}
+	return newest
 }
 
 // checkClocks compares the clocks of the members. Each clock was read between the request and the
@@ -145,18 +156,14 @@ func (a Responses) checkDisks() Check {
 // checkQuota looks for data that nearly fills the quota, and for nodes with too little memory for it.
 func (a Responses) checkQuota() Check {
 	c := Check{Name: "quota", Summary: "unknown"}
-	var newest engine.Status
 	for _, m := range a.withStatus() {
-		if m.Status.Applied >= newest.Applied {
-			newest = *m.Status
-		}
 		if d := m.Status.Data; max(d.Bytes, d.Quota) > d.MaxQuota {
 			c.addFinding(fmt.Sprintf("%s has memory for only %d MiB of data", m.ID, d.MaxQuota>>20),
 				"The node may run out of memory before writes are refused.",
 				"Give the node more memory, or delete keys and lower max_data_bytes.")
 		}
 	}
-	d := newest.Data
+	d := a.newestStatus().Data
 	if d.Quota == 0 {
 		return c
 	}
@@ -165,6 +172,23 @@ func (a Responses) checkQuota() Check {
 		c.addFinding(c.Summary,
 			"At 100 %, writes that add data are refused (quota_exceeded).",
 			"Delete keys, or give the nodes more memory and raise max_data_bytes.")
+	}
+	return c
+}
+
+// checkTables looks for tables that nearly lack room to recognise the retries of new writes.
+func (a Responses) checkTables() Check {
+	c := Check{Name: "tables", Summary: "unknown"}
+	newest := a.newestStatus()
+	fullest := 0.0
+	for _, table := range slices.Sorted(maps.Keys(newest.Tables)) {
+		share := newest.Tables[table]
+		fullest = max(fullest, share)
+		c.Summary = fmt.Sprintf("at most %.0f %% full", 100*fullest)
+		if share >= engine.NearlyFull {
+			consequence, remedy := table.Advice()
+			c.addFinding(fmt.Sprintf("the table %s is %.0f %% full", table, 100*share), consequence, remedy)
+		}
 	}
 	return c
 }

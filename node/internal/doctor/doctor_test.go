@@ -29,6 +29,7 @@ func healthy(size int) doctor.Responses {
 			Voters: size, Log: engine.LogStatus{Last: uint64(100 + i), LastTerm: 7},
 			Version: "v1.2.0", Now: at.Add(2 * time.Millisecond), TimersLate: "1.2ms", DataDir: "/var/lib/dengine",
 			Data:     engine.DataStatus{Bytes: 799 << 20, Quota: 1000 << 20, MaxQuota: 1000 << 20},
+			Tables:   map[engine.Table]float64{engine.TableKeys: 0.59, engine.TableSessions: 0.01, engine.TableResponses: 0},
 			Disk:     engine.DiskStatus{Free: 40 << 30, Size: 100 << 30, Write: "312µs", WriteWorst: "4ms"},
 			Settings: map[string]string{"heartbeat-timeout": "1s", "disk-timeout": "1s", "max-value-bytes": "1048576"},
 		}
@@ -79,6 +80,10 @@ func TestFindings(t *testing.T) {
 			m[1].Status.Applied++
 			m[1].Status.Data.Bytes = 800 << 20
 		}, 1},
+		{"all tables are nearly full", 3, func(m []doctor.Response) {
+			m[1].Status.Applied++
+			m[1].Status.Tables = map[engine.Table]float64{engine.TableKeys: 0.6, engine.TableSessions: 1, engine.TableResponses: 0.9}
+		}, 3},
 		{"one has too little memory", 3, func(m []doctor.Response) { m[2].Status.Data.MaxQuota = 900 << 20 }, 1},
 		{"one is down", 3, func(m []doctor.Response) { silent(&m[2]) }, 1},
 		{"the majority is down", 3, func(m []doctor.Response) {

@@ -19,9 +19,12 @@ const (
 
 // expireKeys proposes ticks on an idle leader. Only log entries move the cluster clock, and so
 // remove expired keys. Until then, reads still find these keys. expireKeys proposes nothing while
-// no key has a TTL, and returns when the node ends.
+// no key has a TTL and no table is nearly full. It also logs such tables, and returns when the node
+// ends.
 func (n *Node) expireKeys() {
+	reported := make(map[Table]bool)
 	for clock.Sleep(n.ctx, minTickInterval) {
+		n.logTables(reported)
 		for n.needsTick() {
 			if _, err := n.proposeOne(n.ctx, &kv.Command{Op: kv.OpTick}); err != nil {
 				break
@@ -30,7 +33,8 @@ func (n *Node) expireKeys() {
 	}
 }
 
-// needsTick reports whether this node leads, and the log needs an entry for keys to expire in time.
+// needsTick reports whether this node leads, and the log needs an entry for keys or records to
+// expire in time.
 func (n *Node) needsTick() bool {
 	untilNext, sinceEntry, hasTTL := n.fsm.NextExpiry()
 	_, isLeading := n.replica.Leading()
@@ -40,5 +44,9 @@ func (n *Node) needsTick() bool {
 	// An entry removes a limited number of keys. untilNext is 0 if the last entry has left expired
 	// keys.
 	isDue := untilNext == 0 || sinceEntry >= interval
-	return isLeading && hasTTL && isDue
+	// The leader refuses idempotency keys before they enter the log. Without ticks, their table would
+	// then stay full for good.
+	needsRoom := sinceEntry >= maxTickInterval && n.hasNearlyFullTable()
+	hasExpiry := hasTTL && isDue
+	return isLeading && (hasExpiry || needsRoom)
 }

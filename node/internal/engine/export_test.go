@@ -298,6 +298,9 @@ func AdmitToCluster(t testing.TB, addr, cluster, name, at string) error {
 	return err
 }
 
+// HasNewestFormat reports whether the node has applied the entry that raises the format of a new state.
+func (n *Node) HasNewestFormat() bool { return n.fsm.Format.Load() == kv.FormatNewest }
+
 // LastIndex returns the index of the last entry in the node's log.
 func (n *Node) LastIndex() uint64 {
 	if !n.hasRaft.Load() {

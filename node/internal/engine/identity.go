@@ -49,7 +49,7 @@ type Identity struct {
 func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 	var id SessionID
 	rand.Read(id[:]) // never returns an error
-	if err := n.changeSession(ctx, kv.OpOpenSession, id); err != nil {
+	if err := n.changeSession(ctx, id, kv.Command{Op: kv.OpOpenSession}); err != nil {
 		return Session{}, err
 	}
 	timeout := n.fsm.Limits().SessionTimeout // the leader's setting applies, not this node's
@@ -57,22 +57,31 @@ func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 }
 
 // RenewSession marks a session as used, so that it does not expire. If the session has expired, the
-// error wraps ErrSessionUnknown.
-func (n *Node) RenewSession(ctx context.Context, id SessionID) error {
-	return n.changeSession(ctx, kv.OpRenewSession, id)
+// error wraps ErrSessionUnknown. delivered has at most kv.Slots sequence numbers that are not sent
+// again, so that the cluster can free their responses.
+func (n *Node) RenewSession(ctx context.Context, id SessionID, delivered ...uint64) error {
+	if len(delivered) > kv.Slots {
+		return replica.NotApplied(fmt.Errorf("delivered: %w: %d numbers, at most %d", ErrTooLarge, len(delivered), kv.Slots))
+	}
+	// Until all members can read OpDelivered, responses stay for the timeout of sessions.
+	if len(delivered) > 0 && n.hasRaft.Load() && n.fsm.Format.Load() >= kv.OpDelivered.Introduced() {
+		return n.changeSession(ctx, id, kv.Command{Op: kv.OpDelivered, Delivered: delivered})
+	}
+	return n.changeSession(ctx, id, kv.Command{Op: kv.OpRenewSession})
 }
 
 // CloseSession closes a session. The cluster rejects all later writes in this session. Closing an
 // unknown or expired session is no error.
 func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
-	return n.changeSession(ctx, kv.OpCloseSession, id)
+	return n.changeSession(ctx, id, kv.Command{Op: kv.OpCloseSession})
 }
 
 // changeSession executes a command that opens, renews or closes a session.
-func (n *Node) changeSession(ctx context.Context, op kv.Op, id SessionID) error {
+func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.WriteTimeout)
 	defer cancel()
-	res, err := n.proposeOne(ctx, &kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID(id)}})
+	cmd.ID.Session = kv.SessionID(id)
+	res, err := n.proposeOne(ctx, &cmd)
 	switch {
 	case err != nil:
 		return err

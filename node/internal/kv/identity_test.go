@@ -537,4 +537,9 @@ func TestExceedsShare(t *testing.T) {
 	check("restored", restored(t, m), false, true, false)
 	m.Apply(m.Index()+1, 1, &kv.Entry{Term: 1, Elapsed: limits.KeyWindow}, nil)
 	check("expired", m, false, false, false)
+	for i := range 6 {
+		c.ID = id(0, i)
+		apply(m, c)
+	}
+	check("six keys without a scope", m, true, false, false)
 }

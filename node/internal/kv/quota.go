@@ -51,9 +51,47 @@ func (c *Command) growth(old Item, found bool) (bytes int64) {
 	return bytes
 }
 
-// fitsQuota reports whether a command may change the size of the data from before to after. A
-// command that adds nothing always may, even if the data exceeds the quota.
-func (m *Machine) fitsQuota(before, after int64) bool {
+// Keys with a TTL of at most maxReserveTTL may exceed the quota by reserveBytes. So a worker can still
+// take the lock that it needs to delete a job. Other numbers need a new format.
+const (
+	reserveBytes  = 64 << 10
+	maxReserveTTL = 5 * 60 * 1e9
+)
+
+// shortLivedPart returns how much of a write's growth may go into the reserve.
+func shortLivedPart(growth int64, ttl uint64) int64 {
+	if ttl == 0 || ttl > maxReserveTTL {
+		return 0
+	}
+	return max(0, growth)
+}
+
+// fitsQuota reports whether a command may change the size of the data from before to after.
+// shortLived is the part of the growth that may go into the reserve. A command that adds nothing
+// always fits, even if the data exceeds the quota.
+func (m *Machine) fitsQuota(before, after, shortLived int64) bool {
 	limit := m.quota.MaxDataBytes
-	return after <= before || limit == 0 || uint64(after) <= limit
+	fits := func(size int64) bool { return size <= before || limit == 0 || uint64(size) <= limit }
+	if fits(after) {
+		return true
+	}
+	fitsReserve := uint64(after)-limit <= m.excess+reserveBytes
+	return m.format() >= formatReserve && fitsReserve && fits(after-shortLived)
+}
+
+// resetExcess puts the reserve on top of the present data, because a new quota may be far below it.
+// Afterwards, Apply lowers the excess whenever the data has shrunk.
+func (m *Machine) resetExcess() {
+	if m.format() >= formatReserve {
+		m.excess = m.bytesOverQuota()
+	}
+}
+
+// bytesOverQuota returns by how much the data exceeds the quota, or 0.
+func (m *Machine) bytesOverQuota() uint64 {
+	limit := m.quota.MaxDataBytes
+	if limit == 0 {
+		return 0
+	}
+	return max(m.DataBytes(), limit) - limit
 }

@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -57,6 +58,54 @@ func TestQuotaAndRetries(t *testing.T) {
 	s.do(quota(1 << 20))
 	s.want(numbered, kv.StatusOverQuota, true) // a late copy of a write that was reported as not applied
 	s.want(keyed, kv.StatusOK, false)          // the client tries again
+}
+
+// reserve is what keys with a short TTL may take beyond the quota, according to the manual.
+const reserve = 64 << 10
+
+func withTTL(c kv.Command, ttl time.Duration) kv.Command {
+	c.TTL = uint64(ttl)
+	return c
+}
+
+func TestReserveForKeysWithAShortTTL(t *testing.T) {
+	s := newStory(t)
+	s.do(put("job", "v"))
+	s.do(quota(s.m.DataBytes()))
+	lock := withTTL(put("lock", "v"), 5*time.Minute)
+	s.want(lock, kv.StatusOverQuota, false) // a log of format 5 must replay to the same state
+	s.do(kv.Command{Op: kv.OpFormat, Format: 6})
+	s.want(lock, kv.StatusOK, false)
+	s.want(withTTL(put("long", "v"), 5*time.Minute+1), kv.StatusOverQuota, false)
+	s.want(put("permanent", "v"), kv.StatusOverQuota, false)
+
+	shortLived := kv.Change{Key: []byte("claim"), TTL: 1e9}
+	s.want(changeAll(shortLived, kv.Change{Key: []byte("permanent")}), kv.StatusOverQuota, false)
+	s.want(changeAll(shortLived, kv.Change{Key: []byte("job"), Value: []byte("w")}), kv.StatusOK, false)
+
+	s.do(del("lock"))
+	s.do(del("claim"))
+	const rest = reserve - 2*overhead - 2*len("k") - 8 // a key with a TTL counts twice
+	s.want(withTTL(put("k", strings.Repeat("v", rest+1)), time.Second), kv.StatusOverQuota, false)
+	s.want(withTTL(put("k", strings.Repeat("v", rest)), time.Second), kv.StatusOK, false)
+	s.want(lock, kv.StatusOverQuota, false)
+}
+
+// A queue can also drain after the quota was lowered, but the room that it frees is not used again.
+func TestReserveAboveALoweredQuota(t *testing.T) {
+	s := newStory(t)
+	s.do(kv.Command{Op: kv.OpFormat, Format: 6})
+	job := strings.Repeat("v", 2*reserve)
+	s.do(put("job/1", job))
+	s.do(put("job/2", job))
+	s.do(quota(1000))
+	s.m = restored(t, s.m)
+	lock := withTTL(put("lock", "v"), time.Second)
+	s.want(lock, kv.StatusOK, false)
+	s.do(del("job/1"))
+	s.want(withTTL(put("job/3", job), time.Second), kv.StatusOverQuota, false)
+	s.do(del("lock"))
+	s.want(lock, kv.StatusOK, false)
 }
 
 // Idempotency keys have room of their own, which follows from the voters' memory.

@@ -3,6 +3,7 @@ package kv_test
 import (
 	"math/rand/v2"
 	"runtime"
+	"strings"
 	"sync"
 	"testing"
 
@@ -158,4 +159,25 @@ func allocated(f func()) uint64 {
 	f()
 	runtime.ReadMemStats(&after)
 	return after.TotalAlloc - before.TotalAlloc
+}
+
+// A delivered response frees its room, and its write is still not executed again.
+func TestDeliveredResponsesAreFreed(t *testing.T) {
+	s := newStory(t, func(l *kv.Limits) { l.MaxKeyBytes = 2000 })
+	s.open(1)
+	long := func(number uint64) kv.Command { return in(optimistic(strings.Repeat("r", 1000)), 1, number) }
+	deliver := func(numbers ...uint64) {
+		s.do(kv.Command{Op: kv.OpDelivered, ID: kv.Identity{Session: kv.SessionID{1}}, Delivered: numbers})
+	}
+	s.want(long(1), kv.StatusOK, false)
+	s.want(long(2+kv.Slots), kv.StatusOK, false)
+	deliver(2, 900) // a late report must not free the response to the slot's next write
+	s.want(long(3), kv.StatusFull, false)
+	if fill := s.m.Fill(); fill.Responses != 1 {
+		t.Errorf("fill = %+v, want full responses", fill)
+	}
+	deliver(1)
+	s.want(long(4), kv.StatusOK, false)
+	s.want(long(1), kv.StatusSequenceAnswered, false)
+	s.want(long(2+kv.Slots), kv.StatusOK, true)
 }

@@ -38,6 +38,9 @@ func (w *writer) command() kv.Command {
 	case 4:
 		return kv.Command{Op: kv.OpCloseSession, ID: id}
 	case 5:
+		if w.rnd.IntN(2) == 0 {
+			return kv.Command{Op: kv.OpDelivered, ID: id, Delivered: []uint64{1 + w.rnd.Uint64N(3)}}
+		}
 		return kv.Command{Op: kv.OpRenewSession, ID: id}
 	case 6, 7, 8, 9, 10, 11, 12, 13:
 		if len(w.sent) > 0 {

@@ -249,12 +249,11 @@ func (f *FSM) Limits() kv.Limits {
 	return f.Machine.Limits()
 }
 
-// ExceedsShare calls kv.Machine.ExceedsShare. It accepts a write if none was applied for a second,
-// because keys expire only when an entry is applied.
+// ExceedsShare calls kv.Machine.ExceedsShare.
 func (f *FSM) ExceedsShare(id *kv.Identity) bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return time.Since(f.appliedAt) < time.Second && f.Machine.ExceedsShare(id)
+	return f.Machine.ExceedsShare(id)
 }
 
 // Usage returns how much the state stores of sessions and idempotency keys.
@@ -262,6 +261,13 @@ func (f *FSM) Usage() kv.Usage {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.Machine.Usage()
+}
+
+// Fill returns how full the tables of sessions and idempotency keys are.
+func (f *FSM) Fill() kv.Fill {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.Machine.Fill()
 }
 
 // DataAndQuota returns the size of the data, and the quota that limits it.

@@ -1,0 +1,170 @@
+package node_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"mime/multipart"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+)
+
+// A transaction that takes 10 ms commits, although writes that read nothing change its key all the time.
+func TestTransactionBesideBlindWrites(t *testing.T) {
+	t.Parallel()
+	c := nodetest.Start(t, func(*node.Node) {})
+	ctx, stop := context.WithCancel(t.Context())
+	var writers sync.WaitGroup
+	defer writers.Wait()
+	defer stop()
+	var added atomic.Int64
+	progress := make(chan struct{})
+	for i := range 6 {
+		writers.Go(func() {
+			for ctx.Err() == nil {
+				if err := addOne(c, i); err != nil {
+					t.Error(err)
+					return
+				}
+				added.Add(1)
+				select {
+				case progress <- struct{}{}:
+				default:
+				}
+			}
+		})
+	}
+	<-progress
+	collected := 0
+	for _, n := range c.Nodes {
+		count := 0
+		collect := func(tx *node.Tx) error {
+			text, _ := tx.Get("visits")
+			count, _ = strconv.Atoi(text)
+			select { // the run ends when a write has overtaken it, or when the writes are held
+			case <-progress:
+			case <-time.After(50 * time.Millisecond):
+			}
+			tx.Delete("visits")
+			return nil
+		}
+		harness.Eventually(t, "a commit at "+n.Name(), func() error { return n.Update(ctx, collect) })
+		collected += count
+	}
+	stop()
+	writers.Wait()
+	rest, _ := strconv.Atoi(ask(t, "GET", c.URL+"/kv/visits?raw").Body)
+	if got := int64(collected + rest); got != added.Load() {
+		t.Errorf("collected %d visits, want %d", got, added.Load())
+	}
+}
+
+// addOne counts a visit: at a node for the first three writers, and through the balancer for the others.
+func addOne(c *nodetest.Cluster, writer int) error {
+	if writer < len(c.Nodes) {
+		return c.Nodes[writer].Update(context.Background(), func(tx *node.Tx) error {
+			tx.Add("visits", 1)
+			return nil
+		})
+	}
+	a, err := harness.Ask(http.DefaultClient, "POST", c.URL+"/kv/txn", `{"then":[{"add":"visits","by":1}]}`)
+	if err == nil && a.Status != http.StatusOK {
+		return fmt.Errorf("add through the balancer: %+v", a)
+	}
+	return err
+}
+
+// behindBalancer starts one node and a balancer, and returns the URLs of the balancer and of the node's
+// health port.
+func behindBalancer(t *testing.T, setup func(*node.Node)) (front, health string) {
+	t.Helper()
+	ports := harness.FreePorts(t, 3)
+	m := node.Member{ID: "n1", Raft: ports[0], HTTP: ports[1], Health: ports[2]}
+	n, err := node.Open(node.Config{ID: m.ID, DataDir: t.TempDir(), InitialCluster: []node.Member{m}, KVAPI: true}, setup)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { n.Close() })
+	cfg := lb.DefaultConfig()
+	cfg.Listen = "127.0.0.1:0"
+	cfg.Admin = "127.0.0.1:0"
+	cfg.HoldTimeout = harness.Patience
+	cfg.Backends = []lb.Backend{{ID: m.ID, HTTP: m.HTTP, Health: m.Health}}
+	balancer, err := lb.New(cfg, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan error)
+	go func() { ended <- balancer.Run(t.Context()) }()
+	t.Cleanup(func() { <-ended })
+	return "http://" + balancer.Addr(), "http://" + m.Health
+}
+
+// Without the balancer's report, a response would stay for a minute.
+func TestDeliveredResponsesAreFreed(t *testing.T) {
+	t.Parallel()
+	front, health := behindBalancer(t, func(n *node.Node) {
+		n.HandleTx("POST /long", func(_ *node.Tx, w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprint(w, strings.Repeat("x", 60_000))
+		})
+	})
+	hasRoom := func() bool {
+		return strings.Contains(ask(t, "GET", health+"/metrics").Body, `table_fill_ratio{table="session_responses"} 0`+"\n")
+	}
+	var checks []string
+	for i := range 200 {
+		checks = append(checks, fmt.Sprintf(`{"key":"missing/%d","exists":true}`, i))
+	}
+	for path, body := range map[string]string{
+		"/long":   "",
+		"/kv/txn": `{"if":[` + strings.Join(checks, ",") + `],"then":[{"delete":"a"}]}`,
+	} {
+		// The first attempt may precede the log entry that lets the cluster free responses.
+		harness.Eventually(t, "room after "+path, func() error {
+			a, err := harness.Ask(http.DefaultClient, "POST", front+path, body)
+			if err != nil || len(a.Body) < 1000 {
+				return fmt.Errorf("got %+v, %v, want a long response", a, err)
+			}
+			if !harness.Within(10*time.Second, hasRoom) {
+				return errors.New("the response is still kept")
+			}
+			return nil
+		})
+	}
+}
+
+func TestRetryOfAForm(t *testing.T) {
+	t.Parallel()
+	_, url := alone(t, node.Config{}, counter)
+	post := func(item string) harness.Answer {
+		var body bytes.Buffer
+		form := multipart.NewWriter(&body) // chooses a random boundary
+		_ = form.WriteField("item", item)  // a buffer never fails
+		_ = form.Close()
+		a, err := harness.Ask(http.DefaultClient, "POST", url+"/count", body.String(),
+			"Content-Type: "+form.FormDataContentType(), "Idempotency-Key: order-1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return a
+	}
+	post("book")
+	if a := post("book"); a.Body != "1" || a.Header.Get("Idempotency-Replayed") != "true" {
+		t.Errorf("the same form: got %+v, want the first response", a)
+	}
+	if a := post("boot"); a.Code() != "idempotency_key_reused" || a.Header.Get("Dengine-Outcome") != "unknown" {
+		t.Errorf("another form: got %+v, want idempotency_key_reused with an unknown outcome", a)
+	}
+}

@@ -1,0 +1,35 @@
+package engine_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+)
+
+// The log names a table that fills up. Its keys expire, although no client writes any more.
+func TestNearlyFullTable(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1, timeouts10s, func(cfg *engine.Config) {
+		cfg.MaxIdempotencyKeys = 4
+		cfg.IdempotencyWindow = 2 * time.Second
+	})
+	core, logs := observer.New(zap.InfoLevel)
+	c.log = zap.New(core)
+	c.start(0)
+	c.leader()
+	isLogged := func(message string) bool {
+		return logs.FilterMessage(message).FilterField(zap.String("table", "idempotency_keys")).Len() > 0
+	}
+	key := 0
+	harness.Until(t, "a refusal of a client without Authorization", func() bool {
+		key++
+		a := c.do("PUT", c.api(0, "/kv/a"), "v", fmt.Sprint("Idempotency-Key: ", key))
+		return a.code() == "client_share" && isLogged("a table is nearly full")
+	})
+	harness.Until(t, "room in the table", func() bool { return isLogged("a table has room again") })
+}
