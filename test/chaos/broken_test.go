@@ -32,6 +32,7 @@ func brokenNodes(t *testing.T) []brokenNode {
 	// The workload registers rarely detects a write that is executed twice: another write must come between the two
 	// executions, and a read after them. It did so in one of eight rounds.
 	doubles := without("registers")
+	doubles = slices.DeleteFunc(doubles, func(name string) bool { return name == "mirrors" }) // a copy of a step fails its check
 	return []brokenNode{
 		{"stale reads", "DENGINE_FAULT_STALE_READS=1", named(t, "two-way"), data},
 		{"no fsync", "DENGINE_FAULT_LATE_DISK=1", named(t, "kill-all"), data},
@@ -40,13 +41,14 @@ func brokenNodes(t *testing.T) []brokenNode {
 	}
 }
 
-// brokenTransactions returns the defects for which the workloads of transactions and locks exist. To save
+// brokenTransactions returns the defects for which the workloads of transactions, locks and mirrors exist. To save
 // time, only "make chaos-broken" tests them.
 func brokenTransactions(t *testing.T) []brokenNode {
 	t.Helper()
 	return []brokenNode{
 		{"keys expire by the node's clock", "DENGINE_FAULT_OWN_CLOCK=1", named(t, "clock"), []string{"locks"}},
 		{"ranges are not checked", "DENGINE_FAULT_SKIP_RANGES=1", named(t, "slow"), []string{"routes"}},
+		{"expired keys are not reported", "DENGINE_FAULT_SILENT_EXPIRY=1", named(t, "slow"), []string{"mirrors"}},
 		{"followers resend blindly", "DENGINE_FAULT_BLIND_RESEND=1", named(t, "reset"), []string{"txns", "routes"}},
 	}
 }

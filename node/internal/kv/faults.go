@@ -20,6 +20,11 @@ var SkipsRanges bool
 
 func skipsCheck(c *Check) bool { return SkipsRanges && c.Range.IsPrefix }
 
+// ExpiresSilently breaks Items.Changes on purpose: it reports no key that has expired.
+var ExpiresSilently bool
+
+func hidesRemoval(old Item) bool { return ExpiresSilently && old.Deadline != 0 }
+
 // ClockAhead breaks expiry on purpose, unless it is nil: keys expire this many nanoseconds early.
 var ClockAhead func() uint64
 

@@ -66,7 +66,9 @@ func (s *keyspace) remove(key []byte) {
 		return
 	}
 	s.items.delete(key)
-	s.removals.add(key)
+	if !hidesRemoval(old) {
+		s.removals.add(key)
+	}
 	if old.Deadline != 0 {
 		s.due.delete(dueKey(old.Deadline, stringOf(key)))
 	}

@@ -7,4 +7,6 @@ const ReadableFormat = FormatNewest
 
 func skipsCheck(*Check) bool { return false }
 
+func hidesRemoval(Item) bool { return false }
+
 func expiresEarly() uint64 { return 0 }

@@ -67,6 +67,7 @@ func (l *Load) all() []entry {
 		{"set", 12, set{in("set")}, checker.Set},
 		{"lists", 8, lists{in("lists")}, checker.Lists},
 		{"ladders", 10, &ladders{keyspace: in("ladders")}, checker.Ladders},
+		{"mirrors", 10, mirrors{in("mirrors")}, checker.Mirrors},
 		{"identities", 4, identities{in("identities")}, checker.Identities},
 		{"locks", 5, locks{in("locks")}, checker.Locks},
 		{"txns", 10, txns{arena{in("txns")}}, checker.Transactions},
