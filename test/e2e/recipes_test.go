@@ -12,8 +12,8 @@ import (
 )
 
 var (
-	scriptName  = regexp.MustCompile(`^(?:#|//) (\w+\.\w+)\n`)
-	killedNode  = regexp.MustCompile(`(n\d).* was killed`)
+	scriptName = regexp.MustCompile(`^(?:#|//) (\w+\.\w+)\n`)
+	killedNode = regexp.MustCompile(`(n\d).* was killed`)
 )
 
 // The recipes of docs/recipes.md work as printed, all at once. The nodes are the recipe in Go. The
