@@ -19,6 +19,7 @@ import (
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 )
 
 var start = time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
@@ -295,6 +296,23 @@ func TestExpiredCA(t *testing.T) {
 	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return start.AddDate(0, 0, 1) })
 	if err := n1.Expiring(); err == nil || !strings.Contains(err.Error(), "ca.crt is valid until 2026-12-24T13:00:00Z") {
 		t.Errorf("Expiring: got warning %v, want one that names the end of ca.crt", err)
+	}
+}
+
+// A key may have any mode in a volume that Kubernetes writes. The warning says how to change it there.
+func TestKeyInASecret(t *testing.T) {
+	t.Parallel()
+	dir := issue(t, "n1", "lb:lb")
+	for name, kind := range map[string]certs.Kind{"n1": certs.Node, "lb": certs.Balancer} {
+		own := filepath.Join(dir, name)
+		if err := errors.Join(os.Chmod(own+"/"+string(kind)+".key", 0o644), os.Symlink(".", own+"/..data")); err != nil {
+			t.Fatal(err)
+		}
+		core, logs := observer.New(zap.WarnLevel)
+		_, err := certs.Open(own, kind, atStart, zap.New(core))
+		if err != nil || logs.FilterMessageSnippet("defaultMode").Len() != 1 {
+			t.Errorf("%s: got %v and the warnings %v, want no error, and advice that names defaultMode", name, err, logs.All())
+		}
 	}
 }
 

@@ -224,7 +224,7 @@ func (s *Store) has(name string) bool {
 }
 
 // read reads a certificate or a key. Other users of the host must not be able to read a key,
-// unless it is on a read-only volume, where its mode cannot be changed.
+// unless its mode cannot be changed: on a read-only volume, or on one that Kubernetes writes.
 func (s *Store) read(name string) ([]byte, error) {
 	path := s.path(name)
 	info, err := os.Stat(path)
@@ -233,7 +233,7 @@ func (s *Store) read(name string) ([]byte, error) {
 			"in Kubernetes, the items of a Secret's volume can rename files", err)
 	}
 	if mode := info.Mode().Perm(); filepath.Ext(path) == ".key" && mode&^0o640 != 0 {
-		if !isReadOnly(path) {
+		if !isReadOnly(path) && !s.has(kubeletLink) {
 			return nil, fmt.Errorf("%s has mode %04o, and a key must have 0600 or 0640: run chmod 600 %[1]s, or %[3]s", path, mode, secretAdvice)
 		}
 		s.warnOfMode.Do(func() {
@@ -244,6 +244,10 @@ func (s *Store) read(name string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	return text, ExplainPermission(err)
 }
+
+// kubeletLink is in each volume whose files Kubernetes writes. It leads to their current version, so
+// the next update would undo a chmod.
+const kubeletLink = "..data"
 
 // secretAdvice says how the files of a Secret get a mode with which only the program can read them.
 const secretAdvice = "in Kubernetes, set defaultMode: 0440 for the Secret's volume, and fsGroup for the pod"
