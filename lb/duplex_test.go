@@ -104,7 +104,9 @@ func TestUploadGoesOnAfterItsResponse(t *testing.T) {
 					if req, err := http.ReadRequest(r); err == nil {
 						_, _ = io.WriteString(c, response)
 						body, err := io.ReadAll(req.Body)
-						received <- fmt.Sprintf("%s %v", body, err)
+						_ = c.SetReadDeadline(time.Now().Add(20 * time.Second)) // before the pool would close it
+						_, errNext := r.Peek(1)                                 // a backend that had skipped the body would take it for a request
+						received <- fmt.Sprintf("%s %v %v", body, err, errNext)
 					}
 				}).connect(t)
 				write(t, c, chunkedPost+"1\r\na\r\n")
@@ -112,8 +114,8 @@ func TestUploadGoesOnAfterItsResponse(t *testing.T) {
 					t.Fatalf("response = %+v, want the backend's", r)
 				}
 				write(t, c, "1\r\nb\r\n0\r\n\r\n")
-				if got := <-received; got != "ab <nil>" {
-					t.Errorf("the backend got %q, want ab without an error", got)
+				if got := <-received; got != "ab <nil> EOF" {
+					t.Errorf("the backend got %q, want ab without an error, and the end of the connection", got)
 				}
 			})
 		})

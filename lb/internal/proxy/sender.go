@@ -138,7 +138,7 @@ func (x *exchange) needsRest() bool {
 }
 
 // endSender ends the sending of the body after a complete response. The connection is not reused
-// unless the backend has got the whole body: it would read the next request as the rest of this one.
+// after an incomplete body, because the backend would read the next request as the rest of this one.
 func (x *exchange) endSender() {
 	s := x.attempt.sender
 	if s == nil {
