@@ -124,8 +124,10 @@ func TestMiddlewareOutcomes(t *testing.T) {
 			status:     200, body: "cached",
 		},
 		"error-without-next": {
-			middleware: func(w http.ResponseWriter, _ *http.Request, _ http.Handler) { http.Error(w, "slow down", 429) },
-			status:     429, body: "slow down",
+			middleware: func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+				http.Error(w, "slow down", http.StatusTooManyRequests)
+			},
+			status: 429, body: "slow down",
 		},
 		"refused": {
 			middleware: func(w http.ResponseWriter, r *http.Request, next http.Handler) {

@@ -19,7 +19,7 @@ import (
 // retryPause is the time between two attempts of awaitLinearizable.
 const retryPause = 10 * time.Millisecond
 
-// Update runs f on a linearizable state and commits its writes. If id is set, request identifies
+// Update runs f and commits its writes, in a linearizable step. If id is set, request identifies
 // what the client asks for, and a retry of the request gets the stored result without a call of f.
 // An error is that of f, or wraps ErrNotApplied or ErrUnknown.
 //
