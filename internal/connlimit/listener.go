@@ -104,7 +104,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		c, err := l.Listener.Accept()
 		errno, isErrno := errors.AsType[syscall.Errno](err)
 		if !isErrno {
-			limitUnsent(c)
+			LimitUnsent(c)
 			return c, err
 		}
 		switch errno {

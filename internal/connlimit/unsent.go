@@ -15,8 +15,8 @@ import (
 // Documentation/networking/ip-sysctl.rst.
 const maxUnsent = 256 << 10
 
-// limitUnsent applies maxUnsent to c, if that is a TCP connection.
-func limitUnsent(c net.Conn) {
+// LimitUnsent applies maxUnsent to c, if that is a TCP connection.
+func LimitUnsent(c net.Conn) {
 	tcp, isTCP := c.(*net.TCPConn)
 	if !isTCP {
 		return

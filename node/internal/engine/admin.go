@@ -31,8 +31,11 @@ type adminServer struct {
 	serving sync.WaitGroup
 }
 
-// openAdmin opens the admin ports and starts to serve them.
+// openAdmin opens the admin ports and starts to serve them. It returns nil if there are none.
 func (n *Node) openAdmin() (*adminServer, error) {
+	if n.cfg.NoAdminPorts {
+		return nil, nil
+	}
 	socket, err := admin.Listen(n.dir.Path, admin.Socket)
 	if err != nil {
 		return nil, err
@@ -147,14 +150,14 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 // continue meanwhile. If the backup fails, serveBackup closes the connection, so that the client
 // notices that the backup is incomplete.
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
-	if err := a.node.awaitState(context.Background(), ReadOptions{Level: Linearizable}); err != nil {
+	view, err := a.node.BackupState(context.Background())
+	if err != nil {
 		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
 			Code:    "not_ready",
 			Message: a.node.Explain("this node cannot take a backup now", err),
 		})
 		return
 	}
-	view := a.node.fsm.View()
 	w.Header().Set("Content-Type", "application/octet-stream")
 	// After a flush, each Write sends its data instead of keeping them in memory.
 	_ = http.NewResponseController(w).Flush()

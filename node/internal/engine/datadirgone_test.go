@@ -27,8 +27,11 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 			if err := os.Rename(dir, dir+".away"); err != nil {
 				return err
 			}
-			if err := os.Remove(filepath.Join(dir+".away", "admin.sock")); err != nil { // CopyFS fails on sockets
-				return err
+			sockets, _ := filepath.Glob(filepath.Join(dir+".away", "*.sock")) // CopyFS fails on sockets
+			for _, socket := range sockets {
+				if err := os.Remove(socket); err != nil {
+					return err
+				}
 			}
 			return os.CopyFS(dir, os.DirFS(dir+".away"))
 		}},

@@ -12,6 +12,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
 
@@ -60,10 +61,10 @@ func (c Caller) Send(t *testing.T, to *Node, message string) error {
 	id := to.dir.Identity().Member
 	switch {
 	case message == "Q":
-		_, err := c.port.Inquire(t.Context(), to.RaftAddr(), peer.Inquiry{})
+		_, err := c.port.Inquire(t.Context(), to.RaftAddr(), peer.Inquiry{}, harness.Patience)
 		return err
 	case message == peer.Join || message == peer.Grow:
-		i, err := c.port.Inquire(t.Context(), to.RaftAddr(), peer.Inquiry{Join: c.Address})
+		i, err := c.port.Inquire(t.Context(), to.RaftAddr(), peer.Inquiry{Join: c.Address}, harness.Patience)
 		if i.Refused != "" {
 			return errors.New(i.Refused)
 		}
@@ -99,6 +100,7 @@ func (n callerNode) Identity() datadir.Identity {
 
 func (n callerNode) Admit(membership.Hello, []datadir.Predecessor) error { return nil }
 func (n callerNode) IsMember(membership.Self, string) bool               { return false }
+func (n callerNode) WasRemoved(string) bool                              { return false }
 func (n callerNode) Excludes(string) bool                                { return false }
 func (n callerNode) AddressesOf(string) []string                         { return []string{n.claims.target} }
 func (n callerNode) NameOf(string) string                                { return n.targetName }

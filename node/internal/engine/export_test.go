@@ -226,25 +226,6 @@ func (n *Node) AddDuplicate(name string) error {
 	return n.raft.AddNonvoter(raft.ServerID(m.ID), raft.ServerAddress(m.Address()), 0, 0).Error()
 }
 
-// relays has the relay for each pair of Raft addresses, from the caller to the acceptor.
-var relays sync.Map
-
-func init() {
-	peer.Relay = func(p *peer.Port, addr string) string {
-		if to, relayed := relays.Load([2]string{p.Addr().String(), addr}); relayed {
-			return to.(string)
-		}
-		return addr
-	}
-}
-
-// Relay sends connections from one Raft address to another one through a relay, until end is called.
-func Relay(from, to, relay string) (end func()) {
-	way := [2]string{from, to}
-	relays.Store(way, relay)
-	return func() { relays.Delete(way) }
-}
-
 // founder is the only member of another cluster. It implements peer.Node.
 type founder struct {
 	self membership.Self
@@ -260,6 +241,7 @@ func (f founder) Admit(membership.Hello, []datadir.Predecessor) error {
 	return errors.New("founder admits no node")
 }
 func (f founder) IsMember(membership.Self, string) bool { return false }
+func (f founder) WasRemoved(string) bool                { return false }
 func (f founder) Excludes(string) bool                  { return false }
 func (f founder) AddressesOf(string) []string           { return nil }
 
@@ -287,7 +269,7 @@ func AdmitToCluster(t testing.TB, addr, cluster, name, at string) error {
 	}
 	p.Serve()
 	defer p.Close()
-	i, err := p.Inquire(t.Context(), addr, peer.Inquiry{})
+	i, err := p.Inquire(t.Context(), addr, peer.Inquiry{}, harness.Patience)
 	if err != nil {
 		return err
 	}

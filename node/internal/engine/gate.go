@@ -3,11 +3,9 @@ package engine
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/replica"
-	"github.com/dengine/dengine/node/internal/consensus/role"
 	"go.uber.org/zap"
 )
 
@@ -19,7 +17,12 @@ import (
 type raftGate struct{ node *Node }
 
 // Check returns why the node must not lead, vote or acknowledge entries now, or nil.
-func (g raftGate) Check() error { return cmp.Or(g.checkSuccessor(), g.node.store.Disk.Check()) }
+func (g raftGate) Check() error {
+	if g.node.fenceChecks.Load() > 0 {
+		return errMayBeSuperseded
+	}
+	return cmp.Or(g.checkSuccessor(), g.node.store.Disk.Check())
+}
 
 // Failure returns why the node will never take part again, or nil.
 func (g raftGate) Failure() error { return cmp.Or(g.checkSuccessor(), g.node.store.Disk.Failure()) }
@@ -51,32 +54,4 @@ func (n *Node) rejectIfBlocked(wasBlocked bool) bool {
 func (n *Node) diskRecovered(took time.Duration, write string) {
 	n.log.Warn("the disk answers again", zap.String("write", write), zap.Duration("took", took))
 	n.wakeMonitor()
-}
-
-// errSuperseded means that this node's cluster has a successor: a cluster that was recovered or
-// restored from it.
-var errSuperseded = errors.New("this node's cluster was succeeded by another one")
-
-// fence keeps this node out of elections and writes for as long as its process runs, because
-// the node at a member's address has proven to belong to a successor of this node's cluster.
-// Otherwise the old members that return after a recovery would elect a leader, and two clusters
-// would take writes.
-//
-// The address decides: a backup that is restored for a test at an address that no member has
-// changes nothing here.
-func (n *Node) fence(cluster, addr string) {
-	isFirst := n.successor.CompareAndSwap(nil, cluster)
-	if isFirst {
-		n.role.SetOutOfService(role.Superseded, fmt.Sprintf("%v: the node at %s belongs to cluster %s, which was recovered or restored from cluster %s. "+
-			"To have this node join the new cluster, stop it, empty its data directory %s and start it. "+
-			"To keep the old cluster instead, stop the new one, and then restart the old nodes",
-			errSuperseded, addr, cluster, n.dir.Identity().Cluster, n.dir.Path))
-	}
-}
-
-// successorCluster returns the id of the cluster that has succeeded this node's cluster, by a
-// recovery or by restoring a backup. It returns "" if there is none.
-func (n *Node) successorCluster() string {
-	id, _ := n.successor.Load().(string)
-	return id
 }

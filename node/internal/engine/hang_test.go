@@ -68,7 +68,7 @@ func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 	go func() { closed <- n.Close() }()
 	select {
 	case err := <-closed:
-		if err == nil || strings.Count(err.Error(), "its disk or a follower hangs") != 1 {
+		if err == nil || strings.Count(err.Error(), "its disk hangs") != 1 {
 			t.Errorf("Close: got %v, want an error that names the hung disk once", err)
 		}
 	case <-time.After(harness.Patience):

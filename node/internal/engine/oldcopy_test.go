@@ -98,7 +98,7 @@ func (c *cluster) waitUntilStartIsKnown(i int) {
 
 func wantOlderCopy(t *testing.T, err error, dir string) {
 	t.Helper()
-	if !errors.Is(err, peer.ErrOlderCopy) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "restore the newest copy") {
+	if !errors.Is(err, peer.ErrOlderCopy) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "Start the node with the newest copy") {
 		t.Errorf("%v, want an error that names %s and the way out", err, dir)
 	}
 }

@@ -130,7 +130,7 @@ func TestJoinFromAnUnknownAddress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	i, err := peer.InquireOver(t.Context(), conn, peer.Inquiry{Join: fmt.Sprintf("new %s %s - -", c.configs[c.others(l)[0]].ID, claimed.Addr())})
+	i, err := peer.InquireOver(t.Context(), conn, peer.Inquiry{Join: fmt.Sprintf("new %s %s - -", c.configs[c.others(l)[0]].ID, claimed.Addr())}, harness.Patience)
 	if err != nil || !i.Leads || !strings.Contains(i.Refused, "is a member already") {
 		t.Errorf("got %+v and error %v, want the leader to refuse a name that is a member already", i, err)
 	}

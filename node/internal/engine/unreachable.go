@@ -60,12 +60,13 @@ func (n *Node) connectToAll() map[string]string {
 // tryToConnect connects to the Raft port of another node, and returns the addresses that it tried.
 func (n *Node) tryToConnect(ctx context.Context, m healthcheck.Member) (addrs []string, err error) {
 	if m.Member == "" { // the cluster has not been founded yet
-		_, err = n.port.Inquire(ctx, m.Raft, peer.Inquiry{})
+		_, err = n.port.Inquire(ctx, m.Raft, peer.Inquiry{}, n.cfg.RPCTimeout)
 		return []string{m.Raft}, err
 	}
-	conn, err := n.port.Connect(ctx, peer.StreamWatch, m.Member)
+	addrs = n.port.Node.AddressesOf(m.Member)
+	conn, err := n.port.ConnectAt(ctx, peer.StreamWatch, m.Member, addrs)
 	if err == nil {
 		err = conn.Close()
 	}
-	return n.port.Node.AddressesOf(m.Member), err
+	return addrs, err
 }

@@ -123,6 +123,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 // beginNewCluster makes a directory that of the only member of a new cluster. The cluster has the
 // state of m, and succeeds the clusters in after. beginNewCluster returns the cluster's id.
 func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string, after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
+	after = datadir.EndedAt(after, m.Index(), m.Term())
 	return d.BecomeNewCluster(attrs.Name, store, after, func(next *datadir.Dir) error {
 		if _, err := peer.OpenStarts(next.File(peer.StartsFile), datadir.RandomID()); err != nil {
 			return err
@@ -266,7 +267,8 @@ func (s *Survivor) Reachable(ctx context.Context) error {
 // returns an error that names those that have data and for which matches returns true.
 func checkStopped(ctx context.Context, cfg engine.Config, others []engine.Member, matches func(peer.Introduction) bool) error {
 	// A member on a busy host may answer late. To miss it would cost its cluster's data.
-	ctx, cancel := context.WithTimeout(ctx, max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout)))
+	limit := max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout))
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var store *certs.Store
 	if cfg.Certs != "" {
@@ -287,12 +289,12 @@ func checkStopped(ctx context.Context, cfg engine.Config, others []engine.Member
 	for addr := range addrs {
 		wg.Go(func() {
 			conn, err := certs.Dial(ctx, store.Client(certs.Node, ""), certs.Both, func(ctx context.Context) (net.Conn, error) {
-				return new(net.Dialer).DialContext(ctx, "tcp", addr)
+				return cmp.Or[peer.Network](cfg.Network, peer.TCP{}).Dial(ctx, addr)
 			})
 			if err != nil {
 				return
 			}
-			i, err := peer.InquireOver(ctx, conn, peer.Inquiry{})
+			i, err := peer.InquireOver(ctx, conn, peer.Inquiry{}, limit)
 			if err == nil && i.Cluster != "" && matches(i) {
 				mu.Lock()
 				defer mu.Unlock()

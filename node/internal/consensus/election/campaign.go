@@ -2,8 +2,8 @@ package election
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -60,8 +60,8 @@ func (e *Elections) replaceLeaders(ctx context.Context) {
 	}
 }
 
-// awaitAttempt runs tryElection, but waits for it only for a short time. An attempt may wait a whole
-// election timeout for a silent voter, and must not hold up the next one, which may find a majority
+// awaitAttempt runs tryElection, but waits for it only for a short time. An attempt may wait seconds
+// for a silent voter, and must not hold up the next one, which may find a majority
 // without that voter. The slow attempt goes on, because the network may just be slow.
 func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outcome, isDone bool) {
 	done := make(chan outcome, 1)
@@ -131,45 +131,6 @@ func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.Serv
 	return outcome{}
 }
 
-// poll sends a request to several voters at once, and returns the ranks of those that grant it. It
-// returns when all have responded, when the needed number has granted the request, or after an
-// election timeout. A poll for support, unlike one for promises, gives all voters slowVoterWait to
-// respond.
-func (e *Elections) poll(ctx context.Context, voters []string, needed int, req SupportRequest) (granted []Rank) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Election)
-	defer cancel()
-	responses := make(chan *Rank, len(voters)) // nil stands for a refusal or an error
-	for _, id := range voters {
-		wg.Go(func() {
-			resp, err := SupportRPC.Call(ctx, e.cfg.Port, id, req)
-			if err != nil || !resp.Supports || (req.Promise && !resp.Promised) {
-				responses <- nil
-				return
-			}
-			resp.Rank.ID = id
-			responses <- &resp.Rank
-		})
-	}
-	waitsForAll := !req.Promise
-	slowVoterTimeout := time.After(slowVoterWait)
-	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
-		select {
-		case rank := <-responses:
-			pending--
-			if rank != nil {
-				granted = append(granted, *rank)
-			}
-		case <-slowVoterTimeout:
-			waitsForAll = false
-		case <-ctx.Done():
-			return granted
-		}
-	}
-	return granted
-}
-
 // Campaign makes raft call an election at once. It returns false if the suspicion no longer holds,
 // or if raft is busy for too long. The transport checks the suspicion at the last moment, so that
 // a follower does not depose a leader that it has heard from during the polls. A candidate may
@@ -186,11 +147,32 @@ func (e *Elections) Campaign(s Suspicion) bool {
 // mayStillWin reports whether this node is a candidate whose election is not lost yet. raft's state
 // alone does not show that: it stays a candidate until its election timeout.
 func (e *Elections) mayStillWin() bool {
-	if e.raft.State() != raft.Candidate {
+	if e.raft.State() != raft.Candidate || e.replica.Leader() != "" {
 		return false
+	}
+	if e.cfg.IsWriting() { // the term, or this node's own vote
+		return true
 	}
 	calledAt := e.promise.heldSince(string(e.self)) // tryElection promises just before it campaigns
 	return e.cfg.Transport.MayWin(calledAt, len(e.replica.Voters()), e.timeouts.Election)
+}
+
+// IsUnderWay reports whether this node may still win an election, or has left one to another voter.
+func (e *Elections) IsUnderWay() bool {
+	return e.mayStillWin() || e.promise.isHeld(e.cfg.Contact.LastAppend().At)
+}
+
+// prolongElection restarts raft's election timer. raft would otherwise give up an election whose
+// votes are still on their way. raft restarts the timer if its election timeout has changed, and looks
+// at that only when its heartbeat timeout is lowered (Raft.ReloadConfig in v1.7.3).
+func (e *Elections) prolongElection() {
+	cfg := e.raft.ReloadableConfig()
+	cfg.ElectionTimeout++ // by a nanosecond
+	raised := cfg
+	raised.HeartbeatTimeout++
+	if err := errors.Join(e.raft.ReloadConfig(raised), e.raft.ReloadConfig(cfg)); err != nil {
+		e.cfg.Log.Warn("raft's election timer cannot be restarted", zap.Error(err))
+	}
 }
 
 // recordElection counts and logs an election that this node has called.

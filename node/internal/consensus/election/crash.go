@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync"
 	"syscall"
 	"time"
 
@@ -42,7 +43,7 @@ func (e *Elections) watchLeader(ctx context.Context) {
 			e.sleepUntilWake(ctx, noLeaderPause)
 			continue
 		}
-		w, err := e.dialWatch(ctx, leader, "", e.cfg.Port.Timeout)
+		w, err := e.dialLeader(ctx, leader)
 		switch {
 		case errors.Is(err, syscall.ECONNREFUSED): // the leader ended before this node had a watch
 			w = e.investigate(ctx, &watch{process: peer.Process{Member: leader}})
@@ -55,6 +56,23 @@ func (e *Elections) watchLeader(ctx context.Context) {
 			w = e.investigate(ctx, w)
 		}
 	}
+}
+
+// dialLeader opens a watch on the leader, however long the handshake takes. It gives up when this
+// node no longer follows that leader.
+func (e *Elections) dialLeader(ctx context.Context, leader string) (w *watch, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var dialling sync.WaitGroup
+	dialling.Go(func() {
+		defer cancel()
+		w, err = e.dialWatch(ctx, leader, "")
+	})
+	for ctx.Err() == nil && e.followedLeader() == leader {
+		e.sleepUntilWake(ctx, noLeaderPause)
+	}
+	cancel()
+	dialling.Wait()
+	return w, err
 }
 
 // awaitBreak returns true when the watch breaks, and false when this node no longer follows that
@@ -94,7 +112,7 @@ func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
 			return nil
 		}
 		// Only the old address counts, since the member's name may also resolve to another host.
-		w, err := e.dialWatch(ctx, leader.Member, old.addr, e.timeouts.Heartbeat)
+		w, err := e.dialWatch(ctx, leader.Member, old.addr)
 		if err == nil {
 			if w.process == leader || leader.Run == "" {
 				return w
@@ -114,9 +132,7 @@ func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
 }
 
 // dialWatch connects to a member at addr, or at any of its known addresses if addr is empty.
-func (e *Elections) dialWatch(ctx context.Context, id, addr string, timeout time.Duration) (*watch, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+func (e *Elections) dialWatch(ctx context.Context, id, addr string) (*watch, error) {
 	addrs := []string{addr}
 	if addr == "" {
 		addrs = e.cfg.Port.Node.AddressesOf(id)
@@ -131,7 +147,9 @@ func (e *Elections) dialWatch(ctx context.Context, id, addr string, timeout time
 
 // checkReachable returns an error if this node cannot open a new connection to a member.
 func (e *Elections) checkReachable(id string, timeout time.Duration) error {
-	w, err := e.dialWatch(context.Background(), id, "", timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	w, err := e.dialWatch(ctx, id, "")
 	if err == nil {
 		w.conn.Close()
 	}

@@ -1,6 +1,7 @@
 package election
 
 import (
+	"context"
 	"errors"
 	"sync"
 	"syscall"
@@ -14,7 +15,8 @@ import (
 // call one at the same time and split the votes.
 //
 // A promise is not a vote. It is kept only in memory, and safety does not depend on it. It ends
-// with the next append of a leader, after an election timeout, or with the holder's process.
+// with the next append of a leader, after an election timeout, or with the holder's process. A
+// holder whose votes are slow renews it: see noteCandidate.
 type promise struct {
 	mu      sync.Mutex
 	holder  string
@@ -33,11 +35,21 @@ func (e *Elections) promiseTo(voter string) bool {
 		return false
 	}
 	// If the holder has crashed too, its promise must not delay the election.
-	if err := e.checkReachable(holder, livenessTimeout); !errors.Is(err, syscall.ECONNREFUSED) {
+	ctx, cancel := context.WithTimeout(context.Background(), livenessTimeout)
+	defer cancel()
+	if err := e.cfg.Port.Reach(ctx, holder); !errors.Is(err, syscall.ECONNREFUSED) {
 		return false
 	}
 	holder = e.promise.give(voter, clock.Now(), e.timeouts.Election) // voids any earlier promise
 	return holder == voter
+}
+
+// noteCandidate leaves the election to a voter that reports that it may still win, for another election
+// timeout.
+func (e *Elections) noteCandidate(r Rank) {
+	if r.MayWin && !e.mayStillWin() {
+		e.promise.give(r.ID, e.cfg.Contact.LastAppend().At, e.timeouts.Election)
+	}
 }
 
 // give passes the promise to a voter, unless another one holds it. A promise that was given before
@@ -46,13 +58,25 @@ func (p *promise) give(voter string, voidBefore time.Time, lifetime time.Duratio
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := clock.Now()
-	hasEnded := !now.Before(p.expiry) || p.givenAt.Before(voidBefore)
-	if p.holder == voter || hasEnded {
+	if p.holder == voter || p.hasEnded(voidBefore) {
 		p.holder = voter
 		p.givenAt = now
 		p.expiry = now.Add(lifetime)
 	}
 	return p.holder
+}
+
+// hasEnded reports whether the promise has expired, or was given before voidBefore. The caller holds
+// the lock.
+func (p *promise) hasEnded(voidBefore time.Time) bool {
+	return !clock.Now().Before(p.expiry) || p.givenAt.Before(voidBefore)
+}
+
+// isHeld reports whether any voter holds the promise. voidBefore is that of give.
+func (p *promise) isHeld(voidBefore time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.hasEnded(voidBefore)
 }
 
 // heldSince returns when a voter got the promise. It returns the zero time if the voter does not

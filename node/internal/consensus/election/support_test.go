@@ -11,6 +11,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus/replica"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
@@ -52,18 +53,19 @@ func (m member) Self() membership.Self                               { return me
 func (m member) Identity() datadir.Identity                          { return datadir.Identity{Cluster: "c", Key: "key"} }
 func (m member) Admit(membership.Hello, []datadir.Predecessor) error { return nil }
 func (m member) IsMember(membership.Self, string) bool               { return true }
+func (m member) WasRemoved(string) bool                              { return false }
 func (m member) Excludes(string) bool                                { return false }
 func (m member) AddressesOf(id string) []string                      { return m.addrs[id] }
 func (m member) NameOf(id string) string                             { return id }
 
-func openPort(t *testing.T, m member) *peer.Port {
+func openPort(t *testing.T, m member, timeout time.Duration) *peer.Port {
 	t.Helper()
 	starts, err := peer.OpenStarts(filepath.Join(t.TempDir(), peer.StartsFile), m.id)
 	if err != nil {
 		t.Fatal(err)
 	}
 	port, err := peer.Listen(peer.Config{
-		Listen: "127.0.0.1:0", Run: m.id, Node: m, Starts: starts, Timeout: harness.Patience, Log: zap.NewNop(),
+		Listen: "127.0.0.1:0", Run: m.id, Node: m, Starts: starts, Timeout: timeout, Log: zap.NewNop(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -107,20 +109,20 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 			}
 			return resp, nil
 		}
-		port := openPort(t, member{id: v.id})
-		port.Handlers.Store(&peer.Handlers{RPCs: map[string]peer.Handler{SupportRPC.Name: SupportRPC.HandledBy(respond)}})
+		port := openPort(t, member{id: v.id}, harness.Patience)
+		port.SetHandlers(&peer.Handlers{RPCs: map[string]peer.Handler{SupportRPC.Name: SupportRPC.HandledBy(respond)}})
 		addrs[v.id] = []string{port.Addr().String()}
 		ids = append(ids, v.id)
 		count[v.reaction]++
 	}
-	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs})}}
 	// The poll waits for all supporters, so that the result does not depend on their speed.
 	needed := max(membership.Majority(len(others)+1)-1, count[supports])
-	e.timeouts.Election = harness.Patience
+	timeout := harness.Patience
 	mustTimeOut := count[isSilent] > 0 && count[supports] < needed
 	if mustTimeOut {
-		e.timeouts.Election = 200 * time.Millisecond
+		timeout = 200 * time.Millisecond
 	}
+	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout), Tasks: new(replica.Tasks)}}
 	start := time.Now()
 	supporters := e.poll(t.Context(), ids, needed, SupportRequest{Rank: self})
 	if time.Since(start) >= harness.Patience {
@@ -173,7 +175,7 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 		voters := 3 + 2*rnd.IntN(4)
 		ranks := make([]Rank, voters-1)
 		for i := range ranks {
-			ranks[i] = Rank{fmt.Sprint("n", i), 1 + rnd.Uint64N(2), 1 + rnd.Uint64N(3), rnd.IntN(2) == 0}
+			ranks[i] = Rank{ID: fmt.Sprint("n", i), Term: 1 + rnd.Uint64N(2), Index: 1 + rnd.Uint64N(3), Unready: rnd.IntN(2) == 0}
 		}
 		var called []Rank
 		for i, self := range ranks {

@@ -173,7 +173,9 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*wat
 	if silence > timeout {
 		timeout = livenessTimeout
 	}
-	w, err := e.dialWatch(ctx, string(target), "", timeout)
+	dialling, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	w, err := e.dialWatch(dialling, string(target), "")
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, fmt.Errorf("it has not answered for %v", max(timeout, silence).Round(time.Millisecond))
 	}

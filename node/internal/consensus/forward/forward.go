@@ -144,7 +144,7 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 	if err != nil {
 		return Reply{IsLost: true}
 	}
-	r, err = l.propose(ctx, p, f.cfg.Port.Timeout)
+	r, err = l.propose(ctx, p)
 	if err == nil {
 		f.cfg.Transport.HintCommitIndex(leader, term, r.Index) // raft would learn it only with the next append
 		return r

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"net/rpc"
-	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/hashicorp/raft"
 )
@@ -18,7 +18,10 @@ type link struct {
 	ctx   context.Context // ends when the link must not be used any more
 	close context.CancelCauseFunc
 
+	sending clock.Mutex // held while a call is written, which takes long on a thin link
+
 	opened  chan struct{} // closed when the following fields are set
+	conn    *peer.Outbound
 	client  *rpc.Client
 	settled uint64 // no proposal on an earlier link of this term can have a higher log index
 }
@@ -62,15 +65,16 @@ func (f *Forwarder) replaceLink(leader raft.ServerID, term uint64) *link {
 	return l
 }
 
-func (l *link) open(port *peer.Port, leader raft.ServerID) error {
-	timeout := time.AfterFunc(port.Timeout, func() { l.close(context.DeadlineExceeded) })
-	defer timeout.Stop()
-	conn, err := port.Connect(l.ctx, peer.StreamForward, string(leader))
+// open connects to the leader. A link that stalls is closed by the port, so no call has a time limit.
+func (l *link) open(port *peer.Port, leader raft.ServerID) (err error) {
+	l.conn, err = port.Connect(l.ctx, peer.StreamForward, string(leader))
 	if err != nil {
 		return err
 	}
-	context.AfterFunc(l.ctx, func() { conn.Close() })
-	l.client = rpc.NewClient(conn)
+	context.AfterFunc(l.ctx, func() { l.conn.Close() })
+	l.client = rpc.NewClient(l.conn)
+	l.conn.BeginWait()
+	defer l.conn.EndWait()
 	if err := l.client.Call("Leader.Settle", l.term, &l.settled); err != nil {
 		return err
 	}
@@ -79,17 +83,20 @@ func (l *link) open(port *peer.Port, leader raft.ServerID) error {
 }
 
 // propose sends a proposal. After an error, which ends the link, the leader may have received it.
-func (l *link) propose(ctx context.Context, p *Proposal, limit time.Duration) (Reply, error) {
-	timeout := time.AfterFunc(limit, func() { l.close(context.DeadlineExceeded) })
-	defer timeout.Stop()
+func (l *link) propose(ctx context.Context, p *Proposal) (Reply, error) {
+	l.conn.BeginWait()
+	defer l.conn.EndWait()
 	return call[Reply](ctx, l, "Leader.Propose", p)
 }
 
 // call calls a method of the leader, and returns when it has a result or ctx has ended.
 func call[R any](ctx context.Context, l *link, method string, args any) (none R, err error) {
 	result := new(R)
+	l.sending.Lock()
+	sent := l.client.Go(method, args, result, make(chan *rpc.Call, 1))
+	l.sending.Unlock()
 	select {
-	case c := <-l.client.Go(method, args, result, make(chan *rpc.Call, 1)).Done:
+	case c := <-sent.Done:
 		if c.Error != nil {
 			l.close(c.Error)
 		}

@@ -33,9 +33,23 @@ type challenge struct {
 	Proof string `json:"proof,omitempty"`
 	// NeedsKey asks for the key, because the acceptor's data directory belongs to no cluster yet.
 	NeedsKey bool `json:"needs_key,omitempty"`
-	// Successor is the acceptor's cluster if it succeeds the cluster that the hello names.
-	Successor string `json:"successor,omitempty"`
-	Error     string `json:"error,omitempty"` // why the acceptor ends the handshake
+	// Successor is the cluster that succeeds the one that the hello names, if the acceptor knows one.
+	Successor *Succession `json:"successor,omitempty"`
+	Error     string      `json:"error,omitempty"` // why the acceptor ends the handshake
+}
+
+// Succession says that a cluster was recovered or restored from another one.
+type Succession struct {
+	Cluster string `json:"cluster"` // the id of the successor
+	// Index and Term are those of the last entry that the successor has of the old cluster's log. They
+	// are 0 if an earlier version has made the successor.
+	Index uint64 `json:"index,omitempty"`
+	Term  uint64 `json:"term,omitempty"`
+}
+
+// proofKind returns the kind of the proof for a succession.
+func (s *Succession) proofKind() string {
+	return fmt.Sprint(bySuccessor, " ", s.Cluster, " ", s.Index, " ", s.Term)
 }
 
 // credentials are the caller's response to a challenge.
@@ -51,7 +65,7 @@ type credentials struct {
 const (
 	byAcceptor     = "acceptor"
 	byCaller       = "caller"
-	bySuccessor    = "successor"    // followed by the successor's id
+	bySuccessor    = "successor"    // see Succession.proofKind
 	byIntroduction = "introduction" // see Introduction.Knows
 )
 
@@ -92,19 +106,37 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	own := p.Node.Identity()
 	key := own.KeyOf(h.Cluster)
 	_, refusal := membership.Receive(p.Node.Self(), h.membership())
-	switch {
-	case refusal == nil && key == "":
-		c.NeedsKey = true
-	case refusal == nil:
-		c.Proof = prove(key, byAcceptor, string(kind), string(raw), c.Nonce)
-	default:
+	c.Successor = p.successorOf(h.Cluster, own)
+	if c.Successor != nil && refusal == nil {
+		refusal = fmt.Errorf("%w has succeeded cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
+	}
+	if refusal != nil {
 		c.Error = refusal.Error()
-		if key != "" && h.Cluster != own.Cluster { // the caller belongs to a predecessor of this cluster
-			c.Successor = own.Cluster
-			c.Proof = prove(key, bySuccessor+own.Cluster, string(kind), string(raw), c.Nonce)
-		}
+	}
+	switch {
+	case c.Successor != nil:
+		c.Proof = prove(key, c.Successor.proofKind(), string(kind), string(raw), c.Nonce)
+	case refusal != nil:
+	case key == "":
+		c.NeedsKey = true
+	default:
+		c.Proof = prove(key, byAcceptor, string(kind), string(raw), c.Nonce)
 	}
 	return c, refusal
+}
+
+// successorOf returns the successor of a cluster, or nil if this node knows none. It is this node's
+// cluster if the other one is a predecessor. Old members also tell each other.
+func (p *Port) successorOf(cluster string, own datadir.Identity) *Succession {
+	for _, before := range own.Predecessors {
+		if before.Cluster == cluster && before.Key != "" {
+			return &Succession{Cluster: own.Cluster, Index: before.Index, Term: before.Term}
+		}
+	}
+	if cluster == own.Cluster && p.Successor != nil {
+		return p.Successor()
+	}
+	return nil
 }
 
 // credentialsFor returns the caller's credentials for a challenge, or an error if the handshake
@@ -114,10 +146,10 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 	transcript := []string{string(kind), string(raw), c.Nonce}
 	creds := credentials{Proof: prove(key, byCaller, transcript...), Ticket: p.ticketFor(h.To)}
 	switch {
-	case c.Successor != "" && proves(c.Proof, key, bySuccessor+c.Successor, transcript...):
-		p.OnSuccessor(c.Successor, addr)
+	case c.Successor != nil && proves(c.Proof, key, c.Successor.proofKind(), transcript...):
+		p.OnSuccessor(*c.Successor, h.To, addr)
 		return creds, fmt.Errorf("%w, which succeeds this node's cluster %s: %s",
-			membership.ErrOtherCluster, h.Cluster, c.Successor)
+			membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
 	case c.Error != "":
 		return creds, errors.New(c.Error)
 	case c.NeedsKey && p.Starts.knows(h.To):

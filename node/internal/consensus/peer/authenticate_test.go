@@ -33,9 +33,9 @@ func TestHandshake(t *testing.T) {
 			t.Parallel()
 			a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
 			a.Node.(*fakeNode).lineage, b.Node.(*fakeNode).lineage = c.acceptor, c.caller
-			a.Handlers.Store(testHandlers())
+			a.SetHandlers(testHandlers())
 			var successor string
-			b.OnSuccessor = func(cluster, _ string) { successor = cluster }
+			b.OnSuccessor = func(s Succession, _, _ string) { successor = s.Cluster }
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			conn, err := b.connectTo(ctx, streamRPC, "a", a.Addr().String())
@@ -62,7 +62,7 @@ func lineage(all ...datadir.Predecessor) []datadir.Predecessor { return all }
 func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
-	a.Handlers.Store(testHandlers())
+	a.SetHandlers(testHandlers())
 	for _, want := range []error{nil, ErrNoKey} {
 		a.Node.(*fakeNode).lineage = nil
 		conn, err := b.connectTo(t.Context(), streamRPC, "a", a.Addr().String())

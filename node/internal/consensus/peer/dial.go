@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -11,27 +12,28 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/hashicorp/raft"
 )
 
-// Connect returns a connection of one kind to a member, at any of the addresses that this node
-// knows for it. It uses a spare connection if there is one, but not for a watch: that connection
-// must show that the member responds now.
+// Connect returns a spare connection to a member as a stream of one kind. If ctx ends while Connect
+// waits for a handshake, the handshake goes on, and its connection serves a later caller.
 func (p *Port) Connect(ctx context.Context, kind byte, to string) (*Outbound, error) {
-	if kind != StreamWatch {
-		if c := p.takeSpare(to); c != nil {
-			if _, err := c.Write([]byte{kind}); err == nil {
-				return c, nil
-			}
-			c.Close()
-		}
+	c, err := p.awaitSpare(ctx, to)
+	if err != nil {
+		return nil, err
 	}
-	return p.ConnectAt(ctx, kind, to, p.Node.AddressesOf(to))
+	p.mu.Lock()
+	c.kind = kind
+	p.mu.Unlock()
+	if _, err := c.Write([]byte{kind}); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
 }
 
-// ConnectAt connects to a member at several addresses at once, and returns the first connection
+// ConnectAt opens a new connection to a member at several addresses at once, and returns the first
 // that the member accepts. An address that is no longer in use may drop packets, so trying one
 // address after the other could take too long.
 func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []string) (*Outbound, error) {
@@ -98,16 +100,25 @@ func DescribeFailure(addrs []string, err error) string {
 	return fmt.Sprintf("%s: %v", strings.Join(addrs, " or "), err)
 }
 
-// Relay returns the address to which connections to addr go. Tests replace it to put relays between
-// nodes.
-var Relay = func(_ *Port, addr string) string { return addr }
-
 // dial connects to the node with this name at an address. If the name is "", any node of the CA can
-// respond.
-func (p *Port) dial(ctx context.Context, name, addr string) (net.Conn, error) {
-	return certs.Dial(ctx, p.Certs.Client(certs.Node, name), p.TLS, func(ctx context.Context) (net.Conn, error) {
-		return healthcheck.Dial(ctx, Relay(p, addr))
+// respond. TCP and TLS may each take step. TCP takes at most Config.Timeout, because even a slow
+// host responds to it at once.
+func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) (net.Conn, error) {
+	connectTimeout := min(step, p.Timeout)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timer := time.AfterFunc(connectTimeout+step, func() { cancel(context.DeadlineExceeded) })
+	defer timer.Stop()
+	c, err := certs.Dial(ctx, p.Certs.Client(certs.Node, name), p.TLS, func(ctx context.Context) (net.Conn, error) {
+		defer timer.Reset(step)
+		ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+		defer cancel()
+		return p.Network.Dial(ctx, addr)
 	})
+	if errors.Is(err, context.Canceled) {
+		return nil, fmt.Errorf("connect to %s: %w", addr, cmp.Or(context.Cause(ctx), err))
+	}
+	return c, err
 }
 
 // encrypt makes the TLS handshake of an accepted connection. It returns the names of the nodes in
@@ -130,7 +141,7 @@ func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 
 // connectTo opens a connection to an address, and makes the handshake with the member to.
 func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outbound, error) {
-	conn, err := p.dial(ctx, p.Node.NameOf(to), addr)
+	conn, err := p.dial(ctx, p.Node.NameOf(to), addr, p.StallTimeout())
 	if err != nil {
 		return nil, err
 	}
@@ -139,12 +150,14 @@ func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outb
 		conn.Close()
 		return nil, fmt.Errorf("at %s: %w", addr, err)
 	}
-	c := &Outbound{Conn: conn, Reply: reply, raw: conn, port: p, member: to, woken: make(chan error, 1)}
+	c := &Outbound{Conn: conn, Reply: reply, raw: conn, port: p, member: to, kind: kind, woken: make(chan error, 1)}
 	if encrypted, ok := conn.(*tls.Conn); ok {
 		c.raw = encrypted.NetConn()
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	c.remote = p.remoteOf(to)
+	c.remote.wasHeard.Store(true)
 	p.dialled[c] = false
 	return c, nil
 }
@@ -161,14 +174,14 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	}
 	var challenged challenge
 	if err == nil {
-		err = exchange(ctx, c, json.RawMessage(raw), &challenged)
+		err = exchange(ctx, c, p.StallTimeout(), json.RawMessage(raw), &challenged)
 	}
 	if err != nil {
 		return reply, err
 	}
 	creds, err := p.credentialsFor(challenged, addr, kind, hello, raw)
 	if err == nil {
-		err = exchange(ctx, c, creds, &reply)
+		err = exchange(ctx, c, p.StallTimeout(), creds, &reply)
 	}
 	switch {
 	case err != nil:
@@ -184,22 +197,43 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	if err := p.Starts.noteStart(to, p.Node.NameOf(to), reply.startHistory, true); err != nil {
 		return reply, err
 	}
-	p.locations.Store(to, Location{addr, reply.Run, reply.Seal})
+	p.noteLocation(to, Location{addr, reply.Run, reply.Seal})
+	p.learnStarts(to, reply.Others)
+	reply.Others = nil // learnStarts owns the map
 	return reply, nil
 }
 
 // Dial connects raft to a member. It implements raft.StreamLayer, but raft passes the member's id
 // as the address (see package engine).
-func (p *Port) Dial(id raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
-	if !p.RaftOpen.Load() {
+func (p *Port) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
+	select {
+	case <-p.isRaftOpen:
+	default:
 		return nil, errors.New("this node does not take part in Raft yet")
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	ctx, cancel := context.WithTimeout(p.raftCtx, p.Timeout)
 	defer cancel()
 	c, err := p.Connect(ctx, StreamRaft, string(id))
 	if err != nil {
 		return nil, err
 	}
+	if p.raftCtx.Err() != nil { // CloseRaft may have missed the connection
+		c.Close()
+		return nil, net.ErrClosed
+	}
 	p.OnRaftDial(string(id), c.Reply)
-	return c, nil
+	return raftConn{c}, nil
+}
+
+// CloseRaft closes the connections that raft has opened, and opens no more. raft's shutdown would
+// otherwise wait for the response of a follower whose disk hangs.
+func (p *Port) CloseRaft() {
+	p.endRaft()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.dialled {
+		if c.kind == StreamRaft {
+			c.raw.Close()
+		}
+	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -14,14 +13,12 @@ import (
 // maxFrameBytes is the size limit of a frame, so that unauthenticated callers cannot use much memory.
 const maxFrameBytes = 64 << 10
 
-// exchange writes a frame that holds request, and reads a frame into response. It ends with ctx.
-func exchange(ctx context.Context, c net.Conn, request, response any) error {
-	stop := context.AfterFunc(ctx, func() {
-		if errors.Is(ctx.Err(), context.Canceled) { // not a timeout, which Outbound.Read blames on the peer
-			c.Close()
-		}
-		_ = c.SetDeadline(time.Unix(1, 0))
-	})
+// exchange writes a frame that holds request, and reads a frame into response. It ends with ctx, or
+// after limit. The connection is useless after an error.
+func exchange(ctx context.Context, c net.Conn, limit time.Duration, request, response any) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
 	err := WriteFrame(c, request)
 	if err == nil {
 		err = ReadFrame(c, response)

@@ -56,8 +56,8 @@ func FuzzRaftPort(f *testing.F) {
 	f.Add(append([]byte{streamRPC}, frames(f, Hello{Cluster: "other", To: "m1"})...))
 	f.Add([]byte{streamRPC, 0xff, 0xff, 0xff, 0xff})
 	p := openPort(f, "n1", "run")
-	p.Handlers.Store(testHandlers())
-	p.RaftOpen.Store(true)
+	p.SetHandlers(testHandlers())
+	p.OpenRaft()
 	f.Fuzz(func(t *testing.T, in []byte) {
 		if len(in) > 0 && in[0] == StreamInquiry {
 			return
@@ -95,7 +95,7 @@ func FuzzMember(f *testing.F) {
 	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
 	f.Add(byte(StreamWatch), []byte("more"))
 	p := openPort(f, "n1", "run")
-	p.Handlers.Store(testHandlers())
+	p.SetHandlers(testHandlers())
 	f.Fuzz(func(t *testing.T, kind byte, in []byte) {
 		switch kind {
 		case streamRPC, StreamTerm, StreamWatch:
@@ -186,7 +186,8 @@ func FuzzBriefAnswers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var got []ProbeResponse
 		conn := fuzzing.NewConn(in)
-		p, l := &Probes{timeout: time.Minute}, &prober{conn: conn, stopAfterFunc: func() bool { return true }}
+		out := &Outbound{Conn: conn, raw: conn, port: new(Port), remote: new(remote)}
+		p, l := &Probes{timeout: time.Minute}, &prober{conn: out, stopAfterFunc: func() bool { return true }}
 		for l.conn != nil {
 			if b, err := p.exchange(t.Context(), "peer", l, 1); err == nil {
 				got = append(got, b)

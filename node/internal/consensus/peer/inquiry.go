@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"time"
 
 	"github.com/dengine/dengine/internal/certs"
 	"go.uber.org/zap"
@@ -34,6 +35,7 @@ type Introduction struct {
 	Proof   string            `json:"proof,omitempty"`   // see Knows
 	Seal    string            `json:"seal,omitempty"`    // of the node's ticket for the caller
 	Members map[string]string `json:"members,omitempty"` // the names of the members in the node's log, by id
+	Applied uint64            `json:"applied,omitempty"` // the last log index that the node has applied
 
 	nonce string // of the inquiry
 }
@@ -54,15 +56,16 @@ func (i Introduction) Knows(key, cluster string) bool {
 }
 
 // Inquire asks the node at an address which member it is. With TLS, the node's certificate must
-// have the name in the response.
-func (p *Port) Inquire(ctx context.Context, addr string, inquiry Inquiry) (intro Introduction, err error) {
+// have the name in the response. TCP, TLS and the response may each take step, so a slow network
+// needs no longer limit than a node that hangs.
+func (p *Port) Inquire(ctx context.Context, addr string, inquiry Inquiry, step time.Duration) (intro Introduction, err error) {
 	inquiry.Member = p.self.Member
 	inquiry.Nonce = newNonce()
-	conn, err := p.dial(ctx, "", addr)
+	conn, err := p.dial(ctx, "", addr, step)
 	if err != nil {
 		return intro, err
 	}
-	intro, err = InquireOver(ctx, conn, inquiry)
+	intro, err = InquireOver(ctx, conn, inquiry, step)
 	intro.nonce = inquiry.Nonce
 	if encrypted, ok := conn.(*tls.Conn); ok && err == nil {
 		state := encrypted.ConnectionState()
@@ -74,9 +77,9 @@ func (p *Port) Inquire(ctx context.Context, addr string, inquiry Inquiry) (intro
 }
 
 // InquireEach asks the nodes at several addresses at once which members they are, and calls handle
-// with each response. Calls of handle never overlap.
-func (p *Port) InquireEach(ctx context.Context, addrs []string, inquiry Inquiry, handle func(addr string, intro Introduction)) {
-	ask := func(addr string) (Introduction, error) { return p.Inquire(ctx, addr, inquiry) }
+// with each response. Calls of handle never overlap. step is that of Inquire.
+func (p *Port) InquireEach(ctx context.Context, addrs []string, inquiry Inquiry, step time.Duration, handle func(addr string, intro Introduction)) {
+	ask := func(addr string) (Introduction, error) { return p.Inquire(ctx, addr, inquiry, step) }
 	callAll(addrs, ask, func(addr string, intro Introduction, err error) {
 		if err == nil {
 			handle(addr, intro)
@@ -97,12 +100,13 @@ func (p *Port) serveInquiry(c net.Conn) error {
 	return WriteFrame(c, intro)
 }
 
-// InquireOver sends an inquiry over a new connection, and closes the connection.
-func InquireOver(ctx context.Context, conn net.Conn, inquiry Inquiry) (intro Introduction, err error) {
+// InquireOver sends an inquiry over a new connection, waits at most limit for the response, and
+// closes the connection.
+func InquireOver(ctx context.Context, conn net.Conn, inquiry Inquiry, limit time.Duration) (intro Introduction, err error) {
 	defer conn.Close()
 	if _, err := conn.Write([]byte{StreamInquiry}); err != nil {
 		return intro, err
 	}
-	err = exchange(ctx, conn, inquiry, &intro)
+	err = exchange(ctx, conn, limit, inquiry, &intro)
 	return intro, err
 }

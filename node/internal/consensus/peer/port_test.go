@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 )
@@ -66,6 +68,7 @@ func (f *fakeNode) AddressesOf(member string) []string { return f.at[member] }
 
 func (f *fakeNode) IsMember(caller membership.Self, _ string) bool { return !f.Excludes(caller.ID) }
 
+func (f *fakeNode) WasRemoved(string) bool { return false }
 func (f *fakeNode) Excludes(member string) bool {
 	_, removed := f.removed.Load(member)
 	return removed
@@ -112,8 +115,9 @@ func TestWatchStream(t *testing.T) {
 func TestStreamsAreCounted(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
-	a.RaftOpen.Store(true)
-	b.RaftOpen.Store(true)
+	a.SetHandlers(&Handlers{OnRaftStreamEnd: func() {}})
+	a.OpenRaft()
+	b.OpenRaft()
 	b.Node.(*fakeNode).at = map[string][]string{"a": {a.Addr().String()}}
 	dialled, err := b.Dial("a", time.Minute)
 	if err != nil {
@@ -177,7 +181,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 	if _, err := n1.connectTo(t.Context(), StreamWatch, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
 		t.Errorf("a connection to n3, which has the certificate of n2: got %v, want an error that names n3.node.dengine", err)
 	}
-	if _, err := n1.Inquire(t.Context(), open("n3", "n2").Addr().String(), Inquiry{}); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
+	if _, err := n1.Inquire(t.Context(), open("n3", "n2").Addr().String(), Inquiry{}, harness.Patience); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
 		t.Errorf("an inquiry at n3, which has the certificate of n2: got %v, want an error that names both nodes", err)
 	}
 	const warning = "the caller's certificate is for node n2, but the caller claims to be n3"
@@ -199,5 +203,27 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	defer cancel()
 	if _, err := p.connectTo(ctx, StreamWatch, "b", silent.Addr().String()); err == nil || ctx.Err() == nil {
 		t.Errorf("connectTo a silent peer: got error %v and context error %v, want both to be set", err, ctx.Err())
+	}
+}
+
+// A stranger gets the long time for only a few unfinished handshakes, and takes none from other
+// addresses.
+func TestSlowHandshakesAreLimitedForEachAddress(t *testing.T) {
+	t.Parallel()
+	p := openPort(t, "a", "1")
+	stranger := netip.MustParseAddr("192.0.2.1")
+	var end func()
+	for range maxSlowHandshakes {
+		_, end = p.beginHandshake(stranger)
+	}
+	if step, _ := p.beginHandshake(stranger); step != p.Timeout {
+		t.Errorf("step beyond the limit = %v, want %v", step, p.Timeout)
+	}
+	if step, _ := p.beginHandshake(netip.MustParseAddr("192.0.2.2")); step != p.StallTimeout() {
+		t.Errorf("step for another address = %v, want %v", step, p.StallTimeout())
+	}
+	end()
+	if step, _ := p.beginHandshake(stranger); step != p.StallTimeout() {
+		t.Errorf("step after a handshake has ended = %v, want %v", step, p.StallTimeout())
 	}
 }

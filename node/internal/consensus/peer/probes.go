@@ -69,7 +69,7 @@ func (p *Port) serveProbes(c net.Conn, member string, respond func(member string
 type Probes struct {
 	port       *Port
 	tasks      *replica.Tasks
-	timeout    time.Duration // for connecting, and for a response
+	timeout    time.Duration // for a connection
 	kind       byte          // StreamTerm or StreamIndex
 	onResponse func(peer string, resp ProbeResponse)
 
@@ -84,13 +84,13 @@ type prober struct {
 	inFlight atomic.Uint64         // number of the probe that waits for its response; 0 if there is none
 	dialErr  atomic.Pointer[error] // result of the last attempt to connect; nil before the first one
 	end      context.CancelFunc    // ends the goroutine, and closes the connection
-	conn     net.Conn              // nil if there is no connection
+	conn     *Outbound             // nil if there is no connection
 	// stopAfterFunc undoes the registration that closes conn when the goroutine ends.
 	stopAfterFunc func() bool
 }
 
 // NewProbes returns a Probes for one kind of connection, StreamTerm or StreamIndex. timeout limits
-// connecting, and the wait for a response. onResponse is called for each response.
+// the wait for a connection. onResponse is called for each response.
 func NewProbes(port *Port, tasks *replica.Tasks, timeout time.Duration, kind byte, onResponse func(peer string, resp ProbeResponse)) *Probes {
 	return &Probes{
 		port:       port,
@@ -162,10 +162,9 @@ func (p *Probes) exchange(ctx context.Context, peer string, link *prober, number
 		link.conn = conn
 		link.stopAfterFunc = context.AfterFunc(ctx, func() { conn.Close() })
 	}
-	err = link.conn.SetDeadline(time.Now().Add(p.timeout))
-	if err == nil {
-		_, err = link.conn.Write(binary.BigEndian.AppendUint64(nil, number))
-	}
+	link.conn.BeginWait()
+	defer link.conn.EndWait()
+	_, err = link.conn.Write(binary.BigEndian.AppendUint64(nil, number))
 	if err == nil {
 		var in [responseBytes]byte
 		_, err = io.ReadFull(link.conn, in[:])

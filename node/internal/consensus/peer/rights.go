@@ -73,6 +73,16 @@ func (c *inbound) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// Disconnect closes the connections that members have opened. Their next handshakes tell them of this
+// node's successor.
+func (p *Port) Disconnect() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.open {
+		c.raw.Close()
+	}
+}
+
 // Recheck closes the connections from and to nodes that are no longer members.
 func (p *Port) Recheck() {
 	p.mu.Lock()

@@ -34,8 +34,8 @@ func pair(t *testing.T) (a, b *Port) {
 	at := map[string][]string{"a": {a.Addr().String()}, "b": {b.Addr().String()}}
 	for _, p := range []*Port{a, b} {
 		p.Node.(*fakeNode).at = at
-		p.Handlers.Store(testHandlers())
-		p.RaftOpen.Store(true)
+		p.SetHandlers(testHandlers())
+		p.OpenRaft()
 	}
 	return a, b
 }
@@ -129,23 +129,5 @@ func TestSpareConnectionsAreUsed(t *testing.T) {
 	defer accepted.Close()
 	if !a.HasRaftStreamsOf(Process{"b", "2"}) {
 		t.Error("the connection does not count as one for raft")
-	}
-}
-
-// After a timeout, the next request does not wait on another old connection to the same host.
-func TestTimeoutClosesSpareConnections(t *testing.T) {
-	t.Parallel()
-	_, b := pair(t)
-	for range 2 {
-		b.Refill(t.Context(), []string{"a"}, harness.Patience)
-	}
-	c := b.takeSpare("a")
-	defer c.Close()
-	_ = c.SetReadDeadline(time.Unix(1, 0))
-	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Fatalf("error = %v, want a timeout", err)
-	}
-	if b.takeSpare("a") != nil {
-		t.Error("a spare connection is left")
 	}
 }

@@ -45,20 +45,28 @@ func (r RPC[Req, Resp]) HandledBy(handle func(from membership.Self, req Req) (Re
 }
 
 // Call sends a request to a member and returns the response. If the member's handler failed, the
-// error has the text of the handler's error.
+// error has the text of the handler's error. If ctx ends first, the connection waits for the
+// response in the background, and is then used again.
 func (r RPC[Req, Resp]) Call(ctx context.Context, p *Port, to string, req Req) (result Resp, err error) {
-	c := p.takeSpare(to)
-	if c == nil {
-		if c, err = p.ConnectAt(ctx, streamRPC, to, p.Node.AddressesOf(to)); err != nil {
-			return result, err
-		}
-	}
-	var response frame
-	if err := exchange(ctx, c, map[string]Req{r.Name: req}, &response); err != nil {
-		c.Close()
+	c, err := p.awaitSpare(ctx, to)
+	if err != nil {
 		return result, err
 	}
-	c.release()
+	var response frame
+	done := make(chan error, 1)
+	go func() { // ends with the connection, which the port closes if it stalls
+		var err error
+		response, err = c.call(map[string]Req{r.Name: req})
+		done <- err
+	}()
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	if err != nil {
+		return result, err
+	}
 	if failed := response[fieldError]; failed != nil {
 		var text string
 		if err := json.Unmarshal(failed, &text); err != nil {
@@ -68,6 +76,24 @@ func (r RPC[Req, Resp]) Call(ctx context.Context, p *Port, to string, req Req) (
 	}
 	err = json.Unmarshal(response[r.ResponseField], &result)
 	return result, err
+}
+
+// call sends a request and returns the response. Afterwards, the connection is a spare one, or closed.
+func (c *Outbound) call(request any) (response frame, err error) {
+	stop := context.AfterFunc(c.port.ctx, func() { c.Close() })
+	defer stop()
+	c.BeginWait()
+	err = WriteFrame(c, request)
+	if err == nil {
+		err = ReadFrame(c, &response)
+	}
+	c.EndWait()
+	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	c.release()
+	return response, nil
 }
 
 // CallAll sends a request to several members at once, and calls handle with each response or error.
@@ -105,7 +131,7 @@ func (p *Port) serveRPCs(c net.Conn, from caller) (next byte, err error) {
 		if err := ReadFrame(io.MultiReader(bytes.NewReader(first), c), &request); err != nil {
 			return 0, err
 		}
-		response := p.Handlers.Load().respond(from, request)
+		response := p.handlers.Load().respond(from, request)
 		if err := WriteFrame(c, response); err != nil {
 			return 0, err
 		}

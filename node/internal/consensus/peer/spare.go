@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -16,6 +17,10 @@ import (
 // A new connection costs four round trips, and a failover needs several connections between nodes
 // that had nothing to tell each other before. So each node keeps spare connections to every member.
 // A spare connection carries one RPC after the other, or becomes a stream of another kind.
+//
+// Only one handshake at a time opens a spare connection to a member. All callers share it, and it
+// goes on when they give up. Otherwise, nodes that lack CPU time would spend all of it on handshakes
+// that are never completed.
 
 const (
 	// wantedSpares is enough for a new leader's heartbeats and appends, and for two RPCs or
@@ -30,22 +35,45 @@ type Outbound struct {
 	net.Conn
 	Reply HelloReply // the last frame of the handshake
 
-	raw    net.Conn // without TLS
-	port   *Port
-	member string
-	woken  chan error // receives why the goroutine of a spare connection has stopped reading
+	raw      net.Conn // without TLS
+	port     *Port
+	member   string
+	remote   *remote
+	kind     byte       // Port.mu guards it
+	woken    chan error // receives why the goroutine of a spare connection has stopped reading
+	progress progress
 }
 
-// Read implements net.Conn. After a timeout, it closes the spare connections to the same member: if
-// the member's host is gone, each of them would cost another timeout.
-func (c *Outbound) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		for spare := c.port.takeSpare(c.member); spare != nil; spare = c.port.takeSpare(c.member) {
-			spare.Close()
-		}
+// remote is what the connections to one member share. Port.mu guards it, except for wasHeard.
+type remote struct {
+	wasHeard    atomic.Bool // the member has responded since the last tick: see stall.go
+	silentTicks int
+	isLearning  bool          // see learnStarts
+	opening     *opening      // nil if no handshake is worth waiting for
+	changed     chan struct{} // closed and replaced at each new spare connection, and each new process
+}
+
+// opening is a handshake that opens a spare connection.
+type opening struct {
+	addrs []string
+	done  chan struct{} // closed when err is set
+	err   error
+}
+
+// remoteOf returns the state of the connections to a member. The caller holds p.mu.
+func (p *Port) remoteOf(member string) *remote {
+	r := p.remotes[member]
+	if r == nil {
+		r = &remote{changed: make(chan struct{})}
+		p.remotes[member] = r
 	}
-	return n, err
+	return r
+}
+
+// notify wakes the callers of awaitSpare. The caller holds Port.mu.
+func (r *remote) notify() {
+	close(r.changed)
+	r.changed = make(chan struct{})
 }
 
 // Close implements net.Conn.
@@ -67,6 +95,7 @@ func (c *Outbound) release() {
 		return
 	}
 	p.dialled[c] = true
+	c.remote.notify()
 	p.wg.Go(func() {
 		_, err := c.Conn.Read(make([]byte, 1))
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -111,6 +140,110 @@ func (p *Port) takeSpare(member string) *Outbound {
 	}
 }
 
+// awaitSpare returns a spare connection to a member. If there is none, it waits for the next one,
+// until ctx ends or a handshake fails.
+func (p *Port) awaitSpare(ctx context.Context, member string) (*Outbound, error) {
+	for {
+		p.mu.Lock()
+		changed := p.remoteOf(member).changed
+		p.mu.Unlock()
+		if c := p.takeSpare(member); c != nil {
+			return c, nil
+		}
+		if err := p.openSpare(member).await(ctx, changed); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// await returns the result of the handshake, or nil as soon as changed is closed.
+func (o *opening) await(ctx context.Context, changed <-chan struct{}) error {
+	select {
+	case <-changed:
+		return nil
+	case <-o.done:
+		return o.err
+	case <-ctx.Done():
+		return &net.OpError{Op: "dial", Net: "tcp", Err: context.Cause(ctx)}
+	}
+}
+
+// openSpare returns the handshake that opens a spare connection to a member. It begins one if there
+// is none, or if the member has an address that the present one does not try.
+func (p *Port) openSpare(member string) *opening {
+	addrs := p.Node.AddressesOf(member)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	r := p.remoteOf(member)
+	isNewAddress := func(addr string) bool { return !slices.Contains(r.opening.addrs, addr) }
+	if r.opening != nil && !slices.ContainsFunc(addrs, isNewAddress) {
+		return r.opening
+	}
+	o := &opening{addrs: addrs, done: make(chan struct{})}
+	if p.ctx.Err() != nil {
+		o.err = net.ErrClosed
+		close(o.done)
+		return o
+	}
+	r.opening = o
+	p.wg.Go(func() {
+		defer close(o.done)
+		var c *Outbound
+		c, o.err = p.ConnectAt(p.ctx, streamRPC, member, addrs)
+		if o.err == nil {
+			c.release()
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if r.opening == o {
+			r.opening = nil
+		}
+	})
+	return o
+}
+
+// noteLocation records where a member has responded. If it has a new process, this node stops
+// waiting for the old one: it closes the connections to it, and does not wait for a handshake that
+// began before.
+func (p *Port) noteLocation(member string, now Location) {
+	stored, _ := p.locations.Swap(member, now)
+	if before, isKnown := stored.(Location); !isKnown || before.Run == now.Run {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.dialled {
+		if c.member == member && c.Reply.Run != now.Run {
+			c.raw.Close()
+		}
+	}
+	r := p.remoteOf(member)
+	r.opening = nil
+	r.notify()
+}
+
+// testSpares sends an empty request over each spare connection to a member. Each is a spare one
+// again once the member has responded. If a firewall has forgotten the connections, each of them
+// would otherwise cost a caller a timeout.
+func (p *Port) testSpares(member string) {
+	var spares []*Outbound
+	for c := p.takeSpare(member); c != nil; c = p.takeSpare(member) {
+		spares = append(spares, c)
+	}
+	for _, c := range spares {
+		p.wg.Go(func() { _, _ = c.call(frame{}) })
+	}
+}
+
+// Reach returns nil if this node has a connection to a member, or can open one before ctx ends.
+func (p *Port) Reach(ctx context.Context, member string) error {
+	c, err := p.awaitSpare(ctx, member)
+	if err == nil {
+		c.release()
+	}
+	return err
+}
+
 // KeepConnected keeps spare connections to all members open, until ctx ends.
 func (p *Port) KeepConnected(ctx context.Context, members func() []string) {
 	announce := sync.OnceFunc(func() {
@@ -126,31 +259,29 @@ func (p *Port) KeepConnected(ctx context.Context, members func() []string) {
 	}
 }
 
-// Refill opens the spare connections that are missing, for at most timeout, and reports whether it
-// succeeded. The handshake also tells each member of this start.
+// Refill opens the spare connections that are missing, and reports whether it succeeded. It waits
+// for at most timeout. The handshake also tells each member of this start.
 func (p *Port) Refill(ctx context.Context, members []string, timeout time.Duration) (isComplete bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var missing []string
-	p.mu.Lock()
-	for _, m := range members {
-		n := 1 // one attempt is enough for a member that may be down
-		if open := len(p.spares(m)); open > 0 {
-			n = max(0, wantedSpares-open)
+	refill := func(member string) (none struct{}, err error) {
+		p.mu.Lock()
+		open := len(p.spares(member))
+		p.mu.Unlock()
+		missing := wantedSpares - open
+		if open == 0 {
+			missing = 1 // so a node that starts waits for only one handshake with each member
 		}
-		missing = append(missing, slices.Repeat([]string{m}, n)...)
-	}
-	p.mu.Unlock()
-	connect := func(member string) (*Outbound, error) {
-		return p.ConnectAt(ctx, streamRPC, member, p.Node.AddressesOf(member))
+		for ; missing > 0 && err == nil; missing-- {
+			err = p.openSpare(member).await(ctx, nil)
+		}
+		return none, err
 	}
 	isComplete = true
-	callAll(missing, connect, func(_ string, c *Outbound, err error) {
+	callAll(members, refill, func(_ string, _ struct{}, err error) {
 		if err != nil { // the member is down, or has refused this node, which greet has handled
 			isComplete = false
-			return
 		}
-		c.release()
 	})
 	return isComplete
 }

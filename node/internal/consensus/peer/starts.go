@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"sync"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"go.uber.org/zap"
 )
 
 // A node that starts from an older copy of its data directory lacks the entries and votes that it
@@ -23,9 +26,11 @@ import (
 // Two cases are not detected. A copy may have been made while the node ran, and restored before the
 // next start. Or all members that know of a later start may be down.
 //
-// A member that has just joined may meet the older copy first, and store its start. The other
-// members refuse the copy, but this member then refuses the newest directory too. The operator must
-// empty the directory in that case.
+// A member that has just joined, or was down, has missed starts. If it met an older copy first, it
+// would accept the copy, and then refuse the newest directory. So the response to each handshake
+// passes on the starts that the acceptor knows. Only the caller learns from it, because it has chosen
+// a member, and reached it at its address. A member that meets the copy before any node that knows
+// better is still misled, and the operator must then empty the directory.
 
 // StartsFile is the name of the file with the starts in a data directory.
 const StartsFile = "starts.json"
@@ -66,11 +71,16 @@ func (h startHistory) follows(s start) bool {
 type Starts struct {
 	path string
 
-	mu     sync.Mutex
-	Stored struct {
+	writing clock.Mutex // held while the file is written
+
+	mu               sync.Mutex
+	changes, written uint64 // how many changes Stored has had, and how many of them the file has
+	Stored           struct {
 		Own     uint64           `json:"own"`
 		Runs    []string         `json:"runs"`
 		Members map[string]start `json:"members"` // by member id
+		// Histories has the history that ends with each start in Members.
+		Histories map[string]startHistory `json:"histories,omitempty"`
 	}
 }
 
@@ -83,6 +93,9 @@ func OpenStarts(path, run string) (*Starts, error) {
 	}
 	if s.Stored.Members == nil {
 		s.Stored.Members = map[string]start{}
+	}
+	if s.Stored.Histories == nil {
+		s.Stored.Histories = map[string]startHistory{}
 	}
 	s.Stored.Own++
 	s.Stored.Runs = append(s.Stored.Runs, run)
@@ -118,6 +131,14 @@ func (s *Starts) KnowsName(name string) bool {
 // If isProven is false, the caller may be a copy of the member's directory elsewhere. The start is
 // then checked but not stored, because otherwise the copy could discredit the original.
 func (s *Starts) noteStart(member, name string, history startHistory, isProven bool) error {
+	if err := s.update(member, name, history, isProven); err != nil {
+		return err
+	}
+	return s.save()
+}
+
+// update is noteStart without the write to the disk.
+func (s *Starts) update(member, name string, history startHistory, isProven bool) error {
 	if history.Start == 0 || len(history.Runs) == 0 {
 		return nil
 	}
@@ -130,15 +151,95 @@ func (s *Starts) noteStart(member, name string, history startHistory, isProven b
 	case stated == known:
 		return nil
 	case known.Number > 0 && !history.follows(known):
-		return fmt.Errorf("%w: member %s was started again after the copy was made, and this is start %d. The copy lacks acknowledged writes and votes: "+
-			"restore the newest copy, or empty the directory, and the other members send it the data", ErrOlderCopy, member, history.Start)
+		return fmt.Errorf("%w: member %s was started again after the copy was made, and this is start %d. The copy lacks acknowledged writes and votes. "+
+			"Start the node with the newest copy. If there is none, or it is refused too, empty the directory: the other members send it the data",
+			ErrOlderCopy, member, history.Start)
 	case !isProven:
 		return nil
 	}
 	s.Stored.Members[member] = stated
-	err := datadir.WriteJSON(s.path, s.Stored)
-	if err != nil {
-		s.Stored.Members[member] = known
+	s.Stored.Histories[member] = history
+	s.changes++
+	return nil
+}
+
+// save returns when the file has all changes that were made before the call. Callers that wait at the
+// same time share one write, because a disk may take seconds for each.
+func (s *Starts) save() error {
+	s.mu.Lock()
+	needed := s.changes
+	isSaved := s.written >= needed
+	s.mu.Unlock()
+	if isSaved {
+		return nil
 	}
-	return err
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	s.mu.Lock()
+	isSaved = s.written >= needed
+	changes := s.changes
+	stored := s.Stored
+	stored.Members = maps.Clone(stored.Members)
+	stored.Histories = maps.Clone(stored.Histories)
+	s.mu.Unlock()
+	if isSaved {
+		return nil
+	}
+	if err := datadir.WriteJSON(s.path, stored); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.written = changes
+	return nil
+}
+
+// histories returns the latest known starts of some members, by member id.
+func (s *Starts) histories(isWanted func(member string) bool) map[string]startHistory {
+	s.mu.Lock()
+	out := maps.Clone(s.Stored.Histories)
+	s.mu.Unlock()
+	maps.DeleteFunc(out, func(member string, _ startHistory) bool { return !isWanted(member) })
+	return out
+}
+
+// isNews reports whether a history continues the one that this node knows of a member.
+func (s *Starts) isNews(member string, history startHistory) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	known := s.Stored.Members[member]
+	return history.Start > known.Number && (known.Number == 0 || history.follows(known))
+}
+
+// learnStarts stores the starts that a member has passed on, if they continue those that this node
+// knows. It works in the background, because it first asks whether the sender is still a member.
+func (p *Port) learnStarts(sender string, histories map[string]startHistory) {
+	isOld := func(member string, history startHistory) bool {
+		return member == p.self.Member || !p.Starts.isNews(member, history)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	r := p.remoteOf(sender)
+	maps.DeleteFunc(histories, isOld)
+	if len(histories) == 0 || r.isLearning || p.ctx.Err() != nil {
+		return
+	}
+	r.isLearning = true
+	p.wg.Go(func() {
+		// Most news arrives from the members themselves within a moment, for example after all nodes
+		// have restarted. It then needs no question to the others.
+		clock.Sleep(p.ctx, refillPause)
+		maps.DeleteFunc(histories, isOld)
+		if len(histories) > 0 && !p.Node.WasRemoved(sender) && p.ctx.Err() == nil {
+			for member, history := range histories {
+				_ = p.Starts.update(member, p.Node.NameOf(member), history, true) // fails if this node knows better by now
+			}
+			if err := p.Starts.save(); err != nil {
+				p.Log.Warn("the starts of other members cannot be stored", zap.Error(err))
+			}
+		}
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		r.isLearning = false
+	})
 }

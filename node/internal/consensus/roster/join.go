@@ -41,7 +41,7 @@ type JoinerConfig struct {
 	MayFound         bool                    // an empty directory may found a cluster; otherwise it only joins one
 	RunID            string                  // random name of this run of the process
 	Ctx              context.Context         // ends with the node
-	Timeout          time.Duration           // for the response to an inquiry
+	Timeout          time.Duration           // for each step of an inquiry
 	HeartbeatTimeout time.Duration
 	SetWaitReason    func(string) // called with a text for operators: what this node is waiting for
 	Log              *zap.Logger
@@ -77,6 +77,7 @@ func (j *Joiner) Receive(inquiry peer.Inquiry) peer.Introduction {
 		Format:  kv.ReadableFormat,
 	}
 	if r := j.Roster.Load(); r != nil {
+		intro.Applied = r.Replica.FSM.Index.Load() // before the members, which are then at least as new
 		intro.Members = make(map[string]string)
 		for _, m := range r.Replica.Members() {
 			intro.Members[m.ID] = m.Name
@@ -202,8 +203,6 @@ func (j *Joiner) firstStep(mayFound bool) (step membership.Step, why string, met
 // inquire sends an inquiry to all other nodes in the settings, and returns the responses by name.
 // join is the value of peer.Inquiry.Join.
 func (j *Joiner) inquire(join string) map[string]peer.Introduction {
-	ctx, cancel := context.WithTimeout(j.Ctx, j.Timeout)
-	defer cancel()
 	names := make(map[string]string) // by address
 	for _, m := range j.ListedNodes {
 		if m.Name != j.Own.Name {
@@ -212,7 +211,7 @@ func (j *Joiner) inquire(join string) map[string]peer.Introduction {
 	}
 	responses := make(map[string]peer.Introduction)
 	addrs := slices.Collect(maps.Keys(names))
-	j.Port.InquireEach(ctx, addrs, peer.Inquiry{Join: join}, func(addr string, intro peer.Introduction) {
+	j.Port.InquireEach(j.Ctx, addrs, peer.Inquiry{Join: join}, j.Timeout, func(addr string, intro peer.Introduction) {
 		if intro.Name != names[addr] {
 			j.Log.Warn("another node answers: check the addresses in the settings",
 				zap.String("expected", names[addr]), zap.String("found", intro.Name))

@@ -109,14 +109,20 @@ func (r *Roster) surveyMembers(ctx context.Context) membership.State {
 			continue
 		}
 		wg.Go(func() {
-			checkGone := sync.OnceValue(func() bool { return r.isGone(ctx, m) })
+			gone := make(chan bool, 1)
+			checkGone := sync.OnceFunc(func() {
+				wg.Go(func() { gone <- r.isGone(ctx, m) })
+			})
 			if r.silentFor(m, term) > r.Timeouts.Heartbeat {
-				// Both requests may take their whole time limit, so they run at the same time.
-				wg.Go(func() { checkGone() })
+				checkGone() // both requests may take their whole time limit, so they run at the same time
 			}
 			status, responds := r.statusOf(ctx, m)
 			follows := responds && status.Follows == self && status.Term == term
-			isGone := !responds && checkGone()
+			isGone := false
+			if !responds {
+				checkGone()
+				isGone = <-gone
+			}
 			isCaughtUp := follows && (m.Voter || r.catchesUp(ctx, m, term))
 			mu.Lock()
 			defer mu.Unlock()
@@ -158,9 +164,9 @@ const moveAfter = 3 * time.Second
 // nodeAt asks the nodes at several addresses for their identity. It returns the member if it
 // responds, else another node that does, else the zero value.
 func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.Introduction) {
-	ctx, cancel := context.WithTimeout(ctx, r.Timeouts.Heartbeat)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r.Port.InquireEach(ctx, addresses, peer.Inquiry{}, func(_ string, intro peer.Introduction) {
+	r.Port.InquireEach(ctx, addresses, peer.Inquiry{}, r.Timeouts.Heartbeat, func(_ string, intro peer.Introduction) {
 		if found.Member != member {
 			found = intro
 		}

@@ -67,10 +67,11 @@ func (j *Joiner) foundFromBackup() error {
 	if err := storage.RemoveInterruptedRestore(j.Dir); err != nil {
 		return err
 	}
+	after := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
 	if err := replica.WriteFirstState(j.Dir, state, j.Own.Attributes, j.Log); err != nil {
 		return fmt.Errorf("write the state: %w", err)
 	}
-	if err := j.Dir.Change(datadir.SuccessorOf(info.Lineage)); err != nil {
+	if err := j.Dir.Change(datadir.SuccessorOf(after)); err != nil {
 		return err
 	}
 	j.Log.Info("restored a backup", zap.String("cluster", j.Identity().Cluster))

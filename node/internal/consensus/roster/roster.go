@@ -149,10 +149,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 	}
 	defer r.checking.Delete(checkKey)
 
-	// The applicant waits for Timeout, and a host that is down never responds.
-	ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.Joiner.Timeout/2)
-	defer cancel()
-	sender, readable, why := r.identify(ctx, s)
+	sender, readable, why := r.identify(r.Joiner.Ctx, s)
 	message := peer.Join
 	if r.Joiner.isFutureMember(s.Name) {
 		message = peer.Grow
@@ -167,6 +164,9 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 
 	r.applicants.Store(s.Name, applicant{s, readable, clock.Now()})
 	if sender == peer.Applicant {
+		// The applicant waits for Timeout, and a host that is down never responds.
+		ctx, cancel := context.WithTimeout(r.Joiner.Ctx, r.Joiner.Timeout/2)
+		defer cancel()
 		if err := r.surveyMembers(ctx).Admit(s); err != nil {
 			refusal = err.Error()
 		}

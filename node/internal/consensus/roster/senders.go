@@ -50,12 +50,12 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 			addrs = append(addrs, n.Raft)
 		}
 	}
-	ctx, cancel := context.WithTimeout(j.Ctx, j.Timeout/4)
+	ctx, cancel := context.WithCancel(j.Ctx)
 	defer cancel()
 	isListed := false
 	votersAgainst := make(map[string]bool)
 	// addrs includes this node, so its own log counts too.
-	j.Port.InquireEach(ctx, addrs, peer.Inquiry{}, func(_ string, intro peer.Introduction) {
+	j.Port.InquireEach(ctx, addrs, peer.Inquiry{}, j.Timeout/2, func(_ string, intro peer.Introduction) {
 		witness, _ := members.Find(intro.Member)
 		switch {
 		case len(intro.Members) == 0 || intro.Name == caller.Name || !intro.Knows(key, caller.Cluster):
@@ -68,6 +68,31 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 	})
 	isOutvoted := len(votersAgainst) >= membership.Majority(members.Voters())
 	return isListed || (!isOutvoted && !r.isRemoved(caller.Name))
+}
+
+// WasRemoved implements peer.Node. It believes a member that has applied more entries than this
+// node's log has. A node that was away needs that, because a removed node still has the cluster's key.
+func (j *Joiner) WasRemoved(member string) (wasRemoved bool) {
+	r := j.Roster.Load()
+	if r == nil {
+		return false
+	}
+	members := r.Replica.Members()
+	var addrs []string
+	for _, m := range members {
+		if m.ID != member && m.ID != j.Own.ID {
+			addrs = append(addrs, j.addresses(m)...)
+		}
+	}
+	own := j.Identity()
+	lastIndex := r.Replica.Raft.LastIndex()
+	j.Port.InquireEach(j.Ctx, addrs, peer.Inquiry{}, j.Timeout/2, func(_ string, intro peer.Introduction) {
+		isNewer := intro.Applied > lastIndex && intro.Cluster == own.Cluster && intro.Knows(own.Key, own.Cluster)
+		if isNewer && intro.Members[member] == "" {
+			wasRemoved = true
+		}
+	})
+	return wasRemoved || j.NameOf(member) == "" // this node may have caught up in the meantime
 }
 
 // isRemoved reports whether no member has a name, although one had it. After a start, the state may

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/dengine/dengine/internal/durable"
 )
@@ -50,6 +51,16 @@ func (d *Dir) BecomeNewCluster(
 		return "", err
 	}
 	return next.Identity().Cluster, d.installSuccessor()
+}
+
+// EndedAt returns a lineage in which the latest cluster has ended with a log entry.
+func EndedAt(lineage []Predecessor, index, term uint64) []Predecessor {
+	lineage = slices.Clone(lineage)
+	if len(lineage) > 0 {
+		lineage[0].Index = index
+		lineage[0].Term = term
+	}
+	return lineage
 }
 
 // SuccessorOf returns the change of an identity that founds a cluster with the data of the clusters

@@ -29,6 +29,11 @@ func (s *Store) write(what string, do func() error) error {
 		if err := injectFault(s.cfg.Dir.Path); err != nil {
 			return err
 		}
+		if s.cfg.BeforeWrite != nil {
+			if err := s.cfg.BeforeWrite(); err != nil {
+				return err
+			}
+		}
 		return do()
 	})
 	if err != nil {
@@ -237,10 +242,15 @@ const keyTerm = "CurrentTerm"
 
 // SetUint64 implements raft.StableStore.
 func (s *Store) SetUint64(key []byte, val uint64) error {
-	if string(key) == keyTerm {
-		s.Disk.BeginTerm()
+	if string(key) != keyTerm { // the term of a vote stays in memory until Set writes the candidate
+		return s.logDisk.SetUint64(key, val)
 	}
-	return s.write("write the term or the vote", func() error { return s.logDisk.SetUint64(key, val) })
+	// raft writes its term again when a candidate finds a leader, which waits for that.
+	if s.writtenTerm.Swap(val) == val && val != 0 {
+		return nil
+	}
+	s.Disk.BeginTerm()
+	return s.write("write the term", func() error { return s.logDisk.SetUint64(key, val) })
 }
 
 // SetTerm sets raft's current term. Call it only before raft runs.

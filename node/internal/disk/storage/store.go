@@ -34,6 +34,9 @@ type Config struct {
 	CacheBytes    int           // size of the newest entries that stay in memory
 	MaxEntryBytes uint64        // size of the largest entry on disk
 	DiskTimeout   time.Duration // a write that takes longer counts as stuck
+	// BeforeWrite is called before each write of the log, the term or the vote, which fails with its
+	// error. The simulator makes disks slow with it. It may be nil.
+	BeforeWrite func() error
 	// OnRecovered is called when a stuck write has completed or failed.
 	OnRecovered func(took time.Duration, write string)
 
@@ -74,6 +77,8 @@ type Store struct {
 	raft    atomic.Pointer[raft.Raft] // nil until SetRaft
 	behind  writeBehind
 
+	// writtenTerm is the last term that this process has written, or 0.
+	writtenTerm atomic.Uint64
 	// snapshotting is the number of snapshots being taken, including the compaction that follows.
 	snapshotting atomic.Int32
 	// isOverdue means that a snapshot has been due since the start, and has not been tried yet.

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// ErrDiskStuck is returned while a write to the log takes longer than the disk timeout.
+// ErrDiskStuck is returned while a write to the log takes longer than its limit: see DiskWatch.
 var ErrDiskStuck = errors.New("the disk does not answer")
 
 // DiskWatch runs all writes to the log, and detects writes that hang or fail.
@@ -21,14 +21,21 @@ var ErrDiskStuck = errors.New("the disk does not answer")
 // whose disk hangs would therefore stay leader forever. To prevent that, the transport calls Check
 // and sends no such messages while the disk is stuck.
 //
+// Giving way helps only if the next leader's disk is faster, and cloud volumes are often throttled
+// together. So the limit follows the disk. It is twice the duration of the last write, and each fast
+// write halves it, down to the disk timeout. A leader gives way at its first slow write. If the next
+// one is slow too, it is patient, because it has just written its term and its vote. A leader that
+// finds a majority to be faster loses its patience: see ResetLimit.
+//
 // DiskWatch never abandons a write that hangs. The write may still complete, and then the log would
 // hold entries that raft does not know of.
 type DiskWatch struct {
 	timeout     time.Duration
 	onRecovered func(took time.Duration, write string)
 
-	writing sync.Mutex                // serialises the writes, so that current is the write that hangs
+	writing clock.Mutex               // serialises the writes, so that current is the write that hangs
 	current atomic.Pointer[diskWrite] // nil if there is none
+	limit   atomic.Int64              // after which a write counts as stuck, in ns
 	stalls  atomic.Uint64
 	failed  atomic.Pointer[error] // the first failure
 
@@ -44,15 +51,27 @@ type diskWrite struct {
 	began time.Time
 }
 
-// NewDiskWatch returns a DiskWatch that calls unstuck after each write that took longer than timeout.
+// maxLimit is how many disk timeouts the limit for a write can grow to.
+const maxLimit = 10
+
+// NewDiskWatch returns a DiskWatch that calls unstuck after each write that took longer than its limit.
 func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write string)) *DiskWatch {
 	took := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_fsync_duration_seconds",
 		Help:    "Duration of writes of log entries, the term and votes, including their fsync.",
 		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // to 6.5 s
 	})
-	return &DiskWatch{timeout: timeout, onRecovered: unstuck, WriteDuration: took}
+	w := &DiskWatch{timeout: timeout, onRecovered: unstuck, WriteDuration: took}
+	w.ResetLimit()
+	return w
 }
+
+// ResetLimit makes the disk timeout the limit again, also for the present write. The caller has
+// found that the disks of other nodes are faster.
+func (w *DiskWatch) ResetLimit() { w.limit.Store(int64(w.timeout)) }
+
+// Slowness returns by how much slow writes have raised the limit. It is 0 while the disk is fast.
+func (w *DiskWatch) Slowness() time.Duration { return time.Duration(w.limit.Load()) - w.timeout }
 
 // Do calls write as soon as all earlier writes have ended, and returns its error. what describes
 // the write in messages, such as "append to the log". After a failure, Do returns that failure and
@@ -70,12 +89,16 @@ func (w *DiskWatch) Do(what string, write func() error) error {
 	}
 	took := time.Since(began)
 	w.slowestInTerm.Store(max(w.slowestInTerm.Load(), int64(took)))
+	limit := time.Duration(w.limit.Load())
+	w.limit.Store(int64(min(max(2*took, limit/2, w.timeout), maxLimit*w.timeout)))
 	w.current.Store(nil)
 	w.writing.Unlock()
 	w.WriteDuration.Observe(took.Seconds())
 	w.recent.add(took)
 	if took >= w.timeout {
 		w.stalls.Add(1)
+	}
+	if took >= limit {
 		w.onRecovered(took, what)
 	}
 	return err
@@ -94,8 +117,8 @@ func (w *DiskWatch) Failure() error {
 	return nil
 }
 
-// Check returns Failure, or an error that wraps ErrDiskStuck while a write takes longer than the
-// timeout.
+// Check returns Failure, or an error that wraps ErrDiskStuck while a write takes longer than its
+// limit.
 func (w *DiskWatch) Check() error {
 	if err := w.Failure(); err != nil {
 		return err
@@ -106,12 +129,15 @@ func (w *DiskWatch) Check() error {
 	return nil
 }
 
-// StuckFor returns how long the current write has taken so far if that exceeds the timeout, or else
+// StuckFor returns how long the current write has taken so far if that exceeds its limit, or else
 // 0.
 func (w *DiskWatch) StuckFor() time.Duration {
 	d, _ := w.stuck()
 	return d
 }
+
+// IsWriting reports whether a write is in progress that is not stuck.
+func (w *DiskWatch) IsWriting() bool { return w.current.Load() != nil && w.StuckFor() == 0 }
 
 // Stalls returns how many writes took longer than the timeout. The current write does not count.
 func (w *DiskWatch) Stalls() uint64 { return w.stalls.Load() }
@@ -121,7 +147,7 @@ func (w *DiskWatch) stuck() (time.Duration, string) {
 	if c == nil {
 		return 0, ""
 	}
-	if d := time.Since(c.began); d >= w.timeout {
+	if d := time.Since(c.began); d >= time.Duration(w.limit.Load()) {
 		return d, c.what
 	}
 	return 0, ""

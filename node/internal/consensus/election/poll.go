@@ -1,0 +1,102 @@
+package election
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// poll sends a request to several voters at once, and returns the ranks of those that grant it. It
+// returns when all have responded, when the needed number has granted the request, or after the
+// port's timeout. A poll for support, unlike one for promises, gives all voters slowVoterWait to
+// respond.
+func (e *Elections) poll(ctx context.Context, voters []string, needed int, req SupportRequest) (granted []Rank) {
+	responses := make(chan *Rank, len(voters)) // nil stands for a refusal or an error
+	for _, id := range voters {
+		e.ask(ctx, id, req, responses)
+	}
+	waitsForAll := !req.Promise
+	slowVoterTimeout := time.After(slowVoterWait)
+	timeout := time.After(e.cfg.Port.Timeout)
+	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
+		select {
+		case rank := <-responses:
+			pending--
+			if rank != nil {
+				granted = append(granted, *rank)
+			}
+		case <-slowVoterTimeout:
+			waitsForAll = false
+		case <-timeout:
+			return granted
+		case <-ctx.Done():
+			return granted
+		}
+	}
+	return granted
+}
+
+// ask sends a voter's next response to a channel that has room for it. The polls that wait for a
+// voter share their requests, so a slow voter gets one in each heartbeat timeout. A request outlasts
+// its poll, and a late response counts for a later one.
+func (e *Elections) ask(ctx context.Context, voter string, req SupportRequest, responses chan<- *Rank) {
+	q := question{voter, req.Promise}
+	if !e.questions.join(q, responses, e.timeouts.Heartbeat) {
+		return
+	}
+	e.cfg.Tasks.Go(func() {
+		resp, err := SupportRPC.Call(ctx, e.cfg.Port, voter, req)
+		if err != nil || !resp.Supports || (req.Promise && !resp.Promised) {
+			e.questions.answer(q, nil)
+			return
+		}
+		resp.Rank.ID = voter
+		e.noteCandidate(resp.Rank)
+		e.questions.answer(q, &resp.Rank)
+	})
+}
+
+// question identifies the requests that can share a response.
+type question struct {
+	voter     string
+	isPromise bool
+}
+
+// questions has the polls that wait for a response. The zero value is ready for use.
+type questions struct {
+	mu   sync.Mutex
+	open map[question]openQuestion
+}
+
+type openQuestion struct {
+	askedAt time.Time // of the last request
+	polls   []chan<- *Rank
+}
+
+// join adds a poll to those that wait for a response. It reports whether the caller must send a
+// request, because there is none that is newer than maxAge.
+func (qs *questions) join(q question, poll chan<- *Rank, maxAge time.Duration) (mustAsk bool) {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	if qs.open == nil {
+		qs.open = make(map[question]openQuestion)
+	}
+	open := qs.open[q]
+	open.polls = append(open.polls, poll)
+	mustAsk = time.Since(open.askedAt) >= maxAge
+	if mustAsk {
+		open.askedAt = time.Now()
+	}
+	qs.open[q] = open
+	return mustAsk
+}
+
+// answer passes a response to all polls that wait for it.
+func (qs *questions) answer(q question, rank *Rank) {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	for _, poll := range qs.open[q].polls {
+		poll <- rank
+	}
+	delete(qs.open, q)
+}

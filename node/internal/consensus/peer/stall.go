@@ -1,0 +1,170 @@
+package peer
+
+import (
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+// Work that makes progress is not abandoned, because a second attempt would be no faster. So no
+// request to a member has a fixed deadline. A connection on which this node waits is closed only if
+// it has stalled:
+//
+//   - Nothing has moved on it for Config.Timeout, and the member has been silent on all other
+//     connections too. Its process hangs, or the network is down.
+//   - Nothing has moved on it for StallTimeout, although the member responds elsewhere. Until then,
+//     the member's disk or processor may just be slow.
+//
+// Time is counted in ticks of this process, so a pause of this process stalls no connection.
+
+const (
+	// stallTimeouts is how many times Config.Timeout the longer limit is. A vote may wait for three
+	// fsyncs of two seconds, and a round trip.
+	stallTimeouts = 5
+	// ticksPerTimeout is how often the connections are checked in each Config.Timeout.
+	ticksPerTimeout = 8
+	// pieceBytes is the part of a long message that counts as progress when the kernel accepts it.
+	// A short message does not count, because the kernel accepts it even if the network is down.
+	pieceBytes = 32 << 10
+	// maxBufferedPieces is how many pieces may still be on their way when a write has ended. The
+	// response may take a further second for each.
+	maxBufferedPieces = 32
+)
+
+// StallTimeout returns how long a member that runs may take for one step: a part of a handshake, a
+// response, or a piece of a long message.
+func (p *Port) StallTimeout() time.Duration { return stallTimeouts * p.Timeout }
+
+// progress is what the check for stalls knows about a connection.
+type progress struct {
+	waits     atomic.Int32 // see Outbound.BeginWait
+	hasMoved  atomic.Bool  // since the last tick
+	buffered  atomic.Int32 // pieces that were written since the last read
+	isStalled atomic.Bool  // the port has closed the connection because of that
+
+	idleTicks int // Port.mu guards it
+}
+
+// BeginWait notes that the caller waits for the member, until it calls EndWait. The port closes the
+// connection if it stalls in that time. Several waits may overlap.
+func (c *Outbound) BeginWait() { c.progress.waits.Add(1) }
+
+// EndWait ends a wait.
+func (c *Outbound) EndWait() { c.progress.waits.Add(-1) }
+
+// Read implements net.Conn.
+func (c *Outbound) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.progress.hasMoved.Store(true)
+		c.progress.buffered.Store(0)
+		c.remote.wasHeard.Store(true)
+	}
+	return n, c.explain(err)
+}
+
+// Write implements net.Conn.
+func (c *Outbound) Write(b []byte) (sent int, err error) {
+	if len(b) <= pieceBytes {
+		n, err := c.Conn.Write(b)
+		return n, c.explain(err)
+	}
+	for piece := range slices.Chunk(b, pieceBytes) {
+		n, err := c.Conn.Write(piece)
+		sent += n
+		if err != nil {
+			return sent, c.explain(err)
+		}
+		c.progress.hasMoved.Store(true)
+		c.progress.buffered.Add(1)
+	}
+	return sent, nil
+}
+
+var errStalled = errors.New("the connection has stalled: the member does not respond")
+
+// explain returns errStalled if that is the cause of an error.
+func (c *Outbound) explain(err error) error {
+	if err != nil && c.progress.isStalled.Load() {
+		return errStalled
+	}
+	return err
+}
+
+// closeStalled closes the connections that stall, until the port closes.
+func (p *Port) closeStalled() {
+	ticker := time.NewTicker(p.Timeout / ticksPerTimeout)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-p.ctx.Done():
+			return
+		}
+		for member := range p.tick() {
+			p.testSpares(member)
+		}
+	}
+}
+
+// tick counts one tick for all connections, and closes those that have stalled. It returns the
+// members whose spare connections may be broken too.
+func (p *Port) tick() (doubted map[string]bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, r := range p.remotes {
+		r.silentTicks++
+		if r.wasHeard.Swap(false) {
+			r.silentTicks = 0
+		}
+	}
+	doubted = make(map[string]bool)
+	for c := range p.dialled {
+		state := &c.progress
+		state.idleTicks++
+		if state.hasMoved.Swap(false) || state.waits.Load() == 0 {
+			state.idleTicks = 0
+		}
+		if state.idleTicks == ticksPerTimeout {
+			doubted[c.member] = true
+		}
+		if p.hasStalled(c) {
+			state.isStalled.Store(true)
+			c.raw.Close() // its user gets an error, and closes c
+		}
+	}
+	return doubted
+}
+
+// hasStalled reports whether a connection must be closed. The caller holds p.mu.
+func (p *Port) hasStalled(c *Outbound) bool {
+	idleTicks := c.progress.idleTicks
+	idle := time.Duration(idleTicks) * p.Timeout / ticksPerTimeout
+	draining := time.Duration(min(c.progress.buffered.Load(), maxBufferedPieces)) * time.Second
+	if idle >= p.StallTimeout()+draining {
+		return true
+	}
+	// The caller of an RPC stops waiting by itself, and may send another one. So the connection
+	// stays, and needs no new handshake if the network is back soon.
+	return c.kind != streamRPC && min(idleTicks, c.remote.silentTicks) >= ticksPerTimeout
+}
+
+// raftConn is a connection that raft has opened. raft reads only when it expects a response, so each
+// read and each write is a wait. raft's transport has no timeout of its own, which would give an
+// append of any size the same time.
+type raftConn struct{ *Outbound }
+
+// Read implements net.Conn.
+func (c raftConn) Read(b []byte) (int, error) {
+	c.BeginWait()
+	defer c.EndWait()
+	return c.Outbound.Read(b)
+}
+
+// Write implements net.Conn.
+func (c raftConn) Write(b []byte) (int, error) {
+	c.BeginWait()
+	defer c.EndWait()
+	return c.Outbound.Write(b)
+}
