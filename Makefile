@@ -5,7 +5,7 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test race e2e page-test kubernetes-test failover hostile steady chaos chaos-broken power alerts compare upgrade bench patroni lint fuzz dist dist-test clean
+.PHONY: help build up down test race e2e sim page-test kubernetes-test failover hostile steady chaos chaos-broken power alerts compare upgrade bench patroni lint fuzz dist dist-test clean
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
@@ -35,8 +35,9 @@ UNRACED := Allocates?Nothing$$|^Test(DamagedLogIsRefusedOrWhole|GetManyRefuses|L
 # slower, so it is off here. Instead, some of these tests start programs that are built with the race detector.
 PROGRAMS := ./test/e2e ./test/chaos ./test/chaos/nemesis ./test/power ./cmd/dengine-lb ./cmd/dengine-up ./launcher ./test/harness
 
-# Packages that start no goroutines, so that the race detector cannot find a fault there, and the tools that measure.
-PURE := ./node/internal/kv ./node/internal/consensus/membership ./test/rules ./bench/chaos ./bench/failover ./bench/revisions ./bench/steady \
+# Packages that start no goroutines, so that the race detector cannot find a fault there, the tools that measure, and the
+# simulator, which the detector makes ten times slower.
+PURE := ./node/internal/consensus/sim ./node/internal/kv ./node/internal/consensus/membership ./test/rules ./bench/chaos ./bench/failover ./bench/revisions ./bench/steady \
 	./internal/buildinfo ./test/chaos/checker ./test/chaos/history ./internal/settings ./launcher/internal/plan \
 	./lb/internal/message ./lb/internal/policy ./node/internal/input
 
@@ -68,6 +69,11 @@ race: ## run every test, and every program, with the race detector (15 minutes)
 
 e2e: ## run only the tests that start whole clusters (3 minutes)
 	$(GOTEST) -v ./test/e2e
+
+# MINUTES=10 is how long random schedules run. SCHEDULES=2000 runs a number of them instead, and SEED=1 is the seed of the first one.
+sim: ## run clusters in virtual time under random faults, and print what was covered (1 minute)
+	@$(GOTEST) -timeout=0 -v -run=TestRandomSchedules ./node/internal/consensus/sim -seed $(or $(SEED),$(shell date +%s)) \
+		$(if $(SCHEDULES),-schedules $(SCHEDULES),-minutes $(or $(MINUTES),1)) | awk '/^FAIL/ { failed = 1 } !/^ *(=== |--- PASS)/; END { exit failed }'
 
 # PAGE_SHOTS=DIR saves screenshots in DIR.
 page-test: ## test the balancer's live page in Chromium (1 minute)

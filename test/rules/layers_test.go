@@ -14,7 +14,7 @@ var layers = map[string][]string{
 		"disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
 		"consensus/fsm", "consensus/replica", "consensus/transport", "consensus/peer",
 		"consensus/batch", "consensus/readindex", "consensus/election", "consensus/role", "consensus/roster",
-		"consensus/forward", "txn", "tasks", "engine", "httpapi", "recovery", "doctor", "command",
+		"consensus/forward", "txn", "tasks", "engine", "httpapi", "recovery", "doctor", "command", "consensus/sim",
 	},
 	"lb":       {"policy", "message", "pool", "traffic", "routing", "stream", "session", "proxy", "page"},
 	"launcher": {"plan", "process", "report", "datadir", "monitor", "control", "cluster"},

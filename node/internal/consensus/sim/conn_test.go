@@ -1,0 +1,235 @@
+package sim
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+)
+
+const (
+	segmentBytes = 16 << 10
+	// A write blocks while unsentBytes wait for the link (connlimit.LimitUnsent), or while windowBytes
+	// wait for the reader.
+	unsentBytes = 256 << 10
+	windowBytes = 1 << 20
+	// Short messages pass the long ones of other connections, after at most maxQueueDelay.
+	shortBytes    = 1 << 10
+	maxQueueDelay = 200 * time.Millisecond
+	// minRetransmit is Linux's shortest time before a lost packet is sent again. The time doubles
+	// with each loss.
+	minRetransmit = 200 * time.Millisecond
+	writePause    = 10 * time.Millisecond // between two attempts of a write that blocks
+)
+
+// address implements net.Addr.
+type address string
+
+func (address) Network() string  { return "tcp" }
+func (a address) String() string { return string(a) }
+
+func addressOf(host, port int) string { return fmt.Sprintf("10.0.0.%d:%d", host+1, port) }
+
+func hostOf(addr string) int { return int(netip.MustParseAddrPort(addr).Addr().As4()[3]) - 1 }
+
+// segment is data on its way. Without data, it is the end of the stream.
+type segment struct {
+	data   []byte
+	due    time.Time
+	losses int
+}
+
+// conn is one end of a connection. The mutex of the network guards it.
+type conn struct {
+	net     *network
+	owner   *process
+	route   route // of the data that this end writes
+	other   *conn
+	changed chan struct{} // wakes Read
+
+	incoming      []segment
+	unread        int       // bytes in incoming
+	sendsTill     time.Time // when the last segment of this end has left its host
+	readDeadline  time.Time
+	writeDeadline time.Time
+	isClosed      bool
+	hasSentEnd    bool
+	isForgotten   bool // see network.forget
+}
+
+func newConn(owner *process, way route) *conn {
+	return &conn{net: owner.net, owner: owner, route: way, changed: make(chan struct{}, 1)}
+}
+
+func (c *conn) wake() {
+	select {
+	case c.changed <- struct{}{}:
+	default:
+	}
+}
+
+func (c *conn) Read(b []byte) (int, error) {
+	for {
+		n, wait, err := c.tryRead(b)
+		if wait == 0 {
+			return n, err
+		}
+		timer := time.NewTimer(wait)
+		select {
+		case <-c.changed:
+		case <-timer.C:
+		}
+		timer.Stop()
+	}
+}
+
+// tryRead reads what has arrived. If nothing has, it returns how long to wait before the next attempt.
+func (c *conn) tryRead(b []byte) (n int, wait time.Duration, err error) {
+	c.net.mu.Lock()
+	defer c.net.mu.Unlock()
+	wait = time.Hour
+	if !c.readDeadline.IsZero() {
+		wait = time.Until(c.readDeadline)
+	}
+	switch {
+	case c.isClosed:
+		return 0, 0, &net.OpError{Op: "read", Net: "tcp", Err: net.ErrClosed}
+	case wait <= 0:
+		return 0, 0, &net.OpError{Op: "read", Net: "tcp", Err: os.ErrDeadlineExceeded}
+	case len(c.incoming) == 0 || c.isForgotten:
+		return 0, wait, nil
+	}
+	first := &c.incoming[0]
+	if !first.due.After(time.Now()) && c.net.isCut[c.other.route] {
+		first.due = time.Now().Add((minRetransmit + c.net.roundTrip) << min(first.losses, 8))
+		first.losses++
+	}
+	if early := time.Until(first.due); early > 0 {
+		return 0, min(wait, early), nil
+	}
+	if first.data == nil {
+		return 0, 0, io.EOF
+	}
+	n = copy(b, first.data)
+	c.unread -= n
+	first.data = first.data[n:]
+	if len(first.data) == 0 {
+		c.incoming = c.incoming[1:]
+	}
+	return n, 0, nil
+}
+
+func (c *conn) Write(b []byte) (sent int, err error) {
+	for sent < len(b) {
+		n, err := c.tryWrite(b[sent:min(len(b), sent+segmentBytes)])
+		if err != nil {
+			return sent, &net.OpError{Op: "write", Net: "tcp", Err: err}
+		}
+		if n == 0 {
+			time.Sleep(writePause)
+		}
+		sent += n
+	}
+	return sent, nil
+}
+
+// tryWrite sends b, or returns 0 if the buffers are full.
+func (c *conn) tryWrite(b []byte) (int, error) {
+	n := c.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	isLinkBusy := n.mbit > 0 && time.Until(c.sendsTill) > n.sendTime(unsentBytes)
+	switch {
+	case c.isClosed:
+		return 0, net.ErrClosed
+	case !c.writeDeadline.IsZero() && time.Until(c.writeDeadline) <= 0:
+		return 0, os.ErrDeadlineExceeded
+	case c.other.hasSentEnd && c.other.unread > windowBytes:
+		return 0, io.ErrClosedPipe
+	case len(b) >= shortBytes && (isLinkBusy || c.other.unread > windowBytes):
+		return 0, nil
+	}
+	c.send(slices.Clone(b))
+	if c.other.isClosed { // a host that has restarted resets the connections that it does not know
+		c.other.sendEnd()
+	}
+	return len(b), nil
+}
+
+// sendTime returns how long a host needs to send so many bytes. The caller holds the lock.
+func (n *network) sendTime(bytes int) time.Duration {
+	return time.Duration(float64(8*bytes) / n.mbit * float64(time.Microsecond))
+}
+
+func (c *conn) send(data []byte) {
+	n := c.net
+	n.bytes += len(data)
+	leaves := n.compute(1)
+	if host := c.route.from; n.mbit > 0 {
+		queued := clock.Later(leaves, n.sendsTill[host]).Add(n.sendTime(len(data)))
+		n.sendsTill[host] = queued
+		if len(data) < shortBytes && queued.Sub(leaves) > maxQueueDelay {
+			queued = leaves.Add(maxQueueDelay)
+		}
+		leaves = queued
+	}
+	c.sendsTill = clock.Later(c.sendsTill, leaves)
+	c.other.incoming = append(c.other.incoming, segment{data: data, due: leaves.Add(n.travelTime())})
+	c.other.unread += len(data)
+	c.other.wake()
+}
+
+func (c *conn) sendEnd() {
+	if !c.hasSentEnd {
+		c.hasSentEnd = true
+		c.send(nil)
+	}
+}
+
+func (c *conn) Close() error {
+	c.net.mu.Lock()
+	defer c.net.mu.Unlock()
+	c.closeLocked(true)
+	return nil
+}
+
+func (c *conn) closeLocked(tellsOther bool) {
+	if !c.isClosed && tellsOther {
+		c.sendEnd()
+	}
+	c.isClosed = true
+	c.wake()
+}
+
+func (c *conn) SetDeadline(t time.Time) error {
+	_ = c.SetWriteDeadline(t)
+	return c.SetReadDeadline(t)
+}
+
+func (c *conn) SetReadDeadline(t time.Time) error {
+	c.net.mu.Lock()
+	defer c.net.mu.Unlock()
+	c.readDeadline = t
+	c.wake()
+	return nil
+}
+
+func (c *conn) SetWriteDeadline(t time.Time) error {
+	c.net.mu.Lock()
+	defer c.net.mu.Unlock()
+	c.writeDeadline = t
+	return nil
+}
+
+func (c *conn) LocalAddr() net.Addr { return tcpAddr(c.route.from) }
+
+func (c *conn) RemoteAddr() net.Addr { return tcpAddr(c.route.to) }
+
+func tcpAddr(host int) net.Addr {
+	return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(addressOf(host, raftPort)))
+}

@@ -1,0 +1,223 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/recovery"
+)
+
+// A member that has missed a start of n3 meets an older copy of n3's directory, while no other member
+// can reach it. It must refuse the copy, and later accept the newest directory.
+func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
+	t.Parallel()
+	const victim = 2
+	meetCopy := func(c *cluster, uninformed int, older string) {
+		c.swapDir(victim, older)
+		c.separate(victim, without(c.everyHost(), uninformed)...)
+		c.start(victim)
+		time.Sleep(3 * time.Second)
+		c.kill(victim)
+		c.heal()
+		c.swapDir(victim, older)
+		c.start(victim)
+		time.Sleep(3 * time.Second)
+		c.check(c.node(victim).Err())
+		c.awaitReady(time.Second, victim)
+	}
+	runOnce := func(c *cluster) {
+		c.start(victim)
+		time.Sleep(3 * time.Second)
+		c.kill(victim)
+	}
+	run(t, "has just joined", setup{}, func(c *cluster) {
+		c.kill(victim)
+		older := c.copyDir(victim)
+		runOnce(c)
+		c.start(c.newcomer())
+		c.awaitReady(slowLimit, c.newcomer())
+		time.Sleep(time.Second)
+		meetCopy(c, c.newcomer(), older)
+	})
+	run(t, "was down", setup{nodes: 5}, func(c *cluster) {
+		c.kill(victim, 3)
+		older := c.copyDir(victim)
+		runOnce(c)
+		c.start(3)
+		time.Sleep(time.Second)
+		meetCopy(c, 3, older)
+	})
+}
+
+// recover makes the directory of a host that of the only member of a new cluster.
+func (c *cluster) recover(host int) {
+	c.note("recover %s", name(host))
+	survivor, err := recovery.OpenSurvivor(c.configOf(host), nil)
+	c.check(err)
+	_, err = survivor.Recover(context.Background())
+	c.check(errors.Join(err, survivor.Close()))
+}
+
+// restoreOnTrial starts a cluster of one node on a host, from a backup and under a new name.
+func (c *cluster) restoreOnTrial(host int, saved []byte) {
+	c.note("restore a backup at the address of %s", name(host))
+	c.empty(host)
+	cfg := &c.hosts[host].config
+	cfg.ID = "trial"
+	cfg.InitialCluster = []engine.Member{{ID: cfg.ID, Raft: addressOf(host, raftPort)}}
+	cfg.FutureMembers = nil
+	_, err := recovery.Restore(c.configOf(host), bytes.NewReader(saved), nil)
+	c.check(err)
+	c.start(host)
+}
+
+// backup returns a backup of a node.
+func (c *cluster) backup(host int) []byte {
+	view, err := c.node(host).BackupState(context.Background())
+	c.check(err)
+	var own datadir.Identity
+	dir := c.hosts[host].config.DataDir
+	c.check(datadir.ReadJSON(dir, filepath.Join(dir, "node.json"), &own))
+	var saved bytes.Buffer
+	c.check(backup.Write(context.Background(), &saved, own.Lineage(), view))
+	return saved.Bytes()
+}
+
+func (c *cluster) isFenced(host int) bool { return c.node(host).Report().SucceededBy != "" }
+
+func (c *cluster) awaitFence(hosts ...int) {
+	c.t.Helper()
+	for _, i := range hosts {
+		c.await(5*time.Second, name(i)+" to be fenced", func() bool { return c.isFenced(i) })
+	}
+}
+
+func (c *cluster) mustNotWrite(when string) {
+	c.t.Helper()
+	if _, ok := c.nextWrite(10 * time.Second); ok {
+		c.t.Fatal("a write was acknowledged", when)
+	}
+}
+
+// Old members that have met the recovered node stay fenced, although it is away when they restart.
+func TestFenceOutlastsARestart(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.kill(0, 1, 2)
+		c.recover(0)
+		c.start(0)
+		c.start(1, 2)
+		c.awaitFence(1, 2)
+		c.kill(0, 1, 2)
+		c.start(1, 2)
+		c.mustNotWrite("by the old members")
+		if reason := c.node(1).Report().Reason; strings.Contains(reason, "backup") {
+			c.t.Errorf("a node without later entries advises a backup: %s", reason)
+		}
+	})
+}
+
+// Only one old member reaches the recovered node. The others learn of it from that member, although
+// they have a majority without it, and are connected to it already.
+func TestFenceIsPassedOn(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5}, func(c *cluster) {
+		c.kill(c.founders()...)
+		c.recover(0)
+		c.separate(0, 2, 3, 4)
+		c.start(1, 2, 3, 4)
+		c.mustWrite(slowLimit, "before any old member knows of the recovery")
+		c.start(0)
+		c.awaitFence(1, 2, 3, 4)
+		c.kill(0)
+		c.mustNotWrite("by the old members")
+	})
+}
+
+// A fenced node that has acknowledged writes after the recovery says so, and its backup has them. That
+// also holds after a restart, when no leader tells it which entries are committed.
+func TestFencedNodeGivesABackup(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.kill(0, 1, 2)
+		c.recover(0)
+		c.start(1, 2)
+		c.put(1, "late", []byte("v"))
+		c.start(0)
+		c.awaitFence(1, 2)
+		for _, when := range []string{"before a restart", "after a restart"} {
+			if reason := c.node(1).Report().Reason; !strings.Contains(reason, "may have acknowledged writes") {
+				c.t.Errorf("%s: the reason does not mention later writes: %s", when, reason)
+			}
+			state, _, err := backup.ReadState(bytes.NewReader(c.backup(1)))
+			c.check(err)
+			if _, isFound := state.Get([]byte("late")); !isFound {
+				c.t.Errorf("%s: the backup lacks an acknowledged write", when)
+			}
+			c.kill(1)
+			c.start(1)
+		}
+	})
+}
+
+// A trial restore at the address of a dead member looks like a recovery, and fences the cluster. The
+// advice in the error lifts the fence.
+func TestFenceCanBeLifted(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		saved := c.backup(0)
+		c.kill(2)
+		c.restoreOnTrial(2, saved)
+		c.awaitFence(0, 1)
+		const file = "succeeded.json"
+		if reason := c.node(0).Report().Reason; !strings.Contains(reason, "delete "+file) {
+			c.t.Errorf("the reason does not say how to lift the fence: %s", reason)
+		}
+		c.kill(0, 1, 2)
+		c.check(os.Remove(filepath.Join(c.dataDir(0), file)))
+		c.check(os.Remove(filepath.Join(c.dataDir(1), file)))
+		c.start(0, 1)
+		c.mustWrite(time.Second, "after the fence was lifted")
+	})
+}
+
+// n4 and n5 are removed while n3 is away. A trial restore then runs at the address of n5, and fences n4.
+// Neither of them may fence the cluster, not even through n3, whose log still lists them.
+func TestRemovedNodesFenceNoMember(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5}, func(c *cluster) {
+		saved := c.backup(0)
+		c.kill(2, 4)
+		c.mustWrite(slowLimit, "without two nodes")
+		c.check(c.node(0).TransferLeadership(context.Background(), "n1"))
+		stale := c.hosts[3].config.DataDir + ".copy" // n4 without the entries about the removals
+		c.check(os.CopyFS(stale, os.DirFS(c.hosts[3].config.DataDir)))
+		c.check(c.node(0).RemoveMember(context.Background(), "n5"))
+		c.check(c.node(0).RemoveMember(context.Background(), "n4"))
+		c.mustWrite(time.Second, "after the removals")
+		c.kill(3)
+		c.swapDir(3, stale)
+		c.restoreOnTrial(4, saved)
+		c.separate(3, 0, 1)
+		c.start(3)
+		c.awaitFence(3)
+		c.heal()
+		c.start(2)
+		c.awaitReady(5*time.Second, 0, 1, 2)
+		time.Sleep(5 * time.Second)
+		for _, i := range []int{0, 1, 2} {
+			if c.isFenced(i) {
+				c.t.Errorf("%s is fenced: %s", name(i), c.node(i).Report().Reason)
+			}
+		}
+	})
+}

@@ -1,0 +1,19 @@
+// Package sim runs clusters in virtual time (testing/synctest). It has only tests.
+//
+// Each node is a whole engine, with hashicorp/raft, TLS and real files. The network is in memory
+// (network_test.go). It has delay, bandwidth and cuts, and a queue that stands for a slow processor.
+// Disks can be slow or hang. Computing takes no virtual time, so the load of the machine does not
+// move the results, and a scenario can assert milliseconds.
+//
+// Scenarios state one promise each. Random schedules (schedule_test.go) mix the faults, and check
+// what clients have seen. "make sim MINUTES=10" runs more of them than "make test" does.
+//
+// It is virtual time, not determinism: a seed repeats the faults, but not the order of goroutines.
+// So a test that fails prints its faults, and the logs of the nodes.
+//
+// The simulator has no SIGSTOP, no kernel and no balancer, and it delays only the writes of the log,
+// the term and the vote. Tests with real processes cover the rest.
+//
+// Virtual time stands still while a goroutine waits for a sync.Mutex. If a test hangs, the dump of
+// its goroutines names the mutex whose holder waits for a timer. Make that one a clock.Mutex.
+package sim

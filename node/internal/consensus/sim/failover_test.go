@@ -1,0 +1,137 @@
+package sim
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+)
+
+// lan is a network within a data centre.
+var lan = conditions{roundTrip: 200 * time.Microsecond}
+
+// When all is fast, a killed leader stalls a write for at most 100 ms.
+func TestKilledLeaderStallsBriefly(t *testing.T) {
+	t.Parallel()
+	for seed, nodes := range []int{3, 3, 5, 5} {
+		run(t, fmt.Sprintf("nodes=%d,seed=%d", nodes, seed), setup{nodes: nodes, seed: uint64(seed), slow: lan}, func(c *cluster) {
+			var longest time.Duration
+			for range 10 {
+				c.slowDisks(c.between(ms/10, 3*ms), c.founders()...)
+				leader := c.leader()
+				interrupted := c.writeInBackground(leader)
+				time.Sleep(c.between(0, 3*ms))
+				c.kill(leader)
+				longest = max(longest, c.mustWrite(100*ms, "after the kill"))
+				<-interrupted
+				c.start(leader)
+				time.Sleep(c.between(600*ms, 800*ms))
+			}
+			c.t.Log("the longest stall:", longest)
+		})
+	}
+}
+
+// A leader whose host dies is replaced after the heartbeat timeout.
+func TestDeadHostStallsForASecond(t *testing.T) {
+	t.Parallel()
+	for _, nodes := range []int{3, 5} {
+		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes, slow: lan}, func(c *cluster) {
+			c.killHost(c.leader())
+			c.mustWrite(1300*ms, "after the death of the leader's host")
+		})
+	}
+}
+
+// The leader is back before its followers have asked why its connections ended. They find another
+// process at its port, and so they know that it has crashed.
+func TestLeaderRestartsAtOnce(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
+		leader := c.leader()
+		term := c.term()
+		c.kill(leader)
+		c.start(leader)
+		c.mustWrite(400*ms, "after the restart")
+		if !strings.Contains(c.logs.String(), "the leader has restarted") {
+			c.t.Error("no follower has logged that the leader has restarted")
+		}
+		if now := c.term(); now != term+1 {
+			c.t.Errorf("term = %d, want %d", now, term+1)
+		}
+	})
+}
+
+// A majority that is back takes a write at once, however long it was away.
+func TestMajorityReturns(t *testing.T) {
+	t.Parallel()
+	for _, away := range []time.Duration{700 * ms, 3 * time.Second, 7 * time.Second, 25 * time.Second} {
+		run(t, fmt.Sprint("processes/away=", away), setup{slow: lan}, func(c *cluster) {
+			down := c.followers()
+			c.kill(down...)
+			time.Sleep(away)
+			c.start(down[0])
+			c.mustWrite(500*ms, "after the return")
+		})
+		run(t, fmt.Sprint("hosts/away=", away), setup{slow: lan}, func(c *cluster) {
+			down := c.followers()
+			c.killHost(down[0])
+			c.killHost(down[1])
+			time.Sleep(away)
+			c.heal()
+			c.start(down[0])
+			c.mustWrite(500*ms, "after the return")
+		})
+		run(t, fmt.Sprint("network/away=", away), setup{slow: lan}, func(c *cluster) {
+			for _, i := range c.founders() {
+				c.separate(i, c.founders()...)
+			}
+			time.Sleep(away)
+			c.heal()
+			c.t.Log(c.mustWrite(2*time.Second, "after the return"))
+		})
+	}
+}
+
+// A firewall forgets all connections, and drops their packets. Each node has several spare ones, and
+// must not wait for a timeout of each.
+func TestForgottenConnections(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: lan}, func(c *cluster) {
+		for _, i := range c.founders() {
+			c.forget(i)
+		}
+		c.t.Log(c.mustWrite(5*time.Second, "after the connections were forgotten"))
+		c.awaitReady(15*time.Second, c.founders()...)
+	})
+}
+
+// Of five nodes, each reaches only one, the hub. If another voter ranks first, the hub waits for
+// raft's own timeouts.
+func TestStar(t *testing.T) {
+	t.Parallel()
+	for hub := range 4 {
+		run(t, fmt.Sprint("hub=", hub), setup{nodes: 5}, func(c *cluster) {
+			spokes := without(c.founders(), c.followers()[hub])
+			for _, i := range spokes {
+				c.separate(i, spokes...)
+			}
+			c.t.Log(c.mustWrite(15*time.Second, "in the star"))
+		})
+	}
+}
+
+// A leader does not wait for a follower whose disk hangs when it stops.
+func TestStopBesideAHungFollower(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		c.hosts[c.followers()[0]].isHung.Store(true)
+		c.put(leader, "a", nil)
+		began := time.Now()
+		c.check(c.stop(leader))
+		if took := time.Since(began); took > 4*time.Second {
+			c.t.Errorf("the stop took %v, want at most 4s", took)
+		}
+	})
+}

@@ -1,0 +1,244 @@
+package sim
+
+import (
+	"context"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+)
+
+// conditions describe how slow the network and the processor are. The zero value is a fast network.
+type conditions struct {
+	roundTrip time.Duration
+	mbit      float64 // Mbit/s that each host can send; 0: no limit
+	// work is the time that the only processor needs for a message. A new connection takes as much
+	// as connectionWork messages.
+	work time.Duration
+}
+
+const connectionWork = 20
+
+// route is the direction from one host to another. Hosts are numbered from 0.
+type route struct{ from, to int }
+
+// network is TCP in memory. One mutex guards it and all its connections.
+type network struct {
+	mu sync.Mutex
+	conditions
+	random    *rand.Rand
+	listeners map[string]*listener // by address
+	conns     []*conn
+	isCut     map[route]bool    // packets are dropped
+	sendsTill map[int]time.Time // when each host has sent its queue of long messages
+	busyTill  time.Time         // when the processor has done its queue
+	dials     int               // connections that were opened
+	bytes     int               // that were sent
+}
+
+func newNetwork(seed uint64) *network {
+	return &network{
+		random:    rand.New(rand.NewPCG(seed, 1)),
+		listeners: make(map[string]*listener),
+		isCut:     make(map[route]bool),
+		sendsTill: make(map[int]time.Time),
+	}
+}
+
+func (n *network) set(c conditions) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.conditions = c
+}
+
+// cut drops the packets from one host to others.
+func (n *network) cut(from int, to ...int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, host := range to {
+		n.isCut[route{from, host}] = true
+	}
+}
+
+// separate drops the packets between one host and others, in both directions.
+func (n *network) separate(host int, others ...int) {
+	for _, other := range others {
+		n.cut(host, other)
+		n.cut(other, host)
+	}
+}
+
+// heal ends all cuts.
+func (n *network) heal() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	clear(n.isCut)
+}
+
+// reset closes all connections of a host, as a firewall may do.
+func (n *network) reset(host int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, c := range n.conns {
+		if c.route.from == host || c.route.to == host {
+			c.incoming = []segment{{}}
+			c.wake()
+		}
+	}
+}
+
+// forget drops all further packets of the open connections of a host, as a firewall does that has
+// lost its table. New connections work.
+func (n *network) forget(host int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, c := range n.conns {
+		if c.route.from == host || c.route.to == host {
+			c.isForgotten = true
+		}
+	}
+}
+
+// traffic returns the connections that were opened and the bytes that were sent since the last call.
+func (n *network) traffic() (dials, bytes int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	dials = n.dials
+	bytes = n.bytes
+	n.dials = 0
+	n.bytes = 0
+	return dials, bytes
+}
+
+// travelTime returns how long a packet takes. The caller holds the lock.
+func (n *network) travelTime() time.Duration {
+	jitter := n.roundTrip/50 + 100*time.Microsecond
+	return n.roundTrip/2 + 1 + time.Duration(n.random.Int64N(int64(jitter)))
+}
+
+// compute returns when the processor has done the work of so many messages. The caller holds the
+// lock.
+func (n *network) compute(messages int) time.Time {
+	n.busyTill = clock.Later(n.busyTill, time.Now()).Add(time.Duration(messages) * n.work)
+	return n.busyTill
+}
+
+// process is the view that one run of a node has of the network. It implements peer.Network.
+type process struct {
+	net     *network
+	host    int
+	isEnded bool // guarded by net.mu
+}
+
+// end closes all sockets of the process at once. If the host dies, the other ends are not told.
+func (p *process) end(hostDies bool) {
+	n := p.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	p.isEnded = true
+	for addr, l := range n.listeners {
+		if l.owner == p {
+			delete(n.listeners, addr)
+		}
+	}
+	for _, c := range n.conns {
+		if c.owner == p {
+			c.closeLocked(!hostDies)
+		}
+	}
+}
+
+func (p *process) hasEnded() bool {
+	p.net.mu.Lock()
+	defer p.net.mu.Unlock()
+	return p.isEnded
+}
+
+func (p *process) Listen(addr string) (net.Listener, error) {
+	l := &listener{owner: p, addr: address(addr), queue: make(chan *conn, 4096), closed: make(chan struct{})}
+	p.net.mu.Lock()
+	defer p.net.mu.Unlock()
+	p.net.listeners[addr] = l
+	return l, nil
+}
+
+// redialPause is how often healthcheck.Dial sends another SYN.
+const redialPause = 100 * time.Millisecond
+
+func (p *process) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	way := route{p.host, hostOf(addr)}
+	for {
+		wait, isOpen := p.sendSYN(way)
+		if !clock.Sleep(ctx, wait) {
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: context.Cause(ctx)}
+		}
+		if isOpen {
+			return p.connect(way, addr)
+		}
+	}
+}
+
+// sendSYN reports whether a SYN gets a response, and returns how long to wait for it.
+func (p *process) sendSYN(way route) (wait time.Duration, isOpen bool) {
+	n := p.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if p.isEnded || n.isCut[way] || n.isCut[route{way.to, way.from}] {
+		return redialPause, false
+	}
+	return n.travelTime() + n.travelTime(), true
+}
+
+func (p *process) connect(way route, addr string) (net.Conn, error) {
+	n := p.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	l := n.listeners[addr]
+	if l == nil || p.isEnded {
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+	}
+	n.dials++
+	n.compute(connectionWork)
+	ours := newConn(p, way)
+	theirs := newConn(l.owner, route{way.to, way.from})
+	ours.other = theirs
+	theirs.other = ours
+	n.conns = slices.DeleteFunc(n.conns, func(c *conn) bool { return c.isClosed })
+	n.conns = append(n.conns, ours, theirs)
+	l.queue <- theirs
+	return ours, nil
+}
+
+type listener struct {
+	owner  *process
+	addr   address
+	queue  chan *conn
+	closed chan struct{}
+	once   sync.Once
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.queue:
+		return c, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *listener) Close() error {
+	l.once.Do(func() { close(l.closed) })
+	n := l.owner.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.listeners[string(l.addr)] == l {
+		delete(n.listeners, string(l.addr))
+	}
+	return nil
+}
+
+func (l *listener) Addr() net.Addr { return l.addr }

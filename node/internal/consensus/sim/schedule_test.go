@@ -1,0 +1,340 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// A schedule has three parts, during which clients read and write.
+//
+//  1. The members change, or a node meets an older copy of its directory.
+//  2. Faults follow each other, while disks, network or processor may be slow. Then the faults end,
+//     but the slowness stays, and a minority may stay down. Writes must go on.
+//  3. All is repaired. All nodes must reach the same state, and the history must be linearizable.
+
+const faultsPerSchedule = 10
+
+// fault is something that may happen to a cluster at any moment. victim is a running member.
+type fault struct {
+	name   string
+	strike func(s *schedule, victim int)
+}
+
+var faults = []fault{
+	{"kill", func(s *schedule, victim int) { s.kill(victim) }},
+	{"kill all", func(s *schedule, _ int) { s.kill(s.running()...) }},
+	{"restart at once", func(s *schedule, victim int) {
+		s.kill(victim)
+		s.start(victim)
+	}},
+	{"stop", func(s *schedule, victim int) { _ = s.stop(victim) }}, // fails if its disk hangs
+	{"dead host", func(s *schedule, victim int) { s.killHost(victim) }},
+	{"cut off", func(s *schedule, victim int) { s.separate(victim, s.members...) }},
+	{"cut one link", func(s *schedule, victim int) { s.separate(victim, s.pick(without(s.members, victim))) }},
+	{"cut one way", func(s *schedule, victim int) { s.cut(victim, s.members...) }},
+	{"reset connections", func(s *schedule, victim int) { s.reset(victim) }},
+	{"forget connections", func(s *schedule, victim int) { s.forget(victim) }},
+	{"hung disk", func(s *schedule, victim int) { s.hosts[victim].isHung.Store(true) }},
+	{"transfer", func(s *schedule, victim int) {
+		n := s.node(victim)
+		s.background.Go(func() { _ = n.TransferLeadership(s.ctx, "") })
+	}},
+}
+
+// changes need a healthy cluster.
+var changes = []fault{
+	{"no change of members", func(*schedule, int) {}},
+	{"grow", func(s *schedule, _ int) {
+		s.start(s.newcomer())
+		s.awaitReady(slowLimit, s.newcomer())
+		s.members = append(s.members, s.newcomer())
+	}},
+	{"grow and remove", func(s *schedule, victim int) {
+		s.start(s.newcomer())
+		s.awaitReady(slowLimit, s.newcomer())
+		s.check(s.node(s.newcomer()).RemoveMember(s.ctx, name(victim)))
+		s.kill(victim)
+		s.members = append(without(s.members, victim), s.newcomer())
+	}},
+	{"emptied directory", func(s *schedule, victim int) {
+		s.kill(victim)
+		s.empty(victim)
+		s.start(victim)
+		s.awaitReady(slowLimit, victim)
+	}},
+	{"older copy", func(s *schedule, victim int) {
+		s.kill(victim)
+		older := s.copyDir(victim)
+		s.start(victim)
+		s.awaitReady(slowLimit, victim)
+		s.kill(victim)
+		s.swapDir(victim, older)
+		s.start(victim)
+		s.await(slowLimit, "the older copy to be refused", func() bool { return errors.Is(s.node(victim).Err(), peer.ErrOlderCopy) })
+		s.kill(victim)
+		s.swapDir(victim, older)
+		s.start(victim)
+	}},
+}
+
+// copyDir copies the data directory of a host on which no node runs, and returns the copy's path.
+func (c *cluster) copyDir(host int) string {
+	copied := c.dataDir(host) + ".copy"
+	c.check(os.CopyFS(copied, os.DirFS(c.dataDir(host))))
+	return copied
+}
+
+// swapDir exchanges the data directory of a host for another directory.
+func (c *cluster) swapDir(host int, other string) {
+	c.note("exchange the directory of %s", name(host))
+	dir := c.dataDir(host)
+	c.check(os.Rename(dir, dir+".tmp"))
+	c.check(os.Rename(other, dir))
+	c.check(os.Rename(dir+".tmp", other))
+}
+
+// schedule is one random run.
+type schedule struct {
+	*cluster
+	covered    *coverage
+	members    []int
+	ctx        context.Context // ends with the clients
+	background sync.WaitGroup
+}
+
+func TestRandomSchedules(t *testing.T) {
+	t.Parallel()
+	covered := &coverage{counts: make(map[string]int)}
+	t.Cleanup(func() { t.Log("covered:\n" + covered.String()) })
+	end := time.Now().Add(time.Duration(*minutes * float64(time.Minute)))
+	var started atomic.Uint64
+	for worker := range runtime.GOMAXPROCS(0) {
+		t.Run(fmt.Sprint("worker=", worker), func(t *testing.T) {
+			t.Parallel()
+			for {
+				number := started.Add(1) - 1
+				if number >= uint64(*schedules) && time.Now().After(end) {
+					return
+				}
+				seed := *firstSeed + number
+				t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runSchedule(t, seed, covered) })
+			}
+		})
+	}
+}
+
+func runSchedule(t *testing.T, seed uint64, covered *coverage) {
+	shape := setup{nodes: 3 + 2*int(seed/2%2), seed: seed, tls: seed%7 == 0, slow: lan, tune: snapshotsOften}
+	simulate(t, shape, func(c *cluster) {
+		began := time.Now()
+		ctx, endClients := context.WithCancel(context.Background())
+		s := &schedule{cluster: c, covered: covered, members: c.founders(), ctx: ctx}
+		defer s.background.Wait()
+		defer endClients()
+		seen := newHistory()
+		for id := range clients {
+			random := rand.New(rand.NewPCG(seed, uint64(3+id)))
+			s.background.Go(func() { seen.runClient(ctx, c, id, random) })
+		}
+		s.background.Go(s.watchPrimaries)
+
+		s.strikeOneOf(changes)
+		s.becomeSlow()
+		for range faultsPerSchedule {
+			s.strikeOneOf(faults)
+			time.Sleep(s.between(0, 2*time.Second))
+			s.repairSome()
+		}
+		s.leaveAMajority()
+		for range 3 {
+			covered.noteWait(s.mustWrite(slowLimit, "after the faults, while it stays slow"))
+		}
+		s.repairAll()
+		endClients()
+		s.background.Wait()
+		s.checkEnd(seen)
+
+		covered.add("schedules", 1)
+		covered.add(fmt.Sprintf("schedules with %d nodes", shape.nodes), 1)
+		covered.add(fmt.Sprint("schedules with the log store ", c.hosts[0].config.LogStore), 1)
+		covered.add("operations checked", seen.check(c.t))
+		covered.add("writes with an unknown outcome", seen.unknowns)
+		dials, _ := c.traffic()
+		c.note("%d connections were opened", dials)
+		covered.add("connections opened", dials)
+		covered.add("terms", int(c.term()))
+		covered.add("snapshots installed", strings.Count(c.logs.String(), "Installed remote snapshot"))
+		covered.add("virtual seconds", int(time.Since(began).Seconds()))
+	})
+	if t.Failed() {
+		t.Logf("to repeat these faults: make sim SEED=%d SCHEDULES=1", seed)
+	}
+}
+
+// snapshotsOften makes a node that was down for some seconds need a snapshot.
+func snapshotsOften(cfg *engine.Config) {
+	cfg.SnapshotInterval = time.Second
+	cfg.SnapshotThreshold = 10
+	cfg.TrailingLogs = 10
+}
+
+// strikeOneOf causes a random fault. Every second victim is the leader.
+func (s *schedule) strikeOneOf(choices []fault) {
+	f := choices[s.random.IntN(len(choices))]
+	victim := s.pick(s.members)
+	prefersLeader := s.random.IntN(2) == 0
+	if leader := s.leader(); prefersLeader && leader >= 0 {
+		victim = leader
+	}
+	if s.node(victim) == nil {
+		s.start(victim)
+	}
+	s.note("fault: %s, at %s", f.name, name(victim))
+	s.covered.add("fault: "+f.name, 1)
+	f.strike(s, victim)
+}
+
+// becomeSlow makes each of disks, round trips, bandwidth and processor slow in every third schedule.
+func (s *schedule) becomeSlow() {
+	isSlow := func(what string) bool {
+		if s.random.IntN(3) > 0 {
+			return false
+		}
+		s.covered.add("slow: "+what, 1)
+		return true
+	}
+	slow := lan
+	if isSlow("round trips") {
+		slow.roundTrip = s.between(0, 600*ms)
+	}
+	if isSlow("bandwidth") {
+		slow.mbit = 1 + 9*s.random.Float64()
+	}
+	if isSlow("processor") {
+		slow.work = s.between(0, 40*ms/time.Duration(len(s.members)*len(s.members)))
+	}
+	s.set(slow)
+	s.note("the network and the processor: %+v", slow)
+	longest := 3 * ms
+	if isSlow("disks") {
+		longest = 2 * time.Second
+	}
+	for _, i := range s.members {
+		fsync := s.between(0, longest)
+		s.note("each fsync of %s takes %v", name(i), fsync)
+		s.slowDisks(fsync, i)
+	}
+}
+
+// repairSome ends faults at random, so that the cluster is neither healthy nor down most of the time.
+func (s *schedule) repairSome() {
+	if s.random.IntN(2) == 0 {
+		s.endCutsAndHangs()
+	}
+	for _, i := range s.members {
+		if isRestarted := s.random.IntN(2) == 0; isRestarted && s.node(i) == nil {
+			s.start(i)
+		}
+	}
+}
+
+func (s *schedule) endCutsAndHangs() {
+	s.note("cuts and hangs end")
+	s.heal()
+	for _, h := range s.hosts {
+		h.isHung.Store(false)
+	}
+}
+
+// leaveAMajority ends all cuts and hangs, and starts nodes until a majority runs.
+func (s *schedule) leaveAMajority() {
+	s.endCutsAndHangs()
+	down := without(s.members, s.running()...)
+	s.start(down[min(len(down), (len(s.members)-1)/2):]...)
+}
+
+func (s *schedule) repairAll() {
+	s.note("all is fast again")
+	s.set(lan)
+	s.slowDisks(0, s.members...)
+	s.start(without(s.members, s.running()...)...)
+	s.awaitReady(slowLimit, s.members...)
+}
+
+// watchPrimaries fails the test if two nodes are primary at once.
+func (s *schedule) watchPrimaries() {
+	for clock.Sleep(s.ctx, 100*ms) {
+		var primaries []string
+		for i := range s.hosts {
+			if n := s.node(i); n != nil && n.Report().Primary {
+				primaries = append(primaries, name(i))
+			}
+		}
+		if len(primaries) > 1 {
+			s.note("two primaries")
+			s.t.Errorf("%v are primary at once", primaries)
+			return
+		}
+	}
+}
+
+// checkEnd reads each key once more, and checks that all nodes run and have the same state.
+func (s *schedule) checkEnd(seen *history) {
+	for _, key := range slices.Collect(maps.Keys(seen.byKey)) {
+		s.await(slowLimit, "a last read of "+key, func() bool {
+			return seen.readKey(context.Background(), s.node(s.members[0]), key) == nil
+		})
+	}
+	s.await(slowLimit, "the same state on all nodes", func() bool {
+		hashes := make(map[string]bool)
+		for _, i := range s.members {
+			s.check(s.node(i).Err())
+			hash, _ := s.node(i).StateHash()
+			hashes[hash] = true
+		}
+		return len(hashes) == 1
+	})
+}
+
+// coverage counts what the schedules have done.
+type coverage struct {
+	mu          sync.Mutex
+	counts      map[string]int
+	longestWait time.Duration
+}
+
+func (c *coverage) add(what string, n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.counts[what] += n
+}
+
+func (c *coverage) noteWait(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.longestWait = max(c.longestWait, d)
+}
+
+func (c *coverage) String() string {
+	var text strings.Builder
+	for _, what := range slices.Sorted(maps.Keys(c.counts)) {
+		fmt.Fprintf(&text, "%9d %s\n", c.counts[what], what)
+	}
+	fmt.Fprintf(&text, "the longest wait for a write after the faults: %v", c.longestWait.Round(ms))
+	return text.String()
+}

@@ -1,0 +1,298 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// A majority that runs and can communicate takes writes, however slow it is. The scenarios sweep one
+// kind of slowness each, which lasts until their end.
+
+// keepsWriting checks that writes go on, and that the cluster settles on one leader.
+func (c *cluster) keepsWriting() {
+	c.t.Helper()
+	c.mustWrite(slowLimit, "while it stays slow")
+	term := c.term()
+	for range 3 {
+		time.Sleep(2 * time.Second)
+		c.mustWrite(slowLimit, "while it stays slow")
+	}
+	if now := c.term(); now != term {
+		c.t.Errorf("the term rose from %d to %d without a further fault", term, now)
+	}
+}
+
+func (c *cluster) restartAll(slow conditions) {
+	c.kill(c.founders()...)
+	c.set(slow)
+	c.start(c.founders()...)
+}
+
+func TestSlowDisksElect(t *testing.T) {
+	t.Parallel()
+	for i, s := range []struct {
+		nodes        int
+		fsync, limit time.Duration
+	}{
+		{3, 300 * ms, 4 * time.Second},
+		{3, 600 * ms, 7 * time.Second},
+		{3, 1200 * ms, 20 * time.Second},
+		{3, 2000 * ms, slowLimit},
+		{5, 600 * ms, 7 * time.Second},
+		{5, 1200 * ms, 20 * time.Second},
+		{5, 2000 * ms, slowLimit},
+	} {
+		run(t, fmt.Sprintf("nodes=%d,fsync=%v", s.nodes, s.fsync), setup{nodes: s.nodes, seed: uint64(i)}, func(c *cluster) {
+			c.slowDisks(s.fsync, c.founders()...)
+			c.kill(c.leader())
+			c.t.Log(c.mustWrite(s.limit, "after the kill"))
+			c.keepsWriting()
+		})
+	}
+}
+
+// The candidate needs the vote of the only slow disk, or the only slow disk is the candidate's.
+func TestOneSlowDiskElects(t *testing.T) {
+	t.Parallel()
+	for slow := range 2 {
+		run(t, fmt.Sprint("follower=", slow), setup{}, func(c *cluster) {
+			c.slowDisks(2*time.Second, c.followers()[slow])
+			c.kill(c.leader())
+			c.t.Log(c.mustWrite(20*time.Second, "after the kill"))
+			c.keepsWriting()
+		})
+	}
+}
+
+// All disks become slow while the leader runs. It may give way once, but then a leader stays.
+func TestSlowDisksKeepALeader(t *testing.T) {
+	t.Parallel()
+	for _, fsync := range []time.Duration{900 * ms, 1500 * ms, 2 * time.Second} {
+		run(t, fmt.Sprint("fsync=", fsync), setup{}, func(c *cluster) {
+			c.slowDisks(fsync, c.founders()...)
+			c.mustWrite(slowLimit, "on slow disks")
+			time.Sleep(10 * time.Second)
+			c.keepsWriting()
+		})
+	}
+}
+
+// Many clients write all the time, so that each write waits behind others. None waits so long that
+// its outcome is unknown.
+func TestSlowDisksUnderLoad(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.slowDisks(2*time.Second, c.founders()...)
+		c.set(conditions{roundTrip: 600 * ms})
+		for range 2 {
+			c.mustWrite(slowLimit, "on slow disks")
+		}
+		var clients sync.WaitGroup
+		var longest atomic.Int64
+		for i := range 100 {
+			clients.Go(func() {
+				began := time.Now()
+				if _, err := c.node(i%3).Do(context.Background(), engine.Write{Key: []byte("k")}); err != nil {
+					c.t.Errorf("write %d at %s: %v", i, name(i%3), err)
+				}
+				longest.Store(max(longest.Load(), int64(time.Since(began))))
+			})
+			time.Sleep(200 * ms)
+		}
+		clients.Wait()
+		c.t.Log("the longest write:", time.Duration(longest.Load()))
+	})
+}
+
+// A node that loads its log gets few handshakes meanwhile.
+func TestSlowStartCausesFewHandshakes(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		follower := c.followers()[0]
+		c.kill(follower)
+		c.slowDisks(5*time.Second, follower)
+		c.traffic()
+		c.start(follower)
+		if dials, _ := c.traffic(); dials > 30 {
+			c.t.Errorf("the nodes opened %d connections during the start, want at most 30", dials)
+		}
+	})
+}
+
+// After a slow period, a leader whose disk hangs is replaced as soon as before.
+func TestHungDiskAfterSlowPeriod(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.slowDisks(2*time.Second, c.founders()...)
+		for range 3 {
+			c.mustWrite(slowLimit, "on slow disks")
+		}
+		c.slowDisks(0, c.founders()...)
+		time.Sleep(10 * time.Second)
+		for range 3 {
+			c.mustWrite(time.Second, "on fast disks")
+		}
+		c.hosts[c.leader()].isHung.Store(true)
+		c.mustWrite(2500*ms, "after the leader's disk began to hang")
+	})
+}
+
+// Only the leader's disk becomes slow, step by step. Another node would be faster, so it takes over.
+func TestLeaderWithTheOnlySlowDiskGivesWay(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		for _, fsync := range []time.Duration{900 * ms, 1600 * ms, 3 * time.Second, 3 * time.Second} {
+			c.slowDisks(fsync, leader)
+			c.mustWrite(slowLimit, "beside one slow disk")
+		}
+		c.mustWrite(100*ms, "although a majority has fast disks")
+	})
+}
+
+func TestSlowNetwork(t *testing.T) {
+	t.Parallel()
+	for i, s := range []struct {
+		nodes            int
+		roundTrip, limit time.Duration
+	}{
+		{3, 200 * ms, 10 * time.Second},
+		{3, 400 * ms, 10 * time.Second},
+		{3, 600 * ms, slowLimit},
+		{5, 600 * ms, slowLimit},
+	} {
+		slow := conditions{roundTrip: s.roundTrip}
+		name := fmt.Sprintf("nodes=%d,rtt=%v", s.nodes, s.roundTrip)
+		run(t, name+"/all restart", setup{nodes: s.nodes, seed: uint64(i), tls: true}, func(c *cluster) {
+			c.restartAll(slow)
+			c.t.Log(c.mustWrite(s.limit, "after the restart"))
+			c.keepsWriting()
+		})
+		run(t, name+"/first start and kill", setup{nodes: s.nodes, seed: uint64(i), tls: true, slow: slow}, func(c *cluster) {
+			time.Sleep(15 * time.Second) // for the watches and the spare connections
+			c.kill(c.leader())
+			c.t.Log(c.mustWrite(14*s.roundTrip, "after the kill"))
+			if !strings.Contains(c.logs.String(), "leader suspected to have crashed") {
+				c.t.Error("no follower had a watch on the leader")
+			}
+			c.keepsWriting()
+		})
+	}
+}
+
+// A node joins, and another one is replaced, over round trips of 600 ms.
+func TestMembersChangeOnASlowNetwork(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{tls: true}, func(c *cluster) {
+		c.set(conditions{roundTrip: 600 * ms})
+		c.start(c.newcomer())
+		c.awaitReady(time.Minute, c.newcomer())
+		emptied := c.followers()[0]
+		c.kill(emptied)
+		c.empty(emptied)
+		c.start(emptied)
+		c.awaitReady(time.Minute, emptied)
+	})
+}
+
+// All nodes share a processor that is fast enough while there is a leader. The network fails for
+// four seconds, or all nodes restart.
+func TestSlowProcessor(t *testing.T) {
+	t.Parallel()
+	for _, s := range []struct {
+		nodes int
+		work  time.Duration
+	}{{3, 8 * ms}, {5, 3 * ms}} {
+		slow := conditions{work: s.work}
+		name := fmt.Sprintf("nodes=%d,work=%v", s.nodes, s.work)
+		run(t, name+"/cut", setup{nodes: s.nodes, tls: true}, func(c *cluster) {
+			c.set(slow)
+			time.Sleep(5 * time.Second)
+			for _, i := range c.founders() {
+				c.separate(i, c.founders()...)
+			}
+			time.Sleep(4 * time.Second)
+			c.heal()
+			c.traffic()
+			took := c.mustWrite(25*time.Second, "after the cut")
+			dials, _ := c.traffic()
+			c.t.Log(took, dials)
+			if limit := 5 * s.nodes * s.nodes; dials > limit {
+				c.t.Errorf("the nodes opened %d connections, want at most %d", dials, limit)
+			}
+		})
+		run(t, name+"/all restart", setup{nodes: s.nodes, tls: true}, func(c *cluster) {
+			c.restartAll(slow)
+			c.t.Log(c.mustWrite(slowLimit, "after the restart"))
+		})
+	}
+}
+
+// fallBehind kills a follower, and writes so many bytes in values of 100 kB. It returns its host.
+func (c *cluster) fallBehind(bytes int) int {
+	leader := c.leader()
+	behind := c.followers()[0]
+	c.kill(behind)
+	for i := range bytes / 100_000 {
+		c.put(leader, fmt.Sprint("big", i), make([]byte, 100_000))
+	}
+	return behind
+}
+
+// A follower must catch up over a thin link, because the other one fails. No byte is sent twice.
+func TestThinLink(t *testing.T) {
+	t.Parallel()
+	const missing = 5_000_000
+	for _, mbit := range []float64{1, 8} {
+		for kind, tune := range map[string]func(*engine.Config){"log": nil, "snapshot": snapshotsOften} {
+			run(t, fmt.Sprintf("mbit=%v/%s", mbit, kind), setup{tune: tune}, func(c *cluster) {
+				other := c.followers()[1]
+				behind := c.fallBehind(missing)
+				time.Sleep(3 * time.Second)
+				c.set(conditions{roundTrip: 10 * ms, mbit: mbit})
+				c.traffic()
+				c.start(behind)
+				time.Sleep(time.Second)
+				c.kill(other)
+				needed := time.Duration(8*missing/mbit) * time.Microsecond
+				took := c.mustWrite(needed*11/10+3*time.Second, "over the thin link")
+				_, sent := c.traffic()
+				c.t.Log(took, sent)
+				if sent > missing*12/10 {
+					c.t.Errorf("%d bytes were sent for %d missing ones", sent, missing)
+				}
+			})
+		}
+	}
+}
+
+// A follower forwards a value that its link needs four seconds for.
+func TestThinLinkForwardsALargeValue(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 2}, func(c *cluster) {
+		c.set(conditions{mbit: 1})
+		c.put(c.followers()[0], "big", make([]byte, 500_000))
+	})
+}
+
+// Everything is slow at once.
+func TestEverythingIsSlow(t *testing.T) {
+	t.Parallel()
+	slow := conditions{roundTrip: 600 * ms, mbit: 1, work: ms}
+	for _, nodes := range []int{3, 5} {
+		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes, tls: true}, func(c *cluster) {
+			c.set(slow)
+			c.slowDisks(2*time.Second, c.founders()...)
+			c.kill(c.leader())
+			c.t.Log(c.mustWrite(slowLimit, "after the kill"))
+			c.mustWrite(slowLimit, "while it stays slow")
+		})
+	}
+}
