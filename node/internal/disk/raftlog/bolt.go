@@ -3,7 +3,6 @@ package raftlog
 import (
 	"errors"
 	"fmt"
-	"iter"
 	"os"
 	"time"
 
@@ -36,21 +35,9 @@ func openBolt(path string, joined bool, _ hclog.Logger) (backend, error) {
 	return boltLog{b}, nil
 }
 
-// prepareBolt verifies an existing file, and ensures that bbolt reads only what is on disk.
-//
-// raft acknowledges the entries that it finds in the log without storing them again. But the last
-// transaction may be only in the page cache: the node was killed before its fsync, or the fsync
-// failed. It has then written a meta page, or pages that are still unused.
+// prepareBolt verifies an existing file, and compacts it if necessary.
 func prepareBolt(path string, joined bool) error {
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close() // nothing is written to f
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	if err := disk.DropCache(f, 0, disk.CacheUnitBytes); err != nil {
+	if err := syncBolt(path); err != nil {
 		return err
 	}
 	pages, err := checkBolt(path, !joined, "conf", "logs")
@@ -60,15 +47,22 @@ func prepareBolt(path string, joined bool) error {
 	if err != nil {
 		return err
 	}
-	for offset, length := range pages.unused() {
-		if err := disk.DropCache(f, offset, length); err != nil {
-			return err
-		}
-	}
-	if err := disk.DropCache(f, int64(len(pages.used))*int64(pages.pageBytes), 0); err != nil {
+	return pages.compactIfLarge(path)
+}
+
+// syncBolt ensures that the meta pages are read as they are on disk. The last one may be only in the
+// page cache: the node was killed before its fsync, or the fsync failed. The next transaction would
+// then overwrite pages that the state on disk still uses.
+func syncBolt(path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
 		return err
 	}
-	return pages.compactIfLarge(f)
+	defer f.Close() // nothing is written to f
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	return disk.DropCache(f, 0, disk.CacheUnitBytes)
 }
 
 // compactedSuffix is appended to the name of a bbolt file while its compacted copy is being written.
@@ -83,11 +77,10 @@ func boltOptions() *bbolt.Options {
 	}
 }
 
-// compactIfLarge replaces the bbolt file f by a copy without unused pages, if these take more
+// compactIfLarge replaces the bbolt file at path by a copy without unused pages, if these take more
 // space than the disk has free. bbolt reuses such pages but never shrinks its file, and snapshots
 // need space too.
-func (p *boltPages) compactIfLarge(f *os.File) error {
-	path := f.Name()
+func (p *boltPages) compactIfLarge(path string) error {
 	next := path + compactedSuffix
 	if err := os.RemoveAll(next); err != nil { // left behind by an interrupted start
 		return err
@@ -96,10 +89,8 @@ func (p *boltPages) compactIfLarge(f *os.File) error {
 	if unusedBytes <= disk.Free(path) {
 		return nil
 	}
-	for offset, length := range p.unused() { // makes room for the copy
-		if disk.PunchHole(f, offset, length) != nil {
-			break // the file system does not support holes
-		}
+	if err := p.punchHoles(path); err != nil {
+		return err
 	}
 	if p.usedBytes+p.usedBytes/4 >= disk.Free(path) { // the copy would not fit
 		return nil
@@ -110,21 +101,28 @@ func (p *boltPages) compactIfLarge(f *os.File) error {
 	return durable.Rename(next, path)
 }
 
-// unused returns the offset and the length in bytes of each run of unused pages.
-func (p *boltPages) unused() iter.Seq2[int64, int64] {
-	return func(yield func(offset, length int64) bool) {
-		pageBytes := int64(p.pageBytes)
-		for from := 2; from < len(p.used); from++ { // pages 0 and 1 are the meta pages
-			to := from
-			for to < len(p.used) && !p.used[to] {
-				to++
-			}
-			if to > from && !yield(int64(from)*pageBytes, int64(to-from)*pageBytes) {
-				return
-			}
-			from = to
-		}
+// punchHoles returns the disk space of unused pages to the file system, which makes room for the
+// copy. It has no effect if the file system does not support holes.
+func (p *boltPages) punchHoles(path string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
 	}
+	pageBytes := int64(p.pageBytes)
+	for from := 2; from < len(p.used); from++ { // pages 0 and 1 are the meta pages
+		to := from
+		for to < len(p.used) && !p.used[to] {
+			to++
+		}
+		if to > from {
+			err := disk.PunchHole(f, int64(from)*pageBytes, int64(to-from)*pageBytes)
+			if err != nil {
+				break
+			}
+		}
+		from = to
+	}
+	return f.Close()
 }
 
 // copyBolt writes the contents of the bbolt file from into the new file to.
