@@ -62,7 +62,7 @@ var shortLives = []life{
 	{"wal", true, []string{"append", "election", "slow leader", "conflict", "failed fsync", "kill", "restore"}},
 	{"wal", false, []string{"long append", "new segment", "installation", "recover"}},
 	{"bolt", true, []string{"append", "compaction", "failed fsync"}},
-	{"bolt", false, []string{"snapshot", "start", "new member"}},
+	{"bolt", false, []string{"snapshot", "start", "new member", "restore at a node"}},
 }
 
 func (l life) play(t *testing.T, seed uint64, tally *tally) {
@@ -103,7 +103,7 @@ func TestPowerCuts(t *testing.T) {
 
 // playRandomLives plays all scenes with both log stores in random order, until there were enough cuts.
 func playRandomLives(t *testing.T, tally *tally) {
-	const scenesPerLife = 5
+	const scenesPerLife = 4
 	dice := rand.New(rand.NewPCG(*firstSeed, 1))
 	names := slices.Sorted(maps.Keys(scenes))
 	for {

@@ -7,26 +7,28 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/test/harness"
 )
 
 // A scene begins and ends with a complete cluster, and cuts the power in between.
 var scenes = map[string]func(*cluster){
-	"append":       underLoad(false, syncOfLog, 4),
-	"long append":  underLoad(true, syncOfLog, 12),
-	"new segment":  underLoad(true, growthOfLog, 10),
-	"snapshot":     underLoad(true, syncOfSnapshot, 16),
-	"compaction":   underLoad(true, `^fsync .*snapshots$`, 20),
-	"slow leader":  slowLeader,
-	"election":     election,
-	"kill":         killThenCut,
-	"start":        cutDuringStart,
-	"conflict":     conflict,
-	"failed fsync": failedSync,
-	"installation": installation,
-	"new member":   newMember,
-	"restore":      restore,
-	"recover":      recoverOne,
+	"append":            underLoad(false, syncOfLog, 4),
+	"long append":       underLoad(true, syncOfLog, 12),
+	"new segment":       underLoad(true, growthOfLog, 10),
+	"snapshot":          underLoad(true, syncOfSnapshot, 16),
+	"compaction":        underLoad(true, `^fsync .*snapshots$`, 20),
+	"slow leader":       slowLeader,
+	"election":          election,
+	"kill":              killThenCut,
+	"start":             cutDuringStart,
+	"conflict":          conflict,
+	"failed fsync":      failedSync,
+	"installation":      installation,
+	"new member":        newMember,
+	"restore":           restore,
+	"restore at a node": restoreAtNode,
+	"recover":           recoverOne,
 }
 
 // Patterns for the operations of a disk; see powerdisk.Disk.FreezeAt.
@@ -235,8 +237,42 @@ func restore(c *cluster) {
 	leader.Backup()
 	c.cut(leader)
 	c.empty(c.Nodes...)
-	c.found(leader, "restore", filepath.Join(leader.Disk.Path(), "backup"))
+	c.found(leader, "restore", backupOf(leader))
 }
+
+// restoreAtNode cuts the power while an empty node that runs restores a backup, as on Kubernetes.
+func restoreAtNode(c *cluster) {
+	p := c.Nodes[0] // only the first founder restores
+	p.Backup()
+	c.empty(c.Nodes...)
+	startWaiting := func() {
+		for _, n := range c.Nodes {
+			c.started[n] = true
+			n.StartWith("--initial-cluster-state", "existing")
+		}
+		c.await("the admin socket", func() bool {
+			_, err := admin.At(p.Dir, nil).Members(c.t.Context())
+			return err == nil
+		})
+	}
+	startRestore := func() *harness.Process {
+		program := filepath.Join(harness.FaultyPrograms(c.t), "dengine-node")
+		return harness.Foreign(c.t, c.t.TempDir(), program, []string{"restore", "--data-dir", p.Dir, backupOf(p)})
+	}
+	startWaiting()
+	var command *harness.Process
+	c.freezeAt("snapshots", 60, []node{p}, func() { command = startRestore() })
+	command.Kill()
+	c.cut(c.Nodes...)
+	startWaiting()
+	if command.Wait() != 0 {
+		startRestore().Wait() // fails if the first call has come far enough
+	}
+	c.checkAndSettle()
+}
+
+// backupOf returns the file that harness.Process.Backup writes.
+func backupOf(p node) string { return filepath.Join(p.Disk.Path(), "backup") }
 
 // recoverOne cuts the power of all nodes, and then while the leader's data is recovered.
 func recoverOne(c *cluster) {
