@@ -211,10 +211,18 @@ func installation(c *cluster) {
 	needed := c.logOf(leader).Last + 5
 	c.cut(behind)
 	c.writeShort()
-	c.await("the entries that the follower needs to be removed", func() bool {
-		leader, _ = c.roles()
-		return c.logOf(leader).First > needed
-	})
+	// A snapshot takes 100 appends, so on a slow machine each append needs a time limit of its own.
+	for log := c.logOf(leader); log.First <= needed; {
+		if log.Last > needed+10_000 {
+			c.t.Fatalf("the log of %s has the entries %d to %d, and is not compacted", leader.Name, log.First, log.Last)
+		}
+		before := log.Last
+		c.await("another entry", func() bool {
+			leader, _ = c.roles()
+			log = c.logOf(leader)
+			return log.Last > before
+		})
+	}
 	c.freezeAt(syncOfSnapshot, 30, []node{behind}, func() { c.start(behind) })
 	nodes := append([]node{behind}, c.shuffled(behind)...)
 	c.cutAndCheck(nodes[:1+c.dice.IntN(3)]...)
