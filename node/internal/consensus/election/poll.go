@@ -9,14 +9,15 @@ import (
 // poll sends a request to several voters at once, and returns the ranks of those that grant it. It
 // returns when all have responded, when the needed number has granted the request, or after the
 // port's timeout. A poll for support, unlike one for promises, gives all voters slowVoterWait to
-// respond.
+// respond, or a quarter more than the needed ones took.
 func (e *Elections) poll(ctx context.Context, voters []string, needed int, req SupportRequest) (granted []Rank) {
 	responses := make(chan *Rank, len(voters)) // nil stands for a refusal or an error
 	for _, id := range voters {
 		e.ask(ctx, id, req, responses)
 	}
-	waitsForAll := !req.Promise
-	slowVoterTimeout := time.After(slowVoterWait)
+	waitsForAll := !req.Promise && needed > 0
+	began := time.Now()
+	var slowVoterTimeout <-chan time.Time // nil until the needed number has granted the request
 	timeout := time.After(e.cfg.Port.Timeout)
 	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
 		select {
@@ -24,6 +25,10 @@ func (e *Elections) poll(ctx context.Context, voters []string, needed int, req S
 			pending--
 			if rank != nil {
 				granted = append(granted, *rank)
+			}
+			if slowVoterTimeout == nil && len(granted) >= needed {
+				took := time.Since(began)
+				slowVoterTimeout = time.After(max(slowVoterWait-took, took/4))
 			}
 		case <-slowVoterTimeout:
 			waitsForAll = false

@@ -157,7 +157,6 @@ func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outb
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c.remote = p.remoteOf(to)
-	c.remote.wasHeard.Store(true)
 	p.dialled[c] = false
 	return c, nil
 }

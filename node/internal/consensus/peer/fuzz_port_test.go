@@ -186,7 +186,7 @@ func FuzzBriefAnswers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var got []ProbeResponse
 		conn := fuzzing.NewConn(in)
-		out := &Outbound{Conn: conn, raw: conn, port: new(Port), remote: new(remote)}
+		out := &Outbound{Conn: conn, raw: conn, port: new(Port)}
 		p, l := &Probes{timeout: time.Minute}, &prober{conn: out, stopAfterFunc: func() bool { return true }}
 		for l.conn != nil {
 			if b, err := p.exchange(t.Context(), "peer", l, 1); err == nil {

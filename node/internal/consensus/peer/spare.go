@@ -7,7 +7,6 @@ import (
 	"os"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -44,10 +43,9 @@ type Outbound struct {
 	progress progress
 }
 
-// remote is what the connections to one member share. Port.mu guards it, except for wasHeard.
+// remote is what the connections to one member share. Port.mu guards it.
 type remote struct {
-	wasHeard    atomic.Bool // the member has responded since the last tick: see stall.go
-	silentTicks int
+	silentTicks int           // see countSilence
 	isLearning  bool          // see learnStarts
 	opening     *opening      // nil if no handshake is worth waiting for
 	changed     chan struct{} // closed and replaced at each new spare connection, and each new process

@@ -11,8 +11,8 @@ import (
 // request to a member has a fixed deadline. A connection on which this node waits is closed only if
 // it has stalled:
 //
-//   - Nothing has moved on it for Config.Timeout, and the member has been silent on all other
-//     connections too. Its process hangs, or the network is down.
+//   - The member has left this node waiting for Config.Timeout, and has been silent on all its
+//     connections for that time. Its process hangs, or the network is down.
 //   - Nothing has moved on it for StallTimeout, although the member responds elsewhere. Until then,
 //     the member's disk or processor may just be slow.
 //
@@ -40,10 +40,11 @@ func (p *Port) StallTimeout() time.Duration { return stallTimeouts * p.Timeout }
 type progress struct {
 	waits     atomic.Int32 // see Outbound.BeginWait
 	hasMoved  atomic.Bool  // since the last tick
+	hasRead   atomic.Bool  // since the last tick
 	buffered  atomic.Int32 // pieces that were written since the last read
 	isStalled atomic.Bool  // the port has closed the connection because of that
 
-	idleTicks int // Port.mu guards it
+	idleTicks, ageTicks int // Port.mu guards them
 }
 
 // BeginWait notes that the caller waits for the member, until it calls EndWait. The port closes the
@@ -59,7 +60,7 @@ func (c *Outbound) Read(b []byte) (int, error) {
 	if n > 0 {
 		c.progress.hasMoved.Store(true)
 		c.progress.buffered.Store(0)
-		c.remote.wasHeard.Store(true)
+		c.progress.hasRead.Store(true)
 	}
 	return n, c.explain(err)
 }
@@ -102,24 +103,25 @@ func (p *Port) closeStalled() {
 		case <-p.ctx.Done():
 			return
 		}
-		for member := range p.tick() {
+		doubted, stalled := p.tick()
+		for member := range doubted { // first, so that no user of a stalled connection takes a broken spare one
 			p.testSpares(member)
+		}
+		for _, c := range stalled {
+			c.progress.isStalled.Store(true)
+			c.raw.Close() // its user gets an error, and closes c
 		}
 	}
 }
 
-// tick counts one tick for all connections, and closes those that have stalled. It returns the
-// members whose spare connections may be broken too.
-func (p *Port) tick() (doubted map[string]bool) {
+// tick counts one tick for all connections. It returns the members whose spare connections may be
+// broken, and the connections that have stalled.
+func (p *Port) tick() (doubted map[string]bool, stalled []*Outbound) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, r := range p.remotes {
-		r.silentTicks++
-		if r.wasHeard.Swap(false) {
-			r.silentTicks = 0
-		}
-	}
+	p.countSilence()
 	doubted = make(map[string]bool)
+	silent := make(map[string]bool) // members that have left this node waiting for Config.Timeout
 	for c := range p.dialled {
 		state := &c.progress
 		state.idleTicks++
@@ -129,25 +131,48 @@ func (p *Port) tick() (doubted map[string]bool) {
 		if state.idleTicks == ticksPerTimeout {
 			doubted[c.member] = true
 		}
-		if p.hasStalled(c) {
-			state.isStalled.Store(true)
-			c.raw.Close() // its user gets an error, and closes c
+		if c.kind != streamRPC && min(state.idleTicks, c.remote.silentTicks) >= ticksPerTimeout {
+			silent[c.member] = true
 		}
 	}
-	return doubted
+	for c := range p.dialled {
+		// The caller of an RPC stops waiting by itself, and may send another one. So that connection
+		// stays, and needs no new handshake if the network is back soon.
+		waitsForSilent := silent[c.member] && c.kind != streamRPC && c.progress.idleTicks > 0
+		if waitsForSilent || p.isOverdue(c) {
+			stalled = append(stalled, c)
+		}
+	}
+	return doubted, stalled
 }
 
-// hasStalled reports whether a connection must be closed. The caller holds p.mu.
-func (p *Port) hasStalled(c *Outbound) bool {
-	idleTicks := c.progress.idleTicks
-	idle := time.Duration(idleTicks) * p.Timeout / ticksPerTimeout
-	draining := time.Duration(min(c.progress.buffered.Load(), maxBufferedPieces)) * time.Second
-	if idle >= p.StallTimeout()+draining {
-		return true
+// countSilence counts one tick of silence for each member that has not responded. A response counts
+// only on a connection that is older than the longest wait for that member. A firewall that has
+// forgotten the old connections lets new ones pass. The caller holds p.mu.
+func (p *Port) countSilence() {
+	longestWait := make(map[*remote]int)
+	for c := range p.dialled {
+		if c.kind != streamRPC {
+			longestWait[c.remote] = max(longestWait[c.remote], c.progress.idleTicks)
+		}
 	}
-	// The caller of an RPC stops waiting by itself, and may send another one. So the connection
-	// stays, and needs no new handshake if the network is back soon.
-	return c.kind != streamRPC && min(idleTicks, c.remote.silentTicks) >= ticksPerTimeout
+	for _, r := range p.remotes {
+		r.silentTicks++
+	}
+	for c := range p.dialled {
+		c.progress.ageTicks++
+		if c.progress.hasRead.Swap(false) && c.progress.ageTicks > longestWait[c.remote] {
+			c.remote.silentTicks = 0
+		}
+	}
+}
+
+// isOverdue reports whether nothing has moved on a connection for the longer limit. The caller holds
+// p.mu.
+func (p *Port) isOverdue(c *Outbound) bool {
+	idle := time.Duration(c.progress.idleTicks) * p.Timeout / ticksPerTimeout
+	draining := time.Duration(min(c.progress.buffered.Load(), maxBufferedPieces)) * time.Second
+	return idle >= p.StallTimeout()+draining
 }
 
 // raftConn is a connection that raft has opened. raft reads only when it expects a response, so each

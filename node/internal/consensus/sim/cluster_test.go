@@ -20,6 +20,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )
@@ -304,6 +305,21 @@ func (c *cluster) term() (term uint64) {
 		term = max(term, c.node(i).Report().Term)
 	}
 	return term
+}
+
+// gauge returns a metric of a node.
+func (c *cluster) gauge(host int, metric string) float64 {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(c.node(host))
+	families, err := registry.Gather()
+	c.check(err)
+	for _, f := range families {
+		if f.GetName() == metric {
+			return f.GetMetric()[0].GetGauge().GetValue()
+		}
+	}
+	c.t.Fatalf("%s has no metric %s", name(host), metric)
+	return 0
 }
 
 // await ends the test unless isDone returns true within limit.

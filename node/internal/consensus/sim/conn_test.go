@@ -51,6 +51,7 @@ type conn struct {
 	route   route // of the data that this end writes
 	other   *conn
 	changed chan struct{} // wakes Read
+	closed  chan struct{} // wakes Write
 
 	incoming      []segment
 	unread        int       // bytes in incoming
@@ -63,7 +64,7 @@ type conn struct {
 }
 
 func newConn(owner *process, way route) *conn {
-	return &conn{net: owner.net, owner: owner, route: way, changed: make(chan struct{}, 1)}
+	return &conn{net: owner.net, owner: owner, route: way, changed: make(chan struct{}, 1), closed: make(chan struct{})}
 }
 
 func (c *conn) wake() {
@@ -131,7 +132,10 @@ func (c *conn) Write(b []byte) (sent int, err error) {
 			return sent, &net.OpError{Op: "write", Net: "tcp", Err: err}
 		}
 		if n == 0 {
-			time.Sleep(writePause)
+			select {
+			case <-time.After(writePause):
+			case <-c.closed:
+			}
 		}
 		sent += n
 	}
@@ -199,10 +203,14 @@ func (c *conn) Close() error {
 }
 
 func (c *conn) closeLocked(tellsOther bool) {
-	if !c.isClosed && tellsOther {
+	if c.isClosed {
+		return
+	}
+	if tellsOther {
 		c.sendEnd()
 	}
 	c.isClosed = true
+	close(c.closed)
 	c.wake()
 }
 

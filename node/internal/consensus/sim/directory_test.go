@@ -136,8 +136,16 @@ func TestFenceIsPassedOn(t *testing.T) {
 		c.separate(0, 2, 3, 4)
 		c.start(1, 2, 3, 4)
 		c.mustWrite(slowLimit, "before any old member knows of the recovery")
+		c.check(c.node(1).TransferLeadership(context.Background(), "n2"))
+		time.Sleep(time.Second)
 		c.start(0)
-		c.awaitFence(1, 2, 3, 4)
+		c.awaitFence(1)
+		began := time.Now()
+		c.awaitFence(2, 3, 4)
+		// They first wait a second for n1, which they ask whether n2 is still a member.
+		if took := time.Since(began); took > 1300*ms {
+			c.t.Errorf("the others were fenced %v later, want at most 1.3s", took)
+		}
 		c.kill(0)
 		c.mustNotWrite("by the old members")
 	})

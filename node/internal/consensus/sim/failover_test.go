@@ -1,7 +1,9 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -97,13 +99,21 @@ func TestMajorityReturns(t *testing.T) {
 // must not wait for a timeout of each.
 func TestForgottenConnections(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: lan}, func(c *cluster) {
+	run(t, "of all nodes", setup{slow: lan}, func(c *cluster) {
 		for _, i := range c.founders() {
 			c.forget(i)
 		}
 		c.t.Log(c.mustWrite(5*time.Second, "after the connections were forgotten"))
 		c.awaitReady(15*time.Second, c.founders()...)
 	})
+	for range 8 { // the result depends on the order in which the connections are used
+		run(t, "of a follower", setup{slow: lan}, func(c *cluster) {
+			follower := c.followers()[0]
+			c.forget(follower)
+			time.Sleep(1500 * ms)
+			c.awaitReady(3*time.Second, follower)
+		})
+	}
 }
 
 // Of five nodes, each reaches only one, the hub. If another voter ranks first, the hub waits for
@@ -121,17 +131,21 @@ func TestStar(t *testing.T) {
 	}
 }
 
-// A leader does not wait for a follower whose disk hangs when it stops.
-func TestStopBesideAHungFollower(t *testing.T) {
+// A node that stops does not wait for the vote of another one whose disk hangs.
+func TestStopBesideAHungVoter(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
-		leader := c.leader()
-		c.hosts[c.followers()[0]].isHung.Store(true)
-		c.put(leader, "a", nil)
-		began := time.Now()
-		c.check(c.stop(leader))
-		if took := time.Since(began); took > 4*time.Second {
-			c.t.Errorf("the stop took %v, want at most 4s", took)
-		}
-	})
+	for hung := range 2 { // in one of the runs, the node that stops is the candidate
+		run(t, fmt.Sprint("hung=", hung), setup{}, func(c *cluster) {
+			followers := c.followers()
+			slices.SortFunc(followers, func(a, b int) int { return cmp.Compare(c.node(a).Report().Member, c.node(b).Report().Member) })
+			c.hosts[followers[hung]].isHung.Store(true)
+			c.kill(c.leader())
+			time.Sleep(300 * ms)
+			began := time.Now()
+			c.check(c.stop(followers[1-hung]))
+			if took := time.Since(began); took > 500*ms {
+				c.t.Errorf("the stop took %v, want at most 500ms", took)
+			}
+		})
+	}
 }

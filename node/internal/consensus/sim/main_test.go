@@ -2,6 +2,8 @@ package sim
 
 import (
 	"flag"
+	"runtime/debug"
+	"testing"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -13,3 +15,8 @@ var (
 	minutes   = flag.Float64("minutes", 0, "run random schedules for this many minutes of real time, instead of a fixed number")
 	logLevel  = zap.LevelFlag("log", zapcore.InfoLevel, "the level of the logs that a failed test prints; with debug, all tests print theirs")
 )
+
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(400) // raft allocates 256 KiB for each connection
+	m.Run()
+}

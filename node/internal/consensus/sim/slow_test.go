@@ -3,7 +3,6 @@ package sim
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -71,6 +70,46 @@ func TestOneSlowDiskElects(t *testing.T) {
 	}
 }
 
+// An election that takes longer than all timeouts is not disturbed by another one. The candidate, its
+// voters or all of them have been slow for a while, so none of them gives way.
+func TestSlowElectionTakesOneTerm(t *testing.T) {
+	t.Parallel()
+	for _, slow := range []int{2, 3, 4} {
+		for _, roundTrip := range []time.Duration{0, 300 * ms} {
+			run(t, fmt.Sprintf("slow disks=%d,rtt=%v", slow, roundTrip), setup{nodes: 5, seed: uint64(slow)}, func(c *cluster) {
+				c.slowDisks(3*time.Second, c.followers()[:slow]...)
+				c.set(conditions{roundTrip: roundTrip})
+				c.mustWrite(slowLimit, "on slow disks")
+				time.Sleep(12 * time.Second) // until all logs are equal
+				term := c.term()
+				c.killHost(c.leader()) // raft's timers then end a second after the election began
+				c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
+				if now := c.term(); now != term+1 {
+					c.t.Errorf("term = %d, want %d", now, term+1)
+				}
+			})
+		}
+	}
+}
+
+// Two of five voters ask each other for support again and again. A slow response does not make them
+// ask more often.
+func TestSlowVoterGetsFewRequests(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5}, func(c *cluster) {
+		c.set(conditions{roundTrip: 600 * ms})
+		c.kill(append(c.followers()[:2], c.leader())...)
+		time.Sleep(10 * time.Second)
+		c.traffic()
+		time.Sleep(10 * time.Second)
+		dials, bytes := c.traffic()
+		c.t.Log(dials, bytes)
+		if bytes > 20_000 {
+			c.t.Errorf("the voters sent %d bytes in 10 s, want at most 20000", bytes)
+		}
+	})
+}
+
 // All disks become slow while the leader runs. It may give way once, but then a leader stays.
 func TestSlowDisksKeepALeader(t *testing.T) {
 	t.Parallel()
@@ -88,27 +127,29 @@ func TestSlowDisksKeepALeader(t *testing.T) {
 // its outcome is unknown.
 func TestSlowDisksUnderLoad(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{}, func(c *cluster) {
-		c.slowDisks(2*time.Second, c.founders()...)
-		c.set(conditions{roundTrip: 600 * ms})
-		for range 2 {
-			c.mustWrite(slowLimit, "on slow disks")
-		}
-		var clients sync.WaitGroup
-		var longest atomic.Int64
-		for i := range 100 {
-			clients.Go(func() {
-				began := time.Now()
-				if _, err := c.node(i%3).Do(context.Background(), engine.Write{Key: []byte("k")}); err != nil {
-					c.t.Errorf("write %d at %s: %v", i, name(i%3), err)
-				}
-				longest.Store(max(longest.Load(), int64(time.Since(began))))
-			})
-			time.Sleep(200 * ms)
-		}
-		clients.Wait()
-		c.t.Log("the longest write:", time.Duration(longest.Load()))
-	})
+	for _, roundTrip := range []time.Duration{0, 300 * ms, 600 * ms} {
+		run(t, fmt.Sprint("rtt=", roundTrip), setup{nodes: 5}, func(c *cluster) {
+			c.slowDisks(2*time.Second, c.founders()...)
+			c.set(conditions{roundTrip: roundTrip})
+			for range 2 {
+				c.mustWrite(slowLimit, "on slow disks")
+			}
+			var clients sync.WaitGroup
+			var longest atomic.Int64
+			for i := range 100 {
+				clients.Go(func() {
+					began := time.Now()
+					if _, err := c.node(i%3).Do(context.Background(), engine.Write{Key: []byte("k")}); err != nil {
+						c.t.Errorf("write %d at %s: %v", i, name(i%3), err)
+					}
+					longest.Store(max(longest.Load(), int64(time.Since(began))))
+				})
+				time.Sleep(200 * ms)
+			}
+			clients.Wait()
+			c.t.Log("the longest write:", time.Duration(longest.Load()))
+		})
+	}
 }
 
 // A node that loads its log gets few handshakes meanwhile.
@@ -169,19 +210,21 @@ func TestSlowNetwork(t *testing.T) {
 		{5, 600 * ms, slowLimit},
 	} {
 		slow := conditions{roundTrip: s.roundTrip}
-		name := fmt.Sprintf("nodes=%d,rtt=%v", s.nodes, s.roundTrip)
-		run(t, name+"/all restart", setup{nodes: s.nodes, seed: uint64(i), tls: true}, func(c *cluster) {
+		title := fmt.Sprintf("nodes=%d,rtt=%v", s.nodes, s.roundTrip)
+		run(t, title+"/all restart", setup{nodes: s.nodes, seed: uint64(i), tls: true}, func(c *cluster) {
 			c.restartAll(slow)
 			c.t.Log(c.mustWrite(s.limit, "after the restart"))
 			c.keepsWriting()
 		})
-		run(t, name+"/first start and kill", setup{nodes: s.nodes, seed: uint64(i), tls: true, slow: slow}, func(c *cluster) {
-			time.Sleep(15 * time.Second) // for the watches and the spare connections
+		run(t, title+"/first start and kill", setup{nodes: s.nodes, seed: uint64(i), tls: true, slow: slow}, func(c *cluster) {
+			time.Sleep(20 * time.Second) // for the watches and the spare connections
+			for _, i := range c.followers() {
+				if c.gauge(i, "dengine_node_watching") != 1 {
+					c.t.Errorf("%s has no watch on its leader", name(i))
+				}
+			}
 			c.kill(c.leader())
 			c.t.Log(c.mustWrite(14*s.roundTrip, "after the kill"))
-			if !strings.Contains(c.logs.String(), "leader suspected to have crashed") {
-				c.t.Error("no follower had a watch on the leader")
-			}
 			c.keepsWriting()
 		})
 	}

@@ -245,10 +245,6 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 	if string(key) != keyTerm { // the term of a vote stays in memory until Set writes the candidate
 		return s.logDisk.SetUint64(key, val)
 	}
-	// raft writes its term again when a candidate finds a leader, which waits for that.
-	if s.writtenTerm.Swap(val) == val && val != 0 {
-		return nil
-	}
 	s.Disk.BeginTerm()
 	return s.write("write the term", func() error { return s.logDisk.SetUint64(key, val) })
 }

@@ -77,8 +77,6 @@ type Store struct {
 	raft    atomic.Pointer[raft.Raft] // nil until SetRaft
 	behind  writeBehind
 
-	// writtenTerm is the last term that this process has written, or 0.
-	writtenTerm atomic.Uint64
 	// snapshotting is the number of snapshots being taken, including the compaction that follows.
 	snapshotting atomic.Int32
 	// isOverdue means that a snapshot has been due since the start, and has not been tried yet.
