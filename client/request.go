@@ -59,12 +59,9 @@ func unexpected(fault string) error {
 // send repeats a request at one server after the other, until one decides it. Each status but 200
 // and 304 is an error.
 func (c *Client) send(ctx context.Context, r request) (response, error) {
-	timeout := c.timeout
-	if r.isWrite {
-		timeout = min(timeout, maxWriteRetry)
-	}
 	r.silence = cmp.Or(r.silence, silenceLimit)
 	maxPause := r.silence / pausesPerLimit
+	began := time.Now().Round(0) // by the wall clock, which goes on while the host sleeps
 	var deadline time.Time
 	isInDoubt := false // an attempt may have executed the write
 	untrusted := 0     // attempts in a row that have met a bad certificate
@@ -83,7 +80,7 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 			isInDoubt = true
 		}
 		if !isRetried(resp.status) || untrusted == len(c.urls) {
-			if isInDoubt && !settlesWrite(resp.status) {
+			if isInDoubt && !settlesWrite(resp) {
 				return resp, unavailable(err, true)
 			}
 			return resp, err
@@ -95,7 +92,7 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 			c.current.CompareAndSwap(i, (i+1)%int64(len(c.urls)))
 		}
 		if deadline.IsZero() {
-			deadline = time.Now().Add(timeout)
+			deadline = time.Now().Add(c.timeout)
 		}
 		if !sleep(ctx, pause) {
 			if !errors.Is(err, ctx.Err()) {
@@ -103,7 +100,8 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 			}
 			return resp, unavailable(err, isInDoubt)
 		}
-		if time.Now().After(deadline) {
+		mayBeForgotten := r.isWrite && time.Since(began) > maxWriteRetry // as after a pause of this process
+		if time.Now().After(deadline) || mayBeForgotten {
 			return resp, unavailable(err, isInDoubt)
 		}
 	}
@@ -136,14 +134,12 @@ func mayHaveExecuted(resp response, err error) bool {
 	return !errors.As(err, new(*tls.CertificateVerificationError))
 }
 
-// settlesWrite reports whether a refusal also holds for earlier attempts of the same write. For
-// example, a 401 does not: the token may have expired in between.
-func settlesWrite(status int) bool {
-	switch status {
-	case http.StatusBadRequest, http.StatusConflict, http.StatusPreconditionFailed, http.StatusInsufficientStorage:
-		return true
-	}
-	return false
+// settlesWrite reports whether a refusal also holds for earlier attempts of the same write: the cluster
+// has stored it under the Idempotency-Key, or the write itself is invalid. For example, a 401 does not,
+// because the token may have expired in between. After a 507, an earlier attempt can still find room.
+func settlesWrite(resp response) bool {
+	isStored := resp.status == http.StatusConflict || resp.status == http.StatusPreconditionFailed
+	return isStored || refusal(resp).Code == "bad_request"
 }
 
 // sleep waits for a duration, and reports whether ctx is still alive.

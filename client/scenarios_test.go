@@ -62,6 +62,7 @@ func TestScenarios(t *testing.T) {
 			if language == "Python" {
 				run(t, newDriver, "fork", fork)
 				run(t, newDriver, "interrupt", interrupt)
+				run(t, newDriver, "pause", pause)
 			}
 		})
 	}
@@ -143,20 +144,26 @@ func lostResponses(s *stage) {
 	c.want("put-if @a 1 0", "ok")
 	c.want("add @n 5", "5")
 	c.want("get @n", "5")
+	s.do(s.put("@n", "text"))
+	c.want("add @n 1", "refused not_a_number")
+	c.want("put", "refused bad_request")
 	c.want(fmt.Sprint("delete-if @a ", s.get("@a").ETag), "ok")
 	c.want("delete-prefix @", "1")
 }
 
-// A 401 says nothing about the copy that was sent before the token expired.
+// A 401 says nothing about the copy that was sent before the token expired, nor does the 400 of a port
+// that wants TLS. After a 507, a copy that is still on its way can find room.
 func refusalAfterALoss(s *stage) {
-	next := loseResponse
-	c := s.connect(s.proxy(func(*http.Request, string) fate {
-		now := next
-		next = http.StatusUnauthorized
-		return now
-	}))
-	c.want("put @a 1", "unavailable")
-	c.want("put @a 2", "refused ")
+	for _, refusal := range []fate{http.StatusUnauthorized, http.StatusBadRequest, http.StatusInsufficientStorage} {
+		next := loseResponse
+		c := s.connect(s.proxy(func(*http.Request, string) fate {
+			now := next
+			next = refusal
+			return now
+		}))
+		c.want("put @a 1", "unavailable")
+		c.want("put @a 2", "refused ")
+	}
 }
 
 func lostResponsesOfALock(s *stage) {
@@ -373,10 +380,22 @@ func tokensAndTLS(s *stage) {
 	c.want("next", "error")
 }
 
-// Servers such as gunicorn fork after the client was made.
+// Servers such as gunicorn fork after the client was made, and their workers end with sys.exit, which
+// leaves the parent's with statements.
 func fork(s *stage) {
 	s.do(s.put("@a", "1"), s.put("@b", "2"))
-	s.connect(s.url).want("get-after-fork @a @b", "ok")
+	c := s.connect(s.url)
+	c.want("get-after-fork @a @b", "ok")
+	c.want("lock @a 3600 0", "ok")
+	c.want("register @web up 3600", "ok")
+	c.want("release-after-fork", "ok")
+	c.want("get @web", "up")
+	c.want("release", "ok")
+}
+
+// For Go, see TestWriteIsNotRepeatedAfterAPause.
+func pause(s *stage) {
+	s.connect(losingProxy(s, func(*http.Request, string) {})).want("put-with-pause @a 1", "unavailable")
 }
 
 // Ctrl-C during the put of a lock leaves no key. For Go, see TestCanceledPutLeavesNoKey.

@@ -137,6 +137,7 @@ func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 			<-r.Context().Done()
 		case loseRequest:
 		default:
+			w.Header().Set("Dengine-Outcome", "not-applied")
 			w.WriteHeader(int(decided))
 			return
 		}

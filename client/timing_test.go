@@ -63,6 +63,21 @@ func TestTimeForRetries(t *testing.T) {
 	}
 }
 
+// The process is paused during its first attempt, until the cluster has forgotten the Idempotency-Key.
+func TestWriteIsNotRepeatedAfterAPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		attempts := 0
+		db := connect(t, 0, func(*http.Request) (*http.Response, error) {
+			attempts++
+			<-time.After(10 * time.Minute)
+			return nil, io.ErrUnexpectedEOF
+		})
+		if _, err := db.Do(t.Context(), client.Add("a", 1)); !errors.Is(err, client.ErrUnavailable) || attempts != 1 {
+			t.Errorf("got %v after %d attempts, want ErrUnavailable after 1", err, attempts)
+		}
+	})
+}
+
 func TestSlowClusterTakesWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := connect(t, 0, func(r *http.Request) (*http.Response, error) { return respondAfter(r, 8*time.Second, written) })

@@ -48,7 +48,7 @@ _RENEW_AT = 0.33  # of the TTL
 _LOSE_AT = 0.8
 
 _RETRIED = (502, 503, 504)
-_SETTLING = (400, 409, 412, 507)  # refusals that also hold for earlier attempts of the same write
+_STORED = (409, 412)  # refusals that the cluster stores under the Idempotency-Key
 _BYTE_FIELDS = ("key", "value", "put", "delete", "delete_prefix", "add", "touch")
 
 
@@ -275,7 +275,7 @@ class Client:
     def _send(self, path: str, limits: _Limits, body: bytes | None, headers: Dict[str, str]) -> bytes:
         """Repeats a request at one server after the other, until one decides it."""
         is_write = path == "/kv/txn"
-        timeout = min(self._timeout, _MAX_WRITE_RETRY) if is_write else self._timeout
+        began = time.time()  # by the wall clock, which goes on while the host sleeps
         headers = {**self._headers, **headers}
         deadline = limits.deadline
         silence = limits.silence
@@ -294,17 +294,19 @@ class Client:
             error = _to_error(server.url, attempt)
             is_retried = attempt.failure is not None or attempt.status in _RETRIED
             if not is_retried or untrusted == len(self._servers):
-                if is_in_doubt and attempt.status not in _SETTLING:
+                holds_for_all_attempts = attempt.status in _STORED or error.code == "bad_request"
+                if is_in_doubt and not holds_for_all_attempts:
                     break
                 raise error from attempt.failure
             if isinstance(attempt.failure, socket.timeout):
                 silence *= 2  # the cluster may only be slow
             if self._current == i:
                 self._current = (i + 1) % len(self._servers)
-            deadline = min(deadline, time.monotonic() + timeout)
+            deadline = min(deadline, time.monotonic() + self._timeout)
             time.sleep(pause)
             pause = min(2 * pause, limits.silence / 10)
-            if time.monotonic() >= deadline:
+            may_be_forgotten = is_write and time.time() - began > _MAX_WRITE_RETRY  # as after a pause of this process
+            if time.monotonic() >= deadline or may_be_forgotten:
                 break
         doubt = ", and the outcome is unknown" if is_in_doubt else ""
         raise Unavailable(f"no server has decided the request{doubt}: {error}", error.status, error.code) from attempt.failure
@@ -340,10 +342,11 @@ class Lock:
     def release(self) -> None:
         """Ends the renewals and deletes the key. Raises LockLost if the lock was lost before.
 
-        If the cluster is unavailable, this logs a warning, and the key expires. Further calls do nothing.
+        If the cluster is unavailable, this logs a warning, and the key expires. Further calls do nothing,
+        and neither does a call in a forked process.
         """
         lease = self._lease
-        if lease.stopped.is_set():
+        if not lease.is_kept_here():
             return
         was_lost = self.lost
         lease.stopped.set()
@@ -391,7 +394,7 @@ class Registration:
 
     def release(self) -> None:
         """Ends the renewals and deletes the key. If the cluster is unavailable, the key expires."""
-        if self._lease.stopped.is_set():
+        if not self._lease.is_kept_here():
             return
         self._lease.stopped.set()
         self._thread.join(_CLEANUP_TIME)
@@ -421,10 +424,15 @@ class _Lease:
         self.ttl = ttl
         self.etag = 0  # of the last put that was acknowledged
         self.stopped = threading.Event()
+        self._pid = os.getpid()
         self._client = client
         self._value = _to_text(_to_bytes(value))
         self._is_in_doubt = False  # a later put may have been executed
         self._renewed = 0.0  # when the last acknowledged put or renewal was first sent
+
+    def is_kept_here(self) -> bool:
+        """Reports whether this process renews the key. A forked one that ends must leave it to its parent."""
+        return self._pid == os.getpid() and not self.stopped.is_set()
 
     def time_until(self, part: float) -> float:
         """Returns the time until a part of the TTL has passed."""

@@ -1,5 +1,6 @@
 """Runs the commands of the scenarios with the client for Python, as goDriver does with that for Go."""
 
+import itertools
 import logging
 import os
 import signal
@@ -53,6 +54,20 @@ def run(verb, key="", value="", third=""):
             return "interrupted"
     elif verb == "put":
         db.put(key, value)
+    elif verb == "put-with-pause":  # the host sleeps for 10 minutes during the first attempt
+        clock = time.time
+        time.time = itertools.count(clock(), 600).__next__
+        try:
+            db.put(key, value)
+        finally:
+            time.time = clock
+    elif verb == "release-after-fork":
+        child = os.fork()
+        if child == 0:
+            with lock, registration:
+                pass
+            os._exit(0)
+        os.waitpid(child, 0)
     elif verb == "put-if":
         db.put(key, value, etag=int(third))
     elif verb == "put-locked":
