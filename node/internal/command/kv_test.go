@@ -81,6 +81,7 @@ func TestKVAndLock(t *testing.T) {
 		"turns": testLockTurns, "cut off": testLockCutOff, "taken away": testLockTakenAway, "signals": testLockSignals,
 		"own group": testLockOwnGroup, "whole group": testLockWholeGroup, "lost unnoticed": testLockLostUnnoticed,
 		"second signal": testLockSecondSignal, "cannot start": testLockCannotStart, "outage": testOutage,
+		"terminal": testLockTerminalSignals,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

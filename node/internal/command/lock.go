@@ -69,6 +69,7 @@ func runLock(c *cli.Context) error {
 
 	// No signal that a terminal or a pipe sends may end or stop the renewals while the command goes on.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGTSTP)
+	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // with a handler, a write to the terminal could repeat forever
 	program.IgnoreBrokenPipe()
 	ctx, stopQuit := signal.NotifyContext(c.Context, syscall.SIGQUIT)
 	defer stopQuit()

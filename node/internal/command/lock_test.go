@@ -72,6 +72,19 @@ func testLockSignals(t *testing.T, c *nodetest.Cluster) {
 	}
 }
 
+// A terminal stops a whole job, also if only another program of its pipeline has used the terminal. A
+// lock that was stopped would expire while its command goes on.
+func testLockTerminalSignals(t *testing.T, c *nodetest.Cluster) {
+	holder := start(t, c.URL, "lock", "--ttl", "1h", "terminal", "--", "sh", "-c", "echo held; read line; exit 7")
+	holder.line()
+	for _, signal := range []syscall.Signal{syscall.SIGTSTP, syscall.SIGTTIN, syscall.SIGTTOU} {
+		_ = holder.cmd.Process.Signal(signal)
+	}
+	holder.stdin.Close()
+	harness.Until(t, "the end of lock", func() bool { return !harness.Lives(holder.cmd.Process.Pid) })
+	holder.ends(7, "")
+}
+
 func testLockSecondSignal(t *testing.T, c *nodetest.Cluster) {
 	holder := start(t, c.URL, "lock", "--ttl", "1h", "twice", "--", "sh", "-c", "trap '' TERM; echo $$; sleep 8; echo survived")
 	command, _ := strconv.Atoi(holder.line())
