@@ -93,6 +93,10 @@ type update struct {
 	f       func(*txn.Tx) error
 	command kv.Command
 	ticket  forward.Ticket // proves to the leader that it is the next attempt's turn; 0 before a conflict
+
+	// unconfirmedTerm is the term in which this node must still lead, for the state of the attempt to
+	// be linearizable. It is 0 if no proof is necessary.
+	unconfirmedTerm uint64
 }
 
 // errDeposed means that an attempt may have read an old state, and must be repeated.
@@ -101,7 +105,7 @@ var errDeposed = errors.New("the leader has changed during the transaction")
 // attempt runs the function once, and commits its writes.
 //
 // The leader runs the function without asking a majority whether it still leads, because the commit
-// checks all reads anyway. That saves a round trip. Only a result without a commit needs that proof.
+// checks all reads anyway. That saves a round trip. Every other result needs confirmState.
 func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	n := u.node
 	defer func() {
@@ -110,11 +114,11 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 			u.ticket = 0
 		}
 	}()
-	var unconfirmedTerm uint64 // 0: the state is known to be linearizable
+	u.unconfirmedTerm = 0
 	if n.checkLeader() == nil && ctx.Err() == nil {
-		unconfirmedTerm = n.reads.AwaitOwnCommits(ctx)
+		u.unconfirmedTerm = n.reads.AwaitOwnCommits(ctx)
 	}
-	if unconfirmedTerm == 0 {
+	if u.unconfirmedTerm == 0 {
 		if err := n.awaitLinearizable(ctx); err != nil {
 			return kv.Result{}, replica.NotApplied(err)
 		}
@@ -124,7 +128,7 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	state := n.fsm.Items()
 	if u.hasIdentity() {
 		if res, found := n.fsm.StoredResult(&u.command.ID, u.command.Txn.Checksum); found {
-			return res, nil
+			return res, u.confirmState(ctx) // the key may have expired, and have another result now
 		}
 	}
 	needsCommit, err := u.run(ctx, state)
@@ -133,15 +137,27 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 		u.ticket = 0 // the proposal ends the turn
 		return n.commitViaLeader(ctx, &u.command, ticket)
 	}
-	if unconfirmedTerm != 0 {
-		if err := n.awaitLinearizable(ctx); err != nil {
-			return kv.Result{}, replica.NotApplied(err)
-		}
-		if n.raft.CurrentTerm() != unconfirmedTerm {
-			return kv.Result{}, errDeposed
-		}
+	if err := u.confirmState(ctx); err != nil {
+		return kv.Result{}, err
 	}
 	return kv.Result{Index: state.Index(), Response: string(u.command.Txn.Response)}, err
+}
+
+// confirmState returns an error unless the state that the attempt has read was linearizable. It
+// asks a majority at most once for each attempt, and the caller must pass an error on.
+func (u *update) confirmState(ctx context.Context) error {
+	term := u.unconfirmedTerm
+	if term == 0 {
+		return nil
+	}
+	u.unconfirmedTerm = 0
+	if err := u.node.awaitLinearizable(ctx); err != nil {
+		return replica.NotApplied(err)
+	}
+	if u.node.raft.CurrentTerm() != term {
+		return errDeposed
+	}
+	return nil
 }
 
 func (u *update) hasIdentity() bool { return u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0 }
@@ -149,11 +165,21 @@ func (u *update) hasIdentity() bool { return u.command.ID.Sequence != 0 || len(u
 // run calls the function on a state, fills the command, and reports whether it must enter the log.
 func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err error) {
 	n := u.node
+	hasReturned := false
+	defer func() {
+		if hasReturned {
+			return
+		}
+		if err = u.confirmState(ctx); err != nil {
+			_ = recover() // an old state may have caused the panic
+		}
+	}()
 	if n.cfg.RepeatUpdates {
 		_ = u.f(txn.New(state, n.Cluster(), n.cfg.MaxValueBytes))
 	}
 	tx := txn.New(state, n.Cluster(), n.cfg.MaxValueBytes)
 	err = u.f(tx)
+	hasReturned = true
 	if err != nil && !errors.Is(err, ErrNotYet) {
 		// tx must not be read: a handler that has timed out may still be using it.
 		return false, err
@@ -174,7 +200,10 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	if err := txn.Check(t, n.cfg.MaxValueBytes); err != nil {
 		return false, replica.NotApplied(err)
 	}
-	return true, nil
+	if tx.WasBehind() { // no check of the commit covers that
+		err = u.confirmState(ctx)
+	}
+	return err == nil, err
 }
 
 // awaitLinearizable waits until this node has applied all writes that were acknowledged before the

@@ -37,6 +37,7 @@ type Tx struct {
 	onCommit []func()
 
 	isReadOnly bool
+	wasBehind  bool
 	size       size
 	err        error // the first invalid call: nothing is written then
 }
@@ -117,10 +118,14 @@ func (tx *Tx) ChangesSince(prefix, since string, visit func(key, value string, i
 		visit(key, valueString(it), it.Rev == 0)
 	})
 	if err != nil {
+		tx.wasBehind = tx.wasBehind || errors.Is(err, kv.ErrAhead)
 		return "", err
 	}
 	return next.Text(tx.cluster, prefix), nil
 }
+
+// WasBehind reports whether ChangesSince has failed because its position was newer than the state.
+func (tx *Tx) WasBehind() bool { return tx.wasBehind }
 
 // current returns the state with the writes of the transaction.
 func (tx *Tx) current() kv.Items {
