@@ -27,6 +27,7 @@ func TestMain(m *testing.M) {
 	if name := os.Getenv(programEnv); name != "" {
 		pageSize := flag.Int("page-size", 20, "items on a page")
 		secret := flag.String("mail_password", "", "")
+		flag.Bool("v", false, "")
 		var admins []string
 		flag.Func(name, "", func(s string) error { admins = append(admins, s); return nil })
 		node.Main(func(*node.Node) {
@@ -60,7 +61,7 @@ func TestFlagsOfAProgramAreSettings(t *testing.T) {
 	}{
 		{want: "5 hunter2 [ada bob]\n"},
 		{env: "DENGINE_PAGE_SIZE=6 DENGINE_SITE_ADMIN=eve", want: "6 hunter2 [eve]\n"},
-		{env: "DENGINE_PAGE_SIZE=6", args: "--page-size 7", want: "7 hunter2 [ada bob]\n"},
+		{env: "DENGINE_PAGE_SIZE=6", args: "-v --page-size 7", want: "7 hunter2 [ada bob]\n"},
 		{env: "DENGINE_PAGE_SIZE=many", want: "environment DENGINE_PAGE_SIZE: page_size: ", fails: true},
 		{args: "--check", want: "# mail_password = (not shown) # " + file + "\n"},
 		{args: "--help", want: "items on a page [$DENGINE_PAGE_SIZE]"},

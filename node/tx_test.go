@@ -9,10 +9,12 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -124,6 +126,54 @@ func TestOnCommitInRoutes(t *testing.T) {
 		a := ask(t, c.method, fmt.Sprint(url, "/", c.status), "Idempotency-Key: "+c.key)
 		if got := e.take(); a.Status != c.result || got != c.events {
 			t.Errorf("%s /%d = %d with the events %q, want %d with %q", c.method, c.status, a.Status, got, c.result, c.events)
+		}
+	}
+}
+
+// If a context ends during the commit, the write exists without the call, and a retry makes no call
+// either. The test ends the context at various moments until it has met that case.
+func TestOnCommitAfterAnUnknownOutcome(t *testing.T) {
+	t.Parallel()
+	var e events
+	var tries atomic.Int64
+	type cancelKey struct{}
+	cancelable := func(parent context.Context) context.Context {
+		ctx, cancel := context.WithCancel(parent)
+		return context.WithValue(ctx, cancelKey{}, cancel)
+	}
+	write := func(ctx context.Context, tx *node.Tx, key string) {
+		tx.Put(key, "written")
+		tx.Put("long", strings.Repeat("v", 512<<10)) // makes the commit last
+		tx.OnCommit(e.note(key))
+		time.AfterFunc(50*time.Microsecond<<(tries.Load()%6), ctx.Value(cancelKey{}).(context.CancelFunc))
+	}
+	n, url := alone(t, node.Config{}, func(n *node.Node) {
+		n.HandleTx("POST /{key}", func(tx *node.Tx, _ http.ResponseWriter, r *http.Request) {
+			write(r.Context(), tx, r.PathValue("key"))
+		}, around(func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			next.ServeHTTP(w, r.WithContext(cancelable(r.Context())))
+		}))
+	})
+	post := func(key string) harness.Answer { return ask(t, "POST", url+"/"+key, "Idempotency-Key: "+key) }
+	for name, isUnknown := range map[string]func(key string) bool{
+		"Update": func(key string) bool {
+			ctx := cancelable(t.Context())
+			err := n.Update(ctx, func(tx *node.Tx) error { write(ctx, tx, key); return nil })
+			return errors.Is(err, node.ErrUnknown)
+		},
+		"route": func(key string) bool { return post(key).Header.Get("Dengine-Outcome") == "unknown" },
+	} {
+		var key string
+		harness.Until(t, name+" to commit with an unknown outcome", func() bool {
+			e.take()
+			key = fmt.Sprint("k", tries.Add(1))
+			return isUnknown(key) && n.Update(t.Context(), put("later", "")) == nil && get(t, n, key) != ""
+		})
+		if name == "route" && post(key).Header.Get("Idempotency-Replayed") != "true" {
+			t.Error("the retry did not get the kept response")
+		}
+		if got := e.take(); got != "" {
+			t.Errorf("%s: the events are %q, want none", name, got)
 		}
 	}
 }

@@ -106,7 +106,7 @@ func TestSecondCtrlCKillsAtOnce(t *testing.T) {
 		t.Error("it did not wait for the nodes that ignore SIGTERM")
 	}
 	p.cmd.Process.Signal(os.Interrupt)
-	within(t, 8*time.Second, "dengine-up has ended", p.ended) // the grace is 10 s
+	within(t, 8*time.Second, "dengine-up has ended", p.ended) // the grace is 45 s
 	if code := p.wait(); code != 0 {
 		t.Errorf("second Ctrl-C: got exit %d, want exit 0", code)
 	}

@@ -86,7 +86,7 @@ func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request, rou
 		return resp
 	}
 	began := time.Now()
-	ctx, cancel := context.WithDeadline(a.serving, began.Add(txTimeout))
+	ctx, cancel := context.WithDeadline(a.serving, began.Add(a.txTimeout))
 	defer cancel()
 	c.ctx = ctx
 	a.routes.mux.ServeHTTP(nil, req) // see txRoute.ServeHTTP

@@ -1,0 +1,115 @@
+package httpapi
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/txn"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// hanging is a node whose route adds 1 to the key n. The header X-Hang names the place at which a
+// request hangs until release.
+type hanging struct {
+	*client
+	release  func()
+	returned atomic.Int64 // calls of the middleware
+}
+
+func startHanging(t *testing.T) *hanging {
+	t.Helper()
+	released := make(chan struct{})
+	h := &hanging{release: sync.OnceFunc(func() { close(released) })}
+	t.Cleanup(h.release)
+	hangAt := func(place string, r *http.Request) {
+		if r.Header.Get("X-Hang") == place {
+			<-released
+		}
+	}
+	handler := func(tx *txn.Tx, w http.ResponseWriter, r *http.Request) {
+		tx.Change(kv.Change{Kind: kv.ChangeAdd, Key: []byte("n"), Delta: 1})
+		hangAt("handler", r)
+		tx.OnCommit(func() { hangAt("OnCommit", r) })
+		value, _ := tx.Get("n")
+		_, _ = io.WriteString(w, value)
+	}
+	middleware := func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer h.returned.Add(1)
+			hangAt("before", r)
+			next.ServeHTTP(w, r)
+			hangAt("after", r)
+		})
+	}
+	cfg, ports := engine.DefaultConfig(), DefaultConfig()
+	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
+	cfg.InitialCluster = []engine.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	ports.Listen, ports.HealthListen = "127.0.0.1:0", ""
+	ports.Setup = func(s *Server) {
+		s.api.txTimeout = time.Second
+		s.Routes.HandleTx("POST /bare", handler, nil)
+		s.Routes.HandleTx("POST /wrapped", handler, []func(http.Handler) http.Handler{middleware})
+	}
+	s, err := Open(cfg, ports, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.Close() })
+	if err := s.Node.WaitReady(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	h.client = clientOf(t, s)
+	return h
+}
+
+// expect repeats a request until it gets a response, because a busy machine can exceed the short
+// timeout anywhere. want has the status, the outcome, and the code of an error or the body.
+func (h *hanging) expect(want, path string, headers ...string) {
+	h.t.Helper()
+	harness.Eventually(h.t, fmt.Sprint(want, " for ", path, headers), func() error {
+		a := h.do("POST", path, "", headers...)
+		got := fmt.Sprint(a.Status, " ", a.Body)
+		if outcome := a.Header.Get("Dengine-Outcome"); outcome != "" {
+			got = fmt.Sprint(a.Status, " ", outcome, " ", a.Code())
+		}
+		if got != want {
+			return fmt.Errorf("got %q", got)
+		}
+		return nil
+	})
+}
+
+// Wherever the program hangs, the client gets a response that is true.
+func TestProgramThatHangs(t *testing.T) {
+	t.Parallel()
+	h := startHanging(t)
+	h.expect("503 not-applied timeout", "/wrapped", "X-Hang: before")
+	h.expect("503 not-applied timeout", "/wrapped", "X-Hang: handler")
+	h.expect("504 unknown outcome_unknown", "/wrapped", "X-Hang: after", "Idempotency-Key: a")
+	h.expect("200 1", "/wrapped", "Idempotency-Key: a")
+	h.expect("200 2", "/bare", "X-Hang: OnCommit", "Idempotency-Key: b")
+}
+
+// A route is refused while too much of its middleware hangs. Middleware that goes on after its request
+// has ended writes nothing.
+func TestHungMiddlewareIsLimited(t *testing.T) {
+	t.Parallel()
+	h := startHanging(t)
+	var clients sync.WaitGroup
+	for range maxStuck {
+		clients.Go(func() { h.expect("503 not-applied timeout", "/wrapped", "X-Hang: before") })
+	}
+	clients.Wait()
+	h.expect("500 not-applied handler_failed", "/wrapped", "X-Hang: before")
+	h.expect("200 1", "/bare", "Idempotency-Key: a")
+	h.release()
+	harness.Until(t, "the middleware to return", func() bool { return h.returned.Load() == maxStuck })
+	h.expect("200 2", "/wrapped", "Idempotency-Key: b")
+}
