@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v2"
 )
@@ -17,11 +18,11 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 	app.Commands = append(app.Commands, documentation(app)...)
 	app.ExitErrHandler = func(*cli.Context, error) {}
 	app.OnUsageError = func(_ *cli.Context, err error, _ bool) error {
-		return fmt.Errorf("%w; see %s --help", err, app.Name)
+		return fmt.Errorf("%w; %s", err, seeHelp(app, nil))
 	}
 	for _, c := range app.Commands {
 		c.OnUsageError = func(_ *cli.Context, err error, _ bool) error {
-			return fmt.Errorf("%w; see %s %s --help", err, app.Name, c.Name)
+			return fmt.Errorf("%w; %s", err, seeHelp(app, c))
 		}
 	}
 	if !slices.Contains(args, askCompletions) { // an incomplete command line is not checked
@@ -39,7 +40,8 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 //
 // A flag of the program together with a command is an error, because the command would ignore the
 // flag. Exceptions are the flags in shared. If the command has a flag with the same name, the
-// command gets it.
+// command gets it. Hoist also explains two mistakes for which package cli names no remedy: a wrong
+// duration, and an operand such as -5.
 func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	if len(args) == 0 {
 		return args, nil
@@ -72,6 +74,13 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 			i++
 			words = append(words, args[i])
 		}
+		isShort := !strings.HasPrefix(arg, "--") && !slices.Contains(cli.HelpFlag.Names(), name)
+		if flag == nil && isShort && cmd != nil && len(operands) > 0 {
+			return nil, fmt.Errorf("%s is no flag of %q: put -- before operands that begin with a dash; %s", arg, cmd.Name, seeHelp(app, cmd))
+		}
+		if err := checkDuration(flag, words); err != nil {
+			return nil, fmt.Errorf("--%s %w; %s", name, err, seeHelp(app, cmd))
+		}
 		flags = append(flags, typedFlag{name, words})
 	}
 	for _, f := range flags {
@@ -93,6 +102,23 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 		operands = nil // package cli would take "put" in "kv put --help" for an unknown help topic
 	}
 	return slices.Concat(args[:1], ofProgram, ofCommand, operands), nil
+}
+
+// seeHelp returns the advice to read the help of cmd, or that of the program if cmd is nil.
+func seeHelp(app *cli.App, cmd *cli.Command) string {
+	if cmd == nil {
+		return "see " + app.Name + " --help"
+	}
+	return "see " + app.Name + " " + cmd.Name + " --help"
+}
+
+// checkDuration returns an error if flag takes a duration, and its words have another value.
+func checkDuration(flag cli.Flag, words []string) error {
+	_, value, hasValue := strings.Cut(strings.Join(words, "="), "=")
+	if _, isDuration := flag.(*cli.DurationFlag); !isDuration || !hasValue {
+		return nil
+	}
+	return Duration(new(time.Duration)).Set(value)
 }
 
 // typedFlag is a flag on the command line: one word, or two if its value follows.

@@ -28,7 +28,8 @@ var kvFlagVerbs = map[string][]string{
 func kvCommand(stdout io.Writer) *cli.Command {
 	return &cli.Command{
 		Name: "kv", ArgsUsage: kvOperands, Usage: "get, put, delete, list or watch keys", HideHelpCommand: true,
-		Description: "Without VALUE, put reads standard input. list prints a line for each key: the key, a tab, and the value.\n" +
+		Description: "Without VALUE, put reads standard input. Put -- before a key or value that begins with a dash.\n" +
+			"list prints a line for each key: the key, a tab, and the value.\n" +
 			"watch prints the value now and after each change, or an empty line if the key does not exist. It outlasts outages.\n" +
 			"The exit status is 2 if the key does not exist, and 3 if a condition does not hold.",
 		Flags: clientFlags(
@@ -61,7 +62,7 @@ func runKV(c *cli.Context, out io.Writer) error {
 	key := args[1]
 	for name, verbs := range kvFlagVerbs {
 		if c.IsSet(name) && !slices.Contains(verbs, verb) {
-			return fmt.Errorf("--%s means nothing to kv %s: leave it out", name, verb)
+			return fmt.Errorf("--%s is only for kv %s, not for kv %s", name, strings.Join(verbs, " and "), verb)
 		}
 	}
 	db, err := newClient(c)
