@@ -330,6 +330,9 @@ func TestContendedRouteIsExplained(t *testing.T) {
 	if a.Code() != "contended" || strings.Contains(a.Body, "sessions") {
 		t.Errorf("got %q, want contended without a key", a.Body)
 	}
+	if !strings.Contains(a.Body, "slow transaction") {
+		t.Errorf("got %q, want the name of the log entry that has the cause", a.Body)
+	}
 	entries := logs.FilterMessage("slow transaction").All()
 	if len(entries) != 1 {
 		t.Fatalf("the log has %d slow transactions, want 1", len(entries))

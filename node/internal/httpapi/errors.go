@@ -34,7 +34,8 @@ var nodeErrors = []nodeError{
 	{engine.ErrNotANumber, http.StatusConflict, "not_a_number",
 		"nothing was written"},
 	{engine.ErrContended, unavailable, "contended",
-		"too many requests write the same keys: try again"},
+		"other writes change what the route reads before its handler ends: try again; " +
+			"slow transaction in the node's log names the keys"},
 	{engine.ErrSequenceReused, http.StatusUnprocessableEntity, "sequence_reused",
 		"this number was used for another write: use a new number for each write, and the same number only for a retry"},
 	{engine.ErrIdentitiesFull, unavailable, protocol.CodeIdentitiesFull,
