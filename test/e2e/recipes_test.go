@@ -25,7 +25,7 @@ func TestRecipes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	doc.vars = []string{"PYTHONPATH=" + module, "PYTHONPYCACHEPREFIX=" + doc.dir}
+	doc.vars = []string{"PYTHONPATH=" + module, "PYTHONDONTWRITEBYTECODE=1"}
 	for _, block := range codeBlock.FindAllStringSubmatch(doc.text, -1) {
 		name := scriptName.FindStringSubmatch(block[2])
 		if name == nil {
@@ -69,9 +69,9 @@ func TestRecipes(t *testing.T) {
 			if killed == nil {
 				t.Fatalf("kill the leader: %v\n%s", err, out)
 			}
+			defer recipe.enter("", "dengine-up start "+string(killed[1]), nil) // also after a failure, for the other recipes
 			recipe.text = "```console\n" + text[last:]
 			recipe.follow()
-			recipe.enter("", "dengine-up start "+string(killed[1]), nil)
 		})
 	}
 }
