@@ -1,11 +1,13 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"slices"
 
 	"github.com/dengine/dengine/node/internal/consensus/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/peer"
@@ -22,7 +24,8 @@ import (
 //
 // A fence that lasts and spreads is dangerous. A node therefore accepts it only from the address of a
 // current member, to which it has connected itself. A removed node still has the cluster's key, but
-// cannot stop the cluster. Neither can a trial restore at an address that no member has.
+// cannot stop the cluster. Neither can a trial restore at an address that no member has. A member that
+// was away may not know that, so a fence names the address's member, and each node checks it again.
 
 // fenceFile is the file in the data directory that has the fence. Operators delete it to lift one.
 const fenceFile = "succeeded.json"
@@ -39,15 +42,17 @@ type fence struct {
 	Witness   string          `json:"witness"` // the address at which this node has learned it
 }
 
-// noteSuccessor fences this node, unless the member at whose address it has learned of the successor
-// has been removed.
+// noteSuccessor fences this node, unless one of two members has been removed: the one at whose address
+// this node has learned of the successor, or the one at whose address the successor was met.
 func (n *Node) noteSuccessor(s peer.Succession, member, addr string) {
-	if n.fence.Load() != nil {
+	s.Member = cmp.Or(s.Member, member)
+	// A member that was misled repeats its report at each handshake, which must not hold up this node.
+	if n.fence.Load() != nil || n.joiner.NameOf(s.Member) == "" {
 		return
 	}
 	n.fenceChecks.Add(1)
 	defer n.fenceChecks.Add(-1)
-	if n.joiner.WasRemoved(member) || n.ctx.Err() != nil {
+	if slices.ContainsFunc(slices.Compact([]string{member, s.Member}), n.joiner.WasRemoved) || n.ctx.Err() != nil {
 		return
 	}
 	f := &fence{Cluster: n.Cluster(), Successor: s, Witness: addr}

@@ -4,6 +4,9 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/hashicorp/raft"
 )
 
 // poll sends a request to several voters at once, and returns the ranks of those that grant it. It
@@ -50,7 +53,13 @@ func (e *Elections) ask(ctx context.Context, voter string, req SupportRequest, r
 		return
 	}
 	e.cfg.Tasks.Go(func() {
+		sentAt := clock.Now()
 		resp, err := SupportRPC.Call(ctx, e.cfg.Port, voter, req)
+		if err != nil { // a disk that is only slow also fails the polls, for a part of its first write
+			e.cfg.Transport.NoteAbility(raft.ServerID(voter), false, e.cfg.Port.Timeout)
+		} else {
+			e.cfg.Transport.NoteAbility(raft.ServerID(voter), e.canVote(resp, sentAt), 0)
+		}
 		if err != nil || !resp.Supports || (req.Promise && !resp.Promised) {
 			e.questions.answer(q, nil)
 			return
@@ -59,6 +68,13 @@ func (e *Elections) ask(ctx context.Context, voter string, req SupportRequest, r
 		e.noteCandidate(resp.Rank)
 		e.questions.answer(q, &resp.Rank)
 	})
+}
+
+// canVote reports whether a voter that has responded to a poll may have this node's request for a vote.
+// If the poll has overtaken that request by a heartbeat timeout, a firewall has probably forgotten the
+// request's connection. But a voter that writes to its disk may not have read the request yet.
+func (e *Elections) canVote(resp supportResponse, sentAt time.Time) bool {
+	return resp.IsWriting || !e.cfg.Transport.HasMissedRequest(resp.AskedInTerm, sentAt.Add(-e.timeouts.Heartbeat))
 }
 
 // question identifies the requests that can share a response.

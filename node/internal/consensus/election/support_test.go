@@ -12,6 +12,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/membership"
 	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/consensus/transport"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
@@ -122,7 +123,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 	if mustTimeOut {
 		timeout = 200 * time.Millisecond
 	}
-	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout), Tasks: new(replica.Tasks)}}
+	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout), Tasks: new(replica.Tasks), Transport: new(transport.Transport)}}
 	start := time.Now()
 	supporters := e.poll(t.Context(), ids, needed, SupportRequest{Rank: self})
 	if time.Since(start) >= harness.Patience {

@@ -45,11 +45,14 @@ type Succession struct {
 	// are 0 if an earlier version has made the successor.
 	Index uint64 `json:"index,omitempty"`
 	Term  uint64 `json:"term,omitempty"`
+	// Member is the id of the old member at whose address the successor was met. It is empty if the
+	// sender belongs to the successor itself.
+	Member string `json:"member,omitempty"`
 }
 
 // proofKind returns the kind of the proof for a succession.
 func (s *Succession) proofKind() string {
-	return fmt.Sprint(bySuccessor, " ", s.Cluster, " ", s.Index, " ", s.Term)
+	return fmt.Sprint(bySuccessor, " ", s.Cluster, " ", s.Index, " ", s.Term, " ", s.Member)
 }
 
 // credentials are the caller's response to a challenge.

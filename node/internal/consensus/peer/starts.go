@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"maps"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -74,7 +75,8 @@ type Starts struct {
 	writing clock.Mutex // held while the file is written
 
 	mu               sync.Mutex
-	changes, written uint64 // how many changes Stored has had, and how many of them the file has
+	changes, written uint64            // how many changes Stored has had, and how many of them the file has
+	lastChange       map[string]uint64 // the number of the last change of each member's start
 	Stored           struct {
 		Own     uint64           `json:"own"`
 		Runs    []string         `json:"runs"`
@@ -87,7 +89,7 @@ type Starts struct {
 // OpenStarts reads the file at path, or creates it, and adds this start of the directory with the
 // name run.
 func OpenStarts(path, run string) (*Starts, error) {
-	s := &Starts{path: path}
+	s := &Starts{path: path, lastChange: make(map[string]uint64)}
 	if err := datadir.ReadJSON(filepath.Dir(path), path, &s.Stored); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -134,7 +136,7 @@ func (s *Starts) noteStart(member, name string, history startHistory, isProven b
 	if err := s.update(member, name, history, isProven); err != nil {
 		return err
 	}
-	return s.save()
+	return s.save(member)
 }
 
 // update is noteStart without the write to the disk.
@@ -160,14 +162,19 @@ func (s *Starts) update(member, name string, history startHistory, isProven bool
 	s.Stored.Members[member] = stated
 	s.Stored.Histories[member] = history
 	s.changes++
+	s.lastChange[member] = s.changes
 	return nil
 }
 
-// save returns when the file has all changes that were made before the call. Callers that wait at the
-// same time share one write, because a disk may take seconds for each.
-func (s *Starts) save() error {
+// save returns when the file has the latest known starts of some members. Callers that wait at the
+// same time share one write, because a disk may take seconds for each. The starts of other members do
+// not count: a disk that is full or hangs must not keep this node from the members that it knows.
+func (s *Starts) save(members ...string) error {
 	s.mu.Lock()
-	needed := s.changes
+	var needed uint64
+	for _, member := range members {
+		needed = max(needed, s.lastChange[member])
+	}
 	isSaved := s.written >= needed
 	s.mu.Unlock()
 	if isSaved {
@@ -234,7 +241,7 @@ func (p *Port) learnStarts(sender string, histories map[string]startHistory) {
 			for member, history := range histories {
 				_ = p.Starts.update(member, p.Node.NameOf(member), history, true) // fails if this node knows better by now
 			}
-			if err := p.Starts.save(); err != nil {
+			if err := p.Starts.save(slices.Collect(maps.Keys(histories))...); err != nil {
 				p.Log.Warn("the starts of other members cannot be stored", zap.Error(err))
 			}
 		}

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/internal/durable"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/engine"
@@ -227,5 +229,46 @@ func TestRemovedNodesFenceNoMember(t *testing.T) {
 				c.t.Errorf("%s is fenced: %s", name(i), c.node(i).Report().Reason)
 			}
 		}
+	})
+}
+
+// n5 is removed while n3 is away, and a trial restore runs at its address. n3 meets it before any node
+// that knows of the removal. Its fence must not spread, nor slow the others down.
+func TestMisledMemberFencesNoOther(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5}, func(c *cluster) {
+		saved := c.backup(0)
+		c.kill(2, 4)
+		c.mustWrite(slowLimit, "without two nodes")
+		c.check(c.node(0).RemoveMember(context.Background(), "n5"))
+		c.restoreOnTrial(4, saved)
+		c.separate(2, 0, 1, 3)
+		c.start(2)
+		c.awaitFence(2)
+		term := c.node(0).Report().Term
+		c.heal()
+		time.Sleep(5 * time.Second)
+		for _, i := range []int{0, 1, 3} {
+			if r := c.node(i).Report(); !r.Ready || r.Term != term {
+				c.t.Errorf("%s is in term %d, want it ready in term %d: %s", name(i), r.Term, term, r.Reason)
+			}
+		}
+	})
+}
+
+// The leader cannot store the new start of one member. It still connects to the other one.
+func TestUnstoredStartConcernsOneMember(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		restarted := c.followers()[0]
+		partial := filepath.Join(c.hosts[leader].config.DataDir, peer.StartsFile+durable.PartialSuffix)
+		c.check(os.MkdirAll(filepath.Join(partial, "obstacle"), 0o700))
+		c.kill(restarted)
+		c.start(restarted)
+		time.Sleep(time.Second)
+		c.kill(restarted)
+		c.reset(leader)
+		c.mustWrite(2*time.Second, "after the connections were reset")
 	})
 }

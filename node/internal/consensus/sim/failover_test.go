@@ -149,3 +149,19 @@ func TestStopBesideAHungVoter(t *testing.T) {
 		})
 	}
 }
+
+// A voter's disk hangs while it writes its vote. The candidate does not wait for that vote once the old
+// leader is back, with which it has a majority.
+func TestHungVoterDelaysNoMajority(t *testing.T) {
+	t.Parallel()
+	for hung := range 2 {
+		run(t, fmt.Sprint("follower=", hung), setup{}, func(c *cluster) {
+			leader := c.leader()
+			c.hosts[c.followers()[hung]].isHung.Store(true)
+			c.kill(leader)
+			time.Sleep(500 * ms)
+			c.start(leader)
+			c.t.Log(c.mustWrite(5*time.Second, "after the return"))
+		})
+	}
+}

@@ -123,6 +123,26 @@ func TestSlowDisksKeepALeader(t *testing.T) {
 	}
 }
 
+// All disks are equally slow, but the followers catch up in one write, for which the leader needs two.
+// Another leader would not help.
+func TestEqualDisksAreNotFaster(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.kill(c.founders()...)
+		for _, i := range c.founders() {
+			c.empty(i)
+		}
+		c.slowDisks(2*time.Second, c.founders()...)
+		c.start(c.founders()...)
+		c.await(time.Minute, "a leader", func() bool { return c.leader() >= 0 })
+		term := c.term()
+		c.keepsWriting()
+		if now := c.term(); now != term {
+			c.t.Errorf("the term rose from %d to %d", term, now)
+		}
+	})
+}
+
 // Many clients write all the time, so that each write waits behind others. None waits so long that
 // its outcome is unknown.
 func TestSlowDisksUnderLoad(t *testing.T) {
@@ -167,7 +187,8 @@ func TestSlowStartCausesFewHandshakes(t *testing.T) {
 	})
 }
 
-// After a slow period, a leader whose disk hangs is replaced as soon as before.
+// After a slow period, a leader whose disk hangs is replaced as soon as before. It has had no fast
+// write since, from which it could know that the period is over.
 func TestHungDiskAfterSlowPeriod(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -177,9 +198,6 @@ func TestHungDiskAfterSlowPeriod(t *testing.T) {
 		}
 		c.slowDisks(0, c.founders()...)
 		time.Sleep(10 * time.Second)
-		for range 3 {
-			c.mustWrite(time.Second, "on fast disks")
-		}
 		c.hosts[c.leader()].isHung.Store(true)
 		c.mustWrite(2500*ms, "after the leader's disk began to hang")
 	})

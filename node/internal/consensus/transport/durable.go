@@ -11,12 +11,24 @@ import (
 // awaitDurable blocks until this leader's disk has the entries that a peer has acknowledged. That
 // wait shows by how much the peer's disk is faster. If a majority is faster by the disk timeout,
 // another leader would help, and awaitDurable calls Config.OnSlowerThanMajority.
-func (t *Transport) awaitDurable(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, cancel <-chan struct{}) error {
-	began := clock.Now()
-	err := t.cfg.Log.AwaitDurable(req, resp, cancel)
-	if err != nil || t.cfg.DiskTimeout == 0 || time.Since(began) < t.cfg.DiskTimeout {
-		return err
+//
+// The entries may first wait here behind an earlier write. If both disks are equally slow, that takes
+// at most as long as the peer has needed since the request was sent, so that time does not count.
+func (t *Transport) awaitDurable(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time, cancel <-chan struct{}) error {
+	if len(req.Entries) == 0 || t.cfg.DiskTimeout == 0 {
+		return t.cfg.Log.AwaitDurable(req, resp, cancel)
 	}
+	began := clock.Now()
+	overdue := time.AfterFunc(began.Sub(sent)+t.cfg.DiskTimeout, func() { t.noteFaster(peer, began) }) // the write may never end
+	err := t.cfg.Log.AwaitDurable(req, resp, cancel)
+	if !overdue.Stop() && err == nil { // the end of the slow write has raised the limit again
+		t.noteFaster(peer, began)
+	}
+	return err
+}
+
+// noteFaster notes that this leader's disk is late with entries that a peer has had since began.
+func (t *Transport) noteFaster(peer raft.ServerID, began time.Time) {
 	t.fasterAt.Store(peer, clock.Now())
 	voters := 0
 	faster := 0
@@ -32,5 +44,4 @@ func (t *Transport) awaitDurable(peer raft.ServerID, req *raft.AppendEntriesRequ
 	if faster >= membership.Majority(voters) {
 		t.cfg.OnSlowerThanMajority()
 	}
-	return nil
 }

@@ -66,7 +66,7 @@ func (p *pipeline) record(f raft.AppendFuture) error {
 		return err
 	}
 	p.t.cfg.Contact.noteResponse(p.id, f.Request(), f.Response(), f.Start())
-	return p.t.awaitDurable(p.id, f.Request(), f.Response(), p.ctx.Done())
+	return p.t.awaitDurable(p.id, f.Request(), f.Response(), f.Start(), p.ctx.Done())
 }
 
 // AppendEntries implements raft.AppendPipeline. It sends entries that do not fit in one request in

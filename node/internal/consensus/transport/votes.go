@@ -23,48 +23,82 @@ func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args 
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
-	t.tally.noteRequest(args.Term)
+	t.tally.noteRequest(id, args.Term)
 	err := retryStaleConn(func() error { return t.NetworkTransport.RequestVote(id, addr, args, resp) })
 	err = t.checkResponse(id, args.Term, resp.Term, err)
-	t.tally.noteResult(args.Term, err == nil && resp.Granted)
+	t.tally.noteResult(id, args.Term, err == nil && resp.Granted)
 	return err
 }
 
 // tally counts the votes of this node's last election. raft asks the peers one after the other, and
 // may write its own vote to the disk in between.
 type tally struct {
-	mu        sync.Mutex
-	term      uint64
-	pending   int // requests without a result
-	lost      int
-	changedAt time.Time // of the last request or result
+	mu          sync.Mutex
+	term        uint64
+	pending     map[raft.ServerID]bool      // the voters whose requests have no result; false while one cannot vote
+	unableSince map[raft.ServerID]time.Time // see NoteAbility
+	lost        int
+	askedAt     time.Time // of the last request
+	changedAt   time.Time // of the last request or result
 }
 
-func (c *tally) noteRequest(term uint64) {
+func (c *tally) noteRequest(voter raft.ServerID, term uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if term > c.term {
+	if term > c.term || c.pending == nil {
 		c.term = term
-		c.pending = 0
+		c.pending = make(map[raft.ServerID]bool)
+		c.unableSince = make(map[raft.ServerID]time.Time)
 		c.lost = 0
 	}
 	if term == c.term {
-		c.pending++
-		c.changedAt = clock.Now()
+		c.pending[voter] = true
+		c.askedAt = clock.Now()
+		c.changedAt = c.askedAt
 	}
 }
 
-func (c *tally) noteResult(term uint64, isGranted bool) {
+func (c *tally) noteResult(voter raft.ServerID, term uint64, isGranted bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if term != c.term {
 		return
 	}
-	c.pending--
+	delete(c.pending, voter)
 	c.changedAt = clock.Now()
 	if !isGranted {
 		c.lost++
 	}
+}
+
+// AskedInTerm returns the highest term in which a request for this node's vote has arrived.
+func (t *Transport) AskedInTerm() uint64 { return t.askedInTerm.Load() }
+
+// HasMissedRequest reports whether this node has asked for votes before a moment, and in a later term
+// than a voter's AskedInTerm.
+func (t *Transport) HasMissedRequest(askedInTerm uint64, before time.Time) bool {
+	c := &t.tally
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return askedInTerm < c.term && c.askedAt.Before(before)
+}
+
+// NoteAbility notes whether a voter can vote at present. MayWin does not count on one that cannot,
+// because its disk hangs or the request has not arrived, although that request stays open.
+// That begins once the voter has been unable for grace.
+func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration) {
+	c := &t.tally
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, isPending := c.pending[voter]; !isPending {
+		return
+	}
+	if canVote {
+		delete(c.unableSince, voter)
+	} else if c.unableSince[voter].IsZero() {
+		c.unableSince[voter] = clock.Now()
+	}
+	c.pending[voter] = canVote || clock.Now().Sub(c.unableSince[voter]) < grace
 }
 
 // MayWin reports whether a majority of the voters may still vote for this node in its last
@@ -78,8 +112,14 @@ func (t *Transport) MayWin(calledAt time.Time, voters int, timeout time.Duration
 	if calledAt.After(c.changedAt) { // raft has not asked any peer yet
 		return true
 	}
-	isOpen := c.pending > 0 || clock.Now().Sub(c.changedAt) < timeout
-	return isOpen && voters-c.lost >= membership.Majority(voters)
+	possible := voters - c.lost
+	for _, canVote := range c.pending {
+		if !canVote {
+			possible--
+		}
+	}
+	isOpen := len(c.pending) > 0 || clock.Now().Sub(c.changedAt) < timeout
+	return isOpen && possible >= membership.Majority(voters)
 }
 
 // RequestPreVote implements raft.WithPreVote.
