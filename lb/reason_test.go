@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -179,6 +180,60 @@ func TestOtherProblemsAreLogged(t *testing.T) {
 	eventually(t, "the member to be logged", func() bool { return logs.FilterField(zap.String("member", "n2")).Len() > 0 })
 	if lines := logs.FilterField(zap.String("member", "n2")).Len(); lines != 1 {
 		t.Errorf("%d lines of the log are about n2, want 1", lines)
+	}
+}
+
+// A backend ends its response if the request breaks off. The log blames the side that ended first.
+func TestBrokenEchoNamesItsCause(t *testing.T) {
+	t.Parallel()
+	for why, isClientFirst := range map[string]bool{"the client did not send the whole request": true, "the backend ": false} {
+		t.Run(why, func(t *testing.T) {
+			t.Parallel()
+			n := startNode(t, "n1")
+			n.lead(1)
+			cfg := config(n)
+			hasBegun := make(chan struct{})
+			cfg.Backends[0].HTTP = rawBackend(t, func(c net.Conn, r *bufio.Reader) {
+				request, err := http.ReadRequest(r)
+				if err != nil || request.URL.Path != "/echo" {
+					return
+				}
+				_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
+				<-hasBegun
+				if isClientFirst {
+					_, _ = io.Copy(io.Discard, request.Body)
+				}
+			})
+			cfg.AccessLog = filepath.Join(t.TempDir(), "access")
+			p, logs := logged(t, cfg)
+			p.settled(t, 1, "n1")
+			c, err := net.Dial("tcp", strings.TrimPrefix(p.url(""), "http://"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer c.Close()
+			_ = c.SetDeadline(time.Now().Add(time.Minute))
+			_, _ = io.WriteString(c, "POST /echo HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n")
+			_, err = http.ReadResponse(bufio.NewReader(c), nil)
+			close(hasBegun)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if isClientFirst {
+				_ = c.Close()
+			}
+			var access []byte
+			eventually(t, "the request to be logged", func() bool {
+				access, _ = os.ReadFile(cfg.AccessLog)
+				return strings.Contains(string(access), "broken: ")
+			})
+			if !strings.Contains(string(access), "broken: "+why) {
+				t.Errorf("the access log has %s, want the cause %q", access, why)
+			}
+			if isLogged := logs.FilterField(zap.String("code", "answer_broken")).Len() > 0; isLogged == isClientFirst {
+				t.Errorf("the log has answer_broken: %v, want %v", isLogged, !isClientFirst)
+			}
+		})
 	}
 }
 

@@ -57,6 +57,9 @@ func (x *exchange) stream() {
 	}
 	write := func(w io.Writer) error {
 		err = x.copyBody(w)
+		if err != nil && x.hasBrokenUpload() {
+			err = errUploadBroken
+		}
 		return err
 	}
 	x.client.Send(x.buffers.response.Length, write, func() {
@@ -79,6 +82,9 @@ func (x *exchange) stream() {
 
 // errClientStalled means that a part of a long response could not be sent.
 var errClientStalled = errors.New("the client has left, or took nothing")
+
+// errUploadBroken means that a response ended early after its request had done so.
+var errUploadBroken = errors.New("the client did not send the whole request")
 
 // copyBody sends the body of a long response to the client.
 func (x *exchange) copyBody(w io.Writer) error {
@@ -116,7 +122,7 @@ func (x *exchange) copyBody(w io.Writer) error {
 func (x *exchange) breakReason(err error) string {
 	var cause string
 	switch {
-	case isAnyOf(err, errClientGone, errClientStalled):
+	case isAnyOf(err, errClientGone, errClientStalled, errUploadBroken):
 		return err.Error()
 	case errors.Is(err, errEvicted):
 		cause = err.Error()
