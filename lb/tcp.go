@@ -48,7 +48,8 @@ func (c *Config) validateTCP() error {
 				be.HTTP)
 		}
 		if c.TCP && health == be.HTTP {
-			return fmt.Errorf("backend %q: tcp needs a health port that answers /primary and /replica: set health-port, or health= in each backend",
+			return fmt.Errorf("backend %q: tcp needs a health port that differs from this port, and answers /primary and /replica: "+
+				"set health-port, or health= in each backend",
 				be.HTTP)
 		}
 		if other := byHealth[health]; c.TCP && other != "" {
