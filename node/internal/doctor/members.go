@@ -258,7 +258,8 @@ func (c cluster) reportOtherCluster(out *Check, id string, nodes []Response) {
 		"To keep both, make sure that no initial_cluster names nodes of both."
 	if slices.ContainsFunc(own, func(m Response) bool { return slices.Contains(m.Status.After, id) }) {
 		consequence = "The first one was restored or recovered from the other one. " + consequence
-		remedy = fmt.Sprintf("Stop %s. Move each old data directory aside, and start the node with an empty one: it receives the data of the first cluster.", others)
+		remedy = fmt.Sprintf("To save writes that the first cluster lacks, run \"dengine-node backup\" at %s. "+
+			"Then stop each old node, move its data directory aside, and start it with an empty one: it receives the data of the first cluster.", others)
 	}
 	out.addFinding(fmt.Sprintf("there are two clusters: one on %s (%s), and one on %s (%s)", names(own), c.id, others, id),
 		consequence,

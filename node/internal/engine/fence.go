@@ -93,7 +93,8 @@ func (n *Node) reportFence() {
 			"save them first, with the command backup at this node. "
 	}
 	reason += fmt.Sprintf("To have this node join the new cluster, stop it, empty its data directory %s and start it. "+
-		"To keep the old cluster instead, stop the new one and all old nodes, delete %s in each old data directory, and start the old nodes",
+		"To keep the old cluster instead, stop all nodes of both, empty the data directories of the new one, which loses its writes, "+
+		"delete %s in each old data directory, start the nodes, and restart the balancers",
 		n.dir.Path, fenceFile)
 	n.role.SetOutOfService(role.Superseded, reason)
 }
