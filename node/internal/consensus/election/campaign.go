@@ -2,7 +2,6 @@ package election
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -137,6 +136,8 @@ func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.Serv
 // depose such a leader, because EndCandidacy raises the term before that check. That costs one more
 // election, but no write. Campaign is exported for tests.
 func (e *Elections) Campaign(s Suspicion) bool {
+	e.isCalling.Store(true)
+	defer e.isCalling.Store(false)
 	// A raft that is a candidate would ignore the call, and wait for its election timeout.
 	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {
 		s.Since = clock.Now() // raft counts the end of its candidacy as contact with a leader
@@ -147,6 +148,9 @@ func (e *Elections) Campaign(s Suspicion) bool {
 // mayStillWin reports whether this node is a candidate whose election is not lost yet. raft's state
 // alone does not show that: it stays a candidate until its election timeout.
 func (e *Elections) mayStillWin() bool {
+	if e.isCalling.Load() { // EndCandidacy writes a term, and raft is a follower meanwhile
+		return true
+	}
 	if e.raft.State() != raft.Candidate || e.replica.Leader() != "" {
 		return false
 	}
@@ -160,19 +164,6 @@ func (e *Elections) mayStillWin() bool {
 // IsUnderWay reports whether this node may still win an election, or has left one to another voter.
 func (e *Elections) IsUnderWay() bool {
 	return e.mayStillWin() || e.promise.isHeld(e.cfg.Contact.LastAppend().At)
-}
-
-// prolongElection restarts raft's election timer. raft would otherwise give up an election whose
-// votes are still on their way. raft restarts the timer if its election timeout has changed, and looks
-// at that only when its heartbeat timeout is lowered (Raft.ReloadConfig in v1.7.3).
-func (e *Elections) prolongElection() {
-	cfg := e.raft.ReloadableConfig()
-	cfg.ElectionTimeout++ // by a nanosecond
-	raised := cfg
-	raised.HeartbeatTimeout++
-	if err := errors.Join(e.raft.ReloadConfig(raised), e.raft.ReloadConfig(cfg)); err != nil {
-		e.cfg.Log.Warn("raft's election timer cannot be restarted", zap.Error(err))
-	}
 }
 
 // recordElection counts and logs an election that this node has called.

@@ -3,11 +3,14 @@ package sim
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -134,7 +137,7 @@ func TestEqualDisksAreNotFaster(t *testing.T) {
 		}
 		c.slowDisks(2*time.Second, c.founders()...)
 		c.start(c.founders()...)
-		c.await(time.Minute, "a leader", func() bool { return c.leader() >= 0 })
+		c.await(slowLimit, "a leader", func() bool { return c.leader() >= 0 })
 		term := c.term()
 		c.keepsWriting()
 		if now := c.term(); now != term {
@@ -168,6 +171,25 @@ func TestSlowDisksUnderLoad(t *testing.T) {
 			}
 			clients.Wait()
 			c.t.Log("the longest write:", time.Duration(longest.Load()))
+		})
+	}
+}
+
+// A new cluster is founded on slow disks.
+func TestSlowDisksAtTheFirstStart(t *testing.T) {
+	t.Parallel()
+	for _, nodes := range []int{3, 5} {
+		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes}, func(c *cluster) {
+			c.kill(c.founders()...)
+			for _, i := range c.founders() {
+				c.empty(i)
+			}
+			c.slowDisks(2*time.Second, c.founders()...)
+			c.start(c.founders()...)
+			c.await(15*time.Second, "raft to run on all nodes", func() bool { // after six fsyncs in a row
+				return !slices.ContainsFunc(c.founders(), func(i int) bool { return c.node(i).Report().Role == healthcheck.RoleStarting })
+			})
+			c.t.Log(c.mustWrite(slowLimit, "after the first start on slow disks"))
 		})
 	}
 }
@@ -301,6 +323,7 @@ func (c *cluster) fallBehind(bytes int) int {
 	leader := c.leader()
 	behind := c.followers()[0]
 	c.kill(behind)
+	time.Sleep(2 * time.Second) // until the leader no longer keeps its log for it
 	for i := range bytes / 100_000 {
 		c.put(leader, fmt.Sprint("big", i), make([]byte, 100_000))
 	}
@@ -311,9 +334,11 @@ func (c *cluster) fallBehind(bytes int) int {
 func TestThinLink(t *testing.T) {
 	t.Parallel()
 	const missing = 5_000_000
+	// raft-wal still returns the removed entries of its last segment, so it would send no snapshot.
+	bolt := uint64(slices.Index(engine.LogStores(), "bolt"))
 	for _, mbit := range []float64{1, 8} {
 		for kind, tune := range map[string]func(*engine.Config){"log": nil, "snapshot": snapshotsOften} {
-			run(t, fmt.Sprintf("mbit=%v/%s", mbit, kind), setup{tune: tune}, func(c *cluster) {
+			run(t, fmt.Sprintf("mbit=%v/%s", mbit, kind), setup{tune: tune, seed: bolt}, func(c *cluster) {
 				other := c.followers()[1]
 				behind := c.fallBehind(missing)
 				time.Sleep(3 * time.Second)
@@ -326,6 +351,9 @@ func TestThinLink(t *testing.T) {
 				took := c.mustWrite(needed*11/10+3*time.Second, "over the thin link")
 				_, sent := c.traffic()
 				c.t.Log(took, sent)
+				if isInstalled := strings.Contains(c.logs.String(), "Installed remote snapshot"); isInstalled != (kind == "snapshot") {
+					c.t.Errorf("a snapshot was installed: %v", isInstalled)
+				}
 				if sent > missing*12/10 {
 					c.t.Errorf("%d bytes were sent for %d missing ones", sent, missing)
 				}
