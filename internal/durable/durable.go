@@ -7,6 +7,7 @@ package durable
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -31,21 +32,25 @@ func WriteFile(path string, data []byte, perm fs.FileMode) error {
 // and the name are on disk. The file has the mode perm, without the bits of the umask.
 //
 // At any moment, and after an error or a power failure, path is the old file or the complete new
-// one. A crash can leave the file path+".part", which the next call removes. Calls with the same
-// path must not overlap.
+// one. A crash can leave the file path+".part", which the next call removes. While a call runs,
+// other calls with the same path fail, if the file system has locks.
 func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
 	partial := path + PartialSuffix
-	// A file that is left could have a wider mode, or be a link. If it stays, OpenFile fails.
-	_ = os.Remove(partial)
+	if err := removeLeft(partial); err != nil {
+		return err
+	}
 	f, err := os.OpenFile(partial, os.O_CREATE|os.O_EXCL|os.O_WRONLY, perm)
 	if err != nil {
+		return err
+	}
+	defer f.Close() // releases the lock; Sync reports the errors of writes
+	if err := claim(f); err != nil {
 		return err
 	}
 	err = fill(f)
 	if err == nil {
 		err = f.Sync()
 	}
-	err = errors.Join(err, f.Close())
 	if err == nil {
 		err = Rename(partial, path)
 	}
@@ -53,6 +58,38 @@ func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
 		_ = os.Remove(partial) // it may occupy the last free space of the disk
 	}
 	return err
+}
+
+// removeLeft removes the partial file that a crash has left. It could have a wider mode, or be a link.
+// removeLeft returns an error only if another call still writes the file.
+func removeLeft(partial string) error {
+	f, err := os.OpenFile(partial, os.O_WRONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err == nil {
+		defer f.Close() // nothing is written to f
+		if err := claim(f); err != nil {
+			return err
+		}
+	}
+	_ = os.Remove(partial) // if the file stays, creating it fails
+	return nil
+}
+
+// claim locks a partial file until it is closed. Only the holder of the lock may rename or remove the
+// file. Otherwise, one call could give the final name to the incomplete file of another.
+func claim(f *os.File) error {
+	isLocked := errors.Is(unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK)
+	opened, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	named, _ := os.Lstat(f.Name()) // after an error, the files count as different
+	if isLocked || !os.SameFile(opened, named) {
+		return fmt.Errorf("another process is writing %s: wait until it has ended", f.Name())
+	}
+	return nil
 }
 
 // Rename renames a file or directory, and returns once the change is on disk. It does not sync the

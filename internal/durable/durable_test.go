@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/internal/durable"
@@ -58,4 +59,22 @@ func TestWriteIgnoresWhatWasLeft(t *testing.T) {
 	if info.Mode() != 0o600 {
 		t.Errorf("mode = %v, want a regular file with mode 0600", info.Mode())
 	}
+}
+
+// A backup may be started while the one before still runs. Neither may get the other's contents.
+func TestOverlappingWriteIsRefused(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "file")
+	must(t, durable.Write(path, 0o600, func(f *os.File) error {
+		err := durable.WriteFile(path, []byte("second"), 0o600)
+		if err == nil || !strings.Contains(err.Error(), "another process") {
+			t.Errorf("the second call returned %v, want a refusal", err)
+		}
+		_, err = f.WriteString("first")
+		return err
+	}))
+	wantContents(t, path, "first")
+	must(t, os.WriteFile(path+".part", []byte("left by a crash"), 0o600))
+	must(t, durable.WriteFile(path, []byte("third"), 0o600))
+	wantContents(t, path, "third")
 }
