@@ -33,6 +33,7 @@ var ErrBad = errors.New("not a complete backup")
 type Info struct {
 	Cluster string    `json:"cluster"` // whose data it holds
 	Index   uint64    `json:"index"`   // log index of the state
+	Term    uint64    `json:"term"`    // of the entry at Index; 0 in backups of earlier builds
 	Keys    int       `json:"keys"`
 	Time    time.Time `json:"time"`
 	Version string    `json:"version"` // of the node that wrote it
@@ -47,6 +48,7 @@ func Write(ctx context.Context, w io.Writer, lineage []datadir.Predecessor, view
 	info, err := json.Marshal(Info{
 		Cluster: lineage[0].Cluster,
 		Index:   view.Index(),
+		Term:    view.Term(),
 		Keys:    view.Len(),
 		Time:    time.Now().UTC(),
 		Version: buildinfo.Version(),

@@ -35,6 +35,7 @@ func TestFormatsKeepWholeItems(t *testing.T) {
 	old := new(kv.Machine)
 	apply(old, time.Hour, put("plain", 0), put("lock", time.Minute), put("lock", time.Minute), put("\xff", kv.MaxTTL))
 	apply(old, time.Hour+time.Minute-1500*time.Microsecond, put("plain", 0))
+	apply(old, 0, kv.Command{Op: kv.OpPut, Key: []byte("empty")})
 	lock := reflect.ValueOf(shown(old, "lock"))
 	for i := range lock.NumField() {
 		if lock.Field(i).IsZero() {
@@ -57,7 +58,12 @@ func TestFormatsKeepWholeItems(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", format, err)
 		}
-		for _, key := range []string{"plain", "lock", "\xff"} {
+		// The terms of the new cluster follow from these, and so does the warning of a fenced node.
+		if restored.Index() != old.Index() || restored.Term() != old.Term() {
+			t.Errorf("%s: the state is at index %d of term %d, want index %d of term %d",
+				format, restored.Index(), restored.Term(), old.Index(), old.Term())
+		}
+		for _, key := range []string{"plain", "lock", "\xff", "empty"} {
 			if got, want := shown(restored, key), shown(old, key); !reflect.DeepEqual(got, want) {
 				t.Errorf("%s: key %q = %+v, want %+v", format, key, got, want)
 			}

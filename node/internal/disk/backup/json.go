@@ -86,6 +86,12 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		return nil, Info{}, fmt.Errorf("%w: it has %d keys, and its first line says %d: "+
 			"it is truncated, or was edited; in the second case, remove the first line", ErrBad, m.Len(), header.Keys)
 	}
+	if (header.Index|header.Term)>>counterBits != 0 {
+		return nil, Info{}, fmt.Errorf("%w: the index or the term in its first line is too large: remove that line", ErrBad)
+	}
+	if header.Term != 0 { // as with a binary backup, the new cluster continues after this entry
+		m.Advance(header.Index, header.Term)
+	}
 	return m, header.Info, nil
 }
 
@@ -127,8 +133,9 @@ func putJSON(m *kv.Machine, raw []byte) error {
 	return nil
 }
 
-// revisionBits limits the revisions in a backup, so that those of the new cluster cannot overflow.
-const revisionBits = 62
+// counterBits limits the revisions, the index and the term in a backup, so that those of the new
+// cluster cannot overflow.
+const counterBits = 62
 
 // readETag consumes an ETag, and returns its revision.
 func readETag(o *input.Object) (uint64, error) {
@@ -136,7 +143,7 @@ func readETag(o *input.Object) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	rev, err := strconv.ParseUint(strings.Trim(string(text), `"`), 10, revisionBits)
+	rev, err := strconv.ParseUint(strings.Trim(string(text), `"`), 10, counterBits)
 	if err != nil || rev == 0 {
 		return 0, fmt.Errorf("etag: %q: want an ETag of dengine, or leave the field out", text)
 	}
