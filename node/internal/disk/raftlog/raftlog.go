@@ -214,6 +214,20 @@ func (d *Log) Damaged(index uint64, cause error) error {
 // lost that entry. The term is 0 if it is unknown.
 func (d *Log) End() (index, term uint64) { return d.end.last.index, d.end.last.term }
 
+// CatchUpEnd records the last entry of the log as its end, if the record is behind after a crash. raft
+// acknowledges that entry without storing it again. Call CatchUpEnd once the log has been verified.
+func (d *Log) CatchUpEnd() error {
+	index, err := d.LastIndex()
+	if err != nil || index <= d.end.last.index {
+		return err
+	}
+	var last raft.Log
+	if err := d.GetLog(index, &last); err != nil {
+		return d.Damaged(index, err)
+	}
+	return d.end.record(entryID{index, last.Term})
+}
+
 // Files returns the files of the log, the votes and the log's end that must be in the data
 // directory now.
 func (d *Log) Files() []datadir.File {

@@ -217,3 +217,29 @@ func TestTruncatedLogBehindTheSnapshot(t *testing.T) {
 		}
 	}
 }
+
+// After a power failure, log.end can be behind the log. The next start catches up, so that later damage
+// to the last entries is refused, and not erased as a torn append.
+func TestDamageIsRefusedAfterAPowerFailure(t *testing.T) {
+	t.Parallel()
+	path := t.TempDir()
+	s := openIn(t, path, "wal")
+	endFile := filepath.Join(path, "log.end")
+	stale, err := os.ReadFile(endFile)
+	err = errors.Join(err, s.StoreLog(&raft.Log{Index: 1, Term: 1, Data: []byte("acknowledged")}),
+		s.Close(), s.cfg.Dir.Close(), os.WriteFile(endFile, stale, 0o600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s = openIn(t, path, "wal")
+	if err := errors.Join(s.Load(nil, func(*raft.Log) {}), s.Close(), s.cfg.Dir.Close()); err != nil {
+		t.Fatal(err)
+	}
+	segments, _ := filepath.Glob(filepath.Join(path, "wal", "*.wal"))
+	if err := harness.FlipBit(segments[0], 48, 0); err != nil { // in the entry
+		t.Fatal(err)
+	}
+	if got, err := readStore("wal", path, 0); !errors.Is(err, datadir.ErrDamaged) {
+		t.Errorf("the log has %d entries, error = %v, want damage", len(got.logs), err)
+	}
+}

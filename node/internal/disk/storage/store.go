@@ -122,7 +122,10 @@ func (s *Store) Load(restore func(io.ReadCloser) error, visit func(*raft.Log)) e
 	go func() { restored <- s.Snapshots.load(restore) }()
 	err := s.check(s.Snapshots.last().index, visit)
 	restoreErr := <-restored
-	return cmp.Or(err, restoreErr)
+	if err := cmp.Or(err, restoreErr); err != nil {
+		return err
+	}
+	return s.files.CatchUpEnd()
 }
 
 // FreeDiskSpace removes log entries and snapshots that need not be kept, and returns an error if the
