@@ -162,6 +162,35 @@ func TestConnectionWithALoginIsNotReused(t *testing.T) {
 	})
 }
 
+// Some servers, such as Python's http.server, read a body only if the handler asks for it, and take
+// it for the next request otherwise. The next client must not get the response to that request.
+func TestConnectionWithAnUnexpectedBodyIsNotReused(t *testing.T) {
+	t.Parallel()
+	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
+		p := front(func(c net.Conn, r *bufio.Reader) {
+			for {
+				req, err := http.ReadRequest(r) // the body is never read
+				if err != nil {
+					return
+				}
+				if req.URL.Path == "/hidden" {
+					_, _ = r.Peek(1) // the response takes until the next request arrives
+				}
+				fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nPath: %s\r\nContent-Length: 0\r\n\r\n", req.URL.Path)
+			}
+		})
+		const hidden = "GET /hidden HTTP/1.1\r\nHost: a\r\n\r\n"
+		c := client(t)
+		c.Transport.(*http.Transport).DialContext = func(context.Context, string, string) (net.Conn, error) { return p.connect(t), nil }
+		for _, method := range []string{"GET", "HEAD", "DELETE", "OPTIONS"} {
+			do(t, c, method, p.url("/"), hidden)
+			if got := do(t, c, "GET", p.url("/visit"), "").header.Get("Path"); got != "/visit" {
+				t.Fatalf("after %s with a body, a visitor gets the response for %s", method, got)
+			}
+		}
+	})
+}
+
 // A backend refuses an upload, and neither reads it nor closes the connection. The client gets the
 // refusal at once, and not after the backend timeout.
 func TestRefusalOfAnUnreadUpload(t *testing.T) {
