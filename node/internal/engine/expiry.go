@@ -25,7 +25,7 @@ func (n *Node) expireKeys() {
 	reported := make(map[Table]bool)
 	for clock.Sleep(n.ctx, minTickInterval) {
 		n.logTables(reported)
-		for n.needsTick() {
+		for n.needsTick(len(reported) > 0) {
 			if _, err := n.proposeOne(n.ctx, &kv.Command{Op: kv.OpTick}); err != nil {
 				break
 			}
@@ -34,8 +34,8 @@ func (n *Node) expireKeys() {
 }
 
 // needsTick reports whether this node leads, and the log needs an entry for keys or records to
-// expire in time.
-func (n *Node) needsTick() bool {
+// expire in time. isTableFull means that a table was nearly full, and has not had room since.
+func (n *Node) needsTick(isTableFull bool) bool {
 	untilNext, sinceEntry, hasTTL := n.fsm.NextExpiry()
 	_, isLeading := n.replica.Leading()
 	// An entry is due when the next key expires. The lower bound lets keys that expire in quick
@@ -46,7 +46,7 @@ func (n *Node) needsTick() bool {
 	isDue := untilNext == 0 || sinceEntry >= interval
 	// The leader refuses idempotency keys before they enter the log. Without ticks, their table would
 	// then stay full for good.
-	needsRoom := sinceEntry >= maxTickInterval && n.hasNearlyFullTable()
+	needsRoom := sinceEntry >= maxTickInterval && isTableFull
 	hasExpiry := hasTTL && isDue
 	return isLeading && (hasExpiry || needsRoom)
 }
