@@ -205,13 +205,13 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 // Dial connects raft to a member. It implements raft.StreamLayer, but raft passes the member's id
 // as the address (see package engine).
 func (p *Port) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
-	select {
-	case <-p.isRaftOpen:
-	default:
-		return nil, errors.New("this node does not take part in Raft yet")
-	}
 	ctx, cancel := context.WithTimeout(p.raftCtx, p.Timeout)
 	defer cancel()
+	select {
+	case <-p.isRaftOpen:
+	case <-ctx.Done():
+		return nil, errors.New("this node does not take part in Raft yet")
+	}
 	c, err := p.Connect(ctx, StreamRaft, string(id))
 	if err != nil {
 		return nil, err
