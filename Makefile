@@ -55,7 +55,7 @@ export GORACE ?= atexit_sleep_ms=0
 # The tests that this machine cannot run write their names into this file.
 test: export DENGINE_TEST_SKIPS := $(CURDIR)/$(BIN)/skipped-tests.txt
 
-test: ## run every test once (7 minutes)
+test: ## run every test once (10 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
 	@$(if $(RACE),,echo "The tests run without the race detector, because cgo is off (go env CGO_ENABLED).")
 	@$(if $(RACE),$(GOTEST) -run='$(UNRACED)' -benchtime=2000x $(SLOWEST))

@@ -21,3 +21,15 @@ jobs:
           go-version: "1.26"
       # Root can install the optional programs, and run the tests with network namespaces and full disks.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
+
+  lint:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+      - run: make lint

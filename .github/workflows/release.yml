@@ -26,6 +26,7 @@ jobs:
         run: |
           git clone . "$RUNNER_TEMP/copy"
           sudo --preserve-env env "PATH=$PATH" "$RUNNER_TEMP/copy/.ci/run"
+          make lint
       - name: Create a draft of the release
         env:
           GH_TOKEN: ${{ github.token }}
