@@ -50,7 +50,9 @@ func lockCommand() *cli.Command {
 
 // guardCommand returns the command of the second process, which ends the group if lock is killed.
 func guardCommand() *cli.Command {
-	return &cli.Command{Name: guardName, Hidden: true, Action: func(*cli.Context) error { return procgroup.Guard(os.Stdin) }}
+	return &cli.Command{Name: guardName, Hidden: true, HideHelpCommand: true, Action: func(c *cli.Context) error {
+		return procgroup.Guard(os.Stdin, c.Args().Slice())
+	}}
 }
 
 func runLock(c *cli.Context) error {

@@ -8,8 +8,13 @@ import (
 
 // prepareLeader returns the attributes of the command, and makes this process the parent of its
 // orphans: the first process of a container often collects no zombies. Pdeathsig ends the command if
-// this process dies before the guard knows the group, or together with the guard.
+// this process dies together with the guard.
 func prepareLeader() *syscall.SysProcAttr {
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // without it, zombies delay the end until SIGKILL
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+}
+
+// keepParentDeathSignal gives Pdeathsig to the calling thread, the only one that survives execve(2).
+func keepParentDeathSignal() {
+	_ = unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(syscall.SIGKILL), 0, 0, 0)
 }

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"runtime"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"syscall"
@@ -38,7 +39,7 @@ type Group struct {
 }
 
 // Start starts cmd, whose streams must be files or nil. It also starts this program again with the
-// argument guardArg, and that process must call Guard.
+// argument guardArg, and that process must call Guard with its further arguments.
 func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 	g := &Group{leaderEnded: make(chan struct{}), ended: make(chan struct{})}
 	started := make(chan error)
@@ -53,19 +54,18 @@ func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 			return
 		}
 		defer func() {
-			_ = guard.Process.Kill() // before Wait closes its input
+			_ = guard.Process.Kill() // before its input ends
 			_ = guard.Wait()
+			orders.Close()
 		}()
 		children := make(chan os.Signal, 1)
 		signal.Notify(children, syscall.SIGCHLD)
 		defer signal.Stop(children)
-		cmd.SysProcAttr = prepareLeader()
-		if err := cmd.Start(); err != nil {
+		g.id, err = startLeader(cmd, guard.Args, orders)
+		if err != nil {
 			started <- err
 			return
 		}
-		g.id = cmd.Process.Pid
-		_, _ = fmt.Fprint(orders, g.id) // if the guard was killed, this process still ends the group
 		started <- nil
 		g.await(children)
 	}()
@@ -77,7 +77,7 @@ func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 }
 
 // startGuard starts the guard in a group of its own, which no signal for another group reaches.
-func startGuard(arg string) (guard *exec.Cmd, orders io.Writer, err error) {
+func startGuard(arg string) (guard *exec.Cmd, orders *os.File, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, nil, err
@@ -85,16 +85,69 @@ func startGuard(arg string) (guard *exec.Cmd, orders io.Writer, err error) {
 	guard = exec.Command(self, arg)
 	guard.Stderr = os.Stderr
 	guard.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	orders, err = guard.StdinPipe()
+	input, orders, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
 	}
-	return guard, orders, guard.Start()
+	defer input.Close()
+	guard.Stdin = input
+	if err := guard.Start(); err != nil {
+		return nil, nil, errors.Join(err, orders.Close())
+	}
+	return guard, orders, nil
+}
+
+// The descriptors of the process that becomes the command.
+const (
+	ordersFD = 3 // the guard's input
+	resultFD = 4 // gets the error of execve(2), or ends
+)
+
+// startLeader starts the command, and returns its process id once it runs. The command begins as this
+// program, which tells the guard of the group: see becomeCommand. If this process did that, it could
+// be killed before, and the command's children would outlive it.
+func startLeader(cmd *exec.Cmd, guardArgs []string, orders *os.File) (pid int, err error) {
+	result, resultWriter, err := os.Pipe()
+	if err != nil {
+		return 0, err
+	}
+	defer result.Close()
+	cmd.Args = slices.Concat(guardArgs, []string{"--", cmd.Path}, cmd.Args)
+	cmd.Path = guardArgs[0]
+	cmd.ExtraFiles = []*os.File{orders, resultWriter}
+	cmd.SysProcAttr = prepareLeader()
+	err = cmd.Start()
+	resultWriter.Close()
+	if err != nil {
+		return 0, err
+	}
+	if failure, _ := io.ReadAll(result); len(failure) > 0 {
+		_ = cmd.Wait()
+		return 0, errors.New(string(failure))
+	}
+	return cmd.Process.Pid, nil
+}
+
+// becomeCommand tells the guard the id of this process's group, and replaces this program with the
+// one at path. It returns only if that fails, and has then told startLeader why.
+func becomeCommand(path string, args []string) {
+	runtime.LockOSThread()
+	keepParentDeathSignal()
+	syscall.CloseOnExec(ordersFD)
+	syscall.CloseOnExec(resultFD)
+	_, _ = syscall.Write(ordersFD, fmt.Append(nil, os.Getpid())) // if the guard was killed, the parent still ends the group
+	err := syscall.Exec(path, args, os.Environ())
+	_, _ = syscall.Write(resultFD, fmt.Appendf(nil, "%s: %v", path, err))
 }
 
 // Guard reads the id of a group from its standard input, and kills the group when that input ends.
-// The input ends when the process that has called Start dies.
-func Guard(stdin io.Reader) error {
+// The input ends when the process that has called Start dies. If there are arguments, this process
+// becomes the command instead.
+func Guard(stdin io.Reader, args []string) error {
+	if len(args) > 1 {
+		becomeCommand(args[0], args[1:])
+		return nil
+	}
 	signal.Ignore(syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM)
 	text, err := io.ReadAll(stdin)
 	if err != nil || len(text) == 0 {
