@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"slices"
+	"syscall"
 )
 
 // Listening ports are below the range from which the kernel takes the ports of outgoing connections (32768 to 60999).
@@ -62,6 +63,9 @@ func reserve(t T, port int) (addr string, err error) {
 	if err != nil {
 		return "", err
 	}
+	// A child that is forked meanwhile would keep the port until it executes its program.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	ln, err := net.Listen("tcp", loopback(port))
 	if err != nil {
 		reservation.Close()
