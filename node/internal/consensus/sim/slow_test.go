@@ -307,7 +307,8 @@ func TestSlowProcessor(t *testing.T) {
 			took := c.mustWrite(25*time.Second, "after the cut")
 			dials, _ := c.traffic()
 			c.t.Log(took, dials)
-			if limit := 5 * s.nodes * s.nodes; dials > limit {
+			// A node may keep 8 spare connections to each other one, and raft 3 more.
+			if limit := 11 * s.nodes * (s.nodes - 1); dials > limit {
 				c.t.Errorf("the nodes opened %d connections, want at most %d", dials, limit)
 			}
 		})
