@@ -140,7 +140,8 @@ func (e *Elections) Campaign(s Suspicion) bool {
 	defer e.isCalling.Store(false)
 	// A raft that is a candidate would ignore the call, and wait for its election timeout.
 	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {
-		s.Since = clock.Now() // raft counts the end of its candidacy as contact with a leader
+		// raft has forgotten the suspected leader, and counts the end of its candidacy as contact.
+		s = e.newSuspicion("", clock.Now(), s.cause)
 	}
 	return e.cfg.Transport.CallElection(raftBusyTimeout, func() bool { return e.stillHolds(&s) })
 }
