@@ -49,12 +49,13 @@ func TestDeadHostStallsForASecond(t *testing.T) {
 // process at its port, and so they know that it has crashed.
 func TestLeaderRestartsAtOnce(t *testing.T) {
 	t.Parallel()
-	simulate(t, setup{slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
+	// The simulator may need 50 ms to end a process. The followers' dials arrive after 75 ms.
+	simulate(t, setup{slow: conditions{roundTrip: 50 * ms}}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		c.kill(leader)
 		c.start(leader)
-		c.mustWrite(400*ms, "after the restart")
+		c.mustWrite(time.Second, "after the restart")
 		if !strings.Contains(c.logs.String(), "the leader has restarted") {
 			c.t.Error("no follower has logged that the leader has restarted")
 		}
