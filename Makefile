@@ -37,7 +37,7 @@ PROGRAMS := ./test/e2e ./test/chaos ./test/chaos/nemesis ./test/power ./cmd/deng
 
 # Packages that start no goroutines, so that the race detector cannot find a fault there, the tools that measure, and the
 # simulator, which the detector makes ten times slower.
-PURE := ./node/internal/consensus/sim ./node/internal/kv ./node/internal/consensus/membership ./test/rules ./bench/chaos ./bench/failover ./bench/revisions ./bench/steady \
+PURE := ./node/internal/consensus/sim ./node/internal/kv ./node/internal/consensus/membership ./test/rules ./test/chaos/cmd ./test/failover/cmd ./bench/revisions ./test/steady \
 	./internal/buildinfo ./test/chaos/checker ./test/chaos/history ./internal/settings ./launcher/internal/plan \
 	./lb/internal/message ./lb/internal/policy ./node/internal/input
 
@@ -117,23 +117,23 @@ option = $(if $($1),$2 $($1))
 
 # FAULT=kill-leader,rolling and FRONT=dengine,caddy choose rows of the table. KILLS=5 is the number of attempts for each.
 failover: ## measure what clients see when something breaks (45 minutes)
-	@$(GO) build -o $(BIN)/ ./bench/failover
+	@$(GO) build -o $(BIN)/failover ./test/failover/cmd
 	@$(BIN)/failover $(call option,KILLS,--kills) $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
 # FAULT=connections,uploads and FRONT=dengine,haproxy-tuned choose rows of the table.
 hostile: ## measure what other clients see while one client tries to use up a resource (3 minutes)
-	@$(GO) build -o $(BIN)/ ./bench/failover
+	@$(GO) build -o $(BIN)/failover ./test/failover/cmd
 	@$(BIN)/failover --hostile $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
 # LOOPS=8 is the number of busy processes. MINUTES=1 is how long they run.
 steady: ## check that healthy clusters keep their leaders on a busy machine (12 minutes)
-	@$(GO) build -o $(BIN)/ ./bench/steady
+	@$(GO) build -o $(BIN)/ ./test/steady
 	@$(BIN)/steady $(call option,LOOPS,--loops) $(if $(MINUTES),--for $(MINUTES)m)
 
 # ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
 # JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/chaos.md.
 chaos: ## check the histories of clusters under faults with porcupine (25 minutes)
-	@$(GO) build -o $(BIN)/ ./bench/chaos
+	@$(GO) build -o $(BIN)/chaos ./test/chaos/cmd
 	@$(BIN)/chaos --results bench/results/chaos.jsonl $(call option,ROUNDS,--rounds) $(call option,SECONDS,--seconds) \
 		$(call option,SEED,--seed) $(call option,FAULTS,--faults) $(call option,LEVEL,--level) $(call option,STALENESS,--staleness) \
 		$(call option,NODES,--nodes) $(call option,STORE,--store) $(call option,JOBS,--jobs) \
@@ -162,7 +162,7 @@ bench: ## compare throughput with etcd and other proxies (1 hour)
 	$(if $(REDRAW),,@$(GO) -C bench/compare vet ./... && $(GO) -C bench/compare test -timeout=5m ./...)
 	@$(GO) -C bench/compare build -o ../../$(BIN)/ .
 	@$(BIN)/compare $(call option,SECONDS,--seconds) $(call option,RUNS,--runs) $(call option,ONLY,--only) $(call option,KEYS,--keys) $(if $(REDRAW),--redraw)
-	$(if $(REDRAW),@$(GO) run ./bench/failover --redraw)
+	$(if $(REDRAW),@$(GO) run ./test/failover/cmd --redraw)
 
 # Needs root, and the Debian packages postgresql, etcd-server, haproxy and python3-venv. Patroni is installed in bin/, from PyPI.
 # SWITCHOVERS=20 is the number of switchovers.

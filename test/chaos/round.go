@@ -2,7 +2,7 @@
 // the history of all operations is checked. A failed round leaves its evidence, and the command that repeats it.
 //
 // Package nemesis causes the faults, workload has the clients, history the operations, and checker the rules that a
-// history must follow. bench/chaos chooses the rounds, and package harness runs the cluster.
+// history must follow. test/chaos/cmd chooses the rounds, and package harness runs the cluster.
 package chaos
 
 import (

@@ -1,6 +1,6 @@
 // Package failover measures the interruptions that clients of a cluster see when a part of it fails. A load writes and
 // reads through a proxy at a fixed rate while faults are caused. Afterwards, every key is compared on every node.
-// Package harness runs the cluster. bench/failover and test/e2e call this package.
+// Package harness runs the cluster. test/failover/cmd and test/e2e call this package.
 package failover
 
 import (
