@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/dial"
 	"github.com/dengine/dengine/internal/protocol"
 )
 
@@ -74,7 +75,7 @@ func (p *Prober) timeout() time.Duration { return p.adaptive.Raise(p.checks.Time
 func (p *Prober) dial(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout())
 	defer cancel()
-	return Dial(ctx, cmp.Or(p.checks.Target, p.addr))
+	return dial.Eager(ctx, cmp.Or(p.checks.Target, p.addr))
 }
 
 // Role requests the report of a dengine node. With a wait, it returns when the node's epoch differs

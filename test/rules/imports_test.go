@@ -31,6 +31,7 @@ var importRules = []rule{
 	{"internal/http1", []string{module, raft, cliLib}, "nodes and the balancer validate HTTP/1.1 with the same code, which therefore depends on neither"},
 	{"internal/connlimit", []string{module, raft, cliLib}, "every port has a limit for connections, whatever its protocol is"},
 	{"internal/sock", []string{module, raft, cliLib}, "its functions are for sockets with any protocol"},
+	{"internal/dial", []string{module, raft, cliLib}, "package healthcheck uses it, and must not depend on the rest of dengine"},
 	{"internal/durable", []string{module, raft, cliLib}, "all programs write their files with the same code, which therefore depends on none"},
 	{"internal/hostlist", []string{module, raft, cliLib}, "nodes and the balancer read a list of hosts with the same code, which therefore depends on neither"},
 	{"internal/relay", []string{module, raft, cliLib}, "it forwards bytes for tests and for dengine-up --faults, and does not depend on how the nodes were started"},
@@ -108,7 +109,7 @@ func TestPublicPackagesSuffice(t *testing.T) {
 }
 
 // broken returns the dependencies of a package that the rule forbids. Packages in the directory of the rule may depend on each
-// other, and all may depend on package protocol. Packages of the standard library are forbidden only as direct imports.
+// other, and all may depend on the packages protocol and dial. Packages of the standard library are forbidden only as direct imports.
 func (r rule) broken(p pkg) []string {
 	var out []string
 	for _, never := range r.never {
@@ -118,7 +119,8 @@ func (r rule) broken(p pkg) []string {
 		}
 		for _, d := range deps {
 			own := d == module+r.directory || strings.HasPrefix(d, module+r.directory+"/")
-			if !own && d != module+"internal/protocol" && strings.HasPrefix(d+"/", strings.TrimSuffix(never, "/")+"/") {
+			isCommon := d == module+"internal/protocol" || d == module+"internal/dial"
+			if !own && !isCommon && strings.HasPrefix(d+"/", strings.TrimSuffix(never, "/")+"/") {
 				out = append(out, d)
 			}
 		}

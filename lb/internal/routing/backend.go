@@ -12,6 +12,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/dial"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/valyala/fasthttp"
@@ -263,7 +264,7 @@ func sendProbe(ctx context.Context, be *Backend, isNode bool, limit time.Duratio
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	c, err := certs.Dial(ctx, be.Pool.TLS.Load(), certs.On, func(ctx context.Context) (net.Conn, error) {
-		return healthcheck.DialOnce(ctx, new(net.Dialer), be.Pool.Addr)
+		return dial.Once(ctx, new(net.Dialer), be.Pool.Addr)
 	})
 	if err != nil {
 		return 0

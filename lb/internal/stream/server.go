@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/dial"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -183,7 +183,7 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 		backend := s.reserve(view, toReplica, from.String())
 		if backend != nil {
 			backend.Requests.Add(1)
-			c, err := healthcheck.DialOnce(s.ctx, &dialer, backend.Pool.Addr)
+			c, err := dial.Once(s.ctx, &dialer, backend.Pool.Addr)
 			if err == nil {
 				l := &link{backend: backend, toReplica: toReplica, client: client, server: c.(*net.TCPConn), began: time.Now()}
 				s.mu.Lock()

@@ -4,8 +4,8 @@ import (
 	"context"
 	"net"
 
-	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/dial"
 )
 
 // Network opens all sockets between nodes. Addresses are host:port. The simulator has a Network in
@@ -24,7 +24,7 @@ func (TCP) Listen(addr string) (net.Listener, error) { return net.Listen("tcp", 
 
 // Dial implements Network.
 func (TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	c, err := healthcheck.Dial(ctx, addr)
+	c, err := dial.Eager(ctx, addr)
 	connlimit.LimitUnsent(c) // so that a write ends shortly before its last byte is sent: see stall.go
 	return c, err
 }

@@ -166,7 +166,7 @@ func (p *process) Listen(addr string) (net.Listener, error) {
 	return l, nil
 }
 
-// redialPause is how often healthcheck.Dial sends another SYN.
+// redialPause is how often dial.Eager sends another SYN.
 const redialPause = 100 * time.Millisecond
 
 func (p *process) Dial(ctx context.Context, addr string) (net.Conn, error) {

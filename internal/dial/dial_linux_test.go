@@ -1,4 +1,4 @@
-package healthcheck_test
+package dial_test
 
 import (
 	"context"
@@ -9,11 +9,11 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/dial"
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Linux drops each SYN while a listener's queue is full. Dial then makes further attempts, and
+// Linux drops each SYN while a listener's queue is full. Eager then makes further attempts, and
 // succeeds when there is room again.
 func TestDialRepeatsAnUnansweredSYN(t *testing.T) {
 	t.Parallel()
@@ -36,11 +36,11 @@ func TestDialRepeatsAnUnansweredSYN(t *testing.T) {
 	}
 	defer first.Close()
 
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.Patience)
 	defer cancel()
 	dialed := make(chan error, 1)
 	go func() {
-		conn, err := healthcheck.Dial(ctx, ln.Addr().String())
+		conn, err := dial.Eager(ctx, ln.Addr().String())
 		if err == nil {
 			conn.Close()
 		}

@@ -1,4 +1,6 @@
-package healthcheck
+// Package dial opens TCP connections for nodes, the balancer and health checks. Unlike package net,
+// it does not wait a second after a lost SYN, and it connects to known hosts while the DNS is down.
+package dial
 
 import (
 	"context"
@@ -9,21 +11,21 @@ import (
 	"time"
 )
 
-// The pauses between the attempts of Dial. The kernel waits for a second before it sends a lost SYN
+// The pauses between the attempts of Eager. The kernel waits for a second before it sends a lost SYN
 // again.
 const (
 	minRedialPause = 20 * time.Millisecond
 	maxRedialPause = 100 * time.Millisecond
 )
 
-// redialTime is how long a further attempt of Dial lasts, so that a long wait uses few sockets.
+// redialTime is how long a further attempt of Eager lasts, so that a long wait uses few sockets.
 const redialTime = time.Second
 
-// Dial connects to addr as DialOnce does. While its SYN gets no answer, it starts further attempts
+// Eager connects to addr as Once does. While its SYN gets no answer, it starts further attempts
 // after short pauses, and returns the first result. So it succeeds soon after a network cut has
 // ended, and fails soon if a process has just crashed: the first SYN to its port sometimes gets no
 // answer.
-func Dial(ctx context.Context, addr string) (net.Conn, error) {
+func Eager(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type result struct {
@@ -50,13 +52,13 @@ func Dial(ctx context.Context, addr string) (net.Conn, error) {
 	redial := func() {
 		ctx, cancel := context.WithTimeout(ctx, redialTime)
 		defer cancel()
-		conn, err := DialOnce(ctx, dialer, addr)
+		conn, err := Once(ctx, dialer, addr)
 		timeout, isNetError := errors.AsType[net.Error](err)
 		if !isNetError || !timeout.Timeout() { // only the first attempt reports a timeout
 			report(conn, err)
 		}
 	}
-	go func() { report(DialOnce(ctx, dialer, addr)) }()
+	go func() { report(Once(ctx, dialer, addr)) }()
 	for pause := minRedialPause; ; pause = min(2*pause, maxRedialPause) {
 		select {
 		case r := <-results:

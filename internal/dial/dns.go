@@ -1,4 +1,4 @@
-package healthcheck
+package dial
 
 import (
 	"context"
@@ -26,11 +26,11 @@ type hosts struct {
 // has learned also serves the first request to another port of that host.
 var knownHosts hosts
 
-// DialOnce makes one attempt to connect to addr (host:port) with d. If the DNS server fails or is
-// slow, DialOnce uses the last address that worked for the host: one lost machine can take both the
+// Once makes one attempt to connect to addr (host:port) with d. If the DNS server fails or is
+// slow, Once uses the last address that worked for the host: one lost machine can take both the
 // leader and a DNS server. Each response takes precedence, also "no such host", because the old
 // address may belong to another service by then.
-func DialOnce(ctx context.Context, d *net.Dialer, addr string) (net.Conn, error) {
+func Once(ctx context.Context, d *net.Dialer, addr string) (net.Conn, error) {
 	return knownHosts.dial(ctx, d, addr)
 }
 
