@@ -39,12 +39,6 @@ const (
 	AccessLogStdout = "stdout"
 )
 
-// Values of Config.Sticky.
-const (
-	StickyCookie  = "cookie"
-	StickyAddress = "address"
-)
-
 // Limits are the limits for clients.
 type Limits struct {
 	HeaderBytes int           // request line and headers; also for the head of a response
@@ -85,12 +79,6 @@ type Config struct {
 	// backend may execute a read, and more than once. If all backends are dengine nodes, POST
 	// /kv/get is always a read.
 	ReadPaths []string
-
-	// Sticky makes the requests of a client go to the same backend as long as it is up, because
-	// some applications keep sessions in memory. StickyCookie recognises the client by a cookie,
-	// and StickyAddress by its address; empty: no request is sticky. Requests for the leader and
-	// for the API of dengine nodes are never sticky. With TCP, StickyAddress is for ListenReplicas.
-	Sticky string
 
 	// HoldTimeout is how long a request may wait for a backend; zero: requests do not wait. If a
 	// numbered write loses its leader, the time begins again, but only once.
@@ -221,10 +209,6 @@ func (c *Config) settings() *proxy.Settings {
 	s.ConnectTimeout = c.ConnectTimeout
 	s.BackendTimeout = c.BackendTimeout
 	s.DrainTimeout = c.DrainTimeout
-	s.ByAddress = c.Sticky == StickyAddress
-	if _, port, err := net.SplitHostPort(c.Listen); err == nil && c.Sticky == StickyCookie {
-		s.Cookie = "dengine_lb_" + port // browsers send a cookie to all ports of a host
-	}
 	return &s
 }
 
@@ -336,9 +320,6 @@ func (c Config) validateRoutes() error {
 		if !ok || method == "" || !strings.HasPrefix(path, "/") || strings.ContainsAny(path, " ?#") {
 			return fmt.Errorf("read path %q: must be a method, a space and a path, such as POST /kv/get", p)
 		}
-	}
-	if c.Sticky != "" && c.Sticky != StickyCookie && c.Sticky != StickyAddress {
-		return fmt.Errorf("sticky %q: must be %s or %s", c.Sticky, StickyCookie, StickyAddress)
 	}
 	return nil
 }

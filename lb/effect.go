@@ -25,10 +25,6 @@ func (c *Config) validateEffects() error {
 		return nil
 	case c.Certs != "" && certs.Mode(c.TLS) != certs.Off:
 		return errors.New("certs and tls do not encrypt connections with tcp: let the database do that, and set tls to off if certs is for health ports")
-	case c.Sticky == StickyCookie:
-		return errors.New("sticky cookie: connections with tcp have no cookies: use sticky address")
-	case c.Sticky != "" && c.ListenReplicas == "":
-		return errors.New("sticky has no effect with tcp, because all connections go to the primary: remove it, or set listen-replicas")
 	}
 	for name, isSet := range map[string]bool{
 		"health-path":     c.Checks.HealthPath != "",

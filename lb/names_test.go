@@ -77,7 +77,6 @@ func TestNameWithSeveralAddresses(t *testing.T) {
 		}
 	})
 	cfg.Checks.HealthPath = "/up"
-	cfg.Sticky = lb.StickyCookie
 	p := start(t, cfg)
 	served := func(when string, want ...string) {
 		t.Helper()
@@ -95,12 +94,8 @@ func TestNameWithSeveralAddresses(t *testing.T) {
 	if name := p.Status().Backends[0].HTTP; name != cfg.Backends[0].HTTP {
 		t.Errorf("a single backend is called %q, want %q", name, cfg.Backends[0].HTTP)
 	}
-	cookie := do(t, client(t), "GET", p.url("/"), "").header.Get("Set-Cookie")
 	z.answer(t, nil, c, "::1", a, b, a)
 	served("three addresses", a, b, c)
-	if r := do(t, client(t), "GET", p.url("/"), "", "Cookie", cookie); r.body != a || r.header.Get("Set-Cookie") != "" {
-		t.Errorf("the session at %s is lost: %+v", a, r)
-	}
 	z.answer(t, nil, b, a)
 	served("two addresses", a, b)
 	isBDown.Store(true)

@@ -137,28 +137,37 @@ func TestDrainByAdminPort(t *testing.T) {
 	}
 }
 
-// A drained backend receives no new sessions, and keeps its old ones. While it leads, it receives
-// writes.
+// A drained backend receives no reads. While it leads, it receives writes.
 func TestDrainBackend(t *testing.T) {
 	t.Parallel()
-	cfg, _ := namedBackends(t, true)
-	cfg.Sticky, lb.Tune(&cfg).BackendIdleTimeout = lb.StickyCookie, 100*time.Millisecond
+	cfg := config()
+	cfg.Checks.PrimaryPath = "/primary"
+	lb.Tune(&cfg).BackendIdleTimeout = 100 * time.Millisecond
+	for _, name := range []string{"a", "b", "c"} {
+		server := &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
+			ctx.SetBodyString(name)
+			otherRole := "/primary"
+			if name == "a" {
+				otherRole = "/replica"
+			}
+			if string(ctx.Path()) == otherRole {
+				ctx.SetStatusCode(http.StatusNotFound)
+			}
+		}}
+		cfg.Backends = append(cfg.Backends, lb.Backend{ID: name, HTTP: startServer(t, server, nil)})
+	}
 	p := start(t, cfg)
 	p.settled(t, 3, "a")
 	c, drain := client(t), "http://"+p.AdminAddr()+"/drain"
 	get := func() reply { return do(t, c, "GET", p.url("/"), "") }
-	var old reply
-	eventually(t, "a session at a", func() bool { old = get(); return old.body == "a" })
+	eventually(t, "a read at a", func() bool { return get().body == "a" })
 	if r := do(t, c, "POST", drain+"?backend=a", ""); r.status != 202 || !strings.Contains(r.body, `"state":"drained"`) {
 		t.Errorf("drain a backend: got %+v, want 202 with state drained", r)
 	}
 	for range 6 {
 		if r := get(); r.body == "a" {
-			t.Error("the drained backend receives a new session")
+			t.Error("the drained backend receives a read")
 		}
-	}
-	if r := do(t, c, "GET", p.url("/"), "", "Cookie", old.header.Get("Set-Cookie")); r.body != "a" {
-		t.Errorf("%s answers in a session of the drained backend", r.body)
 	}
 	if r := do(t, c, "POST", p.url("/"), ""); r.body != "a" {
 		t.Errorf("%s answers a write, and a leads", r.body)
@@ -175,7 +184,7 @@ func TestDrainBackend(t *testing.T) {
 	if r := do(t, c, "DELETE", drain+"?backend="+cfg.Backends[0].HTTP, ""); r.status != 202 {
 		t.Errorf("put the backend back: got %+v, want 202", r)
 	}
-	eventually(t, "a new session at a", func() bool { return get().body == "a" })
+	eventually(t, "another read at a", func() bool { return get().body == "a" })
 }
 
 func TestReloadKeepsConnections(t *testing.T) {

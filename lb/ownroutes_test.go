@@ -5,10 +5,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/lb"
 	"github.com/valyala/fasthttp"
 )
 
@@ -171,30 +169,4 @@ func TestDeclinedWriteEndsWithItsClient(t *testing.T) {
 			t.Errorf("the write was sent %d times, want 1", n)
 		}
 	})
-}
-
-// A slow read of a route stays at a drained node if its cookie names that node.
-func TestSlowReadStaysWithItsSession(t *testing.T) {
-	t.Parallel()
-	k := startKeepers(t)
-	for _, n := range k.nodes {
-		n.set(func(r *healthcheck.Report) { r.Routes = true })
-		k.reads(n, func(ctx *fasthttp.RequestCtx) {
-			if string(ctx.Path()) == "/slow" {
-				<-time.After(300 * time.Millisecond) // the balancer checks a read every 100 ms
-			}
-			ctx.SetBodyString(n.id)
-		})
-	}
-	cfg := patient(k.nodes...)
-	cfg.Sticky = lb.StickyCookie
-	p := k.start(t, cfg)
-	c := client(t)
-	first := do(t, c, "GET", p.url("/login"), "")
-	if r := do(t, c, "POST", "http://"+p.AdminAddr()+"/drain?backend="+first.body, ""); r.status != 202 {
-		t.Fatalf("drain %s: got %+v, want 202", first.body, r)
-	}
-	if r := do(t, c, "GET", p.url("/slow"), "", "Cookie", first.header.Get("Set-Cookie")); r.body != first.body {
-		t.Errorf("got %+v, want the response of %s, which has the session", r, first.body)
-	}
 }

@@ -20,7 +20,6 @@ func (c *Config) stream() stream.Settings {
 		BackendConns:   c.BackendConns,
 		HoldTimeout:    c.HoldTimeout,
 		ConnectTimeout: c.ConnectTimeout,
-		ByAddress:      c.Sticky == StickyAddress,
 	}
 }
 

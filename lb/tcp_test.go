@@ -226,23 +226,6 @@ func TestTCPReplicas(t *testing.T) {
 	}
 }
 
-// With sticky addresses, all connections of a client go to the same replica, for example those that
-// cancel a query.
-func TestTCPStickyReplica(t *testing.T) {
-	t.Parallel()
-	a, b, c := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200), newDatabase(t, "c", 503, 200)
-	var replicas string
-	p := startTCP(t, func(cfg *lb.Config) { replicas, cfg.Sticky = cfg.ListenReplicas, lb.StickyAddress }, a, b, c)
-	p.settled(t, 3, "a")
-	first := connect(t, replicas)
-	name := first.ask()
-	for range 3 {
-		if got := connect(t, replicas).ask(); got != name {
-			t.Errorf("%q answers after %q, want the same replica", got, name)
-		}
-	}
-}
-
 func TestTCPLimits(t *testing.T) {
 	t.Parallel()
 	a := newDatabase(t, "a", 200, 503)

@@ -126,11 +126,6 @@ func (o *options) list() []settings.Setting {
 			Value: settings.Strings(&c.ReadPaths),
 		},
 		{
-			Name:  "sticky",
-			Usage: "send the requests of a client to the same backend, for applications that keep sessions in memory; cookie: the balancer sets a cookie; address: by the client's address",
-			Value: settings.String(&c.Sticky),
-		},
-		{
 			Name:  "trusted-proxies",
 			Usage: "network of proxies in front of the balancer, such as 10.0.0.0/24, whose X-Forwarded and PROXY headers are accepted; repeat the flag for each network",
 			Value: settings.List(&c.TrustedProxies, parseNetwork, netip.Prefix.String),

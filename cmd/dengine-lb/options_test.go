@@ -64,7 +64,6 @@ func TestEverySettingHasAnEffectOrIsRejected(t *testing.T) {
 		"health-interval":     {"3s", "paces the checks", nil},
 		"health-timeout":      {"3s", "limits a check", nil},
 		"read-path":           {"POST\t/search", "lets a request go to any backend, and be sent again", onlyHTTP},
-		"sticky":              {"address", "chooses the backend; with nodes, for the routes of a program", []string{"tcp"}},
 		"trusted-proxies":     {"10.0.0.0/8", "accepts headers about the client", onlyHTTP},
 		"hosts":               {"shop", "rejects other names, with tcp at the admin port", nil},
 		"hold-timeout":        {"3s", "limits the wait for a backend", nil},

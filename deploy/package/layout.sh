@@ -20,7 +20,7 @@ for unit in *.service; do
 	install -D -m 644 "$unit" "$root/usr/lib/systemd/system/$unit"
 done
 install -D -m 644 logrotate "$root/etc/logrotate.d/dengine"
-for file in ../../docs/operations.md ../../docs/api.md ../../docs/web-applications.md \
+for file in ../../docs/operations.md ../../docs/api.md ../../docs/other-services.md \
 	../prometheus.yml ../alerts.yml ../dashboard.json ../keepalived.conf; do
 	install -D -m 644 "$file" "$root/usr/share/doc/dengine/$(basename "$file")"
 done

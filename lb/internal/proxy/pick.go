@@ -3,7 +3,6 @@ package proxy
 import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/lb/internal/policy"
-	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/dengine/dengine/lb/internal/routing"
 )
 
@@ -15,7 +14,7 @@ func (x *exchange) view() *routing.View { return x.proxy.Registry.View() }
 // number. It releases a number that belongs to a replaced cluster, unless the write is in doubt.
 func (x *exchange) pickBackend(view *routing.View) *routing.Backend {
 	if !x.needsLeader(view) {
-		return x.pickAny(view, x.proxy.Registry.RoundRobin.Add(1))
+		return view.PickReader(x.api, x.proxy.Registry.RoundRobin.Add(1), x.buffers.tried)
 	}
 	number := &x.numbering
 	// A write that was not executed can move to a new cluster, but its number cannot.
@@ -43,29 +42,11 @@ func (x *exchange) needsLeader(view *routing.View) bool {
 }
 
 // alternative returns the backend that the request could try at once after a failed attempt, or
-// nil. A sticky request waits for its backend if that only lacks a free connection.
+// nil.
 func (x *exchange) alternative() *routing.Backend {
-	isBusy := isAnyOf(x.attempt.err, pool.ErrBusy, errTooManyLong)
-	staysWithBackend := isBusy && x.isSticky()
-	if x.needsLeader(x.view()) || staysWithBackend {
+	view := x.view()
+	if x.needsLeader(view) {
 		return nil
 	}
-	return x.pickAny(x.view(), x.proxy.Registry.RoundRobin.Load())
-}
-
-// pickAny returns the backend for a request that any backend may execute, or nil. Sticky requests
-// go to the backend that has received the client's earlier ones, as long as it is up.
-func (x *exchange) pickAny(view *routing.View, turn uint64) *routing.Backend {
-	var backend *routing.Backend
-	switch {
-	case !x.isAppRequest: // requests to the nodes' API are never sticky
-	case x.settings.Cookie != "":
-		backend = view.PickByCookie(x.cookieHashes(), x.buffers.tried)
-	case x.settings.ByAddress:
-		backend = view.PickByAddress(x.clientAddr.String(), x.buffers.tried)
-	}
-	if backend != nil {
-		return backend
-	}
-	return view.PickReader(x.api, turn, x.buffers.tried)
+	return view.PickReader(x.api, x.proxy.Registry.RoundRobin.Load(), x.buffers.tried)
 }

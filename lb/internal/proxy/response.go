@@ -27,7 +27,6 @@ func (x *exchange) deliver() (isStreamed bool) {
 		IsInDoubt:  x.numbering.isInDoubt,
 		ID:         x.buffers.request.ID,
 	})
-	x.setCookie(&x.client.Response.Header)
 	switch {
 	case x.attempt.conn == nil: // the whole body has arrived
 		x.record.Bytes = int64(len(x.attempt.body))

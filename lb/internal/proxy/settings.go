@@ -21,9 +21,6 @@ type Settings struct {
 	// request is faster on a connection of its own. 0: no mux is opened.
 	MuxFrom int
 
-	Cookie    string // name of the cookie that makes requests sticky; empty: there is none
-	ByAddress bool   // requests are sticky by the client's address
-
 	// BufferBody is the largest request body, in bytes, that is kept so that it can be sent again.
 	// Longer ones are streamed, and so are those beyond Limits.MemoryBytes.
 	BufferBody   int

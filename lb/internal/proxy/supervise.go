@@ -90,11 +90,8 @@ func (x *exchange) checkBackend(now time.Time) error {
 		x.attempt.responses = n
 		x.attempt.respondedAt = now
 	}
-	view := x.view()
-	// A drained backend still serves the clients whose cookies name it.
-	keepsClient := x.isRoute && view.PickByCookie(x.cookieHashes(), nil) == backend
 	wait := policy.ReadWait{
-		Unusable:       view.ShouldMoveRead(backend) && !keepsClient,
+		Unusable:       x.view().ShouldMoveRead(backend),
 		HasAlternative: x.hasOtherReader(),
 		Age:            now.Sub(x.attempt.began),
 		Silence:        now.Sub(x.attempt.respondedAt),

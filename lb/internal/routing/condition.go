@@ -47,9 +47,9 @@ func (v *View) conditionOf(n Node) (State, string) {
 		fallback := fmt.Sprintf("it reports that it is not ready (%s in term %d)", n.Role, n.Term)
 		return StateUnready, cmp.Or(n.Reason, fallback)
 	case n.Drained:
-		reason := "it was drained on the admin port: it receives only the requests of its sticky sessions"
+		reason := "it was drained on the admin port: it receives no requests"
 		if n.Primary {
-			reason += ", and writes while it leads"
+			reason += ", except writes while it leads"
 		}
 		return StateDrained, reason
 	case n.Backend.Outlier.hangs.Load():

@@ -27,7 +27,6 @@ type Settings struct {
 	BackendConns   int           // connections to each backend; further ones wait
 	HoldTimeout    time.Duration // how long a connection may wait for a backend
 	ConnectTimeout time.Duration // for one attempt to connect to a backend
-	ByAddress      bool          // the connections of one client go to the same replica
 }
 
 // Server forwards connections. Run must run while Serve does.
@@ -180,7 +179,7 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 	hasWaited := false
 	for {
 		view := s.registry.View()
-		backend := s.reserve(view, toReplica, from.String())
+		backend := s.reserve(view, toReplica)
 		if backend != nil {
 			backend.Requests.Add(1)
 			c, err := dial.Once(s.ctx, &dialer, backend.Pool.Addr)
@@ -230,15 +229,12 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 
 // reserve returns the backend for a new connection, and counts the connection there. It returns nil
 // if the connection must wait.
-func (s *Server) reserve(view *routing.View, toReplica bool, client string) (best *routing.Backend) {
+func (s *Server) reserve(view *routing.View, toReplica bool) (best *routing.Backend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	settings := s.settings.Load()
 	isBetter := func(a, b *routing.Backend) bool {
-		if settings.ByAddress {
-			return a.Hash(client) > b.Hash(client)
-		}
 		return a.Streams.Load() < b.Streams.Load() && !a.FailsMoreThan(b)
 	}
 	if toReplica {
