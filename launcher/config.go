@@ -32,8 +32,7 @@ type Config struct {
 	// generated configuration, or "none": clients then use the nodes directly.
 	Balancer string
 	Socket   string   // path of a symbolic link to the control socket, by which commands find the cluster; empty: none
-	NodeBin  string   // path of the dengine-node program; empty: beside the running program, else in PATH
-	LBBin    string   // path of the dengine-lb program; empty: as for NodeBin
+	LBBin    string   // path of the dengine-lb program; empty: beside the running program, else in PATH
 	NodeArgs []string // additional arguments for every node
 	// NodeCommand is a shell command that runs instead of dengine-node, such as "node server.js";
 	// see dengine-up --help.
@@ -104,7 +103,7 @@ func (c Config) options() (plan.Options, error) {
 	if c.NodeCommand != "" {
 		o.NodeBin = "/bin/sh"
 	} else {
-		o.NodeBin, err = findProgram("dengine-node", exe, "--node-bin", c.NodeBin)
+		o.NodeBin, err = findProgram("dengine-node", exe, "--node-cmd", "")
 	}
 	if err != nil {
 		return o, err

@@ -34,7 +34,8 @@ func TestInvalidConfig(t *testing.T) {
 		}
 	}
 	cfg := DefaultConfig()
-	cfg.NodeBin, cfg.LBBin = "sh", "sh"
+	cfg.NodeCommand = "true"
+	cfg.LBBin = "sh"
 	if _, err := cfg.options(); err != nil {
 		t.Errorf("the defaults: got %v, want no error", err)
 	}
@@ -43,29 +44,29 @@ func TestInvalidConfig(t *testing.T) {
 func TestFindProgram(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	exe, node, other := filepath.Join(dir, "dengine-up"), filepath.Join(dir, "dengine-node"), filepath.Join(dir, "other")
-	for _, path := range []string{node, other} {
+	exe, beside, other := filepath.Join(dir, "dengine-up"), filepath.Join(dir, "dengine-lb"), filepath.Join(dir, "other")
+	for _, path := range []string{beside, other} {
 		if err := os.WriteFile(path, nil, 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
-	path, err := findProgram("dengine-node", exe, "--node-bin", "")
-	if err != nil || path != node {
-		t.Errorf("beside the program: got %q, %v, want %q", path, err, node)
+	path, err := findProgram("dengine-lb", exe, "--lb-bin", "")
+	if err != nil || path != beside {
+		t.Errorf("beside the program: got %q, %v, want %q", path, err, beside)
 	}
-	path, err = findProgram("sh", exe, "--node-bin", "")
+	path, err = findProgram("sh", exe, "--lb-bin", "")
 	if want, _ := exec.LookPath("sh"); err != nil || path != want {
 		t.Errorf("in PATH: got %q, %v, want %q", path, err, want)
 	}
-	path, err = findProgram("dengine-node", exe, "--node-bin", other)
+	path, err = findProgram("dengine-lb", exe, "--lb-bin", other)
 	if err != nil || path != other {
 		t.Errorf("by flag: got %q, %v, want %q", path, err, other)
 	}
-	_, err = findProgram("dengine-nothing", exe, "--node-bin", "")
-	if err == nil || !strings.Contains(err.Error(), `"make build"`) || !strings.Contains(err.Error(), "--node-bin") {
-		t.Errorf("nowhere: got %v, want an error that suggests make build and --node-bin", err)
+	_, err = findProgram("dengine-nothing", exe, "--lb-bin", "")
+	if err == nil || !strings.Contains(err.Error(), `"make build"`) || !strings.Contains(err.Error(), "--lb-bin") {
+		t.Errorf("nowhere: got %v, want an error that suggests make build and --lb-bin", err)
 	}
-	if _, err = findProgram("sh", exe, "--node-bin", "/nowhere/x"); err == nil || !strings.Contains(err.Error(), "--node-bin /nowhere/x") {
+	if _, err = findProgram("sh", exe, "--lb-bin", "/nowhere/x"); err == nil || !strings.Contains(err.Error(), "--lb-bin /nowhere/x") {
 		t.Errorf("by a flag that is wrong: got %v, want an error that names the flag and its value", err)
 	}
 }

@@ -63,6 +63,9 @@ func TestMain(m *testing.M) {
 	os.Exit(harness.Test(m))
 }
 
+// extendPath lets the launcher find dengine-node. Parallel tests cannot use t.Setenv.
+var extendPath sync.Once
+
 // events collects the events that Run writes as JSON.
 type events struct {
 	mu   sync.Mutex
@@ -129,8 +132,12 @@ func config(t *testing.T) launcher.Config {
 	if err := os.Mkdir(cfg.TempDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	cfg.NodeBin = filepath.Join(harness.Programs(t), "dengine-node")
-	cfg.LBBin = filepath.Join(harness.Programs(t), "dengine-lb")
+	programs := harness.Programs(t)
+	extendPath.Do(func() { err = os.Setenv("PATH", programs+":"+os.Getenv("PATH")) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg.LBBin = filepath.Join(programs, "dengine-lb")
 	cfg.JSON = true
 	cfg.Wait = deadline
 	cfg.PortOffset = freeOffset(t)

@@ -191,7 +191,7 @@ func TestNodeThatDoesNotStart(t *testing.T) {
 		t.Fatalf("Run gives %v, want the node that exited and its last lines, with -bogus", err)
 	}
 	gone(t, cfg, nil)
-	if left := children(t, cfg.NodeBin, cfg.PortOffset); len(left) > 0 {
+	if left := children(t, filepath.Join(harness.Programs(t), "dengine-node"), cfg.PortOffset); len(left) > 0 {
 		t.Errorf("processes %v are left", left)
 	}
 }

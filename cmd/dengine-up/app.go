@@ -92,8 +92,6 @@ func (a *app) flags() []cli.Flag {
 			Usage: "return when the cluster is ready, and leave it running until the command down"},
 		&cli.StringFlag{Name: "socket", Destination: &cfg.Socket, EnvVars: env("SOCKET"),
 			Usage: "make a symbolic link to the control socket at this path; commands find the cluster by it"},
-		&cli.StringFlag{Name: "node-bin", Destination: &cfg.NodeBin, EnvVars: env("NODE_BIN"),
-			Usage: "path of the dengine-node program (default: beside dengine-up, then PATH)"},
 		&cli.StringFlag{Name: "node-cmd", Destination: &cfg.NodeCommand, EnvVars: env("NODE_CMD"),
 			Usage: "shell command that runs instead of dengine-node, such as 'node server.js'"},
 		&cli.StringFlag{Name: "primary-path", Destination: &cfg.PrimaryPath, EnvVars: env("PRIMARY_PATH"),

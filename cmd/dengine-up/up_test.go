@@ -420,7 +420,7 @@ func TestInvalidCommandLines(t *testing.T) {
 		{[]string{"demo", "--json"}, "load --json"},
 		{[]string{"down", "--data-dir", "x"}, "no dengine-up is running with --data-dir "},
 		{[]string{"--nodes", "5", "status"}, `--nodes means nothing to "status"`},
-		{[]string{"--node-bin", "/nowhere/node"}, "--node-bin /nowhere/node"},
+		{[]string{"--lb-bin", "/nowhere/lb"}, "--lb-bin /nowhere/lb"},
 		{[]string{"--socket", "/"}, "--socket /: "},
 	} {
 		out, errs, code := p.ask(tc.args...)

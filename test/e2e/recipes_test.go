@@ -46,7 +46,7 @@ func TestRecipes(t *testing.T) {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build main.go: %v\n%s", err, out)
 	}
-	doc.enter("", "dengine-up --node-bin ./mailer --node-arg=--kv-api", []string{"3 nodes are ready"})
+	doc.enter("", "dengine-up --node-cmd ./mailer --node-arg=--kv-api", []string{"3 nodes are ready"})
 
 	oneFault := make(chan struct{}, 1) // the cluster survives one dead node
 	for _, text := range strings.Split(doc.text, "\n## ")[1:] {
