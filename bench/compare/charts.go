@@ -51,7 +51,6 @@ func writeChart(r benchmark.Result) benchmark.Chart {
 			{directLabel, writeKey(storeSystem(bestStore), atLeader, n), true},
 			{balancedLabel, writeKey(storeSystem(bestStore), atBalancer, n), true},
 			{"etcd", writeKey("etcd", atLeader, n), false},
-			{"rqlite", writeKey("rqlite", atLeader, n), false},
 		}))
 	}
 	return chart

@@ -1,5 +1,5 @@
-// Command compare compares dengine with other systems: its reads and writes with those of etcd and
-// rqlite, and its balancer with other proxies. "make bench" runs it from the root of the
+// Command compare compares dengine with other systems: its reads and writes with those of etcd,
+// and its balancer with other proxies. "make bench" runs it from the root of the
 // repository. It is a module of its own, so that dengine does not depend on etcd.
 package main
 

@@ -12,7 +12,7 @@ var writers = [...]int{1, 16, 64, 256, 1000}
 // logStores are the log formats of dengine.
 var logStores = [...]string{"bolt", "wal"}
 
-// writePart compares durable writes with those of etcd and rqlite.
+// writePart compares durable writes with those of etcd.
 func writePart() part {
 	return part{
 		name: "writes", seconds: 3, groups: []group{{"durable", measureWrites}}, promises: writePromises,
@@ -20,15 +20,9 @@ func writePart() part {
 	}
 }
 
-// lookForWriters returns the versions of the other systems. etcd is part of this program.
+// lookForWriters returns the version of etcd, which is part of this program.
 func lookForWriters() (versions map[string]string, absent []string) {
-	versions = map[string]string{"etcd": version.Version}
-	v, err := harness.Version(rqlited, "-version")
-	if err != nil {
-		return versions, []string{"rqlite, because " + rqlited + " is not in PATH"}
-	}
-	versions["rqlite"] = v
-	return versions, nil
+	return map[string]string{"etcd": version.Version}, nil
 }
 
 func writeKey(system, at string, n int) benchmark.Key {
@@ -45,10 +39,6 @@ func measureWrites(b *bench, t harness.T) {
 	ways := []way{{e, func(n int) request { return e.write(t, writeKey("etcd", atLeader, n)) }}}
 	for _, store := range logStores {
 		ways = append(ways, storeWays(t, store)...)
-	}
-	if path, err := harness.Find(rqlited); err == nil {
-		r := startRqlite(t, path)
-		ways = append(ways, way{r, func(n int) request { return r.write(t, writeKey("rqlite", atLeader, n)) }})
 	}
 	for _, n := range writers {
 		b.inTurn(t, n, ways...)
@@ -73,11 +63,10 @@ func storeWays(t harness.T, store string) []way {
 // bestStore is the faster log store, which has the targets.
 const bestStore = "wal"
 
-// Targets by the number of writes in flight: the ratio to etcd, to rqlite, and of writes through
-// the balancer to those at the leader.
+// Targets by the number of writes in flight: the ratio to etcd, and of writes through the
+// balancer to those at the leader.
 var (
 	etcdTargets     = map[int]float64{1: 1.3, 256: 2.8}
-	rqliteTargets   = map[int]float64{256: 6}
 	balancerTargets = map[int]float64{256: 0.75}
 )
 
@@ -94,7 +83,6 @@ func writePromises() (out []benchmark.Promise) {
 	etcd, best := key("etcd", atLeader), key(storeSystem(bestStore), atLeader)
 	add("writes, bolt / etcd", key(storeSystem("bolt"), atLeader), etcd, benchmark.PerSecond, nil)
 	add("writes, "+bestStore+" / etcd", best, etcd, benchmark.PerSecond, etcdTargets)
-	add("writes, "+bestStore+" / rqlite", best, key("rqlite", atLeader), benchmark.PerSecond, rqliteTargets)
 	for _, store := range logStores {
 		add("writes, "+store+", through the balancer / at the leader", key(storeSystem(store), atBalancer), key(storeSystem(store), atLeader), benchmark.PerSecond, balancerTargets)
 	}
