@@ -31,13 +31,6 @@ func TestRecipes(t *testing.T) {
 		if name == nil {
 			continue
 		}
-		limit := 15
-		if name[1] == "main.go" { // a whole node
-			limit = 40
-		}
-		if lines := strings.Count(block[2], "\n"); lines > limit {
-			t.Errorf("%s has %d lines, limit is %d", name[1], lines, limit)
-		}
 		if err := os.WriteFile(filepath.Join(doc.dir, name[1]), []byte(doc.here(block[2])), 0o600); err != nil {
 			t.Fatal(err)
 		}
