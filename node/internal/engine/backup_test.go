@@ -6,13 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/engine"
@@ -261,135 +258,5 @@ func TestJSONBackup(t *testing.T) {
 	r.startAll()
 	if a := r.do("GET", r.api(0, "/kv/a"), ""); a.body != `{"value":"by hand"}` {
 		t.Errorf("GET of a key from a handwritten backup: got %+v, want the value \"by hand\"", a)
-	}
-}
-
-// If the majority is lost for good, one survivor becomes a new cluster with all acknowledged writes
-// in its log, and grows again. The nodes of the old cluster cannot take part with their old data.
-func TestRecoverFromLostMajority(t *testing.T) {
-	t.Parallel()
-	for _, store := range []engine.LogStore{engine.LogStoreBolt, engine.LogStoreWAL} {
-		t.Run(string(store), func(t *testing.T) {
-			t.Parallel()
-			recoverFromLostMajority(t, startCluster(t, 3, timeouts10s, func(cfg *engine.Config) {
-				cfg.LogStore, cfg.SnapshotThreshold, cfg.SnapshotInterval, cfg.TrailingLogs = store, 20, 10*time.Millisecond, 5
-			}))
-		})
-	}
-}
-
-func recoverFromLostMajority(t *testing.T, c *cluster) {
-	l := c.leader()
-	for k := range 50 {
-		c.put(l, fmt.Sprint("k", k), "v")
-	}
-	c.sameState()
-	old := c.do("PUT", c.api(l, "/kv/k0"), "v")
-	want := keysOf(asJSON(t, c.backup(l)))
-	survivor, stopped, running := l, c.others(l)[0], c.others(l)[1]
-	cfg := c.configs[survivor]
-	if _, err := recovery.OpenSurvivor(cfg, quiet(t)); err == nil || !strings.Contains(err.Error(), "is in use by process") {
-		t.Errorf("OpenSurvivor of a directory in use: got %v, want an error that a process uses it", err)
-	}
-	c.stop(stopped)
-	c.stop(survivor)
-	cfg.InitialCluster = nil // the log has the addresses of the members
-	s, err := recovery.OpenSurvivor(cfg, quiet(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if s.Name != cfg.ID || s.Keys != 50 || len(s.GivenUp) != 2 || strconv.FormatUint(s.Index, 10) < old.header.Get("Dengine-Index") {
-		t.Errorf("OpenSurvivor: got %+v, want %s with 50 keys, 2 members given up and the last write's index or later", s, cfg.ID)
-	}
-	if _, err := s.Recover(t.Context()); !errors.Is(err, recovery.ErrMemberAnswers) || !strings.Contains(err.Error(), c.configs[running].ID+" answers at") {
-		t.Errorf("Recover while a member runs: got %v, want ErrMemberAnswers that names the member", err)
-	}
-	c.stop(running)
-	cluster, err := s.Recover(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	c.start(survivor)
-	c.waitForMember(survivor, true)
-	if _, err := s.Recover(t.Context()); err == nil || !strings.Contains(err.Error(), "was closed") {
-		t.Errorf("second Recover, while the node runs: got %v, want an error with \"was closed\"", err)
-	}
-	second, err := recovery.OpenSurvivor(c.configs[stopped], quiet(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := second.Recover(t.Context()); !errors.Is(err, recovery.ErrMemberAnswers) || !strings.Contains(err.Error(), cluster) {
-		t.Errorf("second Recover of the same cluster: got %v, want ErrMemberAnswers that names cluster %s", err, cluster)
-	}
-	if err := second.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if got := keysOf(asJSON(t, c.backup(survivor))); got != want {
-		t.Errorf("recovered %s, want %s", got, want)
-	}
-	if a := c.do("PUT", c.api(survivor, "/kv/k0"), "v"); a.status != 200 || len(a.header.Get("ETag")) <= len(old.header.Get("ETag")) {
-		t.Errorf("PUT after the recovery: got %+v, want 200 with a longer ETag than in %+v", a, old)
-	}
-	c.startTogether(stopped, running) // two of three nodes of the old cluster, with their old data
-	for _, i := range []int{stopped, running} {
-		c.waitForReason(i, "was succeeded by another one", cluster, "empty its data directory "+c.configs[i].DataDir)
-		if r := c.role(i, ""); r.SucceededBy != cluster || r.Primary || r.Ready {
-			t.Errorf("role of an old node: got %+v, want succeeded by %s, neither primary nor ready", r, cluster)
-		}
-		if a := c.do("PUT", c.api(i, "/kv/k0"), "v"); a.status != 503 {
-			t.Errorf("PUT at the old node %s: got %+v, want 503", c.configs[i].ID, a)
-		}
-	}
-	if r := c.role(survivor, ""); !r.Primary || len(r.Members) != 1 {
-		t.Errorf("role of the survivor: got %+v, want primary and the only member", r)
-	}
-	c.stop(stopped)
-	c.stop(running)
-	for _, i := range []int{stopped, running} {
-		c.wipe(i)
-		c.start(i)
-		c.waitForMember(i, true)
-	}
-	c.sameState()
-	if kept, _ := filepath.Glob(filepath.Join(c.configs[survivor].DataDir, "before-*", "node.json")); len(kept) != 1 {
-		t.Errorf("found the old files in %v, want one directory", kept)
-	}
-}
-
-// If a recovery is interrupted while it replaces the old files, the next start completes it.
-func TestInterruptedRecovery(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1, timeouts10s)
-	c.put(0, "a", "v")
-	c.stop(0)
-	s, err := recovery.OpenSurvivor(c.configs[0], quiet(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	cluster, err := s.Recover(t.Context())
-	if err = errors.Join(err, s.Close()); err != nil {
-		t.Fatal(err)
-	}
-	dir := c.configs[0].DataDir
-	aside, err := filepath.Glob(filepath.Join(dir, "before-*"))
-	if err != nil || len(aside) != 1 {
-		t.Fatalf("directories before-* after the recovery: got %v (%v), want one", aside, err)
-	}
-	if err := os.Mkdir(filepath.Join(dir, "successor"), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	for _, name := range []string{"votes", "node.json"} { // undo the last steps
-		rename(t, filepath.Join(dir, name), filepath.Join(dir, "successor", name), filepath.Join(aside[0], name), filepath.Join(dir, name))
-	}
-	c.start(0)
-	c.waitForMember(0, true)
-	if got := c.nodes[0].Status().Cluster; got != cluster {
-		t.Errorf("cluster %s, want %s", got, cluster)
-	}
-	if a := c.do("GET", c.api(0, "/kv/a"), ""); a.body != `{"value":"v"}` {
-		t.Errorf("GET after the interrupted recovery: got %+v, want the value v", a)
 	}
 }

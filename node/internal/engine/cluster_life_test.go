@@ -1,13 +1,10 @@
 package engine_test
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -15,57 +12,6 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )
-
-func TestSevenNodes(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 7, timeouts10s)
-	if w := c.do("PUT", c.api(c.leader(), "/kv/a"), "v"); w.status != 200 {
-		t.Errorf("PUT at the leader: got %+v, want 200", w)
-	}
-	c.sameState()
-}
-
-func TestRestartKeepsIdentityAndData(t *testing.T) {
-	t.Parallel()
-	for _, store := range []engine.LogStore{engine.LogStoreBolt, engine.LogStoreWAL} {
-		t.Run(string(store), func(t *testing.T) {
-			t.Parallel()
-			restartKeeps(t, startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { cfg.LogStore = store }))
-		})
-	}
-}
-
-func restartKeeps(t *testing.T, c *cluster) {
-	l := c.leader()
-	var last response
-	for i := range 50 {
-		last = c.do("PUT", c.api(l, fmt.Sprint("/kv/k", i)), fmt.Sprint("v", i))
-		if last.status != 200 {
-			t.Fatalf("PUT at the leader: got %+v, want 200", last)
-		}
-	}
-	before := c.role(l, "")
-	for i := range c.nodes {
-		c.stop(i)
-	}
-	for i := range c.nodes {
-		c.start(i)
-	}
-	l = c.settle()
-	after := c.role(l, "")
-	if after.Term <= before.Term {
-		t.Errorf("after the restart: got term %d, want more than %d", after.Term, before.Term)
-	}
-	for n := range c.nodes {
-		for i := range 50 {
-			r := c.do("GET", c.api(n, fmt.Sprint("/kv/k", i)), "", "Dengine-Min-Index: "+last.header.Get("Dengine-Index"))
-			if r.body != fmt.Sprintf(`{"value":"v%d"}`, i) {
-				t.Fatalf("GET at %s after the restart: got %+v, want the value v%d", c.configs[n].ID, r, i)
-			}
-		}
-	}
-	c.sameState()
-}
 
 func TestDataDirIsGuarded(t *testing.T) {
 	t.Parallel()
@@ -125,79 +71,6 @@ func TestDirectoryKeepsItsLogStore(t *testing.T) {
 	}
 	if got := startCluster(t, 1).nodes[0].Status().Log.Store; got != string(engine.DefaultLogStore) {
 		t.Errorf("a new directory has %s, want %s", got, engine.DefaultLogStore)
-	}
-}
-
-// A new cluster starts once all of its nodes are running. Until then, each node reports which ones
-// it is waiting for.
-func TestFirstStartWaitsForAll(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3)
-	c.start(2)
-	c.waitForReason(2, "waiting for n1 and n2")
-	c.start(0)
-	c.waitForReason(0, "waiting for n2")
-	c.stop(2) // n1 has seen this node, and waits for it again
-	c.start(1)
-	c.waitForReason(0, "waiting for n3")
-	c.start(2)
-	c.put(c.leader(), "a", "v")
-	c.sameState()
-}
-
-// A cluster of one node grows if all nodes get the same list of members.
-func TestOneNodeGrowsToThree(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3, timeouts10s)
-	all := c.configs[0].InitialCluster
-	c.configs[0].InitialCluster = all[:1]
-	c.start(0)
-	harness.Eventually(t, "the first node to lead", func() error {
-		if r := c.role(0, ""); !r.Primary {
-			return fmt.Errorf("%+v", r)
-		}
-		return nil
-	})
-	c.put(0, "a", "from before")
-	c.stop(0)
-	c.configs[0].InitialCluster = all
-	for i := range c.nodes {
-		c.start(i)
-	}
-	for i := range c.nodes {
-		c.waitForMember(i, true)
-	}
-	for i := range c.nodes {
-		if r := c.do("GET", c.api(i, "/kv/a"), ""); r.body != `{"value":"from before"}` {
-			t.Errorf("GET at %s: got %+v, want the value \"from before\"", c.configs[i].ID, r)
-		}
-	}
-	c.sameState()
-}
-
-// One disk is lost, and the other two nodes never run at the same time before the empty one starts.
-// The write that both had acknowledged must survive.
-func TestOneLostDiskOfThree(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, timeouts300ms)
-	c.stop(2)
-	c.putAnywhere("a", "precious")
-	c.stop(0)
-	c.stop(1)
-	if err := os.RemoveAll(c.configs[0].DataDir); err != nil {
-		t.Fatal(err)
-	}
-	c.start(0)
-	c.start(2)
-	never(t, 2*time.Second, "a leader without the write", func() bool {
-		return c.role(0, "").Ready || c.role(2, "").Ready
-	})
-	c.start(1)
-	for i := range c.nodes {
-		c.waitForMember(i, true)
-		if r := c.do("GET", c.api(i, "/kv/a"), ""); r.body != `{"value":"precious"}` {
-			t.Errorf("GET at %s: got %+v, want the value \"precious\"", c.configs[i].ID, r)
-		}
 	}
 }
 
@@ -279,110 +152,6 @@ func TestLongPoll(t *testing.T) {
 	c.start(f)
 	if r := c.role(f, ""); strings.Split(r.Epoch, "-")[0] == strings.Split(before.Epoch, "-")[0] {
 		t.Errorf("epoch after a restart: got %s, want another prefix than in %s", r.Epoch, before.Epoch)
-	}
-}
-
-func TestSnapshotAndTruncation(t *testing.T) {
-	t.Parallel()
-	for _, store := range []engine.LogStore{engine.LogStoreBolt, engine.LogStoreWAL} {
-		t.Run(string(store), func(t *testing.T) {
-			t.Parallel()
-			snapshotAndTruncation(t, startCluster(t, 3, timeouts10s, func(cfg *engine.Config) {
-				cfg.LogStore = store
-				cfg.SnapshotThreshold, cfg.TrailingLogs, cfg.SnapshotInterval = 50, 10, 20*time.Millisecond
-			}))
-		})
-	}
-}
-
-func snapshotAndTruncation(t *testing.T, c *cluster) {
-	l := c.leader()
-	behind := c.others(l)[0]
-	c.stop(behind)
-	for i := range 150 {
-		if w := c.do("PUT", c.api(l, fmt.Sprint("/kv/k", i%40)), fmt.Sprint(i)); w.status != 200 {
-			t.Fatalf("PUT at the leader: got %+v, want 200", w)
-		}
-	}
-	harness.Eventually(t, "a snapshot, and a log that lacks entries for the follower", func() error {
-		if s := c.nodes[l].Status(); s.Snapshot.Index < 60 || s.Snapshot.Took == "" || s.Log.First < 50 {
-			return fmt.Errorf("snapshot %+v, log %+v", s.Snapshot, s.Log)
-		}
-		return nil
-	})
-	c.start(behind)
-	c.leader()
-	c.sameState()
-	for i := range c.nodes {
-		c.stop(i)
-	}
-	for i := range c.nodes {
-		c.start(i)
-	}
-	c.settle()
-	c.sameState()
-}
-
-// A new leader reports that it is primary only after it has applied all writes that were
-// acknowledged before. Each round writes, stops the leader, and reads from the next primary as
-// early as possible.
-func TestPrimaryHasAppliedEverything(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, timeouts10s)
-	for round := range 5 {
-		l := c.leader()
-		want := fmt.Sprint("round ", round)
-		if w := c.do("PUT", c.api(l, "/kv/a"), want); w.status != 200 {
-			t.Fatalf("PUT at the leader: got %+v, want 200", w)
-		}
-		c.stop(l)
-		var v engine.Value
-		harness.Eventually(t, "the next primary", func() error {
-			for _, n := range c.nodes {
-				if n == nil || !n.Report().Primary {
-					continue
-				}
-				var err error
-				v, err = n.Get(context.Background(), []byte("a"), engine.ReadOptions{})
-				return err
-			}
-			return errors.New("none")
-		})
-		if string(v.Value) != want {
-			t.Fatalf("the new primary read %q, want the acknowledged %q", v.Value, want)
-		}
-		c.start(l)
-	}
-}
-
-func TestManyWritersOneState(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, timeouts10s)
-	l := c.nodes[c.leader()]
-	var wg sync.WaitGroup
-	for w := range 64 {
-		wg.Go(func() {
-			for i := range 50 {
-				key := fmt.Appendf(nil, "k%d", (w*7+i)%30)
-				if _, err := l.Put(t.Context(), key, fmt.Append(nil, w, i), engine.Condition{}); err != nil {
-					t.Error(err)
-					return
-				}
-			}
-		})
-	}
-	wg.Wait()
-	c.sameState()
-	var count uint64
-	for i := range 30 {
-		v, err := l.Get(t.Context(), fmt.Appendf(nil, "k%d", i), engine.ReadOptions{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		count += v.Writes
-	}
-	if count != 64*50 {
-		t.Errorf("the keys count %d writes, want the %d that were acknowledged", count, 64*50)
 	}
 }
 

@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path/filepath"
 	"sync"
-	"testing"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/election"
@@ -34,9 +32,6 @@ const (
 // Errors of other packages that a node passes on.
 var (
 	ErrDamaged    = datadir.ErrDamaged
-	ErrNotMember  = membership.ErrNotMember
-	ErrLastVoter  = membership.ErrLastVoter
-	ErrNoMajority = membership.ErrNoMajority
 	ErrCannotLead = election.ErrCannotLead
 )
 
@@ -207,77 +202,6 @@ func (n *Node) idOf(name string) raft.ServerID {
 		}
 	}
 	return raft.ServerID(name)
-}
-
-// InterruptStart changes the data directory of a stopped node as if its first start had been
-// interrupted before Raft ran.
-func InterruptStart(dir, id string) error {
-	d, err := datadir.Open(dir, id, "")
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Change(func(i *datadir.Identity) { i.Joined = false }), d.Close())
-}
-
-// AddDuplicate adds a second member with the same name, which never responds. This is the state
-// while an empty data directory replaces a lost one.
-func (n *Node) AddDuplicate(name string) error {
-	m := membership.Server{ID: datadir.RandomID(), Attributes: membership.Attributes{Name: name, Raft: "127.0.0.1:1"}}
-	return n.raft.AddNonvoter(raft.ServerID(m.ID), raft.ServerAddress(m.Address()), 0, 0).Error()
-}
-
-// founder is the only member of another cluster. It implements peer.Node.
-type founder struct {
-	self membership.Self
-	key  string
-}
-
-func (f founder) Self() membership.Self { return f.self }
-func (f founder) Identity() datadir.Identity {
-	return datadir.Identity{Cluster: f.self.Cluster, Key: f.key}
-}
-
-func (f founder) Admit(membership.Hello, []datadir.Predecessor) error {
-	return errors.New("founder admits no node")
-}
-func (f founder) IsMember(membership.Self, string) bool { return false }
-func (f founder) WasRemoved(string) bool                { return false }
-func (f founder) Excludes(string) bool                  { return false }
-func (f founder) AddressesOf(string) []string           { return nil }
-
-func (f founder) NameOf(string) string { return "" }
-func (f founder) Receive(q peer.Inquiry) peer.Introduction {
-	i := peer.Introduction{Cluster: f.self.Cluster, Member: f.self.ID, Name: f.self.Name, Run: "run"}
-	return i.SignedBy(f.key, f.self.Cluster, q.Nonce)
-}
-
-// AdmitToCluster connects to the node at addr by its member id, as a cluster does that has admitted
-// the node. The caller is a member with this name and the Raft address at. It has stopped when
-// AdmitToCluster returns.
-func AdmitToCluster(t testing.TB, addr, cluster, name, at string) error {
-	t.Helper()
-	starts, err := peer.OpenStarts(filepath.Join(t.TempDir(), peer.StartsFile), "run")
-	if err != nil {
-		return err
-	}
-	p, err := peer.Listen(peer.Config{
-		Listen: at, Run: "run", Node: founder{membership.Self{Cluster: cluster, ID: datadir.RandomID(), Name: name}, datadir.NewKey()},
-		Starts: starts, Timeout: time.Minute, Log: zap.NewNop(),
-	})
-	if err != nil {
-		return err
-	}
-	p.Serve()
-	defer p.Close()
-	i, err := p.Inquire(t.Context(), addr, peer.Inquiry{}, harness.Patience)
-	if err != nil {
-		return err
-	}
-	c, err := p.ConnectAt(t.Context(), peer.StreamWatch, i.Member, []string{addr})
-	if err == nil {
-		c.Close()
-	}
-	return err
 }
 
 // HasNewestFormat reports whether the node has applied the entry that raises the format of a new state.

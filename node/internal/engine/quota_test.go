@@ -41,33 +41,3 @@ func TestDataBeyondTheQuota(t *testing.T) {
 		}
 	}
 }
-
-// The default quota follows the voter with the least memory, also while that voter is down.
-func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { cfg.MemoryBytes = 800 << 20 })
-	l := c.leader()
-	c.waitForQuota(l, 200<<20)
-	small, other := c.others(l)[0], c.others(l)[1]
-	c.wipe(small)
-	c.configs[small].MemoryBytes = 400 << 20
-	c.start(small)
-	c.waitForMember(small, true)
-	c.waitForQuota(l, 100<<20)
-
-	// The next leader has never connected to the small voter.
-	c.stop(small)
-	c.stop(other)
-	c.configs[other].MaxDataBytes = 150 << 20 // shows when this node has set the quota
-	c.start(other)
-	c.put(c.leader(), "a", "v")
-	c.sameState()
-	c.makeLeader(other)
-	c.waitForQuota(other, 150<<20)
-	if got := c.nodes[other].Quota().Memory; got != 400<<20 {
-		t.Errorf("smallest memory = %d, want %d", got, 400<<20)
-	}
-	c.remove(small, other)
-	c.makeLeader(l)
-	c.waitForQuota(l, 200<<20)
-}

@@ -68,15 +68,23 @@ type host struct {
 // connected.
 func simulate(t *testing.T, s setup, scenario func(*cluster)) {
 	t.Helper()
+	simulateUnstarted(t, s, func(c *cluster) {
+		c.start(c.founders()...)
+		c.mustWrite(slowLimit, "after the first start")
+		c.awaitReady(slowLimit, c.founders()...)
+		time.Sleep(c.between(time.Second, 2*time.Second))
+		scenario(c)
+	})
+}
+
+// simulateUnstarted calls scenario with hosts on which no node has run yet.
+func simulateUnstarted(t *testing.T, s setup, scenario func(*cluster)) {
+	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, s, dir)
 		defer c.close()
 		c.set(s.slow)
-		c.start(c.founders()...)
-		c.mustWrite(slowLimit, "after the first start")
-		c.awaitReady(slowLimit, c.founders()...)
-		time.Sleep(c.between(time.Second, 2*time.Second))
 		scenario(c)
 	})
 }

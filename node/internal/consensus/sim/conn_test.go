@@ -173,6 +173,9 @@ func (n *network) sendTime(bytes int) time.Duration {
 func (c *conn) send(data []byte) {
 	n := c.net
 	n.bytes += len(data)
+	if n.tap != nil {
+		n.tap(c.route, data)
+	}
 	leaves := n.compute(1)
 	if host := c.route.from; n.mbit > 0 {
 		queued := clock.Later(leaves, n.sendsTill[host]).Add(n.sendTime(len(data)))

@@ -38,6 +38,8 @@ type network struct {
 	busyTill  time.Time         // when the processor has done its queue
 	dials     int               // connections that were opened
 	bytes     int               // that were sent
+
+	tap func(route, []byte) // see listen; may be nil
 }
 
 func newNetwork(seed uint64) *network {
@@ -112,6 +114,13 @@ func (n *network) traffic() (dials, bytes int) {
 	n.dials = 0
 	n.bytes = 0
 	return dials, bytes
+}
+
+// listen passes all data that is sent from now on to tap, which must not use the network.
+func (n *network) listen(tap func(way route, data []byte)) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.tap = tap
 }
 
 // travelTime returns how long a packet takes. The caller holds the lock.

@@ -2,6 +2,7 @@ package engine_test
 
 import (
 	"bytes"
+	"errors"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/recovery"
 	"go.uber.org/zap"
 )
 
@@ -21,30 +23,6 @@ import (
 func threeFounders(cfg *engine.Config) {
 	cfg.FutureMembers = cfg.InitialCluster[3:]
 	cfg.InitialCluster = cfg.InitialCluster[:3]
-}
-
-// Further nodes found nothing, join without add, can lead, and stay out after their removal.
-func TestPatternGrowsAndShrinks(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 5, threeFounders, timeouts300ms)
-	for _, i := range []int{3, 0, 1} {
-		c.start(i)
-	}
-	c.waitForReason(0, "waiting for n3")
-	c.start(2)
-	c.waitForMember(3, true)
-	c.makeLeader(3)
-	c.start(4) // finds the leader, although it is no founder
-	c.waitForMember(4, true)
-
-	c.remove(4, 0)
-	c.wipe(4)
-	c.start(4)
-	c.waitForReason(4, "add it first")
-	if err := c.nodes[0].AddMember(t.Context(), "n5"); err != nil {
-		t.Fatal(err)
-	}
-	c.waitForMember(4, true)
 }
 
 // restoreAt asks a running node to restore a backup.
@@ -120,5 +98,20 @@ func TestRestoreAtASingleNode(t *testing.T) {
 	c.start(0)
 	if keys := c.nodes[c.leader()].Status().Keys; keys != 0 {
 		t.Errorf("keys = %d, want 0", keys)
+	}
+}
+
+// A restore finds the running members also with TLS, and if the node is no founder.
+func TestRestoreBesideMembersWithTLS(t *testing.T) {
+	t.Parallel()
+	_, tune := withCertificates(t)
+	c := startCluster(t, 4, threeFounders, timeouts10s, tune)
+	c.waitForMember(3, true)
+	backup := c.backup(c.leader())
+	cfg := c.configs[3]
+	cfg.DataDir = t.TempDir()
+	c.stop(3)
+	if _, err := recovery.Restore(cfg, bytes.NewReader(backup), quiet(t)); !errors.Is(err, recovery.ErrMemberAnswers) {
+		t.Errorf("Restore = %v, want ErrMemberAnswers", err)
 	}
 }

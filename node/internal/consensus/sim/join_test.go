@@ -1,0 +1,374 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// A new cluster starts once all of its nodes run. Until then, each node reports which ones it waits for.
+func TestFirstStartWaitsForAll(t *testing.T) {
+	t.Parallel()
+	simulateUnstarted(t, setup{}, func(c *cluster) {
+		c.start(2)
+		c.awaitReason(askPause, 2, "waiting for n1 and n2")
+		c.start(0)
+		c.awaitReason(askPause, 0, "waiting for n2")
+		c.kill(2) // n1 has seen this node, and waits for it again
+		c.start(1)
+		c.awaitReason(askPause, 0, "waiting for n3")
+		c.start(2)
+		c.mustWrite(askPause+leaderLimit, "after the last founder has started")
+		c.awaitEqualStates(checkPause + catchUpLimit)
+	})
+}
+
+func TestSevenNodes(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 7}, func(c *cluster) {
+		c.putKeys(c.leader(), 1)
+		c.awaitEqualStates(spreadLimit)
+	})
+}
+
+// With StateExisting, nodes found no cluster, so no data is lost if their disks are missing at a start.
+func TestExistingClusterIsNotFoundedAnew(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.put(0, "a", []byte("precious"))
+		c.kill(c.founders()...)
+		var disks []string
+		for _, i := range c.founders() {
+			c.hosts[i].config.InitialClusterState = engine.StateExisting
+			disks = append(disks, c.copyDir(i))
+			c.empty(i)
+		}
+		c.start(c.founders()...)
+		time.Sleep(quietTime)
+		for _, i := range c.founders() {
+			c.awaitReason(0, i, "waiting for a node that has data")
+			c.kill(i)
+		}
+		for i, disk := range disks {
+			c.swapDir(i, disk)
+		}
+		c.start(c.founders()...)
+		c.awaitReady(leaderLimit, 0)
+		c.wantValue(0, "a", "precious")
+	})
+}
+
+// A cluster of one node grows if all nodes get the same list of members.
+func TestOneNodeGrowsToThree(t *testing.T) {
+	t.Parallel()
+	simulateUnstarted(t, setup{}, func(c *cluster) {
+		first := &c.hosts[0].config
+		all := first.InitialCluster
+		first.InitialCluster = all[:1]
+		c.start(0)
+		c.awaitReady(checkPause, 0) // the only voter waits for no timeout
+		c.put(0, "a", []byte("from before"))
+		c.check(c.stop(0))
+		first.InitialCluster = all
+		c.start(c.founders()...)
+		for _, i := range c.founders() {
+			c.awaitVoter(joinLimit, i)
+			c.wantValue(i, "a", "from before")
+		}
+		c.awaitEqualStates(spreadLimit)
+	})
+}
+
+// Nodes that continue the pattern of names found nothing, join without being added, can lead, and stay
+// out after their removal.
+func TestPatternGrowsAndShrinks(t *testing.T) {
+	t.Parallel()
+	threeFounders := func(cfg *engine.Config) {
+		cfg.FutureMembers = slices.Concat(cfg.InitialCluster[3:], cfg.FutureMembers)
+		cfg.InitialCluster = cfg.InitialCluster[:3]
+	}
+	simulateUnstarted(t, setup{nodes: 4, tune: threeFounders}, func(c *cluster) {
+		ctx := context.Background()
+		c.start(3, 0, 1)
+		c.awaitReason(askPause, 0, "waiting for n3")
+		c.start(2)
+		c.awaitVoter(askPause+leaderLimit+joinLimit, 3)
+		c.check(c.node(0).TransferLeadership(ctx, "n4"))
+		c.start(4) // finds the leader, although that is no founder
+		c.awaitVoter(joinLimit, 4)
+		if leader := c.leader(); leader != 3 {
+			c.t.Errorf("the leader is %s, want n4", name(leader))
+		}
+
+		c.check(c.node(0).RemoveMember(ctx, "n5"))
+		c.wipe(4)
+		c.start(4)
+		c.awaitReason(askPause, 4, "add it first")
+		c.check(c.node(0).AddMember(ctx, "n5"))
+		c.awaitVoter(joinLimit, 4)
+	})
+}
+
+// A node that has lost its data directory returns without help, and its vote counts.
+func TestEmptiedNodeComesBack(t *testing.T) {
+	t.Parallel()
+	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
+		emptied := c.followers()[0]
+		other := c.followers()[1]
+		c.putKeys(c.leader(), 30)
+		c.awaitSnapshot(c.leader(), 30)
+		c.wipe(emptied)
+		c.start(emptied)
+		c.awaitVoter(joinLimit, emptied)
+		c.awaitEqualStates(spreadLimit)
+		c.kill(other)
+		c.mustWrite(100*ms, "with the vote of the emptied node")
+		c.awaitEqualStates(spreadLimit)
+	})
+}
+
+// The leader is killed twice while a node with an empty data directory returns. With these disks, the
+// kills fall on different steps of the return.
+func TestEmptiedNodeComesBackWhileTheLeaderChanges(t *testing.T) {
+	t.Parallel()
+	for _, pause := range []time.Duration{0, 30 * ms, 150 * ms} {
+		run(t, fmt.Sprint("pause=", pause), setup{nodes: 5}, func(c *cluster) {
+			emptied := c.followers()[0]
+			c.slowDisks(20*ms, c.founders()...)
+			c.wipe(emptied)
+			c.start(emptied)
+			for range 2 {
+				time.Sleep(pause)
+				leader := c.leader()
+				c.kill(leader)
+				c.mustWrite(leaderLimit, "after the kill")
+				c.start(leader)
+			}
+			c.awaitVoter(catchUpLimit+joinLimit, emptied)
+			c.awaitEqualStates(catchUpLimit)
+		})
+	}
+}
+
+// Two nodes have the latest write. One of them is down, and the directory of the other one is emptied.
+// The nodes that run must not elect a leader before the one with the write is back.
+func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
+	t.Parallel()
+	for emptied := range 2 { // n1 is the node that founds a cluster
+		run(t, "emptied="+name(emptied), setup{}, func(c *cluster) {
+			const behind = 2
+			holder := 1 - emptied
+			c.kill(behind)
+			c.put(holder, "a", []byte("precious"))
+			c.kill(holder)
+			c.wipe(emptied)
+			c.start(emptied, behind)
+			c.mustNotHappen("a node leads or is ready without the write", func() bool {
+				return c.leader() >= 0 || c.node(emptied).Report().Ready || c.node(behind).Report().Ready
+			})
+			c.start(holder)
+			for _, i := range c.founders() {
+				c.awaitVoter(leaderLimit+joinLimit, i)
+				c.wantValue(i, "a", "precious")
+			}
+		})
+	}
+}
+
+// A node with an empty data directory founds no cluster with members that are still reading their logs.
+func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.put(0, "a", []byte("precious"))
+		cluster := c.node(0).Cluster()
+		c.kill(c.founders()...)
+		c.empty(0)
+		c.slowDisks(3*askPause, 1, 2)
+		c.start(0, 1, 2)
+		c.slowDisks(0, 1, 2)
+		c.awaitVoter(leaderLimit+joinLimit, 0)
+		if got := c.node(0).Cluster(); got != cluster {
+			c.t.Errorf("cluster = %s, want %s", got, cluster)
+		}
+		c.wantValue(0, "a", "precious")
+	})
+}
+
+// If the first start of a node is interrupted before Raft runs, the next start continues.
+func TestInterruptedStart(t *testing.T) {
+	t.Parallel()
+	for kind, nodes := range map[string]int{"of a founder": 1, "of a node that joins": 3} {
+		run(t, kind, setup{nodes: nodes}, func(c *cluster) {
+			last := nodes - 1
+			c.kill(last)
+			// The log has more entries than at a first start, which makes no difference.
+			dir, err := datadir.Open(c.dataDir(last), name(last), "")
+			c.check(err)
+			err = dir.Change(func(i *datadir.Identity) { i.Joined = false })
+			c.check(errors.Join(err, dir.Close()))
+			c.start(last)
+			c.awaitVoter(joinLimit, last)
+			c.putKeys(last, 1)
+			c.awaitEqualStates(checkPause + catchUpLimit)
+		})
+	}
+}
+
+// A leader admits a node, and dies before any other node has this entry. The node runs Raft, but no member
+// knows it. So it asks to join again, even another cluster. Once its log has an entry, it stays there.
+func TestForgottenMemberJoinsAgain(t *testing.T) {
+	t.Parallel()
+	admitAndForget := func(c *cluster) (leader int) {
+		leader = c.leader()
+		c.start(c.newcomer())
+		for _, i := range c.followers() {
+			c.hosts[i].isHung.Store(true)
+		}
+		c.await(joinLimit, "the admission", func() bool { return c.node(c.newcomer()).Cluster() != "" })
+		c.kill(c.founders()...)
+		c.hosts[c.newcomer()].isHung.Store(false)
+		c.await(askPause, "the new node to run Raft", func() bool {
+			return c.node(c.newcomer()).Report().Role != healthcheck.RoleStarting
+		})
+		return leader
+	}
+	run(t, "the same cluster", setup{}, func(c *cluster) {
+		leader := admitAndForget(c)
+		c.start(without(c.founders(), leader)...)
+		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
+		c.awaitEqualStates(catchUpLimit)
+	})
+	run(t, "another cluster", setup{}, func(c *cluster) {
+		leader := admitAndForget(c)
+		first := c.copyDir(leader)
+		c.wipe(c.founders()...)
+		c.start(c.founders()...)
+		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
+		c.awaitEqualStates(catchUpLimit)
+		second := c.node(leader).Cluster()
+
+		c.kill(c.founders()...)
+		c.swapDir(leader, first)
+		c.start(leader) // its log still lists the new node
+		if cause := c.node(leader).Unreachable()[name(c.newcomer())]; !containsAll(cause, "another cluster") {
+			c.t.Errorf("the first cluster connects to the node with the result %q, want an error about another cluster", cause)
+		}
+		if got := c.node(c.newcomer()).Cluster(); got != second {
+			c.t.Errorf("cluster = %s, want %s", got, second)
+		}
+	})
+}
+
+// If a node's data directory belongs to another cluster than its peers, the node reports both clusters.
+func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 2}, func(c *cluster) {
+		first := c.node(0).Cluster()
+		c.kill(0, 1)
+		ofFirst := c.copyDir(0)
+		c.wipe(0, 1)
+		c.start(0, 1)
+		c.mustWrite(leaderLimit, "in the second cluster")
+		c.kill(0)
+		c.swapDir(0, ofFirst)
+		c.start(0)
+		second := c.node(1).Cluster()
+		if cause := c.node(0).Unreachable()["n2"]; !containsAll(cause, first, second) {
+			c.t.Errorf("cause = %q, want the clusters %s and %s", cause, first, second)
+		}
+	})
+}
+
+// relocate gives the spare host the name and the settings of a founder, with its own addresses. It
+// returns that host.
+func (c *cluster) relocate(founder int) int {
+	spare := c.newcomer()
+	cfg := c.hosts[founder].config
+	cfg.DataDir = c.dataDir(spare)
+	cfg.FutureMembers = nil
+	cfg.InitialCluster = slices.Clone(cfg.InitialCluster)
+	cfg.InitialCluster[founder] = engine.Member{
+		ID:     cfg.ID,
+		Raft:   addressOf(spare, raftPort),
+		HTTP:   addressOf(spare, 8081),
+		Health: addressOf(spare, 7081),
+	}
+	c.hosts[spare].config = cfg
+	return spare
+}
+
+// A new node replaces a member that is down only if it has an address that the cluster knows for this
+// member. It reports why it cannot join, also if the member's host responds to nothing.
+func TestOtherHostCannotReplaceAMember(t *testing.T) {
+	t.Parallel()
+	for kind, end := range map[string]func(*cluster, int){
+		"dead process": func(c *cluster, i int) { c.kill(i) },
+		"dead host":    (*cluster).killHost,
+	} {
+		run(t, kind, setup{}, func(c *cluster) {
+			leader := c.leader()
+			down := c.followers()[0]
+			before := c.node(leader).Report().Members
+			end(c, down)
+			stranger := c.relocate(down)
+			c.start(stranger)
+			c.awaitReason(askPause, stranger, "does not let it in", "is a member already", addressOf(down, raftPort), "remove "+name(down))
+			c.mustNotHappen("the members have changed", func() bool {
+				return !slices.Equal(c.node(leader).Report().Members, before)
+			})
+		})
+	}
+}
+
+// Any program can ask to join. The leader connects only to addresses that it knows for the name, so
+// that many such requests do not keep its port busy.
+func TestJoinFromAnUnknownAddress(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		ctx := context.Background()
+		stranger := &process{net: c.network, host: c.newcomer()}
+		claimed, err := stranger.Listen(addressOf(stranger.host, 1234))
+		c.check(err)
+		conn, err := stranger.Dial(ctx, addressOf(c.leader(), raftPort))
+		c.check(err)
+		join := fmt.Sprintf("new %s %s - -", name(c.followers()[0]), claimed.Addr())
+		intro, err := peer.InquireOver(ctx, conn, peer.Inquiry{Join: join}, slowLimit)
+		if err != nil || !intro.Leads || !containsAll(intro.Refused, "is a member already") {
+			c.t.Errorf("response = %+v (error %v), want the leader to refuse a name that is a member already", intro, err)
+		}
+		time.AfterFunc(joinLimit, func() { claimed.Close() })
+		if _, err := claimed.Accept(); err == nil {
+			c.t.Error("the leader has connected to the address")
+		}
+	})
+}
+
+// The cluster finds a member that returns at another address.
+func TestMemberMoves(t *testing.T) {
+	t.Parallel()
+	const moveAfter = 3 * time.Second // for which the member must have been silent at its old address
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		from := c.followers()[0]
+		c.kill(from)
+		to := c.relocate(from)
+		c.check(os.Rename(c.dataDir(from), c.dataDir(to)))
+		c.start(to)
+		want := c.hosts[to].config.InitialCluster[from]
+		c.await(moveAfter+2*checkPause, "the new addresses in the list of members", func() bool {
+			m, _ := c.listing(leader, want.ID)
+			return m.Raft == want.Raft && m.HTTP == want.HTTP && m.Health == want.Health
+		})
+		c.awaitVoter(joinLimit, to)
+		c.awaitEqualStates(spreadLimit)
+	})
+}

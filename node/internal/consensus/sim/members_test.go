@@ -1,0 +1,248 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus/roster"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// Every node lists the members. Only the leader reports which of them have caught up.
+func TestMembersAreListed(t *testing.T) {
+	t.Parallel()
+	withHealthPorts := func(cfg *engine.Config) {
+		for i := range cfg.InitialCluster {
+			cfg.InitialCluster[i].Health = addressOf(i, 7081)
+		}
+	}
+	simulate(t, setup{tune: withHealthPorts}, func(c *cluster) {
+		leader := c.leader()
+		for _, i := range c.founders() {
+			list := c.node(i).Members()
+			if list.Node != name(i) || list.Leader.ID != name(leader) || len(list.Members) != 3 {
+				c.t.Fatalf("members = %+v, want 3, reported by %s, with the leader %s", list, name(i), name(leader))
+			}
+			for j, m := range list.Members {
+				got := engine.Member{ID: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
+				if want := c.hosts[j].config.InitialCluster[j]; got != want || !m.Voter {
+					c.t.Errorf("%s lists %+v, want the voter %+v", name(i), m, want)
+				}
+				if i == leader && (m.CaughtUp == nil || !*m.CaughtUp) {
+					c.t.Errorf("the leader does not report that %s has caught up", m.ID)
+				}
+				if i != leader && m.CaughtUp != nil {
+					c.t.Errorf("the follower %s reports whether %s has caught up", name(i), m.ID)
+				}
+			}
+		}
+	})
+}
+
+// Changes that would lose the majority, or make no sense, are rejected. The error is the same on every
+// node.
+func TestChangesThatAreRefused(t *testing.T) {
+	t.Parallel()
+	ctx := context.Background()
+	run(t, "three nodes", setup{}, func(c *cluster) {
+		leader := c.leader()
+		follower := c.followers()[0]
+		down := c.followers()[1]
+		c.kill(down)
+		for _, s := range []struct {
+			change     func(*engine.Node, context.Context, string) error
+			id         string
+			want       error
+			code, text string
+		}{
+			{(*engine.Node).RemoveMember, "n9", membership.ErrNotMember, "not_a_member", "n9"},
+			{(*engine.Node).TransferLeadership, "n9", membership.ErrNotMember, "not_a_member", "n9"},
+			{(*engine.Node).RemoveMember, "n 9", engine.ErrBadInput, "bad_request", "letters"},
+			{(*engine.Node).RemoveMember, name(follower), membership.ErrNoMajority, "no_majority", name(down)},
+			{(*engine.Node).RemoveMember, name(leader), membership.ErrNoMajority, "no_majority", name(down)},
+			{(*engine.Node).AddMember, name(follower), roster.ErrIsMember, "is_member", name(follower)},
+		} {
+			atLeader := s.change(c.node(leader), ctx, s.id)
+			c.wantError(atLeader, s.want, s.text)
+			atFollower := s.change(c.node(follower), ctx, s.id)
+			c.wantError(atFollower, s.want, s.text)
+			if fmt.Sprint(atLeader) != fmt.Sprint(atFollower) {
+				c.t.Errorf("the leader returns %q, and a follower %q, want the same", atLeader, atFollower)
+			}
+			if code := roster.ChangeCode(atFollower); code != s.code {
+				c.t.Errorf("the code of %q is %s, want %s", atFollower, code, s.code)
+			}
+		}
+		c.check(c.node(follower).RemoveMember(ctx, name(down))) // both remaining voters run
+	})
+	run(t, "one node", setup{nodes: 1}, func(c *cluster) {
+		c.wantError(c.node(0).RemoveMember(ctx, "n1"), membership.ErrLastVoter)
+	})
+}
+
+// Members lists the names that the settings or AddMember allow, without those of members and those
+// that were removed.
+func TestNamesThatMayJoin(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 1}, func(c *cluster) {
+		want := func(names ...string) {
+			c.t.Helper()
+			if got := c.node(0).Members().MayJoin; !slices.Equal(got, names) {
+				c.t.Errorf("the names %q may join, want %q", got, names)
+			}
+		}
+		want("n2")
+		c.check(c.node(0).AddMember(context.Background(), "n9"))
+		want("n2", "n9")
+		c.check(c.node(0).RemoveMember(context.Background(), "n2"))
+		want("n9")
+	})
+}
+
+// No node can join with the name of a removed member before the name is added again, regardless of
+// the settings.
+func TestRemovedNameIsClosed(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		ctx := context.Background()
+		removed := c.leader() // it transfers leadership first
+		other := c.node(c.followers()[0])
+		c.check(other.RemoveMember(ctx, name(removed)))
+		c.wipe(removed)
+		c.check(other.AddMember(ctx, name(removed)))
+		c.check(other.RemoveMember(ctx, name(removed))) // before the node has joined
+		c.start(removed)
+		c.awaitReason(askPause, removed, "add it first")
+		c.check(other.AddMember(ctx, name(removed)))
+		c.awaitVoter(joinLimit, removed)
+		c.awaitEqualStates(spreadLimit)
+	})
+}
+
+// A removed node reports that it was removed, whether or not it ran at that time. It does not disturb
+// the cluster.
+func TestRemovedNodeReportsIt(t *testing.T) {
+	t.Parallel()
+	for _, isDown := range []bool{false, true} {
+		run(t, fmt.Sprint("down=", isDown), setup{}, func(c *cluster) {
+			ctx := context.Background()
+			leader := c.leader()
+			removed := c.followers()[0]
+			term := c.term()
+			if isDown {
+				c.kill(removed)
+			}
+			c.check(c.node(leader).RemoveMember(ctx, name(removed)))
+			if isDown {
+				c.start(removed)
+			}
+			c.awaitReason(askPause+2*checkPause, removed, "removed from the cluster", "add "+name(removed))
+			n := c.node(removed)
+			if r := n.Report(); r.Role != healthcheck.RoleStopped || r.Ready {
+				c.t.Errorf("report = %+v, want a node that is stopped and not ready", r)
+			}
+			_, err := n.Get(ctx, []byte("a"), engine.ReadOptions{})
+			c.wantError(err, engine.ErrOutOfService, "it was removed from the cluster")
+			_, err = n.Do(ctx, engine.Write{Key: []byte("a")})
+			c.wantError(err, engine.ErrOutOfService, "it was removed from the cluster")
+			c.mustNotHappen("the leader or the term has changed", func() bool {
+				r := c.node(leader).Report()
+				return r.Term != term || !r.Primary
+			})
+		})
+	}
+}
+
+// While an empty data directory replaces a lost one, two members have the name. The new one stays a
+// learner for as long as it cannot catch up. Removing the name removes both.
+func TestRemoveWhileReplaced(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		emptied := c.followers()[0]
+		c.wipe(emptied)
+		c.start(emptied)
+		c.hosts[emptied].isHung.Store(true)
+		isBeingReplaced := func() bool {
+			m, isListed := c.listing(leader, name(emptied))
+			return isListed && !m.Voter && c.node(leader).Status().Voters == 3
+		}
+		c.await(joinLimit, "a learner beside the lost voter", isBeingReplaced)
+		c.mustNotHappen("a learner without data has replaced the voter", func() bool { return !isBeingReplaced() })
+		c.check(c.node(leader).RemoveMember(context.Background(), name(emptied)))
+		if s := c.node(leader).Status(); len(s.Members) != 2 || s.Voters != 2 {
+			c.t.Errorf("%d voters and the members %+v remain, want 2 of each", s.Voters, s.Members)
+		}
+	})
+}
+
+// With Config.Learner, a new node stays a learner. The leader then sends its members no questions.
+func TestLearnerThatStaysOne(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{tune: func(cfg *engine.Config) { cfg.Learner = true }}, func(c *cluster) {
+		leader := c.leader()
+		learner := c.followers()[0]
+		var questions atomic.Int32
+		c.listen(func(way route, data []byte) {
+			if way.from == leader && bytes.Contains(data, []byte(`"progress"`)) {
+				questions.Add(1)
+			}
+		})
+		c.wipe(learner)
+		c.start(learner)
+		const applicationExpiry = 3 * time.Second
+		time.Sleep(joinLimit + applicationExpiry)
+		if questions.Swap(0) == 0 {
+			c.t.Fatal("the scenario recognises no question of the leader, not even while a node joins")
+		}
+		c.traffic()
+		c.mustNotHappen("the node is not a learner that serves reads", func() bool {
+			r := c.node(learner).Report()
+			return r.Role != healthcheck.RoleLearner || !r.Replica || !r.Ready
+		})
+		if dials, _ := c.traffic(); dials > 0 || questions.Load() > 0 {
+			c.t.Errorf("an idle cluster had %d new connections and %d questions, want none", dials, questions.Load())
+		}
+		c.wantError(c.node(leader).TransferLeadership(context.Background(), name(learner)), election.ErrCannotLead)
+	})
+}
+
+// The default quota is a quarter of the memory of the smallest voter, also while that voter is down.
+func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{tune: func(cfg *engine.Config) { cfg.MemoryBytes = 800 << 20 }}, func(c *cluster) {
+		wantQuota := func(leader int, want uint64) {
+			c.t.Helper()
+			c.check(c.node(leader).TransferLeadership(context.Background(), name(leader)))
+			time.Sleep(2 * checkPause)
+			if got := c.node(leader).Status().Data.Quota; got != want {
+				c.t.Errorf("quota = %d MiB, want %d MiB", got>>20, want>>20)
+			}
+		}
+		const small = 2
+		wantQuota(0, 200<<20)
+		c.wipe(small)
+		c.hosts[small].config.MemoryBytes = 400 << 20
+		c.start(small)
+		c.awaitVoter(joinLimit, small)
+		wantQuota(0, 100<<20)
+
+		// The next leaders have never connected to the small voter. One has a quota in its settings.
+		c.kill(c.founders()...)
+		c.hosts[1].config.MaxDataBytes = 150 << 20
+		c.start(0, 1)
+		c.awaitReady(leaderLimit, 0, 1)
+		wantQuota(1, 150<<20)
+		wantQuota(0, 100<<20)
+		c.check(c.node(0).RemoveMember(context.Background(), name(small)))
+		wantQuota(0, 200<<20)
+	})
+}

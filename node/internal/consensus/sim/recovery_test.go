@@ -1,0 +1,177 @@
+package sim
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/recovery"
+)
+
+// keysInBackup returns the keys in a backup of a node, each with its value, its ETag and its counter.
+func (c *cluster) keysInBackup(host int) string {
+	var text strings.Builder
+	_, err := recovery.CopyBackup(&text, bytes.NewReader(c.backup(host)), true)
+	c.check(err)
+	_, keys, _ := strings.Cut(text.String(), "\n") // the first line describes the backup
+	return keys
+}
+
+// If the majority is lost for good, one survivor becomes a new cluster with all acknowledged writes in its
+// log, and grows again. The nodes of the old cluster cannot take part with their old data.
+func TestRecoverFromLostMajority(t *testing.T) {
+	t.Parallel()
+	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
+		ctx := context.Background()
+		survivor := c.leader()
+		lost := c.followers()
+		c.putKeys(survivor, 20)
+		c.awaitSnapshot(survivor, 20)
+		write := engine.Write{Key: []byte("key0"), Value: []byte("after the snapshot")}
+		last, err := c.node(survivor).Do(ctx, write)
+		c.check(err)
+		want := c.keysInBackup(survivor)
+		keys := c.node(survivor).Status().Keys
+		c.kill(c.founders()...)
+
+		s, err := recovery.OpenSurvivor(c.configOf(survivor), nil)
+		c.check(err)
+		if s.Name != name(survivor) || s.Keys != keys || len(s.GivenUp) != 2 || s.Index < last.Index {
+			c.t.Errorf("survivor = %+v, want %s with %d keys, 2 members given up and index %d or later", s, name(survivor), keys, last.Index)
+		}
+		cluster, err := s.Recover(ctx)
+		c.check(err)
+		c.check(s.Close())
+		c.start(survivor)
+		c.awaitVoter(checkPause, survivor)
+		if got := c.keysInBackup(survivor); got != want {
+			c.t.Errorf("recovered keys = %s, want %s", got, want)
+		}
+		next, err := c.node(survivor).Do(ctx, write)
+		c.check(err)
+		if next.ETag < 10*last.ETag { // the old cluster may have used some more
+			c.t.Errorf("ETag = %d, want one far beyond %d", next.ETag, last.ETag)
+		}
+
+		c.start(lost...)
+		for _, i := range lost {
+			c.awaitReason(askPause, i, "was succeeded by another one", cluster, "empty its data directory "+c.dataDir(i))
+			if r := c.node(i).Report(); r.SucceededBy != cluster || r.Primary || r.Ready {
+				c.t.Errorf("report = %+v, want a node that %s has succeeded, neither primary nor ready", r, cluster)
+			}
+			_, err := c.node(i).Do(ctx, write)
+			c.wantError(err, engine.ErrOutOfService)
+		}
+		if r := c.node(survivor).Report(); !r.Primary || len(r.Members) != 1 {
+			c.t.Errorf("report = %+v, want a primary that is the only member", r)
+		}
+		c.wipe(lost...)
+		for _, i := range lost {
+			c.start(i)
+			c.awaitVoter(joinLimit, i)
+		}
+		c.awaitEqualStates(spreadLimit)
+		c.dirBeforeRecovery(survivor)
+	})
+}
+
+// dirBeforeRecovery returns the directory in which a recovery has kept the old files of a host.
+func (c *cluster) dirBeforeRecovery(host int) string {
+	c.t.Helper()
+	kept, err := filepath.Glob(filepath.Join(c.dataDir(host), "before-*", "node.json"))
+	if err != nil || len(kept) != 1 {
+		c.t.Fatalf("the old files are in %q (error %v), want one directory", kept, err)
+	}
+	return filepath.Dir(kept[0])
+}
+
+// A recovery is refused while the survivor runs, while another member runs, and after the recovery of
+// another survivor.
+func TestRecoveriesThatAreRefused(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		ctx := context.Background()
+		if _, err := recovery.OpenSurvivor(c.hosts[0].config, nil); err == nil || !containsAll(err.Error(), "is in use by process") {
+			c.t.Errorf("error = %v, want one that says that a process uses the directory", err)
+		}
+		c.kill(0, 1)
+		cfg := c.configOf(0)
+		cfg.InitialCluster = nil // the log has the addresses of the members
+		first, err := recovery.OpenSurvivor(cfg, nil)
+		c.check(err)
+		_, err = first.Recover(ctx)
+		c.wantError(err, recovery.ErrMemberAnswers, "n3 answers at")
+
+		c.kill(2)
+		cluster, err := first.Recover(ctx)
+		c.check(err)
+		c.check(first.Close())
+		c.start(0)
+		if _, err := first.Recover(ctx); err == nil || !containsAll(err.Error(), "was closed") {
+			c.t.Errorf("error = %v, want one that says that the directory was closed", err)
+		}
+		second, err := recovery.OpenSurvivor(c.configOf(1), nil)
+		c.check(err)
+		_, err = second.Recover(ctx)
+		c.wantError(err, recovery.ErrMemberAnswers, cluster)
+		c.check(second.Close())
+	})
+}
+
+// If a recovery is interrupted while it replaces the old files, the next start completes it.
+func TestInterruptedRecovery(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 1}, func(c *cluster) {
+		c.put(0, "a", []byte("v"))
+		old := c.node(0).Cluster()
+		c.kill(0)
+		c.recover(0)
+		dir := c.dataDir(0)
+		before := c.dirBeforeRecovery(0)
+		c.check(os.Mkdir(filepath.Join(dir, "successor"), 0o700))
+		for _, file := range []string{"votes", "node.json"} { // undo the last steps
+			c.check(os.Rename(filepath.Join(dir, file), filepath.Join(dir, "successor", file)))
+			c.check(os.Rename(filepath.Join(before, file), filepath.Join(dir, file)))
+		}
+		c.start(0)
+		c.awaitVoter(checkPause, 0)
+		if after := c.node(0).Report().After; !slices.Equal(after, []string{old}) {
+			c.t.Errorf("the cluster succeeds %q, want %s", after, old)
+		}
+		c.wantValue(0, "a", "v")
+	})
+}
+
+// A backup is restored for a trial, on a node whose settings list the members of the running cluster. This
+// does not affect the cluster, even if its nodes restart meanwhile.
+func TestBackupTriedBesideTheCluster(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.put(0, "a", []byte("before"))
+		saved := c.backup(0)
+
+		// With the name of a member, the restored node would replace the cluster.
+		trial := c.relocate(0)
+		_, err := recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
+		c.wantError(err, recovery.ErrMemberAnswers, "Stop the old nodes first")
+
+		cfg := &c.hosts[trial].config
+		cfg.ID = "trial"
+		cfg.InitialCluster = append([]engine.Member{{ID: cfg.ID, Raft: addressOf(trial, raftPort)}}, c.hosts[0].config.InitialCluster...)
+		_, err = recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
+		c.check(err)
+		c.start(trial)
+		for _, i := range c.founders() {
+			c.check(c.stop(i))
+			c.start(i)
+			c.put(i, "a", []byte("after"))
+		}
+		c.mustNotHappen("the trial has fenced a member", func() bool { return slices.ContainsFunc(c.founders(), c.isFenced) })
+		c.wantValue(trial, "a", "before")
+	})
+}
