@@ -46,16 +46,6 @@ func (n *Node) HoldSnapshot() (release func()) {
 	return harness.Hold(func(take func() error) { n.store.Snapshot(n.ctx, take) })
 }
 
-// CrashCounts returns how often the node has suspected its leader, and how many elections it has
-// called because of that.
-func (n *Node) CrashCounts() (suspicions, elections int) {
-	e := n.elections
-	return int(e.Suspicions.Load()), int(e.CrashElections.Load())
-}
-
-// IsWatching reports whether the node is connected to its leader for crash detection.
-func (n *Node) IsWatching() bool { return n.elections.Watching.Load() }
-
 // Demote makes a voter a learner.
 func (n *Node) Demote(id string) error {
 	return n.raft.DemoteVoter(n.idOf(id), 0, 0).Error()
@@ -67,13 +57,10 @@ func (n *Node) CallElection(leader string, term uint64) bool {
 	return n.elections.Campaign(election.Suspicion{Leader: peer.Process{Member: string(n.idOf(leader)), Run: "ended"}, Term: term, Since: time.Now()})
 }
 
-// Opinion asks the node to support an election of another node, whose log is longer than all others.
-func (n *Node) Opinion(from string) (supports, promised bool, refused string) {
-	o, err := n.elections.HandleSupport(membership.Self{ID: string(n.idOf(from)), Name: from}, election.SupportRequest{Rank: election.Rank{Term: 1 << 60}, Promise: true})
-	if err != nil {
-		return false, false, err.Error()
-	}
-	return o.Supports, o.Promised, ""
+// AskForSupport asks the node to support an election of another node.
+func (n *Node) AskForSupport(from string) error {
+	_, err := n.elections.HandleSupport(membership.Self{ID: string(n.idOf(from)), Name: from}, election.SupportRequest{})
+	return err
 }
 
 // TimeoutNow passes a TimeoutNow message to raft without the checks of package transport.
@@ -110,14 +97,6 @@ func (n *Node) HoldApply() (release func()) {
 	hold := func() { <-released }
 	n.fsm.BeforeApply.Store(&hold)
 	return sync.OnceFunc(func() { close(released) })
-}
-
-// CheckUnreachable returns an error if the last append reached this member.
-func (n *Node) CheckUnreachable(id string) error {
-	if !n.transport.IsUnreachable(n.idOf(id)) {
-		return fmt.Errorf("%s was reached", id)
-	}
-	return nil
 }
 
 // HasWaitingReads reports whether a read waits until the node has applied an index.
@@ -164,11 +143,6 @@ func (n *Node) header() raft.RPCHeader {
 	}
 }
 
-// Heartbeat sends a heartbeat in the same way as raft.
-func (n *Node) Heartbeat(to string, term uint64) error {
-	return n.transport.AppendEntries(n.idOf(to), "", &raft.AppendEntriesRequest{RPCHeader: n.header(), Term: term}, new(raft.AppendEntriesResponse))
-}
-
 // SendTimeoutNow sends another node a TimeoutNow, as a leader does to transfer leadership.
 func (n *Node) SendTimeoutNow(to string) error {
 	return n.transport.TimeoutNow(n.idOf(to), "", &raft.TimeoutNowRequest{RPCHeader: n.header()}, new(raft.TimeoutNowResponse))
@@ -213,12 +187,6 @@ func (n *Node) LastIndex() uint64 {
 		return 0
 	}
 	return n.raft.LastIndex()
-}
-
-// AckedIndex returns up to which index a peer has acknowledged entries to this leader.
-func (n *Node) AckedIndex(peer string) uint64 {
-	index, _ := n.contact.Matched(n.idOf(peer), n.raft.CurrentTerm())
-	return index
 }
 
 // Quota returns the quota in this node's state.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
 	"testing"
 	"time"
 
@@ -19,20 +18,6 @@ func (c *cluster) wipe(i int) {
 	if err := os.RemoveAll(c.configs[i].DataDir); err != nil {
 		c.t.Fatal(err)
 	}
-}
-
-// waitForReason waits until the reason that a node reports contains all texts.
-func (c *cluster) waitForReason(i int, texts ...string) {
-	c.t.Helper()
-	harness.Eventually(c.t, fmt.Sprintf("%s to report %q", c.configs[i].ID, texts), func() error {
-		r := c.role(i, "")
-		for _, text := range texts {
-			if !strings.Contains(r.Reason, text) {
-				return fmt.Errorf("%+v", r)
-			}
-		}
-		return nil
-	})
 }
 
 // remove removes member i through the node at.

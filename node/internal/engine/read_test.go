@@ -78,36 +78,6 @@ func (c *cluster) elect(leader int) {
 
 var linearizable = engine.ReadOptions{Level: engine.Linearizable}
 
-// Every node sees acknowledged writes at once, and many reads share a round.
-func TestLinearizableReads(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, timeouts10s)
-	l := c.leader()
-	for i := range 50 {
-		value := fmt.Sprint(i)
-		c.put(l, "a", value)
-		for j := range c.nodes {
-			if got := c.get(j, "a", linearizable); got.value != value || got.err != nil {
-				t.Fatalf("at %s: %+v, want %s", c.configs[j].ID, got, value)
-			}
-		}
-	}
-	before := c.nodes[l].ReadRounds()
-	var reads []<-chan result
-	const many = 2000
-	for i := range many {
-		reads = append(reads, c.getAsync(i%3, "a", linearizable))
-	}
-	for _, r := range reads {
-		if got := <-r; got.value != "49" {
-			t.Fatalf("read %q (%v), want the last value, 49", got.value, got.err)
-		}
-	}
-	if rounds := c.nodes[l].ReadRounds() - before; rounds > many/2 {
-		t.Errorf("%d rounds for %d reads at once, want at most half as many", rounds, many)
-	}
-}
-
 // The last responses to an old leader are delayed until another node leads. The old leader must not
 // take them for a confirmation that it still leads. With raft's VerifyLeader instead of our rounds,
 // it does.
@@ -254,38 +224,6 @@ func TestLeaderThatAppliesLate(t *testing.T) {
 	}
 }
 
-// A leader runs no round for a follower's read if both together are a majority. The check of a
-// learner proves nothing, because a learner does not vote.
-func TestFollowerConfirmsItsLeader(t *testing.T) {
-	t.Parallel()
-	for _, tt := range []struct {
-		name    string
-		nodes   int
-		learner bool
-		rounds  bool
-	}{{"two of three", 3, false, false}, {"two of five", 5, false, true}, {"a learner", 3, true, true}} {
-		t.Run(tt.name, func(t *testing.T) {
-			t.Parallel()
-			c := startCluster(t, tt.nodes, timeouts10s, func(cfg *engine.Config) { cfg.Learner = true })
-			l := c.leader()
-			reader := c.others(l)[0]
-			if tt.learner {
-				if err := c.nodes[l].Demote(c.configs[reader].ID); err != nil {
-					t.Fatal(err)
-				}
-			}
-			c.put(l, "a", "v")
-			before := c.nodes[l].ReadRounds()
-			if got := c.get(reader, "a", linearizable); got.value != "v" {
-				t.Errorf("read %+v, want the value v", got)
-			}
-			if rounds := c.nodes[l].ReadRounds() - before; (rounds > 0) != tt.rounds {
-				t.Errorf("the leader ran %d rounds, want any: %v", rounds, tt.rounds)
-			}
-		})
-	}
-}
-
 // raft handles heartbeats beside its main loop, so a follower may still name the old leader after
 // it has voted for a new one. The old leader answers at once, and only the follower's check of its
 // own term prevents a stale read.
@@ -305,62 +243,6 @@ func TestFollowerChecksItsTerm(t *testing.T) {
 	c.nodes[follower].Follow(c.nodes[old], c.nodes[next].Report().Term+1)
 	if got := c.get(follower, "k", linearizable); got.err == nil {
 		t.Errorf("read %q from a state that lacks an acknowledged write", got.value)
-	}
-}
-
-// Reads do not wait for another entry if the last committed one is a change of the members, which
-// the state machine does not execute.
-func TestReadAfterChangeOfMembers(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { cfg.Learner = true })
-	l := c.leader()
-	c.put(l, "a", "v")
-	if err := c.nodes[l].Demote(c.configs[c.others(l)[0]].ID); err != nil {
-		t.Fatal(err)
-	}
-	for i := range c.nodes {
-		if got := c.get(i, "a", linearizable); got.value != "v" {
-			t.Errorf("at %s: read %+v, want the value v", c.configs[i].ID, got)
-		}
-	}
-}
-
-// A node without a connection to the others rejects reads whose consistency it cannot guarantee,
-// and gives the reason.
-func TestReadsOfANodeThatIsCutOff(t *testing.T) {
-	t.Parallel()
-	c, relays := startWithRelays(t, 3, timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = 300 * time.Millisecond })
-	f := c.others(c.putAnywhere("a", "v"))[0]
-	bounded := engine.ReadOptions{Level: engine.Eventual, MaxStaleness: 100 * time.Millisecond}
-	harness.Eventually(t, "a linearizable read and one of bounded staleness", func() error {
-		for _, o := range []engine.ReadOptions{linearizable, bounded} { // the state for the second read may be from before the write
-			if got := c.get(f, "a", o); got.err != nil {
-				return got.err
-			}
-		}
-		return nil
-	})
-	for _, o := range c.others(f) {
-		defer relays[f][o].drop()()
-		defer relays[o][f].drop()()
-	}
-	harness.Eventually(t, "the node's state to be too old", func() error {
-		if got := c.get(f, "a", bounded); !errors.Is(got.err, engine.ErrTooStale) {
-			return fmt.Errorf("%+v", got)
-		}
-		return nil
-	})
-	if got := c.get(f, "a", linearizable); !errors.Is(got.err, engine.ErrNoLeader) {
-		t.Errorf("linearizable read: got %+v, want ErrNoLeader", got)
-	}
-	if got := c.get(f, "a", engine.ReadOptions{Level: engine.Eventual}); got.value != "v" {
-		t.Errorf("read %+v, want the value v", got)
-	}
-	if a := c.do("GET", c.api(f, "/kv/a?consistency=eventual&max_staleness=1ms"), ""); a.status != 503 || a.code() != "too_stale" {
-		t.Errorf("bounded read: got %+v, want 503 too_stale", a)
-	}
-	if a := c.do("GET", c.api(f, "/kv/a"), ""); a.status != 503 || a.code() != "no_leader" {
-		t.Errorf("default read: got %+v, want 503 no_leader", a)
 	}
 }
 
@@ -391,30 +273,6 @@ func TestWeakerReadsCanBeForbidden(t *testing.T) {
 		}
 		if a := c.do("GET", c.api(0, "/kv/a"+s.query), "", headers...); a.status != s.status {
 			t.Errorf("%s %s: %+v, want %d", s.query, s.header, a, s.status)
-		}
-	}
-}
-
-// After a start, a node has an old state, and does not know which later entries are committed. It
-// must not report that it is ready before it has caught up.
-func TestNodeThatStartsIsNotReady(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3, timeouts10s)
-	l := c.leader()
-	f := c.others(l)[0]
-	poll := time.Tick(shortPoll)
-	for i := range 5 {
-		c.stop(f)
-		key := fmt.Sprint("k", i)
-		c.put(l, key, "v")
-		c.start(f)
-		for end := time.Now().Add(harness.Patience); !c.nodes[f].Report().Ready; <-poll {
-			if time.Now().After(end) {
-				t.Fatalf("not ready: %+v", c.nodes[f].Report())
-			}
-		}
-		if got := c.get(f, key, engine.ReadOptions{Level: engine.Eventual}); got.value != "v" {
-			t.Errorf("the node is ready, but lacks %s: %v", key, got.err)
 		}
 	}
 }

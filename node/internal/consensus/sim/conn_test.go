@@ -58,6 +58,7 @@ type conn struct {
 	sendsTill     time.Time // when the last segment of this end has left its host
 	readDeadline  time.Time
 	writeDeadline time.Time
+	isDialled     bool // this end has opened the connection
 	isClosed      bool
 	hasSentEnd    bool
 	isForgotten   bool // see network.forget

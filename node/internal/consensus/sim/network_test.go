@@ -34,6 +34,7 @@ type network struct {
 	listeners map[string]*listener // by address
 	conns     []*conn
 	isCut     map[route]bool    // packets are dropped
+	firewall  map[route]rule    // for new connections
 	sendsTill map[int]time.Time // when each host has sent its queue of long messages
 	busyTill  time.Time         // when the processor has done its queue
 	dials     int               // connections that were opened
@@ -47,6 +48,7 @@ func newNetwork(seed uint64) *network {
 		random:    rand.New(rand.NewPCG(seed, 1)),
 		listeners: make(map[string]*listener),
 		isCut:     make(map[route]bool),
+		firewall:  make(map[route]rule),
 		sendsTill: make(map[int]time.Time),
 	}
 }
@@ -74,11 +76,12 @@ func (n *network) separate(host int, others ...int) {
 	}
 }
 
-// heal ends all cuts.
+// heal ends all cuts, and removes the rules of the firewall.
 func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.isCut)
+	clear(n.firewall)
 }
 
 // reset closes all connections of a host, as a firewall may do.
@@ -196,7 +199,7 @@ func (p *process) sendSYN(way route) (wait time.Duration, isOpen bool) {
 	n := p.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if p.isEnded || n.isCut[way] || n.isCut[route{way.to, way.from}] {
+	if p.isEnded || n.firewall[way] == drops || n.isCut[way] || n.isCut[route{way.to, way.from}] {
 		return redialPause, false
 	}
 	return n.travelTime() + n.travelTime(), true
@@ -207,13 +210,14 @@ func (p *process) connect(way route, addr string) (net.Conn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.listeners[addr]
-	if l == nil || p.isEnded {
+	if l == nil || p.isEnded || n.firewall[way] == refuses {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	}
 	n.dials++
 	n.compute(connectionWork)
 	ours := newConn(p, way)
 	theirs := newConn(l.owner, route{way.to, way.from})
+	ours.isDialled = true
 	ours.other = theirs
 	theirs.other = ours
 	n.conns = slices.DeleteFunc(n.conns, func(c *conn) bool { return c.isClosed })

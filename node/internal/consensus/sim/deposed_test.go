@@ -1,0 +1,165 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/txn"
+)
+
+// A leader runs the function of an Update before a majority has confirmed that it still leads.
+
+// depose makes the followers elect another leader without the knowledge of the old one.
+func (c *cluster) depose(old int) (next int) {
+	c.t.Helper()
+	c.feignCrash(old)
+	c.mustWrite(afterCrash, "without the old leader")
+	if !c.node(old).Report().Primary {
+		c.t.Fatal("the old leader knows that it was deposed")
+	}
+	return c.leader()
+}
+
+// Nothing counts that a function has made of the old state of a deposed leader: no write, no error, and no
+// panic.
+func TestUpdateAtADeposedLeader(t *testing.T) {
+	t.Parallel()
+	read := func(tx *txn.Tx) string {
+		value, _ := tx.Get("k")
+		return value
+	}
+	store := func(tx *txn.Tx, value string) string {
+		tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("copy"), Value: []byte(value)})
+		return value
+	}
+	errOwn := errors.New("the function's own error")
+	// position is newer than the state of the old leader, although its prefix has not changed.
+	for title, use := range map[string]func(tx *txn.Tx, position string) (seen string, err error){
+		"an error": func(tx *txn.Tx, _ string) (string, error) { return read(tx), errOwn },
+		"a read":   func(tx *txn.Tx, _ string) (string, error) { return read(tx), nil },
+		"a write":  func(tx *txn.Tx, _ string) (string, error) { return store(tx, read(tx)), nil },
+		"a panic": func(tx *txn.Tx, _ string) (string, error) {
+			if read(tx) == "old" {
+				panic("an acknowledged write is missing")
+			}
+			return "new", nil
+		},
+		"a write after a newer position": func(tx *txn.Tx, position string) (string, error) {
+			if _, err := tx.ChangesSince("unchanged/", position, nil); err != nil {
+				return store(tx, "old"), nil
+			}
+			return store(tx, "new"), nil
+		},
+	} {
+		run(t, title, setup{}, func(c *cluster) {
+			old := c.leader()
+			c.put(old, "k", []byte("old"))
+			next := c.depose(old)
+			c.put(next, "k", []byte("new"))
+			var position string
+			_, err := c.node(next).View(context.Background(), linearizable, func(tx *txn.Tx) (err error) {
+				position, err = tx.ChangesSince("unchanged/", "", nil)
+				return err
+			})
+			c.check(err)
+
+			var seen string
+			var hasRun atomic.Bool
+			updated := inBackground(func() (err error) {
+				defer func() {
+					if recovered := recover(); recovered != nil {
+						err = fmt.Errorf("panic: %v", recovered)
+					}
+				}()
+				_, err = c.node(old).Update(context.Background(), engine.Identity{}, nil, func(tx *txn.Tx) (err error) {
+					hasRun.Store(true)
+					seen, err = use(tx, position)
+					return err
+				})
+				return err
+			})
+			if !hasRun.Load() {
+				c.t.Error("the function has not run on the old state")
+			}
+			c.heal()
+			err = c.resultWithin(heartbeatTimeout, "Update", updated)
+			if seen != "new" || (err != nil && !errors.Is(err, errOwn)) {
+				c.t.Errorf("Update = %v after it has read %q, want it to read new", err, seen)
+			}
+			if got, err := c.get(next, "copy", linearizable); got == "old" || err != nil {
+				c.t.Errorf("the copy = %q, %v, want nothing that was made of the old state", got, err)
+			}
+		})
+	}
+}
+
+// A deposed leader may still have a result that the cluster has replaced after its window.
+func TestStoredResultAtADeposedLeader(t *testing.T) {
+	t.Parallel()
+	tune := func(cfg *engine.Config) {
+		cfg.IdempotencyWindow = time.Second
+		cfg.HeartbeatTimeout = 10 * time.Second // the old leader must outlast the window
+	}
+	simulate(t, setup{tune: tune}, func(c *cluster) {
+		send := func(host int, response string) (string, error) {
+			ctx, cancel := context.WithTimeout(context.Background(), 100*ms)
+			defer cancel()
+			result, err := c.node(host).Update(ctx, engine.Identity{Key: []byte("k")}, nil, func(tx *txn.Tx) error {
+				tx.Response = []byte(response)
+				return nil
+			})
+			return result.Response, err
+		}
+		old := c.leader()
+		_, err := send(old, "old")
+		c.check(err)
+		next := c.depose(old)
+		c.await(5*time.Second, "the end of the window", func() bool {
+			c.put(next, "clock", nil) // the cluster's clock moves only with log entries
+			got, _ := send(next, "new")
+			return got == "new"
+		})
+		if got, err := send(old, "third"); err == nil {
+			c.t.Errorf("the deposed leader has returned %q, want an error", got)
+		}
+	})
+}
+
+// A panic of the function reaches the caller if the state was not old.
+func TestPanicInAnUpdateAtTheLeader(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 1}, func(c *cluster) {
+		defer func() {
+			if got := recover(); got != "own" {
+				c.t.Errorf("recovered %v, want the function's panic", got)
+			}
+		}()
+		_, _ = c.node(0).Update(context.Background(), engine.Identity{}, nil, func(*txn.Tx) error { panic("own") })
+	})
+}
+
+// An Update that the leader commits needs no round of its own.
+func TestUpdateAtTheLeaderNeedsNoRound(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		before := c.readRounds(leader)
+		for range 20 {
+			_, err := c.node(leader).Update(context.Background(), engine.Identity{}, nil, func(tx *txn.Tx) error {
+				tx.Get("k")
+				tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("k")})
+				return nil
+			})
+			c.check(err)
+		}
+		if rounds := c.readRounds(leader) - before; rounds != 0 {
+			c.t.Errorf("the updates needed %d rounds, want none", rounds)
+		}
+	})
+}

@@ -1,0 +1,210 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// diskTimeout is the default.
+const diskTimeout = time.Second
+
+// toleratesHungDisks keeps a node in Raft while its disk hangs.
+func toleratesHungDisks(cfg *engine.Config) { cfg.DiskTimeout = time.Hour }
+
+// writeMany sends many writes to a leader, one after the other, without waiting for their results. So each
+// write has an entry of its own until raft accepts no more.
+func (c *cluster) writeMany(leader int) (results []<-chan error) {
+	n := c.node(leader)
+	for i := range 64 {
+		results = append(results, inBackground(func() error { return writeAsLeader(n, engine.Write{Key: fmt.Append(nil, "many", i)}) }))
+		time.Sleep(ms)
+	}
+	return results
+}
+
+// raft goes on sending heartbeats while a leader's disk hangs. The followers must elect another leader
+// nevertheless.
+func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		old := c.leader()
+		n := c.node(old)
+		c.hosts[old].isHung.Store(true)
+		results := c.writeMany(old)
+		c.mustWrite(diskTimeout+heartbeatTimeout+afterReturn, "after the leader's disk began to hang")
+		if r := n.Report(); r.Primary || r.Ready || !strings.Contains(r.Reason, "the disk does not answer") {
+			c.t.Errorf("the hung node reports %+v, want its disk as the reason why it is not ready", r)
+		}
+		if disk := n.Status().Disk; !disk.Stuck || disk.StuckFor == "" {
+			c.t.Errorf("the hung disk has the status %+v, want stuck, with a duration", disk)
+		}
+		if err := writeAsLeader(n, engine.Write{Key: []byte("a")}); !errors.Is(err, engine.ErrNotApplied) {
+			c.t.Errorf("a write at the hung node = %v, want ErrNotApplied", err)
+		}
+
+		c.hosts[old].isHung.Store(false)
+		c.settle(pastRaftTimers)
+		if disk := n.Status().Disk; disk.Stuck || disk.Stalls == 0 {
+			c.t.Errorf("the disk has the status %+v afterwards, want not stuck, with a stall counted", disk)
+		}
+		for _, result := range results {
+			if err := <-result; err != nil && !errors.Is(err, engine.ErrUnknown) && !errors.Is(err, engine.ErrNotApplied) {
+				c.t.Errorf("a write in progress = %v, want nil, ErrUnknown or ErrNotApplied", err)
+			}
+		}
+	})
+}
+
+// A write that waits for a place in the log behind a disk that hangs was not executed. It is rejected
+// after the disk timeout, and not after its own.
+func TestWaitingWritesAreRejected(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 1}, func(c *cluster) {
+		c.hosts[0].isHung.Store(true)
+		results := c.writeMany(0)
+		err := c.resultWithin(diskTimeout+heartbeatTimeout/4, "the last write", results[len(results)-1])
+		if !errors.Is(err, engine.ErrNotApplied) || !errors.Is(err, engine.ErrDiskStuck) {
+			c.t.Errorf("the last write = %v, want ErrNotApplied and ErrDiskStuck", err)
+		}
+		c.hosts[0].isHung.Store(false)
+		c.mustWrite(afterReturn, "after the disk's recovery")
+	})
+}
+
+// Close returns even if the disk hangs. The outcome of a write in progress is then unknown.
+func TestCloseOfLeaderWithHungDisk(t *testing.T) {
+	t.Parallel()
+	compactsOften := func(cfg *engine.Config) { cfg.SnapshotInterval = 100 * ms } // the compaction then hangs too
+	simulate(t, setup{tune: compactsOften}, func(c *cluster) {
+		leader := c.leader()
+		written := c.hangAndWrite(leader)
+		time.Sleep(300 * ms)
+		// Close waits a heartbeat timeout for the writes, and five seconds each for a transfer and for raft.
+		err := c.resultWithin(heartbeatTimeout+10*time.Second, "Close", inBackground(c.node(leader).Close))
+		if err == nil || strings.Count(err.Error(), "its disk hangs") != 1 {
+			c.t.Errorf("Close = %v, want an error that names the hung disk once", err)
+		}
+		if err := <-written; !errors.Is(err, engine.ErrUnknown) {
+			c.t.Errorf("the write in progress = %v, want ErrUnknown", err)
+		}
+	})
+}
+
+// raft goes on responding to heartbeats while a follower's disk hangs. The follower must not report that
+// it is a replica, and gets the missing entries after each stall. The longer stalls outlast the
+// connections on which the leader waits.
+func TestFollowerWithHungDisk(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{tune: toleratesHungDisks}, func(c *cluster) {
+		leader := c.leader()
+		follower := c.followers()[0]
+		for _, stall := range []time.Duration{2 * time.Second, 12 * time.Second, 4 * time.Second, 12 * time.Second} {
+			applied := c.node(leader).Report().Applied
+			c.hosts[follower].isHung.Store(true)
+			for range 20 {
+				c.put(leader, "a", nil)
+				time.Sleep(stall / 20)
+			}
+			if r := c.node(follower).Report(); r.Replica || !strings.Contains(r.Reason, "no append") || r.Applied > applied {
+				c.t.Errorf("the follower reports %+v, want no replica, because no append reaches it after entry %d", r, applied)
+			}
+			c.hosts[follower].isHung.Store(false)
+			c.settle(heartbeatTimeout)
+		}
+	})
+}
+
+// The leader changes several times while a follower's disk hangs, so heartbeats of several terms wait for
+// that disk.
+func TestTermNeverGoesBack(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5}, func(c *cluster) {
+		hung := c.followers()[0]
+		c.hosts[hung].isHung.Store(true)
+		for range 4 {
+			next := c.pick(without(c.followers(), hung))
+			c.check(c.node(c.leader()).TransferLeadership(context.Background(), name(next)))
+			time.Sleep(heartbeatTimeout / 2) // for a heartbeat
+		}
+		c.slowDisks(5*ms, hung) // so that each term can be seen
+		c.hosts[hung].isHung.Store(false)
+		var highest uint64
+		c.within(pastRaftTimers, "the follower to be ready in the last term", func() bool {
+			r := c.node(hung).Report()
+			if r.Term < highest {
+				c.t.Fatalf("the follower's term went back from %d to %d", highest, r.Term)
+			}
+			highest = r.Term
+			return r.Ready && r.Term == c.term()
+		})
+		c.settle(heartbeatTimeout)
+	})
+}
+
+// checkWaitsForDisk checks that no call ends while a leader's disk hangs, and that all succeed afterwards.
+func (c *cluster) checkWaitsForDisk(leader int, calls ...<-chan error) {
+	c.t.Helper()
+	applied := c.node(leader).Report().Applied
+	time.Sleep(heartbeatTimeout / 2)
+	for _, result := range calls {
+		if len(result) > 0 {
+			c.t.Fatalf("a call has ended with %v while the leader's disk hangs", <-result)
+		}
+	}
+	if now := c.node(leader).Report().Applied; now != applied {
+		c.t.Errorf("the leader has applied entry %d, although no majority has the entries after %d", now, applied)
+	}
+	c.hosts[leader].isHung.Store(false)
+	for _, result := range calls {
+		c.check(c.resultWithin(heartbeatTimeout, "a call after the disk's recovery", result))
+	}
+}
+
+// hangAndWrite makes a leader's disk hang, and sends it a write.
+func (c *cluster) hangAndWrite(leader int) <-chan error {
+	c.hosts[leader].isHung.Store(true)
+	n := c.node(leader)
+	return inBackground(func() error { return writeAsLeader(n, engine.Write{Key: []byte("a")}) })
+}
+
+// A leader sends entries before they are on its own disk. It acknowledges a write only after that,
+// because the disk of one follower is no majority of three.
+func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		follower := c.followers()[0]
+		down := c.followers()[1]
+		c.kill(down)
+		last := c.node(follower).Status().Log.Last
+		written := c.hangAndWrite(leader)
+		c.within(10*ms, "the entry to reach the follower", func() bool { return c.node(follower).Status().Log.Last > last })
+		if len(written) > 0 {
+			c.t.Fatalf("the write has ended with %v, with its entry on one disk of three", <-written)
+		}
+		c.checkWaitsForDisk(leader, written)
+		c.start(down)
+		c.settle(afterReturn)
+	})
+}
+
+// The only voter commits alone, so it must wait for its own disk. That begins with the entry that makes
+// it the only voter.
+func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
+	t.Parallel()
+	run(t, "from the start", setup{nodes: 1}, func(c *cluster) { c.checkWaitsForDisk(0, c.hangAndWrite(0)) })
+	run(t, "after a removal", setup{nodes: 2}, func(c *cluster) {
+		leader := c.leader()
+		other := name(c.followers()[0])
+		c.hosts[leader].isHung.Store(true)
+		removed := inBackground(func() error { return c.node(leader).RemoveMember(context.Background(), other) })
+		time.Sleep(50 * ms) // for the checks before the removal
+		c.checkWaitsForDisk(leader, removed, c.hangAndWrite(leader))
+	})
+}

@@ -1,0 +1,266 @@
+package sim
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// patientCandidates makes a wait for an election timeout fail the scenario.
+func patientCandidates(cfg *engine.Config) { cfg.ElectionTimeout = time.Minute }
+
+// awaitCandidate waits until the raft of a node asks for votes.
+func (c *cluster) awaitCandidate(limit time.Duration, host int) {
+	c.t.Helper()
+	c.await(limit, name(host)+" to ask for votes", func() bool { return c.node(host).Report().Role == healthcheck.RoleCandidate })
+}
+
+// Any two of three voters elect a leader as soon as both run, whatever each of them knew about the
+// last leader.
+func TestMajorityElectsAtOnce(t *testing.T) {
+	t.Parallel()
+	for title, interrupt := range map[string]func(c *cluster, leader, away int){
+		"the leader restarts": func(c *cluster, leader, _ int) {
+			c.kill(leader)
+			c.start(leader)
+		},
+		"a follower with a shorter log returns": func(c *cluster, leader, away int) {
+			c.put(leader, "a", nil)
+			c.kill(leader)
+			c.start(away)
+		},
+		"both start again": func(c *cluster, _, _ int) {
+			both := c.running()
+			c.kill(both...)
+			c.start(both...)
+		},
+		"the cluster is new": func(c *cluster, _, _ int) { // only the founder has log entries
+			c.kill(c.founders()...)
+			for _, i := range c.founders() {
+				c.empty(i)
+			}
+			c.start(c.founders()...)
+		},
+	} {
+		run(t, title, setup{}, func(c *cluster) {
+			away := c.followers()[0]
+			c.kill(away)
+			interrupt(c, c.leader(), away)
+			c.mustWrite(afterReturn, "with a majority")
+		})
+	}
+}
+
+// A candidate without a majority wins as soon as a voter returns.
+func TestCandidateWinsWhenAVoterReturns(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{tune: patientCandidates}, func(c *cluster) {
+		leader := c.leader()
+		away := c.followers()[0]
+		survivor := c.followers()[1]
+		c.kill(away)
+		c.put(leader, "a", nil) // so that only the survivor can win
+		c.kill(leader)
+		c.awaitCandidate(pastRaftTimers, survivor)
+		c.start(away)
+		c.mustWrite(afterReturn, "after the return")
+		if now := c.leader(); now != survivor {
+			c.t.Errorf("%s leads, want %s, which has the longer log", name(now), name(survivor))
+		}
+	})
+}
+
+// The voters have promised the election to a candidate, which crashes before it asks for their votes.
+func TestPromiseEndsWithTheProcess(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5, tune: patientCandidates}, func(c *cluster) {
+		candidate := c.rankedFollowers()[0]
+		c.hosts[candidate].isHung.Store(true)
+		c.kill(c.leader())
+		c.awaitCandidate(afterCrash, candidate)
+		c.kill(candidate)
+		c.mustWrite(afterReturn, "after the candidate's crash")
+	})
+}
+
+// A voter that is stopping calls no election, so the other one must not leave the election to it.
+func TestStoppingVoterDoesNotDelayTheElection(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		stopping := c.rankedFollowers()[0]
+		c.writeInBackground(stopping) // the stop waits for the outcome of this write
+		synctest.Wait()
+		go c.node(stopping).Drain()
+		synctest.Wait()
+		c.killLeader()
+	})
+}
+
+// A node that has led keeps connections in raft's pool. They are broken once a peer has restarted, but
+// the node must still get the peer's vote.
+func TestVoteOverAnEndedConnection(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		former := c.rankedFollowers()[0]
+		restarted := c.rankedFollowers()[1]
+		c.makeLeader(former)
+		c.makeLeader(leader)
+		c.kill(restarted)
+		c.start(restarted)
+		c.settle(afterReturn)
+		time.Sleep(heartbeatTimeout) // for the watch
+		term := c.term()
+		c.killLeader()
+		c.checkLeader(former, term+1)
+	})
+}
+
+// Nodes that start, and followers whose leader is silent, agree on one election before raft's own
+// timeouts. One line of the log gives the reason.
+func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		const atStart = "no leader was heard of since this node started"
+		before := c.logged("election called")
+		if len(before) == 0 || before[0]["cause"] != atStart {
+			c.t.Errorf("the elections at the start are %v, want the cause %q", before, atStart)
+		}
+		leader := c.leader()
+		term := c.term()
+		c.separate(leader, c.followers()...)
+		c.mustWrite(heartbeatTimeout+afterReturn, "after the cut")
+		if now := c.term(); now != term+1 {
+			c.t.Errorf("term = %d, want %d", now, term+1)
+		}
+		called := c.logged("election called")[len(before):]
+		if len(called) != 1 {
+			c.t.Fatalf("%d elections were called, want 1: %v", len(called), called)
+		}
+		for field, want := range map[string]any{
+			"cause":  "nothing was heard of a leader for the heartbeat timeout of 1s",
+			"node":   name(c.leader()),
+			"leader": name(leader),
+			"term":   float64(term),
+			"agreed": 2.0,
+			"late":   "0s",
+		} {
+			if got := called[0][field]; got != want {
+				c.t.Errorf("the log has %s = %v, want %v", field, got, want)
+			}
+		}
+		if silence, _ := time.ParseDuration(fmt.Sprint(called[0]["silence"])); silence < heartbeatTimeout {
+			c.t.Errorf("the log has a silence of %v, want at least %v", silence, heartbeatTimeout)
+		}
+	})
+}
+
+// A follower that was down for long hears from its leader as soon as it is back. raft alone would
+// pause for a second between its heartbeats, and for longer between its appends.
+func TestLeaderReachesAFollowerThatReturns(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		follower := c.followers()[0]
+		for range 4 {
+			c.kill(follower)
+			time.Sleep(c.between(5*time.Second, 6*time.Second))
+			c.start(follower)
+			c.awaitReady(200*ms, follower) // a heartbeat is repeated every 50 ms
+		}
+	})
+}
+
+// A candidate has written its term, and is cut off before it asks for votes. The old leader goes on. When
+// the candidate returns, the leader must learn of that term, which raft ignores in the response to a
+// heartbeat.
+func TestMemberReturnsInALaterTerm(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		term := c.term()
+		candidate := c.rankedFollowers()[0]
+		c.slowDisks(2*afterCrash, candidate)
+		c.feignCrash(leader)
+		c.awaitCandidate(afterCrash, candidate)
+		c.heal()
+		c.feignCrash(candidate)
+		c.await(heartbeatTimeout, "the later term", func() bool { return c.term() > term })
+		c.kill(candidate)
+		c.slowDisks(0, candidate)
+		c.heal()
+		time.Sleep(heartbeatTimeout) // until an append to the candidate has failed
+		c.checkLeader(leader, term)
+
+		c.start(candidate)
+		c.settle(heartbeatTimeout)
+	})
+}
+
+// The polls of a voter take so long that raft's own timeout makes it a candidate meanwhile, and makes it
+// forget the leader that it suspects. The voter still calls its election at the end of those polls.
+func TestSlowCampaignIsFinished(t *testing.T) {
+	t.Parallel()
+	const leader, candidate, voter = 0, 1, 2
+	const roundTrip = 600 * ms
+	tune := func(cfg *engine.Config) {
+		patientCandidates(cfg)
+		cfg.RPCTimeout = 2 * time.Second
+		cfg.HeartbeatTimeout = roundTrip / 10 // raft's timeout then passes during the first poll
+		if cfg.ID == name(voter) {
+			cfg.HeartbeatTimeout = 2 * time.Second // so that its raft refuses the pre-vote
+		}
+	}
+	simulate(t, setup{tune: tune}, func(c *cluster) {
+		c.makeLeader(leader)
+		time.Sleep(heartbeatTimeout) // for the watches
+		term := c.term()
+		c.cut(leader, voter)
+		c.put(leader, "a", nil) // so that the candidate ranks first
+		c.kill(leader)
+		c.reset(leader)
+		c.heal()
+		synctest.Wait() // the dials that prove the crash are still fast
+		c.set(conditions{roundTrip: roundTrip})
+		c.awaitCandidate(roundTrip, candidate)
+		// One term ends raft's candidacy, and the next one is that of the election.
+		c.await(2*roundTrip+roundTrip/2, "the election after two polls", func() bool { return c.term() == term+2 })
+		c.set(lan)
+		c.mustWrite(2*roundTrip+afterReturn, "after the election")
+	})
+}
+
+// A node without a majority logs when that begins, with the causes, and when it ends. raft's repeated
+// messages in between have the level debug.
+func TestLogOfANodeWithoutAMajority(t *testing.T) {
+	t.Parallel()
+	const began = "no leader with a majority is known: this node accepts no writes"
+	const ended = "a leader with a majority is known again"
+	for survivor := range 2 { // n1 leads, and n2 follows
+		run(t, name(survivor), setup{}, func(c *cluster) {
+			c.makeLeader(0)
+			down := without(c.founders(), survivor)
+			c.kill(down...)
+			before := len(c.logs.String())
+			time.Sleep(pastRaftTimers + 5*4*heartbeatTimeout) // five of raft's longest election timeouts
+			outages := c.logged(began)
+			if len(outages) != 1 {
+				c.t.Fatalf("the outage was logged %d times, want once", len(outages))
+			}
+			causes, _ := outages[0]["unreachable"].(map[string]any)
+			if causes[name(down[0])] == nil || causes[name(down[1])] == nil {
+				c.t.Errorf("the log gives the causes %v, want one for each node that is down", causes)
+			}
+			text := c.logs.String()[before:]
+			if lines := strings.Count(text, "\n") - strings.Count(text, "\tDEBUG\t"); lines > 15 {
+				c.t.Errorf("the log has %d lines about one outage, want at most 15", lines)
+			}
+			c.start(down[0])
+			c.await(heartbeatTimeout, "the end of the outage in the log", func() bool { return len(c.logged(ended)) > 0 })
+		})
+	}
+}

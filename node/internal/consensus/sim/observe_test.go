@@ -1,0 +1,163 @@
+package sim
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing/synctest"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+const (
+	// heartbeatTimeout is the default. raft's own timeouts are at least twice as long.
+	heartbeatTimeout = time.Second
+	// afterCrash is the time within which a crashed leader is replaced on a fast network.
+	afterCrash = 100 * ms
+	// afterReturn is the time within which a majority takes a write once it runs again. A node that knows
+	// no leader waits 300 ms before it asks for an election, and 100 ms between two attempts.
+	afterReturn = 500 * ms
+)
+
+// within ends the test unless isDone returns true within limit. Unlike await, it looks every
+// millisecond.
+func (c *cluster) within(limit time.Duration, what string, isDone func() bool) {
+	c.t.Helper()
+	for end := time.Now().Add(limit); !isDone(); time.Sleep(ms) {
+		if time.Now().After(end) {
+			c.t.Fatalf("waited %v in vain for %s", limit, what)
+		}
+	}
+}
+
+// inBackground calls f in a goroutine, and returns when f has ended or waits. The channel receives
+// the result.
+func inBackground(f func() error) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- f() }()
+	synctest.Wait()
+	return result
+}
+
+// resultWithin ends the test unless a call in the background has a result within limit.
+func (c *cluster) resultWithin(limit time.Duration, what string, result <-chan error) error {
+	c.t.Helper()
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(limit):
+		c.t.Fatalf("%s has not ended within %v", what, limit)
+		return nil
+	}
+}
+
+// writeAsLeader makes one attempt to write, as a balancer's request does. The node does not forward
+// the write.
+func writeAsLeader(n *engine.Node, w engine.Write) error {
+	b := n.NewBatch()
+	if err := b.Add(w); err != nil {
+		return err
+	}
+	return b.Do(context.Background())[0].Err
+}
+
+var (
+	linearizable = engine.ReadOptions{Level: engine.Linearizable}
+	eventual     = engine.ReadOptions{Level: engine.Eventual}
+)
+
+// get reads a key at a node.
+func (c *cluster) get(host int, key string, o engine.ReadOptions) (string, error) {
+	got, err := c.node(host).Get(context.Background(), []byte(key), o)
+	return string(got.Value), err
+}
+
+// mustRead ends the test unless a node returns the wanted value of a key.
+func (c *cluster) mustRead(host int, key string, o engine.ReadOptions, want string) {
+	c.t.Helper()
+	if got, err := c.get(host, key, o); got != want || err != nil {
+		c.t.Fatalf("%s at %s = %q, %v, want %q", key, name(host), got, err, want)
+	}
+}
+
+// counter returns the sum of a metric over some nodes.
+func (c *cluster) counter(metric string, hosts ...int) (sum int) {
+	for _, i := range hosts {
+		registry := prometheus.NewRegistry()
+		registry.MustRegister(c.node(i))
+		families, err := registry.Gather()
+		c.check(err)
+		isFound := false
+		for _, f := range families {
+			if f.GetName() == metric {
+				isFound = true
+				sum += int(f.GetMetric()[0].GetCounter().GetValue())
+			}
+		}
+		if !isFound {
+			c.t.Fatalf("%s has no metric %s", name(i), metric)
+		}
+	}
+	return sum
+}
+
+// logged returns the fields of each line of the logs that has this message.
+func (c *cluster) logged(message string) (lines []map[string]any) {
+	for line := range strings.Lines(c.logs.String()) {
+		if _, text, ok := strings.Cut(line, "\t"+message+"\t"); ok {
+			var fields map[string]any
+			c.check(json.Unmarshal([]byte(text), &fields))
+			lines = append(lines, fields)
+		}
+	}
+	return lines
+}
+
+// checkLeader fails the test unless a node is primary in a term, and no node has a later term.
+func (c *cluster) checkLeader(host int, term uint64) {
+	c.t.Helper()
+	if r := c.node(host).Report(); !r.Primary || r.Term != term || c.term() != term {
+		c.t.Errorf("%s reports %+v, and the highest term is %d, want it to be primary in term %d", name(host), r, c.term(), term)
+	}
+}
+
+// settle waits until all running nodes are ready, and have the same state.
+func (c *cluster) settle(limit time.Duration) {
+	c.t.Helper()
+	began := time.Now()
+	c.await(limit, "all nodes to be ready", func() bool {
+		return !slices.ContainsFunc(c.running(), func(i int) bool { return !c.node(i).Report().Ready })
+	})
+	c.awaitEqualStates(limit - time.Since(began))
+}
+
+// rankedFollowers returns the followers in the order in which they call an election if their logs are
+// equal.
+func (c *cluster) rankedFollowers() []int {
+	return slices.SortedFunc(slices.Values(c.followers()), func(a, b int) int {
+		return cmp.Compare(c.node(a).Report().Member, c.node(b).Report().Member)
+	})
+}
+
+// makeLeader transfers the leadership to a node, and waits until all nodes follow it.
+func (c *cluster) makeLeader(host int) {
+	c.t.Helper()
+	if leader := c.leader(); leader != host {
+		c.check(c.node(leader).TransferLeadership(context.Background(), name(host)))
+	}
+	c.settle(heartbeatTimeout)
+}
+
+// addLearner starts the newcomer as a node that stays a learner, and returns its host once it is ready.
+func (c *cluster) addLearner() int {
+	c.t.Helper()
+	learner := c.newcomer()
+	c.hosts[learner].config.Learner = true
+	c.start(learner)
+	c.await(slowLimit, "the learner to be ready", func() bool { return c.node(learner).Report().Ready })
+	return learner
+}

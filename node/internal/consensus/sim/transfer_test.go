@@ -1,0 +1,140 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+func isRefusedTransfer(err error, reason string) bool {
+	return errors.Is(err, election.ErrCannotLead) && strings.Contains(err.Error(), reason)
+}
+
+// A leader does not transfer its leadership to a node that cannot lead. The error gives the reason, and
+// the leader goes on in its term.
+func TestTransferToANodeThatCannotLead(t *testing.T) {
+	t.Parallel()
+	for reason, impair := range map[string]func(c *cluster, leader, target int){
+		"connect to member": func(c *cluster, _, target int) { c.kill(target) },
+		"has not answered":  func(c *cluster, leader, target int) { c.block(leader, target) },
+		"its log lacks 1 of": func(c *cluster, leader, target int) {
+			c.hosts[target].isHung.Store(true)
+			c.put(leader, "a", nil)
+		},
+		"cannot connect to a majority": func(c *cluster, _, target int) { c.refuse(target, c.founders()...) },
+	} {
+		run(t, reason, setup{}, func(c *cluster) {
+			leader := c.leader()
+			term := c.term()
+			target := c.followers()[0]
+			impair(c, leader, target)
+			err := c.node(leader).TransferLeadership(context.Background(), name(target))
+			if !isRefusedTransfer(err, reason) {
+				c.t.Errorf("TransferLeadership = %v, want a refusal with %q", err, reason)
+			}
+			c.check(writeAsLeader(c.node(leader), engine.Write{Key: []byte("b")}))
+			c.checkLeader(leader, term)
+		})
+	}
+}
+
+// The target crashes while it takes over. The old leader leads again after one election, and does not
+// wait for raft's election timeout, during which raft rejects all writes.
+func TestTransferTargetDies(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		term := c.term()
+		target := c.followers()[0]
+		c.hosts[target].isHung.Store(true) // it cannot write its term, and so does not win
+		transferred := inBackground(func() error { return c.node(leader).TransferLeadership(context.Background(), name(target)) })
+		c.awaitCandidate(afterCrash, target)
+		c.kill(target)
+		c.mustWrite(afterCrash, "after the target's crash")
+		c.checkLeader(leader, term+1)
+		if err := c.resultWithin(afterCrash, "the transfer", transferred); !isRefusedTransfer(err, "its process ended") {
+			c.t.Errorf("TransferLeadership = %v, want a refusal because the target has ended", err)
+		}
+	})
+}
+
+// A leader that stops chooses a follower whose disk hangs, which does not show while there is nothing to
+// write. It then transfers its leadership to the other one.
+func TestTransferFallsBack(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		hung := c.followers()[0]
+		healthy := c.followers()[1]
+		c.cut(leader, healthy)
+		c.put(leader, "a", nil) // so that the first choice has the longer log
+		time.Sleep(10 * ms)
+		c.heal()
+		c.hosts[hung].isHung.Store(true)
+		c.check(c.stop(leader))
+		if len(c.logged("a node did not take leadership over")) == 0 {
+			c.t.Error("the leader has not tried the follower whose disk hangs")
+		}
+		if role := c.node(healthy).Report().Role; role != healthcheck.RoleLeader {
+			c.t.Errorf("the healthy follower has the role %s after the stop, want it to lead", role)
+		}
+		c.hosts[hung].isHung.Store(false)
+		c.start(leader)
+		c.settle(pastRaftTimers)
+	})
+}
+
+// A leader does not transfer its leadership to a node that is stopping too.
+func TestStoppingNodeTakesNoLeadership(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		stopping := c.followers()[0]
+		staying := c.followers()[1]
+		c.cut(leader, staying)
+		c.put(leader, "a", nil) // so that the first choice is the node that stops
+		time.Sleep(10 * ms)
+		c.heal()
+		c.node(stopping).Drain()
+		c.check(c.stop(leader))
+		if role := c.node(staying).Report().Role; role != healthcheck.RoleLeader {
+			c.t.Errorf("the follower that stays has the role %s after the stop, want it to lead", role)
+		}
+	})
+}
+
+// stopLimit is enough for a leader to find that no voter can take over. It asks them every 50 ms.
+const stopLimit = 150 * ms
+
+// The last running node does not wait for a node that was stopped earlier and has missed a write.
+func TestLastNodeStopsAtOnce(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		followers := c.followers()
+		c.check(c.stop(followers[0]))
+		c.put(leader, "a", nil)
+		c.check(c.stop(followers[1]))
+		c.check(c.resultWithin(stopLimit, "the stop", inBackground(c.node(leader).Close)))
+	})
+}
+
+// Nodes that are stopped together do not wait for each other to lead, even if one of them has begun to
+// take over.
+func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 2}, func(c *cluster) {
+		next := c.followers()[0]
+		c.hosts[next].isHung.Store(true) // it cannot write its term, and so does not win
+		stopped := inBackground(c.node(c.leader()).Close)
+		c.awaitCandidate(afterCrash, next)
+		c.node(next).Drain()
+		c.check(c.resultWithin(stopLimit, "the stop", stopped))
+	})
+}

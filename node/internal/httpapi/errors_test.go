@@ -1,0 +1,28 @@
+package httpapi
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// A read that fails because of the network has a code for each cause, and its message has the details.
+func TestCodesOfFailedReads(t *testing.T) {
+	t.Parallel()
+	a := &api{node: alone(t).Node}
+	for code, cause := range map[string]error{
+		"leader_unreachable": engine.ErrLeaderUnreachable,
+		"no_leader":          engine.ErrNoLeader,
+		"too_stale":          engine.ErrTooStale,
+	} {
+		resp := a.fail(fmt.Errorf("%w: the details", cause), false)
+		got := harness.Answer{Status: resp.status, Body: string(resp.body)}
+		if got.Status != http.StatusServiceUnavailable || got.Code() != code || !strings.Contains(got.Body, "the details") {
+			t.Errorf("the response to %q = %+v, want 503 %s with the details", cause, got, code)
+		}
+	}
+}
