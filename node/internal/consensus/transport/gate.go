@@ -14,6 +14,7 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 	p := t.localState()
 	err := p.check(rpc.Command)
 	if err == nil {
+		t.noteLeader(rpc.Command, p.term)
 		return true
 	}
 	from := "" // the message may have no header
@@ -32,10 +33,43 @@ func (t *Transport) localState() localState {
 	if r := t.raft.Load(); r != nil {
 		// The term comes first, because raft clears its leader before it changes the term.
 		p.term = r.CurrentTerm()
-		_, p.leader = r.LeaderWithID()
+		p.leader = t.leaderOf(r, p.term)
 		p.commit = r.CommitIndex()
 	}
 	return p
+}
+
+// leadership is a leader with its term.
+type leadership struct {
+	leader raft.ServerID
+	term   uint64
+}
+
+// noteLeader records the sender of a message that only leaders send, unless its term has ended.
+func (t *Transport) noteLeader(message any, currentTerm uint64) {
+	var sender leadership
+	switch req := message.(type) {
+	case *raft.AppendEntriesRequest:
+		sender = leadership{raft.ServerID(req.ID), req.Term}
+	case *raft.InstallSnapshotRequest:
+		sender = leadership{raft.ServerID(req.ID), req.Term}
+	default:
+		return
+	}
+	if sender.term >= currentTerm {
+		t.lastLeader.Store(sender)
+	}
+}
+
+// leaderOf returns the leader that raft names, or "" unless that node is known to lead in this term.
+// raft v1.7.3 handles heartbeats while its main loop writes the next term to the disk. After such a
+// heartbeat, it names the old leader in the new term, until it gets a message of the new one.
+func (t *Transport) leaderOf(r *raft.Raft, term uint64) raft.ServerID {
+	_, leader := r.LeaderWithID()
+	if leader != t.cfg.Self && t.lastLeader.Load() != (leadership{leader, term}) {
+		return ""
+	}
+	return leader
 }
 
 // checkResponse returns err, or an error if the term in a peer's response cannot be right. raft
