@@ -25,7 +25,7 @@ down: build ## stop what "make up" started in another terminal
 
 # Packages with the slowest tests. They are tested first, so that no processor is idle at the end. Most of these tests wait more
 # than they compute, so four run at the same time.
-SLOWEST := ./lb ./node/internal/engine ./node/internal/httpapi ./node/internal/disk/storage
+SLOWEST := ./lb ./node/internal/consensus ./node/internal/engine ./node/internal/httpapi ./node/internal/disk/storage
 
 # Tests in these packages that run without the race detector. Some count memory allocations, and the detector also allocates. Others
 # process many megabytes, and the detector watches each byte, which takes ten times as long.
@@ -37,7 +37,7 @@ PROGRAMS := ./test/e2e ./test/chaos ./test/chaos/nemesis ./test/power ./cmd/deng
 
 # Packages that start no goroutines, so that the race detector cannot find a fault there, the tools that measure, and the
 # simulator, which the detector makes ten times slower.
-PURE := ./node/internal/consensus/sim ./node/internal/kv ./node/internal/consensus/membership ./test/rules ./test/chaos/cmd ./test/failover/cmd ./bench/revisions ./test/steady \
+PURE := ./node/internal/consensus/sim ./node/internal/kv ./node/internal/consensus/internal/membership ./test/rules ./test/chaos/cmd ./test/failover/cmd ./bench/revisions ./test/steady \
 	./internal/buildinfo ./test/chaos/checker ./test/chaos/history ./internal/settings ./launcher/internal/plan \
 	./lb/internal/message ./lb/internal/policy ./node/internal/input
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/txn"
@@ -20,10 +21,10 @@ var (
 	// when something that it has read changes, for example when a job arrives.
 	ErrNotYet = engine.ErrNotYet
 	// ErrNotApplied means that nothing was written. The message gives the cause.
-	ErrNotApplied = engine.ErrNotApplied
+	ErrNotApplied = consensus.ErrNotApplied
 	// ErrUnknown means that the writes may still happen: the context has ended during the commit, or
 	// this node has stopped or lost its cluster.
-	ErrUnknown = engine.ErrUnknown
+	ErrUnknown = consensus.ErrUnknown
 	// ErrInvalid comes with ErrNotApplied if a retry cannot help: the transaction exceeds a limit,
 	// has a bad key or TTL, writes in a View, or adds to a value that is no number.
 	ErrInvalid = errors.New("the transaction is invalid")

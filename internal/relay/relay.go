@@ -244,7 +244,7 @@ func (r *relay) pump(ctx context.Context, dst io.Writer, src io.Reader, links ..
 const bufferSize = 32 << 10
 
 // readCaller returns the name of the calling node from the first message of a connection to a Raft
-// port (node/internal/consensus/peer), which stays in the buffer. The message is one byte for the
+// port (node/internal/consensus/internal/peer), which stays in the buffer. The message is one byte for the
 // purpose of the connection, four bytes for the length, and JSON.
 func readCaller(in *bufio.Reader) (name string, err error) {
 	const head = 1 + 4

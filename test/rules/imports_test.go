@@ -45,7 +45,7 @@ var importRules = []rule{
 	{"node/internal/engine", []string{module + "node/internal/httpapi", module + "internal/settings", cliLib}, "the engine serves the HTTP API, Go programs and the command line alike"},
 	{"node/internal/kv", []string{module, raft, "go.uber.org/zap", "net", "os", "time", "math/rand"}, "the state machine uses no clock, no I/O and no Raft, so that all nodes get the same state from the same log"},
 	{"node/internal/disk/datadir", []string{raft, module + "node/internal/kv", "net"}, "a data directory is opened before Raft starts, and by commands without Raft"},
-	{"node/internal/disk/storage", []string{module + "node/internal/kv", module + "node/internal/consensus/membership", "net"}, "it stores log entries without knowing what they mean (the state machine) or where they come from (the transport)"},
+	{"node/internal/disk/storage", []string{module + "node/internal/kv", module + "node/internal/consensus/internal/membership", "net"}, "it stores log entries without knowing what they mean (the state machine) or where they come from (the transport)"},
 	{"lb", []string{module + "node", module + "launcher", module + "internal/settings", raft, cliLib}, "the balancer knows nodes only as HTTP addresses, so that it works with any service"},
 	{"lb/internal/stream", []string{module + "internal/httpserver", module + "lb/internal/proxy"}, "it forwards bytes, whatever their protocol is"},
 	{"test/chaos/history", []string{module, raft, "net", "os"}, "the workload and the checker both use histories, which therefore depend on neither"},
@@ -93,6 +93,24 @@ func TestImports(t *testing.T) {
 		}
 		if !found {
 			t.Errorf("there is no package in %s: correct the rule or remove it", r.directory)
+		}
+	}
+}
+
+// Some of our remedies depend on the internals of one version of hashicorp/raft: see
+// node/internal/consensus/DESIGN.md. So an upgrade of the library must be limited to two
+// directories, and work on the rest of a node must need no knowledge of Raft.
+func TestRaftStaysBehindConsensus(t *testing.T) {
+	t.Parallel()
+	for _, p := range list(t) {
+		name := strings.TrimPrefix(p.ImportPath, module)
+		if strings.HasPrefix(name+"/", "node/internal/consensus/") || strings.HasPrefix(name+"/", "node/internal/disk/") {
+			continue
+		}
+		for _, imported := range p.Imports {
+			if strings.HasPrefix(imported, raft) {
+				t.Errorf("%s imports %s: use consensus.Group, so that an upgrade of the library stays within consensus and disk", name, imported)
+			}
 		}
 	}
 }

@@ -10,11 +10,12 @@ import (
 // you therefore need to understand only the packages before it, and can break only those after it.
 var layers = map[string][]string{
 	"node": {
-		"clock", "input", "memlimit", "procgroup", "kv", "consensus/membership", "disk", // import none of the others
+		"clock", "input", "memlimit", "metric", "procgroup", "kv", "consensus/internal/membership", "disk", // import none of the others
 		"disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
-		"consensus/fsm", "consensus/replica", "consensus/transport", "consensus/peer",
-		"consensus/batch", "consensus/readindex", "consensus/election", "consensus/role", "consensus/roster",
-		"consensus/forward", "txn", "tasks", "engine", "httpapi", "recovery", "doctor", "command", "consensus/sim",
+		"consensus/internal/fsm", "consensus/internal/replica", "consensus/internal/transport", "consensus/internal/peer",
+		"consensus/internal/batch", "consensus/internal/readindex", "consensus/internal/election", "consensus/internal/role",
+		"consensus/internal/roster", "consensus/internal/forward", "consensus",
+		"txn", "tasks", "engine", "httpapi", "consensus/recovery", "doctor", "command", "clustertest", "consensus/sim",
 	},
 	"lb":       {"policy", "message", "pool", "traffic", "routing", "stream", "session", "proxy", "page"},
 	"launcher": {"plan", "process", "report", "datadir", "monitor", "control", "cluster"},

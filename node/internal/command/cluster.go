@@ -14,7 +14,7 @@ import (
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/hostlist"
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/consensus/membership"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/httpapi"
 )
@@ -37,11 +37,11 @@ func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *
 	// nodes that have joined since.
 	const minFounders = 3
 	if all := hostlist.Continued(text); all != nil && len(listed) >= minFounders {
-		hosts = all[:max(len(listed), membership.MaxMembers)]
+		hosts = all[:max(len(listed), consensus.MaxMembers)]
 	}
-	var members []engine.Member
+	var members []consensus.Member
 	for _, host := range hosts {
-		members = append(members, engine.Member{
+		members = append(members, consensus.Member{
 			ID:     hostlist.Name(host),
 			Raft:   net.JoinHostPort(host, "9081"),
 			HTTP:   net.JoinHostPort(host, "8081"),

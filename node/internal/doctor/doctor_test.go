@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/doctor"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/golden"
@@ -26,11 +27,11 @@ func healthy(size int) doctor.Responses {
 	for i, m := range members {
 		s := &engine.Status{
 			Report: healthcheck.Report{ID: m.ID, Member: m.Member, Cluster: "c", Role: healthcheck.RoleFollower, Term: 7, Ready: true, Members: members},
-			Voters: size, Log: engine.LogStatus{Last: uint64(100 + i), LastTerm: 7},
+			Voters: size, Log: consensus.LogStatus{Last: uint64(100 + i), LastTerm: 7},
 			Version: "v1.2.0", Now: at.Add(2 * time.Millisecond), TimersLate: "1.2ms", DataDir: "/var/lib/dengine",
 			Data:     engine.DataStatus{Bytes: 799 << 20, Quota: 1000 << 20, MaxQuota: 1000 << 20},
 			Tables:   map[engine.Table]float64{engine.TableKeys: 0.59, engine.TableSessions: 0.01, engine.TableResponses: 0},
-			Disk:     engine.DiskStatus{Free: 40 << 30, Size: 100 << 30, Write: "312µs", WriteWorst: "4ms"},
+			Disk:     consensus.DiskStatus{Free: 40 << 30, Size: 100 << 30, Write: "312µs", WriteWorst: "4ms"},
 			Settings: map[string]string{"heartbeat-timeout": "1s", "disk-timeout": "1s", "max-value-bytes": "1048576"},
 		}
 		if i == 0 {

@@ -2,19 +2,10 @@ package engine
 
 import (
 	"context"
-	"errors"
 
-	"github.com/dengine/dengine/node/internal/consensus/batch"
-	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/kv"
 )
-
-// ErrBatchFull means that a batch has no room for another write. Execute the batch, and add the
-// write to the next one.
-var ErrBatchFull = errors.New("the batch is full")
-
-// ErrHeld means that a write must wait for a transaction, and would delay the rest of its batch. Pass
-// the write to Node.Do.
-var ErrHeld = errors.New("a transaction holds the keys of the write")
 
 // Batch has writes that share log entries, which is much faster than one entry for each. Each write
 // has its own condition, identity and outcome: a batch is no transaction. The writes are executed
@@ -22,7 +13,7 @@ var ErrHeld = errors.New("a transaction holds the keys of the write")
 // use it. Only the leader executes a batch.
 type Batch struct {
 	node     *Node
-	commands batch.Commands
+	commands consensus.Batch
 	outcomes []Outcome
 }
 
@@ -33,25 +24,16 @@ type Outcome struct {
 }
 
 // NewBatch returns an empty batch.
-func (n *Node) NewBatch() *Batch { return &Batch{node: n} }
+func (n *Node) NewBatch() *Batch { return &Batch{node: n, commands: n.Group.NewBatch()} }
 
-// Add adds a copy of a write. The error is ErrBatchFull, ErrHeld, or the one that Node.Do would
+// Add adds a copy of a write. The error is that of consensus.Batch.Add, or the one that Node.Do would
 // return for an invalid write. After an error, the batch is unchanged.
 func (b *Batch) Add(w Write) error {
 	cmd, err := b.node.commandOf(&w)
-	if err == nil {
-		err = b.node.checkIdempotencyShare(&cmd)
-	}
 	if err != nil {
-		return replica.NotApplied(err)
+		return consensus.NotApplied(err)
 	}
-	if b.node.hasRaft.Load() && b.node.forwarder.IsHeld(&cmd) {
-		return ErrHeld
-	}
-	if !b.commands.Add(&cmd, b.node.cfg.MaxEntryBytes) {
-		return ErrBatchFull
-	}
-	return nil
+	return b.commands.Add(&cmd)
 }
 
 // Do executes the writes, and returns the outcome of each, in the order in which they were added.
@@ -62,10 +44,7 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 	if count == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, b.node.cfg.WriteTimeout)
-	defer cancel()
-	results, err := b.node.proposeBatch(ctx, &b.commands)
-	b.commands.Reset()
+	results, err := b.commands.Commit(ctx)
 	b.outcomes = b.outcomes[:0]
 	for i := range count {
 		o := Outcome{Err: err}
@@ -75,4 +54,17 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 		b.outcomes = append(b.outcomes, o)
 	}
 	return b.outcomes
+}
+
+// commitAsLeader executes a command that is no write, if this node leads.
+func (n *Node) commitAsLeader(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
+	b := n.Group.NewBatch()
+	if err := b.Add(cmd); err != nil {
+		return kv.Result{}, err
+	}
+	results, err := b.Commit(ctx)
+	if err != nil {
+		return kv.Result{}, err
+	}
+	return results[0], nil
 }

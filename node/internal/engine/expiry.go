@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
@@ -23,10 +24,10 @@ const (
 // ends.
 func (n *Node) expireKeys() {
 	reported := make(map[Table]bool)
-	for clock.Sleep(n.ctx, minTickInterval) {
+	for clock.Sleep(n.Context(), minTickInterval) {
 		n.logTables(reported)
 		for n.needsTick(len(reported) > 0) {
-			if _, err := n.proposeOne(n.ctx, &kv.Command{Op: kv.OpTick}); err != nil {
+			if _, err := n.commitAsLeader(n.Context(), &kv.Command{Op: kv.OpTick}); err != nil {
 				break
 			}
 		}
@@ -36,8 +37,7 @@ func (n *Node) expireKeys() {
 // needsTick reports whether this node leads, and the log needs an entry for keys or records to
 // expire in time. isTableFull means that a table was nearly full, and has not had room since.
 func (n *Node) needsTick(isTableFull bool) bool {
-	untilNext, sinceEntry, hasTTL := n.fsm.NextExpiry()
-	_, isLeading := n.replica.Leading()
+	untilNext, sinceEntry, hasTTL := n.state.NextExpiry()
 	// An entry is due when the next key expires. The lower bound lets keys that expire in quick
 	// succession share an entry.
 	interval := max(min(untilNext, maxTickInterval), minTickInterval/2)
@@ -48,5 +48,5 @@ func (n *Node) needsTick(isTableFull bool) bool {
 	// then stay full for good.
 	needsRoom := sinceEntry >= maxTickInterval && isTableFull
 	hasExpiry := hasTTL && isDue
-	return isLeading && (hasExpiry || needsRoom)
+	return (hasExpiry || needsRoom) && n.Group.Check(consensus.Leading) == nil
 }

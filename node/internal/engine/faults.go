@@ -37,7 +37,3 @@ func faultDropIdentity(c *kv.Command) {
 // faultStaleReads reports whether all reads see the current state of the node, regardless of their
 // level (DENGINE_FAULT_STALE_READS=1). Tests must then notice stale reads.
 func faultStaleReads() bool { return os.Getenv("DENGINE_FAULT_STALE_READS") == "1" }
-
-// faultBlindResend reports whether a follower sends a write again when its connection to the leader
-// breaks (DENGINE_FAULT_BLIND_RESEND=1). Tests must then notice writes that were executed twice.
-func faultBlindResend() bool { return os.Getenv("DENGINE_FAULT_BLIND_RESEND") == "1" }

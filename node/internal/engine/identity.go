@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
@@ -52,7 +52,7 @@ func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 	if err := n.changeSession(ctx, id, kv.Command{Op: kv.OpOpenSession}); err != nil {
 		return Session{}, err
 	}
-	timeout := n.fsm.Limits().SessionTimeout // the leader's setting applies, not this node's
+	timeout := n.state.Limits().SessionTimeout // the leader's setting applies, not this node's
 	return Session{ID: id, Timeout: time.Duration(timeout)}, nil
 }
 
@@ -61,10 +61,10 @@ func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 // again, so that the cluster can free their responses.
 func (n *Node) RenewSession(ctx context.Context, id SessionID, delivered ...uint64) error {
 	if len(delivered) > kv.Slots {
-		return replica.NotApplied(fmt.Errorf("delivered: %w: %d numbers, at most %d", ErrTooLarge, len(delivered), kv.Slots))
+		return consensus.NotApplied(fmt.Errorf("delivered: %w: %d numbers, at most %d", ErrTooLarge, len(delivered), kv.Slots))
 	}
 	// Until all members can read OpDelivered, responses stay for the timeout of sessions.
-	if len(delivered) > 0 && n.hasRaft.Load() && n.fsm.Format.Load() >= kv.OpDelivered.Introduced() {
+	if len(delivered) > 0 && n.state.Format.Load() >= kv.OpDelivered.Introduced() {
 		return n.changeSession(ctx, id, kv.Command{Op: kv.OpDelivered, Delivered: delivered})
 	}
 	return n.changeSession(ctx, id, kv.Command{Op: kv.OpRenewSession})
@@ -78,16 +78,14 @@ func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
 
 // changeSession executes a command that opens, renews or closes a session.
 func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) error {
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.WriteTimeout)
-	defer cancel()
 	cmd.ID.Session = kv.SessionID(id)
-	res, err := n.proposeOne(ctx, &cmd)
+	res, err := n.commitAsLeader(ctx, &cmd)
 	switch {
 	case err != nil:
 		return err
 	case res.Status == kv.StatusSessionUnknown:
 		// resultOf would report an unknown outcome, which is right only for writes.
-		return replica.NotApplied(ErrSessionUnknown)
+		return consensus.NotApplied(ErrSessionUnknown)
 	}
 	_, err = n.resultOf(&res)
 	return err
@@ -155,14 +153,4 @@ func fingerprint(c *kv.Command) kv.Fingerprint {
 		h.Write(binary.BigEndian.AppendUint64(head[:0], c.TTL))
 	}
 	return kv.Fingerprint(h.Sum(nil))
-}
-
-// dedupLimits returns the limits that this node sets for the cluster when it leads.
-func (c Config) dedupLimits() kv.Limits {
-	limits := kv.DefaultLimits()
-	limits.MaxSessions = uint64(c.MaxSessions)
-	limits.SessionTimeout = uint64(c.SessionTimeout)
-	limits.MaxKeys = uint64(c.MaxIdempotencyKeys)
-	limits.KeyWindow = uint64(c.IdempotencyWindow)
-	return limits
 }

@@ -17,7 +17,7 @@ import (
 func TestAdminPortExplainsRefusals(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	ask := admin.At(c.configs[0].DataDir, nil)
+	ask := admin.At(c.Configs[0].DataDir, nil)
 	for _, q := range []struct {
 		change         func(context.Context, string) (healthcheck.Membership, error)
 		id, code, text string
@@ -42,7 +42,7 @@ func TestHealthPortChangesNothing(t *testing.T) {
 	c := startCluster(t, 1)
 	for _, method := range []string{"POST", "DELETE", "PUT"} {
 		for _, path := range []string{"/members", "/members/n1"} {
-			if a := c.do(method, c.health(0, path), `{"id":"n1"}`); a.status != 405 && a.status != 404 {
+			if a := c.Do(method, c.Health(0, path), `{"id":"n1"}`); a.Status != 405 && a.Status != 404 {
 				t.Errorf("%s %s at the health port: got %+v, want 404 or 405", method, path, a)
 			}
 		}

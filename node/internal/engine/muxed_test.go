@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
+
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
@@ -18,22 +20,22 @@ import (
 
 // dialMux opens a connection that many writes share.
 func (c *cluster) dialMux(i int) (net.Conn, *bufio.Reader) {
-	c.t.Helper()
-	conn, err := net.Dial("tcp", c.member(i).HTTP)
+	c.T.Helper()
+	conn, err := net.Dial("tcp", c.Member(i).HTTP)
 	if err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
-	c.t.Cleanup(func() { _ = conn.Close() })
+	c.T.Cleanup(func() { _ = conn.Close() })
 	if err := conn.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
 	if _, err := io.WriteString(conn, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n"); err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
 	r := protocol.NewFrameReader(conn)
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil || resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != "dengine-mux" {
-		c.t.Fatalf("upgrade: got %+v, %v, want 101 with Upgrade: dengine-mux", resp, err)
+		c.T.Fatalf("upgrade: got %+v, %v, want 101 with Upgrade: dengine-mux", resp, err)
 	}
 	return conn, r
 }
@@ -45,30 +47,30 @@ func framed(number uint32, request string) []byte {
 }
 
 // readMuxed reads the next response, and returns it with the number of its request.
-func (c *cluster) readMuxed(r *bufio.Reader) (uint32, response) {
-	c.t.Helper()
+func (c *cluster) readMuxed(r *bufio.Reader) (uint32, clustertest.Response) {
+	c.T.Helper()
 	number, block, err := protocol.ReadFrame(r)
 	if err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
 	resp, err := http.ReadResponse(bufio.NewReader(strings.NewReader(string(block))), nil)
 	if err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
-	return number, response{status: resp.StatusCode, header: resp.Header, body: string(body)}
+	return number, clustertest.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
 }
 
 // Many writes of a session share one connection. Each response has the number of its request, and a
 // retry over another connection gets the stored response.
 func TestMuxedWrites(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts10s)
-	l := c.leader()
-	session := c.openSession(l)
+	c := startCluster(t, 3, clustertest.Timeouts10s)
+	l := c.Leader()
+	session := c.OpenSession(l)
 	conn, r := c.dialMux(l)
 	const writes = 100
 	put := func(n int) string {
@@ -81,10 +83,10 @@ func TestMuxedWrites(t *testing.T) {
 	if _, err := conn.Write(all); err != nil {
 		t.Fatal(err)
 	}
-	seen := make(map[uint32]response)
+	seen := make(map[uint32]clustertest.Response)
 	for range writes {
 		at, a := c.readMuxed(r)
-		if a.status != 200 || a.header.Get("Dengine-Sequence") != fmt.Sprint(at+1) || a.header.Get("Dengine-Node") != c.configs[l].ID {
+		if a.Status != 200 || a.Header.Get("Dengine-Sequence") != fmt.Sprint(at+1) || a.Header.Get("Dengine-Node") != c.Configs[l].ID {
 			t.Errorf("response to write %d: got %+v, want 200 from the leader with sequence number %d", at, a, at+1)
 		}
 		seen[at] = a
@@ -92,25 +94,25 @@ func TestMuxedWrites(t *testing.T) {
 	if len(seen) != writes {
 		t.Errorf("got responses for %d writes, want %d", len(seen), writes)
 	}
-	again := c.do("PUT", c.api(l, "/kv/b7"), "x", session, "Dengine-Sequence: 8")
-	if again.status != 200 || again.header.Get("Idempotency-Replayed") != "true" || again.header.Get("Dengine-Index") != seen[7].header.Get("Dengine-Index") {
+	again := c.Do("PUT", c.API(l, "/kv/b7"), "x", session, "Dengine-Sequence: 8")
+	if again.Status != 200 || again.Header.Get("Idempotency-Replayed") != "true" || again.Header.Get("Dengine-Index") != seen[7].Header.Get("Dengine-Index") {
 		t.Errorf("the retry got %+v, want a replay of %+v", again, seen[7])
 	}
 	if _, err := conn.Write(framed(0, "GET /dengine/mux HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dengine-mux\r\n\r\n")); err != nil {
 		t.Fatal(err)
 	}
-	if _, a := c.readMuxed(r); a.status != protocol.StatusSendAlone {
+	if _, a := c.readMuxed(r); a.Status != protocol.StatusSendAlone {
 		t.Errorf("an upgrade within a shared connection: got %+v, want status %d", a, protocol.StatusSendAlone)
 	}
-	f := c.others(l)[0]
+	f := c.Others(l)[0]
 	conn, r = c.dialMux(f)
 	if _, err := conn.Write(framed(0, put(0))); err != nil {
 		t.Fatal(err)
 	}
-	if _, a := c.readMuxed(r); a.status != 503 || a.code() != "not_leader" || a.header.Get("Dengine-Outcome") != "not-applied" {
+	if _, a := c.readMuxed(r); a.Status != 503 || a.Code() != "not_leader" || a.Header.Get("Dengine-Outcome") != "not-applied" {
 		t.Errorf("a write at a follower: got %+v, want 503 not_leader, not-applied", a)
 	}
-	if a := c.do("GET", c.api(l, "/dengine/mux"), ""); a.status != 426 || a.code() != "upgrade_required" {
+	if a := c.Do("GET", c.API(l, "/dengine/mux"), ""); a.Status != 426 || a.Code() != "upgrade_required" {
 		t.Errorf("GET /dengine/mux without Upgrade: got %+v, want 426 upgrade_required", a)
 	}
 }
@@ -119,9 +121,9 @@ func TestMuxedWrites(t *testing.T) {
 // connection open.
 func TestCloseEndsMuxedConnections(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts10s)
-	l := c.leader()
-	session := c.openSession(l)
+	c := startCluster(t, 3, clustertest.Timeouts10s)
+	l := c.Leader()
+	session := c.OpenSession(l)
 	conn, r := c.dialMux(l)
 	idle, _ := c.dialMux(l)
 	const writes = 64
@@ -130,11 +132,11 @@ func TestCloseEndsMuxedConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if at, a := c.readMuxed(r); a.status != 200 { // so the node has received all writes, or they are on their way
+	if at, a := c.readMuxed(r); a.Status != 200 { // so the node has received all writes, or they are on their way
 		t.Fatalf("response to write %d: got %+v, want 200", at, a)
 	}
 	began := time.Now()
-	c.stop(l)
+	c.Stop(l)
 	if took := time.Since(began); took > harness.Patience/2 {
 		t.Errorf("Close took %v, want at most %v", took, harness.Patience/2)
 	}
@@ -155,12 +157,12 @@ func TestCloseEndsMuxedConnections(t *testing.T) {
 // Each write that came over a muxed connection gets its own response, also if many share a log entry.
 func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts10s, func(cfg *engine.Config) { // the writes need several entries
+	c := startCluster(t, 3, clustertest.Timeouts10s, func(cfg *engine.Config) { // the writes need several entries
 		cfg.MaxValueBytes = 1000
 		cfg.MaxEntryBytes = 20_000
 	})
-	l := c.leader()
-	session := c.openSession(l)
+	l := c.Leader()
+	session := c.OpenSession(l)
 	conn, r := c.dialMux(l)
 	const writes = 50
 	var all []byte
@@ -177,11 +179,11 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 	}
 	for range writes {
 		n, a := c.readMuxed(r)
-		if a.status != 200 || a.body != "{}\n" {
+		if a.Status != 200 || a.Body != "{}\n" {
 			t.Errorf("response to write %d: got %+v, want 200 with body {}", n, a)
 		}
-		got := c.do("GET", c.api(l, fmt.Sprintf("/kv/f%d", n)), "")
-		if got.header.Get("ETag") != a.header.Get("ETag") || got.header.Get("Dengine-Writes") != a.header.Get("Dengine-Writes") || got.body != fmt.Sprintf(`{"value":"%01000d"}`, n) {
+		got := c.Do("GET", c.API(l, fmt.Sprintf("/kv/f%d", n)), "")
+		if got.Header.Get("ETag") != a.Header.Get("ETag") || got.Header.Get("Dengine-Writes") != a.Header.Get("Dengine-Writes") || got.Body != fmt.Sprintf(`{"value":"%01000d"}`, n) {
 			t.Errorf("write %d got the response %+v, and GET %+v, want the written value with the same ETag and write count", n, a, got)
 		}
 	}
@@ -191,12 +193,12 @@ func TestMuxedWritesGetTheirOwnResponses(t *testing.T) {
 // them alone, and none of them breaks the mux.
 func TestMuxedReads(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts10s)
-	l := c.leader()
-	c.do("PUT", c.api(l, "/kv/short"), "x")
-	c.do("PUT", c.api(l, "/kv/long"), strings.Repeat("x", 100_000))
-	c.do("PUT", c.api(l, "/kv/escaped"), strings.Repeat("\x01", 16_000))
-	conn, r := c.dialMux(c.others(l)[0])
+	c := startCluster(t, 3, clustertest.Timeouts10s)
+	l := c.Leader()
+	c.Do("PUT", c.API(l, "/kv/short"), "x")
+	c.Do("PUT", c.API(l, "/kv/long"), strings.Repeat("x", 100_000))
+	c.Do("PUT", c.API(l, "/kv/escaped"), strings.Repeat("\x01", 16_000))
+	conn, r := c.dialMux(c.Others(l)[0])
 	for request, want := range map[string]int{
 		"GET /kv/short HTTP/1.1":                                     200,
 		"GET /kv/none HTTP/1.1":                                      404,
@@ -211,8 +213,8 @@ func TestMuxedReads(t *testing.T) {
 		if _, err := conn.Write(framed(0, request+"\r\nHost: x\r\n\r\n")); err != nil {
 			t.Fatal(err)
 		}
-		if _, a := c.readMuxed(r); a.status != want {
-			t.Errorf("%.40q: status = %d, want %d", request, a.status, want)
+		if _, a := c.readMuxed(r); a.Status != want {
+			t.Errorf("%.40q: status = %d, want %d", request, a.Status, want)
 		}
 	}
 }

@@ -9,5 +9,3 @@ import "github.com/dengine/dengine/node/internal/kv"
 func faultDropIdentity(*kv.Command) {}
 
 func faultStaleReads() bool { return false }
-
-func faultBlindResend() bool { return false }

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/consensus/fsm"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -56,9 +56,9 @@ func itemOf(key string, it kv.Item, found bool, now uint64) Item {
 // Scan returns the first keys of a valid range with their values, in byte order. A page has at most
 // r.Limit keys and 4 MiB, but at least one key unless the range is empty. The values are not copied,
 // because the state machine never changes their bytes.
-func (state Reader) Scan(r Range) Page {
-	items := state.fsm.Items()
-	now := items.Now() + state.fsm.SinceLastEntry()
+func (reader Reader) Scan(r Range) Page {
+	items := reader.state.Items()
+	now := items.Now() + reader.state.SinceLastEntry()
 	limit := cmp.Or(r.Limit, defaultPageKeys)
 	page := Page{Items: make([]Item, 0, limit), Summary: items.Summarize(r.withoutLimit()), Index: items.Index()}
 	next, more := items.Scan(string(r.Prefix), string(r.Start), limit, maxPageBytes, func(key string, it kv.Item) {
@@ -71,10 +71,10 @@ func (state Reader) Scan(r Range) Page {
 }
 
 // Summarize returns a check that holds until a key in the range changes, and the state's log index.
-func (state Reader) Summarize(r Range) (kv.Check, uint64) {
+func (reader Reader) Summarize(r Range) (kv.Check, uint64) {
 	c := kv.Check{Range: r.withoutLimit()}
 	var index uint64
-	c.Summary, index = state.fsm.Summarize(c.Range)
+	c.Summary, index = reader.state.Summarize(c.Range)
 	return c, index
 }
 
@@ -107,11 +107,11 @@ func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page,
 	if err := n.awaitState(ctx, o); err != nil {
 		return Page{}, err
 	}
-	return itemsOf(n.fsm, keys), nil
+	return itemsOf(n.state, keys), nil
 }
 
 // itemsOf returns an item for each key.
-func itemsOf(f *fsm.FSM, keys [][]byte) Page {
+func itemsOf(f *consensus.State, keys [][]byte) Page {
 	items := f.Items()
 	now := items.Now() + f.SinceLastEntry()
 	page := Page{Items: make([]Item, len(keys)), Index: items.Index()}

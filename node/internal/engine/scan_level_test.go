@@ -6,16 +6,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
+
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
 // readers has the two requests that read several keys, here those that begin with s/.
-var readers = []func(c *cluster, i int, query string, headers ...string) response{
-	func(c *cluster, i int, query string, headers ...string) response {
-		return c.do("GET", c.api(i, "/kv?prefix=s/&"+query), "", headers...)
+var readers = []func(c *cluster, i int, query string, headers ...string) clustertest.Response{
+	func(c *cluster, i int, query string, headers ...string) clustertest.Response {
+		return c.Do("GET", c.API(i, "/kv?prefix=s/&"+query), "", headers...)
 	},
-	func(c *cluster, i int, query string, headers ...string) response {
-		return c.do("POST", c.api(i, "/kv/get?"+query), `{"keys":["s/a","s/b"]}`, headers...)
+	func(c *cluster, i int, query string, headers ...string) clustertest.Response {
+		return c.Do("POST", c.API(i, "/kv/get?"+query), `{"keys":["s/a","s/b"]}`, headers...)
 	},
 }
 
@@ -28,9 +30,9 @@ func TestReadsOfManyKeysAreLinearizable(t *testing.T) {
 		c.putAnywhere("s/a", strconv.Itoa(i))
 		c.putAnywhere("s/b", strconv.Itoa(i))
 		read := readers[i%2] // only one of them, because the first one would give the second one more time
-		for j := range c.nodes {
-			if a := read(c, j, ""); a.status != 200 || strings.Count(a.body, want) != 2 {
-				t.Fatalf("at %s: %+v, want %s twice", c.configs[j].ID, a, want)
+		for j := range c.Nodes {
+			if a := read(c, j, ""); a.Status != 200 || strings.Count(a.Body, want) != 2 {
+				t.Fatalf("at %s: %+v, want %s twice", c.Configs[j].ID, a, want)
 			}
 		}
 	}
@@ -39,19 +41,19 @@ func TestReadsOfManyKeysAreLinearizable(t *testing.T) {
 // The consistency levels and the errors are the same as for reads of one key.
 func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 3, timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
+	c := startCluster(t, 3, clustertest.Timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
 	l := c.putAnywhere("s/a", "1")
-	index := c.do("GET", c.api(l, "/kv/s/a"), "").header.Get("Dengine-Index")
-	for i := range c.nodes {
+	index := c.Do("GET", c.API(l, "/kv/s/a"), "").Header.Get("Dengine-Index")
+	for i := range c.Nodes {
 		for _, read := range readers {
 			a := read(c, i, "consistency=eventual", "Dengine-Min-Index: "+index)
-			if a.status != 200 || !strings.Contains(a.body, `"value":"1"`) {
-				t.Errorf("read of the last write at %s: got %+v, want 200 with the value 1", c.configs[i].ID, a)
+			if a.Status != 200 || !strings.Contains(a.Body, `"value":"1"`) {
+				t.Errorf("read of the last write at %s: got %+v, want 200 with the value 1", c.Configs[i].ID, a)
 			}
 		}
 	}
-	for _, i := range c.others(l) {
-		c.stop(i)
+	for _, i := range c.Others(l) {
+		c.Stop(i)
 	}
 	for _, s := range []struct {
 		query, header string
@@ -72,7 +74,7 @@ func TestLevelsOfReadsOfManyKeys(t *testing.T) {
 		}
 		for _, read := range readers {
 			a := read(c, l, s.query, headers...)
-			if a.status != s.status || a.code() != s.code || (a.header.Get("Retry-After") != "") != (s.status == 503) {
+			if a.Status != s.status || a.Code() != s.code || (a.Header.Get("Retry-After") != "") != (s.status == 503) {
 				t.Errorf("%s %s without a majority: %+v, want %d %s", s.query, s.header, a, s.status, s.code)
 			}
 		}
@@ -84,8 +86,39 @@ func TestWeakerReadsOfManyKeysAreForbidden(t *testing.T) {
 	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.WeakerReads = false })
 	for _, read := range readers {
 		a := read(c, 0, "consistency=eventual")
-		if a.status != 403 || a.code() != "consistency_forbidden" {
+		if a.Status != 403 || a.Code() != "consistency_forbidden" {
 			t.Errorf("eventual read: got %+v, want 403 consistency_forbidden", a)
+		}
+	}
+}
+
+func TestWeakerReadsCanBeForbidden(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.ReadLevel, cfg.WeakerReads = engine.Lease, false })
+	c.Put(0, "a", "v")
+	for _, s := range []struct {
+		query, header string
+		status        int
+	}{
+		{"", "", 200},
+		{"?consistency=linearizable", "", 200},
+		{"?consistency=lease", "", 200},
+		{"?consistency=eventual", "", 403},
+		{"", "Dengine-Consistency: eventual", 403},
+		{"?consistency=linearizable", "Dengine-Consistency: eventual", 200},
+		{"?consistency=eventual", "Dengine-Consistency: linearizable", 403},
+		{"?max_staleness=-1s", "", 400},
+		{"?max_staleness=0s", "", 400},
+		{"?max_staleness=soon", "", 400},
+		{"", "Dengine-Max-Staleness: soon", 400},
+		{"?max_staleness=1s", "", 200},
+	} {
+		headers := []string{}
+		if s.header != "" {
+			headers = append(headers, s.header)
+		}
+		if a := c.Do("GET", c.API(0, "/kv/a"+s.query), "", headers...); a.Status != s.status {
+			t.Errorf("%s %s: %+v, want %d", s.query, s.header, a, s.status)
 		}
 	}
 }

@@ -15,10 +15,10 @@ func TestPagesNeverGoBack(t *testing.T) {
 		c.putAnywhere("s/a", value)
 		l := c.putAnywhere("s/b", value)
 		first := c.page(l, "prefix=s/&limit=1&consistency=eventual")
-		for _, f := range c.others(l) {
+		for _, f := range c.Others(l) {
 			p := c.page(f, "prefix=s/&consistency=eventual&cursor="+first.Cursor)
 			if len(p.Items) != 1 || p.Items[0].Value != value || p.Cursor != "" {
-				t.Fatalf("the second page at %s is %+v, want b=%s as at the time of the first page", c.configs[f].ID, p, value)
+				t.Fatalf("the second page at %s is %+v, want b=%s as at the time of the first page", c.Configs[f].ID, p, value)
 			}
 		}
 	}
@@ -31,11 +31,11 @@ type jsonPage struct {
 }
 
 func (c *cluster) page(i int, query string) jsonPage {
-	c.t.Helper()
-	a := c.do("GET", c.api(i, "/kv?"+query), "")
+	c.T.Helper()
+	a := c.Do("GET", c.API(i, "/kv?"+query), "")
 	var p jsonPage
-	if err := json.Unmarshal([]byte(a.body), &p); err != nil || a.status != 200 {
-		c.t.Fatalf("GET /kv?%s: got %+v, %v, want 200 with a page in JSON", query, a, err)
+	if err := json.Unmarshal([]byte(a.Body), &p); err != nil || a.Status != 200 {
+		c.T.Fatalf("GET /kv?%s: got %+v, %v, want 200 with a page in JSON", query, a, err)
 	}
 	return p
 }

@@ -3,26 +3,13 @@ package engine
 import (
 	"cmp"
 	"fmt"
-	"net"
 
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/valyala/fasthttp"
 )
 
 // Security returns the certificates of the node, and the tokens of its clients.
 func (n *Node) Security() *access.Security { return n.security }
-
-// openSecurity reads the certificates and the tokens.
-func (n *Node) openSecurity() (err error) {
-	n.security, err = access.OpenSecurity(n.cfg.securitySettings(""), clock.Now, n.log)
-	if err != nil {
-		return err
-	}
-	n.tasks.Go(func() { n.security.Watch(n.ctx) })
-	return nil
-}
 
 // CheckSecurity reads the certificates and the tokens. It returns an error if a node could not use
 // them, and otherwise the warnings of the node's Status. httpListen is the address of the HTTP API.
@@ -63,18 +50,4 @@ func plaintextWarnings(s *access.Security) []string {
 	}
 	return []string{fmt.Sprintf("tls is both, which does not protect against attackers on the network. "+
 		"The number of plain connections to the HTTP API since the start is %d: change the clients that still use http://, and then set tls to on", plain)}
-}
-
-// onlyAdmins returns a handler that rejects clients without the right admin. Clients of the socket
-// in the data directory need no token, because only the owner of the directory can connect to it.
-func onlyAdmins(tokens *access.Tokens, next fasthttp.RequestHandler) fasthttp.RequestHandler {
-	return func(ctx *fasthttp.RequestCtx) {
-		if _, isSocket := ctx.LocalAddr().(*net.UnixAddr); !isSocket {
-			if p := tokens.CheckAdmin(ctx.Request.Header.Peek("Authorization")); p != nil {
-				p.Write(ctx)
-				return
-			}
-		}
-		next(ctx)
-	}
 }

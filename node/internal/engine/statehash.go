@@ -23,7 +23,7 @@ type hashCache struct {
 // A hash reads all data, and any client of the health port can ask for it. So StateHash uses at most
 // a twentieth of one processor, and returns its previous result in the pauses.
 func (n *Node) StateHash() (hash string, index uint64) {
-	if !n.hasRaft.Load() {
+	if n.Group.Term() == 0 {
 		return "", 0
 	}
 	last := &n.lastHash
@@ -31,7 +31,7 @@ func (n *Node) StateHash() (hash string, index uint64) {
 	defer last.mu.Unlock()
 	began := time.Now()
 	if began.After(last.next) {
-		v := n.fsm.View()
+		v := n.state.View()
 		sum := v.Hash()
 		last.hash = hex.EncodeToString(sum[:])
 		last.index = v.Index()

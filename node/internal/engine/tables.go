@@ -35,15 +35,15 @@ func (t Table) Advice() (consequence, remedy string) {
 		"Make the responses of routes shorter, or give the nodes more memory."
 }
 
-// tableFill returns the share of each table's room that is taken. Raft must be running.
+// tableFill returns the share of each table's room that is taken.
 func (n *Node) tableFill() map[Table]float64 {
-	fill := n.fsm.Fill()
+	fill := n.state.Fill()
 	return map[Table]float64{TableKeys: fill.Keys, TableSessions: fill.Sessions, TableResponses: fill.Responses}
 }
 
 // hasNearlyFullTable reports whether any table has reached NearlyFull.
 func (n *Node) hasNearlyFullTable() bool {
-	fill := n.fsm.Fill()
+	fill := n.state.Fill()
 	return max(fill.Keys, fill.Sessions, fill.Responses) >= NearlyFull
 }
 

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
+
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
@@ -14,22 +16,22 @@ import (
 // The log names a table that fills up. Its keys expire, although no client writes any more.
 func TestNearlyFullTable(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 1, timeouts10s, func(cfg *engine.Config) {
+	c := newCluster(t, 1, clustertest.Timeouts10s, func(cfg *engine.Config) {
 		cfg.MaxIdempotencyKeys = 4
 		cfg.IdempotencyWindow = 2 * time.Second
 	})
 	core, logs := observer.New(zap.InfoLevel)
-	c.log = zap.New(core)
-	c.start(0)
-	c.leader()
+	c.Log = zap.New(core)
+	c.Start(0)
+	c.Leader()
 	isLogged := func(message string) bool {
 		return logs.FilterMessage(message).FilterField(zap.String("table", "idempotency_keys")).Len() > 0
 	}
 	key := 0
 	harness.Until(t, "a refusal of a client without Authorization", func() bool {
 		key++
-		a := c.do("PUT", c.api(0, "/kv/a"), "v", fmt.Sprint("Idempotency-Key: ", key))
-		return a.code() == "client_share" && isLogged("a table is nearly full")
+		a := c.Do("PUT", c.API(0, "/kv/a"), "v", fmt.Sprint("Idempotency-Key: ", key))
+		return a.Code() == "client_share" && isLogged("a table is nearly full")
 	})
 	harness.Until(t, "room in the table", func() bool { return isLogged("a table has room again") })
 }

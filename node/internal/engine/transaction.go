@@ -9,8 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/consensus/forward"
-	"github.com/dengine/dengine/node/internal/consensus/replica"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/txn"
@@ -28,20 +27,20 @@ const retryPause = 10 * time.Millisecond
 // machine reports a conflict, and Update runs f again.
 func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*txn.Tx) error) (result Result, _ error) {
 	if err := cmp.Or(input.CheckContext(ctx), id.validate()); err != nil {
-		return Result{}, replica.NotApplied(err)
+		return Result{}, consensus.NotApplied(err)
 	}
 	if id.Sequence != 0 { // not forwarded: see Do
-		if err := n.checkLeader(); err != nil {
-			return Result{}, replica.NotApplied(err)
+		if err := n.Group.Check(consensus.Leading); err != nil {
+			return Result{}, consensus.NotApplied(err)
 		}
 	}
-	u := update{node: n, f: f, command: kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}}
+	u := update{node: n, f: f, lock: n.Group.NewKeyLock()}
+	u.command = kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}
 	id.addTo(&u.command, request)
 	faultDropIdentity(&u.command)
 	var conflicts Conflicts
 	defer func() { result.Conflicts = conflicts }()
 	var deadline time.Time // for conflicts; it starts with the first one
-	var contender forward.Contender
 	for {
 		attemptBegan := time.Now()
 		res, err := u.attempt(ctx)
@@ -51,7 +50,7 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		case errors.Is(err, ErrNotYet):
 			deadline = time.Time{}
 			if err := n.awaitNextRun(ctx, u.command.Txn.Checks, err); err != nil {
-				return Result{}, replica.NotApplied(err)
+				return Result{}, consensus.NotApplied(err)
 			}
 			continue
 		case err != nil:
@@ -59,17 +58,15 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 		case res.Status != kv.StatusConflict:
 			return n.resultOf(&res)
 		}
-		// Transactions that conflict over a key queue at the leader and take turns, so that they do
-		// not conflict again. After a conflict, Rev is the position of the check that has failed.
-		keys := forward.TurnKeys(u.command.Txn, int(res.Rev))
-		conflicts = Conflicts{Count: conflicts.Count + 1, lastKey: keys[0]}
+		// Transactions that conflict over a key queue at the leader, so that they do not conflict again.
+		conflicts.Count++
+		conflicts.lastKey = u.lock.NoteConflict(u.command.Txn, &res, time.Since(attemptBegan))
 		deadline = cmp.Or(deadline, time.Now().Add(n.cfg.WriteTimeout))
 		left := time.Until(deadline)
 		if left <= 0 {
-			return Result{}, replica.NotApplied(fmt.Errorf("%w for %v", ErrContended, n.cfg.WriteTimeout))
+			return Result{}, consensus.NotApplied(fmt.Errorf("%w for %v", ErrContended, n.cfg.WriteTimeout))
 		}
-		contender.NoteConflict(u.command.Txn, time.Since(attemptBegan))
-		u.ticket = n.forwarder.AwaitTurn(ctx, keys, &contender, left)
+		u.lock.Acquire(ctx, left)
 	}
 }
 
@@ -92,7 +89,7 @@ type update struct {
 	node    *Node
 	f       func(*txn.Tx) error
 	command kv.Command
-	ticket  forward.Ticket // proves to the leader that it is the next attempt's turn; 0 before a conflict
+	lock    consensus.KeyLock // held only after a conflict
 
 	// unconfirmedTerm is the term in which this node must still lead, for the state of the attempt to
 	// be linearizable. It is 0 if no proof is necessary.
@@ -108,34 +105,24 @@ var errDeposed = errors.New("the leader has changed during the transaction")
 // checks all reads anyway. That saves a round trip. Every other result needs confirmState.
 func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	n := u.node
-	defer func() {
-		if u.ticket != 0 {
-			n.forwarder.EndTurn(u.ticket)
-			u.ticket = 0
-		}
-	}()
-	u.unconfirmedTerm = 0
-	if n.checkLeader() == nil && ctx.Err() == nil {
-		u.unconfirmedTerm = n.reads.AwaitOwnCommits(ctx)
-	}
+	defer u.lock.Release()
+	u.unconfirmedTerm = n.Group.AwaitOwnCommits(ctx)
 	if u.unconfirmedTerm == 0 {
 		if err := n.awaitLinearizable(ctx); err != nil {
-			return kv.Result{}, replica.NotApplied(err)
+			return kv.Result{}, consensus.NotApplied(err)
 		}
 	}
 	// Take the state before looking for a stored result. In the other order, a retry of the request
 	// could commit in between, and f would see its effects.
-	state := n.fsm.Items()
+	state := n.state.Items()
 	if u.hasIdentity() {
-		if res, found := n.fsm.StoredResult(&u.command.ID, u.command.Txn.Checksum); found {
+		if res, found := n.state.StoredResult(&u.command.ID, u.command.Txn.Checksum); found {
 			return res, u.confirmState(ctx) // the key may have expired, and have another result now
 		}
 	}
 	needsCommit, err := u.run(ctx, state)
 	if needsCommit {
-		ticket := u.ticket
-		u.ticket = 0 // the proposal ends the turn
-		return n.commitViaLeader(ctx, &u.command, ticket)
+		return n.Group.Commit(ctx, &u.command, &u.lock)
 	}
 	if err := u.confirmState(ctx); err != nil {
 		return kv.Result{}, err
@@ -152,9 +139,9 @@ func (u *update) confirmState(ctx context.Context) error {
 	}
 	u.unconfirmedTerm = 0
 	if err := u.node.awaitLinearizable(ctx); err != nil {
-		return replica.NotApplied(err)
+		return consensus.NotApplied(err)
 	}
-	if u.node.raft.CurrentTerm() != term {
+	if u.node.Group.Term() != term {
 		return errDeposed
 	}
 	return nil
@@ -175,9 +162,9 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 		}
 	}()
 	if n.cfg.RepeatUpdates {
-		_ = u.f(txn.New(state, n.Cluster(), n.cfg.MaxValueBytes))
+		_ = u.f(txn.New(state, n.Group.Cluster(), n.cfg.MaxValueBytes))
 	}
-	tx := txn.New(state, n.Cluster(), n.cfg.MaxValueBytes)
+	tx := txn.New(state, n.Group.Cluster(), n.cfg.MaxValueBytes)
 	err = u.f(tx)
 	hasReturned = true
 	if err != nil && !errors.Is(err, ErrNotYet) {
@@ -189,7 +176,7 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	t.Changes = tx.Changes()
 	t.Response = tx.Response
 	if invalid := cmp.Or(tx.Err(), context.Cause(ctx)); invalid != nil {
-		return false, replica.NotApplied(invalid)
+		return false, consensus.NotApplied(invalid)
 	}
 	// With an identity, even a transaction without writes enters the log. Otherwise, a retry could
 	// answer "no funds" while the original request is still on its way, and commits later.
@@ -198,7 +185,7 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 		return false, err
 	}
 	if err := txn.Check(t, n.cfg.MaxValueBytes); err != nil {
-		return false, replica.NotApplied(err)
+		return false, consensus.NotApplied(err)
 	}
 	if tx.WasBehind() { // no check of the commit covers that
 		err = u.confirmState(ctx)
@@ -212,8 +199,8 @@ func (n *Node) awaitLinearizable(ctx context.Context) error {
 	began := time.Now()
 	for {
 		err := n.awaitState(ctx, ReadOptions{Level: Linearizable})
-		if err != nil && n.ctx.Err() != nil {
-			return ErrClosed
+		if err != nil && n.Context().Err() != nil {
+			return consensus.ErrClosed
 		}
 		canRetry := isTransient(err) && time.Since(began) <= n.cfg.WriteTimeout
 		if !canRetry || !clock.Sleep(ctx, retryPause) {
@@ -224,15 +211,15 @@ func (n *Node) awaitLinearizable(ctx context.Context) error {
 
 // isTransient reports whether an error of a read may go away with the next leader.
 func isTransient(err error) bool {
-	return errors.Is(err, ErrNoLeader) || errors.Is(err, ErrLeaderUnreachable) ||
-		errors.Is(err, ErrBehind) || errors.Is(err, ErrStarting)
+	return errors.Is(err, consensus.ErrNoLeader) || errors.Is(err, consensus.ErrLeaderUnreachable) ||
+		errors.Is(err, consensus.ErrBehind) || errors.Is(err, consensus.ErrStarting)
 }
 
 // View runs f on a state that is new enough for o, and returns what f has read. An error is that of
 // f, or wraps ErrNotApplied.
 func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (*txn.Tx, error) {
 	if err := n.awaitState(ctx, o); err != nil {
-		return nil, replica.NotApplied(err)
+		return nil, consensus.NotApplied(err)
 	}
 	return n.view(f)
 }
@@ -240,11 +227,8 @@ func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (
 // ViewLocal runs f on the present state of this node, once the node has caught up, and as long as it
 // is in service. Unlike View, it ignores Config.WeakerReads, and also works after Close.
 func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
-	if err := n.role.OutOfService(); err != nil {
-		return replica.NotApplied(err)
-	}
-	if !n.hasCaughtUp() {
-		return replica.NotApplied(n.startingError())
+	if err := n.Group.Check(consensus.CaughtUp); err != nil {
+		return consensus.NotApplied(err)
 	}
 	_, err := n.view(f)
 	return err
@@ -252,11 +236,11 @@ func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 
 // view runs f in a read-only transaction on the present state.
 func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
-	tx := txn.NewReadOnly(n.fsm.Items(), n.Cluster())
+	tx := txn.NewReadOnly(n.state.Items(), n.Group.Cluster())
 	err := f(tx)
 	hasEnded := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still use tx
 	if hasEnded && tx.Err() != nil {
-		err = replica.NotApplied(tx.Err())
+		err = consensus.NotApplied(tx.Err())
 	}
 	return tx, err
 }
@@ -273,7 +257,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 			continue
 		}
 		if err != nil {
-			return replica.NotApplied(cmp.Or(context.Cause(ctx), err))
+			return consensus.NotApplied(cmp.Or(context.Cause(ctx), err))
 		}
 		tx, err := n.view(f)
 		shouldWait := errors.Is(err, ErrNotYet) || (err == nil && !isOnce)
@@ -281,7 +265,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 			return err
 		}
 		if err := n.awaitNextRun(ctx, tx.Checks(), err); err != nil {
-			return replica.NotApplied(err)
+			return consensus.NotApplied(err)
 		}
 	}
 }
@@ -316,22 +300,22 @@ func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, result error
 // may then never change again.
 func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) error {
 	for {
-		roleChanged := n.Changed(n.Report().Epoch)
-		if err := n.role.OutOfService(); err != nil {
+		roleChanged := n.Group.Changed(n.Group.Report().Epoch)
+		if err := n.Group.Check(consensus.InService); err != nil {
 			return err
 		}
-		if err := n.AwaitChange(ctx, checks, roleChanged); !errors.Is(err, ErrInterrupted) {
+		if err := n.AwaitChange(ctx, checks, roleChanged); !errors.Is(err, consensus.ErrInterrupted) {
 			return err
 		}
 	}
 }
 
 // AwaitChange blocks until one of the checks no longer holds on this node. The error is the cause
-// of ctx, ErrClosed, or ErrInterrupted if interrupt is closed. Raft must be running.
+// of ctx, ErrClosed, or ErrInterrupted if interrupt is closed.
 func (n *Node) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stop := context.AfterFunc(n.ctx, func() { cancel(ErrClosed) })
+	stop := context.AfterFunc(n.Context(), func() { cancel(consensus.ErrClosed) })
 	defer stop()
-	return n.fsm.AwaitChange(ctx, checks, interrupt)
+	return n.state.AwaitChange(ctx, checks, interrupt)
 }

@@ -16,7 +16,7 @@ const argSince = "since"
 func (a *api) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range, opts engine.ReadOptions) response {
 	prefix := string(scan.Prefix)
 	parse := func() (kv.Position, error) {
-		return kv.ParsePosition(string(r.query.value(argSince)), a.node.Cluster(), prefix)
+		return kv.ParsePosition(string(r.query.value(argSince)), a.node.Group.Cluster(), prefix)
 	}
 	// Only a node that serves reads may refuse a position. A node that starts may not know its cluster yet.
 	if since, err := parse(); err == nil {
@@ -31,7 +31,7 @@ func (a *api) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 		if err != nil {
 			return a.fail(err, false), kv.Check{}, false
 		}
-		fields := fmt.Appendf(nil, `,"since":%q,"more":%t`, changes.Since.Text(a.node.Cluster(), prefix), changes.More)
+		fields := fmt.Appendf(nil, `,"since":%q,"more":%t`, changes.Since.Text(a.node.Group.Cluster(), prefix), changes.More)
 		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
 		isUnchanged := len(changes.Items) == 0 && !since.IsPartial()
 		return a.pageResponse(x, &changes.Page, true, fields), seen, isUnchanged

@@ -84,14 +84,14 @@ func TestRefusedPositions(t *testing.T) {
 	later.Advance(1<<40, 1)
 	future, _ := later.Items().Changes("p/", kv.Position{}, nil)
 	for query, want := range map[string]string{
-		"prefix=p/&since=nonsense":                               "410 too_old",
-		"prefix=p/&wait=25s&since=" + since[1:]:                  "410 too_old",
-		"prefix=q/&since=" + since:                               "410 too_old",
-		"prefix=p/&since=" + future.Text("other", "p/"):          "410 too_old",
-		"prefix=p/&since=" + future.Text(c.Node.Cluster(), "p/"): "503 behind",
-		"prefix=p/&since=&start=p/a":                             "400 bad_request",
-		"prefix=p/&since=&cursor=":                               "400 bad_request",
-		"prefix=p/&since=&limit=1001":                            "400 bad_request",
+		"prefix=p/&since=nonsense":                                     "410 too_old",
+		"prefix=p/&wait=25s&since=" + since[1:]:                        "410 too_old",
+		"prefix=q/&since=" + since:                                     "410 too_old",
+		"prefix=p/&since=" + future.Text("other", "p/"):                "410 too_old",
+		"prefix=p/&since=" + future.Text(c.Node.Group.Cluster(), "p/"): "503 behind",
+		"prefix=p/&since=&start=p/a":                                   "400 bad_request",
+		"prefix=p/&since=&cursor=":                                     "400 bad_request",
+		"prefix=p/&since=&limit=1001":                                  "400 bad_request",
 	} {
 		a := c.do("GET", "/kv?"+query, "")
 		var problem struct{ Error string }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -40,7 +41,7 @@ var nodeErrors = []nodeError{
 		"this number was used for another write: use a new number for each write, and the same number only for a retry"},
 	{engine.ErrIdentitiesFull, unavailable, protocol.CodeIdentitiesFull,
 		"the table of identities is full: try again when some have expired"},
-	{engine.ErrKeyShare, unavailable, "client_share",
+	{consensus.ErrKeyShare, unavailable, "client_share",
 		"the remaining room for idempotency keys is for other clients: try again when some have expired"},
 	{engine.ErrKeyReused, http.StatusUnprocessableEntity, "idempotency_key_reused",
 		"an earlier request had this Idempotency-Key, and differs from this one; " +
@@ -53,28 +54,28 @@ var nodeErrors = []nodeError{
 		"this node's state may be older than max_staleness: try another node, or a longer one"},
 	{engine.ErrWeakerRead, http.StatusForbidden, "consistency_forbidden",
 		"leave consistency out, or ask for a stronger one"},
-	{engine.ErrUnknown, http.StatusGatewayTimeout, protocol.CodeOutcomeUnknown,
+	{consensus.ErrUnknown, http.StatusGatewayTimeout, protocol.CodeOutcomeUnknown,
 		"the write may or may not have happened: read the key before writing again"},
-	{engine.ErrOutOfService, unavailable, protocol.CodeOutOfService,
+	{consensus.ErrOutOfService, unavailable, protocol.CodeOutOfService,
 		"this node no longer serves requests: use another node"},
-	{engine.ErrLeaderUnreachable, unavailable, protocol.CodeLeaderUnreachable,
+	{consensus.ErrLeaderUnreachable, unavailable, protocol.CodeLeaderUnreachable,
 		"this node cannot connect to the leader: use another node"},
-	{engine.ErrNotLeader, unavailable, protocol.CodeNotLeader,
+	{consensus.ErrNotLeader, unavailable, protocol.CodeNotLeader,
 		"send writes to the leader"},
-	{engine.ErrNoLeader, unavailable, protocol.CodeNoLeader,
+	{consensus.ErrNoLeader, unavailable, protocol.CodeNoLeader,
 		"no leader is known at the moment: try again shortly"},
-	{engine.ErrNoRoom, unavailable, "no_room",
+	{consensus.ErrNoRoom, unavailable, "no_room",
 		"the leader's disk is nearly full, and has room again once a snapshot is written: try again shortly"},
-	{engine.ErrOverloaded, unavailable, protocol.CodeOverloaded,
+	{consensus.ErrOverloaded, unavailable, protocol.CodeOverloaded,
 		"too many writes are waiting: slow down and try again"},
 	{errNoMemory, unavailable, protocol.CodeOverloaded,
 		"this client has used its share of the memory for long responses and request bodies, " +
 			"or all of it is in use: read fewer keys, or try again later"},
-	{engine.ErrClosed, unavailable, protocol.CodeShuttingDown,
+	{consensus.ErrClosed, unavailable, protocol.CodeShuttingDown,
 		"this node is shutting down: use another one"},
-	{engine.ErrStarting, unavailable, protocol.CodeStarting,
+	{consensus.ErrStarting, unavailable, protocol.CodeStarting,
 		"this node does not serve yet: try again shortly, or another node"},
-	{engine.ErrBehind, unavailable, "behind",
+	{consensus.ErrBehind, unavailable, "behind",
 		"this node has not caught up to the wanted index: try again, or another node"},
 	{context.Canceled, unavailable, "timeout",
 		"the request was not executed in time, and will not be executed later: try again"},
@@ -111,10 +112,10 @@ func (a *api) fail(err error, isWrite bool) response {
 		protocol.Problem
 		Leader healthcheck.Leader `json:"leader,omitzero"`
 	}
-	if known.err == engine.ErrNotLeader {
-		body.Leader = a.node.Report().Leader
+	if known.err == consensus.ErrNotLeader {
+		body.Leader = a.node.Group.Report().Leader
 		if body.Leader.ID == "" || body.Leader.ID == a.id { // the leader has just changed
-			return a.fail(fmt.Errorf("%w: %w", engine.ErrNotApplied, engine.ErrNoLeader), isWrite)
+			return a.fail(fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.ErrNoLeader), isWrite)
 		}
 	}
 	body.Code = known.code
@@ -126,12 +127,12 @@ func (a *api) fail(err error, isWrite bool) response {
 		body:      mustJSON(json.Marshal(body)),
 	}
 	// A write may be in the log, and be committed later, unless the engine has ruled that out.
-	if isWrite && !errors.Is(err, engine.ErrNotApplied) {
+	if isWrite && !errors.Is(err, consensus.ErrNotApplied) {
 		resp.outcome = protocol.OutcomeUnknown
 	}
-	needsOtherNode := errors.Is(err, engine.ErrOutOfService) ||
-		errors.Is(err, engine.ErrNotLeader) ||
-		errors.Is(err, engine.ErrClosed)
+	needsOtherNode := errors.Is(err, consensus.ErrOutOfService) ||
+		errors.Is(err, consensus.ErrNotLeader) ||
+		errors.Is(err, consensus.ErrClosed)
 	resp.canRetry = resp.status == unavailable && !needsOtherNode
 	return resp
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -15,8 +16,8 @@ func TestCodesOfFailedReads(t *testing.T) {
 	t.Parallel()
 	a := &api{node: alone(t).Node}
 	for code, cause := range map[string]error{
-		"leader_unreachable": engine.ErrLeaderUnreachable,
-		"no_leader":          engine.ErrNoLeader,
+		"leader_unreachable": consensus.ErrLeaderUnreachable,
+		"no_leader":          consensus.ErrNoLeader,
 		"too_stale":          engine.ErrTooStale,
 	} {
 		resp := a.fail(fmt.Errorf("%w: the details", cause), false)

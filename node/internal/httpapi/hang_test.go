@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/txn"
@@ -50,7 +51,7 @@ func startHanging(t *testing.T) *hanging {
 	}
 	cfg, ports := engine.DefaultConfig(), DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
-	cfg.InitialCluster = []engine.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen = "127.0.0.1:0", ""
 	ports.Setup = func(s *Server) {
 		s.api.txTimeout = time.Second

@@ -10,7 +10,7 @@ import (
 
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"go.uber.org/zap"
 )
 
@@ -38,7 +38,7 @@ var (
 	errMiddlewareDeadline = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
 		"the middleware of this route has ended the request, and nothing was written")
 	errResponseDropped = fmt.Errorf("%w: the middleware of this route has not passed the handler's response on",
-		engine.ErrUnknown)
+		consensus.ErrUnknown)
 )
 
 // chain is the way of one call through the middleware of its route. Middleware may call its next
@@ -94,7 +94,7 @@ func (c *call) serveMiddleware() response {
 		return result // balancers must be able to read the node's refusal
 	case hasResult && !hasWaited && !c.isRead:
 		return a.fail(errResponseDropped, true) // a balancer's retry gets the kept response
-	case !hasResult && a.node.IsStopping():
+	case !hasResult && a.node.Group.IsStopping():
 		return a.fail(errShuttingDown, true) // the middleware may have failed only because of the stop
 	case err != nil:
 		return a.fail(err, !c.isRead)

@@ -9,6 +9,7 @@ import (
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/internal/mux"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -97,7 +98,7 @@ func (b *batch) serve(stream uint32) {
 		if err == nil {
 			return // executeWrites responds
 		}
-		if errors.Is(err, engine.ErrHeld) {
+		if errors.Is(err, consensus.ErrHeld) {
 			resp = sendAlone
 			break
 		}
@@ -120,7 +121,7 @@ var sendAlone = response{status: protocol.StatusSendAlone}
 // add adds a write to those that are executed together.
 func (b *batch) add(stream uint32, w engine.Write) error {
 	err := b.writes.Add(w)
-	if errors.Is(err, engine.ErrBatchFull) {
+	if errors.Is(err, consensus.ErrBatchFull) {
 		b.executeWrites()
 		err = b.writes.Add(w)
 	}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -20,7 +21,7 @@ func TestOpenWithAPortInUse(t *testing.T) {
 	defer taken.Close()
 	cfg, ports := engine.DefaultConfig(), DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", filepath.Join(t.TempDir(), "n1"), "127.0.0.1:0"
-	cfg.InitialCluster = []engine.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen = taken.Addr().String(), harness.FreePorts(t, 1)[0]
 	if _, err := Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), "open the HTTP port") {
 		t.Fatalf("Open with a port in use: got %v, want an error about the HTTP port", err)
@@ -41,7 +42,7 @@ func TestForeignHost(t *testing.T) {
 	t.Parallel()
 	cfg, ports := engine.DefaultConfig(), DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
-	cfg.InitialCluster = []engine.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen, ports.Hosts = "127.0.0.1:0", "127.0.0.1:0", []string{"n1.test"}
 	s, err := Open(cfg, ports, nil)
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/connlimit"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
@@ -139,7 +140,7 @@ func TestOpenPorts(t *testing.T) {
 	} {
 		core, logs := observer.New(zap.WarnLevel)
 		cfg := engine.DefaultConfig()
-		cfg.ID, cfg.DataDir, cfg.InitialCluster = "n1", t.TempDir(), []engine.Member{{ID: "n1", Raft: "127.0.0.1:1"}}
+		cfg.ID, cfg.DataDir, cfg.InitialCluster = "n1", t.TempDir(), []consensus.Member{{ID: "n1", Raft: "127.0.0.1:1"}}
 		cfg.RaftListen, cfg.AdminListen, cfg.Insecure = c.raft, c.admin, c.insecure
 		s, err := Open(cfg, Config{Listen: c.api, HealthListen: c.health, Connections: 1, Hosts: []string{"n1.example"}}, zap.New(core))
 		if err != nil {

@@ -12,7 +12,7 @@ var roleRoutes = []route{{http.MethodGet, classOther, false, (*api).serveRole, n
 // serveRole returns the node's report. A balancer that only knows the address of the API learns the
 // health port from it.
 func (a *api) serveRole(*httpserver.Exchange, *request) response {
-	return a.succeed(indentedJSON(a.node.Report()))
+	return a.succeed(indentedJSON(a.node.Group.Report()))
 }
 
 var probeRoutes = []route{{http.MethodGet, classOther, false, (*api).serveProbe, nil, nil}}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/txn"
 	"github.com/prometheus/client_golang/prometheus"
@@ -56,7 +57,7 @@ var errStuck = protocol.NewProblem(http.StatusInternalServerError, "handler_fail
 		"correct the program, and restart the node")
 
 // errShuttingDown makes a balancer send the request to another node.
-var errShuttingDown = fmt.Errorf("%w: %w", engine.ErrNotApplied, engine.ErrClosed)
+var errShuttingDown = fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.ErrClosed)
 
 // call is one request to a txRoute.
 type call struct {

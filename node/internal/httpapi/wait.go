@@ -11,6 +11,7 @@ import (
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -74,7 +75,7 @@ func (a *api) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 	}
 	return a.suspend(x, func(ctx context.Context) {
 		w.err = a.awaitChange(ctx, w, seen)
-		if errors.Is(w.err, engine.ErrInterrupted) {
+		if errors.Is(w.err, consensus.ErrInterrupted) {
 			a.awaitReadIndex(ctx, w)
 		}
 	})
@@ -100,17 +101,17 @@ func (a *api) suspend(x *httpserver.Exchange, wait func(context.Context)) respon
 func (a *api) awaitReadIndex(ctx context.Context, w *waitingRead) {
 	w.isLast = !time.Now().Before(w.deadline)
 	// The channel comes first, so that a change of leaders during the confirmation is not missed.
-	w.roleChanged = a.node.Changed(a.node.Report().Epoch)
+	w.roleChanged = a.node.Group.Changed(a.node.Group.Report().Epoch)
 	w.state, w.err = a.node.Reader(ctx, w.options)
 }
 
 // awaitChange returns nil when the range has changed, or the token has lost its right. It returns
-// engine.ErrInterrupted if the state must be confirmed.
+// consensus.ErrInterrupted if the state must be confirmed.
 func (a *api) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) error {
 	for {
 		remaining := time.Until(w.deadline)
 		if remaining <= 0 {
-			return engine.ErrInterrupted
+			return consensus.ErrInterrupted
 		}
 		if a.security.Tokens != nil {
 			remaining = min(remaining, rightsCheckInterval)

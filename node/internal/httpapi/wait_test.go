@@ -109,7 +109,7 @@ func TestEndOfAWait(t *testing.T) {
 	gone.Close()
 	c.awaitWaits(0)
 	stopped := c.begin("/kv/none?wait=25s")
-	c.Node.Drain()
+	c.Node.Group.Drain()
 	if a := <-stopped; a.Status != 503 {
 		t.Errorf("at a node that stops: got %+v, want 503", a)
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -101,26 +102,25 @@ func run(t *testing.T, name string, s setup, scenario func(*cluster)) {
 func newCluster(t *testing.T, s setup, dir string) *cluster {
 	c := &cluster{network: newNetwork(s.seed), t: t, random: rand.New(rand.NewPCG(s.seed, 2))}
 	founders := cmp.Or(s.nodes, 3)
-	var members []engine.Member
+	var members []consensus.Member
 	var certified []certs.Host
 	for i := range founders + 1 {
-		members = append(members, engine.Member{ID: name(i), Raft: addressOf(i, raftPort), HTTP: addressOf(i, 8081)})
+		members = append(members, consensus.Member{ID: name(i), Raft: addressOf(i, raftPort), HTTP: addressOf(i, 8081)})
 		certified = append(certified, certs.Host{Kind: certs.Node, Name: name(i)})
 	}
 	if s.tls {
 		_, err := certs.Issue(filepath.Join(dir, "certs"), time.Now(), false, certified...)
 		c.check(err)
 	}
-	stores := engine.LogStores()
+	stores := consensus.LogStores()
 	for i := range members {
 		cfg := engine.DefaultConfig()
 		cfg.ID = name(i)
 		cfg.DataDir = filepath.Join(dir, cfg.ID)
 		cfg.InitialCluster = members[:founders]
 		cfg.FutureMembers = members[founders:]
-		cfg.LogStore = engine.LogStore(stores[s.seed%uint64(len(stores))])
+		cfg.LogStore = consensus.LogStore(stores[s.seed%uint64(len(stores))])
 		cfg.Insecure = true
-		cfg.NoAdminPorts = true
 		if s.tls {
 			cfg.Certs = filepath.Join(dir, "certs", cfg.ID)
 		}
@@ -231,7 +231,7 @@ func (c *cluster) start(hosts ...int) {
 		c.check(err)
 		started.Go(func() {
 			if err := n.Start(); err != nil {
-				n.Fail(err)
+				n.Group.Fail(err)
 			}
 			c.hosts[i].node.Store(n)
 		})
@@ -260,7 +260,7 @@ func (c *cluster) end(i int, hostDies bool) {
 		return
 	}
 	h.process.end(hostDies)
-	n.Fail(errKilled)
+	n.Group.Fail(errKilled)
 	h.closing.Go(func() { _ = n.Close() })
 }
 
@@ -296,7 +296,7 @@ func (c *cluster) leader() int {
 	leader := -1
 	var term uint64
 	for _, i := range c.running() {
-		if r := c.node(i).Report(); r.Role == healthcheck.RoleLeader && r.Term > term {
+		if r := c.node(i).Group.Report(); r.Role == healthcheck.RoleLeader && r.Term > term {
 			leader = i
 			term = r.Term
 		}
@@ -310,7 +310,7 @@ func (c *cluster) followers() []int { return without(c.running(), c.leader()) }
 // term returns the highest term of the running nodes.
 func (c *cluster) term() (term uint64) {
 	for _, i := range c.running() {
-		term = max(term, c.node(i).Report().Term)
+		term = max(term, c.node(i).Group.Report().Term)
 	}
 	return term
 }
@@ -345,7 +345,7 @@ func (c *cluster) awaitReady(limit time.Duration, hosts ...int) {
 	c.t.Helper()
 	for _, i := range hosts {
 		c.await(limit, name(i)+" to be a voter that is ready", func() bool {
-			r := c.node(i).Report()
+			r := c.node(i).Group.Report()
 			return r.Ready && r.Role != healthcheck.RoleLearner
 		})
 	}

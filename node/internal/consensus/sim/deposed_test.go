@@ -20,7 +20,7 @@ func (c *cluster) depose(old int) (next int) {
 	c.t.Helper()
 	c.feignCrash(old)
 	c.mustWrite(afterCrash, "without the old leader")
-	if !c.node(old).Report().Primary {
+	if !c.node(old).Group.Report().Primary {
 		c.t.Fatal("the old leader knows that it was deposed")
 	}
 	return c.leader()

@@ -11,11 +11,10 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/durable"
-	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/recovery"
 	"github.com/dengine/dengine/node/internal/disk/backup"
-	"github.com/dengine/dengine/node/internal/disk/datadir"
-	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/recovery"
 )
 
 // A member that has missed a start of n3 meets an older copy of n3's directory, while no other member
@@ -75,7 +74,7 @@ func (c *cluster) restoreOnTrial(host int, saved []byte) {
 	c.empty(host)
 	cfg := &c.hosts[host].config
 	cfg.ID = "trial"
-	cfg.InitialCluster = []engine.Member{{ID: cfg.ID, Raft: addressOf(host, raftPort)}}
+	cfg.InitialCluster = []consensus.Member{{ID: cfg.ID, Raft: addressOf(host, raftPort)}}
 	cfg.FutureMembers = nil
 	_, err := recovery.Restore(c.configOf(host), bytes.NewReader(saved), nil)
 	c.check(err)
@@ -84,17 +83,14 @@ func (c *cluster) restoreOnTrial(host int, saved []byte) {
 
 // backup returns a backup of a node.
 func (c *cluster) backup(host int) []byte {
-	view, err := c.node(host).BackupState(context.Background())
+	b, err := c.node(host).Group.Backup(context.Background())
 	c.check(err)
-	var own datadir.Identity
-	dir := c.hosts[host].config.DataDir
-	c.check(datadir.ReadJSON(dir, filepath.Join(dir, "node.json"), &own))
 	var saved bytes.Buffer
-	c.check(backup.Write(context.Background(), &saved, own.Lineage(), view))
+	c.check(backup.Write(context.Background(), &saved, b.Lineage, b.State))
 	return saved.Bytes()
 }
 
-func (c *cluster) isFenced(host int) bool { return c.node(host).Report().SucceededBy != "" }
+func (c *cluster) isFenced(host int) bool { return c.node(host).Group.Report().SucceededBy != "" }
 
 func (c *cluster) awaitFence(hosts ...int) {
 	c.t.Helper()
@@ -122,7 +118,7 @@ func TestFenceOutlastsARestart(t *testing.T) {
 		c.kill(0, 1, 2)
 		c.start(1, 2)
 		c.mustNotWrite("by the old members")
-		if reason := c.node(1).Report().Reason; strings.Contains(reason, "backup") {
+		if reason := c.node(1).Group.Report().Reason; strings.Contains(reason, "backup") {
 			c.t.Errorf("a node without later entries advises a backup: %s", reason)
 		}
 	})
@@ -138,7 +134,7 @@ func TestFenceIsPassedOn(t *testing.T) {
 		c.separate(0, 2, 3, 4)
 		c.start(1, 2, 3, 4)
 		c.mustWrite(slowLimit, "before any old member knows of the recovery")
-		c.check(c.node(1).TransferLeadership(context.Background(), "n2"))
+		c.check(c.node(1).Group.TransferLeadership(context.Background(), "n2"))
 		time.Sleep(time.Second)
 		c.start(0)
 		c.awaitFence(1)
@@ -165,7 +161,7 @@ func TestFencedNodeGivesABackup(t *testing.T) {
 		c.start(0)
 		c.awaitFence(1, 2)
 		for _, when := range []string{"before a restart", "after a restart"} {
-			if reason := c.node(1).Report().Reason; !strings.Contains(reason, "may have acknowledged writes") {
+			if reason := c.node(1).Group.Report().Reason; !strings.Contains(reason, "may have acknowledged writes") {
 				c.t.Errorf("%s: the reason does not mention later writes: %s", when, reason)
 			}
 			state, _, err := backup.ReadState(bytes.NewReader(c.backup(1)))
@@ -189,7 +185,7 @@ func TestFenceCanBeLifted(t *testing.T) {
 		c.restoreOnTrial(2, saved)
 		c.awaitFence(0, 1)
 		const file = "succeeded.json"
-		if reason := c.node(0).Report().Reason; !strings.Contains(reason, "delete "+file) {
+		if reason := c.node(0).Group.Report().Reason; !strings.Contains(reason, "delete "+file) {
 			c.t.Errorf("the reason does not say how to lift the fence: %s", reason)
 		}
 		c.kill(0, 1, 2)
@@ -208,11 +204,11 @@ func TestRemovedNodesFenceNoMember(t *testing.T) {
 		saved := c.backup(0)
 		c.kill(2, 4)
 		c.mustWrite(slowLimit, "without two nodes")
-		c.check(c.node(0).TransferLeadership(context.Background(), "n1"))
+		c.check(c.node(0).Group.TransferLeadership(context.Background(), "n1"))
 		stale := c.hosts[3].config.DataDir + ".copy" // n4 without the entries about the removals
 		c.check(os.CopyFS(stale, os.DirFS(c.hosts[3].config.DataDir)))
-		c.check(c.node(0).RemoveMember(context.Background(), "n5"))
-		c.check(c.node(0).RemoveMember(context.Background(), "n4"))
+		c.check(c.node(0).Group.RemoveMember(context.Background(), "n5"))
+		c.check(c.node(0).Group.RemoveMember(context.Background(), "n4"))
 		c.mustWrite(time.Second, "after the removals")
 		c.kill(3)
 		c.swapDir(3, stale)
@@ -226,7 +222,7 @@ func TestRemovedNodesFenceNoMember(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		for _, i := range []int{0, 1, 2} {
 			if c.isFenced(i) {
-				c.t.Errorf("%s is fenced: %s", name(i), c.node(i).Report().Reason)
+				c.t.Errorf("%s is fenced: %s", name(i), c.node(i).Group.Report().Reason)
 			}
 		}
 	})
@@ -240,16 +236,16 @@ func TestMisledMemberFencesNoOther(t *testing.T) {
 		saved := c.backup(0)
 		c.kill(2, 4)
 		c.mustWrite(slowLimit, "without two nodes")
-		c.check(c.node(0).RemoveMember(context.Background(), "n5"))
+		c.check(c.node(0).Group.RemoveMember(context.Background(), "n5"))
 		c.restoreOnTrial(4, saved)
 		c.separate(2, 0, 1, 3)
 		c.start(2)
 		c.awaitFence(2)
-		term := c.node(0).Report().Term
+		term := c.node(0).Group.Report().Term
 		c.heal()
 		time.Sleep(5 * time.Second)
 		for _, i := range []int{0, 1, 3} {
-			if r := c.node(i).Report(); !r.Ready || r.Term != term {
+			if r := c.node(i).Group.Report(); !r.Ready || r.Term != term {
 				c.t.Errorf("%s is in term %d, want it ready in term %d: %s", name(i), r.Term, term, r.Reason)
 			}
 		}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -38,13 +39,13 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		c.hosts[old].isHung.Store(true)
 		results := c.writeMany(old)
 		c.mustWrite(diskTimeout+heartbeatTimeout+afterReturn, "after the leader's disk began to hang")
-		if r := n.Report(); r.Primary || r.Ready || !strings.Contains(r.Reason, "the disk does not answer") {
+		if r := n.Group.Report(); r.Primary || r.Ready || !strings.Contains(r.Reason, "the disk does not answer") {
 			c.t.Errorf("the hung node reports %+v, want its disk as the reason why it is not ready", r)
 		}
 		if disk := n.Status().Disk; !disk.Stuck || disk.StuckFor == "" {
 			c.t.Errorf("the hung disk has the status %+v, want stuck, with a duration", disk)
 		}
-		if err := writeAsLeader(n, engine.Write{Key: []byte("a")}); !errors.Is(err, engine.ErrNotApplied) {
+		if err := writeAsLeader(n, engine.Write{Key: []byte("a")}); !errors.Is(err, consensus.ErrNotApplied) {
 			c.t.Errorf("a write at the hung node = %v, want ErrNotApplied", err)
 		}
 
@@ -54,7 +55,7 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 			c.t.Errorf("the disk has the status %+v afterwards, want not stuck, with a stall counted", disk)
 		}
 		for _, result := range results {
-			if err := <-result; err != nil && !errors.Is(err, engine.ErrUnknown) && !errors.Is(err, engine.ErrNotApplied) {
+			if err := <-result; err != nil && !errors.Is(err, consensus.ErrUnknown) && !errors.Is(err, consensus.ErrNotApplied) {
 				c.t.Errorf("a write in progress = %v, want nil, ErrUnknown or ErrNotApplied", err)
 			}
 		}
@@ -69,7 +70,7 @@ func TestWaitingWritesAreRejected(t *testing.T) {
 		c.hosts[0].isHung.Store(true)
 		results := c.writeMany(0)
 		err := c.resultWithin(diskTimeout+heartbeatTimeout/4, "the last write", results[len(results)-1])
-		if !errors.Is(err, engine.ErrNotApplied) || !errors.Is(err, engine.ErrDiskStuck) {
+		if !errors.Is(err, consensus.ErrNotApplied) || !errors.Is(err, consensus.ErrDiskStuck) {
 			c.t.Errorf("the last write = %v, want ErrNotApplied and ErrDiskStuck", err)
 		}
 		c.hosts[0].isHung.Store(false)
@@ -90,7 +91,7 @@ func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 		if err == nil || strings.Count(err.Error(), "its disk hangs") != 1 {
 			c.t.Errorf("Close = %v, want an error that names the hung disk once", err)
 		}
-		if err := <-written; !errors.Is(err, engine.ErrUnknown) {
+		if err := <-written; !errors.Is(err, consensus.ErrUnknown) {
 			c.t.Errorf("the write in progress = %v, want ErrUnknown", err)
 		}
 	})
@@ -105,13 +106,13 @@ func TestFollowerWithHungDisk(t *testing.T) {
 		leader := c.leader()
 		follower := c.followers()[0]
 		for _, stall := range []time.Duration{2 * time.Second, 12 * time.Second, 4 * time.Second, 12 * time.Second} {
-			applied := c.node(leader).Report().Applied
+			applied := c.node(leader).Group.Report().Applied
 			c.hosts[follower].isHung.Store(true)
 			for range 20 {
 				c.put(leader, "a", nil)
 				time.Sleep(stall / 20)
 			}
-			if r := c.node(follower).Report(); r.Replica || !strings.Contains(r.Reason, "no append") || r.Applied > applied {
+			if r := c.node(follower).Group.Report(); r.Replica || !strings.Contains(r.Reason, "no append") || r.Applied > applied {
 				c.t.Errorf("the follower reports %+v, want no replica, because no append reaches it after entry %d", r, applied)
 			}
 			c.hosts[follower].isHung.Store(false)
@@ -129,14 +130,14 @@ func TestTermNeverGoesBack(t *testing.T) {
 		c.hosts[hung].isHung.Store(true)
 		for range 4 {
 			next := c.pick(without(c.followers(), hung))
-			c.check(c.node(c.leader()).TransferLeadership(context.Background(), name(next)))
+			c.check(c.node(c.leader()).Group.TransferLeadership(context.Background(), name(next)))
 			time.Sleep(heartbeatTimeout / 2) // for a heartbeat
 		}
 		c.slowDisks(5*ms, hung) // so that each term can be seen
 		c.hosts[hung].isHung.Store(false)
 		var highest uint64
 		c.within(pastRaftTimers, "the follower to be ready in the last term", func() bool {
-			r := c.node(hung).Report()
+			r := c.node(hung).Group.Report()
 			if r.Term < highest {
 				c.t.Fatalf("the follower's term went back from %d to %d", highest, r.Term)
 			}
@@ -150,14 +151,14 @@ func TestTermNeverGoesBack(t *testing.T) {
 // checkWaitsForDisk checks that no call ends while a leader's disk hangs, and that all succeed afterwards.
 func (c *cluster) checkWaitsForDisk(leader int, calls ...<-chan error) {
 	c.t.Helper()
-	applied := c.node(leader).Report().Applied
+	applied := c.node(leader).Group.Report().Applied
 	time.Sleep(heartbeatTimeout / 2)
 	for _, result := range calls {
 		if len(result) > 0 {
 			c.t.Fatalf("a call has ended with %v while the leader's disk hangs", <-result)
 		}
 	}
-	if now := c.node(leader).Report().Applied; now != applied {
+	if now := c.node(leader).Group.Report().Applied; now != applied {
 		c.t.Errorf("the leader has applied entry %d, although no majority has the entries after %d", now, applied)
 	}
 	c.hosts[leader].isHung.Store(false)
@@ -203,7 +204,7 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 		leader := c.leader()
 		other := name(c.followers()[0])
 		c.hosts[leader].isHung.Store(true)
-		removed := inBackground(func() error { return c.node(leader).RemoveMember(context.Background(), other) })
+		removed := inBackground(func() error { return c.node(leader).Group.RemoveMember(context.Background(), other) })
 		time.Sleep(50 * ms) // for the checks before the removal
 		c.checkWaitsForDisk(leader, removed, c.hangAndWrite(leader))
 	})

@@ -17,7 +17,7 @@ func patientCandidates(cfg *engine.Config) { cfg.ElectionTimeout = time.Minute }
 // awaitCandidate waits until the raft of a node asks for votes.
 func (c *cluster) awaitCandidate(limit time.Duration, host int) {
 	c.t.Helper()
-	c.await(limit, name(host)+" to ask for votes", func() bool { return c.node(host).Report().Role == healthcheck.RoleCandidate })
+	c.await(limit, name(host)+" to ask for votes", func() bool { return c.node(host).Group.Report().Role == healthcheck.RoleCandidate })
 }
 
 // Any two of three voters elect a leader as soon as both run, whatever each of them knew about the
@@ -95,7 +95,7 @@ func TestStoppingVoterDoesNotDelayTheElection(t *testing.T) {
 		stopping := c.rankedFollowers()[0]
 		c.writeInBackground(stopping) // the stop waits for the outcome of this write
 		synctest.Wait()
-		go c.node(stopping).Drain()
+		go c.node(stopping).Group.Drain()
 		synctest.Wait()
 		c.killLeader()
 	})

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -40,13 +41,13 @@ const (
 
 // runOnEachStore runs a scenario once for each log store.
 func runOnEachStore(t *testing.T, s setup, scenario func(*cluster)) {
-	for _, store := range engine.LogStores() {
+	for _, store := range consensus.LogStores() {
 		withStore := s
 		withStore.tune = func(cfg *engine.Config) {
 			if s.tune != nil {
 				s.tune(cfg)
 			}
-			cfg.LogStore = engine.LogStore(store)
+			cfg.LogStore = consensus.LogStore(store)
 		}
 		run(t, store, withStore, scenario)
 	}
@@ -62,7 +63,7 @@ func (c *cluster) wipe(hosts ...int) {
 
 // listing returns the entry for a name in the members that the node on a host reports.
 func (c *cluster) listing(host int, id string) (m healthcheck.Member, isListed bool) {
-	members := c.node(host).Report().Members
+	members := c.node(host).Group.Report().Members
 	i := slices.IndexFunc(members, func(m healthcheck.Member) bool { return m.ID == id })
 	if i < 0 {
 		return m, false
@@ -75,7 +76,7 @@ func (c *cluster) listing(host int, id string) (m healthcheck.Member, isListed b
 func (c *cluster) awaitVoter(limit time.Duration, host int) {
 	c.t.Helper()
 	c.await(limit, "all nodes to list "+name(host)+" as a voter that is ready", func() bool {
-		own := c.node(host).Report()
+		own := c.node(host).Group.Report()
 		return own.Ready && !slices.ContainsFunc(c.running(), func(i int) bool {
 			m, _ := c.listing(i, own.ID)
 			return !m.Voter || m.Member != own.Member
@@ -87,7 +88,7 @@ func (c *cluster) awaitVoter(limit time.Duration, host int) {
 func (c *cluster) awaitReason(limit time.Duration, host int, texts ...string) {
 	c.t.Helper()
 	c.await(limit, fmt.Sprintf("%s to report %q", name(host), texts), func() bool {
-		return containsAll(c.node(host).Report().Reason, texts...)
+		return containsAll(c.node(host).Group.Report().Reason, texts...)
 	})
 }
 

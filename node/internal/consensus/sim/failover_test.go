@@ -138,7 +138,9 @@ func TestStopBesideAHungVoter(t *testing.T) {
 	for hung := range 2 { // in one of the runs, the node that stops is the candidate
 		run(t, fmt.Sprint("hung=", hung), setup{}, func(c *cluster) {
 			followers := c.followers()
-			slices.SortFunc(followers, func(a, b int) int { return cmp.Compare(c.node(a).Report().Member, c.node(b).Report().Member) })
+			slices.SortFunc(followers, func(a, b int) int {
+				return cmp.Compare(c.node(a).Group.Report().Member, c.node(b).Group.Report().Member)
+			})
 			c.hosts[followers[hung]].isHung.Store(true)
 			c.kill(c.leader())
 			time.Sleep(300 * ms)

@@ -80,7 +80,7 @@ func TestForwardingAcrossLeaders(t *testing.T) {
 	simulate(t, setup{slow: busy}, func(c *cluster) {
 		c.addDuring(c.founders(), func(awaitWrites func(time.Duration)) {
 			for range 4 {
-				c.check(c.node(c.leader()).TransferLeadership(context.Background(), ""))
+				c.check(c.node(c.leader()).Group.TransferLeadership(context.Background(), ""))
 				awaitWrites(afterReturn)
 			}
 		})
@@ -151,7 +151,7 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 	for title, interrupt := range map[string]func(c *cluster){
 		"from the next leader": func(c *cluster) { c.check(c.stop(c.leader())) },
 		"after a restart from snapshots": func(c *cluster) {
-			last := c.node(c.leader()).Report().Applied
+			last := c.node(c.leader()).Group.Report().Applied
 			for range 2 * c.hosts[0].config.TrailingLogs {
 				c.put(c.leader(), "other", nil)
 			}

@@ -17,7 +17,7 @@ func TestLateHeartbeatOfTheOldLeader(t *testing.T) {
 		// The old leader sends heartbeats until it has written the term itself, one in at most 400 ms.
 		c.slowDisks(450*ms, old, voter)
 		time.AfterFunc(100*ms, func() { c.slowDisks(0, old, voter) })
-		c.check(c.node(next).TransferLeadership(context.Background(), name(next)))
+		c.check(c.node(next).Group.TransferLeadership(context.Background(), name(next)))
 		c.kill(old)
 		c.mustWrite(100*ms, "after the transfer")
 	})

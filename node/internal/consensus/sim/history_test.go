@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -100,7 +101,7 @@ func (h *history) runClient(ctx context.Context, c *cluster, id int, random *ran
 				w.Identity.Key = w.Value
 			}
 			res, err := n.Do(ctx, w)
-			if errors.Is(err, engine.ErrNotApplied) {
+			if errors.Is(err, consensus.ErrNotApplied) {
 				continue
 			}
 			for err != nil && hasIdempotencyKeys && ctx.Err() == nil {

@@ -10,7 +10,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/engine"
 )
@@ -48,7 +49,7 @@ func TestExistingClusterIsNotFoundedAnew(t *testing.T) {
 		c.kill(c.founders()...)
 		var disks []string
 		for _, i := range c.founders() {
-			c.hosts[i].config.InitialClusterState = engine.StateExisting
+			c.hosts[i].config.InitialClusterState = consensus.StateExisting
 			disks = append(disks, c.copyDir(i))
 			c.empty(i)
 		}
@@ -102,18 +103,18 @@ func TestPatternGrowsAndShrinks(t *testing.T) {
 		c.awaitReason(askPause, 0, "waiting for n3")
 		c.start(2)
 		c.awaitVoter(askPause+leaderLimit+joinLimit, 3)
-		c.check(c.node(0).TransferLeadership(ctx, "n4"))
+		c.check(c.node(0).Group.TransferLeadership(ctx, "n4"))
 		c.start(4) // finds the leader, although that is no founder
 		c.awaitVoter(joinLimit, 4)
 		if leader := c.leader(); leader != 3 {
 			c.t.Errorf("the leader is %s, want n4", name(leader))
 		}
 
-		c.check(c.node(0).RemoveMember(ctx, "n5"))
+		c.check(c.node(0).Group.RemoveMember(ctx, "n5"))
 		c.wipe(4)
 		c.start(4)
 		c.awaitReason(askPause, 4, "add it first")
-		c.check(c.node(0).AddMember(ctx, "n5"))
+		c.check(c.node(0).Group.AddMember(ctx, "n5"))
 		c.awaitVoter(joinLimit, 4)
 	})
 }
@@ -173,7 +174,7 @@ func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 			c.wipe(emptied)
 			c.start(emptied, behind)
 			c.mustNotHappen("a node leads or is ready without the write", func() bool {
-				return c.leader() >= 0 || c.node(emptied).Report().Ready || c.node(behind).Report().Ready
+				return c.leader() >= 0 || c.node(emptied).Group.Report().Ready || c.node(behind).Group.Report().Ready
 			})
 			c.start(holder)
 			for _, i := range c.founders() {
@@ -189,14 +190,14 @@ func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		c.put(0, "a", []byte("precious"))
-		cluster := c.node(0).Cluster()
+		cluster := c.node(0).Group.Cluster()
 		c.kill(c.founders()...)
 		c.empty(0)
 		c.slowDisks(3*askPause, 1, 2)
 		c.start(0, 1, 2)
 		c.slowDisks(0, 1, 2)
 		c.awaitVoter(leaderLimit+joinLimit, 0)
-		if got := c.node(0).Cluster(); got != cluster {
+		if got := c.node(0).Group.Cluster(); got != cluster {
 			c.t.Errorf("cluster = %s, want %s", got, cluster)
 		}
 		c.wantValue(0, "a", "precious")
@@ -233,11 +234,11 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 		for _, i := range c.followers() {
 			c.hosts[i].isHung.Store(true)
 		}
-		c.await(joinLimit, "the admission", func() bool { return c.node(c.newcomer()).Cluster() != "" })
+		c.await(joinLimit, "the admission", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
 		c.kill(c.founders()...)
 		c.hosts[c.newcomer()].isHung.Store(false)
 		c.await(askPause, "the new node to run Raft", func() bool {
-			return c.node(c.newcomer()).Report().Role != healthcheck.RoleStarting
+			return c.node(c.newcomer()).Group.Report().Role != healthcheck.RoleStarting
 		})
 		return leader
 	}
@@ -254,15 +255,15 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 		c.start(c.founders()...)
 		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
 		c.awaitEqualStates(catchUpLimit)
-		second := c.node(leader).Cluster()
+		second := c.node(leader).Group.Cluster()
 
 		c.kill(c.founders()...)
 		c.swapDir(leader, first)
 		c.start(leader) // its log still lists the new node
-		if cause := c.node(leader).Unreachable()[name(c.newcomer())]; !containsAll(cause, "another cluster") {
+		if cause := c.node(leader).Group.Unreachable()[name(c.newcomer())]; !containsAll(cause, "another cluster") {
 			c.t.Errorf("the first cluster connects to the node with the result %q, want an error about another cluster", cause)
 		}
-		if got := c.node(c.newcomer()).Cluster(); got != second {
+		if got := c.node(c.newcomer()).Group.Cluster(); got != second {
 			c.t.Errorf("cluster = %s, want %s", got, second)
 		}
 	})
@@ -272,7 +273,7 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 2}, func(c *cluster) {
-		first := c.node(0).Cluster()
+		first := c.node(0).Group.Cluster()
 		c.kill(0, 1)
 		ofFirst := c.copyDir(0)
 		c.wipe(0, 1)
@@ -281,8 +282,8 @@ func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 		c.kill(0)
 		c.swapDir(0, ofFirst)
 		c.start(0)
-		second := c.node(1).Cluster()
-		if cause := c.node(0).Unreachable()["n2"]; !containsAll(cause, first, second) {
+		second := c.node(1).Group.Cluster()
+		if cause := c.node(0).Group.Unreachable()["n2"]; !containsAll(cause, first, second) {
 			c.t.Errorf("cause = %q, want the clusters %s and %s", cause, first, second)
 		}
 	})
@@ -296,7 +297,7 @@ func (c *cluster) relocate(founder int) int {
 	cfg.DataDir = c.dataDir(spare)
 	cfg.FutureMembers = nil
 	cfg.InitialCluster = slices.Clone(cfg.InitialCluster)
-	cfg.InitialCluster[founder] = engine.Member{
+	cfg.InitialCluster[founder] = consensus.Member{
 		ID:     cfg.ID,
 		Raft:   addressOf(spare, raftPort),
 		HTTP:   addressOf(spare, 8081),
@@ -317,13 +318,13 @@ func TestOtherHostCannotReplaceAMember(t *testing.T) {
 		run(t, kind, setup{}, func(c *cluster) {
 			leader := c.leader()
 			down := c.followers()[0]
-			before := c.node(leader).Report().Members
+			before := c.node(leader).Group.Report().Members
 			end(c, down)
 			stranger := c.relocate(down)
 			c.start(stranger)
 			c.awaitReason(askPause, stranger, "does not let it in", "is a member already", addressOf(down, raftPort), "remove "+name(down))
 			c.mustNotHappen("the members have changed", func() bool {
-				return !slices.Equal(c.node(leader).Report().Members, before)
+				return !slices.Equal(c.node(leader).Group.Report().Members, before)
 			})
 		})
 	}

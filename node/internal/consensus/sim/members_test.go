@@ -10,9 +10,10 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/consensus/election"
-	"github.com/dengine/dengine/node/internal/consensus/membership"
-	"github.com/dengine/dengine/node/internal/consensus/roster"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/consensus/internal/election"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -27,12 +28,12 @@ func TestMembersAreListed(t *testing.T) {
 	simulate(t, setup{tune: withHealthPorts}, func(c *cluster) {
 		leader := c.leader()
 		for _, i := range c.founders() {
-			list := c.node(i).Members()
+			list := c.node(i).Group.Members()
 			if list.Node != name(i) || list.Leader.ID != name(leader) || len(list.Members) != 3 {
 				c.t.Fatalf("members = %+v, want 3, reported by %s, with the leader %s", list, name(i), name(leader))
 			}
 			for j, m := range list.Members {
-				got := engine.Member{ID: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
+				got := consensus.Member{ID: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
 				if want := c.hosts[j].config.InitialCluster[j]; got != want || !m.Voter {
 					c.t.Errorf("%s lists %+v, want the voter %+v", name(i), m, want)
 				}
@@ -58,21 +59,21 @@ func TestChangesThatAreRefused(t *testing.T) {
 		down := c.followers()[1]
 		c.kill(down)
 		for _, s := range []struct {
-			change     func(*engine.Node, context.Context, string) error
+			change     func(*consensus.Group, context.Context, string) error
 			id         string
 			want       error
 			code, text string
 		}{
-			{(*engine.Node).RemoveMember, "n9", membership.ErrNotMember, "not_a_member", "n9"},
-			{(*engine.Node).TransferLeadership, "n9", membership.ErrNotMember, "not_a_member", "n9"},
-			{(*engine.Node).RemoveMember, "n 9", engine.ErrBadInput, "bad_request", "letters"},
-			{(*engine.Node).RemoveMember, name(follower), membership.ErrNoMajority, "no_majority", name(down)},
-			{(*engine.Node).RemoveMember, name(leader), membership.ErrNoMajority, "no_majority", name(down)},
-			{(*engine.Node).AddMember, name(follower), roster.ErrIsMember, "is_member", name(follower)},
+			{(*consensus.Group).RemoveMember, "n9", membership.ErrNotMember, "not_a_member", "n9"},
+			{(*consensus.Group).TransferLeadership, "n9", membership.ErrNotMember, "not_a_member", "n9"},
+			{(*consensus.Group).RemoveMember, "n 9", engine.ErrBadInput, "bad_request", "letters"},
+			{(*consensus.Group).RemoveMember, name(follower), membership.ErrNoMajority, "no_majority", name(down)},
+			{(*consensus.Group).RemoveMember, name(leader), membership.ErrNoMajority, "no_majority", name(down)},
+			{(*consensus.Group).AddMember, name(follower), roster.ErrIsMember, "is_member", name(follower)},
 		} {
-			atLeader := s.change(c.node(leader), ctx, s.id)
+			atLeader := s.change(c.node(leader).Group, ctx, s.id)
 			c.wantError(atLeader, s.want, s.text)
-			atFollower := s.change(c.node(follower), ctx, s.id)
+			atFollower := s.change(c.node(follower).Group, ctx, s.id)
 			c.wantError(atFollower, s.want, s.text)
 			if fmt.Sprint(atLeader) != fmt.Sprint(atFollower) {
 				c.t.Errorf("the leader returns %q, and a follower %q, want the same", atLeader, atFollower)
@@ -81,10 +82,10 @@ func TestChangesThatAreRefused(t *testing.T) {
 				c.t.Errorf("the code of %q is %s, want %s", atFollower, code, s.code)
 			}
 		}
-		c.check(c.node(follower).RemoveMember(ctx, name(down))) // both remaining voters run
+		c.check(c.node(follower).Group.RemoveMember(ctx, name(down))) // both remaining voters run
 	})
 	run(t, "one node", setup{nodes: 1}, func(c *cluster) {
-		c.wantError(c.node(0).RemoveMember(ctx, "n1"), membership.ErrLastVoter)
+		c.wantError(c.node(0).Group.RemoveMember(ctx, "n1"), membership.ErrLastVoter)
 	})
 }
 
@@ -95,14 +96,14 @@ func TestNamesThatMayJoin(t *testing.T) {
 	simulate(t, setup{nodes: 1}, func(c *cluster) {
 		want := func(names ...string) {
 			c.t.Helper()
-			if got := c.node(0).Members().MayJoin; !slices.Equal(got, names) {
+			if got := c.node(0).Group.Members().MayJoin; !slices.Equal(got, names) {
 				c.t.Errorf("the names %q may join, want %q", got, names)
 			}
 		}
 		want("n2")
-		c.check(c.node(0).AddMember(context.Background(), "n9"))
+		c.check(c.node(0).Group.AddMember(context.Background(), "n9"))
 		want("n2", "n9")
-		c.check(c.node(0).RemoveMember(context.Background(), "n2"))
+		c.check(c.node(0).Group.RemoveMember(context.Background(), "n2"))
 		want("n9")
 	})
 }
@@ -115,13 +116,13 @@ func TestRemovedNameIsClosed(t *testing.T) {
 		ctx := context.Background()
 		removed := c.leader() // it transfers leadership first
 		other := c.node(c.followers()[0])
-		c.check(other.RemoveMember(ctx, name(removed)))
+		c.check(other.Group.RemoveMember(ctx, name(removed)))
 		c.wipe(removed)
-		c.check(other.AddMember(ctx, name(removed)))
-		c.check(other.RemoveMember(ctx, name(removed))) // before the node has joined
+		c.check(other.Group.AddMember(ctx, name(removed)))
+		c.check(other.Group.RemoveMember(ctx, name(removed))) // before the node has joined
 		c.start(removed)
 		c.awaitReason(askPause, removed, "add it first")
-		c.check(other.AddMember(ctx, name(removed)))
+		c.check(other.Group.AddMember(ctx, name(removed)))
 		c.awaitVoter(joinLimit, removed)
 		c.awaitEqualStates(spreadLimit)
 	})
@@ -140,21 +141,21 @@ func TestRemovedNodeReportsIt(t *testing.T) {
 			if isDown {
 				c.kill(removed)
 			}
-			c.check(c.node(leader).RemoveMember(ctx, name(removed)))
+			c.check(c.node(leader).Group.RemoveMember(ctx, name(removed)))
 			if isDown {
 				c.start(removed)
 			}
 			c.awaitReason(askPause+2*checkPause, removed, "removed from the cluster", "add "+name(removed))
 			n := c.node(removed)
-			if r := n.Report(); r.Role != healthcheck.RoleStopped || r.Ready {
+			if r := n.Group.Report(); r.Role != healthcheck.RoleStopped || r.Ready {
 				c.t.Errorf("report = %+v, want a node that is stopped and not ready", r)
 			}
 			_, err := n.Get(ctx, []byte("a"), engine.ReadOptions{})
-			c.wantError(err, engine.ErrOutOfService, "it was removed from the cluster")
+			c.wantError(err, consensus.ErrOutOfService, "it was removed from the cluster")
 			_, err = n.Do(ctx, engine.Write{Key: []byte("a")})
-			c.wantError(err, engine.ErrOutOfService, "it was removed from the cluster")
+			c.wantError(err, consensus.ErrOutOfService, "it was removed from the cluster")
 			c.mustNotHappen("the leader or the term has changed", func() bool {
-				r := c.node(leader).Report()
+				r := c.node(leader).Group.Report()
 				return r.Term != term || !r.Primary
 			})
 		})
@@ -177,7 +178,7 @@ func TestRemoveWhileReplaced(t *testing.T) {
 		}
 		c.await(joinLimit, "a learner beside the lost voter", isBeingReplaced)
 		c.mustNotHappen("a learner without data has replaced the voter", func() bool { return !isBeingReplaced() })
-		c.check(c.node(leader).RemoveMember(context.Background(), name(emptied)))
+		c.check(c.node(leader).Group.RemoveMember(context.Background(), name(emptied)))
 		if s := c.node(leader).Status(); len(s.Members) != 2 || s.Voters != 2 {
 			c.t.Errorf("%d voters and the members %+v remain, want 2 of each", s.Voters, s.Members)
 		}
@@ -205,13 +206,13 @@ func TestLearnerThatStaysOne(t *testing.T) {
 		}
 		c.traffic()
 		c.mustNotHappen("the node is not a learner that serves reads", func() bool {
-			r := c.node(learner).Report()
+			r := c.node(learner).Group.Report()
 			return r.Role != healthcheck.RoleLearner || !r.Replica || !r.Ready
 		})
 		if dials, _ := c.traffic(); dials > 0 || questions.Load() > 0 {
 			c.t.Errorf("an idle cluster had %d new connections and %d questions, want none", dials, questions.Load())
 		}
-		c.wantError(c.node(leader).TransferLeadership(context.Background(), name(learner)), election.ErrCannotLead)
+		c.wantError(c.node(leader).Group.TransferLeadership(context.Background(), name(learner)), election.ErrCannotLead)
 	})
 }
 
@@ -221,7 +222,7 @@ func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
 	simulate(t, setup{tune: func(cfg *engine.Config) { cfg.MemoryBytes = 800 << 20 }}, func(c *cluster) {
 		wantQuota := func(leader int, want uint64) {
 			c.t.Helper()
-			c.check(c.node(leader).TransferLeadership(context.Background(), name(leader)))
+			c.check(c.node(leader).Group.TransferLeadership(context.Background(), name(leader)))
 			time.Sleep(2 * checkPause)
 			if got := c.node(leader).Status().Data.Quota; got != want {
 				c.t.Errorf("quota = %d MiB, want %d MiB", got>>20, want>>20)
@@ -242,7 +243,7 @@ func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
 		c.awaitReady(leaderLimit, 0, 1)
 		wantQuota(1, 150<<20)
 		wantQuota(0, 100<<20)
-		c.check(c.node(0).RemoveMember(context.Background(), name(small)))
+		c.check(c.node(0).Group.RemoveMember(context.Background(), name(small)))
 		wantQuota(0, 200<<20)
 	})
 }

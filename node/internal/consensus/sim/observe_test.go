@@ -120,7 +120,7 @@ func (c *cluster) logged(message string) (lines []map[string]any) {
 // checkLeader fails the test unless a node is primary in a term, and no node has a later term.
 func (c *cluster) checkLeader(host int, term uint64) {
 	c.t.Helper()
-	if r := c.node(host).Report(); !r.Primary || r.Term != term || c.term() != term {
+	if r := c.node(host).Group.Report(); !r.Primary || r.Term != term || c.term() != term {
 		c.t.Errorf("%s reports %+v, and the highest term is %d, want it to be primary in term %d", name(host), r, c.term(), term)
 	}
 }
@@ -130,7 +130,7 @@ func (c *cluster) settle(limit time.Duration) {
 	c.t.Helper()
 	began := time.Now()
 	c.await(limit, "all nodes to be ready", func() bool {
-		return !slices.ContainsFunc(c.running(), func(i int) bool { return !c.node(i).Report().Ready })
+		return !slices.ContainsFunc(c.running(), func(i int) bool { return !c.node(i).Group.Report().Ready })
 	})
 	c.awaitEqualStates(limit - time.Since(began))
 }
@@ -139,7 +139,7 @@ func (c *cluster) settle(limit time.Duration) {
 // equal.
 func (c *cluster) rankedFollowers() []int {
 	return slices.SortedFunc(slices.Values(c.followers()), func(a, b int) int {
-		return cmp.Compare(c.node(a).Report().Member, c.node(b).Report().Member)
+		return cmp.Compare(c.node(a).Group.Report().Member, c.node(b).Group.Report().Member)
 	})
 }
 
@@ -147,7 +147,7 @@ func (c *cluster) rankedFollowers() []int {
 func (c *cluster) makeLeader(host int) {
 	c.t.Helper()
 	if leader := c.leader(); leader != host {
-		c.check(c.node(leader).TransferLeadership(context.Background(), name(host)))
+		c.check(c.node(leader).Group.TransferLeadership(context.Background(), name(host)))
 	}
 	c.settle(heartbeatTimeout)
 }
@@ -158,6 +158,6 @@ func (c *cluster) addLearner() int {
 	learner := c.newcomer()
 	c.hosts[learner].config.Learner = true
 	c.start(learner)
-	c.await(slowLimit, "the learner to be ready", func() bool { return c.node(learner).Report().Ready })
+	c.await(slowLimit, "the learner to be ready", func() bool { return c.node(learner).Group.Report().Ready })
 	return learner
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/txn"
 )
@@ -55,7 +56,7 @@ func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
 			c.put(leader, "a", fmt.Append(nil, i))
 			o := linearizable
 			if i >= 4 {
-				o = engine.ReadOptions{Level: engine.Eventual, MinIndex: c.node(leader).Report().Applied}
+				o = engine.ReadOptions{Level: engine.Eventual, MinIndex: c.node(leader).Group.Report().Applied}
 			}
 			began := time.Now()
 			c.mustRead(c.followers()[i%2], "a", o, fmt.Sprint(i))
@@ -118,7 +119,7 @@ func TestReadAfterChangeOfMembers(t *testing.T) {
 		leader := c.leader()
 		removed := c.followers()[0]
 		c.put(leader, "a", []byte("v"))
-		c.check(c.node(leader).RemoveMember(context.Background(), name(removed)))
+		c.check(c.node(leader).Group.RemoveMember(context.Background(), name(removed)))
 		began := time.Now()
 		for _, i := range without(c.running(), removed) {
 			c.mustRead(i, "a", linearizable, "v")
@@ -143,7 +144,7 @@ func TestReadsOfANodeThatIsCutOff(t *testing.T) {
 		if _, err := c.get(follower, "a", bounded); !errors.Is(err, engine.ErrTooStale) {
 			c.t.Errorf("a read of bounded staleness = %v, want ErrTooStale", err)
 		}
-		if _, err := c.get(follower, "a", linearizable); !errors.Is(err, engine.ErrNoLeader) {
+		if _, err := c.get(follower, "a", linearizable); !errors.Is(err, consensus.ErrNoLeader) {
 			c.t.Errorf("a linearizable read = %v, want ErrNoLeader", err)
 		}
 		c.mustRead(follower, "a", eventual, "v")
@@ -170,17 +171,17 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 			impair(c, follower, leader)
 			address := addressOf(leader, raftPort) + ": "
 			reason := fmt.Sprintf("node %s cannot connect to leader %s at %s", name(follower), name(leader), address)
-			c.await(2*rpcTimeout, "the reason "+reason, func() bool { return strings.Contains(c.node(follower).Report().Reason, reason) })
-			if r := c.node(follower).Report(); r.Ready || r.Replica || r.Following || r.Leader.ID != name(leader) {
+			c.await(2*rpcTimeout, "the reason "+reason, func() bool { return strings.Contains(c.node(follower).Group.Report().Reason, reason) })
+			if r := c.node(follower).Group.Report(); r.Ready || r.Replica || r.Following || r.Leader.ID != name(leader) {
 				c.t.Errorf("the follower reports %+v, want its leader, and neither ready, replica nor following", r)
 			}
 			began := time.Now()
 			_, err := c.get(follower, "a", linearizable)
-			if took := time.Since(began); !errors.Is(err, engine.ErrLeaderUnreachable) || !strings.Contains(err.Error(), reason) || took > 0 {
+			if took := time.Since(began); !errors.Is(err, consensus.ErrLeaderUnreachable) || !strings.Contains(err.Error(), reason) || took > 0 {
 				c.t.Errorf("a linearizable read = %v after %v, want ErrLeaderUnreachable with %q at once", err, took, reason)
 			}
 			c.mustRead(follower, "a", eventual, "v")
-			if failed := c.node(follower).Unreachable(); len(failed) != 1 || !strings.HasPrefix(failed[name(leader)], address) {
+			if failed := c.node(follower).Group.Unreachable(); len(failed) != 1 || !strings.HasPrefix(failed[name(leader)], address) {
 				c.t.Errorf("Unreachable = %v, want only the leader, with its address", failed)
 			}
 
@@ -204,7 +205,7 @@ func TestNodeThatStartsIsNotReady(t *testing.T) {
 			c.kill(follower)
 			c.put(leader, "a", fmt.Append(nil, i))
 			c.start(follower)
-			c.within(afterReturn, "the follower to be ready", func() bool { return c.node(follower).Report().Ready })
+			c.within(afterReturn, "the follower to be ready", func() bool { return c.node(follower).Group.Report().Ready })
 			c.mustRead(follower, "a", eventual, fmt.Sprint(i))
 		}
 	})
@@ -218,10 +219,10 @@ func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
 		c.put(0, "a", []byte("v"))
 		c.kill(c.founders()...)
 		c.start(0)
-		if _, err := c.get(0, "a", eventual); !errors.Is(err, engine.ErrStarting) || !strings.Contains(err.Error(), "it knows no leader") {
+		if _, err := c.get(0, "a", eventual); !errors.Is(err, consensus.ErrStarting) || !strings.Contains(err.Error(), "it knows no leader") {
 			c.t.Errorf("Get = %v, want ErrStarting, because the node knows no leader", err)
 		}
-		if _, err := c.node(0).Reader(context.Background(), eventual); !errors.Is(err, engine.ErrStarting) {
+		if _, err := c.node(0).Reader(context.Background(), eventual); !errors.Is(err, consensus.ErrStarting) {
 			c.t.Errorf("Reader = %v, want ErrStarting", err)
 		}
 		c.start(1)
@@ -251,11 +252,11 @@ func TestWaitsEndOutOfService(t *testing.T) {
 			return err
 		})
 		time.Sleep(10 * ms) // until both have read the key
-		c.check(c.node(c.leader()).RemoveMember(context.Background(), name(removed)))
+		c.check(c.node(c.leader()).Group.RemoveMember(context.Background(), name(removed)))
 		errWatch := c.resultWithin(pastRaftTimers, "Watch", watched)
 		errUpdate := c.resultWithin(ms, "Update", updated)
 		for _, err := range []error{errWatch, errUpdate, n.ViewLocal(func(*txn.Tx) error { return nil })} {
-			if !errors.Is(err, engine.ErrOutOfService) {
+			if !errors.Is(err, consensus.ErrOutOfService) {
 				c.t.Errorf("error = %v, want ErrOutOfService", err)
 			}
 		}

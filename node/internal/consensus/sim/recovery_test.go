@@ -9,8 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/consensus/recovery"
 	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/recovery"
 )
 
 // keysInBackup returns the keys in a backup of a node, each with its value, its ETag and its counter.
@@ -61,13 +62,13 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		c.start(lost...)
 		for _, i := range lost {
 			c.awaitReason(askPause, i, "was succeeded by another one", cluster, "empty its data directory "+c.dataDir(i))
-			if r := c.node(i).Report(); r.SucceededBy != cluster || r.Primary || r.Ready {
+			if r := c.node(i).Group.Report(); r.SucceededBy != cluster || r.Primary || r.Ready {
 				c.t.Errorf("report = %+v, want a node that %s has succeeded, neither primary nor ready", r, cluster)
 			}
 			_, err := c.node(i).Do(ctx, write)
-			c.wantError(err, engine.ErrOutOfService)
+			c.wantError(err, consensus.ErrOutOfService)
 		}
-		if r := c.node(survivor).Report(); !r.Primary || len(r.Members) != 1 {
+		if r := c.node(survivor).Group.Report(); !r.Primary || len(r.Members) != 1 {
 			c.t.Errorf("report = %+v, want a primary that is the only member", r)
 		}
 		c.wipe(lost...)
@@ -128,7 +129,7 @@ func TestInterruptedRecovery(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 1}, func(c *cluster) {
 		c.put(0, "a", []byte("v"))
-		old := c.node(0).Cluster()
+		old := c.node(0).Group.Cluster()
 		c.kill(0)
 		c.recover(0)
 		dir := c.dataDir(0)
@@ -140,7 +141,7 @@ func TestInterruptedRecovery(t *testing.T) {
 		}
 		c.start(0)
 		c.awaitVoter(checkPause, 0)
-		if after := c.node(0).Report().After; !slices.Equal(after, []string{old}) {
+		if after := c.node(0).Group.Report().After; !slices.Equal(after, []string{old}) {
 			c.t.Errorf("the cluster succeeds %q, want %s", after, old)
 		}
 		c.wantValue(0, "a", "v")
@@ -162,7 +163,7 @@ func TestBackupTriedBesideTheCluster(t *testing.T) {
 
 		cfg := &c.hosts[trial].config
 		cfg.ID = "trial"
-		cfg.InitialCluster = append([]engine.Member{{ID: cfg.ID, Raft: addressOf(trial, raftPort)}}, c.hosts[0].config.InitialCluster...)
+		cfg.InitialCluster = append([]consensus.Member{{ID: cfg.ID, Raft: addressOf(trial, raftPort)}}, c.hosts[0].config.InitialCluster...)
 		_, err = recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
 		c.check(err)
 		c.start(trial)

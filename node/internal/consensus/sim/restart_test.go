@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -35,9 +35,9 @@ func TestRestartKeepsIdentityAndData(t *testing.T) {
 	t.Parallel()
 	runOnEachStore(t, setup{}, func(c *cluster) {
 		c.putKeys(c.leader(), 20)
-		before := c.node(0).Report()
+		before := c.node(0).Group.Report()
 		c.stopAndStartAll()
-		after := c.node(0).Report()
+		after := c.node(0).Group.Report()
 		if after.Term <= before.Term || after.Member != before.Member || after.Cluster != before.Cluster {
 			c.t.Errorf("report = %+v, want the member and the cluster of %+v in a later term", after, before)
 		}
@@ -181,7 +181,7 @@ func TestCopyElsewhere(t *testing.T) {
 		leader := c.leader()
 		c.start(elsewhere)
 		c.mustNotHappen("the copy takes part, or disturbs the cluster", func() bool {
-			return c.node(elsewhere).Report().Ready || c.leader() != leader || !c.node(leader).Report().Primary
+			return c.node(elsewhere).Group.Report().Ready || c.leader() != leader || !c.node(leader).Group.Report().Primary
 		})
 		c.kill(elsewhere, original)
 		c.start(original)
@@ -204,7 +204,7 @@ func TestPrimaryHasAppliedEverything(t *testing.T) {
 			hasPrimary := false
 			for end := time.Now().Add(leaderLimit); !hasPrimary && time.Now().Before(end); time.Sleep(ms) {
 				for _, i := range c.running() {
-					r := c.node(i).Report()
+					r := c.node(i).Group.Report()
 					if r.Primary && r.Applied < written.Index {
 						c.t.Fatalf("%s is primary at index %d, want at least %d", name(i), r.Applied, written.Index)
 					}

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/consensus/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -52,7 +52,7 @@ var faults = []fault{
 	{"hung disk", func(s *schedule, victim int) { s.hosts[victim].isHung.Store(true) }},
 	{"transfer", func(s *schedule, victim int) {
 		n := s.node(victim)
-		s.background.Go(func() { _ = n.TransferLeadership(s.ctx, "") })
+		s.background.Go(func() { _ = n.Group.TransferLeadership(s.ctx, "") })
 	}},
 }
 
@@ -67,7 +67,7 @@ var changes = []fault{
 	{"grow and remove", func(s *schedule, victim int) {
 		s.start(s.newcomer())
 		s.awaitReady(slowLimit, s.newcomer())
-		s.check(s.node(s.newcomer()).RemoveMember(s.ctx, name(victim)))
+		s.check(s.node(s.newcomer()).Group.RemoveMember(s.ctx, name(victim)))
 		s.kill(victim)
 		s.members = append(without(s.members, victim), s.newcomer())
 	}},
@@ -281,7 +281,7 @@ func (s *schedule) watchPrimaries() {
 	for clock.Sleep(s.ctx, 100*ms) {
 		var primaries []string
 		for i := range s.hosts {
-			if n := s.node(i); n != nil && n.Report().Primary {
+			if n := s.node(i); n != nil && n.Group.Report().Primary {
 				primaries = append(primaries, name(i))
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -187,7 +188,7 @@ func TestSlowDisksAtTheFirstStart(t *testing.T) {
 			c.slowDisks(2*time.Second, c.founders()...)
 			c.start(c.founders()...)
 			c.await(15*time.Second, "raft to run on all nodes", func() bool { // after six fsyncs in a row
-				return !slices.ContainsFunc(c.founders(), func(i int) bool { return c.node(i).Report().Role == healthcheck.RoleStarting })
+				return !slices.ContainsFunc(c.founders(), func(i int) bool { return c.node(i).Group.Report().Role == healthcheck.RoleStarting })
 			})
 			c.t.Log(c.mustWrite(slowLimit, "after the first start on slow disks"))
 		})
@@ -336,7 +337,7 @@ func TestThinLink(t *testing.T) {
 	t.Parallel()
 	const missing = 5_000_000
 	// raft-wal still returns the removed entries of its last segment, so it would send no snapshot.
-	bolt := uint64(slices.Index(engine.LogStores(), "bolt"))
+	bolt := uint64(slices.Index(consensus.LogStores(), "bolt"))
 	for _, mbit := range []float64{1, 8} {
 		for kind, tune := range map[string]func(*engine.Config){"log": nil, "snapshot": snapshotsOften} {
 			run(t, fmt.Sprintf("mbit=%v/%s", mbit, kind), setup{tune: tune, seed: bolt}, func(c *cluster) {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/consensus/election"
+	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -34,7 +34,7 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 			term := c.term()
 			target := c.followers()[0]
 			impair(c, leader, target)
-			err := c.node(leader).TransferLeadership(context.Background(), name(target))
+			err := c.node(leader).Group.TransferLeadership(context.Background(), name(target))
 			if !isRefusedTransfer(err, reason) {
 				c.t.Errorf("TransferLeadership = %v, want a refusal with %q", err, reason)
 			}
@@ -53,7 +53,7 @@ func TestTransferTargetDies(t *testing.T) {
 		term := c.term()
 		target := c.followers()[0]
 		c.hosts[target].isHung.Store(true) // it cannot write its term, and so does not win
-		transferred := inBackground(func() error { return c.node(leader).TransferLeadership(context.Background(), name(target)) })
+		transferred := inBackground(func() error { return c.node(leader).Group.TransferLeadership(context.Background(), name(target)) })
 		c.awaitCandidate(afterCrash, target)
 		c.kill(target)
 		c.mustWrite(afterCrash, "after the target's crash")
@@ -81,7 +81,7 @@ func TestTransferFallsBack(t *testing.T) {
 		if len(c.logged("a node did not take leadership over")) == 0 {
 			c.t.Error("the leader has not tried the follower whose disk hangs")
 		}
-		if role := c.node(healthy).Report().Role; role != healthcheck.RoleLeader {
+		if role := c.node(healthy).Group.Report().Role; role != healthcheck.RoleLeader {
 			c.t.Errorf("the healthy follower has the role %s after the stop, want it to lead", role)
 		}
 		c.hosts[hung].isHung.Store(false)
@@ -101,9 +101,9 @@ func TestStoppingNodeTakesNoLeadership(t *testing.T) {
 		c.put(leader, "a", nil) // so that the first choice is the node that stops
 		time.Sleep(10 * ms)
 		c.heal()
-		c.node(stopping).Drain()
+		c.node(stopping).Group.Drain()
 		c.check(c.stop(leader))
-		if role := c.node(staying).Report().Role; role != healthcheck.RoleLeader {
+		if role := c.node(staying).Group.Report().Role; role != healthcheck.RoleLeader {
 			c.t.Errorf("the follower that stays has the role %s after the stop, want it to lead", role)
 		}
 	})
@@ -134,7 +134,7 @@ func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
 		c.hosts[next].isHung.Store(true) // it cannot write its term, and so does not win
 		stopped := inBackground(c.node(c.leader()).Close)
 		c.awaitCandidate(afterCrash, next)
-		c.node(next).Drain()
+		c.node(next).Group.Drain()
 		c.check(c.resultWithin(stopLimit, "the stop", stopped))
 	})
 }

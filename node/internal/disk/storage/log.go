@@ -95,7 +95,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	if err != nil {
 		return err
 	}
-	if losesWrites() || mayWriteBehind(s.raft.Load(), logs) {
+	if losesWrites() || mayWriteBehind(s.raft(), logs) {
 		err = s.behind.add(logs, s.append)
 	} else {
 		err = s.behind.flush() // queued entries must reach the disk first

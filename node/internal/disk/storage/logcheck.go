@@ -123,7 +123,7 @@ func (s *Store) checkGap(logs []*raft.Log) error {
 // checkCommitted returns an error if the entries from lo to hi include committed ones that no
 // snapshot covers. raft would remove them if a leader sent other entries for the same indexes.
 func (s *Store) checkCommitted(lo, hi uint64) error {
-	r := s.raft.Load()
+	r := s.raft()
 	if r == nil || lo > r.CommitIndex() {
 		return nil
 	}

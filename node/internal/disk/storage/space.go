@@ -86,7 +86,7 @@ func (s *Store) removable(last uint64) uint64 {
 // minMatchIndex returns the last index that all reachable followers have, or the maximum if this
 // node is not leader.
 func (s *Store) minMatchIndex() uint64 {
-	if r := s.raft.Load(); r != nil && r.State() == raft.Leader {
+	if r := s.raft(); r != nil && r.State() == raft.Leader {
 		return s.cfg.MinMatchIndex(r.CurrentTerm(), clock.Now().Add(-s.cfg.FollowerTimeout))
 	}
 	return math.MaxUint64
@@ -163,7 +163,7 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 			continue
 		}
 		_, attemptedAt = s.sinceSnapshot()
-		s.Snapshot(ctx, func() error { return s.raft.Load().Snapshot().Error() })
+		s.Snapshot(ctx, func() error { return s.raft().Snapshot().Error() })
 		s.isOverdue.Store(false)
 	}
 }

@@ -37,6 +37,9 @@ type Config struct {
 	// BeforeWrite is called before each write of the log, the term or the vote, which fails with its
 	// error. The simulator makes disks slow with it. It may be nil.
 	BeforeWrite func() error
+	// Raft returns the raft that uses the Store, or nil until it runs. Until then, StoreLogs syncs all
+	// entries before it returns. The function is nil for a Store that no raft uses.
+	Raft func() *raft.Raft
 	// OnRecovered is called when a stuck write has completed or failed.
 	OnRecovered func(took time.Duration, write string)
 
@@ -73,8 +76,7 @@ type Store struct {
 
 	cfg     Config
 	files   *raftlog.Log
-	reserve uint64                    // free space in bytes that the next append may need
-	raft    atomic.Pointer[raft.Raft] // nil until SetRaft
+	reserve uint64 // free space in bytes that the next append may need
 	behind  writeBehind
 
 	// snapshotting is the number of snapshots being taken, including the compaction that follows.
@@ -151,9 +153,13 @@ func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	}
 }
 
-// SetRaft sets the raft instance that uses the Store. Until then, StoreLogs syncs all entries
-// before it returns.
-func (s *Store) SetRaft(r *raft.Raft) { s.raft.Store(r) }
+// raft returns the raft that uses the Store, or nil.
+func (s *Store) raft() *raft.Raft {
+	if s.cfg.Raft == nil {
+		return nil
+	}
+	return s.cfg.Raft()
+}
 
 // ResetLog removes all log entries and resets the term. It is for a node that was stopped while it
 // founded a cluster, before raft ran for the first time.

@@ -1,0 +1,269 @@
+package consensus_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/consensus/recovery"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// backup returns a backup that node i has taken.
+func (c *cluster) backup(i int) []byte {
+	c.T.Helper()
+	var out bytes.Buffer
+	b, err := c.Nodes[i].Group.Backup(c.T.Context())
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	if err := backup.Write(c.T.Context(), &out, b.Lineage, b.State); err != nil {
+		c.T.Fatal(err)
+	}
+	return out.Bytes()
+}
+
+// asJSON converts a backup to its JSON form.
+func asJSON(t *testing.T, backup []byte) string {
+	t.Helper()
+	var out bytes.Buffer
+	if _, err := recovery.CopyBackup(&out, bytes.NewReader(backup), true); err != nil {
+		t.Fatal(err)
+	}
+	return out.String()
+}
+
+// keysOf returns the lines of a JSON form without the first one, which describes the backup.
+func keysOf(form string) string {
+	_, keys, _ := strings.Cut(form, "\n")
+	return keys
+}
+
+// restored returns a new cluster of n nodes. The first node's data directory is restored from the
+// backup. No node runs yet.
+func restored(t *testing.T, n int, backup []byte, tune ...func(*engine.Config)) *cluster {
+	t.Helper()
+	c := newCluster(t, n, append(tune, clustertest.Timeouts10s)...)
+	if _, err := recovery.Restore(c.Configs[0], bytes.NewReader(backup), clustertest.Quiet(t)); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func (c *cluster) startAll() {
+	c.T.Helper()
+	for i := range c.Nodes {
+		c.Start(i)
+	}
+	for i := range c.Nodes {
+		c.waitForMember(i, true)
+	}
+}
+
+// A backup of any node, taken during writes, has all writes that were acknowledged before, and
+// shows one moment: each writer writes a number first under one key and then under another. A
+// restored node can grow into a cluster.
+func TestBackupUnderWrites(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, clustertest.Timeouts10s)
+	l := c.Leader()
+	const writers = 4
+	var acked [writers]int
+	var mu sync.Mutex
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	for w := range writers {
+		wg.Go(func() {
+			for n := 1; ctx.Err() == nil; n++ {
+				for _, key := range []string{"first", "second"} {
+					if _, err := clustertest.Put(context.Background(), c.Nodes[l], fmt.Appendf(nil, "%s %d", key, w), []byte(strconv.Itoa(n)), engine.Condition{}); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+				mu.Lock()
+				acked[w] = n
+				mu.Unlock()
+			}
+		})
+	}
+	for round := range 9 {
+		harness.Eventually(t, "writes", func() error {
+			mu.Lock()
+			defer mu.Unlock()
+			for _, n := range acked {
+				if n < 10*(round+1) {
+					return fmt.Errorf("%v", acked)
+				}
+			}
+			return nil
+		})
+		mu.Lock()
+		least := acked
+		mu.Unlock()
+		form := asJSON(t, c.backup(round%3))
+		for w := range writers {
+			first, second := numberIn(t, form, "first", w), numberIn(t, form, "second", w)
+			if second < least[w] || first != second && first != second+1 {
+				t.Errorf("the cluster had acknowledged number %[2]d of writer %[1]d, and the backup has %[3]d and %[4]d", w, least[w], first, second)
+			}
+		}
+	}
+	backup := c.backup(l)
+	r := restored(t, 3, backup)
+	r.startAll()
+	r.SameState()
+	if want, got := keysOf(asJSON(t, backup)), keysOf(asJSON(t, r.backup(1))); got != want {
+		t.Errorf("restored %s, want %s", got, want)
+	}
+}
+
+func numberIn(t *testing.T, form, key string, writer int) int {
+	t.Helper()
+	_, rest, _ := strings.Cut(form, fmt.Sprintf(`{"key":"%s %d","value":"`, key, writer))
+	text, _, _ := strings.Cut(rest, `"`)
+	n, err := strconv.Atoi(text)
+	if err != nil {
+		t.Fatalf("%s of writer %d: got %v, want a number in %s", key, writer, err, form)
+	}
+	return n
+}
+
+// After a restore, clients can still compare: a value keeps its ETag, and a retried write gets its
+// old response. No ETag, index or term is used a second time, even if a backup is restored twice.
+func TestRestoreRepeatsNoNumber(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, clustertest.Timeouts10s)
+	keyed := c.Do("PUT", c.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\"")
+	backup := c.backup(0)
+	seen := map[string]string{}
+	note := func(what string, a clustertest.Response) {
+		t.Helper()
+		for _, name := range []string{"ETag", "Dengine-Index"} {
+			value := a.Header.Get(name)
+			if before := seen[name+value]; before != "" || value == "" {
+				t.Errorf("%s %q belongs to both %s and %s, want a unique value that is not empty", name, value, before, what)
+			}
+			seen[name+value] = what
+		}
+	}
+	for n := range 20 { // the old cluster continues
+		note(fmt.Sprint("old write ", n), c.Do("PUT", c.API(0, "/kv/a"), "old"))
+	}
+	term := c.Role(0, "").Term
+	for n := range 2 {
+		r := restored(t, 1, backup)
+		r.startAll()
+		if a := r.Do("GET", r.API(0, "/kv/keyed"), ""); a.Header.Get("ETag") != keyed.Header.Get("ETag") || a.Body != `{"value":"once"}` {
+			t.Errorf("got %+v, want the value of %+v", a, keyed)
+		}
+		if a := r.Do("PUT", r.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\""); a.Header.Get("Idempotency-Replayed") != "true" || a.Header.Get("ETag") != keyed.Header.Get("ETag") {
+			t.Errorf("a retry got %+v, want the response %+v", a, keyed)
+		}
+		for k := range 20 {
+			note(fmt.Sprint("write ", k, " of cluster ", n), r.Do("PUT", r.API(0, "/kv/a"), "new"))
+		}
+		if now := r.Role(0, "").Term; now <= term {
+			t.Errorf("after the restore: got term %d, want more than %d", now, term)
+		}
+		r.Stop(0)
+	}
+}
+
+// A truncated or changed backup is rejected with ErrBadBackup, and leaves no data.
+func TestDamagedBackup(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, clustertest.Timeouts10s)
+	for k := range 20 {
+		c.Put(0, fmt.Sprint("k", k), "v\xff")
+	}
+	whole := c.backup(0)
+	form := []byte(asJSON(t, whole))
+	cfg := newCluster(t, 1).Configs[0]
+	reject := func(what string, backup []byte) {
+		t.Helper()
+		if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t)); !errors.Is(err, recovery.ErrBadBackup) {
+			t.Errorf("Restore, %s: got %v, want ErrBadBackup", what, err)
+		}
+	}
+	for n := 0; n < len(whole); n += 7 {
+		reject(fmt.Sprintf("cut off after %d of %d bytes", n, len(whole)), whole[:n])
+		changed := bytes.Clone(whole)
+		changed[n] ^= 4
+		reject(fmt.Sprintf("byte %d changed", n), changed)
+		if _, err := recovery.CopyBackup(new(bytes.Buffer), bytes.NewReader(whole[:n]), false); !errors.Is(err, recovery.ErrBadBackup) {
+			t.Errorf("CopyBackup of the first %d bytes: got %v, want ErrBadBackup", n, err)
+		}
+	}
+	reject("longer", append(bytes.Clone(whole), 0))
+	lines := bytes.SplitAfter(form, []byte("\n"))
+	reject("JSON without its last line", bytes.Join(lines[:len(lines)-2], nil))
+	reject("JSON that ends within a line", form[:len(form)-5])
+	reject("JSON with a key twice", []byte(`{"key":"a","value":"1"}{"key":"a","value":"2"}`))
+	for _, field := range []string{`"etag":"x"`, `"etag":"0"`, `"etag":"18446744073709551615"`, `"writes":0`, `"ttl":"-1s"`, `"ttl":"8761h"`, `"ttl":5`} {
+		reject("JSON with "+field, []byte(`{"key":"a","value":"1",`+field+`}`))
+	}
+	reject("other JSON", []byte(`{"name":"a"}`))
+	if _, err := recovery.Restore(cfg, bytes.NewReader(form), clustertest.Quiet(t)); err != nil {
+		t.Errorf("Restore of a valid backup after the rejected ones: got %v, want no error", err)
+	}
+	if _, err := recovery.Restore(cfg, bytes.NewReader(whole), clustertest.Quiet(t)); err == nil || !strings.Contains(err.Error(), "in use by a node already") {
+		t.Errorf("Restore into a directory with data: got %v, want an error that a node uses it", err)
+	}
+}
+
+// If a node stops during a backup, the client's reader gets an error.
+func TestInterruptedBackup(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	for k := range 32 { // more than the socket buffers hold
+		c.Put(0, fmt.Sprint("k", k), strings.Repeat("v", 1<<20))
+	}
+	from, err := admin.At(c.Configs[0].DataDir, nil).Backup(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer from.Close()
+	if _, err := from.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	c.Stop(0)
+	if n, err := io.Copy(io.Discard, from); err == nil {
+		t.Errorf("the backup ended after %d bytes without an error", n)
+	}
+}
+
+// The JSON form is for people and other programs. It preserves all bytes of keys and values.
+func TestJSONBackup(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1, clustertest.Timeouts10s)
+	for key, value := range map[string]string{"a/b": "line\n\"quoted\"", "\xff\x00": "\x00\xfe", "ü": "", "\uFFFD": "\uFFFD"} {
+		if _, err := clustertest.Put(t.Context(), c.Nodes[0], []byte(key), []byte(value), engine.Condition{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	form := asJSON(t, c.backup(0))
+	r := restored(t, 1, []byte(form))
+	r.startAll()
+	if got := asJSON(t, r.backup(0)); keysOf(got) != keysOf(form) || strings.Count(form, "\n") != 5 {
+		t.Errorf("the backup %s became %s after a restore, want 5 lines with the same keys", form, got)
+	}
+	r = restored(t, 1, []byte(`{"value":"by hand","key":"a"}`))
+	r.startAll()
+	if a := r.Do("GET", r.API(0, "/kv/a"), ""); a.Body != `{"value":"by hand"}` {
+		t.Errorf("GET of a key from a handwritten backup: got %+v, want the value \"by hand\"", a)
+	}
+}

@@ -1,0 +1,57 @@
+package consensus_test
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/clustertest"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// A leader that fails does not transfer leadership. It closes its sockets, and the kernel then refuses
+// connections to its port. To the other nodes this is a crash, even if the program continues to run.
+func TestFailedLeaderIsReplaced(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, clustertest.Timeouts10s)
+	l := c.Leader()
+	followers := c.Others(l)
+	awaitMetric := func(line string, nodes int) {
+		t.Helper()
+		harness.Eventually(t, line, func() error {
+			found := 0
+			for _, f := range followers {
+				found += strings.Count(c.Do("GET", c.Health(f, "/metrics"), "").Body, "\n"+line+"\n")
+			}
+			if found != nodes {
+				return fmt.Errorf("%d nodes report it, want %d", found, nodes)
+			}
+			return nil
+		})
+	}
+	awaitMetric("dengine_node_watching 1", 2)
+	term := c.Nodes[l].Group.Report().Term
+	failed := c.Nodes[l]
+	c.Nodes[l] = nil
+	failed.Group.Fail(errors.New("the disk is on fire"))
+	if err := failed.Close(); err != nil {
+		t.Log(err) // a node that has failed does not wait long for raft
+	}
+	if next := c.Nodes[c.Leader()].Group.Report().Term; next != term+1 {
+		t.Errorf("the next leader has term %d, want %d", next, term+1)
+	}
+	awaitMetric("dengine_node_crash_elections_total 1", 1)
+	runtime.KeepAlive(failed) // otherwise, the garbage collector could close sockets that the node has left open
+}
+
+// A node rejects the request for support of a node that is no voter.
+func TestOnlyVotersGetSupport(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	if err := c.Nodes[0].Group.AskForSupport("n9"); err == nil || !strings.Contains(err.Error(), "not a voter") {
+		t.Errorf("an unknown node gets the error %v, want one that says that it is not a voter", err)
+	}
+}

@@ -1,0 +1,46 @@
+// Package consensus is the only entrance to Raft. A Group is one node's part in a cluster: it has
+// commands executed once and in the same order on all nodes, and tells a reader when this node's
+// state is new enough. It also elects leaders and changes members. No type of hashicorp/raft appears
+// in its API. DESIGN.md explains what lies behind it.
+//
+// The commands and the state are those of package kv. Package engine validates what clients send, and
+// combines the methods of a Group as follows.
+//
+// # A write
+//
+// Any node calls Group.Commit, which finds the leader, outlasts a failover, and returns the result.
+// A leader that receives many writes from a balancer adds them to a Batch instead, which is faster,
+// and leaves retries to the balancer. Every error states the outcome: ErrNotApplied or ErrUnknown.
+//
+// # A read
+//
+// Reads never enter the log. A reader calls Check(InService), waits until the state is new enough,
+// and then reads Group.State. What is new enough depends on the read:
+//
+//   - A linearizable read calls AwaitReadIndex.
+//   - An eventual read calls Check(CaughtUp). If it limits the age of the state, it asks
+//     HasWritesBefore, and calls AwaitReadIndex if the answer is no.
+//   - A read that must see a certain write also calls AwaitApplied, with the index in that write's result.
+//
+// # A transaction
+//
+// A transaction is a linearizable read, followed by one write. It waits with AwaitOwnCommits on the
+// leader, and otherwise with AwaitReadIndex. Then it runs on State.Items, a view that does not change.
+// It passes Commit a command (kv.Txn) with its changes, and with a check for each range that it has
+// read. The state machine executes the changes only if all checks still hold. Otherwise, the result is
+// kv.StatusConflict, and the transaction runs again with a KeyLock.
+//
+// # Life cycle
+//
+// New opens the data directory and the Raft port. Start founds or joins a cluster if necessary, and
+// starts Raft. Drain hands the leadership over, and Close stops the rest. A node that cannot keep its
+// promises, for example because its disk fails, ends its Context, and the owner must then call Close.
+//
+// Close ends all goroutines, except those that wait for a disk that hangs, or for an entry that raft
+// has dropped at its shutdown.
+//
+// # Terms
+//
+// A member is one data directory. Its member id is random, and is its server id in Raft. Its name,
+// such as n1, is what operators use: Config.ID, Member.ID and healthcheck.Member.ID are names.
+package consensus

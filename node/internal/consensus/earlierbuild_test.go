@@ -1,0 +1,104 @@
+package consensus_test
+
+import (
+	"bytes"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/clustertest"
+
+	"github.com/dengine/dengine/node/internal/consensus/recovery"
+)
+
+// earlierFile returns a file that revision d1119236 has written. Never write these files again.
+func earlierFile(t *testing.T, name string) []byte {
+	t.Helper()
+	b, err := os.ReadFile(filepath.Join("testdata", "d1119236", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+// A backup of an earlier build is restored with its keys and the responses that it keeps for
+// idempotency keys.
+func TestBackupOfAnEarlierBuild(t *testing.T) {
+	t.Parallel()
+	c := restored(t, 1, earlierFile(t, "backup"))
+	c.startAll()
+	l := c.Leader()
+	for _, w := range []struct {
+		key, value string
+		identity   []string
+	}{
+		{"plain", "one", nil},
+		{"keyed", "two", []string{"Idempotency-Key: once"}},
+	} {
+		url := c.API(l, "/kv/"+w.key)
+		if r := c.Do("GET", url, ""); strings.TrimSpace(r.Body) != fmt.Sprintf(`{"value":%q}`, w.value) {
+			t.Errorf("GET %s = %s, want %s", w.key, r.Body, w.value)
+		}
+		r := c.Do("PUT", url, w.value, w.identity...)
+		isReplayed := r.Header.Get("Idempotency-Replayed") == "true"
+		if r.Status != 200 || isReplayed != (w.identity != nil) {
+			t.Errorf("PUT %s = %d, replayed %v, want 200, replayed only with an identity", w.key, r.Status, isReplayed)
+		}
+	}
+}
+
+// Each way to open a data directory of an earlier build names the way out, and changes no byte.
+func TestDirectoryOfAnEarlierBuild(t *testing.T) {
+	t.Parallel()
+	identity := string(earlierFile(t, "node.json"))
+	for name, files := range map[string]map[string]string{
+		"stopped":             {"node.json": identity, "LOCK": "4711\n", "votes": "votes", "snapshots/1-2-3.tmp/state.bin": "state"},
+		"copied without LOCK": {"node.json": identity},
+		"interrupted restore": {"successor/node.json": identity, "LOCK": "4711\n"},
+		"without checksums":   {"node.json": `{"format":1,"id":"n1"}`, "LOCK": "4711\n"},
+	} {
+		cfg := newCluster(t, 1).Configs[0]
+		for file, content := range files {
+			path := filepath.Join(cfg.DataDir, file)
+			if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+				t.Fatal(err)
+			}
+			if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, openErr := clustertest.Open(cfg, nil)
+		_, recoverErr := recovery.OpenSurvivor(cfg, nil)
+		_, restoreErr := recovery.Restore(cfg, bytes.NewReader(earlierFile(t, "backup")), nil)
+		for _, err := range []error{openErr, recoverErr, restoreErr} {
+			if text := fmt.Sprint(err); !strings.Contains(text, "dengine-node backup") || !strings.Contains(text, "dengine-node restore") {
+				t.Errorf("%s: error = %v, want one that names backup and restore", name, err)
+			}
+		}
+		if got := filesIn(t, cfg.DataDir); !maps.Equal(got, files) {
+			t.Errorf("%s: files = %q, want %q", name, got, files)
+		}
+	}
+}
+
+// filesIn returns the contents of all files below dir, by their relative paths.
+func filesIn(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	files := make(map[string]string)
+	err := fs.WalkDir(os.DirFS(dir), ".", func(path string, e fs.DirEntry, err error) error {
+		if err != nil || e.IsDir() {
+			return err
+		}
+		content, err := os.ReadFile(filepath.Join(dir, path))
+		files[path] = string(content)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
+}

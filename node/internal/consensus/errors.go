@@ -1,0 +1,66 @@
+package consensus
+
+import (
+	"github.com/dengine/dengine/node/internal/consensus/internal/election"
+	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
+	"github.com/dengine/dengine/node/internal/disk/storage"
+)
+
+// Outcomes of a write that failed. Each error of a write wraps exactly one of them.
+var (
+	// ErrNotApplied means that this call has not executed the write, and will not. An earlier call
+	// that returned ErrUnknown may still have. The write can be sent again, to any node. A session
+	// stores refusals such as that of the quota, and replays them for the same sequence number.
+	ErrNotApplied = replica.ErrNotApplied
+	// ErrUnknown means that the write may have been executed, or may still be.
+	ErrUnknown = replica.ErrUnknown
+)
+
+// NotApplied returns an error that wraps ErrNotApplied and why.
+func NotApplied(why error) error { return replica.NotApplied(why) }
+
+// Unknown returns an error that wraps ErrUnknown and why.
+func Unknown(why error) error { return replica.Unknown(why) }
+
+// Reasons why a node rejects a request.
+var (
+	ErrNotLeader  = replica.ErrNotLeader  // only the leader accepts this request: Group.Report names it
+	ErrNoLeader   = replica.ErrNoLeader   // there is no leader, or it reaches no majority: try again shortly
+	ErrOverloaded = replica.ErrOverloaded // too many writes are waiting: try again later
+	ErrKeyShare   = replica.ErrKeyShare   // one client has too many of the idempotency keys
+	ErrClosed     = replica.ErrClosed     // Close or Drain was called: use another node
+	ErrStarting   = replica.ErrStarting   // the node does not serve requests yet
+	// ErrBehind means that this node has not applied a log index in time. Try again, or use another
+	// node.
+	ErrBehind = replica.ErrBehind
+	// ErrLeaderUnreachable means that this node cannot connect to the leader, and so cannot serve
+	// linearizable reads. Use another node.
+	ErrLeaderUnreachable = replica.ErrLeaderUnreachable
+	// ErrOutOfService means that this node must not serve requests, because it was removed from its
+	// cluster, or because another cluster has succeeded its own. Use another node. Report.Reason
+	// tells operators what to do.
+	ErrOutOfService = replica.ErrOutOfService
+	// ErrInterrupted means that the caller of State.AwaitChange has interrupted the wait.
+	ErrInterrupted = fsm.ErrInterrupted
+)
+
+// Reasons why a node cannot use its disk.
+var (
+	// ErrDiskStuck means that a write to the log has taken longer than Config.DiskTimeout so far.
+	ErrDiskStuck = storage.ErrDiskStuck
+	// ErrNoRoom means that the log must not grow until a snapshot or a compaction has freed disk
+	// space. If the disk fills up while neither is in progress, the append fails and the node ends.
+	ErrNoRoom = storage.ErrNoRoom
+)
+
+// Reasons why the members, or the leader, cannot be changed.
+var (
+	ErrNotMember  = membership.ErrNotMember  // no member has this name
+	ErrLastVoter  = membership.ErrLastVoter  // the cluster would have no voter
+	ErrNoMajority = membership.ErrNoMajority // too few voters would be running
+	ErrCannotLead = election.ErrCannotLead   // the member cannot become the leader now
+	ErrHasData    = roster.ErrHasData        // Restore needs an empty node
+)

@@ -1,0 +1,181 @@
+package consensus
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/election"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/readindex"
+	"github.com/dengine/dengine/node/internal/consensus/internal/role"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/raft"
+)
+
+// HangLog simulates a disk that hangs: no write to the log ends until release is called. Reads
+// continue, because the kernel serves them from memory.
+func (g *Group) HangLog() (release func()) {
+	return harness.Hold(func(write func() error) { _ = g.parts().store.Disk.Do("hang", write) })
+}
+
+// HoldSnapshot simulates a snapshot that takes until release is called.
+func (g *Group) HoldSnapshot() (release func()) {
+	return harness.Hold(func(take func() error) { g.parts().store.Snapshot(g.ctx, take) })
+}
+
+// Demote makes a voter a learner.
+func (g *Group) Demote(id string) error {
+	return g.parts().raft.DemoteVoter(g.idOf(id), 0, 0).Error()
+}
+
+// CallElection makes the node call an election because its leader has crashed, if the node follows
+// this leader in this term. It reports whether the node has done so.
+func (g *Group) CallElection(leader string, term uint64) bool {
+	return g.parts().elections.Campaign(election.Suspicion{Leader: peer.Process{Member: string(g.idOf(leader)), Run: "ended"}, Term: term, Since: time.Now()})
+}
+
+// AskForSupport asks the node to support an election of another node.
+func (g *Group) AskForSupport(from string) error {
+	_, err := g.parts().elections.HandleSupport(membership.Self{ID: string(g.idOf(from)), Name: from}, election.SupportRequest{})
+	return err
+}
+
+// TimeoutNow passes a TimeoutNow message to raft without the checks of package transport.
+func (g *Group) TimeoutNow() bool {
+	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: g.header()}, RespChan: make(chan raft.RPCResponse, 1)}
+	select {
+	case g.parts().transport.RPCs <- rpc:
+		return true
+	case <-time.After(time.Second):
+		return false
+	}
+}
+
+// Follow makes the node's raft name another node as the leader of a term.
+func (g *Group) Follow(leader *Group, term uint64) {
+	answer := make(chan raft.RPCResponse, 1)
+	g.parts().transport.RPCs <- raft.RPC{Command: &raft.AppendEntriesRequest{RPCHeader: leader.header(), Term: term}, RespChan: answer}
+	<-answer
+}
+
+// HoldTurn prevents changes of raft's state until release is called.
+func (g *Group) HoldTurn() (release func()) {
+	return harness.Hold(func(wait func() error) {
+		g.parts().transport.CallElection(0, func() bool {
+			_ = wait()
+			return false
+		})
+	})
+}
+
+// HoldApply prevents the node from applying entries until release is called.
+func (g *Group) HoldApply() (release func()) {
+	released := make(chan struct{})
+	hold := func() { <-released }
+	g.fsm.BeforeApply.Store(&hold)
+	return sync.OnceFunc(func() { close(released) })
+}
+
+// HasWaitingReads reports whether a read waits until the node has applied an index.
+func (g *Group) HasWaitingReads() bool { return g.fsm.Awaited.Load() != nil }
+
+// ReadRounds returns how many rounds for reads the node has run as the leader.
+func (g *Group) ReadRounds() uint64 { return g.parts().reads.QuorumRoundCount.Load() }
+
+// TrustVerifyLeader replaces the rounds by raft's VerifyLeader. called is closed when raft has
+// accepted the first call.
+func (g *Group) TrustVerifyLeader() (called chan struct{}) {
+	called = make(chan struct{})
+	once := sync.OnceFunc(func() { close(called) })
+	g.parts().reads.QuorumRounds.Use(func(r *readindex.Round) {
+		r.Term, r.Index = g.parts().raft.CurrentTerm(), g.parts().raft.CommitIndex()
+		future := g.parts().raft.VerifyLeader()
+		for range 30 { // raft's main loop selects the next event at random
+			_ = g.parts().raft.BootstrapCluster(raft.Configuration{}).Error() // fails, because the node has a log
+		}
+		once()
+		r.Err = future.Error()
+	})
+	return called
+}
+
+// Succeeded takes the node out of service, as if another cluster had succeeded its own. An empty
+// reason ends this.
+func (g *Group) Succeeded(reason string) { g.role.SetOutOfService(role.Superseded, reason) }
+
+// TrustAppliedIndex makes this leader return its applied index to readers, instead of its commit
+// index.
+func (g *Group) TrustAppliedIndex() {
+	g.parts().reads.QuorumRounds.Use(func(r *readindex.Round) {
+		g.parts().reads.Leader.Run(r)
+		r.Index = min(r.Index, g.fsm.Index.Load())
+	})
+}
+
+// header returns the header of raft's messages.
+func (g *Group) header() raft.RPCHeader {
+	return raft.RPCHeader{
+		ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(g.parts().replica.Self),
+		Addr: g.parts().transport.EncodePeer(g.parts().replica.Self, ""),
+	}
+}
+
+// SendTimeoutNow sends another node a TimeoutNow, as a leader does to transfer leadership.
+func (g *Group) SendTimeoutNow(to string) error {
+	return g.parts().transport.TimeoutNow(g.idOf(to), "", &raft.TimeoutNowRequest{RPCHeader: g.header()}, new(raft.TimeoutNowResponse))
+}
+
+// RPCHeader returns the header of this node's Raft messages.
+func (g *Group) RPCHeader() raft.RPCHeader { return g.header() }
+
+// Send sends another node a Raft message, and returns its error. If the message is a snapshot,
+// state follows it.
+func (g *Group) Send(to string, message any, state []byte) error {
+	id, trans := g.idOf(to), g.parts().transport.NetworkTransport
+	switch q := message.(type) {
+	case *raft.AppendEntriesRequest:
+		return trans.AppendEntries(id, "", q, new(raft.AppendEntriesResponse))
+	case *raft.RequestVoteRequest:
+		return trans.RequestVote(id, "", q, new(raft.RequestVoteResponse))
+	case *raft.RequestPreVoteRequest:
+		return trans.RequestPreVote(id, "", q, new(raft.RequestPreVoteResponse))
+	case *raft.InstallSnapshotRequest:
+		return trans.InstallSnapshot(id, "", q, new(raft.InstallSnapshotResponse), bytes.NewReader(state))
+	}
+	return fmt.Errorf("unknown message %T", message)
+}
+
+// idOf returns the id of the member with this name, or the name if there is no such member.
+func (g *Group) idOf(name string) raft.ServerID {
+	for _, m := range g.parts().replica.Members() {
+		if m.Name == name {
+			return raft.ServerID(m.ID)
+		}
+	}
+	return raft.ServerID(name)
+}
+
+// LastIndex returns the index of the last entry in the node's log.
+func (g *Group) LastIndex() uint64 {
+	if g.running.Load() == nil {
+		return 0
+	}
+	return g.parts().raft.LastIndex()
+}
+
+// RaftRuns reports whether raft was started and not shut down.
+//
+// raft's state does not show that: an election that overlaps the shutdown overwrites the state.
+func (g *Group) RaftRuns() bool {
+	return g.running.Load() != nil && !errors.Is(g.parts().raft.Snapshot().Error(), raft.ErrRaftShutdown)
+}
+
+// HasMet reports whether the node has stored a start of the member with this name.
+func (g *Group) HasMet(name string) bool { return g.port.Starts.KnowsName(name) }
+
+// parts returns the parts of a Group whose Raft runs.
+func (g *Group) parts() *parts { return g.running.Load() }

@@ -1,0 +1,64 @@
+package consensus_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+)
+
+// A directory with any content in node.json and starts.json is either rejected with an error that
+// names the directory, or has the same content after each start.
+func FuzzDataDirectory(f *testing.F) {
+	f.Add([]byte(`{"format":2,"cluster":"dengine","id":"n1","incarnation":"ab","log_store":"bolt","joined":true}`), []byte(`{"own":1,"runs":["a"]}`))
+	f.Add([]byte(`{"format":3,"cluster":"c","member":"m","id":"n1","log_store":"bolt","patience":1000000000}`), []byte(`null`))
+	f.Add([]byte(`{"format":3}`), []byte(`{`))
+	f.Add([]byte(`[]`), []byte(`{"members":1}`))
+	dir := f.TempDir()
+	f.Fuzz(func(t *testing.T, identity, starts []byte) {
+		if err := errors.Join(write(filepath.Join(dir, "node.json"), identity), write(filepath.Join(dir, peer.StartsFile), starts)); err != nil {
+			t.Fatal(err)
+		}
+		first, err := reopen(dir)
+		if err != nil {
+			if !strings.Contains(err.Error(), dir) {
+				t.Errorf("%q, %q: the error does not name the directory: %v", identity, starts, err)
+			}
+			return
+		}
+		second, err := reopen(dir)
+		if err != nil || !bytes.Equal(first, second) {
+			t.Errorf("%q, %q: got %s at the first start, and %s at the second (%v), want the same", identity, starts, first, second, err)
+		}
+	})
+}
+
+// write writes a file with a correct checksum. If data is no JSON, it writes only data.
+func write(path string, data []byte) error {
+	if json.Valid(data) {
+		return datadir.WriteJSON(path, json.RawMessage(data))
+	}
+	return os.WriteFile(path, data, 0o600)
+}
+
+// reopen opens a directory in the same way as a node, and returns what must stay the same from one
+// start to the next.
+func reopen(path string) ([]byte, error) {
+	d, err := datadir.Open(path, "n1", raftlog.Bolt)
+	if err != nil {
+		return nil, err
+	}
+	s, err := peer.OpenStarts(d.File(peer.StartsFile), "run")
+	if err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	text, err := json.Marshal([]any{d.Identity(), s.Stored.Members})
+	return text, errors.Join(err, d.Close())
+}

@@ -1,0 +1,61 @@
+package consensus
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"go.uber.org/zap"
+)
+
+// raftGate keeps a node out of Raft while its disk hangs or has failed, and once its cluster has a
+// successor. It implements transport.Gate.
+//
+// raft sends heartbeats without touching the disk. Without the gate, a leader whose disk hangs
+// would stay the leader, and commit nothing.
+type raftGate struct {
+	group *Group
+	store *storage.Store
+}
+
+// Check returns why the node must not lead, vote or acknowledge entries now, or nil.
+func (gate raftGate) Check() error {
+	if gate.group.fenceChecks.Load() > 0 {
+		return errMayBeSuperseded
+	}
+	return cmp.Or(gate.checkSuccessor(), gate.store.Disk.Check())
+}
+
+// Failure returns why the node will never take part again, or nil.
+func (gate raftGate) Failure() error { return cmp.Or(gate.checkSuccessor(), gate.store.Disk.Failure()) }
+
+func (gate raftGate) checkSuccessor() error {
+	if gate.group.successorCluster() == "" {
+		return nil
+	}
+	return errSuperseded
+}
+
+// rejectIfBlocked reports whether raftGate keeps this node out of Raft. If so, it rejects the
+// writes that wait for a place in the log, so that the forwarder or the client can try the next
+// leader. wasBlocked is the previous result: a disk that hangs is logged only once.
+func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
+	cause := raftGate{g, p.store}.Check()
+	if cause == nil {
+		return false
+	}
+	if errors.Is(cause, ErrDiskStuck) && !wasBlocked {
+		g.log.Error("the disk hangs: this node stops sending heartbeats, so that another node can lead",
+			zap.String("log", p.store.Path()), zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
+	}
+	p.proposer.RejectWaiting(cmp.Or(g.role.OutOfService(), replica.NoLeader(cause)))
+	return true
+}
+
+// diskRecovered logs that a write to the disk has ended that took longer than Config.DiskTimeout.
+func (g *Group) diskRecovered(took time.Duration, write string) {
+	g.log.Warn("the disk answers again", zap.String("write", write), zap.Duration("took", took))
+	g.wakeMonitor()
+}

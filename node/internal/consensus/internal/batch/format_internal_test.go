@@ -1,0 +1,36 @@
+package batch
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// A command that some member cannot read never enters the log, alone or among others.
+func TestUnreadableCommandsAreRejected(t *testing.T) {
+	t.Parallel()
+	unreadable := errors.New("n2 runs an older version")
+	name := kv.Command{Op: kv.OpMemberName, Key: []byte("n4")}
+	p := &Proposer{queue: make(chan *proposal, 1), cfg: Config{CheckFormat: func(format uint64) error {
+		if format >= name.Op.Introduced() {
+			return unreadable
+		}
+		return nil
+	}}}
+	p.pool.New = func() any { return &proposal{done: make(chan decision, 1)} }
+	_, alone := p.Propose(t.Context(), &name)
+	var all Commands
+	all.Add(&kv.Command{Op: kv.OpPut, Key: []byte("k")}, 1<<10)
+	all.Add(&name, 1<<10)
+	_, among := p.ProposeAll(t.Context(), &all)
+	for _, err := range []error{alone, among} {
+		if !errors.Is(err, unreadable) || !errors.Is(err, replica.ErrNotApplied) {
+			t.Errorf("got error %v, want ErrNotApplied because of the format", err)
+		}
+	}
+	if len(p.queue) > 0 {
+		t.Error("a command is on its way into the log")
+	}
+}

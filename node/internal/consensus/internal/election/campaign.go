@@ -1,0 +1,185 @@
+package election
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+const (
+	// slowVoterWait is how long a poll for support waits for all voters, although a majority would
+	// be enough. The slowest voter may have the longest log.
+	slowVoterWait = 2 * suspicionWait
+	// electionWait is the pause while this node or another one is expected to win an election.
+	electionWait = 50 * time.Millisecond
+	// raftBusyTimeout is how long raft may take to accept a message from this package.
+	raftBusyTimeout = 50 * time.Millisecond
+
+	// The pause between two attempts grows with the time without a leader, within these limits.
+	minRetryPause = 10 * time.Millisecond
+	maxRetryPause = 100 * time.Millisecond
+)
+
+// outcome is the result of one attempt to call an election.
+type outcome struct {
+	obstacle string        // why no election was called, if operators should know
+	pause    time.Duration // the shortest pause before the next attempt
+}
+
+// replaceLeaders tries to call an election whenever this voter has a suspicion, until ctx ends.
+func (e *Elections) replaceLeaders(ctx context.Context) {
+	hasWarned := false // there is one warning for each time without a leader
+	for ctx.Err() == nil {
+		s, nextSuspicion := e.currentSuspicion()
+		var retry <-chan time.Time // stays nil while there is no suspicion
+		if s == nil {
+			hasWarned = false
+		} else {
+			result, isDone := e.awaitAttempt(ctx, *s)
+			age := clock.Now().Sub(s.Since)
+			if age > e.timeouts.Heartbeat && result.obstacle != "" && !hasWarned {
+				hasWarned = true
+				e.logFor(*s).Warn("no leader can be elected yet", zap.String("reason", result.obstacle))
+			}
+			if !isDone { // the wait has been the pause
+				continue
+			}
+			retry = time.After(max(result.pause, min(age/10, maxRetryPause)))
+		}
+		select {
+		case <-nextSuspicion:
+		case <-retry:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// awaitAttempt runs tryElection, but waits for it only for a short time. An attempt may wait seconds
+// for a silent voter, and must not hold up the next one, which may find a majority
+// without that voter. The slow attempt goes on, because the network may just be slow.
+func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outcome, isDone bool) {
+	done := make(chan outcome, 1)
+	e.cfg.Tasks.Go(func() { done <- e.tryElection(ctx, s) })
+	select {
+	case result = <-done:
+		return result, true
+	case <-time.After(max(maxRetryPause, e.timeouts.Election/10)):
+		return outcome{obstacle: "too few voters respond"}, false
+	}
+}
+
+// tryElection makes one attempt to call an election. It polls the other voters twice: first for
+// their support and their ranks, and then, if this node ranks first, for their promises.
+func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
+	if e.cfg.Closing() || e.cfg.CheckDisk() != nil { // this node could not lead
+		return outcome{pause: maxRetryPause}
+	}
+	others, needed := e.replica.OtherVoters()
+	voters := len(others) + 1
+	own := e.rank()
+	supporters := e.poll(ctx, others, needed, SupportRequest{Rank: own})
+	if result := checkSupport(own, supporters, voters, e.replica.NameOf); result.obstacle != "" {
+		return result
+	}
+
+	if !e.campaigning.TryLock() { // attempts may overlap: see awaitAttempt
+		return outcome{pause: electionWait}
+	}
+	defer e.campaigning.Unlock()
+	if e.mayStillWin() { // another election would discard the votes that are on their way
+		return outcome{pause: electionWait}
+	}
+	if !e.promiseTo(own.ID) {
+		return outcome{obstacle: "this node has promised the election to another voter", pause: electionWait}
+	}
+	var supporterIDs []string
+	for _, r := range supporters {
+		supporterIDs = append(supporterIDs, r.ID)
+	}
+	promised := e.poll(ctx, supporterIDs, needed, SupportRequest{Rank: e.rank(), Promise: true})
+	if len(promised) < needed || !e.Campaign(s) {
+		e.promise.withdraw(own.ID)
+		return outcome{obstacle: "too few voters promised to leave the election to this node", pause: minRetryPause}
+	}
+	e.recordElection(s, len(promised)+1, voters)
+	return outcome{pause: electionWait}
+}
+
+// checkSupport returns an outcome with an obstacle unless this node and its supporters are a
+// majority, and this node ranks first among them. A majority without a living leader shows that no
+// leader can commit anything, so an election interrupts nothing.
+func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.ServerID) string) outcome {
+	leaderless := len(supporters) + 1
+	if majority := membership.Majority(voters); leaderless < majority {
+		const format = "%d of %d voters answer that they have no leader, and an election needs %d"
+		return outcome{obstacle: fmt.Sprintf(format, leaderless, voters, majority), pause: minRetryPause}
+	}
+	for _, r := range supporters {
+		// That voter has a suspicion too, so it makes its own attempts. One that is stopping makes
+		// none, but precedes only with a longer log, with which it would also refuse its vote.
+		// If that voter cannot reach a majority, this node waits for raft's own timeouts.
+		if r.precedes(own) {
+			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " goes first", pause: electionWait}
+		}
+	}
+	return outcome{}
+}
+
+// Campaign makes raft call an election at once. It returns false if the suspicion no longer holds,
+// or if raft is busy for too long. The transport checks the suspicion at the last moment, so that
+// a follower does not depose a leader that it has heard from during the polls. A candidate may
+// depose such a leader, because EndCandidacy raises the term before that check. That costs one more
+// election, but no write. Campaign is exported for tests.
+func (e *Elections) Campaign(s Suspicion) bool {
+	e.isCalling.Store(true)
+	defer e.isCalling.Store(false)
+	// A raft that is a candidate would ignore the call, and wait for its election timeout.
+	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {
+		// raft has forgotten the suspected leader, and counts the end of its candidacy as contact.
+		s = e.newSuspicion("", clock.Now(), s.cause)
+	}
+	return e.cfg.Transport.CallElection(raftBusyTimeout, func() bool { return e.stillHolds(&s) })
+}
+
+// mayStillWin reports whether this node is a candidate whose election is not lost yet. raft's state
+// alone does not show that: it stays a candidate until its election timeout.
+func (e *Elections) mayStillWin() bool {
+	if e.isCalling.Load() { // EndCandidacy writes a term, and raft is a follower meanwhile
+		return true
+	}
+	if e.raft.State() != raft.Candidate || e.replica.Leader() != "" {
+		return false
+	}
+	if e.cfg.IsWriting() { // the term, or this node's own vote
+		return true
+	}
+	calledAt := e.promise.heldSince(string(e.self)) // tryElection promises just before it campaigns
+	return e.cfg.Transport.MayWin(calledAt, len(e.replica.Voters()), e.timeouts.Election)
+}
+
+// IsUnderWay reports whether this node may still win an election, or has left one to another voter.
+func (e *Elections) IsUnderWay() bool {
+	return e.mayStillWin() || e.promise.isHeld(e.cfg.Contact.LastAppend().At)
+}
+
+// recordElection counts and logs an election that this node has called.
+func (e *Elections) recordElection(s Suspicion, agreed, voters int) {
+	if s.isCrash {
+		e.CrashElections.Add(1)
+	}
+	now := clock.Now()
+	log := e.logFor(s)
+	if !s.silentSince.IsZero() {
+		log = log.With(zap.Duration("silence", now.Sub(s.silentSince)))
+	}
+	log.Info("election called",
+		zap.Duration("late", e.TimerDelay()),
+		zap.Duration("took", now.Sub(s.Since)),
+		zap.Int("agreed", agreed),
+		zap.Int("voters", voters))
+}

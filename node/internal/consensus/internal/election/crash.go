@@ -1,0 +1,185 @@
+package election
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+const (
+	noLeaderPause = time.Second            // between two checks for a leader, unless Wake is called
+	redialPause   = 100 * time.Millisecond // between two attempts to connect to the leader
+	// livenessTimeout is enough for a dial that only finds out whether a member's process runs.
+	livenessTimeout = 20 * time.Millisecond
+
+	// The pause between two dials of investigate doubles within these limits.
+	minCheckPause = 2 * time.Millisecond
+	maxCheckPause = 20 * time.Millisecond
+)
+
+// watch is a connection to another member that carries no data. When the member's process ends, the
+// kernel of its host closes the connection at once. Lost packets do not end it.
+type watch struct {
+	process peer.Process // its Run is empty if the member was never reached
+	conn    net.Conn     // nil if the member was never reached
+	addr    string       // remote address of conn
+}
+
+// watchLeader keeps a watch on the leader that this node follows, and investigates whenever the
+// watch ends. It returns when ctx ends.
+func (e *Elections) watchLeader(ctx context.Context) {
+	for ctx.Err() == nil {
+		leader := e.followedLeader()
+		if leader == "" {
+			e.sleepUntilWake(ctx, noLeaderPause)
+			continue
+		}
+		w, err := e.dialLeader(ctx, leader)
+		switch {
+		case errors.Is(err, syscall.ECONNREFUSED): // the leader ended before this node had a watch
+			w = e.investigate(ctx, &watch{process: peer.Process{Member: leader}})
+		case err != nil:
+			name := e.replica.NameOf(raft.ServerID(leader))
+			e.cfg.Log.Debug("cannot watch the leader", zap.String("leader", name), zap.Error(err))
+			e.sleepUntilWake(ctx, redialPause)
+		}
+		for w != nil && e.awaitBreak(ctx, w) {
+			w = e.investigate(ctx, w)
+		}
+	}
+}
+
+// dialLeader opens a watch on the leader, however long the handshake takes. It gives up when this
+// node no longer follows that leader.
+func (e *Elections) dialLeader(ctx context.Context, leader string) (w *watch, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	var dialling sync.WaitGroup
+	dialling.Go(func() {
+		defer cancel()
+		w, err = e.dialWatch(ctx, leader, "")
+	})
+	for ctx.Err() == nil && e.followedLeader() == leader {
+		e.sleepUntilWake(ctx, noLeaderPause)
+	}
+	cancel()
+	dialling.Wait()
+	return w, err
+}
+
+// awaitBreak returns true when the watch breaks, and false when this node no longer follows that
+// leader or ctx ends. It closes the watch.
+func (e *Elections) awaitBreak(ctx context.Context, w *watch) bool {
+	broken := e.notifyOnBreak(w)
+	defer w.conn.Close()
+	e.Watching.Store(true)
+	defer e.Watching.Store(false)
+	for e.followedLeader() == w.process.Member {
+		select {
+		case <-broken:
+			return true
+		case <-e.wake:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return false
+}
+
+// investigate finds out why a watch has broken. That alone proves nothing, because a firewall or a
+// proxy may have reset it. Only two things prove a crash: the leader's port refuses connections, or
+// another process of the same member responds there.
+//
+// If the same process responds, investigate returns a new watch. Otherwise it returns nil once the
+// leader or the term has changed, or after a heartbeat timeout, and watchLeader starts again. It
+// goes on dialling after a proof, because a late append of the dead leader ends a suspicion.
+func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
+	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
+	defer cancel()
+	leader := old.process
+	term := e.raft.CurrentTerm()
+	for pause := minCheckPause; ctx.Err() == nil; pause = min(2*pause, maxCheckPause) {
+		s := Suspicion{Leader: leader, Term: term, Since: clock.Now(), isCrash: true}
+		if e.followedLeader() != leader.Member || e.raft.CurrentTerm() != term {
+			return nil
+		}
+		// Only the old address counts, since the member's name may also resolve to another host.
+		w, err := e.dialWatch(ctx, leader.Member, old.addr)
+		if err == nil {
+			if w.process == leader || leader.Run == "" {
+				return w
+			}
+			w.conn.Close()
+			s.cause = errors.New("the leader has restarted")
+		} else if errors.Is(err, syscall.ECONNREFUSED) {
+			s.cause = err
+		}
+		if s.cause != nil && e.suspect(s) {
+			e.Suspicions.Add(1)
+			e.logFor(s).Info("leader suspected to have crashed")
+		}
+		e.sleepUntilWake(ctx, pause)
+	}
+	return nil
+}
+
+// dialWatch connects to a member at addr, or at any of its known addresses if addr is empty.
+func (e *Elections) dialWatch(ctx context.Context, id, addr string) (*watch, error) {
+	addrs := []string{addr}
+	if addr == "" {
+		addrs = e.cfg.Port.Node.AddressesOf(id)
+	}
+	conn, err := e.cfg.Port.ConnectAt(ctx, peer.StreamWatch, id, addrs)
+	if err != nil {
+		return nil, err
+	}
+	process := peer.Process{Member: id, Run: conn.Reply.Run}
+	return &watch{process: process, conn: conn, addr: conn.RemoteAddr().String()}, nil
+}
+
+// checkReachable returns an error if this node cannot open a new connection to a member.
+func (e *Elections) checkReachable(id string, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	w, err := e.dialWatch(ctx, id, "")
+	if err == nil {
+		w.conn.Close()
+	}
+	return err
+}
+
+// notifyOnBreak returns a channel that is closed when either side ends a watch.
+func (e *Elections) notifyOnBreak(w *watch) chan struct{} {
+	broken := make(chan struct{})
+	e.cfg.Tasks.Go(func() {
+		_, _ = io.Copy(io.Discard, w.conn)
+		close(broken)
+	})
+	return broken
+}
+
+// Wake makes watchLeader check the leader now instead of after its pause. It must be called when
+// raft's state or leader changes, and when a raft connection ends.
+func (e *Elections) Wake() {
+	select {
+	case e.wake <- struct{}{}:
+	default:
+	}
+}
+
+// sleepUntilWake returns at the next call of Wake, or after d.
+func (e *Elections) sleepUntilWake(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-e.wake:
+	case <-time.After(d):
+	}
+}

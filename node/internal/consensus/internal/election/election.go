@@ -1,0 +1,144 @@
+// Package election replaces a leader sooner than raft's timeouts would. It only decides when an
+// election is called, and by which voter. raft's votes decide which voter wins, so a mistake here
+// can cost a needless election, but never a write.
+//
+// A failover has three steps:
+//
+//  1. Each voter notices by itself that it has no living leader, and stores a Suspicion
+//     (suspicion.go). Either the leader's process has ended (crash.go), or the leader is silent or
+//     unknown (silence.go).
+//  2. A voter with a suspicion asks the others whether they have one too (campaign.go; support.go
+//     responds). If a majority has, the voter with the longest log goes on. This poll replaces
+//     raft's pre-vote, which a voter refuses until raft's own timeout makes it forget the leader.
+//  3. That voter collects promises that the others will not compete (promise.go), and makes its
+//     raft call an election.
+//
+// Step 2 finds no majority while a majority hears the leader, unless that leader itself asks for an
+// election.
+//
+// A healthy leader can also hand its leadership over: on request (transfer.go), or because it
+// stops (stop.go).
+package election
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// Timeouts are the time limits for leaders and candidates.
+type Timeouts struct {
+	// Heartbeat is how long a leader may be silent before its followers want another one. It is
+	// also how long a leader may go without a response from a majority.
+	Heartbeat time.Duration
+	// Election is how long a candidate waits for a majority before it tries again.
+	Election time.Duration
+}
+
+// RaftTimeout returns the timeout that raft gets in place of Heartbeat or Election. It is twice as
+// long, so that the voters agree on an election before raft calls one. raft's own timeouts remain
+// the fallback if the voter that ranks first cannot reach a majority.
+func (t Timeouts) RaftTimeout(timeout time.Duration) time.Duration {
+	return 2 * timeout
+}
+
+// Transport is the part of transport.Transport that elections need.
+type Transport interface {
+	// CallElection sends a TimeoutNow to this node's own raft, if isJustified returns true at the
+	// last moment. raft then skips pre-vote, and the voters vote even if they know a leader.
+	CallElection(timeout time.Duration, isJustified func() bool) bool
+	// EndCandidacy makes this node a follower if it is a candidate, and reports whether it did. It
+	// sends this node's own raft an append that names no leader and raises the term by one. After
+	// CallElection, raft stays a candidate despite appends of its own term, even the winner's.
+	EndCandidacy(timeout time.Duration) bool
+	// MayWin reports whether enough votes are granted or outstanding to win the last election. It
+	// also returns true if raft has requested no vote since calledAt. calledAt is zero if this
+	// package has not called the election: then only the votes count.
+	MayWin(calledAt time.Time, voters int, timeout time.Duration) bool
+	// AskedInTerm returns the highest term in which a request for this node's vote has arrived.
+	AskedInTerm() uint64
+	// HasMissedRequest reports whether this node has asked for votes before a moment, and in a later
+	// term than a voter's AskedInTerm.
+	HasMissedRequest(askedInTerm uint64, before time.Time) bool
+	// NoteAbility tells MayWin whether a voter whose vote is outstanding can vote at present.
+	NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration)
+	// IsUnreachable reports whether the last replication to a member failed.
+	IsUnreachable(raft.ServerID) bool
+}
+
+// Config has the dependencies and settings of Elections.
+type Config struct {
+	Replica      *replica.Replica
+	Timeouts     Timeouts
+	Transport    Transport
+	Contact      *transport.Contact
+	Port         *peer.Port
+	Tasks        *replica.Tasks
+	CheckDisk    func() error         // returns an error while the disk hangs or has failed
+	IsWriting    func() bool          // reports whether the disk is busy with a write that is not stuck
+	DiskSlowness func() time.Duration // see storage.DiskWatch.Slowness
+	Closing      func() bool          // reports whether the node is stopping
+	Log          *zap.Logger
+}
+
+// Elections replaces leaders that crash, hang or stop. Two goroutines store suspicions
+// (watchLeader and watchSilence), and a third one acts on them (replaceLeaders). HandleSupport and
+// abortTransfer also store suspicions, on the goroutines of their callers.
+type Elections struct {
+	// For metrics.
+	Watching       atomic.Bool   // this node has a watch on its leader
+	Suspicions     atomic.Uint64 // how often this node suspected a crash
+	CrashElections atomic.Uint64 // elections that this node called because of a crash
+
+	cfg      Config
+	timeouts Timeouts
+	replica  *replica.Replica
+	raft     *raft.Raft
+	self     raft.ServerID
+
+	wake      chan struct{}             // see Wake
+	lastState atomic.Uint32             // raft's state at the last call of Observe
+	electedAt atomic.Pointer[time.Time] // see ElectedAt
+	delays    delayMeter
+
+	timerRestarts int // each adds a nanosecond to raft's election timeout: see adjustRaftTimer
+
+	isCalling   atomic.Bool // Campaign runs
+	campaigning sync.Mutex  // held while this node collects promises and calls an election
+	promise     promise
+	questions   questions
+
+	mu            sync.Mutex
+	suspicion     *Suspicion    // the last one, which may no longer hold: see currentSuspicion
+	nextSuspicion chan struct{} // closed and replaced at each new suspicion
+}
+
+// New returns Elections that do nothing before Run.
+func New(cfg Config) *Elections {
+	e := &Elections{
+		cfg:           cfg,
+		timeouts:      cfg.Timeouts,
+		replica:       cfg.Replica,
+		raft:          cfg.Replica.Raft,
+		self:          cfg.Replica.Self,
+		wake:          make(chan struct{}, 1),
+		delays:        delayMeter{interval: cfg.Timeouts.Heartbeat / silenceTicks},
+		nextSuspicion: make(chan struct{}),
+	}
+	e.electedAt.Store(new(time.Time))
+	return e
+}
+
+// Run starts the goroutines, which end with ctx.
+func (e *Elections) Run(ctx context.Context) {
+	e.cfg.Tasks.Go(func() { e.watchLeader(ctx) })
+	e.cfg.Tasks.Go(func() { e.replaceLeaders(ctx) })
+	e.cfg.Tasks.Go(func() { e.watchSilence(ctx) })
+}

@@ -1,0 +1,137 @@
+package election
+
+import (
+	"cmp"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+)
+
+// suspicionWait is how long a voter that is asked for support waits for a suspicion of its own. The
+// voters do not notice the end of a leader at the same moment.
+const suspicionWait = 20 * time.Millisecond
+
+// SupportRPC is the request with which a voter prepares an election. Unlike a vote, it changes no
+// term and writes nothing to a disk, so a voter that is wrong about the leader disturbs no other.
+var SupportRPC = peer.RPC[SupportRequest, supportResponse]{Name: "election", ResponseField: "opinion"}
+
+// SupportRequest asks a voter whether it has no living leader either.
+type SupportRequest struct {
+	Rank Rank `json:"rank"` // of the sender
+	// Promise also asks the voter to leave the election to the sender.
+	Promise bool `json:"promise,omitempty"`
+}
+
+type supportResponse struct {
+	Rank     Rank `json:"rank"`     // of the responding voter
+	Supports bool `json:"supports"` // the voter has no living leader
+	Promised bool `json:"promised"` // the voter leaves the election to the sender
+
+	// These show a candidate whether its request for a vote is lost: see canVote.
+	AskedInTerm uint64 `json:"asked_in_term,omitempty"`
+	IsWriting   bool   `json:"is_writing,omitempty"`
+}
+
+// HandleSupport responds to SupportRPC. It returns an error if this node could not vote, or if
+// the sender is not a voter.
+func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (resp supportResponse, err error) {
+	// In a new cluster, only the founder has a log. The others learn the members from the first
+	// leader, so they must support an election without knowing the voters.
+	members := e.replica.Members()
+	isNewMember := len(members) == 0 && e.replica.Leader() == ""
+	if sender, _ := members.Find(from.ID); !sender.Voter && !isNewMember {
+		return resp, errors.New(from.Name + " is not a voter")
+	}
+	if err := e.cfg.CheckDisk(); err != nil { // raft could not write its vote
+		return resp, err
+	}
+	// There is no reason to wait until watchSilence has counted its ticks if raft knows no leader,
+	// or if the sender is that leader, which has therefore lost its majority or restarted.
+	// followedLeader also returns "" at a leader and at a learner, but suspect stores nothing there.
+	switch e.followedLeader() {
+	case "":
+		e.suspectNoLeader(clock.Now())
+	case from.ID:
+		e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
+	}
+	resp.Supports = isNewMember || e.awaitSuspicion()
+	resp.Rank = e.rank() // only now does it include the last appends of a crashed leader
+	resp.IsWriting = e.cfg.IsWriting()
+	resp.AskedInTerm = e.cfg.Transport.AskedInTerm()
+	req.Rank.ID = from.ID
+	e.noteCandidate(req.Rank)
+	if req.Promise && resp.Supports && !resp.Rank.precedes(req.Rank) && !resp.Rank.MayWin {
+		resp.Promised = e.promiseTo(from.ID)
+	}
+	return resp, nil
+}
+
+// awaitSuspicion reports whether this node has a suspicion, or gets one within suspicionWait.
+func (e *Elections) awaitSuspicion() bool {
+	timeout := time.After(suspicionWait)
+	for {
+		s, next := e.currentSuspicion()
+		if s != nil {
+			return true
+		}
+		select {
+		case <-next:
+		case <-timeout:
+			return false
+		}
+	}
+}
+
+// Rank orders the voters that could call an election, so that all of them choose the same one.
+type Rank struct {
+	ID    string `json:"id"`
+	Term  uint64 `json:"term"`  // of the last log entry
+	Index uint64 `json:"index"` // of the last log entry
+	// Unready means that the voter is stopping, or has had no contact since it started: it has
+	// neither heard from a leader, nor granted a vote, nor lost its own leadership.
+	Unready bool `json:"unready,omitempty"`
+	// MayWin means that the voter is a candidate whose votes are on their way. It does not affect
+	// the order.
+	MayWin bool `json:"may_win,omitempty"`
+}
+
+// precedes reports whether r should call the election rather than other. The longest log comes
+// first, because its owner would refuse its vote to the others (Raft, section 5.4.1). Among equal
+// logs, a voter that has just started or is stopping comes last, because it serves no clients.
+func (r Rank) precedes(other Rank) bool {
+	byLog := cmp.Or(cmp.Compare(r.Term, other.Term), cmp.Compare(r.Index, other.Index))
+	if byLog != 0 {
+		return byLog > 0
+	}
+	if r.Unready != other.Unready {
+		return other.Unready
+	}
+	return r.ID < other.ID
+}
+
+// rank returns this node's rank. raft reveals the term of its last entry only in its statistics,
+// which are text.
+func (e *Elections) rank() Rank {
+	stats := e.raft.Stats()
+	number := func(name string) uint64 {
+		n, _ := strconv.ParseUint(stats[name], 10, 64) // raft formats these itself
+		return n
+	}
+	r := Rank{
+		ID:      string(e.self),
+		Term:    number("last_log_term"),
+		Index:   number("last_log_index"),
+		Unready: e.raft.LastContact().IsZero() || e.cfg.Closing(),
+		MayWin:  e.mayStillWin(),
+	}
+	// Right after a snapshot was installed, the log ends before it.
+	if index := number("last_snapshot_index"); index > r.Index {
+		r.Term = number("last_snapshot_term")
+		r.Index = index
+	}
+	return r
+}

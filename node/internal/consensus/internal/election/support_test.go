@@ -1,0 +1,256 @@
+package election
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+func TestRankOrder(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		a, b Rank
+		want bool
+	}{
+		{Rank{ID: "b", Term: 2, Index: 5}, Rank{ID: "a", Term: 1, Index: 9}, true},
+		{Rank{ID: "a", Term: 1, Index: 9}, Rank{ID: "b", Term: 2, Index: 5}, false},
+		{Rank{ID: "b", Term: 2, Index: 6}, Rank{ID: "a", Term: 2, Index: 5}, true},
+		{Rank{ID: "a", Term: 2, Index: 5}, Rank{ID: "b", Term: 2, Index: 5}, true},
+		{Rank{ID: "b", Term: 2, Index: 5}, Rank{ID: "a", Term: 2, Index: 5}, false},
+		{Rank{ID: "a", Term: 2, Index: 5}, Rank{ID: "a", Term: 2, Index: 5}, false},
+		{Rank{ID: "b", Term: 2, Index: 5}, Rank{ID: "a", Term: 2, Index: 5, Unready: true}, true},
+		{Rank{ID: "a", Term: 2, Index: 5, Unready: true}, Rank{ID: "b", Term: 2, Index: 5}, false},
+		{Rank{ID: "a", Term: 2, Index: 6, Unready: true}, Rank{ID: "b", Term: 2, Index: 5}, true},
+	} {
+		if got := c.a.precedes(c.b); got != c.want {
+			t.Errorf("%v precedes %v = %v, want %v", c.a, c.b, got, c.want)
+		}
+	}
+}
+
+func idAsName(id raft.ServerID) string { return string(id) }
+
+// member implements peer.Node for a member of a cluster that does not change.
+type member struct {
+	peer.Node // has the methods that these tests do not reach
+	id        string
+	addrs     map[string][]string // by member id
+}
+
+func (m member) Self() membership.Self                               { return membership.Self{Cluster: "c", ID: m.id, Name: m.id} }
+func (m member) Identity() datadir.Identity                          { return datadir.Identity{Cluster: "c", Key: "key"} }
+func (m member) Admit(membership.Hello, []datadir.Predecessor) error { return nil }
+func (m member) IsMember(membership.Self, string) bool               { return true }
+func (m member) WasRemoved(string) bool                              { return false }
+func (m member) Excludes(string) bool                                { return false }
+func (m member) AddressesOf(id string) []string                      { return m.addrs[id] }
+func (m member) NameOf(id string) string                             { return id }
+
+func openPort(t *testing.T, m member, timeout time.Duration, handlers *peer.Handlers) *peer.Port {
+	t.Helper()
+	starts, err := peer.OpenStarts(filepath.Join(t.TempDir(), peer.StartsFile), m.id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	started := make(chan struct{})
+	close(started)
+	port, err := peer.Listen(peer.Config{
+		RaftStarted: started, Handlers: func() *peer.Handlers { return handlers },
+		Listen: "127.0.0.1:0", Run: m.id, Node: m, Starts: starts, Timeout: timeout, Log: zap.NewNop(),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	port.Serve()
+	t.Cleanup(func() { port.Close() })
+	return port
+}
+
+// reaction is what a voter does with a SupportRequest.
+type reaction int
+
+const (
+	supports reaction = iota
+	refuses           // because it has a leader
+	fails             // its handler returns an error
+	isSilent
+)
+
+// voter is another voter, with the last entry of its log.
+type voter struct {
+	id          string
+	term, index uint64
+	reaction    reaction
+}
+
+// pollVoters runs a poll for support over real connections, and returns the supporters.
+func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
+	t.Helper()
+	addrs := make(map[string][]string)
+	var ids []string
+	count := make(map[reaction]int)
+	for _, v := range others {
+		respond := func(membership.Self, SupportRequest) (supportResponse, error) {
+			resp := supportResponse{Rank: Rank{Term: v.term, Index: v.index}, Supports: v.reaction != refuses}
+			switch v.reaction {
+			case fails:
+				return resp, errors.New("the disk hangs")
+			case isSilent:
+				<-t.Context().Done()
+			}
+			return resp, nil
+		}
+		port := openPort(t, member{id: v.id}, harness.Patience, &peer.Handlers{RPCs: map[string]peer.Handler{SupportRPC.Name: SupportRPC.HandledBy(respond)}})
+		addrs[v.id] = []string{port.Addr().String()}
+		ids = append(ids, v.id)
+		count[v.reaction]++
+	}
+	// The poll waits for all supporters, so that the result does not depend on their speed.
+	needed := max(membership.Majority(len(others)+1)-1, count[supports])
+	timeout := harness.Patience
+	mustTimeOut := count[isSilent] > 0 && count[supports] < needed
+	if mustTimeOut {
+		timeout = 200 * time.Millisecond
+	}
+	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil), Tasks: new(replica.Tasks), Transport: new(transport.Transport)}}
+	start := time.Now()
+	supporters := e.poll(t.Context(), ids, needed, SupportRequest{Rank: self})
+	if time.Since(start) >= harness.Patience {
+		t.Error("the poll has waited for a voter that it does not need")
+	}
+	return supporters
+}
+
+// Only the voters that respond with their support count, for the majority and for the rank.
+func TestCheckSupport(t *testing.T) {
+	t.Parallel()
+	self := Rank{ID: "b", Term: 3, Index: 10}
+	c10, d9 := voter{"c", 3, 10, supports}, voter{"d", 3, 9, supports}
+	silent, failing := voter{"x", 3, 9, isSilent}, voter{"y", 3, 9, fails}
+	const goesOn, tooFew, outranked = 0, minRetryPause, electionWait
+	for _, c := range []struct {
+		name   string
+		others []voter
+		pause  time.Duration
+	}{
+		{"no voter responds with support", []voter{silent, failing}, tooFew},
+		{"the other has a leader", []voter{{"c", 3, 10, refuses}, failing}, tooFew},
+		{"logs are equal", []voter{c10, silent}, goesOn},
+		{"the other has the smaller id", []voter{{"a", 3, 10, supports}, silent}, outranked},
+		{"the other has the longer log", []voter{{"c", 3, 11, supports}, silent}, outranked},
+		{"the other has the later term", []voter{{"c", 4, 1, supports}, silent}, outranked},
+		{"the other has the shorter log", []voter{{"a", 3, 9, supports}, silent}, goesOn},
+		{"one supporter of four others", []voter{c10, {"d", 3, 9, refuses}, silent, failing}, tooFew},
+		{"two supporters of four others", []voter{c10, d9, silent, failing}, goesOn},
+		{"a voter with a longer log has a leader", []voter{c10, d9, {"e", 3, 12, refuses}, silent}, goesOn},
+		{"a voter with a longer log has no leader", []voter{c10, d9, {"e", 3, 12, supports}, silent}, outranked},
+		{"the only other voter is silent", []voter{silent}, tooFew},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			got := checkSupport(self, pollVoters(t, self, c.others), len(c.others)+1, idAsName)
+			if got.pause != c.pause || (got.obstacle == "") != (c.pause == goesOn) {
+				t.Errorf("got %+v, want a pause of %v, and an obstacle only with a pause", got, c.pause)
+			}
+		})
+	}
+}
+
+// If no voter has a leader, and all can reach each other, exactly one of them may call an election.
+// No other voter has a longer log.
+func TestExactlyOneMayCampaign(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(2000) {
+		rnd := rand.New(rand.NewPCG(seed, 7))
+		voters := 3 + 2*rnd.IntN(4)
+		ranks := make([]Rank, voters-1)
+		for i := range ranks {
+			ranks[i] = Rank{ID: fmt.Sprint("n", i), Term: 1 + rnd.Uint64N(2), Index: 1 + rnd.Uint64N(3), Unready: rnd.IntN(2) == 0}
+		}
+		var called []Rank
+		for i, self := range ranks {
+			supporters := slices.Delete(slices.Clone(ranks), i, i+1)
+			if checkSupport(self, supporters, voters, idAsName) == (outcome{}) {
+				called = append(called, self)
+			}
+		}
+		if len(called) != 1 {
+			t.Fatalf("seed %d: of %v, these voters may call an election, want one: %v", seed, ranks, called)
+		}
+		for _, r := range ranks {
+			if r.Term > called[0].Term || (r.Term == called[0].Term && r.Index > called[0].Index) {
+				t.Fatalf("seed %d: of %v, %v may call an election, but another voter has a longer log", seed, ranks, called[0])
+			}
+		}
+	}
+}
+
+// In any order of messages, no two voters have the promises of a majority at the same time. Each
+// voter first promises the election to itself, and promises it to another one only after it has
+// withdrawn its own attempt.
+func TestPromisesNeverSplit(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(5000) {
+		rnd := rand.New(rand.NewPCG(seed, 7))
+		voters := 3 + 2*rnd.IntN(4)
+		nodes := make([]promise, voters-1)
+		got := make([]map[int]bool, len(nodes)) // by voter: the voters that have promised it the election
+		for i := range nodes {
+			got[i] = make(map[int]bool)
+		}
+		for range 100 {
+			from, to := rnd.IntN(len(nodes)), rnd.IntN(len(nodes))
+			switch name := fmt.Sprint(to); {
+			case from == to && len(got[to]) > 0 && rnd.IntN(4) == 0:
+				nodes[to].withdraw(name)
+				clear(got[to])
+			case (from == to || got[to][to]) && nodes[from].give(name, time.Time{}, time.Hour) == name:
+				got[to][from] = true
+			}
+			var winners []int
+			for i := range got {
+				if len(got[i]) >= membership.Majority(voters) {
+					winners = append(winners, i)
+				}
+			}
+			if len(winners) > 1 {
+				t.Fatalf("seed %d: of %d voters, %v all have a majority's promises", seed, voters, winners)
+			}
+		}
+	}
+}
+
+func TestPromise(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	for _, c := range []struct {
+		name         string
+		holder       string
+		until, heard time.Time
+		want         bool
+	}{
+		{"never given", "", time.Time{}, now, true},
+		{"again to the same voter", "b", now.Add(time.Hour), now, true},
+		{"to another", "a", now.Add(time.Hour), now, false},
+		{"after a leader was heard", "a", now.Add(time.Hour), now.Add(1), true},
+		{"when it has expired", "a", now, now, true},
+	} {
+		p := promise{holder: c.holder, givenAt: now, expiry: c.until}
+		if holder := p.give("b", c.heard, time.Hour); (holder == "b") != c.want || !p.heldSince("b").IsZero() != c.want {
+			t.Errorf("%s: give to b returned holder %q, want b to hold the promise: %v", c.name, holder, c.want)
+		}
+	}
+}

@@ -1,0 +1,240 @@
+package election
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// raft rejects writes from the start of a transfer until the target leads, or until its election
+// timeout has passed. Everything in this file keeps that time short: the target is checked before
+// the transfer and watched during it, and a failed transfer is ended at once.
+
+const (
+	// transferPause is the pause between two checks of a target, and two requests to raft.
+	transferPause = 5 * time.Millisecond
+	// abortTimeouts is for how many election timeouts abortTransfer waits for a leader. A busy
+	// machine needs more than one.
+	abortTimeouts = 4
+)
+
+// ErrCannotLead means that a voter cannot become the leader now.
+var ErrCannotLead = errors.New("cannot take leadership over")
+
+// Transfer makes a voter the leader, and returns when another node leads. If to is empty, it tries
+// the voters one after the other. Its error wraps ErrCannotLead or membership.ErrNoMajority.
+// The caller checks that this node leads. Calls may overlap: raft runs one transfer at a time.
+// If ctx ends, the transfer is not aborted, and raft may reject writes until its own timeout.
+func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
+	if to != "" {
+		return e.transferTo(ctx, to)
+	}
+	err := fmt.Errorf("leadership cannot be transferred: %w", membership.ErrNoMajority)
+	tried := make(map[raft.ServerID]bool)
+	for {
+		target := e.chooseTarget(ctx, tried)
+		// Any other leader will do, even one whose transfer seemed to have failed.
+		if _, hasOtherLeader := e.replica.OtherLeader(); hasOtherLeader {
+			return nil
+		}
+		if target == "" {
+			return err
+		}
+		tried[target] = true
+		if err = e.transferTo(ctx, target); err != nil {
+			e.cfg.Log.Warn("a node did not take leadership over", zap.Error(err))
+		}
+	}
+}
+
+// chooseTarget returns the voter with the longest log, of those that were not tried and have
+// acknowledged an append recently. It returns "" if there is none, or if too few voters respond to
+// elect it.
+func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bool) raft.ServerID {
+	isUntried := func(id raft.ServerID) bool {
+		return id != e.self && !tried[id] && !e.cfg.Transport.IsUnreachable(id)
+	}
+	for {
+		voters := e.replica.Voters()
+		since := clock.Now().Add(-e.timeouts.Heartbeat)
+		responsive := e.cfg.Contact.TransferTargets(voters, e.self, e.raft.CurrentTerm(), since)
+		responsive = slices.DeleteFunc(responsive, e.cfg.Transport.IsUnreachable)
+		hasMajority := len(responsive)+1 >= membership.Majority(len(voters))
+		if i := slices.IndexFunc(responsive, isUntried); i >= 0 && hasMajority {
+			return responsive[i]
+		}
+		// A new leader waits, because the first acknowledgements take some milliseconds.
+		isNewLeader := time.Since(e.ElectedAt()) <= e.timeouts.Heartbeat && e.raft.State() == raft.Leader
+		if !isNewLeader || !slices.ContainsFunc(voters, isUntried) || !clock.Sleep(ctx, transferPause) {
+			return ""
+		}
+	}
+}
+
+// transferTo transfers leadership to one voter. Its error wraps ErrCannotLead.
+func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error {
+	w, err := e.checkTarget(ctx, target)
+	if err == nil {
+		defer w.conn.Close()
+		err = e.runTransfer(ctx, target, e.notifyOnBreak(w))
+	}
+	if err != nil {
+		return fmt.Errorf("%s %w: %w", e.replica.NameOf(target), ErrCannotLead, err)
+	}
+	return nil
+}
+
+// runTransfer asks raft for the transfer, and waits until the target leads. targetEnded is closed
+// when the watch on the target breaks. After that, or after an error from raft, runTransfer still
+// waits briefly, because the target may already have called its election: both events reset the
+// deadline. A nil result from raft only means that this node no longer leads, so the wait goes on.
+func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
+	start := time.Now()
+	raftResult := make(chan error, 1)
+	// The goroutine has no owner, because raft may never respond if it shuts down.
+	go func() { raftResult <- e.requestTransfer(ctx, target) }()
+	ticker := time.NewTicker(time.Millisecond)
+	defer ticker.Stop()
+	// Transport.TimeoutNow alone may take a heartbeat timeout.
+	deadline := time.NewTimer(e.timeouts.Heartbeat * 5 / 4)
+	defer deadline.Stop()
+	failure := errors.New("it has won no election in time")
+	needsAbort := true // until raft gives the transfer up by itself, and accepts writes again
+	for {
+		leader, hasOtherLeader := e.replica.OtherLeader()
+		if leader == target {
+			return nil
+		}
+		if hasOtherLeader {
+			return fmt.Errorf("%s was elected", e.replica.NameOf(leader))
+		}
+		select {
+		case <-ticker.C:
+		case err := <-raftResult:
+			if err != nil {
+				failure = err
+				needsAbort = false
+				deadline.Reset(time.Since(start) / 4) // the slower the network, the longer
+			}
+		case <-targetEnded:
+			failure = errors.New("its process ended")
+			targetEnded = nil
+			deadline.Reset(transferPause) // raft may notice the end by itself
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-deadline.C:
+			if needsAbort {
+				e.abortTransfer(ctx, failure)
+			}
+			return failure
+		}
+	}
+}
+
+// requestTransfer makes raft transfer leadership. It returns nil when this node no longer leads.
+func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) error {
+	for {
+		err := e.raft.LeadershipTransferToServer(target, raft.ServerAddress(target)).Error()
+		isBusy := errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
+		if !isBusy || !clock.Sleep(ctx, transferPause) {
+			return err
+		}
+	}
+}
+
+// abortTransfer ends a transfer whose target has failed, and waits for a leader. raft cannot cancel
+// a transfer, so if this node still leads, it calls an election, which it can win itself. Otherwise
+// the voters agree on an election, which may need this node's vote even if it is stopping.
+//
+// A leader calls this election without a poll, even if it is stopping.
+func (e *Elections) abortTransfer(ctx context.Context, cause error) {
+	isLeader := func() bool { return e.raft.State() == raft.Leader }
+	if !e.cfg.Transport.CallElection(raftBusyTimeout, isLeader) {
+		e.suspect(e.newSuspicion("", clock.Now(), cause))
+	}
+	clock.WaitUntil(ctx, abortTimeouts*e.timeouts.Election, func() bool { return e.replica.Leader() != "" })
+}
+
+// checkTarget returns a watch on a voter, or an error if the voter cannot lead now.
+func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*watch, error) {
+	term := e.raft.CurrentTerm()
+	lastIndex := e.raft.LastIndex()
+	lastHeard := clock.Later(e.cfg.Contact.LastAck(target, term), e.ElectedAt())
+	silence := clock.Now().Sub(lastHeard)
+	timeout := e.timeouts.Heartbeat
+	if silence > timeout {
+		timeout = livenessTimeout
+	}
+	dialling, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	w, err := e.dialWatch(dialling, string(target), "")
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, fmt.Errorf("it has not answered for %v", max(timeout, silence).Round(time.Millisecond))
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := e.awaitReady(ctx, target, term, lastIndex); err != nil {
+		w.conn.Close()
+		return nil, err
+	}
+	return w, nil
+}
+
+// awaitReady returns an error unless a voter can connect to a majority, and acknowledges the log up
+// to lastIndex within a heartbeat timeout. raft would reject writes while it sends missing entries.
+func (e *Elections) awaitReady(ctx context.Context, target raft.ServerID, term, lastIndex uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
+	defer cancel()
+	if _, err := ConnectedRPC.Call(ctx, e.cfg.Port, string(target), struct{}{}); err != nil {
+		if ctx.Err() != nil {
+			return fmt.Errorf("it has not answered for %v", e.timeouts.Heartbeat)
+		}
+		return err
+	}
+	for {
+		index, sent := e.cfg.Contact.Matched(target, term)
+		silence := clock.Now().Sub(sent)
+		if index >= lastIndex && silence < e.timeouts.Heartbeat {
+			return nil
+		}
+		if clock.Sleep(ctx, transferPause) {
+			continue
+		}
+		if index < lastIndex {
+			return fmt.Errorf("its log lacks %d of %d entries", lastIndex-index, lastIndex)
+		}
+		return fmt.Errorf("it has acknowledged no append for %v", silence.Round(time.Millisecond))
+	}
+}
+
+// ConnectedRPC asks whether a voter can connect to a majority of the voters, without which it would
+// win no election. The response is an error if it cannot.
+var ConnectedRPC = peer.RPC[struct{}, struct{}]{Name: "connected", ResponseField: "connected"}
+
+// HandleConnected responds to ConnectedRPC. It opens new connections, because a leader needs more
+// than the spare ones that are open already.
+func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
+	others, needed := e.replica.OtherVoters()
+	results := make(chan error, len(others))
+	for _, id := range others {
+		go func() { results <- e.checkReachable(id, e.timeouts.Heartbeat/2) }()
+	}
+	for range others {
+		if err := <-results; err == nil {
+			needed--
+		}
+		if needed <= 0 {
+			return none, nil
+		}
+	}
+	return none, errors.New("it cannot connect to a majority of the voters")
+}

@@ -1,0 +1,107 @@
+package forward
+
+import (
+	"context"
+	"errors"
+	"net/rpc"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/hashicorp/raft"
+)
+
+var errOldTerm = errors.New("there is a later term")
+
+// link is a follower's connection to the leader of one term. It carries many calls at once.
+type link struct {
+	term  uint64
+	ctx   context.Context // ends when the link must not be used any more
+	close context.CancelCauseFunc
+
+	sending clock.Mutex // held while a call is written, which takes long on a thin link
+
+	opened  chan struct{} // closed when the following fields are set
+	conn    *peer.Outbound
+	client  *rpc.Client
+	settled uint64 // no proposal on an earlier link of this term can have a higher log index
+}
+
+// connect returns the link to the leader of a term, and opens one if necessary.
+func (f *Forwarder) connect(ctx context.Context, leader raft.ServerID, term uint64) (*link, error) {
+	f.mu.Lock()
+	l := f.link
+	isOutdated := l == nil || l.term < term
+	isBroken := l != nil && l.term == term && l.ctx.Err() != nil
+	if isOutdated || isBroken {
+		l = f.replaceLink(leader, term)
+	}
+	f.mu.Unlock()
+	if l.term != term {
+		return nil, errOldTerm
+	}
+	select {
+	case <-l.opened:
+		return l, context.Cause(l.ctx)
+	case <-l.ctx.Done():
+		return nil, context.Cause(l.ctx)
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// replaceLink closes the link, and begins to open another one. The caller holds the lock.
+func (f *Forwarder) replaceLink(leader raft.ServerID, term uint64) *link {
+	if f.link != nil {
+		f.link.close(errOldTerm)
+	}
+	l := &link{term: term, opened: make(chan struct{})}
+	l.ctx, l.close = context.WithCancelCause(f.cfg.Ctx)
+	f.cfg.Tasks.Go(func() {
+		if err := l.open(f.cfg.Port, leader); err != nil {
+			l.close(err)
+		}
+	})
+	f.link = l
+	return l
+}
+
+// open connects to the leader. A link that stalls is closed by the port, so no call has a time limit.
+func (l *link) open(port *peer.Port, leader raft.ServerID) (err error) {
+	l.conn, err = port.Connect(l.ctx, peer.StreamForward, string(leader))
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(l.ctx, func() { l.conn.Close() })
+	l.client = rpc.NewClient(l.conn)
+	l.conn.BeginWait()
+	defer l.conn.EndWait()
+	if err := l.client.Call("Leader.Settle", l.term, &l.settled); err != nil {
+		return err
+	}
+	close(l.opened)
+	return nil
+}
+
+// propose sends a proposal. After an error, which ends the link, the leader may have received it.
+func (l *link) propose(ctx context.Context, p *Proposal) (Reply, error) {
+	l.conn.BeginWait()
+	defer l.conn.EndWait()
+	return call[Reply](ctx, l, "Leader.Propose", p)
+}
+
+// call calls a method of the leader, and returns when it has a result or ctx has ended.
+func call[R any](ctx context.Context, l *link, method string, args any) (none R, err error) {
+	result := new(R)
+	l.sending.Lock()
+	sent := l.client.Go(method, args, result, make(chan *rpc.Call, 1))
+	l.sending.Unlock()
+	select {
+	case c := <-sent.Done:
+		if c.Error != nil {
+			l.close(c.Error)
+		}
+		return *result, c.Error
+	case <-ctx.Done():
+		return none, context.Cause(ctx)
+	}
+}

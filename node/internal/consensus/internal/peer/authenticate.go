@@ -1,0 +1,179 @@
+package peer
+
+import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+)
+
+// Every connection between two members begins with a handshake, in which both prove that they know
+// the key of their cluster. The caller sends a Hello, the acceptor a challenge, the caller its
+// credentials, and the acceptor a HelloReply. A proof is an HMAC (RFC 2104) over the hello and both
+// nonces, so it is worthless on another connection. An Introduction, which every node gives to any
+// program, proves nothing either.
+//
+// A node with an empty data directory has no key. The members connect to it at the address with
+// which it was admitted, and the first one sends the key. The node accepts the key only if a node
+// in its own settings has the same key. A member that has authenticated itself before has the key,
+// so a process that asks for it in the member's place gets none.
+//
+// Without TLS, an attacker who reads the traffic of such a first connection learns the key.
+
+// challenge is the acceptor's response to a Hello.
+type challenge struct {
+	Nonce string `json:"nonce,omitempty"`
+	// Proof shows that the acceptor knows the key of the cluster that the hello names.
+	Proof string `json:"proof,omitempty"`
+	// NeedsKey asks for the key, because the acceptor's data directory belongs to no cluster yet.
+	NeedsKey bool `json:"needs_key,omitempty"`
+	// Successor is the cluster that succeeds the one that the hello names, if the acceptor knows one.
+	Successor *Succession `json:"successor,omitempty"`
+	Error     string      `json:"error,omitempty"` // why the acceptor ends the handshake
+}
+
+// Succession says that a cluster was recovered or restored from another one.
+type Succession struct {
+	Cluster string `json:"cluster"` // the id of the successor
+	// Index and Term are those of the last entry that the successor has of the old cluster's log. They
+	// are 0 if an earlier version has made the successor.
+	Index uint64 `json:"index,omitempty"`
+	Term  uint64 `json:"term,omitempty"`
+	// Member is the id of the old member at whose address the successor was met. It is empty if the
+	// sender belongs to the successor itself.
+	Member string `json:"member,omitempty"`
+}
+
+// proofKind returns the kind of the proof for a succession.
+func (s *Succession) proofKind() string {
+	return fmt.Sprint(bySuccessor, " ", s.Cluster, " ", s.Index, " ", s.Term, " ", s.Member)
+}
+
+// credentials are the caller's response to a challenge.
+type credentials struct {
+	Proof  string `json:"proof"`
+	Ticket string `json:"ticket,omitempty"` // see ticketFor
+	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The
+	// caller sends it only if the challenge asks for the key.
+	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
+}
+
+// The kinds of proofs, by the node that makes them. A proof of one kind is not valid as another kind.
+const (
+	byAcceptor     = "acceptor"
+	byCaller       = "caller"
+	bySuccessor    = "successor"    // see Succession.proofKind
+	byIntroduction = "introduction" // see Introduction.Knows
+)
+
+// ErrNoKey means that a node has not proven that it belongs to the cluster whose member it claims
+// to be.
+var ErrNoKey = errors.New("no proof that the node knows the cluster's key")
+
+// prove returns a proof of this kind for parts of the handshake.
+func prove(key, kind string, parts ...string) string {
+	mac := hmac.New(sha256.New, []byte(key))
+	for _, part := range append([]string{kind}, parts...) {
+		mac.Write(binary.BigEndian.AppendUint32(nil, uint32(len(part))))
+		mac.Write([]byte(part))
+	}
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
+// proves reports whether proof was made with this key, for this kind and these parts. An empty key
+// proves nothing.
+func proves(proof, key, kind string, parts ...string) bool {
+	return key != "" && hmac.Equal([]byte(proof), []byte(prove(key, kind, parts...)))
+}
+
+func newNonce() string { return rand.Text() }
+
+// ticketFor returns the secret by which a member recognises this process. The key does not show
+// that, because removed members have it too. The member learns the ticket's seal at this node's
+// address, and the ticket is worthless at other members.
+func (p *Port) ticketFor(member string) string { return prove(p.secret, byCaller, member) }
+
+// seal returns a hash of a ticket, which any program may know.
+func seal(ticket string) string { return prove(ticket, byAcceptor) }
+
+// challenge returns the response to a hello, and an error if the connection ends with it. raw is
+// the hello as it was sent.
+func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
+	c := challenge{Nonce: newNonce()}
+	own := p.Node.Identity()
+	key := own.KeyOf(h.Cluster)
+	_, refusal := membership.Receive(p.Node.Self(), h.membership())
+	c.Successor = p.successorOf(h.Cluster, own)
+	if c.Successor != nil && refusal == nil {
+		refusal = fmt.Errorf("%w has succeeded cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
+	}
+	if refusal != nil {
+		c.Error = refusal.Error()
+	}
+	switch {
+	case c.Successor != nil:
+		c.Proof = prove(key, c.Successor.proofKind(), string(kind), string(raw), c.Nonce)
+	case refusal != nil:
+	case key == "":
+		c.NeedsKey = true
+	default:
+		c.Proof = prove(key, byAcceptor, string(kind), string(raw), c.Nonce)
+	}
+	return c, refusal
+}
+
+// successorOf returns the successor of a cluster, or nil if this node knows none. It is this node's
+// cluster if the other one is a predecessor. Old members also tell each other.
+func (p *Port) successorOf(cluster string, own datadir.Identity) *Succession {
+	for _, before := range own.Predecessors {
+		if before.Cluster == cluster && before.Key != "" {
+			return &Succession{Cluster: own.Cluster, Index: before.Index, Term: before.Term}
+		}
+	}
+	if cluster == own.Cluster && p.Successor != nil {
+		return p.Successor()
+	}
+	return nil
+}
+
+// credentialsFor returns the caller's credentials for a challenge, or an error if the handshake
+// cannot succeed.
+func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
+	key := p.Node.Identity().KeyOf(h.Cluster)
+	transcript := []string{string(kind), string(raw), c.Nonce}
+	creds := credentials{Proof: prove(key, byCaller, transcript...), Ticket: p.ticketFor(h.To)}
+	switch {
+	case c.Successor != nil && proves(c.Proof, key, c.Successor.proofKind(), transcript...):
+		p.OnSuccessor(*c.Successor, h.To, addr)
+		return creds, fmt.Errorf("%w, which succeeds this node's cluster %s: %s",
+			membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
+	case c.Error != "":
+		return creds, errors.New(c.Error)
+	case c.NeedsKey && p.Starts.knows(h.To):
+		return creds, fmt.Errorf("%w: member %s had the key before, and another process answers at its address", ErrNoKey, h.To)
+	case c.NeedsKey:
+		creds.Lineage = p.Node.Identity().Lineage()
+	case !proves(c.Proof, key, byAcceptor, transcript...):
+		return creds, ErrNoKey
+	}
+	return creds, nil
+}
+
+// authenticate returns the key of the cluster that the hello names, or an error unless the caller
+// knows that key.
+func (p *Port) authenticate(c challenge, creds credentials, kind byte, h Hello, raw []byte) (key string, err error) {
+	key = p.Node.Identity().KeyOf(h.Cluster)
+	if c.NeedsKey && len(creds.Lineage) > 0 && creds.Lineage[0].Cluster == h.Cluster {
+		key = creds.Lineage[0].Key
+	}
+	if !proves(creds.Proof, key, byCaller, string(kind), string(raw), c.Nonce) {
+		return "", fmt.Errorf("%s claims to be member %s of cluster %s: %w", h.From, h.Member, h.Cluster, ErrNoKey)
+	}
+	return key, nil
+}

@@ -1,0 +1,208 @@
+package peer
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"io"
+	"reflect"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/test/fuzzing"
+)
+
+// frames returns a frame for each value.
+func frames(f *testing.F, values ...any) []byte {
+	f.Helper()
+	b := new(bytes.Buffer)
+	for _, v := range values {
+		if err := WriteFrame(b, v); err != nil {
+			f.Fatal(err)
+		}
+	}
+	return b.Bytes()
+}
+
+var (
+	nameRPC  = RPC[struct{}, string]{"progress", "named"}
+	countRPC = RPC[[]string, int]{"change", "counted"}
+)
+
+// testHandlers returns handlers that need no node.
+func testHandlers() *Handlers {
+	return &Handlers{
+		RPCs: map[string]Handler{
+			nameRPC.Name:  nameRPC.HandledBy(func(from membership.Self, _ struct{}) (string, error) { return from.Name, nil }),
+			countRPC.Name: countRPC.HandledBy(func(membership.Self, []string) (int, error) { return 0, errors.New("none") }),
+		},
+		Probes:          map[byte]func(string) ProbeResponse{StreamTerm: func(string) ProbeResponse { return ProbeResponse{OK: true, Term: 3} }, StreamIndex: func(string) ProbeResponse { return ProbeResponse{} }},
+		OnRaftStreamEnd: func() {},
+	}
+}
+
+// Whatever a program without the cluster's key sends, it receives at most a challenge and an error,
+// and the connection ends.
+func FuzzRaftPort(f *testing.F) {
+	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}
+	kinds := []byte{StreamRaft, streamRPC, StreamWatch, StreamTerm, StreamIndex, 'X'}
+	for _, kind := range kinds {
+		f.Add(append([]byte{kind}, frames(f, h, credentials{}, map[string]any{"progress": struct{}{}})...))
+	}
+	f.Add(append([]byte{streamRPC}, frames(f, h, credentials{Lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}})...))
+	f.Add(append([]byte{streamRPC}, frames(f, Hello{Cluster: "other", To: "m1"})...))
+	f.Add([]byte{streamRPC, 0xff, 0xff, 0xff, 0xff})
+	p := openPort(f, "n1", "run")
+	startRaft(p, testHandlers())
+	p.OpenRaft()
+	f.Fuzz(func(t *testing.T, in []byte) {
+		if len(in) > 0 && in[0] == StreamInquiry {
+			return
+		}
+		conn := fuzzing.NewConn(in)
+		go p.handle(&inbound{Conn: conn, raw: conn, port: p})
+		responses := bytes.NewReader(conn.Answered(t))
+		if responses.Len() == 0 {
+			return
+		}
+		var c challenge
+		if err := ReadFrame(responses, &c); err != nil || c.NeedsKey {
+			t.Fatalf("response to %q: got challenge %+v and error %v, want a challenge that needs no key", in, c, err)
+		}
+		if responses.Len() == 0 {
+			return
+		}
+		var v HelloReply
+		if err := ReadFrame(responses, &v); err != nil || v.Error == "" || responses.Len() > 0 {
+			t.Fatalf("response to %q is %+v, error %v, and %d more bytes", in, v, err, responses.Len())
+		}
+	})
+}
+
+// packed returns a response as it is sent.
+func packed(a ProbeResponse) []byte {
+	b, _ := binary.Append(nil, binary.BigEndian, a) // fails only for types without a fixed size
+	return b
+}
+
+// Whatever a member sends, it receives one response for each complete request, and nothing else.
+func FuzzMember(f *testing.F) {
+	type asks = map[string]any
+	f.Add(byte(streamRPC), frames(f, asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
+	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
+	f.Add(byte(StreamWatch), []byte("more"))
+	p := openPort(f, "n1", "run")
+	startRaft(p, testHandlers())
+	f.Fuzz(func(t *testing.T, kind byte, in []byte) {
+		switch kind {
+		case streamRPC, StreamTerm, StreamWatch:
+		default:
+			return
+		}
+		conn := fuzzing.NewConn(in)
+		go func() {
+			c := &inbound{Conn: conn, raw: conn, port: p}
+			p.serve(c, kind, caller{Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}, Member})
+			c.Close()
+		}()
+		checkResponses(t, kind, in, conn.Answered(t))
+	})
+}
+
+// checkResponses checks that out has the right response to each request in in.
+func checkResponses(t *testing.T, kind byte, in, out []byte) {
+	t.Helper()
+	requests, responses := bytes.NewReader(in), bytes.NewReader(out)
+	switch kind {
+	case StreamWatch:
+		if responses.Len() > 0 {
+			t.Errorf("response on a watch connection: got %q, want none", out)
+		}
+	case StreamTerm:
+		var want []byte
+		for number := make([]byte, probeBytes); ; {
+			if _, err := io.ReadFull(requests, number); err != nil {
+				break
+			}
+			b := ProbeResponse{OK: true, Term: 3, Number: binary.BigEndian.Uint64(number)}
+			want = append(want, packed(b)...)
+		}
+		if !bytes.Equal(out, want) {
+			t.Errorf("response to %q is %q, want %q", in, out, want)
+		}
+	default:
+		for responses.Len() > 0 {
+			if rest := in[len(in)-requests.Len():]; len(rest) > 0 && rest[0] == StreamTerm {
+				checkResponses(t, StreamTerm, rest[1:], out[len(out)-responses.Len():])
+				return
+			} else if len(rest) > 0 && rest[0] == StreamIndex {
+				return
+			}
+			var q, r frame
+			if err := errors.Join(ReadFrame(requests, &q), ReadFrame(responses, &r)); err != nil {
+				t.Errorf("response to %q: got %q (%v), want one valid frame for each valid request", in, out, err)
+				return
+			}
+		}
+	}
+}
+
+// Any input is either rejected as a frame, or means the same after it was written again.
+func FuzzFrame(f *testing.F) {
+	for _, v := range []any{
+		Hello{Cluster: "c", From: "a", Run: "r"}, HelloReply{Error: "no"},
+		Introduction{Member: "m"}, Inquiry{Join: "j"}, challenge{Nonce: "n", NeedsKey: true}, credentials{Proof: "p"},
+	} {
+		var b bytes.Buffer
+		if err := WriteFrame(&b, v); err != nil {
+			f.Fatal(err)
+		}
+		f.Add(b.Bytes())
+	}
+	f.Add([]byte{0, 1, 0, 1, '{'})
+	f.Add([]byte("\x00\x00\x00\x04null"))
+	f.Fuzz(func(t *testing.T, in []byte) {
+		for _, kind := range []any{Hello{}, HelloReply{}, Inquiry{}, Introduction{}, challenge{}, credentials{}} {
+			first, second := reflect.New(reflect.TypeOf(kind)).Interface(), reflect.New(reflect.TypeOf(kind)).Interface()
+			if ReadFrame(bytes.NewReader(in), first) != nil {
+				continue
+			}
+			var b bytes.Buffer
+			if err := errors.Join(WriteFrame(&b, first), ReadFrame(&b, second)); err != nil || !reflect.DeepEqual(first, second) {
+				a, _ := json.Marshal(first)
+				t.Errorf("%q is read as %s, which becomes %+v (error: %v) when written and read again, want the same value", in, a, second, err)
+			}
+		}
+	})
+}
+
+// Whatever a peer sends, a probe accepts each complete response, and sends one request for it.
+func FuzzBriefAnswers(f *testing.F) {
+	f.Add(packed(ProbeResponse{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
+	f.Add(append(packed(ProbeResponse{Number: 1}), packed(ProbeResponse{Number: 1 << 63})...))
+	f.Fuzz(func(t *testing.T, in []byte) {
+		var got []ProbeResponse
+		conn := fuzzing.NewConn(in)
+		out := &Outbound{Conn: conn, raw: conn, port: new(Port)}
+		p, l := &Probes{timeout: time.Minute}, &prober{conn: out, stopAfterFunc: func() bool { return true }}
+		for l.conn != nil {
+			if b, err := p.exchange(t.Context(), "peer", l, 1); err == nil {
+				got = append(got, b)
+			}
+		}
+		requests := conn.Answered(t)
+		if len(got) != len(in)/responseBytes || len(requests) != (1+len(got))*probeBytes {
+			t.Errorf("%q: got %d responses and %d bytes of requests, want %d and %d", in, len(got), len(requests), len(in)/responseBytes, (1+len(got))*probeBytes)
+		}
+		for i, b := range got {
+			again := packed(b)
+			again[0] = in[i*responseBytes] // any value but 0 means true
+			if !bytes.Equal(again, in[i*responseBytes:][:responseBytes]) {
+				t.Errorf("%q: response %d is read as %+v, want a value that packs to the same bytes", in, i, b)
+			}
+		}
+	})
+}

@@ -1,0 +1,200 @@
+package peer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/kv"
+	"go.uber.org/zap"
+)
+
+// maxSlowHandshakes is how many unfinished handshakes from one address may take Port.StallTimeout for
+// each step. Further ones get Config.Timeout, so a stranger cannot hold many connections for long.
+// One limit for all addresses would let a stranger take the time that slow members need.
+const maxSlowHandshakes = 32
+
+// beginHandshake returns how long each step of a handshake from an address may take. The caller calls
+// end when the handshake is over.
+func (p *Port) beginHandshake(from netip.Addr) (step time.Duration, end func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.slowHandshakes[from] >= maxSlowHandshakes {
+		return p.Timeout, func() {}
+	}
+	p.slowHandshakes[from]++
+	return p.StallTimeout(), func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.slowHandshakes[from]--
+		if p.slowHandshakes[from] == 0 {
+			delete(p.slowHandshakes, from)
+		}
+	}
+}
+
+// handshake authenticates the caller of a connection, and returns the connection's kind. It also
+// responds to an Inquiry.
+func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
+	step, end := p.beginHandshake(connlimit.AddressOf(c.raw))
+	defer end()
+	// Setting a deadline fails only if the connection is closed, and then the next step fails too.
+	beginStep := func() { _ = c.SetDeadline(time.Now().Add(step)) }
+	beginStep()
+	certified, err := p.encrypt(c)
+	if err != nil {
+		return 0, from, err
+	}
+	var first [1]byte
+	if _, err := io.ReadFull(c, first[:]); err != nil {
+		return 0, from, err
+	}
+	kind = first[0]
+	if Stranger.Check(string(kind)) == nil {
+		return StreamInquiry, from, p.serveInquiry(c)
+	}
+	raw, err := readFrame(c)
+	if err == nil {
+		err = json.Unmarshal(raw, &from.hello)
+	}
+	if err != nil {
+		return 0, from, err
+	}
+
+	hello := from.hello
+	challenged, refusal := p.challenge(kind, hello, raw)
+	if certified != nil && !certified.Include(hello.From) {
+		refusal = fmt.Errorf("the caller's certificate is for node %s, but the caller claims to be %s", certified, hello.From)
+		p.Log.Warn("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(refusal))
+		challenged = challenge{Error: refusal.Error()}
+	}
+	beginStep()
+	if err := WriteFrame(c, challenged); err != nil || refusal != nil {
+		return 0, from, errors.Join(refusal, err)
+	}
+
+	var creds credentials
+	if err := ReadFrame(c, &creds); err != nil {
+		return 0, from, err
+	}
+	key, refusal := p.authenticate(challenged, creds, kind, hello, raw)
+	if refusal == nil && kind == streamRPC && p.Node.Identity().Joined {
+		refusal = p.awaitRaft(kind) // without its log, this node would have to ask the others about the caller
+	}
+	if refusal == nil {
+		from.sender, refusal = p.identify(hello, key, creds)
+	}
+	if refusal == nil {
+		refusal = p.mayOpen(kind, from.sender)
+	}
+	reply := HelloReply{
+		Run:          p.self.Run,
+		Format:       kv.ReadableFormat,
+		Memory:       p.Memory,
+		startHistory: p.self.startHistory,
+		Older:        errors.Is(refusal, ErrOlderCopy),
+		Seal:         seal(p.ticketFor(hello.Member)),
+	}
+	if refusal != nil {
+		reply.Error = refusal.Error()
+	} else if from.sender == Member {
+		reply.Others = p.Starts.histories(func(id string) bool { return id != hello.Member && p.Node.NameOf(id) != "" })
+	}
+	beginStep()
+	return kind, from, errors.Join(refusal, WriteFrame(c, reply))
+}
+
+// membership returns the parts of a hello that package membership checks.
+func (h Hello) membership() membership.Hello {
+	return membership.Hello{From: membership.Self{Cluster: h.Cluster, ID: h.Member, Name: h.From}, To: h.To}
+}
+
+// identify returns whether a caller that knows the key is a member. It returns an error if the caller
+// only poses as one.
+func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) {
+	if !p.Node.IsMember(h.membership().From, key) {
+		return Removed, nil
+	}
+	if err := p.Node.Admit(h.membership(), creds.Lineage); err != nil {
+		return Stranger, err
+	}
+	if h.Member == p.self.Member {
+		return Stranger, fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)
+	}
+	isProven, err := p.verifyCaller(h, seal(creds.Ticket))
+	if err != nil {
+		return Stranger, err
+	}
+	return Member, p.Starts.noteStart(h.Member, h.From, h.startHistory, isProven)
+}
+
+// mayOpen returns an error unless the sender may open a stream of this kind, and this node can
+// serve it.
+func (p *Port) mayOpen(kind byte, sender Sender) error {
+	if err := sender.Check(string(kind)); err != nil {
+		return err
+	}
+	return p.awaitRaft(kind)
+}
+
+// awaitRaft returns nil once raft runs far enough for a stream of this kind, or an error after
+// Config.Timeout. A caller that was refused at once would begin one handshake after the other, for as
+// long as this node loads its log. On a new node, raft starts only when a member connects.
+func (p *Port) awaitRaft(kind byte) error {
+	ready := p.RaftStarted
+	switch kind {
+	case StreamWatch:
+		return nil
+	case StreamRaft:
+		ready = p.isRaftOpen
+	}
+	select {
+	case <-ready:
+		return nil
+	case <-p.ctx.Done():
+		return net.ErrClosed
+	case <-time.After(p.Timeout):
+		return fmt.Errorf("node %s does not run raft yet", p.self.From)
+	}
+}
+
+// verifyCaller checks that the caller's process is the one that responds at the member's address.
+// Otherwise, a copy of a data directory that runs elsewhere, or a removed member, could act as the
+// member. sealed is the seal of the caller's ticket. If this node knows no address of the member,
+// isProven is false.
+func (p *Port) verifyCaller(h Hello, sealed string) (isProven bool, err error) {
+	if last := p.LastLocation(h.Member); last.Run == h.Run && last.Seal == sealed {
+		return true, nil
+	}
+	addrs := p.Node.AddressesOf(h.Member)
+	if len(addrs) == 0 {
+		return false, nil
+	}
+	verifyAt := func(ctx context.Context, addr string) (string, error) {
+		intro, err := p.Inquire(ctx, addr, Inquiry{}, p.StallTimeout())
+		switch {
+		case err != nil:
+			err = fmt.Errorf("%s has the address %s, but does not answer there: %w", h.From, addr, err)
+		case !intro.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
+			err = fmt.Errorf("%s has the address %s, but another node answers there: %w", h.From, addr, ErrNoKey)
+		case intro.Member != h.Member:
+			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, intro.Member, h.Member)
+		case intro.Run != h.Run || intro.Seal != sealed:
+			err = fmt.Errorf("%s runs at %s, so the caller is another process with a copy of its data directory", h.From, addr)
+		}
+		return addr, err
+	}
+	addr, err := firstOf(p.ctx, addrs, verifyAt, func(string) {})
+	if err != nil {
+		return false, err
+	}
+	p.noteLocation(h.Member, Location{addr, h.Run, sealed})
+	return true, nil
+}

@@ -1,0 +1,47 @@
+package replica
+
+import (
+	"errors"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// OpenStopped opens the store in a directory on which raft is not running.
+func OpenStopped(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.Store, error) {
+	return storage.Open(storage.Config{
+		Dir: d, Logger: NewRaftLogger(log), OnFailure: failed,
+		DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
+	})
+}
+
+// WriteFirstState turns m, the state of another cluster, into the first state of a new one, and
+// writes it into a directory without data. That directory is the only member, with the given
+// attributes.
+func WriteFirstState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, log *zap.Logger) (err error) {
+	m.BeginNewCluster(uint64(time.Now().UnixMicro()))
+	s, err := OpenStopped(d, log, func(error) {})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, s.Close()) }()
+	if err := s.SetTerm(m.Term()); err != nil {
+		return err
+	}
+	self := membership.Server{ID: d.Identity().Member, Attributes: attrs}
+	members := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(self.ID), Address: raft.ServerAddress(self.Address())}}}
+	_, trans := raft.NewInmemTransport("") // only encodes the members in a field that is no longer read
+	sink, err := s.Snapshots.Create(raft.SnapshotVersionMax, m.Index(), m.Term(), members, m.Index(), trans)
+	if err != nil {
+		return err
+	}
+	if _, err := m.View().WriteTo(sink); err != nil { // without a rate limit, since no log is written meanwhile
+		return errors.Join(err, sink.Cancel())
+	}
+	return sink.Close()
+}

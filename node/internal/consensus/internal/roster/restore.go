@@ -1,0 +1,80 @@
+package roster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"go.uber.org/zap"
+)
+
+// ErrHasData means that a restore would replace a cluster.
+var ErrHasData = errors.New("this node or another one belongs to a cluster, and a restore replaces no data: see Restoring in docs/operations.md")
+
+// restoreTimeout is how long Restore waits for the other founders. DNS may cache their old
+// addresses for 30 s.
+const restoreTimeout = 45 * time.Second
+
+// Restore founds a cluster from the file admin.BackupFile in the data directory. This node is its
+// only member, and the others join as usual. The rule is that for every new cluster: this node is
+// the first founder, and all founders respond that they are empty. So Restore cannot replace data.
+func (j *Joiner) Restore() error {
+	if first := slices.Min(j.founderNames()); first != j.Own.Name {
+		return fmt.Errorf("only %s founds a cluster: run restore there", first)
+	}
+	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
+	defer cancel()
+	for {
+		step, why, _ := j.firstStep(true)
+		switch {
+		case step == membership.Found:
+			return j.foundFromBackup()
+		case step == membership.Join:
+			return ErrHasData
+		case !clock.Sleep(ctx, time.Second):
+			return errors.New(why)
+		}
+	}
+}
+
+// foundFromBackup writes the backup's state, and then the identity that makes it count. After a
+// crash in between, the directory is still empty: see storage.RemoveInterruptedRestore.
+func (j *Joiner) foundFromBackup() error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if j.Identity().Cluster != "" {
+		return ErrHasData
+	}
+	file, err := os.Open(j.Dir.File(admin.BackupFile))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	state, info, err := backup.ReadState(file)
+	if err != nil {
+		return err
+	}
+	if err := storage.RemoveInterruptedRestore(j.Dir); err != nil {
+		return err
+	}
+	after := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
+	if err := replica.WriteFirstState(j.Dir, state, j.Own.Attributes, j.Log); err != nil {
+		return fmt.Errorf("write the state: %w", err)
+	}
+	if err := j.Dir.Change(datadir.SuccessorOf(after)); err != nil {
+		return err
+	}
+	j.Log.Info("restored a backup", zap.String("cluster", j.Identity().Cluster))
+	j.admitted <- struct{}{} // has room, because no cluster has admitted this node
+	return nil
+}

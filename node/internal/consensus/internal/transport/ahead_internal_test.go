@@ -1,0 +1,65 @@
+package transport
+
+import (
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// slowLog is a log whose entries are durable once written is closed, or at once if written is nil.
+type slowLog struct{ written chan struct{} }
+
+func (slowLog) LacksRoom() bool                { return false }
+func (slowLog) GetLog(uint64, *raft.Log) error { return raft.ErrLogNotFound }
+
+func (l slowLog) AwaitDurable(*raft.AppendEntriesRequest, *raft.AppendEntriesResponse, <-chan struct{}) error {
+	if l.written != nil {
+		<-l.written
+	}
+	return nil
+}
+
+// raft gets the answer to an append only once this node's own disk has the entries, also without a
+// pipeline.
+func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
+	t.Parallel()
+	f := startFollower(t)
+	log := slowLog{make(chan struct{})}
+	release := sync.OnceFunc(func() { close(log.written) })
+	defer release()
+	trans := New(f.from, Config{Raft: noRaft, Self: "b", MemberName: idOnly, Contact: NewContact(), Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	answered := make(chan error, 1)
+	go func() {
+		req := &raft.AppendEntriesRequest{RPCHeader: f.header(), Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: []*raft.Log{entry(2, 2, "a")}}
+		answered <- trans.AppendEntries("a", f.addr, req, new(raft.AppendEntriesResponse))
+	}()
+	harness.Eventually(t, "the follower to have the entry, and the answer to arrive", func() error {
+		if last, acked := f.raft.LastIndex(), matched(trans.cfg.Contact, "a", 2); last != 2 || acked != 2 {
+			return fmt.Errorf("the follower has %d entries, and has acknowledged %d", last, acked)
+		}
+		return nil
+	})
+	select {
+	case err := <-answered:
+		t.Fatalf("raft got the answer (%v) before this node's disk had the entry", err)
+	case <-time.After(300 * time.Millisecond):
+	}
+	release()
+	if err := <-answered; err != nil {
+		t.Error(err)
+	}
+	if err := trans.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+func matched(c *Contact, peer raft.ServerID, term uint64) uint64 {
+	index, _ := c.Matched(peer, term)
+	return index
+}

@@ -1,0 +1,152 @@
+package transport
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// follower has the raft, the transport and the state machine of a node, and a transport with which
+// the test acts as its leader.
+type follower struct {
+	t     *testing.T
+	f     *fsm.FSM
+	store *storage.Store
+	raft  *raft.Raft
+	trans *Transport
+	addr  raft.ServerAddress
+	from  *raft.NetworkTransport
+}
+
+// startFollower starts node a of a cluster with a and b. Its log has the initial configuration and
+// then these entries.
+func startFollower(t *testing.T, logs ...*raft.Log) *follower {
+	t.Helper()
+	var running atomic.Pointer[raft.Raft]
+	store := openStore(t, running.Load)
+	inner, sender := tcp(t), tcp(t)
+	trans := New(inner, Config{Raft: running.Load, Self: "a", MemberName: idOnly, Contact: NewContact(), Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	cfg := raft.DefaultConfig()
+	cfg.LocalID, cfg.Logger = "a", hclog.NewNullLogger()
+	cfg.HeartbeatTimeout, cfg.ElectionTimeout = time.Minute, time.Minute // it must not call an election
+	members := raft.Configuration{Servers: []raft.Server{
+		{ID: "a", Address: inner.LocalAddr()}, {ID: "b", Address: sender.LocalAddr()},
+	}}
+	if err := raft.BootstrapCluster(cfg, store, store, store.Snapshots, trans, members); err != nil {
+		t.Fatal(err)
+	}
+	if err := store.StoreLogs(logs); err != nil {
+		t.Fatal(err)
+	}
+	f := fsm.New(func(err error) { t.Error(err) })
+	r, err := raft.NewRaft(cfg, f, store, store, store.Snapshots, trans)
+	if err != nil {
+		t.Fatal(err)
+	}
+	running.Store(r)
+	t.Cleanup(func() {
+		if err := r.Shutdown().Error(); err != nil {
+			t.Error(err)
+		}
+	})
+	return &follower{t, f, store, r, trans, inner.LocalAddr(), sender}
+}
+
+// tcp returns raft's transport on a free port.
+func tcp(t *testing.T) *raft.NetworkTransport {
+	t.Helper()
+	trans, err := raft.NewTCPTransportWithConfig("127.0.0.1:0", nil, &raft.NetworkTransportConfig{MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { trans.Close() })
+	return trans
+}
+
+// openStore opens a store in a new directory.
+func openStore(t *testing.T, running func() *raft.Raft) *storage.Store {
+	t.Helper()
+	dir, err := datadir.Open(t.TempDir(), "n1", raftlog.Bolt)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := storage.Open(storage.Config{
+		Raft: running, Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Error(err) }, DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = errors.Join(s.Close(), dir.Close()) })
+	return s
+}
+
+// entry returns a log entry that puts a key.
+func entry(index, term uint64, key string) *raft.Log {
+	data := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte(key)})
+	return &raft.Log{Index: index, Term: term, Type: raft.LogCommand, Data: data}
+}
+
+func (f *follower) header() raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("b"), Addr: f.from.EncodePeer("b", f.from.LocalAddr())}
+}
+
+// send sends an append to the follower as the leader of term 2, with the entries after the previous
+// one.
+func (f *follower) send(previous, previousTerm, commit uint64, entries ...*raft.Log) {
+	f.t.Helper()
+	req := &raft.AppendEntriesRequest{
+		RPCHeader: f.header(), Term: 2, PrevLogEntry: previous, PrevLogTerm: previousTerm, Entries: entries, LeaderCommitIndex: commit,
+	}
+	var resp raft.AppendEntriesResponse
+	if err := f.from.AppendEntries("a", f.addr, req, &resp); err != nil || !resp.Success {
+		f.t.Fatalf("got response %+v and error %v, want success", resp, err)
+	}
+}
+
+// executes waits until the state machine has executed an entry.
+func (f *follower) executes(index uint64) {
+	f.t.Helper()
+	harness.Eventually(f.t, fmt.Sprintf("entry %d to be executed", index), func() error {
+		if now := f.f.Index.Load(); now < index {
+			return fmt.Errorf("applied %d", now)
+		}
+		return nil
+	})
+}
+
+// has checks which keys exist.
+func (f *follower) has(want map[string]bool) {
+	f.t.Helper()
+	for key, want := range want {
+		if _, found, _, _ := f.f.Get([]byte(key)); found != want {
+			f.t.Errorf("key %q exists: %v, want %v", key, found, want)
+		}
+	}
+}
+
+// A node returns with an entry at the end of its log that no other node has. The leader's first
+// append ends before that entry, and has a higher commit index. The node must not execute its own
+// entry, but the leader's entry with the same index.
+func TestAppendCommitsOnlyWhatItVerifies(t *testing.T) {
+	t.Parallel()
+	f := startFollower(t, entry(2, 1, "agreed"), entry(3, 1, "only here"))
+	f.send(2, 1, 10)
+	f.send(2, 1, 10, entry(3, 2, "the leader's"))
+	f.executes(3)
+	f.has(map[string]bool{"agreed": true, "only here": false, "the leader's": true})
+	if seen := f.trans.cfg.Contact.LastAppend(); seen.Commit != 10 {
+		t.Errorf("the commit index for reports is %d, want 10", seen.Commit)
+	}
+}

@@ -1,0 +1,128 @@
+package transport
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// raft v1.7.3 calls an election after any TimeoutNow, whatever its state, and the voters then vote
+// even if they hear a leader. So a TimeoutNow is valid only in the term in which it was sent.
+
+const (
+	// attemptTimeout is how long raft may take to accept a message while stateMu is held.
+	attemptTimeout = time.Millisecond
+	// takeOverTimeout is how long a busy raft may take to accept leadership. The old leader rejects
+	// writes in the meantime.
+	takeOverTimeout = 200 * time.Millisecond
+)
+
+// CallElection makes raft call an election at once, without pre-vote, if isJustified returns true.
+// raft's state and leader do not change between the call of isJustified and the election.
+// CallElection returns false if isJustified does, or if raft is busy for longer than timeout. A
+// raft that is a candidate already ignores the call: see EndCandidacy.
+func (t *Transport) CallElection(timeout time.Duration, isJustified func() bool) bool {
+	return t.sendToRaft(timeout, func() any {
+		if !isJustified() {
+			return nil
+		}
+		return &raft.TimeoutNowRequest{RPCHeader: localHeader}
+	})
+}
+
+// EndCandidacy makes raft a follower if it is a candidate, and reports whether it did. After a vote
+// that no candidate has won, raft v1.7.3 waits for its election timeout. An append of the next
+// term, which names no leader, ends that.
+func (t *Transport) EndCandidacy(timeout time.Duration) bool {
+	return t.sendToRaft(timeout, func() any {
+		r := t.cfg.Raft()
+		if r.State() != raft.Candidate {
+			return nil
+		}
+		return &raft.AppendEntriesRequest{RPCHeader: localHeader, Term: r.CurrentTerm() + 1}
+	})
+}
+
+// Observe must be called at each change of raft's state or leader, from the filter of an observer.
+// raft calls that filter on the goroutine that has made the change. So raft waits here until sendToRaft
+// has given up any message that it chose before the change.
+func (t *Transport) Observe() {
+	t.stateMu.Lock()
+	defer t.stateMu.Unlock()
+}
+
+// localHeader is the header of the messages that this node sends to its own raft.
+var localHeader = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
+
+// sendToRaft sends raft the message that choose returns, and returns true when raft has responded.
+// It returns false if choose returns nil, or if raft accepts no message within timeout.
+//
+// It holds stateMu only for short attempts, and calls choose anew for each one, because raft
+// may be waiting for stateMu itself, after a change that makes the message wrong.
+func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
+	response := make(chan raft.RPCResponse, 1)
+	deadline := time.Now().Add(timeout)
+	for {
+		t.stateMu.Lock()
+		message := choose()
+		if message == nil {
+			t.stateMu.Unlock()
+			return false
+		}
+		select {
+		case t.RPCs <- raft.RPC{Command: message, RespChan: response}:
+			t.stateMu.Unlock()
+			select {
+			case <-response:
+				return true
+			case <-t.ctx.Done():
+				return false
+			}
+		case <-time.After(attemptTimeout):
+			t.stateMu.Unlock()
+		}
+		if time.Now().After(deadline) {
+			return false
+		}
+	}
+}
+
+// takeOver makes raft call an election, because the leader transfers its leadership to this node.
+func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
+	if t.cfg.IsDraining() {
+		return errors.New("it is stopping too")
+	}
+	isValid := func() bool { return t.localState().check(req) == nil }
+	if !t.CallElection(takeOverTimeout, isValid) {
+		return errors.New("its raft is busy")
+	}
+	return nil
+}
+
+// TimeoutNow implements raft.Transport. After an error, the peer may still become the leader.
+func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
+	if err := t.cfg.Gate.Check(); err != nil {
+		return err
+	}
+	term := t.cfg.Raft().CurrentTerm()
+	args.Addr = termOfTransfer(term)
+	result := make(chan error, 1)
+	go func() { // ends with the connection, which the port closes if it stalls
+		result <- retryStaleConn(func() error {
+			return t.NetworkTransport.TimeoutNow(id, addr, args, new(raft.TimeoutNowResponse))
+		})
+	}()
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(t.cfg.TransferTimeout): // raft rejects writes until this method returns
+		return fmt.Errorf("it has not answered within %v", t.cfg.TransferTimeout)
+	}
+}
+
+// termOfTransfer returns the term as a TimeoutNow carries it: in the field for the sender's
+// address, since the message has no term.
+func termOfTransfer(term uint64) []byte { return strconv.AppendUint(nil, term, 10) }

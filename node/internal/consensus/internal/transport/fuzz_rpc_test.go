@@ -1,0 +1,112 @@
+package transport
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// given is a stream layer for raft whose connections come from the test.
+type given struct {
+	conns  chan net.Conn
+	closed chan struct{}
+}
+
+func (g *given) Accept() (net.Conn, error) {
+	select {
+	case c := <-g.conns:
+		return c, nil
+	case <-g.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (g *given) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) {
+	return nil, errors.New("this stream layer cannot dial")
+}
+func (g *given) Close() error   { close(g.closed); return nil }
+func (g *given) Addr() net.Addr { return new(net.TCPAddr) }
+
+// hugeTime reports whether the input may have a MessagePack extension of type time (-1) with 16 MiB
+// or more.
+func hugeTime(in []byte) bool {
+	for i := range max(0, len(in)-5) {
+		if in[i] == 0xc9 && in[i+1] != 0 && in[i+5] == 0xff {
+			return true
+		}
+	}
+	return false
+}
+
+// hasGap reports whether an entry of an append is nil, or does not follow the entry before it.
+func hasGap(a *raft.AppendEntriesRequest) bool {
+	for i, e := range a.Entries {
+		if e == nil || e.Index != a.PrevLogEntry+1+uint64(i) {
+			return true
+		}
+	}
+	return false
+}
+
+// For any input on a raft connection, the transport closes the connection or passes raft an RPC
+// that raft can process.
+func FuzzRaftRPC(f *testing.F) {
+	// Each input starts with the type of an RPC, followed by a MessagePack map. The entries are
+	// nil, [nil], [{Index: 1}], and more than the input has.
+	f.Add([]byte("\x00\x82\xa4Term\x01\xa7Entries\xc0"))
+	f.Add([]byte("\x00\x82\xa4Term\x01\xa7Entries\x91\xc0"))
+	f.Add([]byte("\x00\x83\xa4Term\x02\xa7Entries\x91\x81\xa5Index\x01\xacPrevLogEntry\xcf\xff\xff\xff\xff\xff\xff\xff\xff"))
+	f.Add([]byte("\x00\x81\xa7Entries\xdd\xff\xff\xff\xff"))
+	f.Add([]byte("\x01\x81\xa4Term\x01\x04\x80\x03\x80"))
+	// An append that is passed to raft, and the same append with a gap before its entry.
+	from := "\x00\x86\xafProtocolVersion\x03\xa2ID\xa1b\xa4Addr\xa1b\xa4Term\x01"
+	f.Add([]byte(from + "\xacPrevLogEntry\x04\xa7Entries\x91\x83\xa5Index\x05\xa4Term\x01\xa4Type\x01"))
+	f.Add([]byte(from + "\xacPrevLogEntry\x04\xa7Entries\x91\x83\xa5Index\x09\xa4Term\x01\xa4Type\x01"))
+	f.Add([]byte("\x02\x81\xa4Size\x03abc\x02\x81\xa4Size\xff"))
+	stream := &given{conns: make(chan net.Conn), closed: make(chan struct{})}
+	inner := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: stream, MaxPool: 1, Timeout: time.Minute, Logger: hclog.NewNullLogger()})
+	tr := New(inner, Config{Raft: noRaft, Self: "a", MemberName: idOnly, Contact: NewContact(), Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	f.Cleanup(func() { tr.Close() })
+	bad := make(chan *raft.AppendEntriesRequest, 1)
+	tr.wg.Go(func() {
+		for {
+			select {
+			case rpc := <-tr.Consumer():
+				if a, ok := rpc.Command.(*raft.AppendEntriesRequest); ok && hasGap(a) {
+					select {
+					case bad <- a:
+					default:
+					}
+				}
+				if rpc.Reader != nil {
+					_, _ = io.Copy(io.Discard, rpc.Reader)
+				}
+				rpc.Respond(new(raft.AppendEntriesResponse), nil)
+			case <-tr.ctx.Done():
+				return
+			}
+		}
+	})
+	f.Fuzz(func(t *testing.T, in []byte) {
+		if hugeTime(in) {
+			t.Skip("go-msgpack v2.1.5 allocates up to 4 GiB for such a time before it reads it, but only authenticated peers can send one")
+		}
+		conn := fuzzing.NewConn(bytes.Clone(in))
+		stream.conns <- conn
+		conn.Answered(t)
+		select {
+		case a := <-bad:
+			t.Fatalf("%q: raft gets %+v, which would make it panic", in, a)
+		default:
+		}
+	})
+}

@@ -1,0 +1,112 @@
+package transport
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/raft"
+)
+
+// install sends a snapshot up to an index to the follower, as its leader. The state has the keys.
+func (f *follower) install(index uint64, keys ...string) {
+	f.t.Helper()
+	m := fsm.New(func(err error) { f.t.Error(err) })
+	for i, key := range keys {
+		m.Apply(entry(index-uint64(len(keys)-1-i), 2, key))
+	}
+	state, err := m.Snapshot()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	store := raft.NewInmemSnapshotStore()
+	members := raft.Configuration{Servers: []raft.Server{{ID: "a", Address: f.addr}, {ID: "b", Address: "b"}}}
+	sink, err := store.Create(raft.SnapshotVersionMax, index, 2, members, 1, f.trans)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	if err := state.Persist(sink); err != nil {
+		f.t.Fatal(err)
+	}
+	_, whole, err := store.Open(sink.ID())
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	var b bytes.Buffer
+	if _, err := b.ReadFrom(whole); err != nil {
+		f.t.Fatal(err)
+	}
+	req := &raft.InstallSnapshotRequest{
+		RPCHeader: f.header(), SnapshotVersion: raft.SnapshotVersionMax, Term: 2, LastLogIndex: index, LastLogTerm: 2,
+		Configuration: raft.EncodeConfiguration(members), ConfigurationIndex: 1, Size: int64(b.Len()),
+	}
+	var resp raft.InstallSnapshotResponse
+	if err := f.from.InstallSnapshot("a", f.addr, req, &resp, &b); err != nil || !resp.Success {
+		f.t.Fatalf("got response %+v and error %v, want success", resp, err)
+	}
+}
+
+// If a leader hangs while it sends a snapshot, its follower gives up the snapshot. raft reads a
+// snapshot on its main loop, and could not vote in the meantime.
+func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
+	t.Parallel()
+	f := startFollower(t)
+	f.trans.readTimeout = 100 * time.Millisecond
+	state, rest := io.Pipe()
+	sent := make(chan error, 1)
+	go func() {
+		members := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{{ID: "a", Address: f.addr}, {ID: "b", Address: "b"}}})
+		sent <- f.from.InstallSnapshot("a", f.addr, &raft.InstallSnapshotRequest{
+			RPCHeader: f.header(), SnapshotVersion: raft.SnapshotVersionMax, Term: 2, LastLogIndex: 10, LastLogTerm: 2,
+			Configuration: members, ConfigurationIndex: 1, Size: 1 << 40,
+		}, new(raft.InstallSnapshotResponse), state)
+	}()
+	long := entry(10, 2, "long")
+	long.Data = kv.AppendCommand(kv.AppendEntry(nil, 2, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte("long"), Value: make([]byte, 2<<20)})
+	m := fsm.New(func(err error) { t.Error(err) })
+	m.Apply(long)
+	var whole bytes.Buffer
+	if _, err := m.View().WriteTo(&whole); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := rest.Write(whole.Bytes()[:1<<20]); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "the follower to have the term of the snapshot", func() error {
+		if term := f.raft.CurrentTerm(); term != 2 {
+			return fmt.Errorf("%d", term)
+		}
+		return nil
+	})
+	f.send(1, 1, 2, entry(2, 2, "next"))
+	f.executes(2)
+	rest.CloseWithError(io.ErrClosedPipe)
+	if err := <-sent; err == nil {
+		t.Error("the incomplete snapshot was accepted")
+	}
+}
+
+// The answers to a snapshot and to the append after it are lost, so the leader sends both again.
+// The follower accepts both, and does not return to the older state.
+func TestWhatFollowsASnapshotComesAgain(t *testing.T) {
+	t.Parallel()
+	f := startFollower(t)
+	f.install(10, "nine", "ten")
+	f.send(10, 2, 11, entry(11, 2, "eleven"), entry(12, 2, "twelve"))
+	f.executes(11)
+	f.send(10, 2, 10) // everything is committed already
+	f.send(10, 2, 12, entry(11, 2, "eleven"), entry(12, 2, "twelve"), entry(13, 2, "thirteen"))
+	f.executes(12)
+	f.install(10, "nine", "ten")
+	f.send(10, 2, 13, entry(11, 2, "eleven"), entry(12, 2, "twelve"), entry(13, 2, "thirteen"))
+	f.executes(13)
+	f.has(map[string]bool{"nine": true, "ten": true, "eleven": true, "twelve": true, "thirteen": true})
+	if at := f.raft.AppliedIndex(); at != 13 {
+		t.Errorf("raft has applied entries up to %d, want 13", at)
+	}
+}

@@ -1,0 +1,48 @@
+package transport
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/hashicorp/raft"
+)
+
+// errWithheld ends the replication to a member that is being removed: see membership.Withhold.
+var errWithheld = errors.New("the entry that removes the member is not committed yet")
+
+// withhold returns the entries before the one that removes the member, which must not get that
+// entry yet: see membership.Withhold.
+func withhold(to raft.ServerID, entries []*raft.Log, commit uint64) ([]*raft.Log, error) {
+	if !slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration }) {
+		return entries, nil
+	}
+	lists := make([]membership.Configuration, len(entries))
+	for i, e := range entries {
+		if e.Type == raft.LogConfiguration {
+			lists[i] = replica.ServersOf(raft.DecodeConfiguration(e.Data))
+		}
+	}
+	n := membership.Withhold(string(to), commit, entries[0].Index, lists)
+	if n == 0 {
+		return nil, errWithheld
+	}
+	return entries[:n], nil
+}
+
+// voteByLogAlone makes raft decide about a vote by the term and the log alone, as in Ongaro's
+// thesis (4.1). raft itself rejects a candidate that is not a voter by its own list of members, but
+// that list may be outdated. Example: a leader dies after it has promoted a learner, and only the
+// learner has the entry about that. Then the learner must be elected, because its log is the
+// longest. The handshake of the connection has already shown that the candidate is a member.
+//
+// So voteByLogAlone replaces the candidate's ID by that of any voter that raft knows.
+func (t *Transport) voteByLogAlone(header *raft.RPCHeader) {
+	for _, s := range t.cfg.Raft().GetConfiguration().Configuration().Servers {
+		if s.Suffrage == raft.Voter { // raft stores header.Addr with the vote, and not the ID
+			header.ID = []byte(s.ID)
+			return
+		}
+	}
+}

@@ -1,0 +1,232 @@
+// Package transport stands between raft and the network. It rejects messages that no correct peer
+// sends, works around faults of raft v1.7.3, and records what each peer has acknowledged (Contact).
+// Elections and the length of the log depend on that record. Package peer makes the
+// connections.
+package transport
+
+import (
+	"context"
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// Transport is raft's network transport with additional checks and limits. DESIGN.md lists them
+// with their reasons.
+type Transport struct {
+	*raft.NetworkTransport // embedded, because raft calls those of its methods that need no check
+
+	RPCs             chan raft.RPC                    // the incoming messages that raft gets
+	IncomingSnapshot atomic.Pointer[IncomingSnapshot] // the snapshot that a leader is sending, or nil
+	// ReceivedIndex has the index of the last received entry. readindex.Reader asks the leader
+	// whether it is committed.
+	ReceivedIndex chan uint64
+
+	cfg         Config
+	readTimeout time.Duration   // snapshotReadTimeout, except in tests
+	hints       chan commitHint // has the newest hint that dispatch has not read yet
+	tally       tally
+	askedInTerm atomic.Uint64 // see AskedInTerm; only dispatch changes it
+	lastLeader  atomic.Value  // the leadership that noteLeader has recorded last
+	failures    sync.Map      // by peer id: the last failure of replication, until one succeeds
+	fasterAt    sync.Map      // by peer id: when this leader last found the peer's disk to be faster
+
+	// Only the goroutine of dispatch uses these fields.
+	entry        kv.Entry   // buffer for checks
+	hint         commitHint // the newest one
+	lastAppended appended
+
+	// stateMu is held from a check of raft's state until raft has accepted a message that depends
+	// on that state: see Observe.
+	stateMu clock.Mutex
+
+	ctx    context.Context // ends with Close
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+}
+
+// Config has the dependencies and settings of a Transport.
+type Config struct {
+	Self       raft.ServerID
+	MemberName func(raft.ServerID) string // for logs
+	Raft       func() *raft.Raft          // returns nil until raft runs, which is before peers can connect
+	Contact    *Contact
+	Log        Log
+	Gate       Gate
+	// MaxBytes limits the entries in one AppendEntries request. A larger entry is sent alone.
+	MaxBytes        int
+	TransferTimeout time.Duration // for a peer to accept leadership
+	IsDraining      func() bool   // reports whether the node is stopping
+	// OnSlowerThanMajority is called when the disks of a majority were faster than this leader's by
+	// DiskTimeout. If that is 0, the disks are not compared.
+	OnSlowerThanMajority func()
+	DiskTimeout          time.Duration
+	// IsElectionUnderWay reports whether this node expects a candidate to win.
+	IsElectionUnderWay func() bool
+	Logger             *zap.Logger
+}
+
+// Log is the part of storage.Store that a transport needs.
+type Log interface {
+	GetLog(index uint64, l *raft.Log) error
+	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, gone <-chan struct{}) error
+	LacksRoom() bool
+}
+
+// Gate decides whether this node may take part in Raft. It may not while its disk hangs or has
+// failed, or once its cluster has a successor.
+type Gate interface {
+	Check() error   // returns an error while the node must not take part
+	Failure() error // returns an error once the node will never take part again
+}
+
+// raft finds these interfaces by type assertion. Without raft.WithPreVote, it would silently turn
+// pre-vote off.
+var (
+	_ raft.WithPreVote = (*Transport)(nil)
+	_ raft.WithClose   = (*Transport)(nil)
+)
+
+// New wraps a transport of raft. Close closes both.
+func New(inner *raft.NetworkTransport, cfg Config) *Transport {
+	cfg.Logger = cfg.Logger.Named("port")
+	t := &Transport{
+		NetworkTransport: inner,
+		RPCs:             make(chan raft.RPC),
+		ReceivedIndex:    make(chan uint64, 1),
+		cfg:              cfg,
+		readTimeout:      snapshotReadTimeout,
+		hints:            make(chan commitHint, 1),
+	}
+	t.ctx, t.cancel = context.WithCancel(context.Background())
+	t.wg.Go(t.dispatch)
+	return t
+}
+
+// Close implements raft.WithClose; raft calls it when it shuts down.
+func (t *Transport) Close() error {
+	t.cancel()
+	err := t.NetworkTransport.Close()
+	t.CloseStreams() // raft does not close the connections in its pool
+	t.wg.Wait()
+	return err
+}
+
+// AppendEntries implements raft.Transport.
+func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	if err := t.cfg.Gate.Check(); err != nil {
+		return err
+	}
+	// Otherwise, raft's shutdown would wait for peers that hang.
+	if r := t.cfg.Raft(); r != nil && r.State() == raft.Shutdown {
+		return raft.ErrRaftShutdown
+	}
+	entries, err := t.entriesFor(id, args)
+	if err != nil {
+		return err
+	}
+	args.Entries = boundBytes(entries, t.cfg.MaxBytes)
+	isHeartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0 && args.LeaderCommitIndex == 0
+	if !isHeartbeat {
+		t.awaitPeer(id, args.Term)
+	}
+	for {
+		sent := clock.Now()
+		err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
+		err = t.checkResponse(id, args.Term, resp.Term, err)
+		// raft ignores a later term in the response to a heartbeat, so awaitPeer must let an append pass.
+		if !isHeartbeat || (err == nil && resp.Term > args.Term) {
+			t.noteReplication(id, args.Term, err)
+		}
+		if err == nil {
+			t.cfg.Contact.noteResponse(id, args, resp, sent)
+			return t.awaitDurable(id, args, resp, sent, t.ctx.Done())
+		}
+		// A heartbeat is repeated here, because raft's own pauses grow up to half its heartbeat
+		// timeout. A peer that is back would know no leader for that time.
+		if !isHeartbeat || !clock.Sleep(t.ctx, heartbeatRetryPause) {
+			return err
+		}
+		if !t.isLeaderOf(id, args.Term) || t.cfg.Gate.Check() != nil {
+			return err
+		}
+	}
+}
+
+const (
+	peerCheckInterval   = 5 * time.Millisecond  // between two checks whether a peer is back
+	heartbeatRetryPause = 50 * time.Millisecond // between a failed heartbeat and the next one
+)
+
+// failure is the last failure of the replication to a peer.
+type failure struct {
+	term uint64
+	at   time.Time
+}
+
+// awaitPeer returns at once unless the last replication to the peer in this term failed. Then it
+// returns when the peer responds to a heartbeat, or when this node no longer leads in the term.
+// raft itself would pause for up to ten seconds after repeated failures, also if the peer is back
+// long before.
+func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
+	v, _ := t.failures.Load(id)
+	last, failed := v.(failure)
+	if !failed || last.term != term {
+		return
+	}
+	isAway := func() bool { return t.IsUnreachable(id) && !t.cfg.Contact.LastAck(id, term).After(last.at) }
+	for isAway() && t.isLeaderOf(id, term) && clock.Sleep(t.ctx, peerCheckInterval) {
+	}
+}
+
+// isLeaderOf reports whether this node leads in the term, and the peer is a member.
+func (t *Transport) isLeaderOf(id raft.ServerID, term uint64) bool {
+	r := t.cfg.Raft()
+	if r == nil || r.State() != raft.Leader || r.CurrentTerm() != term {
+		return false
+	}
+	servers := r.GetConfiguration().Configuration().Servers
+	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
+}
+
+// IsUnreachable reports whether the last replication to a peer failed.
+func (t *Transport) IsUnreachable(id raft.ServerID) bool {
+	_, failed := t.failures.Load(id)
+	return failed
+}
+
+// noteReplication records whether an append or a snapshot has reached a peer.
+func (t *Transport) noteReplication(id raft.ServerID, term uint64, err error) {
+	if err == nil {
+		t.failures.Delete(id)
+	} else {
+		t.failures.Store(id, failure{term, clock.Now()})
+	}
+}
+
+// InstallSnapshot implements raft.Transport.
+func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	if err := t.cfg.Gate.Check(); err != nil {
+		return err
+	}
+	t.awaitPeer(id, args.Term)
+	sent := clock.Now()
+	err := t.NetworkTransport.InstallSnapshot(id, addr, args, resp, data)
+	err = t.checkResponse(id, args.Term, resp.Term, err)
+	t.noteReplication(id, args.Term, err)
+	if err == nil && resp.Term == args.Term {
+		a := ack{term: args.Term, sent: sent}
+		if resp.Success {
+			a.index = args.LastLogIndex
+		}
+		t.cfg.Contact.note(id, a)
+	}
+	return err
+}

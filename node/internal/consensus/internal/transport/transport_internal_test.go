@@ -1,0 +1,213 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/raft"
+)
+
+// A node whose disk hangs sends no message of a leader or a candidate. The test has no inner
+// transport, so a message would cause a panic.
+func TestStuckDiskSilencesTransport(t *testing.T) {
+	t.Parallel()
+	disk := storage.NewDiskWatch(time.Nanosecond, func(time.Duration, string) {})
+	defer harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })()
+	for disk.StuckFor() == 0 { // until the clock has advanced
+	}
+	tr := &Transport{cfg: Config{Raft: noRaft, Contact: NewContact(), Gate: disk, MaxBytes: 1}}
+	for what, send := range map[string]func() error{
+		"append":    func() error { return tr.AppendEntries("b", "", new(raft.AppendEntriesRequest), nil) },
+		"heartbeat": func() error { return tr.AppendEntries("b", "", &raft.AppendEntriesRequest{Term: 1}, nil) },
+		"snapshot":  func() error { return tr.InstallSnapshot("b", "", new(raft.InstallSnapshotRequest), nil, nil) },
+		"vote":      func() error { return tr.RequestVote("b", "", new(raft.RequestVoteRequest), nil) },
+		"pre-vote":  func() error { return tr.RequestPreVote("b", "", new(raft.RequestPreVoteRequest), nil) },
+		"transfer":  func() error { return tr.TimeoutNow("b", "", new(raft.TimeoutNowRequest), nil) },
+		"new pipeline": func() error {
+			_, err := tr.AppendEntriesPipeline("b", "")
+			return err
+		},
+		"pipelined append": func() error {
+			_, err := (&pipeline{t: tr, id: "b"}).AppendEntries(new(raft.AppendEntriesRequest), nil)
+			return err
+		},
+	} {
+		if err := send(); !errors.Is(err, storage.ErrDiskStuck) {
+			t.Errorf("%s with a stuck disk: got %v, want ErrDiskStuck", what, err)
+		}
+	}
+}
+
+// brokenPipe acts like raft's pipeline whose answers are not read: further requests block.
+type brokenPipe struct {
+	answers chan raft.AppendFuture
+	closed  chan struct{}
+}
+
+func (b *brokenPipe) AppendEntries(*raft.AppendEntriesRequest, *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+	<-b.closed
+	return nil, raft.ErrPipelineShutdown
+}
+func (b *brokenPipe) Consumer() <-chan raft.AppendFuture { return b.answers }
+func (b *brokenPipe) Close() error {
+	select {
+	case <-b.closed:
+	default:
+		close(b.closed)
+	}
+	return nil
+}
+
+// refused is the negative answer of a follower whose log does not match.
+type refused struct{ raft.AppendFuture }
+
+func (refused) Error() error                          { return nil }
+func (refused) Start() time.Time                      { return time.Time{} }
+func (refused) Request() *raft.AppendEntriesRequest   { return &raft.AppendEntriesRequest{Term: 1} }
+func (refused) Response() *raft.AppendEntriesResponse { return &raft.AppendEntriesResponse{Term: 1} }
+
+// raft stops reading answers after the first failure, but may send another request (hashicorp/raft
+// issue 612). That request must return an error.
+func TestPipelineEndsWithFirstFailure(t *testing.T) {
+	t.Parallel()
+	inner := &brokenPipe{answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
+	p := &pipeline{
+		inner: inner, id: "b", done: make(chan raft.AppendFuture),
+		t: &Transport{cfg: Config{Raft: noRaft, Contact: NewContact(), Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1}},
+	}
+	p.ctx, p.cancel = context.WithCancel(t.Context())
+	p.wg.Go(p.watch)
+	defer p.Close()
+	inner.answers <- refused{}
+	if f := <-p.Consumer(); f.Response().Success {
+		t.Fatal("got a positive answer, want the negative one")
+	}
+	sent := make(chan error, 1)
+	go func() {
+		_, err := p.AppendEntries(new(raft.AppendEntriesRequest), new(raft.AppendEntriesResponse))
+		sent <- err
+	}()
+	select {
+	case err := <-sent:
+		if !errors.Is(err, raft.ErrPipelineShutdown) {
+			t.Errorf("got error %v, want ErrPipelineShutdown", err)
+		}
+	case <-time.After(time.Minute):
+		t.Error("the request waits for answers that raft does not read")
+	}
+}
+
+// recorder is a pipeline that records its requests.
+type recorder struct {
+	raft.AppendPipeline
+	requests []*raft.AppendEntriesRequest
+}
+
+func (p *recorder) AppendEntries(r *raft.AppendEntriesRequest, _ *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+	p.requests = append(p.requests, r)
+	return nil, nil
+}
+
+// raft assumes that a pipeline has sent the whole request, and sends no more before the next write.
+func TestPipelineSendsWhatDoesNotFitInOneRequest(t *testing.T) {
+	t.Parallel()
+	inner := new(recorder)
+	p := &pipeline{inner: inner, id: "b", t: &Transport{cfg: Config{Raft: noRaft, Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 100}}}
+	req := &raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 9}
+	for i, size := range []int{60, 30, 200, 50, 50, 1} {
+		req.Entries = append(req.Entries, &raft.Log{Index: uint64(11 + i), Term: 3, Data: make([]byte, size)})
+	}
+	if _, err := p.AppendEntries(req, new(raft.AppendEntriesResponse)); err != nil || len(req.Entries) != 6 {
+		t.Fatalf("after AppendEntries: got %d entries in the request and error %v, want 6 and no error", len(req.Entries), err)
+	}
+	var got []string
+	for _, r := range inner.requests {
+		got = append(got, fmt.Sprint(r.Term, r.LeaderCommitIndex, r.PrevLogEntry, r.PrevLogTerm, len(r.Entries)))
+	}
+	if want := []string{"3 9 10 2 2", "3 9 12 3 1", "3 9 13 3 2", "3 9 15 3 1"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestTransferTargets(t *testing.T) {
+	t.Parallel()
+	const term = 7
+	start := time.Now()
+	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
+	appended := func(c *Contact, id raft.ServerID, of, index uint64, ms int) {
+		c.noteResponse(id, &raft.AppendEntriesRequest{Term: of, PrevLogEntry: index - 1, Entries: []*raft.Log{{}}},
+			&raft.AppendEntriesResponse{Term: of, Success: true}, at(ms))
+	}
+	beats := func(c *Contact, id raft.ServerID, ms int) {
+		c.noteResponse(id, &raft.AppendEntriesRequest{Term: term}, &raft.AppendEntriesResponse{Term: term, Success: true}, at(ms))
+	}
+	c := NewContact()
+	appended(c, "short", term, 10, 500)
+	appended(c, "long", term, 12, 400)
+	appended(c, "as long", term, 12, 450)
+	appended(c, "as long", term, 11, 420) // out of order
+	appended(c, "earlier term", term-1, 99, 500)
+	appended(c, "dead", term, 12, 100)
+	appended(c, "hangs", term, 12, 100)
+	beats(c, "hangs", 500)
+	beats(c, "has no log", 500)
+	appended(c, "learner", term, 12, 500)
+	appended(c, "self", term, 12, 500)
+	c.noteResponse("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12}, &raft.AppendEntriesResponse{Term: term}, at(500))
+	voters := []raft.ServerID{"self", "short", "earlier term", "dead", "hangs", "has no log", "rejects", "unknown", "long", "as long"}
+	got := c.TransferTargets(voters, "self", term, at(200))
+	if want := []raft.ServerID{"as long", "long", "short"}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// While the disk hangs, RPCs get an error instead of waiting for raft. Their senders time out and
+// try again over new connections, so waiting RPCs would accumulate.
+func TestStuckDiskRejectsRPCs(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		disk := storage.NewDiskWatch(time.Second, func(time.Duration, string) {})
+		tr := &Transport{cfg: Config{Raft: noRaft, Gate: disk}, RPCs: make(chan raft.RPC), ctx: t.Context()}
+		offer := func() (taken bool, err error) {
+			answer := make(chan raft.RPCResponse, 1)
+			if tr.deliver(raft.RPC{Command: new(raft.AppendEntriesRequest), RespChan: answer}) {
+				return true, nil
+			}
+			return false, (<-answer).Error
+		}
+		release := harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })
+		began := time.Now()
+		if taken, err := offer(); taken || !errors.Is(err, storage.ErrDiskStuck) || time.Since(began) < time.Second {
+			t.Errorf("RPC while the disk hangs: got accepted %v and error %v after %v, want ErrDiskStuck after at least 1s", taken, err, time.Since(began))
+		}
+		release()
+		go func() { <-tr.RPCs }()
+		if taken, err := offer(); !taken || err != nil {
+			t.Errorf("RPC after the disk has recovered: got accepted %v and error %v, want it accepted", taken, err)
+		}
+		disk.Fail(errors.New("broken"))
+		reader := make(chan struct{})
+		go func() {
+			select {
+			case <-tr.RPCs:
+				t.Error("raft got an RPC after a write had failed")
+			case <-reader:
+			}
+		}()
+		synctest.Wait()
+		if taken, err := offer(); taken || err == nil || disk.Check() == nil {
+			t.Errorf("RPC after a failed write: got accepted %v and error %v, want a rejection and a failing disk check", taken, err)
+		}
+		close(reader)
+	})
+}
+
+// idOnly returns the id as the name of a member.
+func idOnly(id raft.ServerID) string { return string(id) }

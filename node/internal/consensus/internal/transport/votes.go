@@ -1,0 +1,150 @@
+package transport
+
+import (
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/hashicorp/raft"
+)
+
+// MaxPool is the number of idle connections to each peer that raft's transport keeps.
+const MaxPool = 3
+
+// RequestVote implements raft.Transport. It fails while the disk hangs, because this node could not
+// lead.
+func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if err := t.cfg.Gate.Check(); err != nil {
+		return err
+	}
+	t.tally.noteRequest(id, args.Term)
+	err := retryStaleConn(func() error { return t.NetworkTransport.RequestVote(id, addr, args, resp) })
+	err = t.checkResponse(id, args.Term, resp.Term, err)
+	t.tally.noteResult(id, args.Term, err == nil && resp.Granted)
+	return err
+}
+
+// tally counts the votes of this node's last election. raft asks the peers one after the other, and
+// may write its own vote to the disk in between.
+type tally struct {
+	mu          sync.Mutex
+	term        uint64
+	pending     map[raft.ServerID]bool      // the voters whose requests have no result; false while one cannot vote
+	unableSince map[raft.ServerID]time.Time // see NoteAbility
+	lost        int
+	askedAt     time.Time // of the last request
+	changedAt   time.Time // of the last request or result
+}
+
+func (c *tally) noteRequest(voter raft.ServerID, term uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if term > c.term || c.pending == nil {
+		c.term = term
+		c.pending = make(map[raft.ServerID]bool)
+		c.unableSince = make(map[raft.ServerID]time.Time)
+		c.lost = 0
+	}
+	if term == c.term {
+		c.pending[voter] = true
+		c.askedAt = clock.Now()
+		c.changedAt = c.askedAt
+	}
+}
+
+func (c *tally) noteResult(voter raft.ServerID, term uint64, isGranted bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if term != c.term {
+		return
+	}
+	delete(c.pending, voter)
+	c.changedAt = clock.Now()
+	if !isGranted {
+		c.lost++
+	}
+}
+
+// AskedInTerm returns the highest term in which a request for this node's vote has arrived.
+func (t *Transport) AskedInTerm() uint64 { return t.askedInTerm.Load() }
+
+// HasMissedRequest reports whether this node has asked for votes before a moment, and in a later term
+// than a voter's AskedInTerm.
+func (t *Transport) HasMissedRequest(askedInTerm uint64, before time.Time) bool {
+	c := &t.tally
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return askedInTerm < c.term && c.askedAt.Before(before)
+}
+
+// NoteAbility notes whether a voter can vote at present. MayWin does not count on one that cannot,
+// because its disk hangs or the request has not arrived, although that request stays open.
+// That begins once the voter has been unable for grace.
+func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration) {
+	c := &t.tally
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, isPending := c.pending[voter]; !isPending {
+		return
+	}
+	if canVote {
+		delete(c.unableSince, voter)
+	} else if c.unableSince[voter].IsZero() {
+		c.unableSince[voter] = clock.Now()
+	}
+	c.pending[voter] = canVote || clock.Now().Sub(c.unableSince[voter]) < grace
+}
+
+// MayWin reports whether a majority of the voters may still vote for this node in its last
+// election. A vote is on its way until its request fails, however slow the voter's disk is. Once all
+// requests have a result, raft has timeout to count them. calledAt is when the node decided to call
+// an election.
+func (t *Transport) MayWin(calledAt time.Time, voters int, timeout time.Duration) bool {
+	c := &t.tally
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if calledAt.After(c.changedAt) { // raft has not asked any peer yet
+		return true
+	}
+	possible := voters - c.lost
+	for _, canVote := range c.pending {
+		if !canVote {
+			possible--
+		}
+	}
+	isOpen := len(c.pending) > 0 || clock.Now().Sub(c.changedAt) < timeout
+	return isOpen && possible >= membership.Majority(voters)
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if err := t.cfg.Gate.Check(); err != nil {
+		return err
+	}
+	err := retryStaleConn(func() error { return t.NetworkTransport.RequestPreVote(id, addr, args, resp) })
+	return t.checkResponse(id, args.Term, resp.Term, err)
+}
+
+// endsOfConnection are the errors of a connection to a process that has ended. The port closes such a
+// connection itself once it has met the next process.
+var endsOfConnection = []error{io.EOF, syscall.ECONNRESET, syscall.EPIPE, net.ErrClosed}
+
+// retryStaleConn calls ask again if the connection has ended. The connections in raft's pool may
+// belong to an earlier run of the peer, and a lost vote costs an election timeout. A repeated
+// request is harmless, because a peer votes for the same candidate again.
+func retryStaleConn(ask func() error) error {
+	err := ask()
+	for range MaxPool {
+		if !slices.ContainsFunc(endsOfConnection, func(end error) bool { return errors.Is(err, end) }) {
+			return err
+		}
+		err = ask()
+	}
+	return err
+}

@@ -1,0 +1,209 @@
+package consensus_test
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// put writes at the only node of a cluster, and retries until the node has room for the write.
+func put(t *testing.T, n *engine.Node, w engine.Write) error {
+	t.Helper()
+	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) { // a balancer retries in the same way
+		_, err := n.Do(t.Context(), w)
+		if !errors.Is(err, consensus.ErrNoRoom) && !errors.Is(err, consensus.ErrNoLeader) || time.Since(began) > harness.Patience {
+			return err
+		}
+	}
+}
+
+func bothStores(t *testing.T, test func(t *testing.T, store consensus.LogStore)) {
+	for _, store := range []consensus.LogStore{raftlog.Bolt, raftlog.WAL} {
+		t.Run(string(store), func(t *testing.T) {
+			t.Parallel()
+			test(t, store)
+		})
+	}
+}
+
+// The size of the log is limited, even if it has few entries, or leaves little state.
+func TestLogIsBoundedInBytes(t *testing.T) {
+	t.Parallel()
+	if harness.Race {
+		t.Skip("the race detector watches each of the written bytes, which takes ten times as long")
+	}
+	const bound = 2 << 20
+	for name, write := range map[string]func(i int) engine.Write{
+		"one key": func(int) engine.Write { return engine.Write{Key: []byte("k"), Value: make([]byte, 256<<10)} },
+		"keys that are deleted": func(i int) engine.Write {
+			return engine.Write{Key: fmt.Append(nil, i/2), Value: make([]byte, 512<<10), Delete: i%2 > 0}
+		},
+		"responses that are kept": func(i int) engine.Write {
+			return engine.Write{Key: make([]byte, engine.MaxKeyBytes), Value: make([]byte, 256<<10), Identity: engine.Identity{Key: fmt.Append(nil, i)}}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bothStores(t, func(t *testing.T, store consensus.LogStore) {
+				c := startCluster(t, 1, func(cfg *engine.Config) {
+					cfg.LogStore, cfg.SnapshotBytes = store, bound
+				})
+				n := c.Nodes[0]
+				for i := range 80 {
+					if err := put(t, n, write(i)); err != nil {
+						t.Fatal(err)
+					}
+				}
+				harness.Eventually(t, "the log to be short", func() error {
+					if s := n.Status(); s.Log.Bytes > 2*bound || s.Log.First < 20 || s.Snapshot.Index < s.Log.First-1 {
+						return fmt.Errorf("%+v, %+v", s.Log, s.Snapshot)
+					}
+					return nil
+				})
+				c.Stop(0)
+				c.Start(0)
+				if s := c.Nodes[0].Status(); s.Log.Bytes > 2*bound {
+					t.Errorf("log status after a restart: got %+v, want at most %d bytes", s.Log, 2*bound)
+				}
+			})
+		})
+	}
+}
+
+// onSmallDisk starts a node on a small disk of its own. write overwrites some keys in turn, with 1
+// MiB for each write.
+func onSmallDisk(t *testing.T, store consensus.LogStore, mib int) (c *cluster, disks *harness.SmallDisks, write func(times, keys int)) {
+	t.Helper()
+	disks = harness.NewSmallDisks(t)
+	c = newCluster(t, 1, func(cfg *engine.Config) { cfg.LogStore = store })
+	disks.Mount(c.Configs[0].DataDir, mib<<10)
+	c.Start(0)
+	c.Leader()
+	return c, disks, func(times, keys int) {
+		t.Helper()
+		for i := range times {
+			if err := put(t, c.Nodes[0], engine.Write{Key: fmt.Append(nil, i%keys), Value: make([]byte, 1<<20)}); err != nil {
+				t.Fatalf("%d keys, write %d: got %v, want no error", keys, i, err)
+			}
+		}
+	}
+}
+
+// With the default settings, a disk of a few times the size of the state never fills up.
+func TestSmallDiskIsEnough(t *testing.T) {
+	t.Parallel()
+	if harness.Race {
+		t.Skip("the race detector watches each of the written bytes, which takes ten times as long")
+	}
+	bothStores(t, func(t *testing.T, store consensus.LogStore) {
+		_, _, write := onSmallDisk(t, store, 64)
+		write(100, 1)
+		write(100, 12)
+	})
+}
+
+// If an earlier run has filled the disk with its log, the node makes room at its next starts.
+func TestNodeMakesRoomOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	if harness.Race {
+		t.Skip("the race detector watches each of the written bytes, which takes ten times as long")
+	}
+	bothStores(t, func(t *testing.T, store consensus.LogStore) {
+		c, disks, write := onSmallDisk(t, store, 256)
+		write(40, 1)
+		if s := c.Nodes[0].Status(); s.Log.First != 1 || s.Snapshot.Index > 0 {
+			t.Fatalf("before the disk is full: got log %+v and snapshot %+v, want a log from index 1 and no snapshot", s.Log, s.Snapshot)
+		}
+		c.Stop(0)
+		disks.Leave(c.Configs[0].DataDir, 6<<10)
+		for range 2 { // bbolt's file shrinks only at a start
+			c.Start(0)
+			c.Leader()
+			write(20, 1)
+			c.Stop(0)
+		}
+		c.Start(0)
+		c.Leader()
+		write(60, 8)
+	})
+}
+
+// While a snapshot needs the last free space, the log does not grow. A leader rejects writes, and a
+// follower accepts no entries. The other nodes continue.
+func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
+	t.Parallel()
+	disks := harness.NewSmallDisks(t)
+	c := newCluster(t, 3)
+	small := 0
+	disks.Mount(c.Configs[small].DataDir, 64<<10)
+	for i := range c.Nodes {
+		c.Start(i)
+	}
+	c.Settle()
+	disks.Leave(c.Configs[small].DataDir, 3<<10)
+	write := func(l int) error {
+		_, err := clustertest.Put(t.Context(), c.Nodes[l], []byte("k"), make([]byte, 1000), engine.Condition{})
+		return err
+	}
+	for _, leader := range []int{1, small} {
+		c.makeLeader(leader)
+		harness.Eventually(t, "the first entries of the new leader on all nodes", func() error {
+			if has, all := c.Nodes[small].Group.LastIndex(), c.Nodes[leader].Group.LastIndex(); has != all {
+				return fmt.Errorf("%d of %d", has, all)
+			}
+			return nil
+		})
+		release := c.Nodes[small].Group.HoldSnapshot()
+		before := c.Nodes[small].Group.LastIndex()
+		err := write(leader)
+		if leader == small && (!errors.Is(err, consensus.ErrNoRoom) || !errors.Is(err, consensus.ErrNotApplied)) || leader != small && err != nil {
+			t.Errorf("write while n%d leads and n%d is short of room: got %v, want ErrNoRoom and ErrNotApplied if they are the same node, else nil", leader+1, small+1, err)
+		}
+		if after := c.Nodes[small].Group.LastIndex(); after != before {
+			t.Errorf("n%d leads: the log of n%d has grown from %d to %d, want no growth", leader+1, small+1, before, after)
+		}
+		release()
+		if err := write(leader); err != nil {
+			t.Errorf("write while n%d leads and no snapshot is in progress: got %v, want no error", leader+1, err)
+		}
+		c.SameState()
+	}
+}
+
+// A slow follower gets its missing entries from the log, even if the leader must keep a longer log
+// than usual.
+func TestLogIsKeptForASlowFollower(t *testing.T) {
+	t.Parallel()
+	bothStores(t, func(t *testing.T, store consensus.LogStore) {
+		c := startCluster(t, 3, func(cfg *engine.Config) {
+			cfg.LogStore, cfg.SnapshotBytes, cfg.DiskTimeout = store, 2<<20, harness.Patience
+		})
+		l := c.Leader()
+		f := c.Others(l)[0]
+		release := sync.OnceFunc(c.Nodes[f].Group.HangLog())
+		defer release()
+		for range 24 {
+			if _, err := clustertest.Put(t.Context(), c.Nodes[l], []byte("k"), make([]byte, 256<<10), engine.Condition{}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		harness.Eventually(t, "a snapshot", func() error {
+			if s := c.Nodes[l].Status(); s.Snapshot.Index < 15 {
+				return fmt.Errorf("%+v", s.Snapshot)
+			}
+			return nil
+		})
+		if s, has := c.Nodes[l].Status(), c.Nodes[f].Group.LastIndex(); s.Log.First > has+1 {
+			t.Errorf("the follower has entry %d, and the leader's log is %+v, want it to keep the next entry", has, s.Log)
+		}
+		release()
+		c.SameState()
+	})
+}

@@ -1,0 +1,337 @@
+// Package recovery works on the data directories of nodes that are not running. Restore founds a
+// cluster from a backup, and Survivor recovers the data of a cluster that has lost its majority for
+// good.
+package recovery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/memlimit"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// ErrBadBackup means that the input is not a backup, or that a part is missing or damaged.
+var ErrBadBackup = backup.ErrBad
+
+var errNilReader = fmt.Errorf("%w: the reader is nil", ErrBadBackup)
+
+// BackupInfo describes a backup.
+type BackupInfo = backup.Info
+
+// CopyBackup copies a backup to dst and returns its description. With asJSON, it writes JSON
+// instead: one line that describes the backup, and one for each key. The error wraps ErrBadBackup
+// if the backup is damaged or incomplete.
+//
+// If dst is a file, CopyBackup limits its rate to that of the disk, so that a log on the same disk
+// is not delayed.
+func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
+	if src == nil {
+		return BackupInfo{}, errNilReader
+	}
+	if f, ok := dst.(*os.File); ok {
+		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+			dst = disk.Paced(f, func() error { return disk.WriteOut(f) }, time.Sleep)
+		}
+	}
+	if !asJSON {
+		src = io.TeeReader(src, dst)
+	}
+	b, err := backup.Open(src)
+	if err != nil {
+		return BackupInfo{}, err
+	}
+	if asJSON {
+		err = b.WriteJSON(dst)
+	}
+	return b.Info, b.Finish(err)
+}
+
+// Restore founds a new cluster of one member from a backup, in a directory that has no data, and
+// returns the cluster's id. It uses the node's name and addresses in cfg, and the settings of the
+// directory. Other nodes join with empty directories.
+//
+// The new cluster succeeds the one of which the backup was taken. Once the new member answers at an
+// address of an old member, the old members accept no more writes. Restore therefore returns
+// ErrMemberAnswers while a node runs that has this member in its settings or its log. To try a
+// backup beside the running cluster, use a name and an address that no member has.
+func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string, err error) {
+	if err := input.CheckName(cfg.ID); err != nil {
+		return "", err
+	}
+	attrs := attributesOf(cfg)
+	if attrs.Raft == "" {
+		return "", fmt.Errorf("initial cluster does not name this node, %s, so the other nodes could not find it", cfg.ID)
+	}
+	if from == nil {
+		return "", errNilReader
+	}
+	d, err := datadir.Lock(cfg.DataDir)
+	if err != nil {
+		return "", err
+	}
+	defer d.Close()
+	if d.HasNode() {
+		return "", fmt.Errorf("data directory %s is in use by a node already: use another directory, or empty this one", d.Path)
+	}
+	other, err := d.ForeignEntry()
+	if err != nil {
+		return "", err
+	}
+	if other != "" { // for example the directory of dengine-up, which has a subdirectory for each node
+		return "", fmt.Errorf("data directory %s is not empty: %s is in it, which no node created: use another directory", d.Path, other)
+	}
+	memlimit.Apply()
+	m, info, err := backup.ReadState(from)
+	if err != nil {
+		return "", err
+	}
+	knowsThisNode := func(i peer.Introduction) bool {
+		return slices.Contains(slices.AppendSeq(i.Names, maps.Values(i.Members)), cfg.ID)
+	}
+	err = checkStopped(context.Background(), cfg, cfg.FutureMembers, knowsThisNode)
+	if errors.Is(err, ErrMemberAnswers) {
+		return "", fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; to try the backup beside them, use another name and address", err, cfg.ID)
+	}
+	if err != nil {
+		return "", err
+	}
+	return beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
+}
+
+// beginNewCluster makes a directory that of the only member of a new cluster. The cluster has the
+// state of m, and succeeds the clusters in after. beginNewCluster returns the cluster's id.
+func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string, after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
+	after = datadir.EndedAt(after, m.Index(), m.Term())
+	return d.BecomeNewCluster(attrs.Name, store, after, func(next *datadir.Dir) error {
+		if _, err := peer.OpenStarts(next.File(peer.StartsFile), datadir.RandomID()); err != nil {
+			return err
+		}
+		return replica.WriteFirstState(next, m, attrs, log)
+	})
+}
+
+// attributesOf returns a node's attributes according to its settings. If the initial cluster does
+// not list the node, the Raft address is the one that it listens on.
+func attributesOf(c engine.Config) membership.Attributes {
+	m, listed := c.Member(c.ID)
+	if !listed {
+		m.Raft = c.RaftListen
+	}
+	return membership.Attributes{Name: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
+}
+
+// Survivor is the locked data directory of a stopped member whose cluster has lost its majority for
+// good.
+type Survivor struct {
+	Name    string
+	Cluster string
+	// Index and Term are those of the last entry in the log. Later entries are lost, even if they
+	// were acknowledged.
+	Index, Term uint64
+	Time        time.Time // when the leader logged the last entry; zero if unknown
+	Keys        int
+	GivenUp     []consensus.Member // the other members, which recovery gives up
+
+	cfg     engine.Config
+	log     *zap.Logger
+	dir     *datadir.Dir
+	machine *kv.Machine
+	members membership.Configuration
+	closed  bool
+}
+
+// OpenSurvivor locks and reads the data directory of a stopped member. From cfg, it uses the
+// directory, the node's name, the log store, the addresses of the initial cluster and the RPC
+// timeout.
+//
+// It applies every entry of the log. The last entries may never have been committed, but only the
+// lost majority knew which ones were. Dropping them could lose an acknowledged write.
+func OpenSurvivor(cfg engine.Config, log *zap.Logger) (s *Survivor, err error) {
+	if _, err := os.Stat(cfg.DataDir); err != nil { // datadir.Lock would create the directory
+		return nil, fmt.Errorf("open the data directory: %w", err)
+	}
+	d, err := datadir.Lock(cfg.DataDir)
+	if err != nil {
+		return nil, err
+	}
+	s = &Survivor{cfg: cfg, log: cmp.Or(log, zap.NewNop()), dir: d}
+	if err := s.open(); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	return s, nil
+}
+
+func (s *Survivor) open() error {
+	d := s.dir
+	if !d.HasNode() {
+		return fmt.Errorf("%s is not the data directory of a node", d.Path)
+	}
+	if err := d.Identify(s.cfg.ID, string(s.cfg.LogStore)); err != nil {
+		return err
+	}
+	own := d.Identity()
+	if !own.Joined {
+		return fmt.Errorf("data directory %s is of a node that never joined a cluster: there is nothing to recover", d.Path)
+	}
+	s.Name = own.Name
+	s.Cluster = own.Cluster
+	if err := s.read(); err != nil {
+		return err
+	}
+	for _, m := range s.members {
+		if m.ID != own.Member {
+			s.GivenUp = append(s.GivenUp, consensus.Member{ID: m.Name, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health})
+		}
+	}
+	return nil
+}
+
+// read applies the newest snapshot and all log entries after it.
+func (s *Survivor) read() error {
+	memlimit.Apply()
+	var failed error
+	store, err := replica.OpenStopped(s.dir, s.log, func(err error) { failed = err })
+	if err != nil {
+		return err
+	}
+	defer store.Close()
+	state := fsm.New(func(err error) { failed = err })
+	list, err := store.Snapshots.List()
+	if err != nil {
+		return err
+	}
+	if len(list) > 0 {
+		s.Index = list[0].Index
+		s.Term = list[0].Term
+		s.members = replica.ServersOf(list[0].Configuration)
+	}
+	if err := store.Load(state.Restore, func(*raft.Log) {}); err != nil {
+		return err
+	}
+	last, err := store.LastIndex()
+	for index := s.Index + 1; err == nil && failed == nil && index <= last; index++ {
+		var entry raft.Log
+		err = store.GetLog(index, &entry)
+		if err != nil {
+			break
+		}
+		switch entry.Type {
+		case raft.LogConfiguration:
+			s.members = replica.ServersOf(raft.DecodeConfiguration(entry.Data))
+		case raft.LogCommand:
+			state.Apply(&entry)
+		}
+		s.Index = entry.Index
+		s.Term = entry.Term
+		s.Time = entry.AppendedAt
+	}
+	s.machine = state.Machine()
+	s.machine.Advance(s.Index, s.Term)
+	s.Keys = s.machine.Len()
+	return errors.Join(err, failed)
+}
+
+// Reachable returns an error that names the nodes with data that answer at the addresses of the old
+// cluster's members. They are members themselves, or another survivor was recovered before. It
+// tries the addresses in the log and in the settings. The error wraps ErrMemberAnswers.
+func (s *Survivor) Reachable(ctx context.Context) error {
+	if err := input.CheckContext(ctx); err != nil {
+		return err
+	}
+	return checkStopped(ctx, s.cfg, s.GivenUp, func(peer.Introduction) bool { return true })
+}
+
+// checkStopped asks the nodes of the initial cluster, and the others, which member they are. It
+// returns an error that names those that have data and for which matches returns true.
+func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Member, matches func(peer.Introduction) bool) error {
+	// A member on a busy host may answer late. To miss it would cost its cluster's data.
+	limit := max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout))
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	var store *certs.Store
+	if cfg.Certs != "" {
+		var err error
+		store, err = certs.Open(cfg.Certs, certs.Node, time.Now, zap.NewNop())
+		if err != nil {
+			return err
+		}
+	}
+	addrs := make(map[string]bool)
+	for _, m := range slices.Concat(cfg.InitialCluster, others) {
+		addrs[m.Raft] = true
+	}
+	delete(addrs, "") // the address of some members is unknown
+	var mu sync.Mutex
+	var found []error
+	var wg sync.WaitGroup
+	for addr := range addrs {
+		wg.Go(func() {
+			conn, err := certs.Dial(ctx, store.Client(certs.Node, ""), certs.Both, func(ctx context.Context) (net.Conn, error) {
+				return cmp.Or[peer.Network](cfg.Network, peer.TCP{}).Dial(ctx, addr)
+			})
+			if err != nil {
+				return
+			}
+			i, err := peer.InquireOver(ctx, conn, peer.Inquiry{}, limit)
+			if err == nil && i.Cluster != "" && matches(i) {
+				mu.Lock()
+				defer mu.Unlock()
+				found = append(found, fmt.Errorf("%w: %s answers at %s, with data of cluster %s", ErrMemberAnswers, i.Name, addr, i.Cluster))
+			}
+		})
+	}
+	wg.Wait()
+	return errors.Join(found...)
+}
+
+// ErrMemberAnswers means that a node with data is running at the address of an old member, so a new
+// cluster must not replace the old one.
+var ErrMemberAnswers = errors.New("a member of the old cluster or of its successor still runs")
+
+// Recover founds a new cluster with the survivor's data, whose only member is this data directory.
+// It returns the cluster's id. Old members that return later cannot join the new cluster with their
+// old data. If one of them is still running, Recover returns an error that wraps ErrMemberAnswers.
+func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {
+	if s.closed { // another process may use the directory now
+		return "", fmt.Errorf("data directory %s was closed: open it again", s.dir.Path)
+	}
+	if err := s.Reachable(ctx); err != nil {
+		return "", err
+	}
+	attrs := attributesOf(s.cfg)
+	own := s.dir.Identity()
+	if member, isListed := s.members.Find(own.Member); isListed {
+		attrs = member.Attributes
+	}
+	attrs.Name = s.Name
+	return beginNewCluster(s.dir, s.machine, attrs, own.LogStore, own.Lineage(), s.log)
+}
+
+// Close unlocks the directory.
+func (s *Survivor) Close() error {
+	s.closed = true
+	return s.dir.Close()
+}

@@ -1,0 +1,119 @@
+package consensus_test
+
+import (
+	"bytes"
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/recovery"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/engine"
+	"go.uber.org/zap"
+)
+
+// threeFounders makes all nodes after the third continue the pattern.
+func threeFounders(cfg *engine.Config) {
+	cfg.FutureMembers = cfg.InitialCluster[3:]
+	cfg.InitialCluster = cfg.InitialCluster[:3]
+}
+
+// restoreAt asks a running node to restore a backup.
+func (c *cluster) restoreAt(i int, saved []byte) error {
+	dir := c.Configs[i].DataDir
+	if err := os.WriteFile(filepath.Join(dir, admin.BackupFile), saved, 0o600); err != nil {
+		c.T.Fatal(err)
+	}
+	return admin.At(dir, nil).Ask(c.T.Context(), http.MethodPost, admin.PathRestore, new(any))
+}
+
+// A running node restores a backup only if no node has data.
+func TestRestoreAtAWaitingNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, clustertest.Timeouts300ms)
+	c.Put(c.Leader(), "a", "saved")
+	saved := c.backup(0)
+	wantRefusal := func(backup []byte, want string) {
+		t.Helper()
+		if err := c.restoreAt(0, backup); err == nil || !strings.Contains(err.Error(), want) {
+			t.Fatalf("error = %v, want %q", err, want)
+		}
+	}
+	c.wipe(0)
+	for i := range c.Configs {
+		c.Configs[i].InitialClusterState = consensus.StateExisting
+	}
+	c.Start(0)
+	wantRefusal(saved, "replaces no data")
+
+	c.wipe(0)
+	c.wipe(1)
+	c.Start(0)
+	c.Start(1)
+	if err := c.restoreAt(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 founds") {
+		t.Fatalf("error at n2 = %v, want one that names n1", err)
+	}
+	wantRefusal(saved[:len(saved)-1], "not a complete backup")
+	if err := c.restoreAt(0, saved); err != nil {
+		t.Fatal(err)
+	}
+	c.waitForMember(1, true)
+	if got := c.Get(1, "a", engine.ReadOptions{Level: engine.Linearizable}); got != (clustertest.Result{Value: "saved"}) {
+		t.Errorf("value = %+v, want the saved one", got)
+	}
+	if after := c.Nodes[1].Group.Report().After; len(after) != 1 {
+		t.Errorf("predecessors = %q, want the old cluster, so that balancers follow", after)
+	}
+}
+
+// The only member refuses a restore too, and the state of an interrupted restore does not count.
+func TestRestoreAtASingleNode(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	c.Put(0, "a", "saved")
+	saved := c.backup(0)
+	if err := c.restoreAt(0, saved); err == nil || !strings.Contains(err.Error(), "replaces no data") {
+		t.Fatalf("error = %v, want a refusal", err)
+	}
+	c.wipe(0)
+	dir, err := datadir.Open(c.Configs[0].DataDir, "n1", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	state, _, err := backup.ReadState(bytes.NewReader(saved))
+	if err == nil {
+		err = replica.WriteFirstState(dir, state, membership.Attributes{Name: "n1", Raft: c.Member(0).Raft}, zap.NewNop())
+	}
+	dir.Close()
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Start(0)
+	if keys := c.Nodes[c.Leader()].Status().Keys; keys != 0 {
+		t.Errorf("keys = %d, want 0", keys)
+	}
+}
+
+// A restore finds the running members also with TLS, and if the node is no founder.
+func TestRestoreBesideMembersWithTLS(t *testing.T) {
+	t.Parallel()
+	_, tune := withCertificates(t)
+	c := startCluster(t, 4, threeFounders, clustertest.Timeouts10s, tune)
+	c.waitForMember(3, true)
+	backup := c.backup(c.Leader())
+	cfg := c.Configs[3]
+	cfg.DataDir = t.TempDir()
+	c.Stop(3)
+	if _, err := recovery.Restore(cfg, bytes.NewReader(backup), clustertest.Quiet(t)); !errors.Is(err, recovery.ErrMemberAnswers) {
+		t.Errorf("Restore = %v, want ErrMemberAnswers", err)
+	}
+}

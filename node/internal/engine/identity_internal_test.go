@@ -1,0 +1,36 @@
+package engine
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/kv"
+)
+
+// The fingerprint depends on every part of a request, and on where one part ends and the next
+// begins. The last value is golden, because all versions must compute the same fingerprint.
+func TestFingerprint(t *testing.T) {
+	t.Parallel()
+	seen := make(map[kv.Fingerprint]string)
+	for name, c := range map[string]kv.Command{
+		"put":      {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c")},
+		"shifted":  {Op: kv.OpPut, Key: []byte("a"), Value: []byte("bc")},
+		"value":    {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("d")},
+		"delete":   {Op: kv.OpDelete, Key: []byte("ab")},
+		"empty":    {Op: kv.OpPut, Key: []byte("ab")},
+		"absent":   {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondAbsent}},
+		"match":    {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondMatch, Revs: []uint64{1}}},
+		"match 2":  {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondMatch, Revs: []uint64{2}}},
+		"no match": {Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondNoMatch, Revs: []uint64{1}}},
+	} {
+		f := fingerprint(&c)
+		if other, twice := seen[f]; twice {
+			t.Errorf("%s and %s have the same fingerprint", name, other)
+		}
+		seen[f] = name
+	}
+	golden := kv.Command{Op: kv.OpPut, Key: []byte("ab"), Value: []byte("c"), Cond: kv.Condition{Kind: kv.CondMatch, Revs: []uint64{1}}}
+	if got := fmt.Sprintf("%x", fingerprint(&golden)); got != "f421d639fdfa497370b308c791fd52e2" {
+		t.Errorf("fingerprint: got %s, want f421d639fdfa497370b308c791fd52e2", got)
+	}
+}

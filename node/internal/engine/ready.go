@@ -1,0 +1,76 @@
+package engine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/input"
+)
+
+// WaitReady waits until the node serves requests, as the leader or as a follower that has caught
+// up. If ctx or the node ends before, the error has the reason why the node is not ready.
+func (n *Node) WaitReady(ctx context.Context) error {
+	if err := input.CheckContext(ctx); err != nil {
+		return err
+	}
+	for {
+		r := n.Group.Report()
+		if r.Ready {
+			return nil
+		}
+		select {
+		case <-n.Group.Changed(r.Epoch):
+		case <-n.Done():
+			return cmp.Or(n.Err(), consensus.ErrClosed)
+		case <-ctx.Done():
+			// The reason in r may be outdated, because it can change within an epoch.
+			return fmt.Errorf("node %s is not ready: %s: %w", r.ID, n.Group.Report().Reason, context.Cause(ctx))
+		}
+	}
+}
+
+// AwaitStart blocks until the node has caught up once since its start. Unlike WaitReady, it returns
+// at once from then on, even without a leader. An error wraps ErrNotApplied.
+func (n *Node) AwaitStart(ctx context.Context) error {
+	if n.Group.HasWritesBefore(time.Time{}) {
+		return nil
+	}
+	if err := n.WaitReady(ctx); err != nil {
+		return consensus.NotApplied(err)
+	}
+	return nil
+}
+
+// WhileLeading calls f each time that this node becomes the primary, with a context that ends with
+// that role. It returns when running ends, which must happen no later than the node's end.
+func (n *Node) WhileLeading(running context.Context, f func(context.Context)) {
+	for running.Err() == nil {
+		r := n.Group.Report()
+		if !r.Primary { // a primary is a leader that has begun its term and reaches a majority
+			n.awaitReport(running, r.Epoch)
+			continue
+		}
+		ctx, cancel := context.WithCancel(running)
+		var watching sync.WaitGroup
+		watching.Go(func() {
+			for now := r; now.Primary && now.Term == r.Term && ctx.Err() == nil; now = n.Group.Report() {
+				n.awaitReport(ctx, now.Epoch)
+			}
+			cancel()
+		})
+		f(ctx)
+		watching.Wait() // f runs once each time that this node becomes primary, maybe twice in a term
+	}
+}
+
+// awaitReport blocks until the node's report has another epoch, or ctx ends.
+func (n *Node) awaitReport(ctx context.Context, epoch string) {
+	select {
+	case <-n.Group.Changed(epoch):
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,126 @@
+package engine_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// filled returns the only node of a cluster, and a reader of its state. It has the keys k000000,
+// k000001, …, which all have the same value.
+func filled(tb testing.TB, keys int, value []byte) (*engine.Node, engine.Reader) {
+	n := clustertest.OpenReady(tb, clustertest.SingleNodeConfig(tb))
+	tb.Cleanup(func() { n.Close() })
+	b := n.NewBatch()
+	flush := func() {
+		for _, o := range b.Do(tb.Context()) {
+			if o.Err != nil {
+				tb.Fatal(o.Err)
+			}
+		}
+	}
+	for i := range keys {
+		w := engine.Write{Key: fmt.Appendf(nil, "k%06d", i*7919%keys), Value: value} // spreads the items in memory
+		for errors.Is(b.Add(w), consensus.ErrBatchFull) {
+			flush()
+		}
+	}
+	flush()
+	state, err := n.Reader(tb.Context(), clustertest.Linearizable)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return n, state
+}
+
+var eventual = engine.ReadOptions{Level: engine.Eventual}
+
+// One writer writes a, then z, then a, and so on. In each state, a is equal to z, or one ahead. A
+// read must pass many other keys between these two.
+func TestOneState(t *testing.T) {
+	t.Parallel()
+	n, state := filled(t, 500, []byte("v"))
+	keys := [][]byte{[]byte("a")}
+	for i := range 500 {
+		keys = append(keys, fmt.Appendf(nil, "k%06d", i))
+	}
+	keys = append(keys, []byte("z"))
+	check := func(what string, a, b []byte) {
+		if x, y := number(a), number(b); x < y || y < x-1 {
+			t.Errorf("%s: got %d and %d, which no state had; want the second to be equal or one less", what, x, y)
+		}
+	}
+	var readers sync.WaitGroup
+	var done atomic.Bool
+	readers.Go(func() {
+		for !done.Load() && !t.Failed() {
+			p, err := n.GetMany(t.Context(), keys, eventual)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			check("getMany", p.Items[0].Value, p.Items[len(keys)-1].Value)
+		}
+	})
+	readers.Go(func() {
+		for !done.Load() && !t.Failed() {
+			if p := state.Scan(engine.Range{Limit: engine.MaxReadKeys}); len(p.Items) == len(keys) {
+				check("scan", p.Items[0].Value, p.Items[len(p.Items)-1].Value)
+			}
+		}
+	})
+	for i := range 1_000 {
+		w := engine.Write{Key: []byte([]string{"a", "z"}[i%2]), Value: fmt.Append(nil, i/2+1)}
+		if _, err := n.Do(t.Context(), w); err != nil {
+			t.Error(err)
+			break
+		}
+	}
+	done.Store(true)
+	readers.Wait()
+}
+
+// The keys and values of a page have at most 4 MiB.
+func TestPageIsBoundedInBytes(t *testing.T) {
+	t.Parallel()
+	_, state := filled(t, 20, make([]byte, 1<<20-len("k000000")))
+	p := state.Scan(engine.Range{Limit: engine.MaxReadKeys})
+	if len(p.Items) != 4 || string(p.Next) != "k000004" {
+		t.Errorf("Scan: got %d items and next key %q, want 4 and k000004", len(p.Items), p.Next)
+	}
+}
+
+// BenchmarkScan measures how long it takes to find the 1000 items of a page.
+func BenchmarkScan(b *testing.B) {
+	value := bytes.Repeat([]byte("v"), 256)
+	n, state := filled(b, 100_000, value)
+	b.Run("find", func(b *testing.B) {
+		b.ReportAllocs()
+		var p engine.Page
+		for i := 0; b.Loop(); i++ {
+			p = state.Scan(engine.Range{Prefix: []byte("k"), Start: fmt.Appendf(nil, "k%06d", i*1009%99_000), Limit: engine.MaxReadKeys})
+		}
+		if len(p.Items) != engine.MaxReadKeys {
+			b.Fatalf("Scan: got %d items, want %d", len(p.Items), engine.MaxReadKeys)
+		}
+	})
+	b.Run("getmany", func(b *testing.B) {
+		keys := make([][]byte, engine.MaxReadKeys)
+		for i := range keys {
+			keys[i] = fmt.Appendf(nil, "k%06d", i*7919%100_000)
+		}
+		b.ReportAllocs()
+		for b.Loop() {
+			if _, err := n.GetMany(b.Context(), keys, eventual); err != nil {
+				b.Fatal(err)
+			}
+		}
+	})
+}

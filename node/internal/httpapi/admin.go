@@ -1,0 +1,213 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/valyala/fasthttp"
+	"github.com/valyala/fasthttp/fasthttpadaptor"
+	"go.uber.org/zap"
+)
+
+// adminServer serves the requests of package admin, on the socket in the data directory and on
+// engine.Config.AdminListen.
+type adminServer struct {
+	node    *engine.Node
+	servers []*httpserver.Server
+	serving sync.WaitGroup
+}
+
+// openAdmin opens the admin ports and starts to serve them.
+func openAdmin(n *engine.Node) (*adminServer, error) {
+	socket, err := admin.Listen(n.Config().DataDir, admin.Socket)
+	if err != nil {
+		return nil, err
+	}
+	log := n.Log().Named("admin")
+	config := httpserver.OperatorConfig{Conns: connlimit.ForAdmins(connlimit.Files())}
+	a := &adminServer{node: n, servers: []*httpserver.Server{httpserver.NewForOperators(socket, config, log)}}
+	if n.Config().AdminListen != "" {
+		port, err := net.Listen("tcp", n.Config().AdminListen)
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("open the admin port: %w", err), socket.Close())
+		}
+		config.Hosts = n.Security().API.Hosts // no website can reach the socket
+		config.TLS = n.Security().Certs.Server()
+		config.Mode = n.Security().TLS
+		a.servers = append(a.servers, httpserver.NewForOperators(port, config, log))
+	}
+	routes := fasthttpadaptor.NewFastHTTPHandler(a.routes())
+	handler := httpserver.OperatorHandler(onlyAdmins(n.Security().Tokens, routes))
+	for _, server := range a.servers {
+		a.serving.Go(func() {
+			if err := server.Serve(handler); err != nil {
+				n.Group.Fail(fmt.Errorf("the admin port failed: %w", err))
+			}
+		})
+	}
+	return a, nil
+}
+
+// routes returns the handler for all requests of package admin.
+//
+// The handlers must not pass the context of a request on. It is a fasthttp.RequestCtx, which the
+// server reuses after the response, when a dial that the handler has begun may still read it.
+func (a *adminServer) routes() http.Handler {
+	n := a.node
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+admin.PathMembers, func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, n.Group.Members())
+	})
+	mux.HandleFunc("POST "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error {
+		return n.Group.AddMember(ctx, r.PathValue("name"))
+	}))
+	mux.HandleFunc("DELETE "+admin.PathMembers+"/{name}", a.serveChange(func(ctx context.Context, r *http.Request) error {
+		return n.Group.RemoveMember(ctx, r.PathValue("name"))
+	}))
+	mux.HandleFunc("POST "+admin.PathTransfer, a.serveChange(func(ctx context.Context, r *http.Request) error {
+		return n.Group.TransferLeadership(ctx, r.URL.Query().Get("to"))
+	}))
+	mux.HandleFunc("POST "+admin.PathRestore, a.serveChange(func(context.Context, *http.Request) error {
+		return n.Group.Restore()
+	}))
+	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
+	mux.HandleFunc("GET "+admin.PathProfile+"{name}", a.serveProfile)
+	mux.HandleFunc("GET "+healthcheck.PathStatus, func(w http.ResponseWriter, _ *http.Request) {
+		writeJSON(w, http.StatusOK, n.Status()) // for doctor, if the node has no health port
+	})
+	return mux
+}
+
+// close closes the admin ports. It waits at most limit for open requests.
+func (a *adminServer) close(limit time.Duration) {
+	if a == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
+	defer cancel()
+	for _, server := range a.servers {
+		_ = server.Shutdown(ctx) // the clients that remain lose their connections
+		_ = server.Close()
+	}
+	a.serving.Wait()
+	_ = os.Remove(filepath.Join(a.node.Config().DataDir, admin.Socket)) // if this fails, the next start removes the socket
+}
+
+// serveChange returns a handler that changes the members, and responds with the new members.
+func (a *adminServer) serveChange(do func(context.Context, *http.Request) error) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Origin") != "" { // any website could make an operator's browser send this request
+			writeJSON(w, http.StatusForbidden, &admin.Error{
+				Code:    "forbidden",
+				Message: "browsers cannot change members: send the request without the header Origin",
+			})
+			return
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), a.node.Config().WriteTimeout)
+		defer cancel()
+		if err := do(ctx, r); err != nil {
+			code := consensus.ChangeCode(err)
+			refused := changeErrors[code]
+			refused.Code = code
+			refused.Message = a.node.Explain(refused.Message, err)
+			writeJSON(w, refused.Status, &refused)
+			return
+		}
+		ctx, cancel = context.WithTimeout(ctx, a.node.Config().HeartbeatTimeout)
+		defer cancel()
+		a.awaitLeader(ctx)
+		writeJSON(w, http.StatusOK, a.node.Group.Members())
+	}
+}
+
+// awaitLeader blocks until the node knows a leader, or ctx ends. It knows none for a moment after a
+// transfer of leadership, or the removal of the leader.
+func (a *adminServer) awaitLeader(ctx context.Context) {
+	for r := a.node.Group.Report(); r.Leader.ID == ""; r = a.node.Group.Report() {
+		select {
+		case <-a.node.Group.Changed(r.Epoch):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// serveBackup streams a backup with every write that was acknowledged before the request. Writes
+// continue meanwhile. If the backup fails, serveBackup closes the connection, so that the client
+// notices that the backup is incomplete.
+func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
+	b, err := a.node.Group.Backup(context.Background())
+	if err != nil {
+		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
+			Code:    "not_ready",
+			Message: a.node.Explain("this node cannot take a backup now", err),
+		})
+		return
+	}
+	w.Header().Set("Content-Type", "application/octet-stream")
+	// After a flush, each Write sends its data instead of keeping them in memory.
+	_ = http.NewResponseController(w).Flush()
+	if err := backup.Write(a.node.Context(), w, b.Lineage, b.State); err != nil {
+		a.node.Log().Info("a backup failed", zap.Uint64("index", b.State.Index()), zap.Error(err))
+		panic(http.ErrAbortHandler)
+	}
+	a.node.Log().Info("a backup was taken", zap.Uint64("index", b.State.Index()), zap.Int("keys", b.State.Len()))
+}
+
+// writeJSON writes v as JSON. It ignores errors, because they only mean that the client has
+// disconnected.
+func writeJSON(w http.ResponseWriter, status int, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(v)
+}
+
+// changeErrors has the response for each error code of a change (consensus.ChangeCode).
+var changeErrors = map[string]admin.Error{
+	"bad_request":      {Status: http.StatusBadRequest, Message: "the request is invalid"},
+	"not_a_member":     {Status: http.StatusNotFound, Message: "there is no such member"},
+	"is_member":        {Status: http.StatusConflict, Message: "nothing was changed"},
+	"last_voter":       {Status: http.StatusConflict, Message: "the last voter cannot be removed"},
+	"no_majority":      {Status: http.StatusConflict, Message: "start the members that are down first"},
+	"change_under_way": {Status: http.StatusConflict, Message: "members change one at a time: try again shortly"},
+	"old_versions":     {Status: http.StatusConflict, Message: "nothing was changed"},
+	"cannot_lead":      {Status: http.StatusConflict, Message: "leadership was not transferred"},
+	"too_many_names":   {Status: http.StatusConflict, Message: "nothing was changed"},
+	"not_restored":     {Status: http.StatusConflict, Message: "nothing was changed"},
+	"no_leader":        {Status: http.StatusServiceUnavailable, Message: "only the leader can do that, and this node found none in time"},
+	"shutting_down":    {Status: http.StatusServiceUnavailable, Message: "this node is shutting down: ask another node"},
+	"out_of_service":   {Status: http.StatusServiceUnavailable, Message: "this node is out of service: ask another node"},
+	"starting":         {Status: http.StatusServiceUnavailable, Message: "this node is starting: ask another node"},
+	"outcome_unknown":  {Status: http.StatusGatewayTimeout, Message: "the members may have changed: list them before you try again"},
+	"internal":         {Status: http.StatusInternalServerError, Message: "the node failed to change the members"},
+}
+
+// onlyAdmins returns a handler that rejects clients without the right admin. Clients of the socket
+// in the data directory need no token, because only the owner of the directory can connect to it.
+func onlyAdmins(tokens *access.Tokens, next fasthttp.RequestHandler) fasthttp.RequestHandler {
+	return func(ctx *fasthttp.RequestCtx) {
+		if _, isSocket := ctx.LocalAddr().(*net.UnixAddr); !isSocket {
+			if p := tokens.CheckAdmin(ctx.Request.Header.Peek("Authorization")); p != nil {
+				p.Write(ctx)
+				return
+			}
+		}
+		next(ctx)
+	}
+}

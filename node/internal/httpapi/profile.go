@@ -1,0 +1,49 @@
+package httpapi
+
+import (
+	"bytes"
+	"fmt"
+	"net/http"
+	"runtime/pprof"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/clock"
+)
+
+// cpuProfileDuration is how long the profile cpu takes samples.
+const cpuProfileDuration = 10 * time.Second
+
+// serveProfile responds with a profile for "go tool pprof". It does not use net/http/pprof, whose
+// import would publish all profiles in each program that serves http.DefaultServeMux.
+func (a *adminServer) serveProfile(w http.ResponseWriter, r *http.Request) {
+	name := r.PathValue("name")
+	var profile bytes.Buffer
+	switch known := pprof.Lookup(name); {
+	case known != nil:
+		_ = known.WriteTo(&profile, 0) // a Buffer accepts everything
+	case name != "cpu":
+		names := []string{"cpu"}
+		for _, p := range pprof.Profiles() {
+			names = append(names, p.Name())
+		}
+		writeJSON(w, http.StatusBadRequest, &admin.Error{
+			Code:    "bad_request",
+			Message: fmt.Sprintf("there is no profile %q: want %s", name, strings.Join(names, ", ")),
+		})
+		return
+	default:
+		if err := pprof.StartCPUProfile(&profile); err != nil {
+			writeJSON(w, http.StatusConflict, &admin.Error{
+				Code:    "profile_under_way",
+				Message: a.node.Explain("a process takes one cpu profile at a time: try again in 10 s", err),
+			})
+			return
+		}
+		clock.Sleep(a.node.Context(), cpuProfileDuration)
+		pprof.StopCPUProfile()
+	}
+	w.Header().Set("Content-Type", "application/octet-stream")
+	_, _ = w.Write(profile.Bytes()) // fails only if the client has disconnected
+}
