@@ -27,11 +27,3 @@ func Later(a, b time.Time) time.Time {
 	}
 	return b
 }
-
-// WaitUntil calls isDone every millisecond, until it returns true, ctx ends, or timeout has passed.
-func WaitUntil(ctx context.Context, timeout time.Duration, isDone func() bool) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	for !isDone() && Sleep(ctx, time.Millisecond) {
-	}
-}

@@ -81,7 +81,7 @@ func (g *Group) HoldApply() (release func()) {
 }
 
 // HasWaitingReads reports whether a read waits until the node has applied an index.
-func (g *Group) HasWaitingReads() bool { return g.fsm.Awaited.Load() != nil }
+func (g *Group) HasWaitingReads() bool { return g.fsm.Advanced.HasWaiters() }
 
 // ReadRounds returns how many rounds for reads the node has run as the leader.
 func (g *Group) ReadRounds() uint64 { return g.parts().reads.QuorumRoundCount.Load() }

@@ -46,6 +46,7 @@ func (g *Group) startRaft(founders membership.Configuration) error {
 		SnapshotBytes:     uint64(g.cfg.SnapshotBytes),
 		TrailingLogs:      g.cfg.TrailingLogs,
 		ApplyingIndex:     &g.fsm.ApplyingIndex,
+		ApplyingChanged:   &g.fsm.ApplyingChanged,
 		BacklogBytes:      g.cfg.MemoryBytes / 16,
 		MinMatchIndex:     g.contact.MinMatchIndex,
 		FollowerTimeout:   g.cfg.HeartbeatTimeout,
@@ -141,6 +142,8 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, founders membership
 			p.transport.Observe()
 			p.elections.Observe(o)
 		}
+		p.replica.Changed.Notify()
+		p.transport.Changed.Notify()
 		g.wakeMonitor()
 		return false
 	}))

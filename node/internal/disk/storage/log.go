@@ -1,11 +1,12 @@
 package storage
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"runtime"
-	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/hashicorp/raft"
 )
@@ -47,8 +48,8 @@ func (s *Store) write(what string, do func() error) error {
 // GetLog implements raft.LogStore. If the entry is damaged, GetLog stops the node and ends the
 // calling goroutine: raft would panic if it got an error for an entry that it must apply.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
-	for s.exceedsBacklog(index) {
-		time.Sleep(time.Millisecond)
+	if s.exceedsBacklog(index) {
+		clock.Await(context.Background(), func() bool { return !s.exceedsBacklog(index) }, s.cfg.ApplyingChanged)
 	}
 	s.mu.RLock()
 	hit := s.cache.get(index)

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/hashicorp/go-hclog"
@@ -191,8 +192,10 @@ func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
 func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 	t.Parallel()
 	var applying atomic.Uint64
+	var changed clock.Signal
 	s := openIn(t, t.TempDir(), raftlog.WAL, func(c *Config) {
 		c.ApplyingIndex = &applying
+		c.ApplyingChanged = &changed
 		c.BacklogBytes = 3 * logSizeStep
 	})
 	logs := entries(1, 8)
@@ -215,6 +218,7 @@ func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 		}()
 		for _, step := range []struct{ applying, want uint64 }{{1, 3}, {3, 5}, {0, 8}} {
 			applying.Store(step.applying)
+			changed.Notify()
 			<-time.After(time.Second) // of the test's own clock
 			if got := read.Load(); got != step.want {
 				t.Errorf("while entry %d is applied: last entry read = %d, want %d", step.applying, got, step.want)

@@ -62,8 +62,9 @@ type Config struct {
 	// unreachable.
 	FollowerTimeout time.Duration
 
-	ApplyingIndex *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
-	BacklogBytes  uint64         // how far GetLog may be ahead of that entry
+	ApplyingIndex   *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
+	ApplyingChanged *clock.Signal  // notified at each change of ApplyingIndex
+	BacklogBytes    uint64         // how far GetLog may be ahead of that entry
 }
 
 // Store is raft's LogStore. Its field Snapshots is raft's SnapshotStore, and its method StableStore

@@ -58,7 +58,8 @@ func (e *Elections) TransferBeforeStop(awaitWrites func(limit time.Duration)) {
 		// Until its first commit, the new leader may need this node's acknowledgement, because the
 		// disk of another voter may still be busy with the vote.
 		term := e.raft.CurrentTerm()
-		clock.WaitUntil(ctx, commitTimeout, func() bool { return e.replica.FSM.Term.Load() >= term })
+		state := e.replica.FSM
+		clock.AwaitFor(ctx, commitTimeout, func() bool { return state.Term.Load() >= term }, &state.Advanced)
 		successor := e.replica.NameOf(e.replica.Leader())
 		log.Info("leadership transferred", zap.String("to", successor), zap.Duration("took", time.Since(start)))
 	case errors.Is(ctx.Err(), context.Canceled):

@@ -19,7 +19,7 @@ import (
 // the transfer and watched during it, and a failed transfer is ended at once.
 
 const (
-	// transferPause is the pause between two checks of a target, and two requests to raft.
+	// transferPause is the pause between two searches for a target, and two requests to raft.
 	transferPause = 5 * time.Millisecond
 	// abortTimeouts is for how many election timeouts abortTransfer waits for a leader. A busy
 	// machine needs more than one.
@@ -101,8 +101,9 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 	raftResult := make(chan error, 1)
 	// The goroutine has no owner, because raft may never respond if it shuts down.
 	go func() { raftResult <- e.requestTransfer(ctx, target) }()
-	ticker := time.NewTicker(time.Millisecond)
-	defer ticker.Stop()
+	changed := make(chan struct{}, 1)
+	unsubscribe := e.replica.Changed.Subscribe(changed)
+	defer unsubscribe()
 	// Transport.TimeoutNow alone may take a heartbeat timeout.
 	deadline := time.NewTimer(e.timeouts.Heartbeat * 5 / 4)
 	defer deadline.Stop()
@@ -117,7 +118,7 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 			return fmt.Errorf("%s was elected", e.replica.NameOf(leader))
 		}
 		select {
-		case <-ticker.C:
+		case <-changed:
 		case err := <-raftResult:
 			if err != nil {
 				failure = err
@@ -160,7 +161,8 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	if !e.cfg.Transport.CallElection(raftBusyTimeout, isLeader) {
 		e.suspect(e.newSuspicion("", clock.Now(), cause))
 	}
-	clock.WaitUntil(ctx, abortTimeouts*e.timeouts.Election, func() bool { return e.replica.Leader() != "" })
+	hasLeader := func() bool { return e.replica.Leader() != "" }
+	clock.AwaitFor(ctx, abortTimeouts*e.timeouts.Election, hasLeader, &e.replica.Changed)
 }
 
 // checkTarget returns a watch on a voter, or an error if the voter cannot lead now.
@@ -200,20 +202,19 @@ func (e *Elections) awaitReady(ctx context.Context, target raft.ServerID, term, 
 		}
 		return err
 	}
-	for {
-		index, sent := e.cfg.Contact.Matched(target, term)
-		silence := clock.Now().Sub(sent)
-		if index >= lastIndex && silence < e.timeouts.Heartbeat {
-			return nil
-		}
-		if clock.Sleep(ctx, transferPause) {
-			continue
-		}
-		if index < lastIndex {
-			return fmt.Errorf("its log lacks %d of %d entries", lastIndex-index, lastIndex)
-		}
-		return fmt.Errorf("it has acknowledged no append for %v", silence.Round(time.Millisecond))
+	var index uint64
+	var sent time.Time
+	isReady := func() bool {
+		index, sent = e.cfg.Contact.Matched(target, term)
+		return index >= lastIndex && clock.Now().Sub(sent) < e.timeouts.Heartbeat
 	}
+	switch {
+	case clock.Await(ctx, isReady, &e.cfg.Contact.Acknowledged):
+		return nil
+	case index < lastIndex:
+		return fmt.Errorf("its log lacks %d of %d entries", lastIndex-index, lastIndex)
+	}
+	return fmt.Errorf("it has acknowledged no append for %v", clock.Now().Sub(sent).Round(time.Millisecond))
 }
 
 // ConnectedRPC asks whether a voter can connect to a majority of the voters, without which it would

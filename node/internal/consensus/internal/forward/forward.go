@@ -47,6 +47,7 @@ type Forwarder struct {
 	cfg      Config
 	turns    turns
 	inFlight atomic.Int64 // calls of Commit
+	emptied  clock.Signal // notified when inFlight becomes 0
 
 	mu          sync.Mutex
 	link        *link                  // to the leader of the newest term; nil before the first one
@@ -67,7 +68,11 @@ func New(cfg Config) *Forwarder {
 // replica.ErrNotApplied or replica.ErrUnknown.
 func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, ticket Ticket) (kv.Result, error) {
 	f.inFlight.Add(1)
-	defer f.inFlight.Add(-1)
+	defer func() {
+		if f.inFlight.Add(-1) == 0 {
+			f.emptied.Notify()
+		}
+	}()
 	hasIdentity := c.ID.Sequence != 0 || len(c.ID.Key) > 0
 	isInDoubt := false
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
@@ -166,5 +171,5 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 
 // Drain blocks until no call of Commit is in progress, or limit has passed.
 func (f *Forwarder) Drain(limit time.Duration) {
-	clock.WaitUntil(f.cfg.Ctx, limit, func() bool { return f.inFlight.Load() == 0 })
+	clock.AwaitFor(f.cfg.Ctx, limit, func() bool { return f.inFlight.Load() == 0 }, &f.emptied)
 }

@@ -135,8 +135,8 @@ func (s *linkServer) Settle(term uint64, index *uint64) error {
 	r := s.f.cfg.Replica
 	isElected := func() bool { return r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term }
 	// A new leader is about to commit its first entry. An error would cost the follower a handshake.
-	for isElected() && r.FSM.Term.Load() < term && clock.Sleep(s.conn.ctx, minPause) {
-	}
+	isDecided := func() bool { return !isElected() || r.FSM.Term.Load() >= term }
+	clock.Await(s.conn.ctx, isDecided, &r.Changed, &r.FSM.Advanced)
 	*index = r.Raft.CommitIndex()
 	led, isLeading := r.Leading()
 	if !isLeading || led != term || s.f.cfg.CheckWritable() != nil {

@@ -11,12 +11,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-const (
-	// maxTurnDuration is how long a transaction can make others wait.
-	maxTurnDuration = 250 * time.Millisecond
-	// leaderCheckInterval is how often a transaction that waits for its turn looks for a new leader.
-	leaderCheckInterval = 100 * time.Millisecond
-)
+// maxTurnDuration is how long a transaction can make others wait.
+const maxTurnDuration = 250 * time.Millisecond
 
 // Ticket identifies a turn. 0 stands for none.
 type Ticket uint64
@@ -45,12 +41,13 @@ func (f *Forwarder) requestTurn(ctx context.Context, q *TurnRequest) Turn {
 	defer cancel()
 	r := f.cfg.Replica
 	term := r.Raft.CurrentTerm()
+	leader, isOther := r.OtherLeader()
+	stop := context.AfterFunc(f.cfg.Ctx, cancel)
+	defer stop()
 	f.cfg.Tasks.Go(func() {
-		for clock.Sleep(ctx, leaderCheckInterval) && r.Raft.CurrentTerm() == term && f.cfg.Ctx.Err() == nil {
-		}
+		clock.Await(ctx, func() bool { return r.Raft.CurrentTerm() != term }, &r.Changed)
 		cancel()
 	})
-	leader, isOther := r.OtherLeader()
 	if !isOther {
 		return f.grantTurn(ctx, q)
 	}

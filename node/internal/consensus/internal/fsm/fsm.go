@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
@@ -25,10 +26,10 @@ type FSM struct {
 	broken error // an entry could not be read, so no later entry may be applied; guarded by mu
 
 	// ApplyingIndex is the index of the entry that is being applied, or 0 between two batches.
-	ApplyingIndex atomic.Uint64
-	// Awaited is closed when the next entries have been applied. It is nil if no call of Await has
-	// begun to wait since the last ones.
-	Awaited atomic.Pointer[chan struct{}]
+	ApplyingIndex   atomic.Uint64
+	ApplyingChanged clock.Signal // notified at each change of ApplyingIndex
+	// Advanced is notified when entries have been applied, or a snapshot was installed.
+	Advanced clock.Signal
 
 	BeforeApply atomic.Pointer[func()] // tests use it to delay the next entries
 
@@ -72,9 +73,11 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	out := make([]any, len(logs))
 	for i, l := range logs {
 		f.ApplyingIndex.Store(l.Index)
+		f.ApplyingChanged.Notify()
 		out[i] = f.applyLog(l)
 	}
 	f.ApplyingIndex.Store(0)
+	f.ApplyingChanged.Notify()
 	f.publish()
 	return out
 }
@@ -132,9 +135,7 @@ func (f *FSM) publish() {
 	f.Format.Store(f.machine.Format())
 	f.Term.Store(f.machine.Term())
 	f.Index.Store(f.machine.Index())
-	if awaited := f.Awaited.Swap(nil); awaited != nil {
-		close(*awaited)
-	}
+	f.Advanced.Notify()
 }
 
 // Snapshot implements raft.FSM. It takes constant time. raft writes the view to disk while entries
@@ -173,18 +174,9 @@ func (f *FSM) ReplaceState(m *kv.Machine) {
 
 // Await blocks until an index is applied. If ctx ends first, Await returns its cause.
 func (f *FSM) Await(ctx context.Context, index uint64) error {
-	for f.Index.Load() < index {
-		next := make(chan struct{})
-		f.Awaited.CompareAndSwap(nil, &next)
-		awaited := f.Awaited.Load()
-		if awaited == nil || f.Index.Load() >= index { // publish was called in the meantime
-			continue
-		}
-		select {
-		case <-*awaited:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
+	isApplied := func() bool { return f.Index.Load() >= index }
+	if !isApplied() && !clock.Await(ctx, isApplied, &f.Advanced) {
+		return context.Cause(ctx)
 	}
 	return nil
 }

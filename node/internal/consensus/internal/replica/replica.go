@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/hashicorp/raft"
@@ -17,6 +18,9 @@ type Replica struct {
 	Raft *raft.Raft
 	FSM  *fsm.FSM
 	Self raft.ServerID // this node's member id
+
+	// Changed is notified at each change of raft's state or leader, and on a leader of the members.
+	Changed clock.Signal
 }
 
 // Leading returns the term that this node leads, once it has applied a command of it: only then

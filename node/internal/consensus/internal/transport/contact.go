@@ -17,6 +17,8 @@ import (
 // Contact records what each peer has acknowledged to this node as leader, and the last append that
 // this node received from a leader. All times are monotonic.
 type Contact struct {
+	Acknowledged clock.Signal // notified at each acknowledgement of a peer
+
 	mu         sync.Mutex
 	acked      map[raft.ServerID]ack
 	handshakes map[raft.ServerID]handshake
@@ -63,6 +65,7 @@ func (c *Contact) note(peer raft.ServerID, a ack) {
 		a.index = max(a.index, old.index)
 	}
 	c.acked[peer] = a
+	c.Acknowledged.Notify()
 }
 
 // MinMatchIndex returns the last log index of the peer that is furthest behind, of the peers that

@@ -28,6 +28,9 @@ type Transport struct {
 	// ReceivedIndex has the index of the last received entry. readindex.Reader asks the leader
 	// whether it is committed.
 	ReceivedIndex chan uint64
+	// Changed must be notified at each observation of raft. The transport also notifies it when a peer
+	// responds that was unreachable.
+	Changed clock.Signal
 
 	cfg         Config
 	readTimeout time.Duration   // snapshotReadTimeout, except in tests
@@ -147,6 +150,9 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 		}
 		if err == nil {
 			t.cfg.Contact.noteResponse(id, args, resp, sent)
+			if t.IsUnreachable(id) {
+				t.Changed.Notify()
+			}
 			return t.awaitDurable(id, args, resp, sent, t.ctx.Done())
 		}
 		// A heartbeat is repeated here, because raft's own pauses grow up to half its heartbeat
@@ -160,10 +166,8 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 	}
 }
 
-const (
-	peerCheckInterval   = 5 * time.Millisecond  // between two checks whether a peer is back
-	heartbeatRetryPause = 50 * time.Millisecond // between a failed heartbeat and the next one
-)
+// heartbeatRetryPause is the pause between a failed heartbeat and the next one.
+const heartbeatRetryPause = 50 * time.Millisecond
 
 // failure is the last failure of the replication to a peer.
 type failure struct {
@@ -182,8 +186,7 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 		return
 	}
 	isAway := func() bool { return t.IsUnreachable(id) && !t.cfg.Contact.LastAck(id, term).After(last.at) }
-	for isAway() && t.isLeaderOf(id, term) && clock.Sleep(t.ctx, peerCheckInterval) {
-	}
+	clock.Await(t.ctx, func() bool { return !isAway() || !t.isLeaderOf(id, term) }, &t.Changed)
 }
 
 // isLeaderOf reports whether this node leads in the term, and the peer is a member.
@@ -204,10 +207,10 @@ func (t *Transport) IsUnreachable(id raft.ServerID) bool {
 
 // noteReplication records whether an append or a snapshot has reached a peer.
 func (t *Transport) noteReplication(id raft.ServerID, term uint64, err error) {
-	if err == nil {
-		t.failures.Delete(id)
-	} else {
+	if err != nil {
 		t.failures.Store(id, failure{term, clock.Now()})
+	} else if _, hadFailed := t.failures.LoadAndDelete(id); hadFailed {
+		t.Changed.Notify()
 	}
 }
 
