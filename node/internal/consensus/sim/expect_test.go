@@ -53,6 +53,14 @@ func runOnEachStore(t *testing.T, s setup, scenario func(*cluster)) {
 	}
 }
 
+// changeContext returns the context for a change of the members, which would otherwise wait for a leader
+// for ever.
+func (c *cluster) changeContext() context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), slowLimit)
+	c.t.Cleanup(cancel)
+	return ctx
+}
+
 // wipe kills the nodes of some hosts, and deletes their data directories.
 func (c *cluster) wipe(hosts ...int) {
 	c.kill(hosts...)

@@ -98,23 +98,22 @@ func TestPatternGrowsAndShrinks(t *testing.T) {
 		cfg.InitialCluster = cfg.InitialCluster[:3]
 	}
 	simulateUnstarted(t, setup{nodes: 4, tune: threeFounders}, func(c *cluster) {
-		ctx := context.Background()
 		c.start(3, 0, 1)
 		c.awaitReason(askPause, 0, "waiting for n3")
 		c.start(2)
 		c.awaitVoter(askPause+leaderLimit+joinLimit, 3)
-		c.check(c.node(0).Group.TransferLeadership(ctx, "n4"))
+		c.check(c.node(0).Group.TransferLeadership(c.changeContext(), "n4"))
 		c.start(4) // finds the leader, although that is no founder
 		c.awaitVoter(joinLimit, 4)
 		if leader := c.leader(); leader != 3 {
 			c.t.Errorf("the leader is %s, want n4", name(leader))
 		}
 
-		c.check(c.node(0).Group.RemoveMember(ctx, "n5"))
+		c.check(c.node(0).Group.RemoveMember(c.changeContext(), "n5"))
 		c.wipe(4)
 		c.start(4)
 		c.awaitReason(askPause, 4, "add it first")
-		c.check(c.node(0).Group.AddMember(ctx, "n5"))
+		c.check(c.node(0).Group.AddMember(c.changeContext(), "n5"))
 		c.awaitVoter(joinLimit, 4)
 	})
 }

@@ -52,7 +52,6 @@ func TestMembersAreListed(t *testing.T) {
 // node.
 func TestChangesThatAreRefused(t *testing.T) {
 	t.Parallel()
-	ctx := context.Background()
 	run(t, "three nodes", setup{}, func(c *cluster) {
 		leader := c.leader()
 		follower := c.followers()[0]
@@ -71,9 +70,9 @@ func TestChangesThatAreRefused(t *testing.T) {
 			{(*consensus.Group).RemoveMember, name(leader), membership.ErrNoMajority, "no_majority", name(down)},
 			{(*consensus.Group).AddMember, name(follower), roster.ErrIsMember, "is_member", name(follower)},
 		} {
-			atLeader := s.change(c.node(leader).Group, ctx, s.id)
+			atLeader := s.change(c.node(leader).Group, c.changeContext(), s.id)
 			c.wantError(atLeader, s.want, s.text)
-			atFollower := s.change(c.node(follower).Group, ctx, s.id)
+			atFollower := s.change(c.node(follower).Group, c.changeContext(), s.id)
 			c.wantError(atFollower, s.want, s.text)
 			if fmt.Sprint(atLeader) != fmt.Sprint(atFollower) {
 				c.t.Errorf("the leader returns %q, and a follower %q, want the same", atLeader, atFollower)
@@ -82,10 +81,10 @@ func TestChangesThatAreRefused(t *testing.T) {
 				c.t.Errorf("the code of %q is %s, want %s", atFollower, code, s.code)
 			}
 		}
-		c.check(c.node(follower).Group.RemoveMember(ctx, name(down))) // both remaining voters run
+		c.check(c.node(follower).Group.RemoveMember(c.changeContext(), name(down))) // both remaining voters run
 	})
 	run(t, "one node", setup{nodes: 1}, func(c *cluster) {
-		c.wantError(c.node(0).Group.RemoveMember(ctx, "n1"), membership.ErrLastVoter)
+		c.wantError(c.node(0).Group.RemoveMember(c.changeContext(), "n1"), membership.ErrLastVoter)
 	})
 }
 
@@ -101,9 +100,9 @@ func TestNamesThatMayJoin(t *testing.T) {
 			}
 		}
 		want("n2")
-		c.check(c.node(0).Group.AddMember(context.Background(), "n9"))
+		c.check(c.node(0).Group.AddMember(c.changeContext(), "n9"))
 		want("n2", "n9")
-		c.check(c.node(0).Group.RemoveMember(context.Background(), "n2"))
+		c.check(c.node(0).Group.RemoveMember(c.changeContext(), "n2"))
 		want("n9")
 	})
 }
@@ -113,16 +112,15 @@ func TestNamesThatMayJoin(t *testing.T) {
 func TestRemovedNameIsClosed(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
-		ctx := context.Background()
 		removed := c.leader() // it transfers leadership first
 		other := c.node(c.followers()[0])
-		c.check(other.Group.RemoveMember(ctx, name(removed)))
+		c.check(other.Group.RemoveMember(c.changeContext(), name(removed)))
 		c.wipe(removed)
-		c.check(other.Group.AddMember(ctx, name(removed)))
-		c.check(other.Group.RemoveMember(ctx, name(removed))) // before the node has joined
+		c.check(other.Group.AddMember(c.changeContext(), name(removed)))
+		c.check(other.Group.RemoveMember(c.changeContext(), name(removed))) // before the node has joined
 		c.start(removed)
 		c.awaitReason(askPause, removed, "add it first")
-		c.check(other.Group.AddMember(ctx, name(removed)))
+		c.check(other.Group.AddMember(c.changeContext(), name(removed)))
 		c.awaitVoter(joinLimit, removed)
 		c.awaitEqualStates(spreadLimit)
 	})
@@ -141,7 +139,7 @@ func TestRemovedNodeReportsIt(t *testing.T) {
 			if isDown {
 				c.kill(removed)
 			}
-			c.check(c.node(leader).Group.RemoveMember(ctx, name(removed)))
+			c.check(c.node(leader).Group.RemoveMember(c.changeContext(), name(removed)))
 			if isDown {
 				c.start(removed)
 			}
@@ -178,7 +176,7 @@ func TestRemoveWhileReplaced(t *testing.T) {
 		}
 		c.await(joinLimit, "a learner beside the lost voter", isBeingReplaced)
 		c.mustNotHappen("a learner without data has replaced the voter", func() bool { return !isBeingReplaced() })
-		c.check(c.node(leader).Group.RemoveMember(context.Background(), name(emptied)))
+		c.check(c.node(leader).Group.RemoveMember(c.changeContext(), name(emptied)))
 		if s := c.node(leader).Status(); len(s.Members) != 2 || s.Voters != 2 {
 			c.t.Errorf("%d voters and the members %+v remain, want 2 of each", s.Voters, s.Members)
 		}
@@ -212,7 +210,7 @@ func TestLearnerThatStaysOne(t *testing.T) {
 		if dials, _ := c.traffic(); dials > 0 || questions.Load() > 0 {
 			c.t.Errorf("an idle cluster had %d new connections and %d questions, want none", dials, questions.Load())
 		}
-		c.wantError(c.node(leader).Group.TransferLeadership(context.Background(), name(learner)), election.ErrCannotLead)
+		c.wantError(c.node(leader).Group.TransferLeadership(c.changeContext(), name(learner)), election.ErrCannotLead)
 	})
 }
 
@@ -222,7 +220,7 @@ func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
 	simulate(t, setup{tune: func(cfg *engine.Config) { cfg.MemoryBytes = 800 << 20 }}, func(c *cluster) {
 		wantQuota := func(leader int, want uint64) {
 			c.t.Helper()
-			c.check(c.node(leader).Group.TransferLeadership(context.Background(), name(leader)))
+			c.check(c.node(leader).Group.TransferLeadership(c.changeContext(), name(leader)))
 			time.Sleep(2 * checkPause)
 			if got := c.node(leader).Status().Data.Quota; got != want {
 				c.t.Errorf("quota = %d MiB, want %d MiB", got>>20, want>>20)
@@ -243,7 +241,7 @@ func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
 		c.awaitReady(leaderLimit, 0, 1)
 		wantQuota(1, 150<<20)
 		wantQuota(0, 100<<20)
-		c.check(c.node(0).Group.RemoveMember(context.Background(), name(small)))
+		c.check(c.node(0).Group.RemoveMember(c.changeContext(), name(small)))
 		wantQuota(0, 200<<20)
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -176,10 +177,12 @@ func TestCopyElsewhere(t *testing.T) {
 		cfg.DataDir = c.copyDir(original)
 		cfg.RaftListen = addressOf(elsewhere, raftPort)
 		c.hosts[elsewhere].config = cfg
+		c.start(elsewhere)
+		time.Sleep(askPause) // if the members noted this start, they would refuse the original
 		c.start(original)
+		c.check(c.node(original).Err())
 		c.awaitReady(leaderLimit, c.founders()...)
 		leader := c.leader()
-		c.start(elsewhere)
 		c.mustNotHappen("the copy takes part, or disturbs the cluster", func() bool {
 			return c.node(elsewhere).Group.Report().Ready || c.leader() != leader || !c.node(leader).Group.Report().Primary
 		})
@@ -191,32 +194,24 @@ func TestCopyElsewhere(t *testing.T) {
 }
 
 // A new leader reports that it is primary only after it has applied all writes that were acknowledged
-// before. Slow disks keep it from committing an entry of its own at once.
+// before. With these disks, a majority responds to its first heartbeat before it has committed an entry.
 func TestPrimaryHasAppliedEverything(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
-		c.slowDisks(20*ms, c.founders()...)
-		for range 3 {
-			leader := c.leader()
-			written, err := c.node(leader).Do(context.Background(), engine.Write{Key: []byte("a")})
-			c.check(err)
-			c.kill(leader)
-			hasPrimary := false
-			for end := time.Now().Add(leaderLimit); !hasPrimary && time.Now().Before(end); time.Sleep(ms) {
-				for _, i := range c.running() {
-					r := c.node(i).Group.Report()
-					if r.Primary && r.Applied < written.Index {
-						c.t.Fatalf("%s is primary at index %d, want at least %d", name(i), r.Applied, written.Index)
-					}
-					hasPrimary = hasPrimary || r.Primary
+		c.slowDisks(600*ms, c.founders()...)
+		leader := c.leader()
+		written, err := c.node(leader).Do(context.Background(), engine.Write{Key: []byte("a")})
+		c.check(err)
+		c.kill(leader)
+		c.await(slowLimit, "the next primary", func() bool {
+			return slices.ContainsFunc(c.running(), func(i int) bool {
+				r := c.node(i).Group.Report()
+				if r.Primary && r.Applied < written.Index {
+					c.t.Errorf("%s is primary at index %d, want at least %d", name(i), r.Applied, written.Index)
 				}
-			}
-			if !hasPrimary {
-				c.t.Fatalf("no node became primary within %v", leaderLimit)
-			}
-			c.start(leader)
-			c.awaitReady(catchUpLimit, leader)
-		}
+				return r.Primary
+			})
+		})
 	})
 }
 
