@@ -41,6 +41,8 @@ type Process struct {
 	run    int  // offset in log at which the last run begins
 	killed bool // it was sent SIGKILL, and not started since
 
+	silenced []int // descriptors of the sockets that KillHost keeps open
+
 	faults faultList
 }
 
@@ -61,6 +63,7 @@ func (p *Process) Use(programs string) {
 // Start starts the program. It may have run before.
 func (p *Process) Start() {
 	p.t.Helper()
+	p.resetSockets()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if h, ok := p.t.(halter); ok && h.Halted() {

@@ -1,0 +1,70 @@
+package harness_test
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+// echoAt is an environment variable. If it has an address, this test binary is an echo server there.
+const echoAt = "HARNESS_TEST_ECHO"
+
+// After a plain SIGKILL, the kernel would close the connection and refuse new ones at once.
+func TestDeadHostIsSilent(t *testing.T) {
+	if addr := os.Getenv(echoAt); addr != "" {
+		serveEcho(t, addr)
+	}
+	t.Parallel()
+	addr := harness.FreePorts(t, 1)[0]
+	p := harness.Foreign(t, "", os.Args[0], []string{"-test.run", "^TestDeadHostIsSilent$"}, echoAt+"="+addr)
+	harness.AwaitPort(t, "the echo server", addr)
+	conn, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	echo := func(limit time.Duration) error {
+		_, writeErr := conn.Write([]byte{1})
+		deadlineErr := conn.SetReadDeadline(time.Now().Add(limit))
+		_, readErr := conn.Read(make([]byte, 1))
+		return errors.Join(writeErr, deadlineErr, readErr)
+	}
+	if err := echo(harness.Patience); err != nil {
+		t.Fatal(err)
+	}
+
+	p.KillHost()
+	const silence = 50 * time.Millisecond
+	if err := echo(silence); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("an open connection: got %v, want a timeout", err)
+	}
+	if _, err := net.DialTimeout("tcp", addr, silence); !os.IsTimeout(err) {
+		t.Errorf("a new connection: got %v, want a timeout", err)
+	}
+
+	p.Start()
+	harness.AwaitPort(t, "the echo server", addr)
+	if err := echo(harness.Patience); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("an open connection after the restart: got %v, want a reset", err)
+	}
+}
+
+func serveEcho(t *testing.T, addr string) {
+	ln, err := net.Listen("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for {
+		conn, err := ln.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		go func() { _, _ = io.Copy(conn, conn) }() // ends with the connection
+	}
+}
