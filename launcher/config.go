@@ -28,8 +28,8 @@ type Config struct {
 	Wait       time.Duration // time limit for nodes and balancer to become ready
 	Grace      time.Duration // how long a process may take to end after SIGTERM, before SIGKILL
 	LogLevel   string        // of nodes and balancer: debug, info, warn or error
-	// Balancer is "dengine" for the dengine-lb program, "haproxy" for an installed HAProxy with a
-	// generated configuration, or "none": clients then use the nodes directly.
+	// Balancer is "dengine" for the dengine-lb program, "haproxy" or "haproxy-plain" for an installed
+	// HAProxy with our best or the shortest configuration, or "none": clients then use the nodes directly.
 	Balancer string
 	Socket   string   // path of a symbolic link to the control socket, by which commands find the cluster; empty: none
 	LBBin    string   // path of the dengine-lb program; empty: beside the running program, else in PATH
@@ -88,7 +88,7 @@ func (c Config) options() (plan.Options, error) {
 		return o, fmt.Errorf("%d nodes: must be from 1 to %d", c.Nodes, plan.MaxNodes)
 	}
 	needsAddress := c.Faults && !strings.Contains(c.NodeCommand, "{http}") // $PORT does not name the host
-	o.IsNode = needsAddress || c.Restore != "" || c.TLS || c.Balancer == plan.HAProxy || len(c.NodeArgs) > 0
+	o.IsNode = needsAddress || c.Restore != "" || c.TLS || o.HasHAProxy() || len(c.NodeArgs) > 0
 	if c.Wait <= 0 {
 		return o, fmt.Errorf("wait %v: must be more than 0", c.Wait)
 	}
@@ -111,7 +111,7 @@ func (c Config) options() (plan.Options, error) {
 	switch c.Balancer {
 	case plan.Dengine:
 		o.BalancerBin, err = findProgram("dengine-lb", exe, "--lb-bin", c.LBBin)
-	case plan.HAProxy:
+	case plan.HAProxy, plan.PlainHAProxy:
 		o.BalancerBin, err = findHAProxy()
 	}
 	return o, err

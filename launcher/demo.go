@@ -22,8 +22,8 @@ const (
 )
 
 // Demo starts a cluster, kills its leader several times while clients write and read, and writes to
-// out what the clients noticed. If HAProxy is installed, Demo repeats this with HAProxy as the
-// balancer. It ignores the data directory and the balancer in cfg.
+// out what the clients noticed. If HAProxy is installed, Demo repeats this behind both
+// configurations of HAProxy. It ignores the data directory and the balancer in cfg.
 func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Logger) error {
 	if kills < 1 {
 		return fmt.Errorf("%d kills: must be at least 1", kills)
@@ -36,7 +36,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 	balancers := []string{plan.Dengine}
 	_, haproxyErr := findHAProxy()
 	if haproxyErr == nil {
-		balancers = append(balancers, plan.HAProxy)
+		balancers = append(balancers, plan.HAProxy, plan.PlainHAProxy)
 	}
 	l := DefaultLoadConfig()
 	l.Rate = demoRate
@@ -47,7 +47,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 	var columns []report.DemoColumn
 	for _, balancer := range balancers {
 		cfg.Balancer = balancer
-		title := map[string]string{plan.Dengine: "dengine-lb", plan.HAProxy: "HAProxy"}[balancer]
+		title := map[string]string{plan.Dengine: "dengine-lb", plan.HAProxy: "HAProxy (best)", plan.PlainHAProxy: "HAProxy (plain)"}[balancer]
 		fmt.Fprintf(out, "%d clients write and read through %s, and the leader is killed %s:\n", l.Writers+l.Readers, title, times)
 		total, err := demo(ctx, cfg, l.profile(), kills, out, log)
 		if err != nil || ctx.Err() != nil {

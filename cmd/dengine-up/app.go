@@ -77,7 +77,7 @@ func (a *app) flags() []cli.Flag {
 		&cli.DurationFlag{Name: "wait", Value: cfg.Wait, Destination: &cfg.Wait, EnvVars: env("WAIT"),
 			Usage: "time limit for nodes and balancer to become ready"},
 		&cli.StringFlag{Name: "lb", Value: cfg.Balancer, Destination: &cfg.Balancer, EnvVars: env("LB"),
-			Usage: "balancer: dengine, haproxy or none"},
+			Usage: "balancer: dengine, haproxy, haproxy-plain (sends writes to the leader, and repeats nothing) or none"},
 		&cli.BoolFlag{Name: "faults", Destination: &cfg.Faults, EnvVars: env("FAULTS"),
 			Usage: "put relays in front of the nodes, for the commands partition and slow"},
 		&cli.BoolFlag{Name: "tls", Destination: &cfg.TLS, EnvVars: env("TLS"),

@@ -3,6 +3,8 @@ package plan
 import (
 	"fmt"
 	"net"
+	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -56,7 +58,7 @@ func TestPlan(t *testing.T) {
 		"offset":  func(o *Options) int { o.PortOffset, o.LogLevel = 100, "debug"; return 3 },
 		"faults":  func(o *Options) int { o.Faults = true; return 3 },
 		"public":  func(o *Options) int { o.Public = true; return 1 },
-		"haproxy": func(o *Options) int { o.BalancerKind = HAProxy; return 3 },
+		"haproxy": func(o *Options) int { o.BalancerKind, o.Command, o.IsNode = HAProxy, "bin/shop", true; return 3 },
 		"tls":     func(o *Options) int { o.TLS, o.BalancerKind = true, HAProxy; return 1 },
 		"command": func(o *Options) int { o.Command, o.Dir = "bin/web --port {port} {dir}", "/my data"; return 2 },
 		"args":    func(o *Options) int { o.NodeArgs = []string{"--heartbeat-timeout=1s", "--tick"}; return 3 },
@@ -70,6 +72,39 @@ func TestPlan(t *testing.T) {
 			}
 			golden.Compare(t, "testdata/"+name+".golden", planText(p))
 		})
+	}
+}
+
+// The demo and "make failover" must show the same configurations of HAProxy.
+func TestHAProxyHasTheSettingsOfItsFile(t *testing.T) {
+	t.Parallel()
+	settings := func(config string) (lines []string) {
+		config, _, _ = strings.Cut(config, "frontend admin")
+		for line := range strings.Lines(config) {
+			line = strings.TrimSpace(line)
+			if line != "" && !strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "hard-stop-after") {
+				lines = append(lines, line)
+			}
+		}
+		return lines
+	}
+	for kind, file := range map[string]string{
+		HAProxy:      "examples/three-nodes-embedded/haproxy.cfg",
+		PlainHAProxy: "testdata/haproxy.cfg",
+	} {
+		text, err := os.ReadFile("../../../" + file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		o := options()
+		o.BalancerKind = kind
+		p, err := New(o, GrowNames(nil, 3))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, want := settings(p.Balancer.Config), settings(string(text)); !slices.Equal(got, want) {
+			t.Errorf("--lb %s has\n%s\n\nwant the settings of %s:\n%s", kind, strings.Join(got, "\n"), file, strings.Join(want, "\n"))
+		}
 	}
 }
 

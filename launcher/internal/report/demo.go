@@ -27,8 +27,9 @@ func WriteDemo(w io.Writer, columns []DemoColumn) error {
 		rows[i] = fmt.Sprintf("%-28s", name)
 	}
 	for _, c := range columns {
+		width := max(12, len(c.Title)+2)
 		for i, cell := range []any{c.Title, c.Requests, c.Errors, FormatDuration(c.Worst.Took), FormatDuration(c.Stall), c.Lost, c.Doubled} {
-			rows[i] += fmt.Sprintf("%12v", cell)
+			rows[i] += fmt.Sprintf("%*v", width, cell)
 		}
 	}
 	_, err := io.WriteString(w, strings.Join(rows, "\n")+"\n")
