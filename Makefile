@@ -116,11 +116,11 @@ lint: ## check formatting, code, texts and the build for macOS
 option = $(if $($1),$2 $($1))
 
 # FAULT=kill-leader,rolling and FRONT=dengine,caddy choose rows of the table. KILLS=5 is the number of attempts for each.
-failover: ## measure what clients see when something breaks (45 minutes)
+failover: ## measure what clients see when something breaks (75 minutes)
 	@$(GO) build -o $(BIN)/failover ./test/failover/cmd
 	@$(BIN)/failover $(call option,KILLS,--kills) $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
-# FAULT=connections,uploads and FRONT=dengine,haproxy-tuned choose rows of the table.
+# FAULT=connections,uploads and FRONT=dengine,haproxy-best choose rows of the table.
 hostile: ## measure what other clients see while one client tries to use up a resource (3 minutes)
 	@$(GO) build -o $(BIN)/failover ./test/failover/cmd
 	@$(BIN)/failover --hostile $(call option,FAULT,--fault) $(call option,FRONT,--front)

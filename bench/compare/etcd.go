@@ -176,8 +176,7 @@ func (e *etcd) load(t harness.T, k benchmark.Key, servers []string, send func(*c
 // memberCommand makes this program one member of an etcd cluster.
 const memberCommand = "etcd-member"
 
-// runMember runs a member until SIGTERM. Except for the name, the directory and the addresses, it
-// has etcd's default settings.
+// runMember runs a member until SIGTERM. Except for its flags, it has etcd's default settings.
 func runMember(args []string, stderr io.Writer) int {
 	cfg := embed.NewConfig()
 	var client, peer string
@@ -188,6 +187,9 @@ func runMember(args []string, stderr io.Writer) int {
 	f.StringVar(&client, "client", "", "HOST:PORT for clients")
 	f.StringVar(&peer, "peer", "", "HOST:PORT for the other members")
 	f.StringVar(&cfg.InitialCluster, "cluster", "", "all members, in the format of etcd's --initial-cluster")
+	f.StringVar(&cfg.LogLevel, "log-level", cfg.LogLevel, "lowest level that is logged")
+	f.UintVar(&cfg.TickMs, "heartbeat-interval", cfg.TickMs, "time between two heartbeats, in milliseconds")
+	f.UintVar(&cfg.ElectionMs, "election-timeout", cfg.ElectionMs, "time without a heartbeat before an election, in milliseconds")
 	if err := f.Parse(args); err != nil {
 		return 2
 	}

@@ -1,6 +1,7 @@
 // Command compare compares dengine with other systems: its reads and writes with those of etcd,
 // and its balancer with other proxies. "make bench" runs it from the root of the
-// repository. It is a module of its own, so that dengine does not depend on etcd.
+// repository. It is a module of its own, so that dengine does not depend on etcd. "make failover"
+// therefore runs etcd's members and client as subcommands of this program.
 package main
 
 import (
@@ -23,6 +24,8 @@ func main() {
 		switch os.Args[1] {
 		case memberCommand:
 			os.Exit(runMember(os.Args[2:], os.Stderr))
+		case clientCommand:
+			os.Exit(runClient(os.Args[2:], os.Stderr))
 		case plainCommand:
 			os.Exit(runPlain(os.Args[2:], os.Stderr))
 		}

@@ -16,6 +16,7 @@ var shownElsewhere = []string{
 	"kill-leader",   // mute-leader
 	"kill-follower", // restart-leader, majority-returns
 	"term-leader",   // rolling
+	"dead-host",     // cut-leader
 	"disk-hang",     // TestLeaderWithHungDiskUnderLoad
 }
 

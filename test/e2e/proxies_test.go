@@ -12,30 +12,32 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// sample is a configuration in testdata for a proxy of another project.
+// sample is a configuration for a proxy of another project.
 type sample struct {
 	failover.Front
 	// isTuned: the proxy's own error responses state the outcome of a write, it retries reads, and it sends all methods
-	// except reads to the leader. The reference configuration does none of this.
+	// except reads to the leader. The plain configuration does none of this.
 	isTuned bool
+	// repeatsWrites: the proxy adds an Idempotency-Key to writes and retries all requests, so that none fails.
+	repeatsWrites bool
 	// closesClients: if a node breaks a connection during a request, the proxy closes the client's connection without a
 	// response, unless the request was the first on this connection. HAProxy has no setting for this.
 	closesClients bool
 }
 
 var samples = []sample{
-	{Front: failover.Front{Name: "haproxy", Program: "haproxy", File: "haproxy.cfg", Run: []string{"-f", "FILE"}}, closesClients: true},
-	{Front: failover.Front{Name: "haproxy-tuned", Program: "haproxy", File: "haproxy-tuned.cfg", Run: []string{"-f", "FILE"}}, isTuned: true, closesClients: true},
-	{Front: failover.Front{
-		Name: "haproxy-tuned with Lua", Program: "haproxy", File: "haproxy-tuned.cfg", Run: []string{"-f", "FILE"}, Env: []string{"HOLD_LUA=TESTDATA/haproxy-hold.lua"},
-	}, isTuned: true, closesClients: true},
-	{Front: failover.Front{Name: "nginx", Program: "nginx", File: "nginx.conf", Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"}}, isTuned: true},
-	{Front: failover.Front{Name: "caddy", Program: "caddy", File: "Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"}}, isTuned: true},
+	{Front: failover.Front{Name: "haproxy-plain", Program: "haproxy", File: "testdata/haproxy.cfg", Run: []string{"-f", "FILE"}}, closesClients: true},
+	{Front: failover.Front{Name: "haproxy-best", Program: "haproxy", File: "examples/three-nodes-embedded/haproxy.cfg", Run: []string{"-f", "FILE"}}, repeatsWrites: true},
+	{Front: failover.Front{Name: "nginx", Program: "nginx", File: "testdata/nginx.conf", Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"}}, isTuned: true},
+	{Front: failover.Front{Name: "caddy", Program: "caddy", File: "testdata/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"}}, isTuned: true},
 }
 
-const testdata = "../../testdata"
+const (
+	repository = "../.."
+	testdata   = repository + "/testdata"
+)
 
-// TestProxies checks what docs/operations.md promises about other proxies, with the configurations in testdata.
+// TestProxies checks what docs/operations.md promises about other proxies, with our sample configurations.
 func TestProxies(t *testing.T) {
 	t.Parallel()
 	for _, s := range samples {
@@ -44,9 +46,13 @@ func TestProxies(t *testing.T) {
 			if _, err := harness.Find(s.Program); err != nil {
 				harness.Skip(t, err)
 			}
-			t.Run("writes are sent once", func(t *testing.T) { sendsWritesOnce(t, s) })
+			if s.repeatsWrites {
+				t.Run("writes are repeated only with a key", func(t *testing.T) { repeatsWritesSafely(t, s) })
+			} else {
+				t.Run("writes are sent once", func(t *testing.T) { sendsWritesOnce(t, s) })
+			}
 			c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: patient}) // the leader changes only in failsOver
-			front := s.Start(t, c, testdata)
+			front := s.Start(t, c, repository)
 			writeAndRead(c, front)
 			everyNodeReads(c, front)
 			passesUnchanged(c, front)
@@ -199,10 +205,13 @@ func failsOver(c *harness.Cluster, s sample, front string) {
 	c.WaitReady()
 	l.progress(20)
 	l.checkWrites()
+	n := l.Total()
+	if s.repeatsWrites && n.Errors > 0 {
+		c.T.Errorf("requests failed: %v", n.Reasons)
+	}
 	if !s.isTuned {
 		return
 	}
-	n := l.Total()
 	if n.Unknown > 2*writers {
 		c.T.Errorf("more writes have an unknown outcome than were in flight: %+v", n)
 	}
@@ -210,8 +219,7 @@ func failsOver(c *harness.Cluster, s sample, front string) {
 		if strings.HasPrefix(reason, "read: ") {
 			c.T.Errorf("a read failed: %s", reason)
 		}
-		hasResponse := strings.HasPrefix(reason, "write: 5")
-		if hasResponse && !unknownOutcome.MatchString(reason) && !notApplied.MatchString(reason) || !hasResponse && !s.closesClients {
+		if !unknownOutcome.MatchString(reason) && !notApplied.MatchString(reason) {
 			c.T.Errorf("a client got: %s", reason)
 		}
 	}

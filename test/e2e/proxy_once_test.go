@@ -1,11 +1,15 @@
 package e2e
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,7 +23,7 @@ func sendsWritesOnce(t *testing.T, s sample) {
 	t.Helper()
 	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports
 	nodes := startScriptedNodes(t, c)
-	front := "http://" + s.Start(t, c, testdata)
+	front := "http://" + s.Start(t, c, repository)
 	withoutReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
 	withReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{}}
 	defer withReuse.CloseIdleConnections()
@@ -35,6 +39,38 @@ func sendsWritesOnce(t *testing.T, s sample) {
 			})
 		}
 		breakRequests(t, s, nodes, client, front, client == withReuse)
+	}
+}
+
+// repeatsWritesSafely checks that the proxy repeats a write with the same key, and that it sends a write only once after it
+// has used up its keys.
+func repeatsWritesSafely(t *testing.T, s sample) {
+	t.Helper()
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports
+	nodes := startScriptedNodes(t, c)
+	text, err := os.ReadFile(filepath.Join(repository, s.File))
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	s.File = "few-keys.cfg"
+	text = bytes.Replace(text, []byte("lt 8000"), []byte("lt 1"), 1)
+	if err := os.WriteFile(filepath.Join(dir, s.File), text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	url := "http://" + s.Start(t, c, dir) + "/kv/x"
+
+	answer := c.Do(http.MethodPut, url, strings.Repeat("x", 100_000), "Connection: close") // see closesClients
+	seen := nodes.reset()
+	isRepeated := len(seen) == 2 && seen[0] == seen[1] && seen[0] != "PUT /kv/x"
+	if answer.Status != http.StatusOK || !isRepeated {
+		t.Errorf("a write of 100 kB: got %d, and the nodes received %v; want 200, and the same key twice", answer.Status, seen)
+	}
+
+	answer = c.Do(http.MethodPut, url, "x")
+	seen = nodes.reset()
+	if outcome := answer.Header.Get("Dengine-Outcome"); outcome != "unknown" || !slices.Equal(seen, []string{"PUT /kv/x"}) {
+		t.Errorf("a write beyond the limit: got the outcome %q, and the nodes received %v; want unknown, and one write without a key", outcome, seen)
 	}
 }
 
@@ -92,7 +128,7 @@ func request(client *http.Client, method, url string) (status int, outcome strin
 // request after a reset is read, and then its connection is broken. Requests for /ready always succeed.
 type scriptedNodes struct {
 	mu   sync.Mutex
-	seen []string // "METHOD /path" of the requests since the last reset
+	seen []string // "METHOD /path" and any Idempotency-Key of the requests since the last reset
 }
 
 // startScriptedNodes serves at the addresses of c's nodes until the test ends.
@@ -104,7 +140,7 @@ func startScriptedNodes(t *testing.T, c *harness.Cluster) *scriptedNodes {
 		serve(t, p.HTTP, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Dengine-Node", p.Name)
 			_, _ = io.Copy(io.Discard, r.Body) // a body that ends early is fine too
-			if r.URL.Path != "/ready" && s.isFirst(r.Method+" "+r.URL.Path) {
+			if r.URL.Path != "/ready" && s.isFirst(r.Method+" "+r.URL.Path+r.Header.Get("Idempotency-Key")) {
 				panic(http.ErrAbortHandler) // closes the connection without a response
 			}
 		})

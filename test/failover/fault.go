@@ -16,7 +16,7 @@ type Fault struct {
 	What     string // description for people
 	Attempts int    // default number of attempts
 	Limit    Limit
-	Rivals   bool            // measure it with other proxies and with TLS too
+	Scope    Scope
 	Extra    bool            // measure it only if the command line names it
 	Needs    harness.Options // options of the cluster; with Bank, the load uses the bank's routes
 	Lasts    time.Duration   // time between Strike and Heal
@@ -27,6 +27,17 @@ type Fault struct {
 	Strike func(*harness.Cluster, *harness.Process)
 	Heal   func(*harness.Cluster, *harness.Process) // returns when the cluster is complete again
 }
+
+// Scope says through which fronts a fault is measured. Each scope includes the previous one.
+type Scope int
+
+// The scopes.
+const (
+	OwnBalancer Scope = iota // only dengine-lb
+	AllProxies               // also with TLS, and through the proxies of other projects
+	// AllFronts is for faults whose Strike needs only the process of the leader, so that it works with etcd.
+	AllFronts
+)
 
 // Limit is the longest stall that is acceptable. 0 means no limit.
 type Limit struct {
@@ -47,31 +58,36 @@ const majorityLimit = 500 * time.Millisecond
 func Faults() []Fault {
 	return append([]Fault{
 		{
-			Name: Control, What: "control, no fault", Attempts: 20, Rivals: true, Lasts: down,
+			Name: Control, What: "control, no fault", Attempts: 20, Scope: AllFronts, Lasts: down,
 			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: func(*harness.Cluster, *harness.Process) {},
 		},
 		{
-			Name: "kill-leader", What: "SIGKILL of the leader", Attempts: 50, Rivals: true, Lasts: down,
+			Name: "kill-leader", What: "SIGKILL of the leader", Attempts: 50, Scope: AllFronts, Lasts: down,
 			Limit:  Limit{P50: 40 * time.Millisecond, Max: 250 * time.Millisecond},
 			Victim: (*harness.Cluster).Leader, Strike: kill, Heal: restart,
 		},
 		{
-			Name: "kill-bank", What: "SIGKILL of the leader, routes of a bank", Attempts: 20, Rivals: true, Lasts: down,
+			Name: "kill-bank", What: "SIGKILL of the leader, routes of a bank", Attempts: 20, Scope: AllProxies, Lasts: down,
 			Needs:  harness.Options{Bank: true},
 			Victim: (*harness.Cluster).Leader, Strike: kill, Heal: restart,
 		},
 		{
-			Name: "term-leader", What: "SIGTERM of the leader", Attempts: 50, Rivals: true, Lasts: down,
+			Name: "term-leader", What: "SIGTERM of the leader", Attempts: 50, Scope: AllFronts, Lasts: down,
 			Limit:  Limit{P50: 20 * time.Millisecond, Max: 150 * time.Millisecond},
 			Victim: (*harness.Cluster).Leader, Strike: terminate, Heal: restart,
 		},
 		{
-			Name: "stop-leader", What: "SIGSTOP of the leader, SIGCONT after 10 s", Attempts: 20, Rivals: true, Lasts: 10 * time.Second,
+			Name: "stop-leader", What: "SIGSTOP of the leader, SIGCONT after 10 s", Attempts: 20, Scope: AllFronts, Lasts: 10 * time.Second,
 			Limit:  Limit{P50: 1200 * time.Millisecond, Max: 2 * time.Second},
 			Victim: (*harness.Cluster).Leader, Strike: signal(syscall.SIGSTOP), Heal: resume,
 		},
 		{
-			Name: "kill-follower", What: "SIGKILL of a follower", Attempts: 20, Rivals: true, Lasts: down,
+			Name: "dead-host", What: "the leader's host dies, and is back after 10 s", Attempts: 10, Scope: AllFronts, Lasts: 10 * time.Second,
+			Limit:  Limit{P50: 1200 * time.Millisecond, Max: 2 * time.Second},
+			Victim: (*harness.Cluster).Leader, Strike: killHost, Heal: restart,
+		},
+		{
+			Name: "kill-follower", What: "SIGKILL of a follower", Attempts: 20, Scope: AllProxies, Lasts: down,
 			Limit:  Limit{AboveControl: 50 * time.Millisecond},
 			Victim: follower, Strike: kill, Heal: restart,
 		},
@@ -149,6 +165,8 @@ func Find(name string) (Fault, error) {
 func follower(c *harness.Cluster) *harness.Process { return c.Followers()[0] }
 
 func kill(_ *harness.Cluster, p *harness.Process) { p.Kill() }
+
+func killHost(_ *harness.Cluster, p *harness.Process) { p.KillHost() }
 
 // restartAlone restarts the leader at once while a follower is down: the two others are needed for a majority.
 func restartAlone(c *harness.Cluster, p *harness.Process) {

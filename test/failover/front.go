@@ -11,54 +11,90 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Front is a proxy between clients and nodes: dengine-lb, or a program of another project.
+// Front is the way from the clients to a cluster: dengine-lb, a proxy of another project, no proxy,
+// or etcd's client with a cluster of etcd.
 //
-// In Run and Env, FILE stands for the path of the configuration, DIR for a directory that the program may write to, and
-// TESTDATA for the directory testdata.
+// In Run, FILE stands for the path of the configuration, and DIR for a directory that the program may write to.
 type Front struct {
 	Name        string
 	What        string   // description for people
 	Label       string   // short description, for charts
-	Program     string   // empty for dengine-lb
+	Program     string   // the proxy of another project, if any
 	VersionArgs []string // arguments that print the version
-	File        string   // name of the configuration in testdata
+	File        string   // path of the configuration in the repository
 	Run         []string // arguments
-	Env         []string // more environment, as NAME=value
+	NodeArgs    []string // more flags for every member of the cluster
 	TLS         bool     // all programs of the cluster use TLS, clients too
+	IsDirect    bool     // the clients connect to a follower, without a proxy
+	IsEtcd      bool
 }
 
-// Fronts returns the proxies that "make failover" measures, dengine-lb first.
+// Fronts returns what "make failover" measures, dengine-lb first.
 func Fronts() []Front {
 	return []Front{
 		{Name: "dengine", What: "dengine-lb", Label: "dengine-lb"},
 		{Name: "dengine-tls", What: "dengine-lb, TLS on all connections", Label: "dengine-lb with TLS", TLS: true},
+		{Name: "dengine-node", What: "a follower, without a balancer", Label: "a follower, no balancer", IsDirect: true},
 		{
-			Name: "haproxy", What: "HAProxy, reference configuration", Label: "HAProxy",
+			Name: "haproxy-best", What: "HAProxy, our best configuration", Label: "HAProxy, best",
 			Program: "haproxy", VersionArgs: []string{"-v"},
-			File: "haproxy.cfg", Run: []string{"-f", "FILE"},
+			File: "examples/three-nodes-embedded/haproxy.cfg", Run: []string{"-f", "FILE"},
 		},
 		{
-			Name: "haproxy-tuned", What: "HAProxy, tuned, with the Lua action", Label: "HAProxy, tuned, with Lua",
+			Name: "haproxy-plain", What: "HAProxy, plain configuration", Label: "HAProxy, plain",
 			Program: "haproxy", VersionArgs: []string{"-v"},
-			File: "haproxy-tuned.cfg", Run: []string{"-f", "FILE"}, Env: []string{"HOLD_LUA=TESTDATA/haproxy-hold.lua"},
+			File: "testdata/haproxy.cfg", Run: []string{"-f", "FILE"},
 		},
 		{
 			Name: "caddy", What: "Caddy, lb_try_duration", Label: "Caddy",
 			Program: "caddy", VersionArgs: []string{"version"},
-			File: "Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
+			File: "testdata/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
+		},
+		{Name: "etcd", What: "etcd and its client", Label: "etcd", IsEtcd: true},
+		// By default, both systems suspect a silent leader after a second. These two have a tenth of that.
+		{
+			Name: "etcd-100ms", What: "etcd and its client, election timeout of 100 ms", Label: "etcd, timeout 100 ms", IsEtcd: true,
+			NodeArgs: []string{"--heartbeat-interval", "10", "--election-timeout", "100"},
+		},
+		{
+			Name: "dengine-100ms", What: "dengine-lb, heartbeat timeout of 100 ms", Label: "dengine-lb, timeout 100 ms",
+			NodeArgs: []string{"--heartbeat-timeout", "100ms"},
 		},
 	}
 }
 
-// Rival reports whether the proxy is a program of another project.
-func (f Front) Rival() bool { return f.Program != "" }
+// Rival reports whether the front is a program of another project.
+func (f Front) Rival() bool { return f.Program != "" || f.IsEtcd }
 
-// Version returns the version of a rival, or an error if it is not installed.
-func (f Front) Version() (string, error) { return harness.Version(f.Program, f.VersionArgs...) }
+// IsProxy reports whether the front is a proxy in front of dengine nodes with their default timeouts.
+func (f Front) IsProxy() bool { return !f.IsDirect && !f.IsEtcd && f.NodeArgs == nil }
 
-// Start runs a rival until the test ends, and returns the address for clients. The configuration is the file in
-// testdata with the ports of c. For dengine-lb, Start returns the address of c's balancer.
-func (f Front) Start(t harness.T, c *harness.Cluster, testdata string) string {
+// Measures reports whether a fault is measured through the front.
+func (f Front) Measures(fault Fault) bool {
+	switch {
+	case !f.IsProxy():
+		return fault.Scope >= AllFronts
+	case f.Rival() || f.TLS:
+		return fault.Scope >= AllProxies
+	}
+	return true
+}
+
+// Version returns the version of a rival, or an error if it is not installed. It returns "" for
+// dengine. root is the directory of the repository.
+func (f Front) Version(root string) (string, error) {
+	switch {
+	case f.IsEtcd:
+		return etcdVersion(root)
+	case f.Rival():
+		return harness.Version(f.Program, f.VersionArgs...)
+	}
+	return "", nil
+}
+
+// Start runs the proxy of another project until the test ends, and returns the address for clients. The configuration is
+// the file in the repository at root, with the ports of c. For dengine-lb, Start returns the address of c's balancer.
+func (f Front) Start(t harness.T, c *harness.Cluster, root string) string {
 	t.Helper()
 	if !f.Rival() {
 		return c.Front
@@ -67,34 +103,28 @@ func (f Front) Start(t harness.T, c *harness.Cluster, testdata string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if testdata, err = filepath.Abs(testdata); err != nil {
-		t.Fatal(err)
-	}
-	text, err := os.ReadFile(filepath.Join(testdata, f.File))
+	text, err := os.ReadFile(filepath.Join(root, f.File))
 	if err != nil {
 		t.Fatal(err)
 	}
 	addr, dir := harness.FreePorts(t, 1)[0], t.TempDir()
-	file := filepath.Join(dir, f.File)
+	file := filepath.Join(dir, filepath.Base(f.File))
 	if err := os.WriteFile(file, WithPorts(text, c, addr), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	paths := strings.NewReplacer("FILE", file, "DIR", dir, "TESTDATA", testdata)
-	var args, env []string
+	paths := strings.NewReplacer("FILE", file, "DIR", dir)
+	var args []string
 	for _, a := range f.Run {
 		args = append(args, paths.Replace(a))
 	}
-	for _, e := range f.Env {
-		env = append(env, paths.Replace(e))
-	}
-	harness.Foreign(t, dir, path, args, env...)
+	harness.Foreign(t, dir, path, args)
 	harness.AwaitPort(t, f.Program, addr)
 	return addr
 }
 
 var samplePort = regexp.MustCompile(`\b(808[0-3]|908[1-3]|1000[1-3])\b`)
 
-// WithPorts replaces the ports in a file of testdata by those of a cluster, and 8080 by the port of front.
+// WithPorts replaces the ports in a sample file by those of a cluster, and 8080 by the port of front.
 func WithPorts(text []byte, c *harness.Cluster, front string) []byte {
 	ports := map[string]string{"8080": port(front)}
 	for i, p := range c.Nodes {

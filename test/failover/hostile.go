@@ -210,7 +210,7 @@ const (
 )
 
 // startWeb starts three web servers behind a proxy, and returns the address for clients.
-func startWeb(t harness.T, f Front, testdata string) string {
+func startWeb(t harness.T, f Front, root string) string {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
@@ -228,7 +228,7 @@ func startWeb(t harness.T, f Front, testdata string) string {
 	if !f.Rival() {
 		harness.Foreign(t, "", filepath.Join(harness.Programs(t), "dengine-lb"), args)
 	}
-	front := f.Start(t, c, testdata)
+	front := f.Start(t, c, root)
 	harness.Eventually(t, "the web servers behind "+f.What, func() error {
 		r, err := http.Get("http://" + front)
 		if err != nil {
@@ -289,15 +289,15 @@ func (a Attacked) Over() string {
 }
 
 // MeasureAttacks starts a cluster behind a proxy, and causes the attacks one after the other.
-func MeasureAttacks(t harness.T, f Front, attacks []Attack, testdata string) (out []Attacked) {
+func MeasureAttacks(t harness.T, f Front, attacks []Attack, root string) (out []Attacked) {
 	t.Helper()
 	c := harness.Start(t, harness.Options{NoLB: f.Rival(), TLS: f.TLS, Files: attackFiles})
-	front := f.Start(t, c, testdata)
+	front := f.Start(t, c, root)
 	AwaitFront(t, front, c.TLS)
 	for i := range bigKeys {
 		c.Put(fmt.Sprint("big-", i), strings.Repeat("x", bigValue))
 	}
-	web := startWeb(t, f, testdata)
+	web := startWeb(t, f, root)
 	Attack{}.measure(t, c, front, neighbours, nil) // the disks still write the large values
 	for _, a := range attacks {
 		addr, others := front, neighbours

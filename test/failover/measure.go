@@ -1,5 +1,5 @@
 // Package failover measures the interruptions that clients of a cluster see when a part of it fails. A load writes and
-// reads through a proxy at a fixed rate while faults are caused. Afterwards, every key is compared on every node.
+// reads through a front at a fixed rate while faults are caused. Afterwards, every key is compared on every node.
 // Package harness runs the cluster. test/failover/cmd and test/e2e call this package.
 package failover
 
@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"math"
 	"net/http"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -26,7 +25,7 @@ import (
 const lead, Settle = 100 * time.Millisecond, 2 * time.Second
 
 const (
-	warmUp        = 200 // successful writes before the first fault
+	warmUp        = 200 // least number of successful writes before the first fault
 	burst         = 24  // additional writes at the moment of a fault, so that some are in flight
 	answerTimeout = 2 * time.Minute
 )
@@ -44,7 +43,7 @@ type Setup struct {
 	Attempts int
 	Load     load.Profile
 	Settle   time.Duration // time from the end of the fault to the end of the window; use Settle if results are compared
-	Testdata string        // directory with the configurations of other proxies
+	Root     string        // directory of the repository; only rivals need it
 	// FlushesDisk first writes all that the kernel has cached, such as the programs that were just
 	// built. The kernel would do so during the measurement, and delay every fsync by 200 ms or more.
 	FlushesDisk bool
@@ -67,35 +66,27 @@ func Measure(t harness.T, s Setup) Row {
 			l.End()
 		}
 	})
-	o := s.Fault.Needs
-	o.NoLB, o.TLS = s.Front.Rival(), s.Front.TLS
-	c := harness.Start(t, o)
-	front := s.Front.Start(t, c, s.Testdata)
-	AwaitFront(t, front, c.TLS)
-	check := func() []load.Violation { return CheckNodes(l, c) }
-	if o.Bank {
-		b := new(bank)
-		s.Load.Service = b
-		check = func() []load.Violation { return b.check(c) }
-	}
+	sys, to := startSystem(t, s)
+	AwaitFront(t, to.addr, to.tls)
 	if s.FlushesDisk {
 		syscall.Sync()
 	}
-	disk := startDiskProbe(t, filepath.Dir(c.Nodes[0].Dir))
-	l = load.Start(front, c.TLS, s.Load)
-	AwaitWrites(t, l, warmUp)
+	disk := startDiskProbe(t, to.dir)
+	s.Load.Service = to.service
+	l = load.Start(to.addr, to.tls, s.Load)
+	AwaitWrites(t, l, max(warmUp, s.Load.Writers)) // readers need a key of each writer
 
 	var attempts []attempt
 	cpu := benchmark.ReadMachineTime()
 	for i := range s.Attempts {
-		a := attemptOne(t, l, c, disk, s.Fault, s.Settle)
+		a := attemptOne(t, l, sys, disk, s.Fault, s.Settle)
 		attempts = append(attempts, a)
 		t.Logf("attempt %d of %d: stall %v (longest fdatasync in it %v), recovery %v", i+1, s.Attempts,
 			a.stall.Round(time.Millisecond), a.sync.Round(time.Millisecond), a.back.Round(time.Millisecond))
 	}
 	stolen := benchmark.ReadMachineTime().StolenSince(cpu)
 	l.End()
-	row := newRow(s, attempts, l.Total(), check())
+	row := newRow(s, attempts, l.Total(), sys.check(l))
 	row.Stolen = math.Round(10*stolen) / 10
 	return row
 }
@@ -137,36 +128,38 @@ func CheckNodes(l *load.Load, c *harness.Cluster) (found []load.Violation) {
 	c.T.Helper()
 	c.WaitSame()
 	for _, p := range c.Nodes {
-		if !p.Running() {
-			continue
+		if p.Running() {
+			found = appendViolations(c.T, found, l, c.Items(p, load.KeyPrefix))
 		}
-		items := c.Items(p, load.KeyPrefix)
-		wrong, err := l.Check(func(key string) (string, uint64, error) { return items[key].Value, uint64(items[key].Writes), nil })
-		if err != nil {
-			c.T.Fatal(err)
-		}
-		for _, v := range wrong {
-			if !slices.ContainsFunc(found, func(f load.Violation) bool { return f.Key == v.Key }) {
-				found = append(found, v)
-			}
+	}
+	return found
+}
+
+// appendViolations compares the keys of one member with the responses, and appends the violations of keys that found lacks.
+func appendViolations(t harness.T, found []load.Violation, l *load.Load, items map[string]harness.Item) []load.Violation {
+	t.Helper()
+	wrong, err := l.Check(func(key string) (string, uint64, error) { return items[key].Value, uint64(items[key].Writes), nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, v := range wrong {
+		if !slices.ContainsFunc(found, func(f load.Violation) bool { return f.Key == v.Key }) {
+			found = append(found, v)
 		}
 	}
 	return found
 }
 
 // attemptOne causes the fault once.
-func attemptOne(t harness.T, l *load.Load, c *harness.Cluster, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
-	var victim *harness.Process
-	if f.Victim != nil {
-		victim = f.Victim(c)
-	}
+func attemptOne(t harness.T, l *load.Load, sys system, disk *diskProbe, f Fault, settle time.Duration) (a attempt) {
+	strike, heal := sys.prepare(f)
 	l.Second() // begins the window
 	time.Sleep(lead)
 	l.Burst(burst)
-	f.Strike(c, victim)
+	strike()
 	time.Sleep(f.Lasts)
 	start := time.Now()
-	f.Heal(c, victim)
+	heal()
 	a.back = time.Since(start)
 	time.Sleep(settle)
 	found := l.Second()
@@ -175,8 +168,9 @@ func attemptOne(t harness.T, l *load.Load, c *harness.Cluster, disk *diskProbe, 
 	if before := start.Sub(found.Stalled); f.FromHeal && before > 0 {
 		a.stall -= before
 	}
-	if most := f.Limit.Max; most > 0 && c.LB != nil && a.stall > most {
-		explain(t, c, found.Stalled, a.stall)
+	isOver := f.Limit.Max > 0 && a.stall > f.Limit.Max
+	if d, ok := sys.(*dengine); ok && isOver && d.cluster.LB != nil {
+		explain(t, d.cluster, found.Stalled, a.stall)
 	}
 	return a
 }

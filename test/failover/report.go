@@ -14,7 +14,7 @@ import (
 // maxExamples limits Row.Examples.
 const maxExamples = 10
 
-// Row has the results for one fault and one proxy. Times are in milliseconds.
+// Row has the results for one fault and one front. Times are in milliseconds.
 type Row struct {
 	Name     string `json:"name"`  // name of the fault
 	Fault    string `json:"fault"` // description of the fault

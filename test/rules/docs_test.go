@@ -68,7 +68,7 @@ func readTree(t *testing.T) *tree {
 		case ".go":
 			r.goFiles += "/" + file + "\n"
 			r.addCode(text)
-		case ".yml", ".yaml", ".cfg", ".conf", ".lua", ".service", ".sh", ".js", ".py":
+		case ".yml", ".yaml", ".cfg", ".conf", ".service", ".sh", ".js", ".py":
 			r.addWords(string(text))
 		}
 		return err

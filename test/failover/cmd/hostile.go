@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/dengine/dengine/bench/benchmark"
@@ -39,7 +40,8 @@ func planAttacks(o options, stdout io.Writer) (func(*harness.Program) error, err
 	if err != nil {
 		return nil, fmt.Errorf("--fault: %w", err)
 	}
-	fronts, err := benchmark.Choose(cmp.Or(o.fronts, "dengine,haproxy-tuned"), failover.Fronts(), func(f failover.Front) string { return f.Name })
+	proxies := slices.DeleteFunc(failover.Fronts(), func(f failover.Front) bool { return !f.IsProxy() })
+	fronts, err := benchmark.Choose(cmp.Or(o.fronts, "dengine,haproxy-best"), proxies, func(f failover.Front) string { return f.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}
@@ -56,14 +58,14 @@ func measureAttacks(p *harness.Program, o options, attacks []failover.Attack, fr
 	var all []failover.Attacked
 	var bad []string
 	for _, f := range fronts {
-		from.Version, err = version(f)
+		from.Version, err = f.Version(o.root)
 		if err != nil {
 			bad = append(bad, f.What+": "+err.Error())
 			continue
 		}
 		var rows []failover.Attacked
 		problem := p.Run(f.Name, func(p *harness.Program) {
-			rows = failover.MeasureAttacks(p, f, attacks, o.testdata)
+			rows = failover.MeasureAttacks(p, f, attacks, o.root)
 		})
 		if problem != "" {
 			bad = append(bad, f.What+": "+problem)

@@ -1,5 +1,5 @@
 // Command failover measures what clients see when something breaks: dengine, and
-// the rivals that are installed, side by side. It is run by "make failover", from
+// etcd and the proxies that are installed, side by side. It is run by "make failover", from
 // the repository's root. It exits with 1 where a request through dengine failed,
 // or an acknowledged write was lost or executed twice.
 //
@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -35,20 +36,20 @@ type options struct {
 	hostile    bool
 	redraw     bool
 	out        string
-	testdata   string
+	root       string
 }
 
 func parse(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("failover", flag.ContinueOnError)
 	f.IntVar(&o.kills, "kills", 0, "attempts for each fault; 0: as many as each one has by default")
-	f.IntVar(&o.rivalKills, "rival-kills", 5, "attempts for each fault through other proxies, at most")
+	f.IntVar(&o.rivalKills, "rival-kills", 5, "attempts for each fault, at most, with all fronts except dengine and dengine-tls")
 	f.StringVar(&o.faults, "fault", "", "faults to cause, separated by commas; empty: all")
 	f.StringVar(&o.fronts, "front", "", "what to measure through, separated by commas; empty: all")
 	f.BoolVar(&o.limits, "limits", false, "fail also where a stall is over its limit")
 	f.BoolVar(&o.hostile, "hostile", false, "measure what other clients see while one client tries to use up a resource, instead of faults")
 	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
 	f.StringVar(&o.out, "out", filepath.Join("bench", "results"), "directory for the results")
-	f.StringVar(&o.testdata, "testdata", "testdata", "directory of the proxies' configurations")
+	f.StringVar(&o.root, "root", ".", "directory of the repository, for etcd and the configurations of proxies")
 	return o, benchmark.ParseFlags(f, args, stderr)
 }
 
@@ -79,7 +80,7 @@ func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.W
 	from := newOrigin(o)
 	var rows []failover.Row
 	for _, s := range setups {
-		from.Version, err = version(s.Front)
+		from.Version, err = s.Front.Version(o.root)
 		if err != nil {
 			p.Logf("*** NOT MEASURED: %s: %v", s.Front.What, err)
 			rows = append(rows, failover.Unmeasured(s, err.Error()))
@@ -103,15 +104,6 @@ func measure(p *harness.Program, o options, setups []failover.Setup, stdout io.W
 		return fmt.Errorf("not as promised:\n  %s", strings.Join(bad, "\n  "))
 	}
 	return nil
-}
-
-// version returns the version of another project's proxy, or an error if it is not installed. It
-// returns "" for dengine-lb.
-func version(f failover.Front) (string, error) {
-	if !f.Rival() {
-		return "", nil
-	}
-	return f.Version()
 }
 
 // control returns the row without a fault through a proxy, or nil if there is none of this machine
@@ -156,8 +148,8 @@ func one(p *harness.Program, s failover.Setup, control *failover.Row) failover.R
 	return row
 }
 
-// judge returns what is wrong with a row: a lost write behind any proxy, and any failed request
-// behind dengine-lb.
+// judge returns what is wrong with a row: a lost write with any front, and any failed request
+// with dengine alone.
 func judge(s failover.Setup, r failover.Row) string {
 	if r.Lost > 0 || (!s.Front.Rival() && r.Bad()) {
 		return fmt.Sprintf("%s through %s: failed %d writes and %d reads, lost %d, doubled %d%s",
@@ -225,12 +217,12 @@ func plan(o options) ([]failover.Setup, error) {
 			continue
 		}
 		for _, front := range fronts {
-			if (front.Rival() || front.TLS) && !fault.Rivals {
+			if !front.Measures(fault) {
 				continue
 			}
 			out = append(out, failover.Setup{
 				Fault: fault, Front: front, Attempts: attempts(o, fault, front),
-				Load: failover.Clients(400, 100), Settle: failover.Settle, Testdata: o.testdata, FlushesDisk: true,
+				Load: clients(front), Settle: failover.Settle, Root: o.root, FlushesDisk: true,
 			})
 		}
 	}
@@ -240,12 +232,27 @@ func plan(o options) ([]failover.Setup, error) {
 	return out, nil
 }
 
+// clients returns a load of 400 writes and 100 reads per second.
+//
+// etcd reports a write that was lost with its leader only after 7 s. Within a second, all clients
+// would wait for such a write, and the stall would seem to last as long. So etcd has more clients,
+// each of which sends less often.
+func clients(front failover.Front) load.Profile {
+	const etcdInterval = 10 // seconds between two requests of a client
+	p := failover.Clients(400, 100)
+	if front.IsEtcd {
+		p.Writers *= etcdInterval
+		p.Readers *= etcdInterval
+	}
+	return p
+}
+
 func attempts(o options, fault failover.Fault, front failover.Front) int {
 	n := fault.Attempts
 	if o.kills > 0 {
 		n = o.kills
 	}
-	if front.Rival() {
+	if front.Rival() || !front.IsProxy() {
 		n = min(n, o.rivalKills)
 	}
 	return n

@@ -30,6 +30,10 @@ func TestPlan(t *testing.T) {
 	if got := names(); strings.Contains(got, "mute-leader") || !strings.Contains(got, "disk-hang/dengine") {
 		t.Errorf("by default: got %s, want disk-hang/dengine and no mute-leader", got)
 	}
+	if got, want := names("--fault", "kill-bank,dead-host", "--front", "etcd,dengine-node,haproxy-best"),
+		"kill-bank/haproxy-best dead-host/dengine-node dead-host/haproxy-best dead-host/etcd"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
 	if got := names("--fault", "mute-leader"); got != "mute-leader/dengine" {
 		t.Errorf("by name: got %s, want mute-leader/dengine", got)
 	}
@@ -63,6 +67,7 @@ func TestBadFlags(t *testing.T) {
 	for args, want := range map[string]string{
 		"--fault nonsense":              `unknown name "nonsense": want one of none, kill-leader`,
 		"--front nginx":                 `unknown name "nginx": want one of dengine`,
+		"--hostile --front etcd":        `unknown name "etcd"`,
 		"--kills -1":                    "--kills -1",
 		"--fault rolling --front caddy": "nothing to measure",
 		"extra":                         `"extra"`,

@@ -22,7 +22,7 @@ func (o origin) cells() []string {
 func failoverPage(r *results[failover.Row]) string {
 	head := []string{
 		"fault", "through", "attempts", "failed writes", "failed reads", "lost", "doubled",
-		"median stall", "longest stall", "date", "revision",
+		"median stall", "longest stall", "slowest request", "date", "revision",
 	}
 	var rows [][]string
 	for _, fault := range failover.Faults() {
@@ -36,13 +36,54 @@ func failoverPage(r *results[failover.Row]) string {
 			if len(f.Over) > 0 {
 				longest += missed
 			}
-			row = append(row, fmt.Sprintf("%.0f", f.StallP50), longest)
+			row = append(row, fmt.Sprintf("%.0f", f.StallP50), longest, fmt.Sprintf("%.0f", f.Slowest))
 			rows = append(rows, append(row, found.Origin.cells()...))
 		}
 	}
-	return "# make failover\n\nStalls are in ms. Failures are sums of all attempts. " +
+	return "# make failover\n\n## When the leader fails\n\n" +
+		"Each cell has the median stall, and the mean number of failed requests for each fault.\n\n" + overview(r) +
+		"\n## All faults\n\nTimes are in ms. Failures are sums of all attempts. " +
 		"\"missed\" means that the median or the longest stall is over its limit.\n\n" +
 		benchmark.AlignedTable(head, rows)
+}
+
+// leaderFaults are the faults of the overview and of the chart.
+var leaderFaults = []struct{ name, title string }{
+	{"kill-leader", "The leader is killed"},
+	{"term-leader", "The leader is stopped"},
+	{"stop-leader", "The leader hangs"},
+	{"dead-host", "The leader's host dies"},
+}
+
+// overview returns a table with a row for each front, and a column for each fault of the leader.
+func overview(r *results[failover.Row]) string {
+	head := []string{"through"}
+	for _, fault := range leaderFaults {
+		head = append(head, strings.ToLower(fault.title))
+	}
+	var rows [][]string
+	for _, front := range failover.Fronts() {
+		row := []string{front.Label}
+		for _, fault := range leaderFaults {
+			cell := "not measured"
+			if found := r.find(fault.name, front.Name); found != nil {
+				_, failed := failedPerAttempt(found.Figures)
+				cell = failover.FormatMillis(found.Figures.StallP50) + ", " + failed
+			}
+			row = append(row, cell)
+		}
+		rows = append(rows, row)
+	}
+	return benchmark.AlignedTable(head, rows)
+}
+
+// failedPerAttempt returns the mean number of failed writes and reads, and that number for people.
+func failedPerAttempt(r failover.Row) (mean float64, text string) {
+	mean = float64(r.Failed+r.FailedReads+r.StaleReads) / float64(r.Attempts)
+	if mean == 0 {
+		return 0, "none"
+	}
+	return mean, benchmark.Short(mean)
 }
 
 // missed marks a row that is over one of its limits.
@@ -51,19 +92,12 @@ const missed = " **missed**"
 func failoverChart(r *results[failover.Row]) benchmark.Chart {
 	chart := benchmark.Chart{Title: "What clients see when the leader fails, at 400 writes per second (less is better)"}
 	var shown []record[failover.Row]
-	for _, fault := range []struct{ name, title string }{
-		{"kill-leader", "The leader is killed"},
-		{"stop-leader", "The leader hangs"},
-	} {
+	for _, fault := range leaderFaults {
 		stalls := benchmark.Panel{Title: fault.title + ": median time without a write"}
-		failures := benchmark.Panel{Title: fault.title + ": failed writes for each failure"}
+		failures := benchmark.Panel{Title: fault.title + ": failed requests for each fault"}
 		for _, found := range r.ofFault(fault.name) {
 			f := found.Figures
-			failed := float64(f.Failed) / float64(f.Attempts)
-			failedText := benchmark.Short(failed)
-			if f.Failed == 0 {
-				failedText = "none"
-			}
+			failed, failedText := failedPerAttempt(f)
 			stalls.Bars = append(stalls.Bars, bar(found.Front, f.StallP50, failover.FormatMillis(f.StallP50)))
 			failures.Bars = append(failures.Bars, bar(found.Front, failed, failedText))
 			shown = append(shown, found)
@@ -108,7 +142,7 @@ func hostileChart(r *results[attackFigures]) benchmark.Chart {
 	return chart
 }
 
-// bar returns the bar of the proxy with a name.
+// bar returns the bar of the front with a name.
 func bar(front string, value float64, text string) benchmark.Bar {
 	fronts := failover.Fronts()
 	i := slices.IndexFunc(fronts, func(f failover.Front) bool { return f.Name == front })
@@ -116,7 +150,7 @@ func bar(front string, value float64, text string) benchmark.Bar {
 }
 
 // origins returns a line with the revision and the date of the records. If the records differ in
-// these, each fault has lines of its own, which name the proxies.
+// these, each fault has lines of its own, which name the fronts.
 func origins[F any](records []record[F]) []string {
 	type source struct{ fault, caption string }
 	var captions []string

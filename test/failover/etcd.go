@@ -1,0 +1,172 @@
+package failover
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+
+	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// etcdModule is the directory of the module that has etcd's server and client, so that dengine does
+// not depend on them. Its program runs as a member, or as an adapter between the load and the client.
+const etcdModule = "bench/compare"
+
+// etcdVersion returns the version of etcd that etcdModule in a repository requires.
+func etcdVersion(root string) (string, error) {
+	out, err := exec.Command("go", "-C", filepath.Join(root, etcdModule), "list", "-m", "go.etcd.io/etcd/server/v3").Output()
+	if err != nil {
+		return "", fmt.Errorf("find etcd in %s: %w", etcdModule, err)
+	}
+	return strings.TrimSpace(string(out)), nil
+}
+
+// buildEtcd builds the program of etcdModule where "make bench" does, and returns its path.
+func buildEtcd(t harness.T, root string) string {
+	t.Helper()
+	path, err := filepath.Abs(filepath.Join(root, "bin", "compare"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command("go", "-C", filepath.Join(root, etcdModule), "build", "-o", path, ".").CombinedOutput(); err != nil {
+		t.Fatalf("build %s: %v\n%s", etcdModule, err, out)
+	}
+	return path
+}
+
+// etcd is a system of three members of etcd, and one client that knows all of them.
+type etcd struct {
+	t       harness.T
+	members []*harness.Process
+}
+
+// startEtcd starts the members and the client. The load's address is that of the client's adapter.
+func startEtcd(t harness.T, s Setup) (*etcd, target) {
+	t.Helper()
+	const size = 3
+	program := buildEtcd(t, s.Root)
+	dir := t.TempDir()
+	clientPorts := harness.FreePorts(t, size)
+	peerPorts := harness.FreePorts(t, size)
+	var initial []string
+	for i, addr := range peerPorts {
+		initial = append(initial, fmt.Sprintf("etcd%d=http://%s", i+1, addr))
+	}
+	e := &etcd{t: t}
+	for i := range size {
+		name := fmt.Sprintf("etcd%d", i+1)
+		args := []string{
+			"etcd-member", "--name", name, "--dir", filepath.Join(dir, name),
+			"--client", clientPorts[i], "--peer", peerPorts[i], "--cluster", strings.Join(initial, ","),
+			"--log-level", "error", // otherwise, each slow request costs several lines
+		}
+		p := harness.Foreign(t, dir, program, append(args, s.Front.NodeArgs...))
+		t.Cleanup(p.Kill) // after SIGTERM, the last leader would try for seconds to hand over
+		p.Name = name
+		p.HTTP = clientPorts[i]
+		e.members = append(e.members, p)
+	}
+	e.leader()
+	addr := harness.FreePorts(t, 1)[0]
+	harness.Foreign(t, dir, program, []string{"etcd-client", "--listen", addr, "--endpoints", strings.Join(clientPorts, ",")})
+	return e, target{addr: addr, dir: dir}
+}
+
+// prepare implements system. The victim is the leader.
+func (e *etcd) prepare(f Fault) (strike, heal func()) {
+	victim := e.leader()
+	strike = func() { f.Strike(&harness.Cluster{T: e.t, Nodes: e.members}, victim) }
+	heal = func() {
+		if victim.Running() {
+			victim.Signal(syscall.SIGCONT)
+		} else {
+			victim.Start()
+		}
+		harness.Eventually(e.t, victim.Name+" to catch up", func() error {
+			return callEtcd(victim, "/v3/kv/range", etcdRange{Key: []byte("any")}, new(any)) // a linearizable read
+		})
+	}
+	return strike, heal
+}
+
+// leader waits until all members report the same leader, and returns that member.
+func (e *etcd) leader() (leader *harness.Process) {
+	e.t.Helper()
+	harness.Eventually(e.t, "etcd's members to agree on a leader", func() error {
+		leader = nil
+		leaders := map[string]bool{}
+		for _, p := range e.members {
+			var status struct {
+				Header struct {
+					Member string `json:"member_id"`
+				}
+				Leader string
+			}
+			if err := callEtcd(p, "/v3/maintenance/status", struct{}{}, &status); err != nil {
+				return err
+			}
+			leaders[status.Leader] = true
+			if status.Leader == status.Header.Member {
+				leader = p
+			}
+		}
+		if leader == nil || len(leaders) > 1 {
+			return errors.New("they report no leader, or different ones")
+		}
+		return nil
+	})
+	return leader
+}
+
+// etcdRange is a request for the keys from Key to End.
+type etcdRange struct {
+	Key []byte `json:"key"`
+	End []byte `json:"range_end,omitempty"`
+}
+
+// check implements system.
+func (e *etcd) check(l *load.Load) (found []load.Violation) {
+	e.t.Helper()
+	for _, p := range e.members {
+		var page struct {
+			Kvs []struct {
+				Key, Value []byte
+				Version    int `json:",string"`
+			}
+		}
+		harness.Eventually(e.t, "the keys of "+p.Name, func() error {
+			return callEtcd(p, "/v3/kv/range", etcdRange{Key: []byte(load.KeyPrefix), End: []byte(load.KeyPrefix + "\xff")}, &page)
+		})
+		items := map[string]harness.Item{}
+		for _, kv := range page.Kvs {
+			items[string(kv.Key)] = harness.Item{Value: string(kv.Value), Writes: kv.Version}
+		}
+		found = appendViolations(e.t, found, l, items)
+	}
+	return found
+}
+
+// callEtcd sends a request to the JSON gateway of a member, and decodes the response.
+func callEtcd(p *harness.Process, path string, request, response any) error {
+	body, err := json.Marshal(request)
+	if err != nil {
+		return err
+	}
+	client := noretry.Client{Addr: p.HTTP, Timeout: harness.Patience}
+	defer client.Close()
+	resp, err := client.Do(http.MethodPost, path, body)
+	if err != nil {
+		return fmt.Errorf("%s: %w", p.Name, err)
+	}
+	if !resp.OK() {
+		return fmt.Errorf("%s: status %d, %s", p.Name, resp.Status, resp.Body)
+	}
+	return json.Unmarshal(resp.Body, response)
+}
