@@ -80,10 +80,11 @@ func (set spans) overlaps(s span) bool {
 	return i < len(set) && s.endsAfter(set[i].from)
 }
 
-// isWrittenBy reports whether a write changes a key of the set. A touch changes none.
+// isWrittenBy reports whether a command changes a key of the set. A touch changes none, and neither does
+// a command that is no write, such as a tick.
 func (set spans) isWrittenBy(c *kv.Command) bool {
 	if c.Txn == nil {
-		return set.overlaps(spanOf(kv.Range{Key: string(c.Key)}))
+		return c.Op.IsWrite() && set.overlaps(spanOf(kv.Range{Key: string(c.Key)}))
 	}
 	return slices.ContainsFunc(c.Txn.Changes, func(change kv.Change) bool {
 		keys := kv.Range{Key: string(change.Key), IsPrefix: change.Kind == kv.ChangeDeletePrefix}

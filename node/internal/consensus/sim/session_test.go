@@ -1,0 +1,48 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/txn"
+)
+
+// A transaction that has read all keys loses twice, and then makes all writes wait. Commands for
+// sessions and ticks change no key, so the leader still executes them.
+func TestSessionsAndTicksWhileAllWritesWait(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		ctx := context.Background()
+		leader := c.leader()
+		n := c.node(leader)
+		runs := 0
+		_, err := n.Update(ctx, engine.Identity{}, nil, func(tx *txn.Tx) error {
+			for range tx.Scan("", "") {
+			}
+			tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("total")})
+			runs++
+			if runs <= 2 {
+				c.put(leader, fmt.Sprint("k", runs), nil)
+				return nil
+			}
+			b := n.Group.NewBatch()
+			c.wantError(b.Add(&kv.Command{Op: kv.OpPut, Key: []byte("k")}), consensus.ErrHeld)
+			if err := b.Add(&kv.Command{Op: kv.OpTick}); err != nil {
+				c.t.Errorf("a tick: %v", err)
+			}
+			session, err := n.OpenSession(ctx)
+			if err != nil {
+				return fmt.Errorf("open a session: %w", err)
+			}
+			c.check(n.RenewSession(ctx, session.ID))
+			return n.CloseSession(ctx, session.ID)
+		})
+		if err != nil || runs != 3 {
+			c.t.Errorf("Update = %v after %d runs, want nil after 3", err, runs)
+		}
+	})
+}
