@@ -49,7 +49,7 @@ func watchedLeader(c *harness.Cluster) (*harness.Process, uint64) {
 	c.T.Helper()
 	harness.Eventually(c.T, "all followers to watch their leader", func() error {
 		for _, p := range c.Followers() {
-			if watching, err := c.Metric(p, "dengine_node_watching"); err != nil || watching != 1 {
+			if connected, err := c.Metric(p, "dengine_node_liveness_connected"); err != nil || connected != 1 {
 				return fmt.Errorf("%s does not: %w", p.Name, err)
 			}
 		}

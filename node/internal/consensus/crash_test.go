@@ -32,7 +32,7 @@ func TestFailedLeaderIsReplaced(t *testing.T) {
 			return nil
 		})
 	}
-	awaitMetric("dengine_node_watching 1", 2)
+	awaitMetric("dengine_node_liveness_connected 1", 2)
 	term := c.Nodes[l].Group.Report().Term
 	failed := c.Nodes[l]
 	c.Nodes[l] = nil

@@ -112,11 +112,11 @@ func (n callerNode) Receive(q peer.Inquiry) peer.Introduction {
 	return i.SignedBy(c.Key, c.Cluster, q.Nonce)
 }
 
-// Watch opens a watch connection to a node, and returns a function that blocks until the connection
+// DialLiveness opens a liveness connection to a node, and returns a function that blocks until the connection
 // ends.
-func (c Caller) Watch(t *testing.T, to *Group) (awaitEnd func() error) {
+func (c Caller) DialLiveness(t *testing.T, to *Group) (awaitEnd func() error) {
 	t.Helper()
-	conn, err := c.port.Connect(t.Context(), peer.StreamWatch, to.dir.Identity().Member)
+	conn, err := c.port.Connect(t.Context(), peer.StreamLiveness, to.dir.Identity().Member)
 	if err != nil {
 		t.Fatal(err)
 	}

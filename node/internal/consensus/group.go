@@ -34,12 +34,12 @@ type Group struct {
 
 	// These parts work without Raft, so a node reports its status while it looks for its cluster or
 	// loads its log.
-	dir     *datadir.Dir       // the data directory, with the identity of this node
-	fsm     *fsm.FSM           // the state machine
-	port    *peer.Port         // the Raft port, and the connections to other nodes
-	contact *transport.Contact // when this node last heard from each of the others
-	joiner  *roster.Joiner     // founds a cluster, or joins one
-	role    *role.Reporter     // reports whether this node leads, and whether it is ready
+	dir          *datadir.Dir            // the data directory, with the identity of this node
+	fsm          *fsm.FSM                // the state machine
+	port         *peer.Port              // the Raft port, and the connections to other nodes
+	peerProgress *transport.PeerProgress // when this node last heard from each of the others
+	joiner       *roster.Joiner          // founds a cluster, or joins one
+	role         *role.Reporter          // reports whether this node leads, and whether it is ready
 
 	running     atomic.Pointer[parts] // nil until Raft runs; it never changes afterwards
 	raftStarted chan struct{}         // closed once running is set
@@ -68,7 +68,7 @@ func New(cfg Config, security *access.Security, log *zap.Logger) (*Group, error)
 		cfg:           cfg.WithDefaults(),
 		security:      security,
 		log:           log,
-		contact:       transport.NewContact(),
+		peerProgress:  transport.NewPeerProgress(),
 		raftStarted:   make(chan struct{}),
 		monitorWakeup: make(chan struct{}, 1),
 	}
@@ -117,7 +117,7 @@ func (g *Group) openPort() error {
 		RunID:            run,
 		Dir:              g.dir,
 		ListedNodes:      reported,
-		Contact:          g.contact,
+		PeerProgress:     g.peerProgress,
 		HeartbeatTimeout: g.cfg.HeartbeatTimeout,
 		TLS:              g.security.Certs != nil,
 		NeedsToken:       g.security.Tokens.AreRequired,
@@ -152,7 +152,7 @@ func (g *Group) openPort() error {
 		Starts:      starts,
 		Memory:      g.cfg.MemoryBytes,
 		OnRaftDial: func(member string, reply peer.HelloReply) {
-			g.contact.NoteHandshake(raft.ServerID(member), reply.Format, reply.Memory)
+			g.peerProgress.NoteHandshake(raft.ServerID(member), reply.Format, reply.Memory)
 		},
 		OnOlderCopy: func(err error) { g.Fail(fmt.Errorf("data directory %s: %w", g.dir.Path, err)) },
 		OnSuccessor: g.noteSuccessor,

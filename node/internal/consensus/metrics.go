@@ -20,13 +20,13 @@ func (g *Group) Collect(out metric.Sink) {
 			continue
 		}
 		id := raft.ServerID(m.Member)
-		lastAck := g.contact.LastAck(id, r.Term)
+		lastAck := g.peerProgress.LastAck(id, r.Term)
 		if lastAck.IsZero() {
 			lastAck = p.elections.ElectedAt()
 		}
 		out.Gauge("peer_last_contact_seconds", "On the leader: age of the last message that this member has acknowledged, or time since the election.",
 			time.Since(lastAck).Seconds(), "peer", m.ID)
-		if index, _ := g.contact.Matched(id, r.Term); index > 0 {
+		if index, _ := g.peerProgress.Matched(id, r.Term); index > 0 {
 			out.Gauge("peer_lag_entries", "On the leader: log entries that this member has not acknowledged.",
 				max(0, float64(p.raft.LastIndex())-float64(index)), "peer", m.ID)
 		}
@@ -38,8 +38,8 @@ func (g *Group) Collect(out metric.Sink) {
 		p.store.Snapshots.LastDuration().Seconds())
 	out.Gauge("timers_late_seconds", "Longest delay of a timer in the last minute. Long delays mean that the process was stopped or not scheduled.",
 		p.elections.TimerDelay().Seconds())
-	out.Gauge("watching", "1 while this node is connected to its leader for crash detection.",
-		metric.OneIf(p.elections.Watching.Load()))
+	out.Gauge("liveness_connected", "1 while this node is connected to its leader for crash detection.",
+		metric.OneIf(p.elections.HasLivenessConn.Load()))
 	out.Counter("read_rounds_total", "Rounds in which this leader asked the voters whether it still leads. Reads that arrive together share a round.",
 		float64(p.reads.QuorumRoundCount.Load()))
 	out.Counter("suspicions_total", "Times that this node suspected that its leader had crashed.",

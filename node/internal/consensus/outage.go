@@ -62,7 +62,7 @@ func (g *Group) logSilentMembers(p *parts, s *silentMembers, term uint64, isLead
 	for _, other := range p.replica.Others() {
 		id := raft.ServerID(other)
 		last := s.since
-		if ack := g.contact.LastAck(id, term); !ack.IsZero() {
+		if ack := g.peerProgress.LastAck(id, term); !ack.IsZero() {
 			last = ack
 		}
 		isSilent := now.Sub(last) > 2*g.cfg.HeartbeatTimeout

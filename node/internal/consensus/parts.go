@@ -87,16 +87,16 @@ func (g *Group) createParts(p *parts) {
 		CheckWritable:    func() error { return g.Check(Writable) },
 	})
 	p.reads = readindex.New(readindex.Config{
-		Replica:       p.replica,
-		Transport:     p.transport,
-		Port:          g.port,
-		Tasks:         &g.tasks,
-		Ctx:           g.ctx,
-		Timeout:       g.cfg.ReadTimeout,
-		ProbeTimeout:  g.cfg.HeartbeatTimeout,
-		CommitTimeout: g.cfg.CommitTimeout,
-		Contact:       g.contact,
-		OnCaughtUp:    g.wakeMonitor,
+		Replica:        p.replica,
+		Transport:      p.transport,
+		Port:           g.port,
+		Tasks:          &g.tasks,
+		Ctx:            g.ctx,
+		Timeout:        g.cfg.ReadTimeout,
+		RequestTimeout: g.cfg.HeartbeatTimeout,
+		CommitTimeout:  g.cfg.CommitTimeout,
+		PeerProgress:   g.peerProgress,
+		OnCaughtUp:     g.wakeMonitor,
 	})
 	p.elections = election.New(election.Config{
 		Replica:      p.replica,
@@ -106,7 +106,7 @@ func (g *Group) createParts(p *parts) {
 		Tasks:        &g.tasks,
 		Closing:      g.isDraining.Load,
 		Log:          g.log,
-		Contact:      g.contact,
+		PeerProgress: g.peerProgress,
 		CheckDisk:    raftGate{g, p.store}.Check,
 		DiskSlowness: p.store.Disk.Slowness,
 		IsWriting:    p.store.Disk.IsWriting,
@@ -116,7 +116,7 @@ func (g *Group) createParts(p *parts) {
 		Timeouts:     timeouts,
 		Joiner:       g.joiner,
 		Port:         g.port,
-		Contact:      g.contact,
+		PeerProgress: g.peerProgress,
 		Elections:    p.elections,
 		Proposer:     p.proposer,
 		StaysLearner: g.cfg.Learner,
@@ -136,9 +136,9 @@ func (p *parts) connect() {
 	handlers[election.ConnectedRPC.Name] = election.ConnectedRPC.HandledBy(p.elections.HandleConnected)
 	p.forPort = peer.Handlers{
 		RPCs: handlers,
-		Probes: map[byte]func(string) peer.ProbeResponse{
-			peer.StreamTerm:  p.reads.HandleTermProbe,
-			peer.StreamIndex: p.reads.HandleIndexProbe,
+		ReadIndex: map[byte]func(string) peer.ReadIndexResponse{
+			peer.StreamTerm:  p.reads.HandleTermRequest,
+			peer.StreamIndex: p.reads.HandleIndexRequest,
 		},
 		Forward:         p.forwarder.Serve,
 		OnRaftStreamEnd: p.elections.Wake,

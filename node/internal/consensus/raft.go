@@ -48,7 +48,7 @@ func (g *Group) startRaft(founders membership.Configuration) error {
 		ApplyingIndex:     &g.fsm.ApplyingIndex,
 		ApplyingChanged:   &g.fsm.ApplyingChanged,
 		BacklogBytes:      g.cfg.MemoryBytes / 16,
-		MinMatchIndex:     g.contact.MinMatchIndex,
+		MinMatchIndex:     g.peerProgress.MinMatchIndex,
 		FollowerTimeout:   g.cfg.HeartbeatTimeout,
 	})
 	if err != nil {
@@ -112,7 +112,7 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, founders membership
 		Self:                 cfg.LocalID,
 		Raft:                 g.runningRaft,
 		MemberName:           g.memberName,
-		Contact:              g.contact,
+		PeerProgress:         g.peerProgress,
 		Log:                  p.store,
 		Gate:                 raftGate{g, p.store},
 		MaxBytes:             maxAppendBytes,

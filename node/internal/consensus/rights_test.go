@@ -105,7 +105,7 @@ func TestRemovedNodeCannotPoseAsAnother(t *testing.T) {
 		}
 		return nil
 	})
-	awaitEnd := left.Watch(t, c.Nodes[member].Group)
+	awaitEnd := left.DialLiveness(t, c.Nodes[member].Group)
 	c.remove(removed, l)
 	if err := awaitEnd(); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error("a connection of the removed node to a follower stays open")

@@ -64,7 +64,7 @@ func (g *Group) tryToConnect(ctx context.Context, m healthcheck.Member) (addrs [
 		return []string{m.Raft}, err
 	}
 	addrs = g.port.Node.AddressesOf(m.Member)
-	conn, err := g.port.ConnectAt(ctx, peer.StreamWatch, m.Member, addrs)
+	conn, err := g.port.ConnectAt(ctx, peer.StreamLiveness, m.Member, addrs)
 	if err == nil {
 		err = conn.Close()
 	}

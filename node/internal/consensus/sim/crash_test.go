@@ -45,8 +45,8 @@ func TestCrashIsDetected(t *testing.T) {
 	}
 }
 
-// A firewall resets the connections of a follower. The follower watches its leader again.
-func TestResetWatchIsNoCrash(t *testing.T) {
+// A firewall resets the connections of a follower. The follower connects to its leader again.
+func TestResetLivenessConnectionIsNoCrash(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
@@ -54,8 +54,8 @@ func TestResetWatchIsNoCrash(t *testing.T) {
 		follower := c.followers()[0]
 		c.resetFrom(follower, leader)
 		time.Sleep(pastRaftTimers)
-		if c.gauge(follower, "dengine_node_watching") != 1 {
-			c.t.Error("the follower has no watch on its leader")
+		if c.gauge(follower, "dengine_node_liveness_connected") != 1 {
+			c.t.Error("the follower has no liveness connection to its leader")
 		}
 		c.checkLeader(leader, term)
 		c.checkNoSuspicion(c.running()...)
@@ -63,7 +63,8 @@ func TestResetWatchIsNoCrash(t *testing.T) {
 	})
 }
 
-// Dropped packets do not look like a port that refuses connections, even if the watch was reset.
+// Dropped packets do not look like a port that refuses connections, even if the liveness connection
+// was reset.
 func TestDroppedPacketsAreNoCrash(t *testing.T) {
 	t.Parallel()
 	for _, isReset := range []bool{false, true} {
@@ -116,8 +117,9 @@ func TestOneSuspicionDeposesNoLeader(t *testing.T) {
 	})
 }
 
-// A leader may crash before all followers watch it, for example right after its election.
-func TestCrashBeforeTheWatch(t *testing.T) {
+// A leader may crash before all followers have a liveness connection to it, for example right after
+// its election.
+func TestCrashBeforeTheLivenessConnection(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		next := c.followers()[0]
@@ -125,12 +127,12 @@ func TestCrashBeforeTheWatch(t *testing.T) {
 		c.refuse(late, next)
 		c.makeLeader(next)
 		time.Sleep(heartbeatTimeout / 2)
-		if c.gauge(late, "dengine_node_watching") != 0 {
-			c.t.Fatal("the follower that is refused has a watch")
+		if c.gauge(late, "dengine_node_liveness_connected") != 0 {
+			c.t.Fatal("the follower that is refused has a liveness connection")
 		}
 		c.killLeader()
 		if c.suspicions(late) == 0 {
-			c.t.Error("the follower without a watch has suspected no crash")
+			c.t.Error("the follower without a liveness connection has suspected no crash")
 		}
 	})
 }

@@ -114,7 +114,7 @@ func TestVoteOverAnEndedConnection(t *testing.T) {
 		c.kill(restarted)
 		c.start(restarted)
 		c.settle(afterReturn)
-		time.Sleep(heartbeatTimeout) // for the watch
+		time.Sleep(heartbeatTimeout) // for the liveness connection
 		term := c.term()
 		c.killLeader()
 		c.checkLeader(former, term+1)
@@ -217,7 +217,7 @@ func TestSlowCampaignIsFinished(t *testing.T) {
 	}
 	simulate(t, setup{tune: tune}, func(c *cluster) {
 		c.makeLeader(leader)
-		time.Sleep(heartbeatTimeout) // for the watches
+		time.Sleep(heartbeatTimeout) // for the liveness connections
 		term := c.term()
 		c.cut(leader, voter)
 		c.put(leader, "a", nil) // so that the candidate ranks first

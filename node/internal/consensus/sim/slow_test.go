@@ -258,10 +258,10 @@ func TestSlowNetwork(t *testing.T) {
 			c.keepsWriting()
 		})
 		run(t, title+"/first start and kill", setup{nodes: s.nodes, seed: uint64(i), tls: true, slow: slow}, func(c *cluster) {
-			time.Sleep(20 * time.Second) // for the watches and the spare connections
+			time.Sleep(20 * time.Second) // for the liveness connections and the spare connections
 			for _, i := range c.followers() {
-				if c.gauge(i, "dengine_node_watching") != 1 {
-					c.t.Errorf("%s has no watch on its leader", name(i))
+				if c.gauge(i, "dengine_node_liveness_connected") != 1 {
+					c.t.Errorf("%s has no liveness connection to its leader", name(i))
 				}
 			}
 			c.kill(c.leader())

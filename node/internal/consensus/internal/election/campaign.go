@@ -164,7 +164,7 @@ func (e *Elections) mayStillWin() bool {
 
 // IsUnderWay reports whether this node may still win an election, or has left one to another voter.
 func (e *Elections) IsUnderWay() bool {
-	return e.mayStillWin() || e.promise.isHeld(e.cfg.Contact.LastAppend().At)
+	return e.mayStillWin() || e.promise.isHeld(e.cfg.PeerProgress.LastAppend().At)
 }
 
 // recordElection counts and logs an election that this node has called.

@@ -26,16 +26,16 @@ const (
 	maxCheckPause = 20 * time.Millisecond
 )
 
-// watch is a connection to another member that carries no data. When the member's process ends, the
-// kernel of its host closes the connection at once. Lost packets do not end it.
-type watch struct {
+// livenessConn is a connection to another member that carries no data. When the member's process
+// ends, the kernel of its host closes the connection at once. Lost packets do not end it.
+type livenessConn struct {
 	process peer.Process // its Run is empty if the member was never reached
 	conn    net.Conn     // nil if the member was never reached
 	addr    string       // remote address of conn
 }
 
-// watchLeader keeps a watch on the leader that this node follows, and investigates whenever the
-// watch ends. It returns when ctx ends.
+// watchLeader keeps a liveness connection to the leader that this node follows, and investigates
+// whenever the connection ends. It returns when ctx ends.
 func (e *Elections) watchLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		leader := e.followedLeader()
@@ -43,46 +43,46 @@ func (e *Elections) watchLeader(ctx context.Context) {
 			e.sleepUntilWake(ctx, noLeaderPause)
 			continue
 		}
-		w, err := e.dialLeader(ctx, leader)
+		live, err := e.dialLeader(ctx, leader)
 		switch {
-		case errors.Is(err, syscall.ECONNREFUSED): // the leader ended before this node had a watch
-			w = e.investigate(ctx, &watch{process: peer.Process{Member: leader}})
+		case errors.Is(err, syscall.ECONNREFUSED): // the leader ended before this node had a liveness connection
+			live = e.investigate(ctx, &livenessConn{process: peer.Process{Member: leader}})
 		case err != nil:
 			name := e.replica.NameOf(raft.ServerID(leader))
-			e.cfg.Log.Debug("cannot watch the leader", zap.String("leader", name), zap.Error(err))
+			e.cfg.Log.Debug("cannot open a liveness connection to the leader", zap.String("leader", name), zap.Error(err))
 			e.sleepUntilWake(ctx, redialPause)
 		}
-		for w != nil && e.awaitBreak(ctx, w) {
-			w = e.investigate(ctx, w)
+		for live != nil && e.awaitBreak(ctx, live) {
+			live = e.investigate(ctx, live)
 		}
 	}
 }
 
-// dialLeader opens a watch on the leader, however long the handshake takes. It gives up when this
-// node no longer follows that leader.
-func (e *Elections) dialLeader(ctx context.Context, leader string) (w *watch, err error) {
+// dialLeader opens a liveness connection to the leader, however long the handshake takes. It gives
+// up when this node no longer follows that leader.
+func (e *Elections) dialLeader(ctx context.Context, leader string) (live *livenessConn, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var dialling sync.WaitGroup
 	dialling.Go(func() {
 		defer cancel()
-		w, err = e.dialWatch(ctx, leader, "")
+		live, err = e.dialLiveness(ctx, leader, "")
 	})
 	for ctx.Err() == nil && e.followedLeader() == leader {
 		e.sleepUntilWake(ctx, noLeaderPause)
 	}
 	cancel()
 	dialling.Wait()
-	return w, err
+	return live, err
 }
 
-// awaitBreak returns true when the watch breaks, and false when this node no longer follows that
-// leader or ctx ends. It closes the watch.
-func (e *Elections) awaitBreak(ctx context.Context, w *watch) bool {
-	broken := e.notifyOnBreak(w)
-	defer w.conn.Close()
-	e.Watching.Store(true)
-	defer e.Watching.Store(false)
-	for e.followedLeader() == w.process.Member {
+// awaitBreak returns true when the liveness connection breaks, and false when this node no longer
+// follows that leader or ctx ends. It closes the connection.
+func (e *Elections) awaitBreak(ctx context.Context, live *livenessConn) bool {
+	broken := e.notifyOnBreak(live)
+	defer live.conn.Close()
+	e.HasLivenessConn.Store(true)
+	defer e.HasLivenessConn.Store(false)
+	for e.followedLeader() == live.process.Member {
 		select {
 		case <-broken:
 			return true
@@ -94,14 +94,14 @@ func (e *Elections) awaitBreak(ctx context.Context, w *watch) bool {
 	return false
 }
 
-// investigate finds out why a watch has broken. That alone proves nothing, because a firewall or a
-// proxy may have reset it. Only two things prove a crash: the leader's port refuses connections, or
-// another process of the same member responds there.
+// investigate finds out why a liveness connection has broken. That alone proves nothing, because a
+// firewall or a proxy may have reset it. Only two things prove a crash: the leader's port refuses
+// connections, or another process of the same member responds there.
 //
-// If the same process responds, investigate returns a new watch. Otherwise it returns nil once the
-// leader or the term has changed, or after a heartbeat timeout, and watchLeader starts again. It
-// goes on dialling after a proof, because a late append of the dead leader ends a suspicion.
-func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
+// If the same process responds, investigate returns a new liveness connection. Otherwise it returns
+// nil once the leader or the term has changed, or after a heartbeat timeout, and watchLeader starts
+// again. It goes on dialling after a proof, because a late append of the dead leader ends a suspicion.
+func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenessConn {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
 	leader := old.process
@@ -112,12 +112,12 @@ func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
 			return nil
 		}
 		// Only the old address counts, since the member's name may also resolve to another host.
-		w, err := e.dialWatch(ctx, leader.Member, old.addr)
+		live, err := e.dialLiveness(ctx, leader.Member, old.addr)
 		if err == nil {
-			if w.process == leader || leader.Run == "" {
-				return w
+			if live.process == leader || leader.Run == "" {
+				return live
 			}
-			w.conn.Close()
+			live.conn.Close()
 			s.cause = errors.New("the leader has restarted")
 		} else if errors.Is(err, syscall.ECONNREFUSED) {
 			s.cause = err
@@ -131,36 +131,36 @@ func (e *Elections) investigate(ctx context.Context, old *watch) *watch {
 	return nil
 }
 
-// dialWatch connects to a member at addr, or at any of its known addresses if addr is empty.
-func (e *Elections) dialWatch(ctx context.Context, id, addr string) (*watch, error) {
+// dialLiveness connects to a member at addr, or at any of its known addresses if addr is empty.
+func (e *Elections) dialLiveness(ctx context.Context, id, addr string) (*livenessConn, error) {
 	addrs := []string{addr}
 	if addr == "" {
 		addrs = e.cfg.Port.Node.AddressesOf(id)
 	}
-	conn, err := e.cfg.Port.ConnectAt(ctx, peer.StreamWatch, id, addrs)
+	conn, err := e.cfg.Port.ConnectAt(ctx, peer.StreamLiveness, id, addrs)
 	if err != nil {
 		return nil, err
 	}
 	process := peer.Process{Member: id, Run: conn.Reply.Run}
-	return &watch{process: process, conn: conn, addr: conn.RemoteAddr().String()}, nil
+	return &livenessConn{process: process, conn: conn, addr: conn.RemoteAddr().String()}, nil
 }
 
 // checkReachable returns an error if this node cannot open a new connection to a member.
 func (e *Elections) checkReachable(id string, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	w, err := e.dialWatch(ctx, id, "")
+	live, err := e.dialLiveness(ctx, id, "")
 	if err == nil {
-		w.conn.Close()
+		live.conn.Close()
 	}
 	return err
 }
 
-// notifyOnBreak returns a channel that is closed when either side ends a watch.
-func (e *Elections) notifyOnBreak(w *watch) chan struct{} {
+// notifyOnBreak returns a channel that is closed when either side ends a liveness connection.
+func (e *Elections) notifyOnBreak(live *livenessConn) chan struct{} {
 	broken := make(chan struct{})
 	e.cfg.Tasks.Go(func() {
-		_, _ = io.Copy(io.Discard, w.conn)
+		_, _ = io.Copy(io.Discard, live.conn)
 		close(broken)
 	})
 	return broken

@@ -78,7 +78,7 @@ type Config struct {
 	Replica      *replica.Replica
 	Timeouts     Timeouts
 	Transport    Transport
-	Contact      *transport.Contact
+	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
 	Tasks        *replica.Tasks
 	CheckDisk    func() error         // returns an error while the disk hangs or has failed
@@ -93,9 +93,9 @@ type Config struct {
 // abortTransfer also store suspicions, on the goroutines of their callers.
 type Elections struct {
 	// For metrics.
-	Watching       atomic.Bool   // this node has a watch on its leader
-	Suspicions     atomic.Uint64 // how often this node suspected a crash
-	CrashElections atomic.Uint64 // elections that this node called because of a crash
+	HasLivenessConn atomic.Bool   // this node has a liveness connection to its leader
+	Suspicions      atomic.Uint64 // how often this node suspected a crash
+	CrashElections  atomic.Uint64 // elections that this node called because of a crash
 
 	cfg      Config
 	timeouts Timeouts

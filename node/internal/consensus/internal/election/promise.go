@@ -27,7 +27,7 @@ type promise struct {
 // promiseTo promises the next election to a voter, and reports whether it did. It does not while
 // another voter holds the promise.
 func (e *Elections) promiseTo(voter string) bool {
-	holder := e.promise.give(voter, e.cfg.Contact.LastAppend().At, e.timeouts.Election)
+	holder := e.promise.give(voter, e.cfg.PeerProgress.LastAppend().At, e.timeouts.Election)
 	if holder == voter {
 		return true
 	}
@@ -48,7 +48,7 @@ func (e *Elections) promiseTo(voter string) bool {
 // timeout.
 func (e *Elections) noteCandidate(r Rank) {
 	if r.MayWin && !e.mayStillWin() {
-		e.promise.give(r.ID, e.cfg.Contact.LastAppend().At, e.timeouts.Election)
+		e.promise.give(r.ID, e.cfg.PeerProgress.LastAppend().At, e.timeouts.Election)
 	}
 }
 

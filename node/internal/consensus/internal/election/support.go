@@ -17,7 +17,7 @@ const suspicionWait = 20 * time.Millisecond
 
 // SupportRPC is the request with which a voter prepares an election. Unlike a vote, it changes no
 // term and writes nothing to a disk, so a voter that is wrong about the leader disturbs no other.
-var SupportRPC = peer.RPC[SupportRequest, supportResponse]{Name: "election", ResponseField: "opinion"}
+var SupportRPC = peer.RPC[SupportRequest, supportResponse]{Name: "election", ResponseField: "support"}
 
 // SupportRequest asks a voter whether it has no living leader either.
 type SupportRequest struct {

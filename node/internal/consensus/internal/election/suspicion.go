@@ -108,13 +108,13 @@ func (e *Elections) leaderContact() (leader raft.ServerID, lastHeard time.Time, 
 	leader, isVoter = e.replica.FollowedLeader()
 	// raft records an append only after the write to the disk, but the transport records it before.
 	// raft's LastContact also advances when this node grants a vote or stops leading.
-	lastHeard = clock.Later(e.raft.LastContact(), e.cfg.Contact.LastAppend().At)
+	lastHeard = clock.Later(e.raft.LastContact(), e.cfg.PeerProgress.LastAppend().At)
 	return leader, lastHeard, isVoter
 }
 
 // lastQuorumContact returns when this leader sent the last message to which a majority responded.
 func (e *Elections) lastQuorumContact() time.Time {
-	return e.cfg.Contact.QuorumSent(e.replica.Voters(), e.self, e.raft.CurrentTerm(), clock.Now())
+	return e.cfg.PeerProgress.QuorumSent(e.replica.Voters(), e.self, e.raft.CurrentTerm(), clock.Now())
 }
 
 // followedLeader returns the id of the leader that this node follows. It returns "" if the node

@@ -65,7 +65,7 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 	for {
 		voters := e.replica.Voters()
 		since := clock.Now().Add(-e.timeouts.Heartbeat)
-		responsive := e.cfg.Contact.TransferTargets(voters, e.self, e.raft.CurrentTerm(), since)
+		responsive := e.cfg.PeerProgress.TransferTargets(voters, e.self, e.raft.CurrentTerm(), since)
 		responsive = slices.DeleteFunc(responsive, e.cfg.Transport.IsUnreachable)
 		hasMajority := len(responsive)+1 >= membership.Majority(len(voters))
 		if i := slices.IndexFunc(responsive, isUntried); i >= 0 && hasMajority {
@@ -81,10 +81,10 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 
 // transferTo transfers leadership to one voter. Its error wraps ErrCannotLead.
 func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error {
-	w, err := e.checkTarget(ctx, target)
+	live, err := e.checkTarget(ctx, target)
 	if err == nil {
-		defer w.conn.Close()
-		err = e.runTransfer(ctx, target, e.notifyOnBreak(w))
+		defer live.conn.Close()
+		err = e.runTransfer(ctx, target, e.notifyOnBreak(live))
 	}
 	if err != nil {
 		return fmt.Errorf("%s %w: %w", e.replica.NameOf(target), ErrCannotLead, err)
@@ -93,9 +93,10 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error 
 }
 
 // runTransfer asks raft for the transfer, and waits until the target leads. targetEnded is closed
-// when the watch on the target breaks. After that, or after an error from raft, runTransfer still
-// waits briefly, because the target may already have called its election: both events reset the
-// deadline. A nil result from raft only means that this node no longer leads, so the wait goes on.
+// when the liveness connection to the target breaks. After that, or after an error from raft,
+// runTransfer still waits briefly, because the target may already have called its election: both
+// events reset the deadline. A nil result from raft only means that this node no longer leads, so
+// the wait goes on.
 func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
 	start := time.Now()
 	raftResult := make(chan error, 1)
@@ -165,11 +166,11 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	clock.AwaitFor(ctx, abortTimeouts*e.timeouts.Election, hasLeader, &e.replica.Changed)
 }
 
-// checkTarget returns a watch on a voter, or an error if the voter cannot lead now.
-func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*watch, error) {
+// checkTarget returns a liveness connection to a voter, or an error if the voter cannot lead now.
+func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*livenessConn, error) {
 	term := e.raft.CurrentTerm()
 	lastIndex := e.raft.LastIndex()
-	lastHeard := clock.Later(e.cfg.Contact.LastAck(target, term), e.ElectedAt())
+	lastHeard := clock.Later(e.cfg.PeerProgress.LastAck(target, term), e.ElectedAt())
 	silence := clock.Now().Sub(lastHeard)
 	timeout := e.timeouts.Heartbeat
 	if silence > timeout {
@@ -177,7 +178,7 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*wat
 	}
 	dialling, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	w, err := e.dialWatch(dialling, string(target), "")
+	live, err := e.dialLiveness(dialling, string(target), "")
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, fmt.Errorf("it has not answered for %v", max(timeout, silence).Round(time.Millisecond))
 	}
@@ -185,10 +186,10 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*wat
 		return nil, err
 	}
 	if err := e.awaitReady(ctx, target, term, lastIndex); err != nil {
-		w.conn.Close()
+		live.conn.Close()
 		return nil, err
 	}
-	return w, nil
+	return live, nil
 }
 
 // awaitReady returns an error unless a voter can connect to a majority, and acknowledges the log up
@@ -205,11 +206,11 @@ func (e *Elections) awaitReady(ctx context.Context, target raft.ServerID, term, 
 	var index uint64
 	var sent time.Time
 	isReady := func() bool {
-		index, sent = e.cfg.Contact.Matched(target, term)
+		index, sent = e.cfg.PeerProgress.Matched(target, term)
 		return index >= lastIndex && clock.Now().Sub(sent) < e.timeouts.Heartbeat
 	}
 	switch {
-	case clock.Await(ctx, isReady, &e.cfg.Contact.Acknowledged):
+	case clock.Await(ctx, isReady, &e.cfg.PeerProgress.Acknowledged):
 		return nil
 	case index < lastIndex:
 		return fmt.Errorf("its log lacks %d of %d entries", lastIndex-index, lastIndex)

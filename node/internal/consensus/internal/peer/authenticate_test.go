@@ -80,21 +80,21 @@ func TestProofsAreNotReplayed(t *testing.T) {
 	t.Parallel()
 	p := openPort(t, "a", "1")
 	h := Hello{Cluster: "c", Member: "b", To: "a"}
-	first, err := p.challenge(StreamWatch, h, []byte("hello"))
+	first, err := p.challenge(StreamLiveness, h, []byte("hello"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	proof := credentials{Proof: prove("key", byCaller, string(StreamWatch), "hello", first.Nonce)}
-	if _, err := p.authenticate(first, proof, StreamWatch, h, []byte("hello")); err != nil {
+	proof := credentials{Proof: prove("key", byCaller, string(StreamLiveness), "hello", first.Nonce)}
+	if _, err := p.authenticate(first, proof, StreamLiveness, h, []byte("hello")); err != nil {
 		t.Fatal(err)
 	}
-	second, _ := p.challenge(StreamWatch, h, []byte("hello"))
+	second, _ := p.challenge(StreamLiveness, h, []byte("hello"))
 	errorOf := func(_ string, err error) error { return err }
 	for name, err := range map[string]error{
-		"another challenge":      errorOf(p.authenticate(second, proof, StreamWatch, h, []byte("hello"))),
+		"another challenge":      errorOf(p.authenticate(second, proof, StreamLiveness, h, []byte("hello"))),
 		"another kind of stream": errorOf(p.authenticate(first, proof, StreamRaft, h, []byte("hello"))),
-		"another hello":          errorOf(p.authenticate(first, proof, StreamWatch, h, []byte("hullo"))),
-		"the acceptor's proof":   errorOf(p.authenticate(first, credentials{Proof: first.Proof}, StreamWatch, h, []byte("hello"))),
+		"another hello":          errorOf(p.authenticate(first, proof, StreamLiveness, h, []byte("hullo"))),
+		"the acceptor's proof":   errorOf(p.authenticate(first, credentials{Proof: first.Proof}, StreamLiveness, h, []byte("hello"))),
 	} {
 		if !errors.Is(err, ErrNoKey) {
 			t.Errorf("%s: got error %v, want ErrNoKey", name, err)

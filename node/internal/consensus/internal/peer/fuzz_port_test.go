@@ -39,7 +39,7 @@ func testHandlers() *Handlers {
 			nameRPC.Name:  nameRPC.HandledBy(func(from membership.Self, _ struct{}) (string, error) { return from.Name, nil }),
 			countRPC.Name: countRPC.HandledBy(func(membership.Self, []string) (int, error) { return 0, errors.New("none") }),
 		},
-		Probes:          map[byte]func(string) ProbeResponse{StreamTerm: func(string) ProbeResponse { return ProbeResponse{OK: true, Term: 3} }, StreamIndex: func(string) ProbeResponse { return ProbeResponse{} }},
+		ReadIndex:       map[byte]func(string) ReadIndexResponse{StreamTerm: func(string) ReadIndexResponse { return ReadIndexResponse{OK: true, Term: 3} }, StreamIndex: func(string) ReadIndexResponse { return ReadIndexResponse{} }},
 		OnRaftStreamEnd: func() {},
 	}
 }
@@ -48,7 +48,7 @@ func testHandlers() *Handlers {
 // and the connection ends.
 func FuzzRaftPort(f *testing.F) {
 	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}
-	kinds := []byte{StreamRaft, streamRPC, StreamWatch, StreamTerm, StreamIndex, 'X'}
+	kinds := []byte{StreamRaft, streamRPC, StreamLiveness, StreamTerm, StreamIndex, 'X'}
 	for _, kind := range kinds {
 		f.Add(append([]byte{kind}, frames(f, h, credentials{}, map[string]any{"progress": struct{}{}})...))
 	}
@@ -83,7 +83,7 @@ func FuzzRaftPort(f *testing.F) {
 }
 
 // packed returns a response as it is sent.
-func packed(a ProbeResponse) []byte {
+func packed(a ReadIndexResponse) []byte {
 	b, _ := binary.Append(nil, binary.BigEndian, a) // fails only for types without a fixed size
 	return b
 }
@@ -93,12 +93,12 @@ func FuzzMember(f *testing.F) {
 	type asks = map[string]any
 	f.Add(byte(streamRPC), frames(f, asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
 	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
-	f.Add(byte(StreamWatch), []byte("more"))
+	f.Add(byte(StreamLiveness), []byte("more"))
 	p := openPort(f, "n1", "run")
 	startRaft(p, testHandlers())
 	f.Fuzz(func(t *testing.T, kind byte, in []byte) {
 		switch kind {
-		case streamRPC, StreamTerm, StreamWatch:
+		case streamRPC, StreamTerm, StreamLiveness:
 		default:
 			return
 		}
@@ -117,17 +117,17 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 	t.Helper()
 	requests, responses := bytes.NewReader(in), bytes.NewReader(out)
 	switch kind {
-	case StreamWatch:
+	case StreamLiveness:
 		if responses.Len() > 0 {
-			t.Errorf("response on a watch connection: got %q, want none", out)
+			t.Errorf("response on a liveness connection: got %q, want none", out)
 		}
 	case StreamTerm:
 		var want []byte
-		for number := make([]byte, probeBytes); ; {
+		for number := make([]byte, requestBytes); ; {
 			if _, err := io.ReadFull(requests, number); err != nil {
 				break
 			}
-			b := ProbeResponse{OK: true, Term: 3, Number: binary.BigEndian.Uint64(number)}
+			b := ReadIndexResponse{OK: true, Term: 3, Number: binary.BigEndian.Uint64(number)}
 			want = append(want, packed(b)...)
 		}
 		if !bytes.Equal(out, want) {
@@ -179,23 +179,24 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
-// Whatever a peer sends, a probe accepts each complete response, and sends one request for it.
+// Whatever a peer sends, a ReadIndexClient accepts each complete response, and sends one request for
+// it.
 func FuzzBriefAnswers(f *testing.F) {
-	f.Add(packed(ProbeResponse{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
-	f.Add(append(packed(ProbeResponse{Number: 1}), packed(ProbeResponse{Number: 1 << 63})...))
+	f.Add(packed(ReadIndexResponse{OK: true, Number: 1, Term: 2, Index: 1 << 63}))
+	f.Add(append(packed(ReadIndexResponse{Number: 1}), packed(ReadIndexResponse{Number: 1 << 63})...))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		var got []ProbeResponse
+		var got []ReadIndexResponse
 		conn := fuzzing.NewConn(in)
 		out := &Outbound{Conn: conn, raw: conn, port: new(Port)}
-		p, l := &Probes{timeout: time.Minute}, &prober{conn: out, stopAfterFunc: func() bool { return true }}
+		p, l := &ReadIndexClient{timeout: time.Minute}, &readIndexLink{conn: out, stopAfterFunc: func() bool { return true }}
 		for l.conn != nil {
 			if b, err := p.exchange(t.Context(), "peer", l, 1); err == nil {
 				got = append(got, b)
 			}
 		}
 		requests := conn.Answered(t)
-		if len(got) != len(in)/responseBytes || len(requests) != (1+len(got))*probeBytes {
-			t.Errorf("%q: got %d responses and %d bytes of requests, want %d and %d", in, len(got), len(requests), len(in)/responseBytes, (1+len(got))*probeBytes)
+		if len(got) != len(in)/responseBytes || len(requests) != (1+len(got))*requestBytes {
+			t.Errorf("%q: got %d responses and %d bytes of requests, want %d and %d", in, len(got), len(requests), len(in)/responseBytes, (1+len(got))*requestBytes)
 		}
 		for i, b := range got {
 			again := packed(b)

@@ -150,7 +150,7 @@ func (p *Port) mayOpen(kind byte, sender Sender) error {
 func (p *Port) awaitRaft(kind byte) error {
 	ready := p.RaftStarted
 	switch kind {
-	case StreamWatch:
+	case StreamLiveness:
 		return nil
 	case StreamRaft:
 		ready = p.isRaftOpen

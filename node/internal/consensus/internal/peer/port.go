@@ -1,7 +1,7 @@
 // Package peer has a node's port for the other members. On each connection, both sides first prove
 // that they are members (authenticate.go). The connections carry raft's RPCs, those of other
-// packages (rpc.go), and probes, for which JSON would be too slow. rights.go lists all messages,
-// and the senders that may send each.
+// packages (rpc.go), and ReadIndex requests, for which JSON would be too slow. rights.go lists all
+// messages, and the senders that may send each.
 package peer
 
 import (
@@ -23,17 +23,17 @@ import (
 
 // The kinds of connections. The kind is the first byte that the caller sends.
 const (
-	StreamRaft    = 'R' // raft's RPCs
-	streamRPC     = 'C' // requests and responses of RPCs in JSON frames, until the byte of another kind follows
-	StreamWatch   = 'W' // no data: the end of the connection shows that the process has ended
-	StreamTerm    = 'T' // probes for the node's term
-	StreamIndex   = 'I' // probes for the log index that a read must wait for
-	StreamForward = 'F' // a follower's writes: see package forward
-	StreamInquiry = 'Q' // one Inquiry, without a handshake
+	StreamRaft     = 'R' // raft's RPCs
+	streamRPC      = 'C' // requests and responses of RPCs in JSON frames, until the byte of another kind follows
+	StreamLiveness = 'W' // no data: the end of the connection shows that the process has ended
+	StreamTerm     = 'T' // ReadIndex requests for the node's term
+	StreamIndex    = 'I' // ReadIndex requests for the log index that a read must wait for
+	StreamForward  = 'F' // a follower's writes: see package forward
+	StreamInquiry  = 'Q' // one Inquiry, without a handshake
 )
 
-// probeIdle is how long a connection for probes stays open without one.
-const probeIdle = time.Minute
+// readIndexIdle is how long a connection for ReadIndex requests stays open without one.
+const readIndexIdle = time.Minute
 
 // Hello is the first frame of a connection. It names the calling member and the member that it
 // wants to reach, because an address identifies neither.
@@ -126,9 +126,9 @@ func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 
 
 // Handlers respond to the requests that need raft.
 type Handlers struct {
-	RPCs    map[string]Handler
-	Probes  map[byte]func(member string) ProbeResponse // by kind of stream
-	Forward func(c net.Conn, member string)            // serves a StreamForward until it ends
+	RPCs      map[string]Handler
+	ReadIndex map[byte]func(member string) ReadIndexResponse // by kind of stream
+	Forward   func(c net.Conn, member string)                // serves a StreamForward until it ends
 	// OnRaftStreamEnd is called when a connection ends that a peer has opened for raft.
 	OnRaftStreamEnd func()
 }
@@ -286,10 +286,10 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 			return true
 		case <-p.ctx.Done():
 		}
-	case StreamWatch:
+	case StreamLiveness:
 		_, _ = io.Copy(io.Discard, c) // until either side ends
 	case StreamTerm, StreamIndex:
-		p.serveProbes(c, from.hello.Member, p.Handlers().Probes[kind])
+		p.serveReadIndex(c, from.hello.Member, p.Handlers().ReadIndex[kind])
 	case StreamForward:
 		p.Handlers().Forward(c, from.hello.Member)
 	case streamRPC:

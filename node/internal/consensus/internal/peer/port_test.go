@@ -102,16 +102,16 @@ func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) erro
 	return err
 }
 
-// A watch connection names the acceptor's run, carries no data, and ends with the port.
-func TestWatchStream(t *testing.T) {
+// A liveness connection names the acceptor's run, carries no data, and ends with the port.
+func TestLivenessStream(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "run of a"), openPort(t, "b", "run of b")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := b.connectTo(ctx, StreamWatch, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), "and not member c") {
-		t.Errorf("watching another member: got %v, want an error that the peer is not member c", err)
+	if _, err := b.connectTo(ctx, StreamLiveness, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), "and not member c") {
+		t.Errorf("connecting to another member: got %v, want an error that the peer is not member c", err)
 	}
-	c, err := b.connectTo(ctx, StreamWatch, "a", a.Addr().String())
+	c, err := b.connectTo(ctx, StreamLiveness, "a", a.Addr().String())
 	if err != nil || c.Reply.Run != "run of a" {
 		t.Fatalf("connectTo = %+v, %v, want a connection to the run of a", c, err)
 	}
@@ -184,7 +184,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 	}
 	n1 := open("n1", "n1")
 	for _, claimed := range []string{"n2", "n3"} {
-		c, err := open(claimed, "n2").connectTo(t.Context(), StreamWatch, "n1", n1.Addr().String())
+		c, err := open(claimed, "n2").connectTo(t.Context(), StreamLiveness, "n1", n1.Addr().String())
 		if c != nil {
 			c.Close()
 		}
@@ -192,7 +192,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 			t.Errorf("a member with the certificate of n2 claims to be %s: got %v, want success only as n2", claimed, err)
 		}
 	}
-	if _, err := n1.connectTo(t.Context(), StreamWatch, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
+	if _, err := n1.connectTo(t.Context(), StreamLiveness, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
 		t.Errorf("a connection to n3, which has the certificate of n2: got %v, want an error that names n3.node.dengine", err)
 	}
 	if _, err := n1.Inquire(t.Context(), open("n3", "n2").Addr().String(), Inquiry{}, harness.Patience); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
@@ -215,7 +215,7 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	p := openPort(t, "a", "1")
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if _, err := p.connectTo(ctx, StreamWatch, "b", silent.Addr().String()); err == nil || ctx.Err() == nil {
+	if _, err := p.connectTo(ctx, StreamLiveness, "b", silent.Addr().String()); err == nil || ctx.Err() == nil {
 		t.Errorf("connectTo a silent peer: got error %v and context error %v, want both to be set", err, ctx.Err())
 	}
 }

@@ -65,7 +65,7 @@ func TestRemovalEndsConnections(t *testing.T) {
 		},
 		"at the next message": func(a, _ *Port, c net.Conn) {
 			a.Node.(*fakeNode).remove("b")
-			_, _ = c.Write(make([]byte, probeBytes))
+			_, _ = c.Write(make([]byte, requestBytes))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -73,7 +73,7 @@ func TestRemovalEndsConnections(t *testing.T) {
 			a, b := pair(t)
 			c, err := b.Connect(t.Context(), StreamTerm, "a")
 			if err == nil {
-				_, err = c.Write(make([]byte, probeBytes))
+				_, err = c.Write(make([]byte, requestBytes))
 			}
 			if err == nil {
 				_, err = io.ReadFull(c, make([]byte, responseBytes))
@@ -100,7 +100,7 @@ func TestSpareConnectionGivesNoRights(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, _ = c.Write(make([]byte, probeBytes)) // fails if the connection has ended already
+	_, _ = c.Write(make([]byte, requestBytes)) // fails if the connection has ended already
 	checkEnded(t, c)
 }
 

@@ -23,7 +23,7 @@ import (
 
 const (
 	// wantedSpares is enough for a new leader's heartbeats and appends, and for two RPCs or
-	// probes.
+	// ReadIndex requests.
 	wantedSpares = 4
 	refillPause  = 250 * time.Millisecond
 )

@@ -15,11 +15,11 @@ import (
 // no network for that.
 type follower struct {
 	reader *Reader
-	probes *peer.Probes
+	client *peer.ReadIndexClient
 
 	mu       sync.Mutex
-	number   uint64                  // of the present probe, or of the last one
-	response chan peer.ProbeResponse // to that probe
+	number   uint64                      // of the present request, or of the last one
+	response chan peer.ReadIndexResponse // to that request
 }
 
 // The pause after a failed attempt begins with minRetryPause and doubles up to maxRetryPause.
@@ -61,7 +61,7 @@ func (f *follower) attempt(round *Round) error {
 	if err != nil {
 		return err
 	}
-	// With a later term, this node may have voted for another leader: see HandleIndexProbe.
+	// With a later term, this node may have voted for another leader: see HandleIndexRequest.
 	if !resp.OK || r.Replica.Raft.CurrentTerm() > resp.Term {
 		return errNotConfirmed
 	}
@@ -71,27 +71,27 @@ func (f *follower) attempt(round *Round) error {
 	return nil
 }
 
-// ask repeats a probe until the leader responds, loses its leadership or cannot be reached.
-func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ProbeResponse, err error) {
+// ask repeats a request until the leader responds, loses its leadership or cannot be reached.
+func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ReadIndexResponse, err error) {
 	r := f.reader
-	response := make(chan peer.ProbeResponse, 1)
+	response := make(chan peer.ReadIndexResponse, 1)
 	f.mu.Lock()
 	f.number++
 	number := f.number
 	f.response = response
 	f.mu.Unlock()
-	f.probes.Keep(string(leader))
+	f.client.Keep(string(leader))
 	for {
 		if err := r.LeaderUnreachable(); err != nil {
 			return none, err
 		}
-		f.probes.Send(string(leader), number)
+		f.client.Send(string(leader), number)
 		select {
 		case resp := <-response:
 			return resp, nil
 		case <-r.Ctx.Done():
 			return none, errNotConfirmed
-		case <-time.After(probeInterval):
+		case <-time.After(resendInterval):
 		}
 		if r.Replica.Leader() != leader || round.isOverdue() {
 			return none, errNotConfirmed
@@ -99,8 +99,8 @@ func (f *follower) ask(leader raft.ServerID, round *Round) (none peer.ProbeRespo
 	}
 }
 
-// handleResponse passes the leader's response to ask, unless it belongs to an earlier probe.
-func (f *follower) handleResponse(_ string, resp peer.ProbeResponse) {
+// handleResponse passes the leader's response to ask, unless it belongs to an earlier request.
+func (f *follower) handleResponse(_ string, resp peer.ReadIndexResponse) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if resp.Number == f.number && len(f.response) == 0 {

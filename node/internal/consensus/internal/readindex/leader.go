@@ -10,9 +10,9 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 )
 
-// probeInterval is the time after which a round repeats its unanswered probes, and checks whether it
-// can still succeed.
-const probeInterval = 20 * time.Millisecond
+// resendInterval is the time after which a round repeats its unanswered requests, and checks whether
+// it can still succeed.
+const resendInterval = 20 * time.Millisecond
 
 // leader runs the leader's rounds. A round reads the commit index, and then asks each voter for its
 // current term. If a majority, this node included, is still in this leader's term, no later leader
@@ -22,7 +22,7 @@ const probeInterval = 20 * time.Millisecond
 // are not sufficient.
 type leader struct {
 	reader *Reader
-	probes *peer.Probes
+	client *peer.ReadIndexClient
 
 	mu        sync.Mutex
 	number    uint64        // of the present round, or of the last one
@@ -33,7 +33,7 @@ type leader struct {
 // Run runs one round.
 func (l *leader) Run(round *Round) {
 	r := l.reader
-	claim, ok := r.claimCommit() // before the probes are sent
+	claim, ok := r.claimCommit() // before the requests are sent
 	if !ok {
 		round.Err = errNotConfirmed
 		return
@@ -42,10 +42,10 @@ func (l *leader) Run(round *Round) {
 	round.Term = claim.term
 	round.Index = claim.index
 	number, confirmed := l.begin(claim)
-	l.probes.Keep(claim.voters...)
+	l.client.Keep(claim.voters...)
 	for {
 		for _, voter := range claim.voters {
-			l.probes.Send(voter, number)
+			l.client.Send(voter, number)
 		}
 		select {
 		case <-confirmed:
@@ -53,7 +53,7 @@ func (l *leader) Run(round *Round) {
 		case <-r.Ctx.Done():
 			round.Err = replica.ErrClosed
 			return
-		case <-time.After(probeInterval):
+		case <-time.After(resendInterval):
 		}
 		if term, ok := r.Replica.Leading(); !ok || term != claim.term || round.isOverdue() {
 			round.Err = errNotConfirmed
@@ -62,7 +62,7 @@ func (l *leader) Run(round *Round) {
 	}
 }
 
-// begin begins to count the confirmations of a claim. It returns the number for the probes.
+// begin begins to count the confirmations of a claim. It returns the number for the requests.
 func (l *leader) begin(claim commitClaim) (number uint64, confirmed chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -76,9 +76,9 @@ func (l *leader) begin(claim commitClaim) (number uint64, confirmed chan struct{
 	return l.number, l.confirmed
 }
 
-// handleResponse counts a voter's confirmation, once. It ignores responses to the probes of earlier
+// handleResponse counts a voter's confirmation, once. It ignores responses to the requests of earlier
 // rounds, which were sent before the reads arrived.
-func (l *leader) handleResponse(voter string, resp peer.ProbeResponse) {
+func (l *leader) handleResponse(voter string, resp peer.ReadIndexResponse) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	i := slices.Index(l.pending.voters, voter)
@@ -128,21 +128,21 @@ func (r *Reader) confirmLeadership() *Round {
 	return round
 }
 
-// HandleTermProbe returns this node's response to a probe for its term. raft shows a new term only
+// HandleTermRequest returns this node's response to a request for its term. raft shows a new term only
 // once it is on the disk, and votes after that. So a node that has voted for another leader never
 // reports the earlier term again.
-func (r *Reader) HandleTermProbe(string) peer.ProbeResponse {
-	return peer.ProbeResponse{OK: true, Term: r.Replica.Raft.CurrentTerm()}
+func (r *Reader) HandleTermRequest(string) peer.ReadIndexResponse {
+	return peer.ReadIndexResponse{OK: true, Term: r.Replica.Raft.CurrentTerm()}
 }
 
-// HandleIndexProbe returns the leader's response to a follower's probe for the read index. If the
+// HandleIndexRequest returns the leader's response to a follower's request for the read index. If the
 // follower is a majority together with the leader, its check of its own term in follower.attempt
 // completes the proof that leader.Run needs. So the leader responds at once. Otherwise it responds
 // after a round.
-func (r *Reader) HandleIndexProbe(member string) peer.ProbeResponse {
+func (r *Reader) HandleIndexRequest(member string) peer.ReadIndexResponse {
 	if c, ok := r.claimCommit(); ok && c.needed <= 1 && slices.Contains(c.voters, member) {
-		return peer.ProbeResponse{OK: true, Term: c.term, Index: c.index}
+		return peer.ReadIndexResponse{OK: true, Term: c.term, Index: c.index}
 	}
 	round := r.confirmLeadership()
-	return peer.ProbeResponse{OK: round.Err == nil, Term: round.Term, Index: round.Index}
+	return peer.ReadIndexResponse{OK: round.Err == nil, Term: round.Term, Index: round.Index}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // maxUnansweredChecks is how many checks in a row the leader must leave unanswered before it counts
-// as unreachable. They take as long as Config.ProbeTimeout. Each costs an idle leader more than its
+// as unreachable. They take as long as Config.RequestTimeout. Each costs an idle leader more than its
 // few bytes suggest, since it wakes the process.
 const maxUnansweredChecks = 3
 
@@ -19,19 +19,19 @@ const maxUnansweredChecks = 3
 // linearizable reads. Appends do not show that: they come over connections that the leader opens.
 type reachability struct {
 	reader       *Reader
-	probes       *peer.Probes
+	client       *peer.ReadIndexClient
 	hasResponded atomic.Bool                   // since the last check
 	failed       atomic.Pointer[raft.ServerID] // the leader that cannot be reached, or nil
 }
 
-func (c *reachability) handleResponse(string, peer.ProbeResponse) { c.hasResponded.Store(true) }
+func (c *reachability) handleResponse(string, peer.ReadIndexResponse) { c.hasResponded.Store(true) }
 
 // run checks the leader until the node ends. An unanswered check counts only if an append has
 // arrived since the previous check. So a leader that hangs, or that a busy machine does not
 // schedule, is left to the elections.
 func (c *reachability) run() {
 	r := c.reader
-	tick := time.NewTicker(r.ProbeTimeout / maxUnansweredChecks)
+	tick := time.NewTicker(r.RequestTimeout / maxUnansweredChecks)
 	defer tick.Stop()
 	var leader raft.ServerID
 	var previousAppend time.Time
@@ -43,7 +43,7 @@ func (c *reachability) run() {
 			return
 		}
 		current, isFollowing := r.Replica.OtherLeader()
-		lastAppend := r.Contact.LastAppend().At
+		lastAppend := r.PeerProgress.LastAppend().At
 		hasResponded := c.hasResponded.Swap(false)
 		if hasResponded || !isFollowing || current != leader {
 			leader = current
@@ -57,8 +57,8 @@ func (c *reachability) run() {
 			c.failed.Store(new(leader))
 		}
 		if isFollowing {
-			c.probes.Keep(string(leader))
-			c.probes.Send(string(leader), number)
+			c.client.Keep(string(leader))
+			c.client.Send(string(leader), number)
 		}
 	}
 }
@@ -76,9 +76,9 @@ func (r *Reader) LeaderUnreachable() error {
 	if failed := r.reachability.failed.Load(); failed == nil || *failed != leader {
 		return nil
 	}
-	cause := r.reachability.probes.DialError(string(leader))
+	cause := r.reachability.client.DialError(string(leader))
 	if cause == nil {
-		cause = fmt.Errorf("no answer for %v", r.ProbeTimeout)
+		cause = fmt.Errorf("no answer for %v", r.RequestTimeout)
 	}
 	failure := peer.DescribeFailure(r.Port.Node.AddressesOf(string(leader)), cause)
 	return unreachable(fmt.Sprintf("node %s cannot connect to leader %s at %s",

@@ -38,27 +38,27 @@ type Reader struct {
 
 // Config has the dependencies and settings of a Reader.
 type Config struct {
-	Replica       *replica.Replica
-	Transport     *transport.Transport
-	Contact       *transport.Contact
-	Port          *peer.Port
-	Tasks         *replica.Tasks
-	Ctx           context.Context // ends with the node
-	Timeout       time.Duration   // how long a read may wait for a state that is new enough
-	ProbeTimeout  time.Duration   // after this time without a response, the leader counts as unreachable
-	CommitTimeout time.Duration   // see learnCommits
-	OnCaughtUp    func()          // called when this node has first caught up
+	Replica        *replica.Replica
+	Transport      *transport.Transport
+	PeerProgress   *transport.PeerProgress
+	Port           *peer.Port
+	Tasks          *replica.Tasks
+	Ctx            context.Context // ends with the node
+	Timeout        time.Duration   // how long a read may wait for a state that is new enough
+	RequestTimeout time.Duration   // after this time without a response, the leader counts as unreachable
+	CommitTimeout  time.Duration   // see learnCommits
+	OnCaughtUp     func()          // called when this node has first caught up
 }
 
 // New returns a Reader; Start starts its goroutines.
 func New(cfg Config) *Reader {
 	r := &Reader{Config: cfg}
 	r.Leader.reader = r
-	r.Leader.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, r.Leader.handleResponse)
+	r.Leader.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamTerm, r.Leader.handleResponse)
 	r.follower.reader = r
-	r.follower.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamIndex, r.follower.handleResponse)
+	r.follower.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamIndex, r.follower.handleResponse)
 	r.reachability.reader = r
-	r.reachability.probes = peer.NewProbes(r.Port, r.Tasks, r.ProbeTimeout, peer.StreamTerm, r.reachability.handleResponse)
+	r.reachability.client = peer.NewReadIndexClient(r.Port, r.Tasks, r.RequestTimeout, peer.StreamTerm, r.reachability.handleResponse)
 	r.QuorumRounds = &rounds{reader: r, run: r.Leader.Run}
 	r.ReadIndexRounds = &rounds{reader: r, run: r.follower.run}
 	return r
@@ -73,9 +73,9 @@ func (r *Reader) Start() {
 
 // Close closes the connections to peers. The goroutines end with Ctx.
 func (r *Reader) Close() {
-	r.Leader.probes.Close()
-	r.follower.probes.Close()
-	r.reachability.probes.Close()
+	r.Leader.client.Close()
+	r.follower.client.Close()
+	r.reachability.client.Close()
 }
 
 // AwaitIndex waits until this node has applied an index. It returns ErrBehind after Config.Timeout.

@@ -14,7 +14,7 @@ import (
 type Round struct {
 	reader  *Reader
 	created time.Time     // when the first read joined
-	began   time.Time     // after the last read joined, and before the first probe was sent
+	began   time.Time     // after the last read joined, and before the first request was sent
 	done    chan struct{} // closed when Index, Term and Err are set
 	Index   uint64
 	Term    uint64 // of the leader that named the index

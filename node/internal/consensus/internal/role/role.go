@@ -42,7 +42,7 @@ type Config struct {
 	RunID            string // random name of this run of the process, for epochs
 	Dir              *datadir.Dir
 	ListedNodes      []membership.Attributes // the nodes that the settings name
-	Contact          *transport.Contact
+	PeerProgress     *transport.PeerProgress
 	HeartbeatTimeout time.Duration
 	TLS              bool        // the node accepts encrypted connections
 	NeedsToken       func() bool // see access.Tokens.AreRequired
@@ -185,7 +185,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 	voters := r.Voters()
 	out.Members = visibleMembers(members)
 	out.Applied = r.FSM.Index.Load()
-	lastAppend := f.Contact.LastAppend()
+	lastAppend := f.PeerProgress.LastAppend()
 	out.Commit = max(r.Raft.CommitIndex(), lastAppend.Commit)
 	if id := r.Leader(); id != "" {
 		leader, _ := members.Find(string(id))
@@ -248,7 +248,7 @@ func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, 
 	if !p.HasCaughtUp() { // lasts only a moment after the first entry of the term was applied
 		return "it has not caught up since it started"
 	}
-	if sent := f.Contact.QuorumSent(voters, p.Replica.Self, term, now); now.Sub(sent) >= f.HeartbeatTimeout {
+	if sent := f.PeerProgress.QuorumSent(voters, p.Replica.Self, term, now); now.Sub(sent) >= f.HeartbeatTimeout {
 		return fmt.Sprintf("no majority has responded to it for %v", f.HeartbeatTimeout)
 	}
 	return ""

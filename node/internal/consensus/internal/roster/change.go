@@ -270,6 +270,6 @@ func (r *Roster) IsCaughtUp(id raft.ServerID, term, maxLag uint64) bool {
 	if id == r.Replica.Self {
 		return true
 	}
-	index, sent := r.Contact.Matched(id, term)
+	index, sent := r.PeerProgress.Matched(id, term)
 	return index+maxLag >= r.Replica.Raft.LastIndex() && time.Since(sent) < r.Timeouts.Heartbeat
 }

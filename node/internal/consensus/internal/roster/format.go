@@ -39,10 +39,10 @@ func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool
 		id := raft.ServerID(m.ID)
 		switch {
 		case id == r.Replica.Self && kv.ReadableFormat >= format:
-		case id != r.Replica.Self && time.Since(r.Contact.LastAck(id, term)) > r.Timeouts.Heartbeat:
+		case id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat:
 			allRespond = false
 			behind = append(behind, m.Name+" does not answer")
-		case id == r.Replica.Self || r.Contact.ReadableFormat(id) < format:
+		case id == r.Replica.Self || r.PeerProgress.ReadableFormat(id) < format:
 			behind = append(behind, m.Name+" runs an older version")
 		}
 	}

@@ -197,7 +197,7 @@ func (r *Roster) hasMoved(ctx context.Context, term uint64, m, to membership.Ser
 // silentFor returns the time since a member last responded to this leader, or since this node
 // became the leader.
 func (r *Roster) silentFor(m membership.Server, term uint64) time.Duration {
-	lastAck := r.Contact.LastAck(raft.ServerID(m.ID), term)
+	lastAck := r.PeerProgress.LastAck(raft.ServerID(m.ID), term)
 	return time.Since(clock.Later(lastAck, r.Elections.ElectedAt()))
 }
 

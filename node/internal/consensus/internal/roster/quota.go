@@ -18,7 +18,7 @@ func (r *Roster) adjustQuota(ctx context.Context) {
 	for _, id := range r.Replica.Voters() {
 		if id != r.Replica.Self {
 			// A voter that this node has never reached may be the one with the least memory.
-			memory = min(memory, cmp.Or(r.Contact.Memory(id), current.Memory, memory))
+			memory = min(memory, cmp.Or(r.PeerProgress.Memory(id), current.Memory, memory))
 		}
 	}
 	next := kv.Quota{MaxDataBytes: cmp.Or(r.MaxDataBytes, memory/kv.DataDivisor), Memory: memory}

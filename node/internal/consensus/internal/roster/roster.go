@@ -52,7 +52,7 @@ type Config struct {
 	Timeouts     election.Timeouts
 	Joiner       *Joiner
 	Port         *peer.Port
-	Contact      *transport.Contact
+	PeerProgress *transport.PeerProgress
 	Elections    *election.Elections
 	Proposer     *batch.Proposer
 	StaysLearner bool   // this node stays a learner
@@ -90,7 +90,7 @@ func (r *Roster) Run(ctx context.Context) {
 		}
 		// A leader stops sending appends to a member when it removes it. raft notices that only
 		// after its own timeouts.
-		lastAppend := r.Contact.LastAppend().At
+		lastAppend := r.PeerProgress.LastAppend().At
 		maxSilence := max(time.Second, r.Timeouts.Heartbeat)
 		switch {
 		case r.Replica.Raft.State() == raft.Leader || time.Since(lastAppend) < maxSilence:
@@ -217,7 +217,7 @@ func (r *Roster) isSteady(term uint64) bool {
 		last := r.LastStatus(m.ID)
 		id := raft.ServerID(m.ID)
 		mayBePromoted := !m.Voter && (!last.StaysLearner || last.Term != term)
-		isSilent := id != r.Replica.Self && time.Since(r.Contact.LastAck(id, term)) > r.Timeouts.Heartbeat
+		isSilent := id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat
 		if mayBePromoted || isSilent {
 			return false
 		}
@@ -246,7 +246,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 		return change, err
 	}
 	if change.Action == membership.Remove {
-		r.Contact.Forget(raft.ServerID(change.Server.ID))
+		r.PeerProgress.Forget(raft.ServerID(change.Server.ID))
 	}
 	if termNow, leads := r.Replica.Leading(); !leads || termNow != term {
 		return change, replica.Unknown(errors.New("this node lost its leadership in the meantime"))

@@ -33,14 +33,14 @@ func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 	log := slowLog{make(chan struct{})}
 	release := sync.OnceFunc(func() { close(log.written) })
 	defer release()
-	trans := New(f.from, Config{Raft: noRaft, Self: "b", MemberName: idOnly, Contact: NewContact(), Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	trans := New(f.from, Config{Raft: noRaft, Self: "b", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: log, Gate: storage.NewDiskWatch(time.Minute, nil), MaxBytes: 1 << 20, Logger: zap.NewNop()})
 	answered := make(chan error, 1)
 	go func() {
 		req := &raft.AppendEntriesRequest{RPCHeader: f.header(), Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: []*raft.Log{entry(2, 2, "a")}}
 		answered <- trans.AppendEntries("a", f.addr, req, new(raft.AppendEntriesResponse))
 	}()
 	harness.Eventually(t, "the follower to have the entry, and the answer to arrive", func() error {
-		if last, acked := f.raft.LastIndex(), matched(trans.cfg.Contact, "a", 2); last != 2 || acked != 2 {
+		if last, acked := f.raft.LastIndex(), matched(trans.cfg.PeerProgress, "a", 2); last != 2 || acked != 2 {
 			return fmt.Errorf("the follower has %d entries, and has acknowledged %d", last, acked)
 		}
 		return nil
@@ -59,7 +59,7 @@ func TestAnswerWaitsForTheOwnDisk(t *testing.T) {
 	}
 }
 
-func matched(c *Contact, peer raft.ServerID, term uint64) uint64 {
+func matched(c *PeerProgress, peer raft.ServerID, term uint64) uint64 {
 	index, _ := c.Matched(peer, term)
 	return index
 }

@@ -37,7 +37,7 @@ func startFollower(t *testing.T, logs ...*raft.Log) *follower {
 	var running atomic.Pointer[raft.Raft]
 	store := openStore(t, running.Load)
 	inner, sender := tcp(t), tcp(t)
-	trans := New(inner, Config{Raft: running.Load, Self: "a", MemberName: idOnly, Contact: NewContact(), Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop()})
+	trans := New(inner, Config{Raft: running.Load, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop()})
 	cfg := raft.DefaultConfig()
 	cfg.LocalID, cfg.Logger = "a", hclog.NewNullLogger()
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout = time.Minute, time.Minute // it must not call an election
@@ -146,7 +146,7 @@ func TestAppendCommitsOnlyWhatItVerifies(t *testing.T) {
 	f.send(2, 1, 10, entry(3, 2, "the leader's"))
 	f.executes(3)
 	f.has(map[string]bool{"agreed": true, "only here": false, "the leader's": true})
-	if seen := f.trans.cfg.Contact.LastAppend(); seen.Commit != 10 {
+	if seen := f.trans.cfg.PeerProgress.LastAppend(); seen.Commit != 10 {
 		t.Errorf("the commit index for reports is %d, want 10", seen.Commit)
 	}
 }

@@ -22,7 +22,7 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 		from = t.cfg.MemberName(raft.ServerID(m.GetRPCHeader().ID))
 	}
 	t.cfg.Logger.Warn("message rejected", zap.String("from", from), zap.Uint64("term", p.term), zap.Error(err))
-	t.cfg.Contact.noteRejected(err)
+	t.cfg.PeerProgress.noteRejected(err)
 	respondAfterBody(rpc, nil, err)
 	return false
 }

@@ -66,7 +66,7 @@ func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 	if !t.deliver(rpc) {
 		return
 	}
-	t.cfg.Contact.noteReceived(req.Term, commit, clock.Now())
+	t.cfg.PeerProgress.noteReceived(req.Term, commit, clock.Now())
 	t.lastAppended = appended{req.Term, lastIndexOf(req)}
 	if len(req.Entries) > 0 {
 		select {

@@ -65,7 +65,7 @@ func (p *pipeline) record(f raft.AppendFuture) error {
 	if err := p.t.checkResponse(p.id, f.Request().Term, f.Response().Term, nil); err != nil {
 		return err
 	}
-	p.t.cfg.Contact.noteResponse(p.id, f.Request(), f.Response(), f.Start())
+	p.t.cfg.PeerProgress.noteResponse(p.id, f.Request(), f.Response(), f.Start())
 	return p.t.awaitDurable(p.id, f.Request(), f.Response(), f.Start(), p.ctx.Done())
 }
 

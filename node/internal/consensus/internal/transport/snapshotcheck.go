@@ -33,7 +33,7 @@ func (t *Transport) install(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 		state := snapshotReader{rpc.Reader, incoming, timer, t.readTimeout}
 		err := checkState(io.TeeReader(state, toRaft), req)
 		timer.Stop()
-		t.cfg.Contact.noteRejected(err)
+		t.cfg.PeerProgress.noteRejected(err)
 		toRaft.CloseWithError(err)
 		_, _ = io.Copy(io.Discard, rpc.Reader)
 		select {

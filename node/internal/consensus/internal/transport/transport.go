@@ -1,5 +1,5 @@
 // Package transport stands between raft and the network. It rejects messages that no correct peer
-// sends, works around faults of raft v1.7.3, and records what each peer has acknowledged (Contact).
+// sends, works around faults of raft v1.7.3, and records what each peer has acknowledged (PeerProgress).
 // Elections and the length of the log depend on that record. Package peer makes the
 // connections.
 package transport
@@ -57,12 +57,12 @@ type Transport struct {
 
 // Config has the dependencies and settings of a Transport.
 type Config struct {
-	Self       raft.ServerID
-	MemberName func(raft.ServerID) string // for logs
-	Raft       func() *raft.Raft          // returns nil until raft runs, which is before peers can connect
-	Contact    *Contact
-	Log        Log
-	Gate       Gate
+	Self         raft.ServerID
+	MemberName   func(raft.ServerID) string // for logs
+	Raft         func() *raft.Raft          // returns nil until raft runs, which is before peers can connect
+	PeerProgress *PeerProgress
+	Log          Log
+	Gate         Gate
 	// MaxBytes limits the entries in one AppendEntries request. A larger entry is sent alone.
 	MaxBytes        int
 	TransferTimeout time.Duration // for a peer to accept leadership
@@ -149,7 +149,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 			t.noteReplication(id, args.Term, err)
 		}
 		if err == nil {
-			t.cfg.Contact.noteResponse(id, args, resp, sent)
+			t.cfg.PeerProgress.noteResponse(id, args, resp, sent)
 			if t.IsUnreachable(id) {
 				t.Changed.Notify()
 			}
@@ -185,7 +185,7 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 	if !failed || last.term != term {
 		return
 	}
-	isAway := func() bool { return t.IsUnreachable(id) && !t.cfg.Contact.LastAck(id, term).After(last.at) }
+	isAway := func() bool { return t.IsUnreachable(id) && !t.cfg.PeerProgress.LastAck(id, term).After(last.at) }
 	clock.Await(t.ctx, func() bool { return !isAway() || !t.isLeaderOf(id, term) }, &t.Changed)
 }
 
@@ -229,7 +229,7 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, a
 		if resp.Success {
 			a.index = args.LastLogIndex
 		}
-		t.cfg.Contact.note(id, a)
+		t.cfg.PeerProgress.note(id, a)
 	}
 	return err
 }

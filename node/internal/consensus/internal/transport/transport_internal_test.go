@@ -22,7 +22,7 @@ func TestStuckDiskSilencesTransport(t *testing.T) {
 	defer harness.Hold(func(write func() error) { _ = disk.Do("hang", write) })()
 	for disk.StuckFor() == 0 { // until the clock has advanced
 	}
-	tr := &Transport{cfg: Config{Raft: noRaft, Contact: NewContact(), Gate: disk, MaxBytes: 1}}
+	tr := &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Gate: disk, MaxBytes: 1}}
 	for what, send := range map[string]func() error{
 		"append":    func() error { return tr.AppendEntries("b", "", new(raft.AppendEntriesRequest), nil) },
 		"heartbeat": func() error { return tr.AppendEntries("b", "", &raft.AppendEntriesRequest{Term: 1}, nil) },
@@ -80,7 +80,7 @@ func TestPipelineEndsWithFirstFailure(t *testing.T) {
 	inner := &brokenPipe{answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
 	p := &pipeline{
 		inner: inner, id: "b", done: make(chan raft.AppendFuture),
-		t: &Transport{cfg: Config{Raft: noRaft, Contact: NewContact(), Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1}},
+		t: &Transport{cfg: Config{Raft: noRaft, PeerProgress: NewPeerProgress(), Log: slowLog{}, Gate: storage.NewDiskWatch(time.Hour, nil), MaxBytes: 1}},
 	}
 	p.ctx, p.cancel = context.WithCancel(t.Context())
 	p.wg.Go(p.watch)
@@ -141,14 +141,14 @@ func TestTransferTargets(t *testing.T) {
 	const term = 7
 	start := time.Now()
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
-	appended := func(c *Contact, id raft.ServerID, of, index uint64, ms int) {
+	appended := func(c *PeerProgress, id raft.ServerID, of, index uint64, ms int) {
 		c.noteResponse(id, &raft.AppendEntriesRequest{Term: of, PrevLogEntry: index - 1, Entries: []*raft.Log{{}}},
 			&raft.AppendEntriesResponse{Term: of, Success: true}, at(ms))
 	}
-	beats := func(c *Contact, id raft.ServerID, ms int) {
+	beats := func(c *PeerProgress, id raft.ServerID, ms int) {
 		c.noteResponse(id, &raft.AppendEntriesRequest{Term: term}, &raft.AppendEntriesResponse{Term: term, Success: true}, at(ms))
 	}
-	c := NewContact()
+	c := NewPeerProgress()
 	appended(c, "short", term, 10, 500)
 	appended(c, "long", term, 12, 400)
 	appended(c, "as long", term, 12, 450)

@@ -14,9 +14,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Contact records what each peer has acknowledged to this node as leader, and the last append that
-// this node received from a leader. All times are monotonic.
-type Contact struct {
+// PeerProgress records what each peer has acknowledged to this node as leader, and the last append
+// that this node received from a leader. All times are monotonic.
+type PeerProgress struct {
 	Acknowledged clock.Signal // notified at each acknowledgement of a peer
 
 	mu         sync.Mutex
@@ -46,16 +46,16 @@ type LastAppend struct {
 	Unreadable error
 }
 
-// NewContact returns an empty Contact.
-func NewContact() *Contact {
-	return &Contact{acked: make(map[raft.ServerID]ack), handshakes: make(map[raft.ServerID]handshake)}
+// NewPeerProgress returns an empty PeerProgress.
+func NewPeerProgress() *PeerProgress {
+	return &PeerProgress{acked: make(map[raft.ServerID]ack), handshakes: make(map[raft.ServerID]handshake)}
 }
 
 // note records what a peer has acknowledged. Responses may arrive out of order.
-func (c *Contact) note(peer raft.ServerID, a ack) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	old := c.acked[peer]
+func (p *PeerProgress) note(peer raft.ServerID, a ack) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	old := p.acked[peer]
 	if a.term < old.term {
 		return
 	}
@@ -64,18 +64,18 @@ func (c *Contact) note(peer raft.ServerID, a ack) {
 		a.appended = clock.Later(a.appended, old.appended)
 		a.index = max(a.index, old.index)
 	}
-	c.acked[peer] = a
-	c.Acknowledged.Notify()
+	p.acked[peer] = a
+	p.Acknowledged.Notify()
 }
 
 // MinMatchIndex returns the last log index of the peer that is furthest behind, of the peers that
 // have acknowledged a message of this term that was sent at since or later. It returns the largest
 // number if there is no such peer.
-func (c *Contact) MinMatchIndex(term uint64, since time.Time) uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (p *PeerProgress) MinMatchIndex(term uint64, since time.Time) uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	index := uint64(math.MaxUint64)
-	for _, a := range c.acked {
+	for _, a := range p.acked {
 		if a.term == term && !a.sent.Before(since) {
 			index = min(index, a.index)
 		}
@@ -84,7 +84,7 @@ func (c *Contact) MinMatchIndex(term uint64, since time.Time) uint64 {
 }
 
 // noteResponse records the response to an AppendEntries request.
-func (c *Contact) noteResponse(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time) {
+func (p *PeerProgress) noteResponse(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time) {
 	if resp.Term != req.Term {
 		return
 	}
@@ -93,60 +93,60 @@ func (c *Contact) noteResponse(peer raft.ServerID, req *raft.AppendEntriesReques
 		a.appended = sent
 		a.index = lastIndexOf(req)
 	}
-	c.note(peer, a)
+	p.note(peer, a)
 }
 
 // TransferTargets returns the voters, except self, that have acknowledged an append of this term
 // that was sent at since or later. So they run, and their disks respond. The voter with the longest
 // log comes first.
-func (c *Contact) TransferTargets(voters []raft.ServerID, self raft.ServerID, term uint64, since time.Time) []raft.ServerID {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (p *PeerProgress) TransferTargets(voters []raft.ServerID, self raft.ServerID, term uint64, since time.Time) []raft.ServerID {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	var out []raft.ServerID
 	for _, v := range voters {
-		if a := c.acked[v]; v != self && a.term == term && a.index > 0 && !a.appended.Before(since) {
+		if a := p.acked[v]; v != self && a.term == term && a.index > 0 && !a.appended.Before(since) {
 			out = append(out, v)
 		}
 	}
 	slices.SortStableFunc(out, func(a, b raft.ServerID) int {
-		x := c.acked[a]
-		y := c.acked[b]
+		x := p.acked[a]
+		y := p.acked[b]
 		return cmp.Or(cmp.Compare(y.index, x.index), y.appended.Compare(x.appended))
 	})
 	return out
 }
 
 // noteReceived records an append that raft has accepted from the transport.
-func (c *Contact) noteReceived(term, commit uint64, at time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if term >= c.lastAppend.Term { // an append of an older leader may arrive late
-		c.lastAppend = LastAppend{Term: term, At: at, Commit: max(commit, c.lastAppend.Commit)}
+func (p *PeerProgress) noteReceived(term, commit uint64, at time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if term >= p.lastAppend.Term { // an append of an older leader may arrive late
+		p.lastAppend = LastAppend{Term: term, At: at, Commit: max(commit, p.lastAppend.Commit)}
 	}
 }
 
 // noteRejected records why entries or a snapshot were rejected, if a newer version has written them.
-func (c *Contact) noteRejected(why error) {
+func (p *PeerProgress) noteRejected(why error) {
 	if !errors.Is(why, kv.ErrNewerVersion) {
 		return
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.lastAppend.Unreadable = why
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastAppend.Unreadable = why
 }
 
 // LastAppend returns the last append that raft took, from the leader of the highest term so far.
-func (c *Contact) LastAppend() LastAppend {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.lastAppend
+func (p *PeerProgress) LastAppend() LastAppend {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.lastAppend
 }
 
 // ackOf returns what a peer has acknowledged in a term.
-func (c *Contact) ackOf(peer raft.ServerID, term uint64) ack {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if a := c.acked[peer]; a.term == term {
+func (p *PeerProgress) ackOf(peer raft.ServerID, term uint64) ack {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if a := p.acked[peer]; a.term == term {
 		return a
 	}
 	return ack{}
@@ -154,27 +154,27 @@ func (c *Contact) ackOf(peer raft.ServerID, term uint64) ack {
 
 // LastAck returns when the last message was sent to which the peer responded in this term, or the
 // zero time if there was none.
-func (c *Contact) LastAck(peer raft.ServerID, term uint64) time.Time {
-	return c.ackOf(peer, term).sent
+func (p *PeerProgress) LastAck(peer raft.ServerID, term uint64) time.Time {
+	return p.ackOf(peer, term).sent
 }
 
 // Matched returns the last entry up to which a member's log is equal to this leader's, and when the
 // last append was sent that the member accepted.
-func (c *Contact) Matched(peer raft.ServerID, term uint64) (index uint64, sent time.Time) {
-	a := c.ackOf(peer, term)
+func (p *PeerProgress) Matched(peer raft.ServerID, term uint64) (index uint64, sent time.Time) {
+	a := p.ackOf(peer, term)
 	return a.index, a.appended
 }
 
 // QuorumSent returns the latest time for which the following is true: a majority of the voters has
 // responded to a message of this term that was sent at that time or later. If self is a voter, it
 // counts as if it had responded now.
-func (c *Contact) QuorumSent(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
+func (p *PeerProgress) QuorumSent(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
 	times := make([]time.Time, 0, membership.MaxMembers)
 	for _, v := range voters {
 		if v == self {
 			times = append(times, now)
 		} else {
-			times = append(times, c.LastAck(v, term))
+			times = append(times, p.LastAck(v, term))
 		}
 	}
 	if len(times) == 0 {
@@ -192,31 +192,31 @@ type handshake struct {
 
 // NoteHandshake records the format and the memory limit of a peer. The caller
 // calls it for each new connection, before it sends anything over it.
-func (c *Contact) NoteHandshake(peer raft.ServerID, format, memory uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.handshakes[peer] = handshake{format, memory}
+func (p *PeerProgress) NoteHandshake(peer raft.ServerID, format, memory uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.handshakes[peer] = handshake{format, memory}
 }
 
 // Forget deletes the records about a peer.
-func (c *Contact) Forget(peer raft.ServerID) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.acked, peer)
-	delete(c.handshakes, peer)
+func (p *PeerProgress) Forget(peer raft.ServerID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.acked, peer)
+	delete(p.handshakes, peer)
 }
 
 // ReadableFormat returns the newest format of the state that a peer can read, or 0 if that is
 // unknown.
-func (c *Contact) ReadableFormat(peer raft.ServerID) uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.handshakes[peer].format
+func (p *PeerProgress) ReadableFormat(peer raft.ServerID) uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.handshakes[peer].format
 }
 
 // Memory returns a peer's memory limit in bytes, or 0 if this node has never connected to the peer.
-func (c *Contact) Memory(peer raft.ServerID) uint64 {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.handshakes[peer].memory
+func (p *PeerProgress) Memory(peer raft.ServerID) uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.handshakes[peer].memory
 }

@@ -11,7 +11,7 @@ func TestQuorumSent(t *testing.T) {
 	t.Parallel()
 	base := time.Now()
 	at := func(ms int) time.Time { return base.Add(time.Duration(ms) * time.Millisecond) }
-	c := NewContact()
+	c := NewPeerProgress()
 	c.note("b", ack{term: 3, sent: at(10)})
 	c.note("b", ack{term: 3, sent: at(5)}) // out of order
 	c.note("c", ack{term: 3, sent: at(20)})
