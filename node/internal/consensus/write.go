@@ -23,10 +23,10 @@ import (
 // ErrNoLeader. It does not retry after ErrOverloaded, ErrKeyShare or ErrNoRoom. If this node installs a
 // snapshot during the wait, a command without an identity (kv.Command.ID) ends with ErrUnknown.
 func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.Result, error) {
-	var ticket forward.Ticket
+	var token forward.LockToken
 	if lock != nil {
-		ticket = lock.ticket
-		lock.ticket = 0 // the proposal releases it
+		token = lock.token
+		lock.token = 0 // the proposal releases it
 	}
 	if err := g.Check(Writable); err != nil {
 		return kv.Result{}, NotApplied(err)
@@ -35,7 +35,7 @@ func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.
 	// On a follower with a slow disk, the write and its commit each wait behind other appends.
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.WriteTimeout+2*p.store.Disk.Slowness())
 	defer cancel()
-	return p.forwarder.Commit(ctx, cmd, ticket)
+	return p.forwarder.Commit(ctx, cmd, token)
 }
 
 // proposeOne appends a command to the log of this leader, for the forwarder.
@@ -119,7 +119,7 @@ type KeyLock struct {
 	group     *Group
 	contender forward.Contender
 	keys      []string
-	ticket    forward.Ticket // 0 while the lock is not held
+	token     forward.LockToken // 0 while the lock is not held
 }
 
 // NewKeyLock returns a lock that is not held, for all runs of one transaction.
@@ -128,7 +128,7 @@ func (g *Group) NewKeyLock() KeyLock { return KeyLock{group: g} }
 // NoteConflict chooses the keys for the next Acquire, and returns the one that has caused the
 // conflict. res is the result of txn, and took how long its run and its commit have taken.
 func (l *KeyLock) NoteConflict(txn *kv.Txn, res *kv.Result, took time.Duration) (key string) {
-	l.keys = forward.TurnKeys(txn, res.FailedCheck())
+	l.keys = forward.LockKeys(txn, res.FailedCheck())
 	l.contender.NoteConflict(txn, took)
 	return l.keys[0]
 }
@@ -136,13 +136,13 @@ func (l *KeyLock) NoteConflict(txn *kv.Txn, res *kv.Result, took time.Duration) 
 // Acquire waits in the leader's queues until the transaction has the lock. It returns without the lock
 // if the leader changes, if ctx ends, or after timeout.
 func (l *KeyLock) Acquire(ctx context.Context, timeout time.Duration) {
-	l.ticket = l.group.running.Load().forwarder.AwaitTurn(ctx, l.keys, &l.contender, timeout)
+	l.token = l.group.running.Load().forwarder.AcquireLock(ctx, l.keys, &l.contender, timeout)
 }
 
 // Release gives up the lock, if it is held. It does not wait for the leader.
 func (l *KeyLock) Release() {
-	if l.ticket != 0 {
-		l.group.running.Load().forwarder.EndTurn(l.ticket)
-		l.ticket = 0
+	if l.token != 0 {
+		l.group.running.Load().forwarder.ReleaseLock(l.token)
+		l.token = 0
 	}
 }

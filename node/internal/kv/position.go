@@ -37,15 +37,16 @@ func (p Position) IsPartial() bool { return p.base == stamp{} || p.next != "" }
 
 var positionText = base64.RawURLEncoding.Strict()
 
-const sealBytes = 6
+const positionChecksumBytes = 6
 
-// seal returns a checksum that ties an encoded position to its cluster and its prefix. It detects
-// mistakes, and is no secret: a forged position shows only keys that its client may list anyway.
-func seal(encoded []byte, cluster, prefix string) []byte {
+// positionChecksum returns a checksum that ties an encoded position to its cluster and its prefix. It
+// detects mistakes, and is no secret: a forged position shows only keys that its client may list
+// anyway.
+func positionChecksum(encoded []byte, cluster, prefix string) []byte {
 	b := appendBytes(nil, cluster)
 	b = appendBytes(b, prefix)
 	sum := sha256.Sum256(append(b, encoded...))
-	return sum[:sealBytes]
+	return sum[:positionChecksumBytes]
 }
 
 // Text returns the position as clients keep it. The text needs no escaping in a URL or in JSON.
@@ -54,7 +55,7 @@ func (p Position) Text(cluster, prefix string) string {
 	if p.next != "" {
 		b = append(b, p.next[len(prefix):]...)
 	}
-	return positionText.EncodeToString(append(seal(b, cluster, prefix), b...))
+	return positionText.EncodeToString(append(positionChecksum(b, cluster, prefix), b...))
 }
 
 // ParsePosition is the reverse of Position.Text. An empty text is the zero Position. The error is
@@ -64,16 +65,16 @@ func ParsePosition(text, cluster, prefix string) (Position, error) {
 		return Position{}, nil
 	}
 	b, err := positionText.DecodeString(text)
-	if err != nil || len(b) < sealBytes {
+	if err != nil || len(b) < positionChecksumBytes {
 		return Position{}, ErrTooOld
 	}
-	r := reader{b: b[sealBytes:]}
+	r := reader{b: b[positionChecksumBytes:]}
 	p := Position{
 		base:   stamp{r.uvarint(), r.uvarint()},
 		round:  stamp{r.uvarint(), r.uvarint()},
 		newest: r.uvarint(),
 	}
-	if r.isInvalid || !bytes.Equal(b[:sealBytes], seal(b[sealBytes:], cluster, prefix)) {
+	if r.isInvalid || !bytes.Equal(b[:positionChecksumBytes], positionChecksum(b[positionChecksumBytes:], cluster, prefix)) {
 		return Position{}, ErrTooOld
 	}
 	if len(r.b) > 0 {

@@ -45,7 +45,7 @@ type Config struct {
 // others.
 type Forwarder struct {
 	cfg      Config
-	turns    turns
+	locks    lockQueues
 	inFlight atomic.Int64 // calls of Commit
 	emptied  clock.Signal // notified when inFlight becomes 0
 
@@ -58,15 +58,15 @@ type Forwarder struct {
 func New(cfg Config) *Forwarder {
 	return &Forwarder{
 		cfg:         cfg,
-		turns:       turns{queues: make(map[string][]*turn), held: make(map[Ticket]*turn)},
+		locks:       lockQueues{queues: make(map[string][]*keyLock), held: make(map[LockToken]*keyLock)},
 		linkServers: make(map[string]*linkServer),
 	}
 }
 
 // Commit has a write executed once, and returns its result after this node has applied it. It waits
-// for a leader until ctx ends. ticket is the result of AwaitTurn, or 0. An error wraps
+// for a leader until ctx ends. token is the result of AcquireLock, or 0. An error wraps
 // replica.ErrNotApplied or replica.ErrUnknown.
-func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, ticket Ticket) (kv.Result, error) {
+func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
 	f.inFlight.Add(1)
 	defer func() {
 		if f.inFlight.Add(-1) == 0 {
@@ -76,11 +76,11 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, ticket Ticket) (k
 	hasIdentity := c.ID.Sequence != 0 || len(c.ID.Key) > 0
 	isInDoubt := false
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
-		res, err := f.attempt(ctx, c, ticket)
+		res, err := f.attempt(ctx, c, token)
 		switch {
 		case errors.Is(err, fsm.ErrSkipped) && hasIdentity: // the state machine recognises a copy
 			isInDoubt = true
-			ticket = max(ticket, 1) // a refusal because of turns would say nothing about that copy
+			token = max(token, 1) // a refusal because of locks would say nothing about that copy
 		case errors.Is(err, fsm.ErrSkipped):
 			return res, replica.Unknown(err)
 		case !errors.Is(err, fsm.ErrLost):
@@ -102,7 +102,7 @@ func keepDoubt(err error, isInDoubt bool) error {
 }
 
 // attempt sends a write to the present leader, and waits until its outcome is certain.
-func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, ticket Ticket) (kv.Result, error) {
+func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
 	if err := f.cfg.CheckWritable(); err != nil {
 		return kv.Result{}, replica.NotApplied(err)
 	}
@@ -116,12 +116,12 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, ticket Ticket) (
 	defer r.FSM.Forget(c.Attempt)
 	refused := make(chan fsm.Outcome, 1)
 	if leader == r.Self {
-		f.propose(ctx, c, ticket).deliver(refused)
+		f.propose(ctx, c, token).deliver(refused)
 	} else {
 		sending, cancel := context.WithCancel(ctx)
 		defer cancel()
 		term := c.Attempt.Term
-		p := &Proposal{Command: kv.AppendCommand(nil, c), Ticket: ticket}
+		p := &Proposal{Command: kv.AppendCommand(nil, c), Token: token}
 		f.cfg.Tasks.Go(func() { f.send(sending, leader, term, p).deliver(refused) })
 	}
 	var o fsm.Outcome

@@ -12,12 +12,12 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Contender is one transaction across its conflicts. It decides in which turns the transaction asks
+// Contender is one transaction across its conflicts. It decides with which locks the transaction asks
 // for a hold. The zero value is a transaction without conflicts.
 type Contender struct {
 	conflicts int
-	reads     []kv.Range // of the last run, if the next turn asks for a hold
-	skip      int        // how many more turns go without a hold
+	reads     []kv.Range // of the last run, if the next lock asks for a hold
+	skip      int        // how many more locks go without a hold
 	gap       int        // the last value that skip was set to
 }
 
@@ -26,17 +26,17 @@ func (c *Contender) NoteConflict(txn *kv.Txn, took time.Duration) {
 	c.conflicts++
 	c.reads = nil
 	switch {
-	case c.conflicts == 1: // a turn alone usually helps
+	case c.conflicts == 1: // a lock alone usually helps
 	case c.skip > 0:
 		c.skip--
-	case took <= maxTurnDuration: // a longer run would outlast its hold
+	case took <= maxLockDuration: // a longer run would outlast its hold
 		for _, check := range txn.Checks {
 			c.reads = append(c.reads, check.Range)
 		}
 	}
 }
 
-// noteHold records that a turn has had a hold. If that does not help, ever more turns go without one.
+// noteHold records that a lock has had a hold. If that does not help, ever more locks go without one.
 func (c *Contender) noteHold() {
 	c.gap = max(1, 2*c.gap)
 	c.skip = c.gap
@@ -92,12 +92,12 @@ func (set spans) isWrittenBy(c *kv.Command) bool {
 	})
 }
 
-// hold makes writes into some keys wait until a turn has ended.
+// hold makes writes into some keys wait until a lock has ended.
 type hold struct {
-	ticket Ticket
-	keys   spans
-	began  time.Time
-	ended  chan struct{}
+	token LockToken
+	keys  spans
+	began time.Time
+	ended chan struct{}
 }
 
 func (h *hold) hasEnded() bool {
@@ -127,7 +127,7 @@ func (hs *holds) all() []*hold {
 }
 
 // begin begins a hold, or returns nil if there are no keys, or if another hold has one of them.
-func (hs *holds) begin(ticket Ticket, keys spans) *hold {
+func (hs *holds) begin(token LockToken, keys spans) *hold {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -138,7 +138,7 @@ func (hs *holds) begin(ticket Ticket, keys spans) *hold {
 	if len(list) == maxHolds || slices.ContainsFunc(list, overlaps) {
 		return nil
 	}
-	h := &hold{ticket: ticket, keys: keys, began: time.Now(), ended: make(chan struct{})}
+	h := &hold{token: token, keys: keys, began: time.Now(), ended: make(chan struct{})}
 	list = append(slices.Clone(list), h)
 	hs.list.Store(&list)
 	return h
@@ -157,11 +157,11 @@ func (hs *holds) end(h *hold) {
 
 // delaying returns the holds for which a write must wait. A transaction with a hold of its own waits
 // for none, or two of them could wait for each other.
-func (hs *holds) delaying(c *kv.Command, ticket Ticket) (found []*hold) {
+func (hs *holds) delaying(c *kv.Command, token LockToken) (found []*hold) {
 	for _, h := range hs.all() {
 		switch {
 		case h.hasEnded():
-		case h.ticket == ticket:
+		case h.token == token:
 			return nil
 		case h.keys.isWrittenBy(c):
 			found = append(found, h)
@@ -171,9 +171,9 @@ func (hs *holds) delaying(c *kv.Command, ticket Ticket) (found []*hold) {
 }
 
 // await blocks until the present holds on a write's keys have ended, or ctx has. It ignores holds that
-// begin later, so it takes at most maxTurnDuration.
-func (hs *holds) await(ctx context.Context, c *kv.Command, ticket Ticket) {
-	for _, h := range hs.delaying(c, ticket) {
+// begin later, so it takes at most maxLockDuration.
+func (hs *holds) await(ctx context.Context, c *kv.Command, token LockToken) {
+	for _, h := range hs.delaying(c, token) {
 		select {
 		case <-h.ended:
 		case <-ctx.Done():
@@ -182,4 +182,4 @@ func (hs *holds) await(ctx context.Context, c *kv.Command, ticket Ticket) {
 }
 
 // IsHeld reports whether Commit would make a write wait at this leader, for a transaction's hold.
-func (f *Forwarder) IsHeld(c *kv.Command) bool { return len(f.turns.holds.delaying(c, 0)) > 0 }
+func (f *Forwarder) IsHeld(c *kv.Command) bool { return len(f.locks.holds.delaying(c, 0)) > 0 }

@@ -23,14 +23,14 @@ func idleLeader() *Forwarder {
 	return New(Config{Propose: func(context.Context, *kv.Command) (kv.Result, error) { return kv.Result{}, nil }})
 }
 
-func (f *Forwarder) holdPrefix(prefix string) Turn {
-	return f.grantTurn(context.Background(), &TurnRequest{Keys: []string{prefix}, Hold: []kv.Range{{Key: prefix, IsPrefix: true}}})
+func (f *Forwarder) holdPrefix(prefix string) LockResponse {
+	return f.grantLock(context.Background(), &LockRequest{Keys: []string{prefix}, Hold: []kv.Range{{Key: prefix, IsPrefix: true}}})
 }
 
 // delayOf returns how long a write takes.
-func (f *Forwarder) delayOf(c *kv.Command, ticket Ticket) time.Duration {
+func (f *Forwarder) delayOf(c *kv.Command, token LockToken) time.Duration {
 	began := time.Now()
-	f.propose(context.Background(), c, ticket)
+	f.propose(context.Background(), c, token)
 	return time.Since(began)
 }
 
@@ -40,10 +40,10 @@ func TestWhichWritesAreHeld(t *testing.T) {
 		write *kv.Command
 		want  time.Duration
 	}{
-		"put":            {put("p/a"), maxTurnDuration},
-		"add":            {change(kv.ChangeAdd, "p/a"), maxTurnDuration},
-		"shorter prefix": {change(kv.ChangeDeletePrefix, ""), maxTurnDuration},
-		"longer prefix":  {change(kv.ChangeDeletePrefix, "p/a/"), maxTurnDuration},
+		"put":            {put("p/a"), maxLockDuration},
+		"add":            {change(kv.ChangeAdd, "p/a"), maxLockDuration},
+		"shorter prefix": {change(kv.ChangeDeletePrefix, ""), maxLockDuration},
+		"longer prefix":  {change(kv.ChangeDeletePrefix, "p/a/"), maxLockDuration},
 		"other prefix":   {change(kv.ChangeDeletePrefix, "p0"), 0},
 		"other key":      {put("p"), 0},
 		"touch":          {change(kv.ChangeTouch, "p/a"), 0},
@@ -64,11 +64,11 @@ func TestHoldEndsWithItsCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := idleLeader()
 		f.holdPrefix("q/")
-		turn := f.holdPrefix("p/")
+		resp := f.holdPrefix("p/")
 		held := make(chan time.Duration)
 		go func() { held <- f.delayOf(put("p/a"), 0) }()
 		time.Sleep(20 * time.Millisecond)
-		if got := f.delayOf(put("q/a"), turn.Ticket); got != 0 {
+		if got := f.delayOf(put("q/a"), resp.Token); got != 0 {
 			t.Errorf("a transaction with a hold has waited %v for another hold", got)
 		}
 		if got := <-held; got != 20*time.Millisecond {
@@ -93,7 +93,7 @@ func TestWritesRunHalfOfTheTime(t *testing.T) {
 		var total time.Duration
 		for time.Now().Before(end) {
 			waited := f.delayOf(put("p/a"), 0)
-			if waited > maxTurnDuration {
+			if waited > maxLockDuration {
 				t.Errorf("a write has waited %v", waited)
 			}
 			total += waited
@@ -102,7 +102,7 @@ func TestWritesRunHalfOfTheTime(t *testing.T) {
 		if total < time.Second || total > 5*time.Second {
 			t.Errorf("writes have waited for %v of 10s, want 1s to 5s", total)
 		}
-		time.Sleep(time.Second) // the last turns end
+		time.Sleep(time.Second) // the last locks end
 	})
 }
 
@@ -116,23 +116,23 @@ func TestHoldBeginsBehindEarlierWrites(t *testing.T) {
 			return kv.Result{}, nil
 		}})
 		began := time.Now()
-		if turn := f.holdPrefix("p/"); !turn.HasHold || time.Since(began) != commit {
-			t.Errorf("turn = %+v after %v, want a hold after %v", turn, time.Since(began), commit)
+		if resp := f.holdPrefix("p/"); !resp.HasHold || time.Since(began) != commit {
+			t.Errorf("lock = %+v after %v, want a hold after %v", resp, time.Since(began), commit)
 		}
 	})
 }
 
-func TestWhichTurnsAskForAHold(t *testing.T) {
+func TestWhichLocksAskForAHold(t *testing.T) {
 	t.Parallel()
 	txn := &kv.Txn{Checks: []kv.Check{{Range: kv.Range{Key: "a"}}}}
 	for _, c := range []struct {
 		took      time.Duration
 		isGranted bool
-		want      string // for each turn: H if it asks
+		want      string // for each lock: H if it asks
 	}{
 		{20 * time.Millisecond, true, ".H.H..H....H"},
 		{20 * time.Millisecond, false, ".HHHH"},
-		{maxTurnDuration + 1, true, "....."},
+		{maxLockDuration + 1, true, "....."},
 	} {
 		var contender Contender
 		got := []byte(strings.Repeat(".", len(c.want)))
@@ -147,7 +147,7 @@ func TestWhichTurnsAskForAHold(t *testing.T) {
 			}
 		}
 		if string(got) != c.want {
-			t.Errorf("runs of %v, granted %t: turns = %s, want %s", c.took, c.isGranted, got, c.want)
+			t.Errorf("runs of %v, granted %t: locks = %s, want %s", c.took, c.isGranted, got, c.want)
 		}
 	}
 }

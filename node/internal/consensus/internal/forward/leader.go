@@ -19,7 +19,7 @@ import (
 // Proposal is a write that a follower sends to the leader.
 type Proposal struct {
 	Command []byte // see kv.DecodeWrite
-	Ticket  Ticket
+	Token   LockToken
 }
 
 // Reply is what the leader knows about a proposal. The zero value means that the log will tell.
@@ -28,7 +28,7 @@ type Reply struct {
 
 	// In the following cases, the write will never be in the log.
 	IsLost  bool   // the receiver does not lead in that term
-	IsTaken bool   // it is another transaction's turn for the range of a check
+	IsTaken bool   // another transaction has the lock for the range of a check
 	Check   int    // the position of that check
 	Refusal string // the message of any other error
 	Cause   int    // the position of that error in causes, or -1
@@ -64,11 +64,11 @@ func (r Reply) deliver(refused chan<- fsm.Outcome) {
 }
 
 // propose puts a write of this node or of a follower into the log.
-func (f *Forwarder) propose(ctx context.Context, c *kv.Command, ticket Ticket) Reply {
-	f.turns.holds.await(ctx, c, ticket)
-	if ticket != 0 {
-		defer f.turns.release(ticket)
-	} else if i := f.turns.firstTaken(c.Txn); i >= 0 {
+func (f *Forwarder) propose(ctx context.Context, c *kv.Command, token LockToken) Reply {
+	f.locks.holds.await(ctx, c, token)
+	if token != 0 {
+		defer f.locks.release(token)
+	} else if i := f.locks.firstTaken(c.Txn); i >= 0 {
 		return Reply{IsTaken: true, Check: i}
 	}
 	res, err := f.cfg.Propose(ctx, c)
@@ -152,27 +152,27 @@ func (s *linkServer) Propose(p *Proposal, r *Reply) error {
 		*r = Reply{Refusal: replica.NotApplied(err).Error(), Cause: -1}
 		return nil
 	}
-	*r = s.f.propose(s.f.cfg.Ctx, &c, p.Ticket)
+	*r = s.f.propose(s.f.cfg.Ctx, &c, p.Token)
 	return nil
 }
 
-// TurnRequest asks for the turn at some keys.
-type TurnRequest struct {
+// LockRequest asks for the lock on some keys.
+type LockRequest struct {
 	Keys    []string
-	Hold    []kv.Range // writes into these ranges should wait during the turn
+	Hold    []kv.Range // writes into these ranges should wait while the lock lasts
 	Timeout time.Duration
 }
 
-// AwaitTurn returns when the turn has begun, or its time is over.
-func (s *linkServer) AwaitTurn(q *TurnRequest, turn *Turn) error {
+// AcquireLock returns when the lock is granted, or its time is over.
+func (s *linkServer) AcquireLock(q *LockRequest, resp *LockResponse) error {
 	ctx, cancel := context.WithTimeout(s.conn.ctx, q.Timeout)
 	defer cancel()
-	*turn = s.f.grantTurn(ctx, q)
+	*resp = s.f.grantLock(ctx, q)
 	return nil
 }
 
-// EndTurn ends a turn without a proposal.
-func (s *linkServer) EndTurn(ticket Ticket, _ *bool) error {
-	s.f.turns.release(ticket)
+// ReleaseLock releases a lock without a proposal.
+func (s *linkServer) ReleaseLock(token LockToken, _ *bool) error {
+	s.f.locks.release(token)
 	return nil
 }

@@ -57,8 +57,8 @@ func (s *Succession) proofKind() string {
 
 // credentials are the caller's response to a challenge.
 type credentials struct {
-	Proof  string `json:"proof"`
-	Ticket string `json:"ticket,omitempty"` // see ticketFor
+	Proof        string `json:"proof"`
+	ProcessToken string `json:"process_token,omitempty"` // see processTokenFor
 	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The
 	// caller sends it only if the challenge asks for the key.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
@@ -94,13 +94,13 @@ func proves(proof, key, kind string, parts ...string) bool {
 
 func newNonce() string { return rand.Text() }
 
-// ticketFor returns the secret by which a member recognises this process. The key does not show
-// that, because removed members have it too. The member learns the ticket's seal at this node's
-// address, and the ticket is worthless at other members.
-func (p *Port) ticketFor(member string) string { return prove(p.secret, byCaller, member) }
+// processTokenFor returns the secret by which a member recognises this process. The key does not show
+// that, because removed members have it too. The member learns the token's hash at this node's
+// address, and the token is worthless at other members.
+func (p *Port) processTokenFor(member string) string { return prove(p.secret, byCaller, member) }
 
-// seal returns a hash of a ticket, which any program may know.
-func seal(ticket string) string { return prove(ticket, byAcceptor) }
+// hashToken returns a hash of a process token, which any program may know.
+func hashToken(token string) string { return prove(token, byAcceptor) }
 
 // challenge returns the response to a hello, and an error if the connection ends with it. raw is
 // the hello as it was sent.
@@ -147,7 +147,7 @@ func (p *Port) successorOf(cluster string, own datadir.Identity) *Succession {
 func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
 	key := p.Node.Identity().KeyOf(h.Cluster)
 	transcript := []string{string(kind), string(raw), c.Nonce}
-	creds := credentials{Proof: prove(key, byCaller, transcript...), Ticket: p.ticketFor(h.To)}
+	creds := credentials{Proof: prove(key, byCaller, transcript...), ProcessToken: p.processTokenFor(h.To)}
 	switch {
 	case c.Successor != nil && proves(c.Proof, key, c.Successor.proofKind(), transcript...):
 		p.OnSuccessor(*c.Successor, h.To, addr)

@@ -196,7 +196,7 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	if err := p.Starts.noteStart(to, p.Node.NameOf(to), reply.startHistory, true); err != nil {
 		return reply, err
 	}
-	p.noteLocation(to, Location{addr, reply.Run, reply.Seal})
+	p.noteLocation(to, Location{addr, reply.Run, reply.TokenHash})
 	p.learnStarts(to, reply.Others)
 	reply.Others = nil // learnStarts owns the map
 	return reply, nil

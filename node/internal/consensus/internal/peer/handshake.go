@@ -100,7 +100,7 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 		Memory:       p.Memory,
 		startHistory: p.self.startHistory,
 		Older:        errors.Is(refusal, ErrOlderCopy),
-		Seal:         seal(p.ticketFor(hello.Member)),
+		TokenHash:    hashToken(p.processTokenFor(hello.Member)),
 	}
 	if refusal != nil {
 		reply.Error = refusal.Error()
@@ -128,7 +128,7 @@ func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) 
 	if h.Member == p.self.Member {
 		return Stranger, fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)
 	}
-	isProven, err := p.verifyCaller(h, seal(creds.Ticket))
+	isProven, err := p.verifyCaller(h, hashToken(creds.ProcessToken))
 	if err != nil {
 		return Stranger, err
 	}
@@ -167,10 +167,10 @@ func (p *Port) awaitRaft(kind byte) error {
 
 // verifyCaller checks that the caller's process is the one that responds at the member's address.
 // Otherwise, a copy of a data directory that runs elsewhere, or a removed member, could act as the
-// member. sealed is the seal of the caller's ticket. If this node knows no address of the member,
-// isProven is false.
-func (p *Port) verifyCaller(h Hello, sealed string) (isProven bool, err error) {
-	if last := p.LastLocation(h.Member); last.Run == h.Run && last.Seal == sealed {
+// member. tokenHash is the hash of the caller's process token. If this node knows no address of the
+// member, isProven is false.
+func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error) {
+	if last := p.LastLocation(h.Member); last.Run == h.Run && last.TokenHash == tokenHash {
 		return true, nil
 	}
 	addrs := p.Node.AddressesOf(h.Member)
@@ -186,7 +186,7 @@ func (p *Port) verifyCaller(h Hello, sealed string) (isProven bool, err error) {
 			err = fmt.Errorf("%s has the address %s, but another node answers there: %w", h.From, addr, ErrNoKey)
 		case intro.Member != h.Member:
 			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, intro.Member, h.Member)
-		case intro.Run != h.Run || intro.Seal != sealed:
+		case intro.Run != h.Run || intro.TokenHash != tokenHash:
 			err = fmt.Errorf("%s runs at %s, so the caller is another process with a copy of its data directory", h.From, addr)
 		}
 		return addr, err
@@ -195,6 +195,6 @@ func (p *Port) verifyCaller(h Hello, sealed string) (isProven bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	p.noteLocation(h.Member, Location{addr, h.Run, sealed})
+	p.noteLocation(h.Member, Location{addr, h.Run, tokenHash})
 	return true, nil
 }

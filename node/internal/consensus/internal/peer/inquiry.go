@@ -14,7 +14,7 @@ import (
 // Inquiry asks a node which member it is. Nodes accept it from any program, because a new node has
 // no key yet.
 type Inquiry struct {
-	Member string `json:"member,omitempty"` // the caller's member id, for Introduction.Seal
+	Member string `json:"member,omitempty"` // the caller's member id, for Introduction.TokenHash
 	// Join is the caller's address for raft's configuration. It is set if the caller wants to
 	// become a member, or to announce new addresses.
 	Join  string `json:"join,omitempty"`
@@ -23,19 +23,19 @@ type Inquiry struct {
 
 // Introduction is the response to an Inquiry.
 type Introduction struct {
-	Cluster string            `json:"cluster,omitempty"` // empty while the log is empty
-	Member  string            `json:"member"`
-	Name    string            `json:"name"`
-	Address string            `json:"address"` // the node's address for raft's configuration
-	Run     string            `json:"run"`
-	Names   []string          `json:"names"`             // the members that the node's settings list
-	Refused string            `json:"refused,omitempty"` // why the node does not admit the caller, for operators
-	Leads   bool              `json:"leads,omitempty"`
-	Format  uint64            `json:"format"`            // the newest format of the state that the node reads
-	Proof   string            `json:"proof,omitempty"`   // see Knows
-	Seal    string            `json:"seal,omitempty"`    // of the node's ticket for the caller
-	Members map[string]string `json:"members,omitempty"` // the names of the members in the node's log, by id
-	Applied uint64            `json:"applied,omitempty"` // the last log index that the node has applied
+	Cluster   string            `json:"cluster,omitempty"` // empty while the log is empty
+	Member    string            `json:"member"`
+	Name      string            `json:"name"`
+	Address   string            `json:"address"` // the node's address for raft's configuration
+	Run       string            `json:"run"`
+	Names     []string          `json:"names"`             // the members that the node's settings list
+	Refused   string            `json:"refused,omitempty"` // why the node does not admit the caller, for operators
+	Leads     bool              `json:"leads,omitempty"`
+	Format    uint64            `json:"format"`               // the newest format of the state that the node reads
+	Proof     string            `json:"proof,omitempty"`      // see Knows
+	TokenHash string            `json:"token_hash,omitempty"` // of the node's process token for the caller
+	Members   map[string]string `json:"members,omitempty"`    // the names of the members in the node's log, by id
+	Applied   uint64            `json:"applied,omitempty"`    // the last log index that the node has applied
 
 	nonce string // of the inquiry
 }
@@ -96,7 +96,7 @@ func (p *Port) serveInquiry(c net.Conn) error {
 		return err
 	}
 	intro := p.Node.Receive(inquiry)
-	intro.Seal = seal(p.ticketFor(inquiry.Member))
+	intro.TokenHash = hashToken(p.processTokenFor(inquiry.Member))
 	return WriteFrame(c, intro)
 }
 

@@ -58,9 +58,9 @@ type HelloReply struct {
 	Memory uint64 `json:"memory,omitempty"`
 	startHistory
 	// Others has the latest starts that the acceptor knows of the other members, by member id.
-	Others map[string]startHistory `json:"others,omitempty"`
-	Older  bool                    `json:"older,omitempty"` // the caller's data directory is an older copy
-	Seal   string                  `json:"seal,omitempty"`  // of the acceptor's ticket for the caller
+	Others    map[string]startHistory `json:"others,omitempty"`
+	Older     bool                    `json:"older,omitempty"`      // the caller's data directory is an older copy
+	TokenHash string                  `json:"token_hash,omitempty"` // of the acceptor's process token for the caller
 }
 
 // Port is a node's port for the other members. It implements raft.StreamLayer, and serves the
@@ -70,7 +70,7 @@ type Port struct {
 	Config
 	ln     *connlimit.Listener // limits the connections that are not authenticated yet
 	self   Hello               // without Cluster, To and Nonce
-	secret string              // of this process, for its tickets
+	secret string              // of this process, for its process tokens
 
 	isRaftOpen chan struct{} // closed by OpenRaft
 	streams    chan net.Conn
@@ -133,9 +133,9 @@ type Handlers struct {
 	OnRaftStreamEnd func()
 }
 
-// Location is the address at which a member was reached last, and the run and the seal of its
+// Location is the address at which a member was reached last, and the run and the token hash of its
 // process that responded there.
-type Location struct{ Addr, Run, Seal string }
+type Location struct{ Addr, Run, TokenHash string }
 
 // Node is what the port needs to know about its node.
 type Node interface {
