@@ -18,9 +18,9 @@ import (
 
 // Caller is a program that speaks the protocol of the Raft port, and claims what its fields say.
 type Caller struct {
-	Cluster, Key, ID, Name, Run string
-	Address                     string // for raft's configuration; Listen sets it
-	Certs                       string // directory; "" without TLS
+	Cluster, Key, ID, Name, Incarnation string
+	Address                             string // for raft's configuration; Listen sets it
+	Certs                               string // directory; "" without TLS
 
 	port   *peer.Port
 	target string
@@ -30,7 +30,7 @@ type Caller struct {
 // Listen is called.
 func (g *Group) AsCaller() Caller {
 	own := g.dir.Identity()
-	return Caller{Cluster: own.Cluster, Key: own.Key, ID: own.Member, Name: g.cfg.ID, Run: g.joiner.RunID, Address: g.joiner.Own.Address(), port: g.port}
+	return Caller{Cluster: own.Cluster, Key: own.Key, ID: own.Member, Name: g.cfg.ID, Incarnation: g.joiner.Incarnation, Address: g.joiner.Own.Address(), port: g.port}
 }
 
 // Listen returns the caller with a port of its own, which sends to the node to.
@@ -38,10 +38,10 @@ func (c Caller) Listen(t *testing.T, addr string, to *Group) Caller {
 	t.Helper()
 	c.target = to.Status().RaftAddr
 	c.Address = membership.Server{ID: c.ID, Attributes: membership.Attributes{Name: c.Name, Raft: addr}}.Address()
-	cfg := peer.Config{Listen: addr, Run: c.Run, Node: callerNode{c, to.cfg.ID}, Timeout: time.Minute, OnOlderCopy: func(error) {}, Log: zap.NewNop()}
+	cfg := peer.Config{Listen: addr, Incarnation: c.Incarnation, Node: callerNode{c, to.cfg.ID}, Timeout: time.Minute, OnOlderCopy: func(error) {}, Log: zap.NewNop()}
 	cfg.Handlers = func() *peer.Handlers { return nil }
 	var err error
-	cfg.Starts, err = peer.OpenStarts(filepath.Join(t.TempDir(), peer.StartsFile), c.Run)
+	cfg.Incarnations, err = peer.OpenIncarnations(filepath.Join(t.TempDir(), peer.IncarnationsFile), c.Incarnation)
 	if err == nil && c.Certs != "" {
 		cfg.TLS = certs.On
 		cfg.Certs, err = certs.Open(c.Certs, certs.Node, time.Now, zap.NewNop())
@@ -62,10 +62,10 @@ func (c Caller) Send(t *testing.T, to *Group, message string) error {
 	id := to.dir.Identity().Member
 	switch {
 	case message == "Q":
-		_, err := c.port.Inquire(t.Context(), to.Status().RaftAddr, peer.Inquiry{}, harness.Patience)
+		_, err := c.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{}, harness.Patience)
 		return err
 	case message == peer.Join || message == peer.Grow:
-		i, err := c.port.Inquire(t.Context(), to.Status().RaftAddr, peer.Inquiry{Join: c.Address}, harness.Patience)
+		i, err := c.port.Discover(t.Context(), to.Status().RaftAddr, peer.DiscoveryRequest{Join: c.Address}, harness.Patience)
 		if i.Refused != "" {
 			return errors.New(i.Refused)
 		}
@@ -106,9 +106,9 @@ func (n callerNode) Excludes(string) bool                                { retur
 func (n callerNode) AddressesOf(string) []string                         { return []string{n.claims.target} }
 func (n callerNode) NameOf(string) string                                { return n.targetName }
 
-func (n callerNode) Receive(q peer.Inquiry) peer.Introduction {
+func (n callerNode) Receive(q peer.DiscoveryRequest) peer.DiscoveryResponse {
 	c := n.claims
-	i := peer.Introduction{Cluster: c.Cluster, Member: c.ID, Name: c.Name, Run: c.Run, Address: c.Address, Format: kv.ReadableFormat}
+	i := peer.DiscoveryResponse{Cluster: c.Cluster, Member: c.ID, Name: c.Name, Incarnation: c.Incarnation, Address: c.Address, Format: kv.ReadableFormat}
 	return i.SignedBy(c.Key, c.Cluster, q.Nonce)
 }
 

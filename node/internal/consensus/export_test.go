@@ -35,7 +35,7 @@ func (g *Group) Demote(id string) error {
 // CallElection makes the node call an election because its leader has crashed, if the node follows
 // this leader in this term. It reports whether the node has done so.
 func (g *Group) CallElection(leader string, term uint64) bool {
-	return g.parts().elections.Campaign(election.Suspicion{Leader: peer.Process{Member: string(g.idOf(leader)), Run: "ended"}, Term: term, Since: time.Now()})
+	return g.parts().elections.Campaign(election.Suspicion{Leader: peer.Process{Member: string(g.idOf(leader)), Incarnation: "ended"}, Term: term, Since: time.Now()})
 }
 
 // AskForSupport asks the node to support an election of another node.
@@ -175,7 +175,7 @@ func (g *Group) RaftRuns() bool {
 }
 
 // HasMet reports whether the node has stored a start of the member with this name.
-func (g *Group) HasMet(name string) bool { return g.port.Starts.KnowsName(name) }
+func (g *Group) HasMet(name string) bool { return g.port.Incarnations.KnowsName(name) }
 
 // parts returns the parts of a Group whose Raft runs.
 func (g *Group) parts() *parts { return g.running.Load() }

@@ -22,20 +22,20 @@ func FuzzDataDirectory(f *testing.F) {
 	f.Add([]byte(`{"format":3}`), []byte(`{`))
 	f.Add([]byte(`[]`), []byte(`{"members":1}`))
 	dir := f.TempDir()
-	f.Fuzz(func(t *testing.T, identity, starts []byte) {
-		if err := errors.Join(write(filepath.Join(dir, "node.json"), identity), write(filepath.Join(dir, peer.StartsFile), starts)); err != nil {
+	f.Fuzz(func(t *testing.T, identity, incarnations []byte) {
+		if err := errors.Join(write(filepath.Join(dir, "node.json"), identity), write(filepath.Join(dir, peer.IncarnationsFile), incarnations)); err != nil {
 			t.Fatal(err)
 		}
 		first, err := reopen(dir)
 		if err != nil {
 			if !strings.Contains(err.Error(), dir) {
-				t.Errorf("%q, %q: the error does not name the directory: %v", identity, starts, err)
+				t.Errorf("%q, %q: the error does not name the directory: %v", identity, incarnations, err)
 			}
 			return
 		}
 		second, err := reopen(dir)
 		if err != nil || !bytes.Equal(first, second) {
-			t.Errorf("%q, %q: got %s at the first start, and %s at the second (%v), want the same", identity, starts, first, second, err)
+			t.Errorf("%q, %q: got %s at the first start, and %s at the second (%v), want the same", identity, incarnations, first, second, err)
 		}
 	})
 }
@@ -55,7 +55,7 @@ func reopen(path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := peer.OpenStarts(d.File(peer.StartsFile), "run")
+	s, err := peer.OpenIncarnations(d.File(peer.IncarnationsFile), "run")
 	if err != nil {
 		return nil, errors.Join(err, d.Close())
 	}

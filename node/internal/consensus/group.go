@@ -100,8 +100,8 @@ func (g *Group) openDir() (err error) {
 // openPort opens the Raft port, and makes the parts that work without Raft. The port accepts
 // connections from Start on.
 func (g *Group) openPort() error {
-	run := datadir.RandomID()[:12] // identifies this run of the process
-	starts, err := peer.OpenStarts(g.dir.File(peer.StartsFile), run)
+	incarnation := datadir.RandomID()[:12] // identifies this start of the process
+	incarnations, err := peer.OpenIncarnations(g.dir.File(peer.IncarnationsFile), incarnation)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (g *Group) openPort() error {
 	}
 	g.role = role.New(role.Config{
 		Name:             g.cfg.ID,
-		RunID:            run,
+		Incarnation:      incarnation,
 		Dir:              g.dir,
 		ListedNodes:      reported,
 		PeerProgress:     g.peerProgress,
@@ -130,7 +130,7 @@ func (g *Group) openPort() error {
 	joiner := roster.JoinerConfig{
 		Dir:              g.dir,
 		Own:              membership.Server{ID: g.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
-		RunID:            run,
+		Incarnation:      incarnation,
 		Ctx:              g.ctx,
 		ListedNodes:      slices.Concat(founders, attributes(g.cfg.FutureMembers)),
 		FounderCount:     len(founders),
@@ -142,15 +142,15 @@ func (g *Group) openPort() error {
 		Roster:           onceRunning(g, func(p *parts) *roster.Roster { return p.roster }),
 	}
 	g.joiner, err = roster.NewJoiner(joiner, peer.Config{
-		Network:     g.cfg.Network,
-		Certs:       g.security.Certs,
-		TLS:         g.security.TLS,
-		Listen:      g.cfg.RaftListen,
-		Run:         run,
-		RaftStarted: g.raftStarted,
-		Handlers:    onceRunning(g, func(p *parts) *peer.Handlers { return &p.forPort }),
-		Starts:      starts,
-		Memory:      g.cfg.MemoryBytes,
+		Network:      g.cfg.Network,
+		Certs:        g.security.Certs,
+		TLS:          g.security.TLS,
+		Listen:       g.cfg.RaftListen,
+		Incarnation:  incarnation,
+		RaftStarted:  g.raftStarted,
+		Handlers:     onceRunning(g, func(p *parts) *peer.Handlers { return &p.forPort }),
+		Incarnations: incarnations,
+		Memory:       g.cfg.MemoryBytes,
 		OnRaftDial: func(member string, reply peer.HelloReply) {
 			g.peerProgress.NoteHandshake(raft.ServerID(member), reply.Format, reply.Memory)
 		},
@@ -233,7 +233,7 @@ func (g *Group) joinAndMonitor() error {
 // node would continue to write to files that no longer exist.
 func (g *Group) watchDir(w *datadir.Watch) {
 	err := w.Run(g.ctx, func() []datadir.File {
-		files := []datadir.File{{Name: peer.StartsFile, MayBeNew: true}}
+		files := []datadir.File{{Name: peer.IncarnationsFile, MayBeNew: true}}
 		if p := g.running.Load(); p != nil {
 			files = append(files, p.store.Files()...)
 		}

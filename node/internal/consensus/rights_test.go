@@ -59,7 +59,7 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 		}
 	}
 	outsider := func(name, cluster, key string) consensus.Caller {
-		return c.listen(consensus.Caller{Cluster: cluster, Key: key, ID: "id-" + name, Name: name, Run: "run", Certs: filepath.Join(dir, name)}, l)
+		return c.listen(consensus.Caller{Cluster: cluster, Key: key, ID: "id-" + name, Name: name, Incarnation: "i", Certs: filepath.Join(dir, name)}, l)
 	}
 	senders := []consensus.Caller{ // in the order of the columns
 		outsider("n4", left.Cluster, "guessed"), outsider("n5", "other", "other"), outsider("n6", "", ""), c.listen(left, l), c.Nodes[member].Group.AsCaller(),
@@ -68,7 +68,7 @@ func TestRightsAtTheRaftPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	atItsName := func(m consensus.Member, cluster string) consensus.Caller {
-		return consensus.Caller{Cluster: cluster, Key: cluster, ID: "id-" + m.ID, Name: m.ID, Run: "run", Certs: filepath.Join(dir, m.ID)}.Listen(t, m.Raft, leader.Group)
+		return consensus.Caller{Cluster: cluster, Key: cluster, ID: "id-" + m.ID, Name: m.ID, Incarnation: "i", Certs: filepath.Join(dir, m.ID)}.Listen(t, m.Raft, leader.Group)
 	}
 	growers := []consensus.Caller{ // the stranger has the certificate of a name that was even added, but another address
 		outsider("n7", "", ""), atItsName(further[1], "other"), atItsName(further[2], ""), atItsName(further[3], ""), c.Nodes[member].Group.AsCaller(),

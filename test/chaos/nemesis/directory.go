@@ -92,7 +92,7 @@ func (c *Cluster) memory(p *harness.Process) (last, committed uint64) {
 
 // Log messages of a node about its data directory.
 const (
-	logKnown   = "all members know of this start"
+	logKnown   = "all members know of this incarnation"
 	logOlder   = "the data directory is an older copy"
 	logRemoved = "it was removed from the cluster"
 )

@@ -108,7 +108,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 	if err != nil {
 		return "", err
 	}
-	knowsThisNode := func(i peer.Introduction) bool {
+	knowsThisNode := func(i peer.DiscoveryResponse) bool {
 		return slices.Contains(slices.AppendSeq(i.Names, maps.Values(i.Members)), cfg.ID)
 	}
 	err = checkStopped(context.Background(), cfg, cfg.FutureMembers, knowsThisNode)
@@ -126,7 +126,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string
 func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string, after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
 	after = datadir.EndedAt(after, m.Index(), m.Term())
 	return d.BecomeNewCluster(attrs.Name, store, after, func(next *datadir.Dir) error {
-		if _, err := peer.OpenStarts(next.File(peer.StartsFile), datadir.RandomID()); err != nil {
+		if _, err := peer.OpenIncarnations(next.File(peer.IncarnationsFile), datadir.RandomID()); err != nil {
 			return err
 		}
 		return replica.WriteFirstState(next, m, attrs, log)
@@ -261,12 +261,12 @@ func (s *Survivor) Reachable(ctx context.Context) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
-	return checkStopped(ctx, s.cfg, s.GivenUp, func(peer.Introduction) bool { return true })
+	return checkStopped(ctx, s.cfg, s.GivenUp, func(peer.DiscoveryResponse) bool { return true })
 }
 
 // checkStopped asks the nodes of the initial cluster, and the others, which member they are. It
 // returns an error that names those that have data and for which matches returns true.
-func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Member, matches func(peer.Introduction) bool) error {
+func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Member, matches func(peer.DiscoveryResponse) bool) error {
 	// A member on a busy host may answer late. To miss it would cost its cluster's data.
 	limit := max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout))
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -295,7 +295,7 @@ func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Mem
 			if err != nil {
 				return
 			}
-			i, err := peer.InquireOver(ctx, conn, peer.Inquiry{}, limit)
+			i, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{}, limit)
 			if err == nil && i.Cluster != "" && matches(i) {
 				mu.Lock()
 				defer mu.Unlock()

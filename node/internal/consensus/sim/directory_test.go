@@ -258,7 +258,7 @@ func TestUnstoredStartConcernsOneMember(t *testing.T) {
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		restarted := c.followers()[0]
-		partial := filepath.Join(c.hosts[leader].config.DataDir, peer.StartsFile+durable.PartialSuffix)
+		partial := filepath.Join(c.hosts[leader].config.DataDir, peer.IncarnationsFile+durable.PartialSuffix)
 		c.check(os.MkdirAll(filepath.Join(partial, "obstacle"), 0o700))
 		c.kill(restarted)
 		c.start(restarted)

@@ -341,9 +341,9 @@ func TestJoinFromAnUnknownAddress(t *testing.T) {
 		conn, err := stranger.Dial(ctx, addressOf(c.leader(), raftPort))
 		c.check(err)
 		join := fmt.Sprintf("new %s %s - -", name(c.followers()[0]), claimed.Addr())
-		intro, err := peer.InquireOver(ctx, conn, peer.Inquiry{Join: join}, slowLimit)
-		if err != nil || !intro.Leads || !containsAll(intro.Refused, "is a member already") {
-			c.t.Errorf("response = %+v (error %v), want the leader to refuse a name that is a member already", intro, err)
+		resp, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{Join: join}, slowLimit)
+		if err != nil || !resp.Leads || !containsAll(resp.Refused, "is a member already") {
+			c.t.Errorf("response = %+v (error %v), want the leader to refuse a name that is a member already", resp, err)
 		}
 		time.AfterFunc(joinLimit, func() { claimed.Close() })
 		if _, err := claimed.Accept(); err == nil {

@@ -29,7 +29,7 @@ const (
 // livenessConn is a connection to another member that carries no data. When the member's process
 // ends, the kernel of its host closes the connection at once. Lost packets do not end it.
 type livenessConn struct {
-	process peer.Process // its Run is empty if the member was never reached
+	process peer.Process // its Incarnation is empty if the member was never reached
 	conn    net.Conn     // nil if the member was never reached
 	addr    string       // remote address of conn
 }
@@ -114,7 +114,7 @@ func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenes
 		// Only the old address counts, since the member's name may also resolve to another host.
 		live, err := e.dialLiveness(ctx, leader.Member, old.addr)
 		if err == nil {
-			if live.process == leader || leader.Run == "" {
+			if live.process == leader || leader.Incarnation == "" {
 				return live
 			}
 			live.conn.Close()
@@ -141,7 +141,7 @@ func (e *Elections) dialLiveness(ctx context.Context, id, addr string) (*livenes
 	if err != nil {
 		return nil, err
 	}
-	process := peer.Process{Member: id, Run: conn.Reply.Run}
+	process := peer.Process{Member: id, Incarnation: conn.Reply.Incarnation}
 	return &livenessConn{process: process, conn: conn, addr: conn.RemoteAddr().String()}, nil
 }
 

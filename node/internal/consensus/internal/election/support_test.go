@@ -61,7 +61,7 @@ func (m member) NameOf(id string) string                             { return id
 
 func openPort(t *testing.T, m member, timeout time.Duration, handlers *peer.Handlers) *peer.Port {
 	t.Helper()
-	starts, err := peer.OpenStarts(filepath.Join(t.TempDir(), peer.StartsFile), m.id)
+	incarnations, err := peer.OpenIncarnations(filepath.Join(t.TempDir(), peer.IncarnationsFile), m.id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func openPort(t *testing.T, m member, timeout time.Duration, handlers *peer.Hand
 	close(started)
 	port, err := peer.Listen(peer.Config{
 		RaftStarted: started, Handlers: func() *peer.Handlers { return handlers },
-		Listen: "127.0.0.1:0", Run: m.id, Node: m, Starts: starts, Timeout: timeout, Log: zap.NewNop(),
+		Listen: "127.0.0.1:0", Incarnation: m.id, Node: m, Incarnations: incarnations, Timeout: timeout, Log: zap.NewNop(),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -19,8 +19,8 @@ import (
 // that one and calls another, the suspicion ends, because raft counts EndCandidacy as contact with
 // a leader (see Campaign). watchSilence or HandleSupport then stores the next suspicion.
 type Suspicion struct {
-	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Run is set
-	// only after a crash.
+	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Incarnation
+	// is set only after a crash.
 	Leader peer.Process
 	Term   uint64    // of that leader
 	Since  time.Time // contact with a leader after this moment ends the suspicion

@@ -16,7 +16,7 @@ import (
 // Every connection between two members begins with a handshake, in which both prove that they know
 // the key of their cluster. The caller sends a Hello, the acceptor a challenge, the caller its
 // credentials, and the acceptor a HelloReply. A proof is an HMAC (RFC 2104) over the hello and both
-// nonces, so it is worthless on another connection. An Introduction, which every node gives to any
+// nonces, so it is worthless on another connection. A DiscoveryResponse, which every node gives to any
 // program, proves nothing either.
 //
 // A node with an empty data directory has no key. The members connect to it at the address with
@@ -66,10 +66,10 @@ type credentials struct {
 
 // The kinds of proofs, by the node that makes them. A proof of one kind is not valid as another kind.
 const (
-	byAcceptor     = "acceptor"
-	byCaller       = "caller"
-	bySuccessor    = "successor"    // see Succession.proofKind
-	byIntroduction = "introduction" // see Introduction.Knows
+	byAcceptor  = "acceptor"
+	byCaller    = "caller"
+	bySuccessor = "successor" // see Succession.proofKind
+	byDiscovery = "discovery" // see DiscoveryResponse.Knows
 )
 
 // ErrNoKey means that a node has not proven that it belongs to the cluster whose member it claims
@@ -155,7 +155,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 			membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
 	case c.Error != "":
 		return creds, errors.New(c.Error)
-	case c.NeedsKey && p.Starts.knows(h.To):
+	case c.NeedsKey && p.Incarnations.knows(h.To):
 		return creds, fmt.Errorf("%w: member %s had the key before, and another process answers at its address", ErrNoKey, h.To)
 	case c.NeedsKey:
 		creds.Lineage = p.Node.Identity().Lineage()

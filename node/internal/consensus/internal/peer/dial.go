@@ -193,12 +193,12 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 		return reply, errors.New(reply.Error)
 	}
 	// This fails if the acceptor runs on an older copy of its data directory.
-	if err := p.Starts.noteStart(to, p.Node.NameOf(to), reply.startHistory, true); err != nil {
+	if err := p.Incarnations.noteIncarnation(to, p.Node.NameOf(to), reply.incarnationHistory, true); err != nil {
 		return reply, err
 	}
-	p.noteLocation(to, Location{addr, reply.Run, reply.TokenHash})
-	p.learnStarts(to, reply.Others)
-	reply.Others = nil // learnStarts owns the map
+	p.noteLocation(to, Location{addr, reply.Incarnation, reply.TokenHash})
+	p.learnIncarnations(to, reply.Others)
+	reply.Others = nil // learnIncarnations owns the map
 	return reply, nil
 }
 

@@ -47,7 +47,7 @@ func testHandlers() *Handlers {
 // Whatever a program without the cluster's key sends, it receives at most a challenge and an error,
 // and the connection ends.
 func FuzzRaftPort(f *testing.F) {
-	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}
+	h := Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Incarnation: "r"}
 	kinds := []byte{StreamRaft, streamRPC, StreamLiveness, StreamTerm, StreamIndex, 'X'}
 	for _, kind := range kinds {
 		f.Add(append([]byte{kind}, frames(f, h, credentials{}, map[string]any{"progress": struct{}{}})...))
@@ -55,11 +55,11 @@ func FuzzRaftPort(f *testing.F) {
 	f.Add(append([]byte{streamRPC}, frames(f, h, credentials{Lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}})...))
 	f.Add(append([]byte{streamRPC}, frames(f, Hello{Cluster: "other", To: "m1"})...))
 	f.Add([]byte{streamRPC, 0xff, 0xff, 0xff, 0xff})
-	p := openPort(f, "n1", "run")
+	p := openPort(f, "n1", "i")
 	startRaft(p, testHandlers())
 	p.OpenRaft()
 	f.Fuzz(func(t *testing.T, in []byte) {
-		if len(in) > 0 && in[0] == StreamInquiry {
+		if len(in) > 0 && in[0] == StreamDiscovery {
 			return
 		}
 		conn := fuzzing.NewConn(in)
@@ -94,7 +94,7 @@ func FuzzMember(f *testing.F) {
 	f.Add(byte(streamRPC), frames(f, asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
 	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
 	f.Add(byte(StreamLiveness), []byte("more"))
-	p := openPort(f, "n1", "run")
+	p := openPort(f, "n1", "i")
 	startRaft(p, testHandlers())
 	f.Fuzz(func(t *testing.T, kind byte, in []byte) {
 		switch kind {
@@ -105,7 +105,7 @@ func FuzzMember(f *testing.F) {
 		conn := fuzzing.NewConn(in)
 		go func() {
 			c := &inbound{Conn: conn, raw: conn, port: p}
-			p.serve(c, kind, caller{Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Run: "r"}, Member})
+			p.serve(c, kind, caller{Hello{Cluster: "c", From: "n2", Member: "m2", To: "n1", Incarnation: "r"}, Member})
 			c.Close()
 		}()
 		checkResponses(t, kind, in, conn.Answered(t))
@@ -153,8 +153,8 @@ func checkResponses(t *testing.T, kind byte, in, out []byte) {
 // Any input is either rejected as a frame, or means the same after it was written again.
 func FuzzFrame(f *testing.F) {
 	for _, v := range []any{
-		Hello{Cluster: "c", From: "a", Run: "r"}, HelloReply{Error: "no"},
-		Introduction{Member: "m"}, Inquiry{Join: "j"}, challenge{Nonce: "n", NeedsKey: true}, credentials{Proof: "p"},
+		Hello{Cluster: "c", From: "a", Incarnation: "r"}, HelloReply{Error: "no"},
+		DiscoveryResponse{Member: "m"}, DiscoveryRequest{Join: "j"}, challenge{Nonce: "n", NeedsKey: true}, credentials{Proof: "p"},
 	} {
 		var b bytes.Buffer
 		if err := WriteFrame(&b, v); err != nil {
@@ -165,7 +165,7 @@ func FuzzFrame(f *testing.F) {
 	f.Add([]byte{0, 1, 0, 1, '{'})
 	f.Add([]byte("\x00\x00\x00\x04null"))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		for _, kind := range []any{Hello{}, HelloReply{}, Inquiry{}, Introduction{}, challenge{}, credentials{}} {
+		for _, kind := range []any{Hello{}, HelloReply{}, DiscoveryRequest{}, DiscoveryResponse{}, challenge{}, credentials{}} {
 			first, second := reflect.New(reflect.TypeOf(kind)).Interface(), reflect.New(reflect.TypeOf(kind)).Interface()
 			if ReadFrame(bytes.NewReader(in), first) != nil {
 				continue

@@ -41,7 +41,7 @@ func (p *Port) beginHandshake(from netip.Addr) (step time.Duration, end func()) 
 }
 
 // handshake authenticates the caller of a connection, and returns the connection's kind. It also
-// responds to an Inquiry.
+// responds to a DiscoveryRequest.
 func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	step, end := p.beginHandshake(connlimit.AddressOf(c.raw))
 	defer end()
@@ -58,7 +58,7 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	}
 	kind = first[0]
 	if Stranger.Check(string(kind)) == nil {
-		return StreamInquiry, from, p.serveInquiry(c)
+		return StreamDiscovery, from, p.serveDiscovery(c)
 	}
 	raw, err := readFrame(c)
 	if err == nil {
@@ -95,17 +95,17 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 		refusal = p.mayOpen(kind, from.sender)
 	}
 	reply := HelloReply{
-		Run:          p.self.Run,
-		Format:       kv.ReadableFormat,
-		Memory:       p.Memory,
-		startHistory: p.self.startHistory,
-		Older:        errors.Is(refusal, ErrOlderCopy),
-		TokenHash:    hashToken(p.processTokenFor(hello.Member)),
+		Incarnation:        p.self.Incarnation,
+		Format:             kv.ReadableFormat,
+		Memory:             p.Memory,
+		incarnationHistory: p.self.incarnationHistory,
+		Older:              errors.Is(refusal, ErrOlderCopy),
+		TokenHash:          hashToken(p.processTokenFor(hello.Member)),
 	}
 	if refusal != nil {
 		reply.Error = refusal.Error()
 	} else if from.sender == Member {
-		reply.Others = p.Starts.histories(func(id string) bool { return id != hello.Member && p.Node.NameOf(id) != "" })
+		reply.Others = p.Incarnations.histories(func(id string) bool { return id != hello.Member && p.Node.NameOf(id) != "" })
 	}
 	beginStep()
 	return kind, from, errors.Join(refusal, WriteFrame(c, reply))
@@ -132,7 +132,7 @@ func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) 
 	if err != nil {
 		return Stranger, err
 	}
-	return Member, p.Starts.noteStart(h.Member, h.From, h.startHistory, isProven)
+	return Member, p.Incarnations.noteIncarnation(h.Member, h.From, h.incarnationHistory, isProven)
 }
 
 // mayOpen returns an error unless the sender may open a stream of this kind, and this node can
@@ -170,7 +170,7 @@ func (p *Port) awaitRaft(kind byte) error {
 // member. tokenHash is the hash of the caller's process token. If this node knows no address of the
 // member, isProven is false.
 func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error) {
-	if last := p.LastLocation(h.Member); last.Run == h.Run && last.TokenHash == tokenHash {
+	if last := p.LastLocation(h.Member); last.Incarnation == h.Incarnation && last.TokenHash == tokenHash {
 		return true, nil
 	}
 	addrs := p.Node.AddressesOf(h.Member)
@@ -178,15 +178,15 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error
 		return false, nil
 	}
 	verifyAt := func(ctx context.Context, addr string) (string, error) {
-		intro, err := p.Inquire(ctx, addr, Inquiry{}, p.StallTimeout())
+		resp, err := p.Discover(ctx, addr, DiscoveryRequest{}, p.StallTimeout())
 		switch {
 		case err != nil:
 			err = fmt.Errorf("%s has the address %s, but does not answer there: %w", h.From, addr, err)
-		case !intro.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
+		case !resp.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
 			err = fmt.Errorf("%s has the address %s, but another node answers there: %w", h.From, addr, ErrNoKey)
-		case intro.Member != h.Member:
-			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, intro.Member, h.Member)
-		case intro.Run != h.Run || intro.TokenHash != tokenHash:
+		case resp.Member != h.Member:
+			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, resp.Member, h.Member)
+		case resp.Incarnation != h.Incarnation || resp.TokenHash != tokenHash:
 			err = fmt.Errorf("%s runs at %s, so the caller is another process with a copy of its data directory", h.From, addr)
 		}
 		return addr, err
@@ -195,6 +195,6 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error
 	if err != nil {
 		return false, err
 	}
-	p.noteLocation(h.Member, Location{addr, h.Run, tokenHash})
+	p.noteLocation(h.Member, Location{addr, h.Incarnation, tokenHash})
 	return true, nil
 }

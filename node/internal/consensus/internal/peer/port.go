@@ -23,13 +23,13 @@ import (
 
 // The kinds of connections. The kind is the first byte that the caller sends.
 const (
-	StreamRaft     = 'R' // raft's RPCs
-	streamRPC      = 'C' // requests and responses of RPCs in JSON frames, until the byte of another kind follows
-	StreamLiveness = 'W' // no data: the end of the connection shows that the process has ended
-	StreamTerm     = 'T' // ReadIndex requests for the node's term
-	StreamIndex    = 'I' // ReadIndex requests for the log index that a read must wait for
-	StreamForward  = 'F' // a follower's writes: see package forward
-	StreamInquiry  = 'Q' // one Inquiry, without a handshake
+	StreamRaft      = 'R' // raft's RPCs
+	streamRPC       = 'C' // requests and responses of RPCs in JSON frames, until the byte of another kind follows
+	StreamLiveness  = 'W' // no data: the end of the connection shows that the process has ended
+	StreamTerm      = 'T' // ReadIndex requests for the node's term
+	StreamIndex     = 'I' // ReadIndex requests for the log index that a read must wait for
+	StreamForward   = 'F' // a follower's writes: see package forward
+	StreamDiscovery = 'Q' // one DiscoveryRequest, without a handshake
 )
 
 // readIndexIdle is how long a connection for ReadIndex requests stays open without one.
@@ -38,29 +38,29 @@ const readIndexIdle = time.Minute
 // Hello is the first frame of a connection. It names the calling member and the member that it
 // wants to reach, because an address identifies neither.
 type Hello struct {
-	Cluster string `json:"cluster"`
-	From    string `json:"from"`   // name of the caller, for logs
-	Member  string `json:"member"` // member id of the caller
-	To      string `json:"to"`     // id of the member that the caller wants to reach
-	Run     string `json:"run"`    // random name of this run of the caller's process
-	Nonce   string `json:"nonce"`
+	Cluster     string `json:"cluster"`
+	From        string `json:"from"`        // name of the caller, for logs
+	Member      string `json:"member"`      // member id of the caller
+	To          string `json:"to"`          // id of the member that the caller wants to reach
+	Incarnation string `json:"incarnation"` // random id of this start of the caller's process
+	Nonce       string `json:"nonce"`
 
-	startHistory // embedded, so that its fields are part of the same JSON object
+	incarnationHistory // embedded, so that its fields are part of the same JSON object
 }
 
 // HelloReply is the last frame of the handshake.
 type HelloReply struct {
-	Error string `json:"error,omitempty"`
-	Run   string `json:"run"` // as in Hello, but of the acceptor
+	Error       string `json:"error,omitempty"`
+	Incarnation string `json:"incarnation"` // as in Hello, but of the acceptor
 	// Format is the newest format of the state that the acceptor can read; 0 means the first format.
 	Format uint64 `json:"format,omitempty"`
 	// Memory is the acceptor's memory limit in bytes, from which the leader derives the quota.
 	Memory uint64 `json:"memory,omitempty"`
-	startHistory
-	// Others has the latest starts that the acceptor knows of the other members, by member id.
-	Others    map[string]startHistory `json:"others,omitempty"`
-	Older     bool                    `json:"older,omitempty"`      // the caller's data directory is an older copy
-	TokenHash string                  `json:"token_hash,omitempty"` // of the acceptor's process token for the caller
+	incarnationHistory
+	// Others has the latest incarnations that the acceptor knows of the other members, by member id.
+	Others    map[string]incarnationHistory `json:"others,omitempty"`
+	Older     bool                          `json:"older,omitempty"`      // the caller's data directory is an older copy
+	TokenHash string                        `json:"token_hash,omitempty"` // of the acceptor's process token for the caller
 }
 
 // Port is a node's port for the other members. It implements raft.StreamLayer, and serves the
@@ -92,16 +92,16 @@ type Port struct {
 
 // Config has the settings of a Port. The port calls its functions from any goroutine.
 type Config struct {
-	Network Network // nil: TCP
-	Listen  string  // host:port
-	Run     string  // random name of this run of the node's process
-	Node    Node
-	Starts  *Starts
-	Memory  uint64        // for HelloReply.Memory
-	Timeout time.Duration // after which a member that is silent counts as unreachable: see stall.go
-	Certs   *certs.Store  // nil if TLS is off
-	TLS     certs.Mode
-	Log     *zap.Logger
+	Network      Network // nil: TCP
+	Listen       string  // host:port
+	Incarnation  string  // random id of this start of the node's process
+	Node         Node
+	Incarnations *Incarnations
+	Memory       uint64        // for HelloReply.Memory
+	Timeout      time.Duration // after which a member that is silent counts as unreachable: see stall.go
+	Certs        *certs.Store  // nil if TLS is off
+	TLS          certs.Mode
+	Log          *zap.Logger
 
 	// RaftStarted is closed when raft runs. Handlers returns nil until then.
 	RaftStarted <-chan struct{}
@@ -133,9 +133,9 @@ type Handlers struct {
 	OnRaftStreamEnd func()
 }
 
-// Location is the address at which a member was reached last, and the run and the token hash of its
-// process that responded there.
-type Location struct{ Addr, Run, TokenHash string }
+// Location is the address at which a member was reached last, and the incarnation and the token hash
+// of its process that responded there.
+type Location struct{ Addr, Incarnation, TokenHash string }
 
 // Node is what the port needs to know about its node.
 type Node interface {
@@ -152,8 +152,8 @@ type Node interface {
 	// WasRemoved asks the other members whether one that this node's log lists has been removed since.
 	WasRemoved(member string) bool
 	AddressesOf(member string) []string
-	NameOf(member string) string  // "" if the node does not know the member
-	Receive(Inquiry) Introduction // returns the response to an inquiry
+	NameOf(member string) string                // "" if the node does not know the member
+	Receive(DiscoveryRequest) DiscoveryResponse // returns the response to a discovery request
 }
 
 // Listen opens the port. Serve must be called to accept connections.
@@ -172,7 +172,7 @@ func Listen(cfg Config) (*Port, error) {
 	return &Port{
 		Config:     cfg,
 		ln:         connlimit.New(ln, connlimit.ForOthers(connlimit.Files()), cfg.Log),
-		self:       Hello{From: self.Name, Member: self.ID, Run: cfg.Run, startHistory: cfg.Starts.history()},
+		self:       Hello{From: self.Name, Member: self.ID, Incarnation: cfg.Incarnation, incarnationHistory: cfg.Incarnations.history()},
 		streams:    make(chan net.Conn),
 		ctx:        ctx,
 		end:        end,
@@ -258,7 +258,7 @@ func (p *Port) handle(c *inbound) {
 	switch {
 	case err != nil:
 		p.Log.Debug("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(err))
-	case kind != StreamInquiry && p.serve(c, kind, from):
+	case kind != StreamDiscovery && p.serve(c, kind, from):
 		return // raft closes the connection
 	}
 	c.Close()
@@ -270,7 +270,7 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	if from.sender == Member { // other callers remain under the limits for strangers
 		p.ln.Release(&c.limit)
 		c.member = from.hello.Member
-		group := streamGroup{Process{from.hello.Member, from.hello.Run}, kind}
+		group := streamGroup{Process{from.hello.Member, from.hello.Incarnation}, kind}
 		if c.SetDeadline(time.Time{}) != nil || p.register(c, group) != nil {
 			return false
 		}
@@ -342,10 +342,10 @@ func (p *Port) Close() error {
 	return nil
 }
 
-// Process identifies a process of a member. After a restart, the member has another Run.
+// Process identifies a process of a member. After a restart, the member has another Incarnation.
 type Process struct {
-	Member string // member id
-	Run    string // see Config.Run
+	Member      string // member id
+	Incarnation string // see Config.Incarnation
 }
 
 // streamGroup identifies the connections of one kind that one process of a peer has opened.
@@ -380,16 +380,16 @@ func (p *Port) register(c *inbound, group streamGroup) error {
 	return nil
 }
 
-// HasRaftStreamsOf reports whether a peer has a connection for raft open to this node. If peer.Run
-// is empty, any run of the member counts, and if peer.Member is empty, any peer. Whatever raft
-// received over earlier connections is in the log.
+// HasRaftStreamsOf reports whether a peer has a connection for raft open to this node. If
+// peer.Incarnation is empty, any incarnation of the member counts, and if peer.Member is empty, any
+// peer. Whatever raft received over earlier connections is in the log.
 func (p *Port) HasRaftStreamsOf(peer Process) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, group := range p.open {
 		isSameMember := peer.Member == "" || peer.Member == group.process.Member
-		isSameRun := peer.Run == "" || peer.Run == group.process.Run
-		if group.kind == StreamRaft && isSameMember && isSameRun {
+		isSameIncarnation := peer.Incarnation == "" || peer.Incarnation == group.process.Incarnation
+		if group.kind == StreamRaft && isSameMember && isSameIncarnation {
 			return true
 		}
 	}

@@ -23,17 +23,17 @@ import (
 )
 
 // openPort opens a Raft port with a fakeNode. The functions change its settings.
-func openPort(t testing.TB, id, run string, other ...func(*Config)) *Port {
+func openPort(t testing.TB, id, incarnation string, other ...func(*Config)) *Port {
 	t.Helper()
-	known, err := OpenStarts(filepath.Join(t.TempDir(), StartsFile), run)
+	known, err := OpenIncarnations(filepath.Join(t.TempDir(), IncarnationsFile), incarnation)
 	if err != nil {
 		t.Fatal(err)
 	}
-	node := &fakeNode{id: id, run: run, lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}}
+	node := &fakeNode{id: id, incarnation: incarnation, lineage: []datadir.Predecessor{{Cluster: "c", Key: "key"}}}
 	node.raftStarted = make(chan struct{})
 	cfg := Config{
 		RaftStarted: node.raftStarted, Handlers: node.handlers.Load,
-		Listen: "127.0.0.1:0", Run: run, Node: node, Starts: known, Timeout: 2 * time.Second,
+		Listen: "127.0.0.1:0", Incarnation: incarnation, Node: node, Incarnations: known, Timeout: 2 * time.Second,
 		OnRaftDial: func(string, HelloReply) {}, OnOlderCopy: func(error) {}, OnFailure: func(error) {}, Log: zap.NewNop(),
 	}
 	for _, f := range other {
@@ -50,11 +50,11 @@ func openPort(t testing.TB, id, run string, other ...func(*Config)) *Port {
 
 // fakeNode implements Node. Its name is also its member id.
 type fakeNode struct {
-	id      string
-	run     string
-	lineage []datadir.Predecessor // of its cluster; nil for a new node
-	at      map[string][]string   // addresses by member id
-	removed sync.Map              // has the ids of removed members as keys
+	id          string
+	incarnation string
+	lineage     []datadir.Predecessor // of its cluster; nil for a new node
+	at          map[string][]string   // addresses by member id
+	removed     sync.Map              // has the ids of removed members as keys
 
 	handlers    atomic.Pointer[Handlers]
 	raftStarted chan struct{}
@@ -90,8 +90,8 @@ func (f *fakeNode) Excludes(member string) bool {
 
 func (f *fakeNode) NameOf(member string) string { return member }
 
-func (f *fakeNode) Receive(q Inquiry) Introduction {
-	return Introduction{Member: f.id, Name: f.id, Run: f.run}.SignedBy(f.Identity().Key, f.Identity().Cluster, q.Nonce)
+func (f *fakeNode) Receive(q DiscoveryRequest) DiscoveryResponse {
+	return DiscoveryResponse{Member: f.id, Name: f.id, Incarnation: f.incarnation}.SignedBy(f.Identity().Key, f.Identity().Cluster, q.Nonce)
 }
 
 func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
@@ -102,18 +102,18 @@ func (f *fakeNode) Admit(h membership.Hello, lineage []datadir.Predecessor) erro
 	return err
 }
 
-// A liveness connection names the acceptor's run, carries no data, and ends with the port.
+// A liveness connection names the acceptor's incarnation, carries no data, and ends with the port.
 func TestLivenessStream(t *testing.T) {
 	t.Parallel()
-	a, b := openPort(t, "a", "run of a"), openPort(t, "b", "run of b")
+	a, b := openPort(t, "a", "incarnation of a"), openPort(t, "b", "incarnation of b")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := b.connectTo(ctx, StreamLiveness, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), "and not member c") {
 		t.Errorf("connecting to another member: got %v, want an error that the peer is not member c", err)
 	}
 	c, err := b.connectTo(ctx, StreamLiveness, "a", a.Addr().String())
-	if err != nil || c.Reply.Run != "run of a" {
-		t.Fatalf("connectTo = %+v, %v, want a connection to the run of a", c, err)
+	if err != nil || c.Reply.Incarnation != "incarnation of a" {
+		t.Fatalf("connectTo = %+v, %v, want a connection to the incarnation of a", c, err)
 	}
 	defer c.Close()
 	if err := a.Close(); err != nil {
@@ -124,8 +124,8 @@ func TestLivenessStream(t *testing.T) {
 	}
 }
 
-// Connections for raft count from the handshake until raft closes them, for the member and run that
-// opened them.
+// Connections for raft count from the handshake until raft closes them, for the member and
+// incarnation that opened them.
 func TestStreamsAreCounted(t *testing.T) {
 	t.Parallel()
 	a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
@@ -143,19 +143,19 @@ func TestStreamsAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	peer := Process{"b", "2"}
-	anyRun := Process{Member: peer.Member}
-	if !a.HasRaftStreamsOf(peer) || !a.HasRaftStreamsOf(anyRun) {
+	anyIncarnation := Process{Member: peer.Member}
+	if !a.HasRaftStreamsOf(peer) || !a.HasRaftStreamsOf(anyIncarnation) {
 		t.Error("the open connection does not count")
 	}
 	if a.HasRaftStreamsOf(Process{"b", "1"}) {
-		t.Error("the connection counts for another run")
+		t.Error("the connection counts for another incarnation")
 	}
 	for range 2 {
 		if err := accepted.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 			t.Fatalf("Close: got %v, want nil or net.ErrClosed", err)
 		}
 	}
-	if a.HasRaftStreamsOf(peer) || a.HasRaftStreamsOf(anyRun) {
+	if a.HasRaftStreamsOf(peer) || a.HasRaftStreamsOf(anyIncarnation) {
 		t.Error("the connection still counts after its end")
 	}
 }
@@ -174,7 +174,7 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 	}
 	core, logs := observer.New(zap.WarnLevel)
 	open := func(id, certificate string) *Port {
-		return openPort(t, id, "run", func(c *Config) {
+		return openPort(t, id, "i", func(c *Config) {
 			store, err := certs.Open(filepath.Join(dir, certificate), certs.Node, time.Now, zap.NewNop())
 			if err != nil {
 				t.Fatal(err)
@@ -195,8 +195,8 @@ func TestCertificateOfAnotherMember(t *testing.T) {
 	if _, err := n1.connectTo(t.Context(), StreamLiveness, "n3", open("n3", "n2").Addr().String()); err == nil || !strings.Contains(err.Error(), "want n3.node.dengine") {
 		t.Errorf("a connection to n3, which has the certificate of n2: got %v, want an error that names n3.node.dengine", err)
 	}
-	if _, err := n1.Inquire(t.Context(), open("n3", "n2").Addr().String(), Inquiry{}, harness.Patience); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
-		t.Errorf("an inquiry at n3, which has the certificate of n2: got %v, want an error that names both nodes", err)
+	if _, err := n1.Discover(t.Context(), open("n3", "n2").Addr().String(), DiscoveryRequest{}, harness.Patience); err == nil || !strings.Contains(err.Error(), "claims to be n3, but its certificate is for node n2") {
+		t.Errorf("a discovery request at n3, which has the certificate of n2: got %v, want an error that names both nodes", err)
 	}
 	const warning = "the caller's certificate is for node n2, but the caller claims to be n3"
 	if warnings := fmt.Sprint(logs.All()); !strings.Contains(warnings, warning) {

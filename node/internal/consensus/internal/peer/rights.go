@@ -23,7 +23,7 @@ const (
 	Member
 )
 
-// The messages of an Inquiry whose field Join is set.
+// The messages of a DiscoveryRequest whose field Join is set.
 const (
 	Join = "join"
 	Grow = "grow" // the name continues the pattern in the leader's settings, which also gives the address
@@ -33,20 +33,20 @@ const (
 // a message that is missing here. Streams are listed by their first byte, and RPCs by
 // RPC.Name.
 var rights = map[string]Sender{
-	string(StreamInquiry):  Stranger | Applicant | Removed | Member,
-	Join:                   Applicant | Member,
-	Grow:                   Applicant | Member,
-	string(streamRPC):      Removed | Member,
-	"progress":             Removed | Member, // a removed node learns of its removal in this way
-	"change":               Member,
-	"election":             Member,
-	"stops":                Member,
-	"connected":            Member,
-	string(StreamRaft):     Member,
-	string(StreamLiveness): Member,
-	string(StreamTerm):     Member,
-	string(StreamIndex):    Member,
-	string(StreamForward):  Member,
+	string(StreamDiscovery): Stranger | Applicant | Removed | Member,
+	Join:                    Applicant | Member,
+	Grow:                    Applicant | Member,
+	string(streamRPC):       Removed | Member,
+	"progress":              Removed | Member, // a removed node learns of its removal in this way
+	"change":                Member,
+	"election":              Member,
+	"stops":                 Member,
+	"connected":             Member,
+	string(StreamRaft):      Member,
+	string(StreamLiveness):  Member,
+	string(StreamTerm):      Member,
+	string(StreamIndex):     Member,
+	string(StreamForward):   Member,
 }
 
 // errNoRight means that the sender of a message may not send it.

@@ -46,7 +46,7 @@ type Outbound struct {
 // remote is what the connections to one member share. Port.mu guards it.
 type remote struct {
 	silentTicks int           // see countSilence
-	isLearning  bool          // see learnStarts
+	isLearning  bool          // see learnIncarnations
 	opening     *opening      // nil if no handshake is worth waiting for
 	changed     chan struct{} // closed and replaced at each new spare connection, and each new process
 }
@@ -130,7 +130,7 @@ func (p *Port) takeSpare(member string) *Outbound {
 		// only if c is closed, which also ends the read.
 		_ = c.SetReadDeadline(time.Unix(1, 0))
 		isOpen := errors.Is(<-c.woken, os.ErrDeadlineExceeded)
-		isSameProcess := c.Reply.Run == p.LastLocation(member).Run
+		isSameProcess := c.Reply.Incarnation == p.LastLocation(member).Incarnation
 		if isOpen && isSameProcess && c.SetReadDeadline(time.Time{}) == nil {
 			return c
 		}
@@ -205,13 +205,13 @@ func (p *Port) openSpare(member string) *opening {
 // began before.
 func (p *Port) noteLocation(member string, now Location) {
 	stored, _ := p.locations.Swap(member, now)
-	if before, isKnown := stored.(Location); !isKnown || before.Run == now.Run {
+	if before, isKnown := stored.(Location); !isKnown || before.Incarnation == now.Incarnation {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for c := range p.dialled {
-		if c.member == member && c.Reply.Run != now.Run {
+		if c.member == member && c.Reply.Incarnation != now.Incarnation {
 			c.raw.Close()
 		}
 	}
@@ -245,7 +245,7 @@ func (p *Port) Reach(ctx context.Context, member string) error {
 // KeepConnected keeps spare connections to all members open, until ctx ends.
 func (p *Port) KeepConnected(ctx context.Context, members func() []string) {
 	announce := sync.OnceFunc(func() {
-		p.Log.Info("all members know of this start", zap.Uint64("start", p.self.Start))
+		p.Log.Info("all members know of this incarnation", zap.Uint64("incarnation", p.self.Number))
 	})
 	for {
 		if p.Refill(ctx, members(), p.Timeout) {
@@ -258,7 +258,7 @@ func (p *Port) KeepConnected(ctx context.Context, members func() []string) {
 }
 
 // Refill opens the spare connections that are missing, and reports whether it succeeded. It waits
-// for at most timeout. The handshake also tells each member of this start.
+// for at most timeout. The handshake also tells each member of this incarnation.
 func (p *Port) Refill(ctx context.Context, members []string, timeout time.Duration) (isComplete bool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

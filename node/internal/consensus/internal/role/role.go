@@ -39,7 +39,7 @@ type Reporter struct {
 // Config has the dependencies and settings that a Reporter needs before raft runs.
 type Config struct {
 	Name             string
-	RunID            string // random name of this run of the process, for epochs
+	Incarnation      string // random id of this start of the process, for epochs
 	Dir              *datadir.Dir
 	ListedNodes      []membership.Attributes // the nodes that the settings name
 	PeerProgress     *transport.PeerProgress
@@ -110,7 +110,7 @@ func (f *Reporter) Report() healthcheck.Report {
 			f.noteRoleChange(r)
 		}
 	}
-	r.Epoch = f.RunID + "-" + strconv.FormatUint(f.epochCount, 10)
+	r.Epoch = f.Incarnation + "-" + strconv.FormatUint(f.epochCount, 10)
 	f.report = r
 	return r
 }

@@ -37,9 +37,9 @@ type JoinerConfig struct {
 	ListedNodes      []membership.Attributes // the nodes in the settings, including this one
 	FounderCount     int                     // the first ListedNodes found a cluster; the rest join later
 	MayFound         bool                    // an empty directory may found a cluster; otherwise it only joins one
-	RunID            string                  // random name of this run of the process
+	Incarnation      string                  // random id of this start of the process
 	Ctx              context.Context         // ends with the node
-	Timeout          time.Duration           // for each step of an inquiry
+	Timeout          time.Duration           // for each step of a discovery request
 	HeartbeatTimeout time.Duration
 	SetWaitReason    func(string)   // called with a text for operators: what this node is waiting for
 	Roster           func() *Roster // returns nil until raft runs
@@ -70,31 +70,31 @@ func (j *Joiner) isFutureMember(name string) bool { return j.indexOf(name) >= j.
 // Identity implements peer.Node.
 func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
 
-// Receive returns the response to an inquiry. It implements peer.Node.
-func (j *Joiner) Receive(inquiry peer.Inquiry) peer.Introduction {
+// Receive returns the response to a discovery request. It implements peer.Node.
+func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 	self := j.Self()
 	own := j.Identity()
-	intro := peer.Introduction{
-		Cluster: self.Cluster,
-		Member:  self.ID,
-		Name:    self.Name,
-		Run:     j.RunID,
-		Address: j.Own.Address(),
-		Names:   j.founderNames(),
-		Format:  kv.ReadableFormat,
+	resp := peer.DiscoveryResponse{
+		Cluster:     self.Cluster,
+		Member:      self.ID,
+		Name:        self.Name,
+		Incarnation: j.Incarnation,
+		Address:     j.Own.Address(),
+		Names:       j.founderNames(),
+		Format:      kv.ReadableFormat,
 	}
 	if r := j.Roster(); r != nil {
-		intro.Applied = r.Replica.FSM.Index.Load() // before the members, which are then at least as new
-		intro.Members = make(map[string]string)
+		resp.Applied = r.Replica.FSM.Index.Load() // before the members, which are then at least as new
+		resp.Members = make(map[string]string)
 		for _, m := range r.Replica.Members() {
-			intro.Members[m.ID] = m.Name
+			resp.Members[m.ID] = m.Name
 		}
-		if _, leads := r.Replica.Leading(); leads && inquiry.Join != "" {
-			intro.Leads = true
-			intro.Refused = r.noteApplicant(inquiry.Join)
+		if _, leads := r.Replica.Leading(); leads && req.Join != "" {
+			resp.Leads = true
+			resp.Refused = r.noteApplicant(req.Join)
 		}
 	}
-	return intro.SignedBy(own.Key, own.Cluster, inquiry.Nonce)
+	return resp.SignedBy(own.Key, own.Cluster, req.Nonce)
 }
 
 // founderNames returns the names of the nodes that found a cluster.
@@ -192,14 +192,14 @@ func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
 
 // firstStep asks the nodes in the settings, and returns what membership.FirstStep decides, and
 // their responses.
-func (j *Joiner) firstStep(mayFound bool) (step membership.Step, why string, met map[string]peer.Introduction) {
-	met = j.inquire("")
+func (j *Joiner) firstStep(mayFound bool) (step membership.Step, why string, met map[string]peer.DiscoveryResponse) {
+	met = j.discover("")
 	others := make(map[string]membership.Directory)
-	for name, intro := range met {
+	for name, resp := range met {
 		others[name] = membership.Directory{
-			Self:     membership.Self{Cluster: intro.Cluster, ID: intro.Member, Name: name},
-			Empty:    intro.Cluster == "",
-			Founders: intro.Names,
+			Self:     membership.Self{Cluster: resp.Cluster, ID: resp.Member, Name: name},
+			Empty:    resp.Cluster == "",
+			Founders: resp.Names,
 		}
 	}
 	own := membership.Directory{Self: j.Self(), Empty: true, Founders: j.founderNames()}
@@ -207,42 +207,42 @@ func (j *Joiner) firstStep(mayFound bool) (step membership.Step, why string, met
 	return step, why, met
 }
 
-// inquire sends an inquiry to all other nodes in the settings, and returns the responses by name.
-// join is the value of peer.Inquiry.Join.
-func (j *Joiner) inquire(join string) map[string]peer.Introduction {
+// discover sends a discovery request to all other nodes in the settings, and returns the responses by
+// name. join is the value of peer.DiscoveryRequest.Join.
+func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 	names := make(map[string]string) // by address
 	for _, m := range j.ListedNodes {
 		if m.Name != j.Own.Name {
 			names[m.Raft] = m.Name
 		}
 	}
-	responses := make(map[string]peer.Introduction)
+	responses := make(map[string]peer.DiscoveryResponse)
 	addrs := slices.Collect(maps.Keys(names))
-	j.Port.InquireEach(j.Ctx, addrs, peer.Inquiry{Join: join}, j.Timeout, func(addr string, intro peer.Introduction) {
-		if intro.Name != names[addr] {
+	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{Join: join}, j.Timeout, func(addr string, resp peer.DiscoveryResponse) {
+		if resp.Name != names[addr] {
 			j.Log.Warn("another node answers: check the addresses in the settings",
-				zap.String("expected", names[addr]), zap.String("found", intro.Name))
+				zap.String("expected", names[addr]), zap.String("found", resp.Name))
 			return
 		}
-		responses[intro.Name] = intro
+		responses[resp.Name] = resp
 	})
 	return responses
 }
 
 // found founds a cluster of this node and the other founders, which it has met, unless another
 // cluster has admitted it in the meantime.
-func (j *Joiner) found(met map[string]peer.Introduction) (membership.Configuration, error) {
+func (j *Joiner) found(met map[string]peer.DiscoveryResponse) (membership.Configuration, error) {
 	members := membership.Configuration{j.Own}
 	for _, m := range j.ListedNodes[:j.FounderCount] {
-		intro, isOther := met[m.Name]
+		resp, isOther := met[m.Name]
 		if !isOther {
 			continue
 		}
-		attrs, err := membership.ParseAddress(intro.Member, intro.Address)
+		attrs, err := membership.ParseAddress(resp.Member, resp.Address)
 		if err != nil {
-			return nil, fmt.Errorf("the address of %s: %w", intro.Name, err)
+			return nil, fmt.Errorf("the address of %s: %w", resp.Name, err)
 		}
-		members = append(members, membership.Server{ID: intro.Member, Attributes: attrs, Voter: true})
+		members = append(members, membership.Server{ID: resp.Member, Attributes: attrs, Voter: true})
 	}
 	cluster := datadir.RandomID()
 	j.mu.Lock()
@@ -267,13 +267,13 @@ func (j *Joiner) found(met map[string]peer.Introduction) (membership.Configurati
 // askToJoin asks all other nodes to admit this one, or to note its new addresses. It returns the
 // response of a leader that refuses, or the zero value. Once a leader has admitted this node, it
 // connects to it: see Admit.
-func (j *Joiner) askToJoin() peer.Introduction {
-	for _, intro := range j.inquire(j.Own.Address()) {
-		if intro.Leads && intro.Refused != "" {
-			return intro
+func (j *Joiner) askToJoin() peer.DiscoveryResponse {
+	for _, resp := range j.discover(j.Own.Address()) {
+		if resp.Leads && resp.Refused != "" {
+			return resp
 		}
 	}
-	return peer.Introduction{}
+	return peer.DiscoveryResponse{}
 }
 
 // Admit implements peer.Node. If a member connects to an empty directory by its member id, that
@@ -322,8 +322,8 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 // isVouchedFor reports whether a node in the settings has the key of a cluster. Otherwise, any
 // program could give this node a key.
 func (j *Joiner) isVouchedFor(c datadir.Predecessor) bool {
-	for _, intro := range j.inquire("") {
-		if intro.Knows(c.Key, c.Cluster) {
+	for _, resp := range j.discover("") {
+		if resp.Knows(c.Key, c.Cluster) {
 			return true
 		}
 	}

@@ -163,14 +163,14 @@ const moveAfter = 3 * time.Second
 
 // nodeAt asks the nodes at several addresses for their identity. It returns the member if it
 // responds, else another node that does, else the zero value.
-func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.Introduction) {
+func (r *Roster) nodeAt(ctx context.Context, member string, addresses ...string) (found peer.DiscoveryResponse) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r.Port.InquireEach(ctx, addresses, peer.Inquiry{}, r.Timeouts.Heartbeat, func(_ string, intro peer.Introduction) {
+	r.Port.DiscoverEach(ctx, addresses, peer.DiscoveryRequest{}, r.Timeouts.Heartbeat, func(_ string, resp peer.DiscoveryResponse) {
 		if found.Member != member {
-			found = intro
+			found = resp
 		}
-		if intro.Member == member {
+		if resp.Member == member {
 			cancel()
 		}
 	})

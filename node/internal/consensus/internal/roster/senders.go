@@ -55,15 +55,15 @@ func (j *Joiner) othersAccept(caller membership.Self, key string) bool {
 	isListed := false
 	votersAgainst := make(map[string]bool)
 	// addrs includes this node, so its own log counts too.
-	j.Port.InquireEach(ctx, addrs, peer.Inquiry{}, j.Timeout/2, func(_ string, intro peer.Introduction) {
-		witness, _ := members.Find(intro.Member)
+	j.Port.DiscoverEach(ctx, addrs, peer.DiscoveryRequest{}, j.Timeout/2, func(_ string, resp peer.DiscoveryResponse) {
+		witness, _ := members.Find(resp.Member)
 		switch {
-		case len(intro.Members) == 0 || intro.Name == caller.Name || !intro.Knows(key, caller.Cluster):
-		case intro.Members[caller.ID] == caller.Name:
+		case len(resp.Members) == 0 || resp.Name == caller.Name || !resp.Knows(key, caller.Cluster):
+		case resp.Members[caller.ID] == caller.Name:
 			isListed = true
 			cancel()
 		case witness.Voter || len(members) == 0:
-			votersAgainst[intro.Member] = true
+			votersAgainst[resp.Member] = true
 		}
 	})
 	isOutvoted := len(votersAgainst) >= membership.Majority(members.Voters())
@@ -86,9 +86,9 @@ func (j *Joiner) WasRemoved(member string) (wasRemoved bool) {
 	}
 	own := j.Identity()
 	lastIndex := r.Replica.Raft.LastIndex()
-	j.Port.InquireEach(j.Ctx, addrs, peer.Inquiry{}, j.Timeout/2, func(_ string, intro peer.Introduction) {
-		isNewer := intro.Applied > lastIndex && intro.Cluster == own.Cluster && intro.Knows(own.Key, own.Cluster)
-		if isNewer && intro.Members[member] == "" {
+	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{}, j.Timeout/2, func(_ string, resp peer.DiscoveryResponse) {
+		isNewer := resp.Applied > lastIndex && resp.Cluster == own.Cluster && resp.Knows(own.Key, own.Cluster)
+		if isNewer && resp.Members[member] == "" {
 			wasRemoved = true
 		}
 	})
@@ -105,7 +105,7 @@ func (r *Roster) isRemoved(name string) bool {
 	if isAllowed, decided := r.Replica.FSM.NameAllowed(name); decided {
 		return !isAllowed
 	}
-	return r.Port.Starts.KnowsName(name)
+	return r.Port.Incarnations.KnowsName(name)
 }
 
 // identify returns which kind of sender has asked to join, or to have its addresses changed. Any

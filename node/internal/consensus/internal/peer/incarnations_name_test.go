@@ -7,12 +7,12 @@ import (
 
 // A handshake that ends after the removal of a member has no name for it.
 func TestNameOfARemovedMemberIsKept(t *testing.T) {
-	s, err := OpenStarts(filepath.Join(t.TempDir(), StartsFile), "own")
+	s, err := OpenIncarnations(filepath.Join(t.TempDir(), IncarnationsFile), "own")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"n3", ""} {
-		if err := s.noteStart("id", name, startHistory{1, []string{"run"}}, true); err != nil {
+		if err := s.noteIncarnation("id", name, incarnationHistory{1, []string{"run"}}, true); err != nil {
 			t.Fatal(err)
 		}
 	}
