@@ -121,19 +121,22 @@ func TestFollowerWithHungDisk(t *testing.T) {
 	})
 }
 
-// The leader changes several times while a follower's disk hangs, so heartbeats of several terms wait for
-// that disk.
+// The leader changes twice while a follower's disk hangs, so heartbeats of two terms wait for that disk.
+// The one of the earlier term arrives last.
 func TestTermNeverGoesBack(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
-		hung := c.followers()[0]
+		followers := c.followers()
+		hung := followers[0]
 		c.hosts[hung].isHung.Store(true)
-		for range 4 {
-			next := c.pick(without(c.followers(), hung))
+		c.cut(followers[1], hung)
+		for _, next := range followers[1:3] {
 			c.check(c.node(c.leader()).Group.TransferLeadership(context.Background(), name(next)))
 			time.Sleep(heartbeatTimeout / 2) // for a heartbeat
 		}
-		c.slowDisks(5*ms, hung) // so that each term can be seen
+		c.heal()
+		time.Sleep(2 * heartbeatTimeout) // until the lost packets have been sent again
+		c.slowDisks(5*ms, hung)          // so that each term can be seen
 		c.hosts[hung].isHung.Store(false)
 		var highest uint64
 		c.within(pastRaftTimers, "the follower to be ready in the last term", func() bool {
@@ -148,23 +151,19 @@ func TestTermNeverGoesBack(t *testing.T) {
 	})
 }
 
-// checkWaitsForDisk checks that no call ends while a leader's disk hangs, and that all succeed afterwards.
-func (c *cluster) checkWaitsForDisk(leader int, calls ...<-chan error) {
+// checkWaitsForDisk checks that a write does not end while a leader's disk hangs, and succeeds afterwards.
+func (c *cluster) checkWaitsForDisk(leader int, written <-chan error) {
 	c.t.Helper()
 	applied := c.node(leader).Group.Report().Applied
 	time.Sleep(heartbeatTimeout / 2)
-	for _, result := range calls {
-		if len(result) > 0 {
-			c.t.Fatalf("a call has ended with %v while the leader's disk hangs", <-result)
-		}
+	if len(written) > 0 {
+		c.t.Fatalf("the write has ended with %v while the leader's disk hangs", <-written)
 	}
 	if now := c.node(leader).Group.Report().Applied; now != applied {
 		c.t.Errorf("the leader has applied entry %d, although no majority has the entries after %d", now, applied)
 	}
 	c.hosts[leader].isHung.Store(false)
-	for _, result := range calls {
-		c.check(c.resultWithin(heartbeatTimeout, "a call after the disk's recovery", result))
-	}
+	c.check(c.resultWithin(heartbeatTimeout, "the write after the disk's recovery", written))
 }
 
 // hangAndWrite makes a leader's disk hang, and sends it a write.
@@ -186,9 +185,6 @@ func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
 		last := c.node(follower).Status().Log.Last
 		written := c.hangAndWrite(leader)
 		c.within(10*ms, "the entry to reach the follower", func() bool { return c.node(follower).Status().Log.Last > last })
-		if len(written) > 0 {
-			c.t.Fatalf("the write has ended with %v, with its entry on one disk of three", <-written)
-		}
 		c.checkWaitsForDisk(leader, written)
 		c.start(down)
 		c.settle(afterReturn)
@@ -202,10 +198,13 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 	run(t, "from the start", setup{nodes: 1}, func(c *cluster) { c.checkWaitsForDisk(0, c.hangAndWrite(0)) })
 	run(t, "after a removal", setup{nodes: 2}, func(c *cluster) {
 		leader := c.leader()
-		other := name(c.followers()[0])
-		c.hosts[leader].isHung.Store(true)
-		removed := inBackground(func() error { return c.node(leader).Group.RemoveMember(context.Background(), other) })
-		time.Sleep(50 * ms) // for the checks before the removal
-		c.checkWaitsForDisk(leader, removed, c.hangAndWrite(leader))
+		other := c.followers()[0]
+		c.slowDisks(200*ms, leader)
+		c.check(c.node(leader).Group.RemoveMember(context.Background(), name(other)))
+		c.kill(leader, other) // the leader loses what it has not written yet
+		c.slowDisks(0, leader)
+		c.start(leader)
+		c.mustWrite(afterReturn, "without the removed member")
+		c.checkWaitsForDisk(leader, c.hangAndWrite(leader))
 	})
 }

@@ -110,6 +110,7 @@ func TestVoteOverAnEndedConnection(t *testing.T) {
 		former := c.rankedFollowers()[0]
 		restarted := c.rankedFollowers()[1]
 		c.makeLeader(former)
+		time.Sleep(heartbeatTimeout) // heartbeats fill the pool
 		c.makeLeader(leader)
 		c.kill(restarted)
 		c.start(restarted)
@@ -232,6 +233,92 @@ func TestSlowCampaignIsFinished(t *testing.T) {
 		c.set(lan)
 		c.mustWrite(2*roundTrip+afterReturn, "after the election")
 	})
+}
+
+// A candidate does not wait for the stall timeout of its request for a vote that cannot come.
+func TestCandidateGivesUpAVoteThatCannotCome(t *testing.T) {
+	t.Parallel()
+	// A poll that fails, or that stalls on a forgotten connection, counts after the RPC timeout. Then the
+	// next poll may have to open a connection, and the election follows.
+	limit := func(c *cluster, candidate int) time.Duration {
+		return 2*c.node(candidate).Config().RPCTimeout + heartbeatTimeout + afterReturn
+	}
+	run(t, "the voter's disk hangs", setup{}, func(c *cluster) {
+		leader := c.leader()
+		candidate := c.rankedFollowers()[0]
+		c.hosts[c.rankedFollowers()[1]].isHung.Store(true)
+		c.kill(leader)
+		c.awaitCandidate(afterCrash, candidate)
+		c.start(leader)
+		c.mustWrite(limit(c, candidate), "after the old leader's return")
+	})
+	run(t, "the request is lost", setup{slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
+		term := c.term()
+		followers := c.rankedFollowers()
+		candidate := followers[0]
+		c.kill(c.leader())
+		c.within(afterReturn, "the election", func() bool { return c.term() > term })
+		synctest.Wait() // the request is on its way
+		c.forgetBusy(candidate, followers[1])
+		c.mustWrite(limit(c, candidate), "after the loss of the request")
+		if now := c.term(); now == term+1 {
+			c.t.Error("the first request has arrived")
+		}
+	})
+}
+
+// A voter must end an old candidacy before it calls its election, and that takes a write to its slow disk.
+// raft's timeouts pass at the other voters meanwhile, but they begin no election of their own, behind
+// whose writes this one would wait.
+func TestSlowEndOfACandidacyIsNotDisturbed(t *testing.T) {
+	t.Parallel()
+	const candidate = 4
+	const fsync = 4 * time.Second // raft's first timeout after a start is at most this long
+	tune := func(cfg *engine.Config) {
+		toleratesHungDisks(cfg)
+		if cfg.ID == name(candidate) {
+			patientCandidates(cfg) // so that its raft does not ask for pre-votes again
+		}
+	}
+	simulate(t, setup{nodes: 5, tune: tune}, func(c *cluster) {
+		term := c.term()
+		c.kill(0, 1, 2, 3)
+		c.awaitCandidate(pastRaftTimers, candidate)
+		time.Sleep(10 * ms) // until its requests for pre-votes have failed
+		c.slowDisks(fsync, candidate)
+		c.start(1, 2, 3)
+		c.slowDisks(fsync, 1, 2, 3)
+		// The candidate writes two terms, and then the voters write the term and their votes.
+		c.await(4*fsync+afterReturn, "the candidate to lead", func() bool { return c.leader() == candidate })
+		if now := c.term(); now != term+2 {
+			c.t.Errorf("term = %d, want %d", now, term+2)
+		}
+	})
+}
+
+// Only the voter that ranks last reaches a majority, so its raft calls the election by itself. raft starts
+// its election timer before it writes its term and its vote, which takes longer than that timer.
+func TestRaftsOwnElectionOutlastsASlowDisk(t *testing.T) {
+	t.Parallel()
+	for range 5 { // raft would choose at random between the timer and its restart
+		run(t, "star", setup{nodes: 4}, func(c *cluster) {
+			const fsync = 2 * time.Second
+			spokes := c.rankedFollowers()[:2]
+			c.slowDisks(fsync, c.rankedFollowers()[2])
+			c.put(c.leader(), "a", nil) // shows the hub that its disk is slow
+			time.Sleep(fsync)
+			c.settle(heartbeatTimeout)
+			term := c.term()
+			for _, i := range spokes {
+				c.separate(i, spokes...)
+			}
+			c.kill(c.leader())
+			c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
+			if now := c.term(); now != term+1 {
+				c.t.Errorf("term = %d, want %d", now, term+1)
+			}
+		})
+	}
 }
 
 // A node without a majority logs when that begins, with the causes, and when it ends. raft's repeated

@@ -41,6 +41,18 @@ func (n *network) resetFrom(from, to int) {
 	}
 }
 
+// forgetBusy drops all further packets of those connections from one host to another one that have data
+// on its way. The other connections still work.
+func (n *network) forgetBusy(from, to int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, c := range n.endsOf(route{from, to}) {
+		if c.unread > 0 {
+			c.isForgotten = true
+		}
+	}
+}
+
 // endsOf returns both ends of the connections that were opened on a route. The caller holds the lock.
 func (n *network) endsOf(way route) (ends []*conn) {
 	for _, c := range n.conns {

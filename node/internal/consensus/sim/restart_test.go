@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -244,5 +245,27 @@ func TestManyWritersOneState(t *testing.T) {
 		if count != writers*writes {
 			c.t.Errorf("the keys count %d writes, want %d", count, writers*writes)
 		}
+	})
+}
+
+// A member has learned of a start of n3 only from the others, and restarts. It still refuses the older copy
+// of n3's directory, which no other member can reach.
+func TestPassedOnStartOutlastsARestart(t *testing.T) {
+	t.Parallel()
+	const copied, informed = 2, 3
+	simulate(t, setup{nodes: 5}, func(c *cluster) {
+		c.kill(copied, informed)
+		older := c.copyDir(copied)
+		c.start(copied)
+		c.awaitReady(leaderLimit, copied)
+		c.kill(copied)
+		c.start(informed)
+		time.Sleep(time.Second) // a passed-on start is stored after 250 ms
+		c.kill(c.running()...)
+
+		c.swapDir(copied, older)
+		c.start(informed)
+		c.start(copied)
+		c.await(time.Second, "the older copy to be refused", func() bool { return errors.Is(c.node(copied).Err(), peer.ErrOlderCopy) })
 	})
 }

@@ -109,8 +109,17 @@ func TestStoppingNodeTakesNoLeadership(t *testing.T) {
 	})
 }
 
-// stopLimit is enough for a leader to find that no voter can take over. It asks them every 50 ms.
-const stopLimit = 150 * ms
+// checkStop checks that the Close of a leader ends as soon as no voter can take over. It waits for the
+// result in any case, because virtual time would stand still during a second Close.
+func (c *cluster) checkStop(stopped <-chan error) {
+	c.t.Helper()
+	const limit = 150 * ms // the leader asks the voters every 50 ms
+	began := time.Now()
+	c.check(<-stopped)
+	if took := time.Since(began); took > limit {
+		c.t.Errorf("the stop took %v, want at most %v", took, limit)
+	}
+}
 
 // The last running node does not wait for a node that was stopped earlier and has missed a write.
 func TestLastNodeStopsAtOnce(t *testing.T) {
@@ -121,7 +130,7 @@ func TestLastNodeStopsAtOnce(t *testing.T) {
 		c.check(c.stop(followers[0]))
 		c.put(leader, "a", nil)
 		c.check(c.stop(followers[1]))
-		c.check(c.resultWithin(stopLimit, "the stop", inBackground(c.node(leader).Close)))
+		c.checkStop(inBackground(c.node(leader).Close))
 	})
 }
 
@@ -135,6 +144,6 @@ func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
 		stopped := inBackground(c.node(c.leader()).Close)
 		c.awaitCandidate(afterCrash, next)
 		c.node(next).Group.Drain()
-		c.check(c.resultWithin(stopLimit, "the stop", stopped))
+		c.checkStop(stopped)
 	})
 }
