@@ -1,6 +1,7 @@
 package clock
 
 import (
+	"container/list"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -12,7 +13,7 @@ import (
 type Signal struct {
 	count   atomic.Int32 // of waiters: without any, Notify needs no lock
 	mu      sync.Mutex
-	waiters map[chan struct{}]struct{}
+	waiters list.List // of chan struct{}; a map would stay slow to iterate after a burst
 }
 
 // Notify makes all calls of Await check their conditions. Call it after the change. It does not block.
@@ -22,9 +23,9 @@ func (s *Signal) Notify() {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for woken := range s.waiters {
+	for e := s.waiters.Front(); e != nil; e = e.Next() {
 		select {
-		case woken <- struct{}{}:
+		case e.Value.(chan struct{}) <- struct{}{}:
 		default: // a check is due already
 		}
 	}
@@ -37,15 +38,12 @@ func (s *Signal) HasWaiters() bool { return s.count.Load() > 0 }
 func (s *Signal) Subscribe(woken chan struct{}) (unsubscribe func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.waiters == nil {
-		s.waiters = make(map[chan struct{}]struct{})
-	}
-	s.waiters[woken] = struct{}{}
+	e := s.waiters.PushBack(woken)
 	s.count.Add(1)
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.waiters, woken)
+		s.waiters.Remove(e)
 		s.count.Add(-1)
 	}
 }

@@ -378,10 +378,10 @@ func OpenReady(tb testing.TB, cfg engine.Config) *engine.Node {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	for end := time.Now().Add(time.Minute); !n.Group.Report().Ready; time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			tb.Fatalf("the node is not ready: %+v", n.Group.Report())
-		}
+	ctx, cancel := context.WithTimeout(tb.Context(), time.Minute)
+	defer cancel()
+	if err := n.WaitReady(ctx); err != nil {
+		tb.Fatal(err)
 	}
 	return n
 }
