@@ -9,9 +9,9 @@ type MemberState struct {
 	// CaughtUp reports whether the member's log is almost as long as the leader's. It is nil unless
 	// the leader answers, because other nodes do not know.
 	CaughtUp *bool `json:"caught_up,omitempty"`
-	// Filled is how much of the state a learner has received, in percent, according to its last
-	// report to the leader.
-	Filled *int `json:"filled,omitempty"`
+	// CatchUpPercent is how much of the state a learner has received, in percent, according to its
+	// last report to the leader.
+	CatchUpPercent *int `json:"catch_up_percent,omitempty"`
 }
 
 // Membership is the response to PathMembers.

@@ -130,7 +130,7 @@ func TestNodeOfAnotherClusterGetsNothing(t *testing.T) {
 	}
 }
 
-// Two of three nodes are lost for good, and the third founds a new cluster with its data.
+// Two of three nodes are lost for good, and the third bootstraps a new cluster with its data.
 func TestRecoveredNodeIsFollowed(t *testing.T) {
 	t.Parallel()
 	nodes := cluster(t)
@@ -203,7 +203,7 @@ func TestServiceIsRestored(t *testing.T) {
 	}
 }
 
-// All nodes start with empty disks and found a new cluster. A running balancer does not switch to
+// All nodes start with empty disks and bootstrap a new cluster. A running balancer does not switch to
 // it, and its errors say what to do. When the old data are back, the balancer serves them at once.
 // A balancer that starts meanwhile serves the new cluster.
 func TestNewClusterOnEmptyDisksIsNotServed(t *testing.T) {

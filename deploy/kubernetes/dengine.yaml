@@ -8,7 +8,7 @@ kind: ConfigMap
 metadata:
   name: dengine
 data:
-  # The nodes that found the cluster. This line stays as it is when the cluster grows.
+  # The nodes that bootstrap the cluster. This line stays as it is when the cluster grows.
   DENGINE_CLUSTER: dengine-{0..2}.dengine-nodes
   DENGINE_DATA_DIR: /data
   DENGINE_LB_BACKEND: dengine-{0..2}.dengine-nodes

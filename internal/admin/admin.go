@@ -8,7 +8,7 @@
 //	DELETE /members/{name}   removes a member; no node can join with its name until the name is added again
 //	POST   /transfer         transfers leadership, to the member NAME with ?to=NAME
 //	GET    /backup           returns a backup of all keys at one point in time
-//	POST   /restore          makes a node that waits for its cluster found one from BackupFile
+//	POST   /restore          makes a node that waits for its cluster bootstrap one from BackupFile
 //
 // Every node accepts these requests, and forwards changes of the members to the leader if necessary.
 package admin

@@ -129,7 +129,7 @@ func (c *Cluster) change(what, done string, by func() []*Process, do func(contex
 // changeTime is the time limit for one request to change the members.
 const changeTime = 10 * time.Second
 
-// fill makes a node found a cluster with this number of keys, of 100 bytes each.
+// fill makes a node bootstrap a cluster with this number of keys, of 100 bytes each.
 func (p *Process) fill(keys int) {
 	p.t.Helper()
 	lines, w := io.Pipe()

@@ -39,7 +39,7 @@ const (
 	syncOfSnapshot = `^fsync .*state\.bin`
 )
 
-// firstStart cuts the power while the nodes create their directories and found the cluster.
+// firstStart cuts the power while the nodes create their directories and bootstrap the cluster.
 func firstStart(c *cluster) {
 	pattern := "."
 	span := 70
@@ -245,12 +245,12 @@ func restore(c *cluster) {
 	leader.Backup()
 	c.cut(leader)
 	c.empty(c.Nodes...)
-	c.found(leader, "restore", backupOf(leader))
+	c.bootstrap(leader, "restore", backupOf(leader))
 }
 
 // restoreAtNode cuts the power while an empty node that runs restores a backup, as on Kubernetes.
 func restoreAtNode(c *cluster) {
-	p := c.Nodes[0] // only the first founder restores
+	p := c.Nodes[0] // only the first initial member restores
 	p.Backup()
 	c.empty(c.Nodes...)
 	startWaiting := func() {
@@ -287,12 +287,13 @@ func recoverOne(c *cluster) {
 	leader, others := c.roles()
 	c.cut(c.Nodes...)
 	c.empty(others...)
-	c.found(leader, "recover", "--yes")
+	c.bootstrap(leader, "recover", "--yes")
 }
 
-// found cuts the power during a command that founds a cluster at p, or right after it. If the command
-// has not succeeded, the operator repeats it. Another cut hits the only member while clients write.
-func (c *cluster) found(p node, command ...string) {
+// bootstrap cuts the power during a command that bootstraps a cluster at p, or right after it. If the
+// command has not succeeded, the operator repeats it. Another cut hits the only member while clients
+// write.
+func (c *cluster) bootstrap(p node, command ...string) {
 	c.t.Helper()
 	if c.isWorstCase {
 		p.StartWith(command...)

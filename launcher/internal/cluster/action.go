@@ -226,11 +226,11 @@ func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, er
 // cluster makes progress, which resets the timeout.
 func (c *Cluster) awaitNode(ctx context.Context, name string, timeout *time.Timer) (note string, err error) {
 	var node monitor.Node
-	filled := 0
+	caughtUp := 0
 	err = c.monitor.Await(ctx, func([]monitor.Node) bool {
 		node = c.monitor.Node(name)
-		if percent := node.Report.Filled; percent != nil && *percent > filled {
-			filled = *percent
+		if percent := node.Report.CatchUpPercent; percent != nil && *percent > caughtUp {
+			caughtUp = *percent
 			timeout.Reset(c.cfg.Wait)
 		}
 		if q := c.monitor.Quorum(map[string]bool{name: true}); node.Up && !q.OK {

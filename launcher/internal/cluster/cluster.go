@@ -329,20 +329,20 @@ func (c *Cluster) Status() report.Status {
 		f := c.fault(n.Name)
 		r := known.Report
 		status := report.NodeStatus{
-			Status:       children[i].Status(),
-			HTTP:         n.Advertised.HTTP,
-			Health:       n.Advertised.Health,
-			Raft:         n.Advertised.Raft,
-			Role:         string(r.Role),
-			Term:         r.Term,
-			Primary:      r.Primary,
-			Ready:        r.Ready,
-			Applied:      r.Applied,
-			Lag:          r.Lag(),
-			Filled:       r.Filled,
-			Notice:       r.Notice,
-			CutOff:       f.cutOff,
-			ExtraDelayMS: float64(f.slow) / float64(time.Millisecond),
+			Status:         children[i].Status(),
+			HTTP:           n.Advertised.HTTP,
+			Health:         n.Advertised.Health,
+			Raft:           n.Advertised.Raft,
+			Role:           string(r.Role),
+			Term:           r.Term,
+			Primary:        r.Primary,
+			Ready:          r.Ready,
+			Applied:        r.Applied,
+			Lag:            r.Lag(),
+			CatchUpPercent: r.CatchUpPercent,
+			Notice:         r.Notice,
+			CutOff:         f.cutOff,
+			ExtraDelayMS:   float64(f.slow) / float64(time.Millisecond),
 		}
 		switch {
 		case known.Err != nil:

@@ -32,13 +32,14 @@ type NodeStatus struct {
 	Ready   bool   `json:"ready"`   // can serve clients
 	Applied uint64 `json:"applied"` // log index
 	Lag     uint64 `json:"lag"`     // log entries that it has not applied yet
-	// Filled is the percentage of the data, while it copies them into an empty or old directory.
-	Filled       *int    `json:"filled,omitempty"`
-	Reason       string  `json:"reason,omitempty"`    // why it is not ready
-	Notice       string  `json:"notice,omitempty"`    // a problem that needs attention although the node is ready
-	CutOff       bool    `json:"cut_off,omitempty"`   // clients and the nodes on their side cannot reach it
-	DirectAddr   string  `json:"own,omitempty"`       // host:port for clients on its side, if it is cut off
-	ExtraDelayMS float64 `json:"slower_ms,omitempty"` // added to each round trip
+	// CatchUpPercent is the percentage of the data, while it copies them into an empty or old
+	// directory.
+	CatchUpPercent *int    `json:"catch_up_percent,omitempty"`
+	Reason         string  `json:"reason,omitempty"`    // why it is not ready
+	Notice         string  `json:"notice,omitempty"`    // a problem that needs attention although the node is ready
+	CutOff         bool    `json:"cut_off,omitempty"`   // clients and the nodes on their side cannot reach it
+	DirectAddr     string  `json:"own,omitempty"`       // host:port for clients on its side, if it is cut off
+	ExtraDelayMS   float64 `json:"slower_ms,omitempty"` // added to each round trip
 }
 
 // BalancerStatus is the status of the balancer.

@@ -33,10 +33,10 @@ func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *
 		return err
 	}
 	hosts := listed
-	// With fewer founders, the loss of one or two disks could found a second cluster beside the
-	// nodes that have joined since.
-	const minFounders = 3
-	if all := hostlist.Continued(text); all != nil && len(listed) >= minFounders {
+	// With fewer initial members, the loss of one or two disks could bootstrap a second cluster
+	// beside the nodes that have joined since.
+	const minInitialMembers = 3
+	if all := hostlist.Continued(text); all != nil && len(listed) >= minInitialMembers {
 		hosts = all[:max(len(listed), consensus.MaxMembers)]
 	}
 	var members []consensus.Member
@@ -48,11 +48,11 @@ func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *
 			Health: net.JoinHostPort(host, "10001"),
 		})
 	}
-	founders := members[:len(listed)]
-	if node.InitialCluster != nil && !slices.Equal(node.InitialCluster, founders) {
+	initialMembers := members[:len(listed)]
+	if node.InitialCluster != nil && !slices.Equal(node.InitialCluster, initialMembers) {
 		return errors.New("initial-cluster is set too: remove one of the two settings")
 	}
-	node.InitialCluster = founders
+	node.InitialCluster = initialMembers
 	node.FutureMembers = members[len(listed):]
 	node.DataDir = cmp.Or(node.DataDir, standardDataDir)
 

@@ -181,8 +181,8 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 		}
 		caughtUp := "no"
 		switch {
-		case one.Filled != nil:
-			caughtUp = fmt.Sprintf("%d %%", *one.Filled)
+		case one.CatchUpPercent != nil:
+			caughtUp = fmt.Sprintf("%d %%", *one.CatchUpPercent)
 		case one.CaughtUp == nil:
 			caughtUp = "unknown"
 		case *one.CaughtUp:

@@ -25,13 +25,13 @@ type Config struct {
 	// Empty: the format that the directory has, or DefaultLogStore for a new directory.
 	LogStore LogStore
 
-	// InitialCluster lists the nodes that found a cluster together, this node included. The list is
+	// InitialCluster lists the nodes that bootstrap a cluster together, this node included. The list is
 	// the same on all of them. A node that joins an existing cluster (see Group.AddMember) lists
 	// itself and at least one member. Once the node is a member, the log decides which nodes are
 	// members and at which addresses. The node also tries the addresses that are listed here, so
 	// that it finds a member that has moved.
 	InitialCluster []Member
-	// FutureMembers lists nodes that may join from these addresses without AddMember, and never found
+	// FutureMembers lists nodes that may join from these addresses without AddMember, and never bootstrap
 	// a cluster. If the setting cluster is the pattern n{1..3}, these are n4, n5 and so on.
 	FutureMembers []Member
 	// InitialClusterState is what a node with an empty data directory may do: StateNew or
@@ -111,7 +111,7 @@ type Network = peer.Network
 
 // Values of Config.InitialClusterState, as in etcd.
 const (
-	StateNew      = "new"      // found a cluster with the nodes of InitialCluster, if none of them has data
+	StateNew      = "new"      // bootstrap a cluster with the nodes of InitialCluster, if none of them has data
 	StateExisting = "existing" // only join a cluster: use this once the cluster has data
 )
 

@@ -32,7 +32,7 @@
 //
 // # Life cycle
 //
-// New opens the data directory and the Raft port. Start founds or joins a cluster if necessary, and
+// New opens the data directory and the Raft port. Start bootstraps or joins a cluster if necessary, and
 // starts Raft. Drain hands the leadership over, and Close stops the rest. A node that cannot keep its
 // promises, for example because its disk fails, ends its Context, and the owner must then call Close.
 //

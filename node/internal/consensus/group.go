@@ -38,7 +38,7 @@ type Group struct {
 	fsm          *fsm.FSM                // the state machine
 	port         *peer.Port              // the Raft port, and the connections to other nodes
 	peerProgress *transport.PeerProgress // when this node last heard from each of the others
-	joiner       *roster.Joiner          // founds a cluster, or joins one
+	joiner       *roster.Joiner          // bootstraps a cluster, or joins one
 	role         *role.Reporter          // reports whether this node leads, and whether it is ready
 
 	running     atomic.Pointer[parts] // nil until Raft runs; it never changes afterwards
@@ -107,8 +107,8 @@ func (g *Group) openPort() error {
 	}
 	self, _ := g.cfg.Member(g.cfg.ID)
 	input.WarnIfUnreachable(g.log, "raft-listen", g.cfg.RaftListen, self.Raft)
-	founders := attributes(g.cfg.InitialCluster)
-	reported := founders // until Raft runs, reports list these nodes as the members
+	initialMembers := attributes(g.cfg.InitialCluster)
+	reported := initialMembers // until Raft runs, reports list these nodes as the members
 	if slices.Contains(g.cfg.FutureMembers, self) {
 		reported = append(attributes(g.cfg.InitialCluster), self.attributes())
 	}
@@ -132,13 +132,13 @@ func (g *Group) openPort() error {
 		Own:              membership.Server{ID: g.dir.Identity().Member, Attributes: self.attributes(), Voter: true},
 		Incarnation:      incarnation,
 		Ctx:              g.ctx,
-		ListedNodes:      slices.Concat(founders, attributes(g.cfg.FutureMembers)),
-		FounderCount:     len(founders),
+		ListedNodes:      slices.Concat(initialMembers, attributes(g.cfg.FutureMembers)),
+		InitialCount:     len(initialMembers),
 		Timeout:          g.cfg.RPCTimeout,
 		HeartbeatTimeout: g.cfg.HeartbeatTimeout,
 		SetWaitReason:    g.role.SetWaitReason,
 		Log:              g.log,
-		MayFound:         g.cfg.InitialClusterState != StateExisting,
+		MayBootstrap:     g.cfg.InitialClusterState != StateExisting,
 		Roster:           onceRunning(g, func(p *parts) *roster.Roster { return p.roster }),
 	}
 	g.joiner, err = roster.NewJoiner(joiner, peer.Config{
@@ -169,11 +169,11 @@ func (g *Group) openPort() error {
 }
 
 // Start accepts connections from other nodes. If the node was a member before, Start loads the log
-// and starts Raft. Otherwise, the node founds a cluster or joins one in the background. If the node
+// and starts Raft. Otherwise, the node bootstraps a cluster or joins one in the background. If the node
 // fails later, its Context ends. Call Start only once. The owner must call
 // Close even if Start returns an error.
 //
-// Of the nodes in InitialCluster, only the one whose name sorts first founds a cluster, once all
+// Of the nodes in InitialCluster, only the one whose name sorts first bootstraps a cluster, once all
 // have responded that they are empty. Each of the others waits for a member to connect to it, and
 // then starts Raft with an empty log.
 func (g *Group) Start() error {
@@ -205,11 +205,11 @@ func (g *Group) Start() error {
 // all parts, and monitors the node until it ends.
 func (g *Group) joinAndMonitor() error {
 	if g.running.Load() == nil {
-		founders, err := g.joiner.FoundOrJoin()
+		initialMembers, err := g.joiner.BootstrapOrJoin()
 		if err != nil {
 			return err
 		}
-		if err := g.startRaft(founders); err != nil {
+		if err := g.startRaft(initialMembers); err != nil {
 			return err
 		}
 	}

@@ -26,7 +26,7 @@ func (g *Group) Members() healthcheck.Membership {
 			caughtUp := p.roster.IsCaughtUp(id, r.Term, healthcheck.DefaultMaxLag)
 			state.CaughtUp = &caughtUp
 			if !m.Voter {
-				state.Filled = p.roster.LastStatus(m.Member).Filled
+				state.CatchUpPercent = p.roster.LastStatus(m.Member).CatchUpPercent
 			}
 		}
 		out.Members = append(out.Members, state)

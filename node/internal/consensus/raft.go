@@ -19,10 +19,10 @@ import (
 // maxAppendBytes limits the entries in one message to a follower. A larger entry is sent alone.
 const maxAppendBytes = 4 << 20
 
-// startRaft opens the log and the snapshots, and starts Raft. On the one node that founds a cluster,
-// founders has the first configuration. It is nil on all others: they have a log, or will receive one
+// startRaft opens the log and the snapshots, and starts Raft. On the one node that bootstraps a cluster,
+// initialMembers has the first configuration. It is nil on all others: they have a log, or will receive one
 // from the leader.
-func (g *Group) startRaft(founders membership.Configuration) error {
+func (g *Group) startRaft(initialMembers membership.Configuration) error {
 	p := new(parts)
 	cfg, err := g.raftConfig()
 	if err != nil {
@@ -54,7 +54,7 @@ func (g *Group) startRaft(founders membership.Configuration) error {
 	if err != nil {
 		return err
 	}
-	if err := g.startRaftOnStore(p, cfg, founders); err != nil {
+	if err := g.startRaftOnStore(p, cfg, initialMembers); err != nil {
 		return errors.Join(err, p.store.Close())
 	}
 	g.openToPeers(p)
@@ -96,7 +96,7 @@ func (g *Group) raftConfig() (*raft.Config, error) {
 
 // startRaftOnStore loads the log, starts Raft, and creates the parts that use it. After an error, the
 // caller must close the store.
-func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, founders membership.Configuration) error {
+func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers membership.Configuration) error {
 	if err := g.loadLog(p); err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, founders membership
 		IsElectionUnderWay:   g.isElectionUnderWay,
 		Logger:               g.log,
 	})
-	if err := g.bootstrap(p, cfg, founders); err != nil {
+	if err := g.bootstrap(p, cfg, initialMembers); err != nil {
 		return errors.Join(err, p.transport.Close())
 	}
 	if err := g.newRaft(p, cfg); err != nil {
@@ -169,18 +169,18 @@ func (g *Group) loadLog(p *parts) error {
 	return p.store.FreeDiskSpace(g.ctx)
 }
 
-// bootstrap marks the data directory as one that takes part in Raft (Joined). If this node founds a
+// bootstrap marks the data directory as one that takes part in Raft (Joined). If this node bootstraps a
 // cluster, bootstrap first writes the configuration into the log. Until the directory is marked, its
-// log can only be left from an interrupted founding, and is discarded.
-func (g *Group) bootstrap(p *parts, cfg *raft.Config, founders membership.Configuration) error {
+// log can only be left from an interrupted bootstrap, and is discarded.
+func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.Configuration) error {
 	if !g.dir.Identity().Joined {
 		if err := p.store.ResetLog(); err != nil {
 			return err
 		}
 	}
-	if founders != nil {
+	if initialMembers != nil {
 		var first raft.Configuration
-		for _, m := range founders {
+		for _, m := range initialMembers {
 			first.Servers = append(first.Servers, raft.Server{ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address())})
 		}
 		if err := raft.BootstrapCluster(cfg, p.store, p.store, p.store.Snapshots, p.transport, first); err != nil {

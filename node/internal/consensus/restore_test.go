@@ -21,8 +21,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// threeFounders makes all nodes after the third continue the pattern.
-func threeFounders(cfg *engine.Config) {
+// threeInitialMembers makes all nodes after the third continue the pattern.
+func threeInitialMembers(cfg *engine.Config) {
 	cfg.FutureMembers = cfg.InitialCluster[3:]
 	cfg.InitialCluster = cfg.InitialCluster[:3]
 }
@@ -59,7 +59,7 @@ func TestRestoreAtAWaitingNode(t *testing.T) {
 	c.wipe(1)
 	c.Start(0)
 	c.Start(1)
-	if err := c.restoreAt(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 founds") {
+	if err := c.restoreAt(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 bootstraps") {
 		t.Fatalf("error at n2 = %v, want one that names n1", err)
 	}
 	wantRefusal(saved[:len(saved)-1], "not a complete backup")
@@ -103,11 +103,11 @@ func TestRestoreAtASingleNode(t *testing.T) {
 	}
 }
 
-// A restore finds the running members also with TLS, and if the node is no founder.
+// A restore finds the running members also with TLS, and if the node is no initial member.
 func TestRestoreBesideMembersWithTLS(t *testing.T) {
 	t.Parallel()
 	_, tune := withCertificates(t)
-	c := startCluster(t, 4, threeFounders, clustertest.Timeouts10s, tune)
+	c := startCluster(t, 4, threeInitialMembers, clustertest.Timeouts10s, tune)
 	c.waitForMember(3, true)
 	backup := c.backup(c.Leader())
 	cfg := c.Configs[3]

@@ -59,7 +59,7 @@ func (g *Group) connectToAll() map[string]string {
 
 // tryToConnect connects to the Raft port of another node, and returns the addresses that it tried.
 func (g *Group) tryToConnect(ctx context.Context, m healthcheck.Member) (addrs []string, err error) {
-	if m.Member == "" { // the cluster has not been founded yet
+	if m.Member == "" { // the cluster has not been bootstrapped yet
 		_, err = g.port.Discover(ctx, m.Raft, peer.DiscoveryRequest{}, g.cfg.RPCTimeout)
 		return []string{m.Raft}, err
 	}

@@ -14,7 +14,7 @@ import (
 
 // cluster is one cluster as its own nodes describe it.
 type cluster struct {
-	id     string         // empty: no cluster has been founded yet
+	id     string         // empty: no cluster has been bootstrapped yet
 	leader *engine.Status // nil: no leader answers
 	// leaderName is the leader that a majority follows, as the leader or a follower reports. Empty:
 	// there is none.
@@ -93,7 +93,7 @@ func clusterOf(a Responses) cluster {
 }
 
 // hasData reports whether the node answers with the member's own data directory, not an emptied
-// one. Before a cluster has been founded, there are no members, and hasData reports whether the
+// one. Before a cluster has been bootstrapped, there are no members, and hasData reports whether the
 // node answers.
 func (a Response) hasData() bool {
 	return a.Status != nil && (a.Member.Member == "" || a.Member.Member == a.Status.Member)

@@ -24,7 +24,7 @@ import (
 type Responses struct {
 	Taken   time.Time  `json:"taken"`
 	By      string     `json:"by"`      // version of the program that asked
-	Cluster string     `json:"cluster"` // id of the cluster that was asked for; empty: no cluster has been founded yet
+	Cluster string     `json:"cluster"` // id of the cluster that was asked for; empty: no cluster has been bootstrapped yet
 	Members []Response `json:"members"` // the members, then other nodes that their settings name
 }
 

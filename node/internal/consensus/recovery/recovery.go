@@ -1,4 +1,4 @@
-// Package recovery works on the data directories of nodes that are not running. Restore founds a
+// Package recovery works on the data directories of nodes that are not running. Restore bootstraps a
 // cluster from a backup, and Survivor recovers the data of a cluster that has lost its majority for
 // good.
 package recovery
@@ -69,7 +69,7 @@ func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 	return b.Info, b.Finish(err)
 }
 
-// Restore founds a new cluster of one member from a backup, in a directory that has no data, and
+// Restore bootstraps a new cluster of one member from a backup, in a directory that has no data, and
 // returns the cluster's id. It uses the node's name and addresses in cfg, and the settings of the
 // directory. Other nodes join with empty directories.
 //
@@ -311,7 +311,7 @@ func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Mem
 // cluster must not replace the old one.
 var ErrMemberAnswers = errors.New("a member of the old cluster or of its successor still runs")
 
-// Recover founds a new cluster with the survivor's data, whose only member is this data directory.
+// Recover bootstraps a new cluster with the survivor's data, whose only member is this data directory.
 // It returns the cluster's id. Old members that return later cannot join the new cluster with their
 // old data. If one of them is still running, Recover returns an error that wraps ErrMemberAnswers.
 func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {

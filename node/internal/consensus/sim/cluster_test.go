@@ -45,7 +45,7 @@ type setup struct {
 }
 
 // cluster is a cluster in virtual time. Hosts are numbered from 0, and host 0 runs n1. There is one
-// more host than there are founders, for a node that joins later. Only the goroutine of the test
+// more host than there are initial members, for a node that joins later. Only the goroutine of the test
 // may start and end nodes.
 type cluster struct {
 	*network
@@ -70,9 +70,9 @@ type host struct {
 func simulate(t *testing.T, s setup, scenario func(*cluster)) {
 	t.Helper()
 	simulateUnstarted(t, s, func(c *cluster) {
-		c.start(c.founders()...)
+		c.start(c.initialMembers()...)
 		c.mustWrite(slowLimit, "after the first start")
-		c.awaitReady(slowLimit, c.founders()...)
+		c.awaitReady(slowLimit, c.initialMembers()...)
 		time.Sleep(c.between(time.Second, 2*time.Second))
 		scenario(c)
 	})
@@ -101,10 +101,10 @@ func run(t *testing.T, name string, s setup, scenario func(*cluster)) {
 
 func newCluster(t *testing.T, s setup, dir string) *cluster {
 	c := &cluster{network: newNetwork(s.seed), t: t, random: rand.New(rand.NewPCG(s.seed, 2))}
-	founders := cmp.Or(s.nodes, 3)
+	initialMembers := cmp.Or(s.nodes, 3)
 	var members []consensus.Member
 	var certified []certs.Host
-	for i := range founders + 1 {
+	for i := range initialMembers + 1 {
 		members = append(members, consensus.Member{ID: name(i), Raft: addressOf(i, raftPort), HTTP: addressOf(i, 8081)})
 		certified = append(certified, certs.Host{Kind: certs.Node, Name: name(i)})
 	}
@@ -117,8 +117,8 @@ func newCluster(t *testing.T, s setup, dir string) *cluster {
 		cfg := engine.DefaultConfig()
 		cfg.ID = name(i)
 		cfg.DataDir = filepath.Join(dir, cfg.ID)
-		cfg.InitialCluster = members[:founders]
-		cfg.FutureMembers = members[founders:]
+		cfg.InitialCluster = members[:initialMembers]
+		cfg.FutureMembers = members[initialMembers:]
 		cfg.LogStore = consensus.LogStore(stores[s.seed%uint64(len(stores))])
 		cfg.Insecure = true
 		if s.tls {
@@ -162,8 +162,8 @@ func (c *cluster) between(least, most time.Duration) time.Duration {
 // pick returns a random one of some hosts.
 func (c *cluster) pick(hosts []int) int { return hosts[c.random.IntN(len(hosts))] }
 
-// founders returns the hosts of the first members.
-func (c *cluster) founders() []int { return c.everyHost()[:len(c.hosts)-1] }
+// initialMembers returns the hosts of the first members.
+func (c *cluster) initialMembers() []int { return c.everyHost()[:len(c.hosts)-1] }
 
 // newcomer returns the host whose node may join later.
 func (c *cluster) newcomer() int { return len(c.hosts) - 1 }

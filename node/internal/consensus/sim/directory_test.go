@@ -129,7 +129,7 @@ func TestFenceOutlastsARestart(t *testing.T) {
 func TestFenceIsPassedOn(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
-		c.kill(c.founders()...)
+		c.kill(c.initialMembers()...)
 		c.recover(0)
 		c.separate(0, 2, 3, 4)
 		c.start(1, 2, 3, 4)

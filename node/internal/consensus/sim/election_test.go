@@ -39,12 +39,12 @@ func TestMajorityElectsAtOnce(t *testing.T) {
 			c.kill(both...)
 			c.start(both...)
 		},
-		"the cluster is new": func(c *cluster, _, _ int) { // only the founder has log entries
-			c.kill(c.founders()...)
-			for _, i := range c.founders() {
+		"the cluster is new": func(c *cluster, _, _ int) { // only the bootstrapping node has log entries
+			c.kill(c.initialMembers()...)
+			for _, i := range c.initialMembers() {
 				c.empty(i)
 			}
-			c.start(c.founders()...)
+			c.start(c.initialMembers()...)
 		},
 	} {
 		run(t, title, setup{}, func(c *cluster) {
@@ -330,7 +330,7 @@ func TestLogOfANodeWithoutAMajority(t *testing.T) {
 	for survivor := range 2 { // n1 leads, and n2 follows
 		run(t, name(survivor), setup{}, func(c *cluster) {
 			c.makeLeader(0)
-			down := without(c.founders(), survivor)
+			down := without(c.initialMembers(), survivor)
 			c.kill(down...)
 			before := len(c.logs.String())
 			time.Sleep(pastRaftTimers + 5*4*heartbeatTimeout) // five of raft's longest election timeouts

@@ -19,7 +19,7 @@ func TestKilledLeaderStallsBriefly(t *testing.T) {
 		run(t, fmt.Sprintf("nodes=%d,seed=%d", nodes, seed), setup{nodes: nodes, seed: uint64(seed), slow: lan}, func(c *cluster) {
 			var longest time.Duration
 			for range 10 {
-				c.slowDisks(c.between(ms/10, 3*ms), c.founders()...)
+				c.slowDisks(c.between(ms/10, 3*ms), c.initialMembers()...)
 				leader := c.leader()
 				interrupted := c.writeInBackground(leader)
 				time.Sleep(c.between(0, 3*ms))
@@ -86,8 +86,8 @@ func TestMajorityReturns(t *testing.T) {
 			c.mustWrite(500*ms, "after the return")
 		})
 		run(t, fmt.Sprint("network/away=", away), setup{slow: lan}, func(c *cluster) {
-			for _, i := range c.founders() {
-				c.separate(i, c.founders()...)
+			for _, i := range c.initialMembers() {
+				c.separate(i, c.initialMembers()...)
 			}
 			time.Sleep(away)
 			c.heal()
@@ -101,11 +101,11 @@ func TestMajorityReturns(t *testing.T) {
 func TestForgottenConnections(t *testing.T) {
 	t.Parallel()
 	run(t, "of all nodes", setup{slow: lan}, func(c *cluster) {
-		for _, i := range c.founders() {
+		for _, i := range c.initialMembers() {
 			c.forget(i)
 		}
 		c.t.Log(c.mustWrite(5*time.Second, "after the connections were forgotten"))
-		c.awaitReady(15*time.Second, c.founders()...)
+		c.awaitReady(15*time.Second, c.initialMembers()...)
 	})
 	for range 8 { // the result depends on the order in which the connections are used
 		run(t, "of a follower", setup{slow: lan}, func(c *cluster) {
@@ -123,7 +123,7 @@ func TestStar(t *testing.T) {
 	t.Parallel()
 	for hub := range 4 {
 		run(t, fmt.Sprint("hub=", hub), setup{nodes: 5}, func(c *cluster) {
-			spokes := without(c.founders(), c.followers()[hub])
+			spokes := without(c.initialMembers(), c.followers()[hub])
 			for _, i := range spokes {
 				c.separate(i, spokes...)
 			}

@@ -78,7 +78,7 @@ func TestForwardingOverBrokenConnections(t *testing.T) {
 func TestForwardingAcrossLeaders(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: busy}, func(c *cluster) {
-		c.addDuring(c.founders(), func(awaitWrites func(time.Duration)) {
+		c.addDuring(c.initialMembers(), func(awaitWrites func(time.Duration)) {
 			for range 4 {
 				c.check(c.node(c.leader()).Group.TransferLeadership(context.Background(), ""))
 				awaitWrites(afterReturn)
@@ -120,7 +120,7 @@ func TestHotKey(t *testing.T) {
 		return nil
 	}
 	simulate(t, setup{slow: lan}, func(c *cluster) {
-		c.slowDisks(ms, c.founders()...)
+		c.slowDisks(ms, c.initialMembers()...)
 		var commits [3]atomic.Int64 // by host
 		var clients sync.WaitGroup
 		for i := range 12 {
@@ -155,7 +155,7 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 			for range 2 * c.hosts[0].config.TrailingLogs {
 				c.put(c.leader(), "other", nil)
 			}
-			for _, i := range c.founders() {
+			for _, i := range c.initialMembers() {
 				c.await(slowLimit, "a log without the writes", func() bool {
 					c.put(i, "other", nil)
 					return c.node(i).Status().Log.First > last

@@ -28,7 +28,7 @@ func TestFirstStartWaitsForAll(t *testing.T) {
 		c.start(1)
 		c.awaitReason(askPause, 0, "waiting for n3")
 		c.start(2)
-		c.mustWrite(askPause+leaderLimit, "after the last founder has started")
+		c.mustWrite(askPause+leaderLimit, "after the last initial member has started")
 		c.awaitEqualStates(checkPause + catchUpLimit)
 	})
 }
@@ -41,28 +41,28 @@ func TestSevenNodes(t *testing.T) {
 	})
 }
 
-// With StateExisting, nodes found no cluster, so no data is lost if their disks are missing at a start.
-func TestExistingClusterIsNotFoundedAnew(t *testing.T) {
+// With StateExisting, nodes bootstrap no cluster, so no data is lost if their disks are missing at a start.
+func TestExistingClusterIsNotBootstrappedAnew(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		c.put(0, "a", []byte("precious"))
-		c.kill(c.founders()...)
+		c.kill(c.initialMembers()...)
 		var disks []string
-		for _, i := range c.founders() {
+		for _, i := range c.initialMembers() {
 			c.hosts[i].config.InitialClusterState = consensus.StateExisting
 			disks = append(disks, c.copyDir(i))
 			c.empty(i)
 		}
-		c.start(c.founders()...)
+		c.start(c.initialMembers()...)
 		time.Sleep(quietTime)
-		for _, i := range c.founders() {
+		for _, i := range c.initialMembers() {
 			c.awaitReason(0, i, "waiting for a node that has data")
 			c.kill(i)
 		}
 		for i, disk := range disks {
 			c.swapDir(i, disk)
 		}
-		c.start(c.founders()...)
+		c.start(c.initialMembers()...)
 		c.awaitReady(leaderLimit, 0)
 		c.wantValue(0, "a", "precious")
 	})
@@ -80,8 +80,8 @@ func TestOneNodeGrowsToThree(t *testing.T) {
 		c.put(0, "a", []byte("from before"))
 		c.check(c.stop(0))
 		first.InitialCluster = all
-		c.start(c.founders()...)
-		for _, i := range c.founders() {
+		c.start(c.initialMembers()...)
+		for _, i := range c.initialMembers() {
 			c.awaitVoter(joinLimit, i)
 			c.wantValue(i, "a", "from before")
 		}
@@ -89,21 +89,21 @@ func TestOneNodeGrowsToThree(t *testing.T) {
 	})
 }
 
-// Nodes that continue the pattern of names found nothing, join without being added, can lead, and stay
+// Nodes that continue the pattern of names bootstrap nothing, join without being added, can lead, and stay
 // out after their removal.
 func TestPatternGrowsAndShrinks(t *testing.T) {
 	t.Parallel()
-	threeFounders := func(cfg *engine.Config) {
+	threeInitialMembers := func(cfg *engine.Config) {
 		cfg.FutureMembers = slices.Concat(cfg.InitialCluster[3:], cfg.FutureMembers)
 		cfg.InitialCluster = cfg.InitialCluster[:3]
 	}
-	simulateUnstarted(t, setup{nodes: 4, tune: threeFounders}, func(c *cluster) {
+	simulateUnstarted(t, setup{nodes: 4, tune: threeInitialMembers}, func(c *cluster) {
 		c.start(3, 0, 1)
 		c.awaitReason(askPause, 0, "waiting for n3")
 		c.start(2)
 		c.awaitVoter(askPause+leaderLimit+joinLimit, 3)
 		c.check(c.node(0).Group.TransferLeadership(c.changeContext(), "n4"))
-		c.start(4) // finds the leader, although that is no founder
+		c.start(4) // finds the leader, although that is no initial member
 		c.awaitVoter(joinLimit, 4)
 		if leader := c.leader(); leader != 3 {
 			c.t.Errorf("the leader is %s, want n4", name(leader))
@@ -143,7 +143,7 @@ func TestEmptiedNodeComesBackWhileTheLeaderChanges(t *testing.T) {
 	for _, pause := range []time.Duration{0, 30 * ms, 150 * ms} {
 		run(t, fmt.Sprint("pause=", pause), setup{nodes: 5}, func(c *cluster) {
 			emptied := c.followers()[0]
-			c.slowDisks(20*ms, c.founders()...)
+			c.slowDisks(20*ms, c.initialMembers()...)
 			c.wipe(emptied)
 			c.start(emptied)
 			for range 2 {
@@ -163,7 +163,7 @@ func TestEmptiedNodeComesBackWhileTheLeaderChanges(t *testing.T) {
 // The nodes that run must not elect a leader before the one with the write is back.
 func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 	t.Parallel()
-	for emptied := range 2 { // n1 is the node that founds a cluster
+	for emptied := range 2 { // n1 is the node that bootstraps a cluster
 		run(t, "emptied="+name(emptied), setup{}, func(c *cluster) {
 			const behind = 2
 			holder := 1 - emptied
@@ -176,7 +176,7 @@ func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 				return c.leader() >= 0 || c.node(emptied).Group.Report().Ready || c.node(behind).Group.Report().Ready
 			})
 			c.start(holder)
-			for _, i := range c.founders() {
+			for _, i := range c.initialMembers() {
 				c.awaitVoter(leaderLimit+joinLimit, i)
 				c.wantValue(i, "a", "precious")
 			}
@@ -184,13 +184,13 @@ func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 	}
 }
 
-// A node with an empty data directory founds no cluster with members that are still reading their logs.
+// A node with an empty data directory bootstraps no cluster with members that are still reading their logs.
 func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		c.put(0, "a", []byte("precious"))
 		cluster := c.node(0).Group.Cluster()
-		c.kill(c.founders()...)
+		c.kill(c.initialMembers()...)
 		c.empty(0)
 		c.slowDisks(3*askPause, 1, 2)
 		c.start(0, 1, 2)
@@ -206,7 +206,7 @@ func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 // If the first start of a node is interrupted before Raft runs, the next start continues.
 func TestInterruptedStart(t *testing.T) {
 	t.Parallel()
-	for kind, nodes := range map[string]int{"of a founder": 1, "of a node that joins": 3} {
+	for kind, nodes := range map[string]int{"of an initial member": 1, "of a node that joins": 3} {
 		run(t, kind, setup{nodes: nodes}, func(c *cluster) {
 			last := nodes - 1
 			c.kill(last)
@@ -234,7 +234,7 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 			c.hosts[i].isHung.Store(true)
 		}
 		c.await(joinLimit, "the admission", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
-		c.kill(c.founders()...)
+		c.kill(c.initialMembers()...)
 		c.hosts[c.newcomer()].isHung.Store(false)
 		c.await(askPause, "the new node to run Raft", func() bool {
 			return c.node(c.newcomer()).Group.Report().Role != healthcheck.RoleStarting
@@ -243,20 +243,20 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 	}
 	run(t, "the same cluster", setup{}, func(c *cluster) {
 		leader := admitAndForget(c)
-		c.start(without(c.founders(), leader)...)
+		c.start(without(c.initialMembers(), leader)...)
 		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
 		c.awaitEqualStates(catchUpLimit)
 	})
 	run(t, "another cluster", setup{}, func(c *cluster) {
 		leader := admitAndForget(c)
 		first := c.copyDir(leader)
-		c.wipe(c.founders()...)
-		c.start(c.founders()...)
+		c.wipe(c.initialMembers()...)
+		c.start(c.initialMembers()...)
 		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
 		c.awaitEqualStates(catchUpLimit)
 		second := c.node(leader).Group.Cluster()
 
-		c.kill(c.founders()...)
+		c.kill(c.initialMembers()...)
 		c.swapDir(leader, first)
 		c.start(leader) // its log still lists the new node
 		if cause := c.node(leader).Group.Unreachable()[name(c.newcomer())]; !containsAll(cause, "another cluster") {
@@ -288,15 +288,15 @@ func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 	})
 }
 
-// relocate gives the spare host the name and the settings of a founder, with its own addresses. It
+// relocate gives the spare host the name and the settings of an initial member, with its own addresses. It
 // returns that host.
-func (c *cluster) relocate(founder int) int {
+func (c *cluster) relocate(member int) int {
 	spare := c.newcomer()
-	cfg := c.hosts[founder].config
+	cfg := c.hosts[member].config
 	cfg.DataDir = c.dataDir(spare)
 	cfg.FutureMembers = nil
 	cfg.InitialCluster = slices.Clone(cfg.InitialCluster)
-	cfg.InitialCluster[founder] = consensus.Member{
+	cfg.InitialCluster[member] = consensus.Member{
 		ID:     cfg.ID,
 		Raft:   addressOf(spare, raftPort),
 		HTTP:   addressOf(spare, 8081),

@@ -27,7 +27,7 @@ func TestMembersAreListed(t *testing.T) {
 	}
 	simulate(t, setup{tune: withHealthPorts}, func(c *cluster) {
 		leader := c.leader()
-		for _, i := range c.founders() {
+		for _, i := range c.initialMembers() {
 			list := c.node(i).Group.Members()
 			if list.Node != name(i) || list.Leader.ID != name(leader) || len(list.Members) != 3 {
 				c.t.Fatalf("members = %+v, want 3, reported by %s, with the leader %s", list, name(i), name(leader))
@@ -235,7 +235,7 @@ func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
 		wantQuota(0, 100<<20)
 
 		// The next leaders have never connected to the small voter. One has a quota in its settings.
-		c.kill(c.founders()...)
+		c.kill(c.initialMembers()...)
 		c.hosts[1].config.MaxDataBytes = 150 << 20
 		c.start(0, 1)
 		c.awaitReady(leaderLimit, 0, 1)

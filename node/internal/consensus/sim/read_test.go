@@ -138,7 +138,7 @@ func TestReadsOfANodeThatIsCutOff(t *testing.T) {
 		bounded := engine.ReadOptions{Level: engine.Eventual, MaxStaleness: 100 * ms}
 		c.put(c.leader(), "a", []byte("v"))
 		c.mustRead(follower, "a", linearizable, "v")
-		c.separate(follower, c.founders()...)
+		c.separate(follower, c.initialMembers()...)
 		c.mustRead(follower, "a", bounded, "v")
 		time.Sleep(bounded.MaxStaleness)
 		if _, err := c.get(follower, "a", bounded); !errors.Is(err, engine.ErrTooStale) {
@@ -217,7 +217,7 @@ func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		c.put(0, "a", []byte("v"))
-		c.kill(c.founders()...)
+		c.kill(c.initialMembers()...)
 		c.start(0)
 		if _, err := c.get(0, "a", eventual); !errors.Is(err, consensus.ErrStarting) || !strings.Contains(err.Error(), "it knows no leader") {
 			c.t.Errorf("Get = %v, want ErrStarting, because the node knows no leader", err)

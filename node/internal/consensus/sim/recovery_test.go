@@ -38,7 +38,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		c.check(err)
 		want := c.keysInBackup(survivor)
 		keys := c.node(survivor).Status().Keys
-		c.kill(c.founders()...)
+		c.kill(c.initialMembers()...)
 
 		s, err := recovery.OpenSurvivor(c.configOf(survivor), nil)
 		c.check(err)
@@ -167,12 +167,12 @@ func TestBackupTriedBesideTheCluster(t *testing.T) {
 		_, err = recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
 		c.check(err)
 		c.start(trial)
-		for _, i := range c.founders() {
+		for _, i := range c.initialMembers() {
 			c.check(c.stop(i))
 			c.start(i)
 			c.put(i, "a", []byte("after"))
 		}
-		c.mustNotHappen("the trial has fenced a member", func() bool { return slices.ContainsFunc(c.founders(), c.isFenced) })
+		c.mustNotHappen("the trial has fenced a member", func() bool { return slices.ContainsFunc(c.initialMembers(), c.isFenced) })
 		c.wantValue(trial, "a", "before")
 	})
 }

@@ -15,14 +15,14 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// stopAndStartAll stops the founders one after the other, starts them, and waits until they are ready.
+// stopAndStartAll stops the initial members one after the other, starts them, and waits until they are ready.
 func (c *cluster) stopAndStartAll() {
 	c.t.Helper()
-	for _, i := range c.founders() {
+	for _, i := range c.initialMembers() {
 		c.check(c.stop(i))
 	}
-	c.start(c.founders()...)
-	c.awaitReady(leaderLimit, c.founders()...)
+	c.start(c.initialMembers()...)
+	c.awaitReady(leaderLimit, c.initialMembers()...)
 }
 
 // awaitSnapshot waits until a node with the settings of snapshotsOften has a snapshot that includes an
@@ -137,7 +137,7 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 
 		c.swapDir(victim, other)
 		c.start(1, victim)
-		c.awaitReady(leaderLimit, c.founders()...)
+		c.awaitReady(leaderLimit, c.initialMembers()...)
 	})
 }
 
@@ -182,7 +182,7 @@ func TestCopyElsewhere(t *testing.T) {
 		time.Sleep(askPause) // if the members noted this start, they would refuse the original
 		c.start(original)
 		c.check(c.node(original).Err())
-		c.awaitReady(leaderLimit, c.founders()...)
+		c.awaitReady(leaderLimit, c.initialMembers()...)
 		leader := c.leader()
 		c.mustNotHappen("the copy takes part, or disturbs the cluster", func() bool {
 			return c.node(elsewhere).Group.Report().Ready || c.leader() != leader || !c.node(leader).Group.Report().Primary
@@ -199,7 +199,7 @@ func TestCopyElsewhere(t *testing.T) {
 func TestPrimaryHasAppliedEverything(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
-		c.slowDisks(600*ms, c.founders()...)
+		c.slowDisks(600*ms, c.initialMembers()...)
 		leader := c.leader()
 		written, err := c.node(leader).Do(context.Background(), engine.Write{Key: []byte("a")})
 		c.check(err)

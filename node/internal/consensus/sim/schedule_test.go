@@ -143,7 +143,7 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 	simulate(t, shape, func(c *cluster) {
 		began := time.Now()
 		ctx, endClients := context.WithCancel(context.Background())
-		s := &schedule{cluster: c, covered: covered, members: c.founders(), ctx: ctx}
+		s := &schedule{cluster: c, covered: covered, members: c.initialMembers(), ctx: ctx}
 		defer s.background.Wait()
 		defer endClients()
 		seen := newHistory()

@@ -33,9 +33,9 @@ func (c *cluster) keepsWriting() {
 }
 
 func (c *cluster) restartAll(slow conditions) {
-	c.kill(c.founders()...)
+	c.kill(c.initialMembers()...)
 	c.set(slow)
-	c.start(c.founders()...)
+	c.start(c.initialMembers()...)
 }
 
 func TestSlowDisksElect(t *testing.T) {
@@ -53,7 +53,7 @@ func TestSlowDisksElect(t *testing.T) {
 		{5, 2000 * ms, slowLimit},
 	} {
 		run(t, fmt.Sprintf("nodes=%d,fsync=%v", s.nodes, s.fsync), setup{nodes: s.nodes, seed: uint64(i)}, func(c *cluster) {
-			c.slowDisks(s.fsync, c.founders()...)
+			c.slowDisks(s.fsync, c.initialMembers()...)
 			c.kill(c.leader())
 			c.t.Log(c.mustWrite(s.limit, "after the kill"))
 			c.keepsWriting()
@@ -119,7 +119,7 @@ func TestSlowDisksKeepALeader(t *testing.T) {
 	t.Parallel()
 	for _, fsync := range []time.Duration{900 * ms, 1500 * ms, 2 * time.Second} {
 		run(t, fmt.Sprint("fsync=", fsync), setup{}, func(c *cluster) {
-			c.slowDisks(fsync, c.founders()...)
+			c.slowDisks(fsync, c.initialMembers()...)
 			c.mustWrite(slowLimit, "on slow disks")
 			time.Sleep(10 * time.Second)
 			c.keepsWriting()
@@ -132,12 +132,12 @@ func TestSlowDisksKeepALeader(t *testing.T) {
 func TestEqualDisksAreNotFaster(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
-		c.kill(c.founders()...)
-		for _, i := range c.founders() {
+		c.kill(c.initialMembers()...)
+		for _, i := range c.initialMembers() {
 			c.empty(i)
 		}
-		c.slowDisks(2*time.Second, c.founders()...)
-		c.start(c.founders()...)
+		c.slowDisks(2*time.Second, c.initialMembers()...)
+		c.start(c.initialMembers()...)
 		c.await(slowLimit, "a leader", func() bool { return c.leader() >= 0 })
 		term := c.term()
 		c.keepsWriting()
@@ -153,7 +153,7 @@ func TestSlowDisksUnderLoad(t *testing.T) {
 	t.Parallel()
 	for _, roundTrip := range []time.Duration{0, 300 * ms, 600 * ms} {
 		run(t, fmt.Sprint("rtt=", roundTrip), setup{nodes: 5}, func(c *cluster) {
-			c.slowDisks(2*time.Second, c.founders()...)
+			c.slowDisks(2*time.Second, c.initialMembers()...)
 			c.set(conditions{roundTrip: roundTrip})
 			for range 2 {
 				c.mustWrite(slowLimit, "on slow disks")
@@ -176,19 +176,19 @@ func TestSlowDisksUnderLoad(t *testing.T) {
 	}
 }
 
-// A new cluster is founded on slow disks.
+// A new cluster is bootstrapped on slow disks.
 func TestSlowDisksAtTheFirstStart(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{3, 5} {
 		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes}, func(c *cluster) {
-			c.kill(c.founders()...)
-			for _, i := range c.founders() {
+			c.kill(c.initialMembers()...)
+			for _, i := range c.initialMembers() {
 				c.empty(i)
 			}
-			c.slowDisks(2*time.Second, c.founders()...)
-			c.start(c.founders()...)
+			c.slowDisks(2*time.Second, c.initialMembers()...)
+			c.start(c.initialMembers()...)
 			c.await(15*time.Second, "raft to run on all nodes", func() bool { // after six fsyncs in a row
-				return !slices.ContainsFunc(c.founders(), func(i int) bool { return c.node(i).Group.Report().Role == healthcheck.RoleStarting })
+				return !slices.ContainsFunc(c.initialMembers(), func(i int) bool { return c.node(i).Group.Report().Role == healthcheck.RoleStarting })
 			})
 			c.t.Log(c.mustWrite(slowLimit, "after the first start on slow disks"))
 		})
@@ -215,11 +215,11 @@ func TestSlowStartCausesFewHandshakes(t *testing.T) {
 func TestHungDiskAfterSlowPeriod(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
-		c.slowDisks(2*time.Second, c.founders()...)
+		c.slowDisks(2*time.Second, c.initialMembers()...)
 		for range 3 {
 			c.mustWrite(slowLimit, "on slow disks")
 		}
-		c.slowDisks(0, c.founders()...)
+		c.slowDisks(0, c.initialMembers()...)
 		time.Sleep(10 * time.Second)
 		c.hosts[c.leader()].isHung.Store(true)
 		c.mustWrite(2500*ms, "after the leader's disk began to hang")
@@ -299,8 +299,8 @@ func TestSlowProcessor(t *testing.T) {
 		run(t, name+"/cut", setup{nodes: s.nodes, tls: true}, func(c *cluster) {
 			c.set(slow)
 			time.Sleep(5 * time.Second)
-			for _, i := range c.founders() {
-				c.separate(i, c.founders()...)
+			for _, i := range c.initialMembers() {
+				c.separate(i, c.initialMembers()...)
 			}
 			time.Sleep(4 * time.Second)
 			c.heal()
@@ -380,7 +380,7 @@ func TestEverythingIsSlow(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes, tls: true}, func(c *cluster) {
 			c.set(slow)
-			c.slowDisks(2*time.Second, c.founders()...)
+			c.slowDisks(2*time.Second, c.initialMembers()...)
 			c.kill(c.leader())
 			c.t.Log(c.mustWrite(slowLimit, "after the kill"))
 			c.mustWrite(slowLimit, "while it stays slow")

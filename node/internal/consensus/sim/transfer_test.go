@@ -27,7 +27,7 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 			c.hosts[target].isHung.Store(true)
 			c.put(leader, "a", nil)
 		},
-		"cannot connect to a majority": func(c *cluster, _, target int) { c.refuse(target, c.founders()...) },
+		"cannot connect to a majority": func(c *cluster, _, target int) { c.refuse(target, c.initialMembers()...) },
 	} {
 		run(t, reason, setup{}, func(c *cluster) {
 			leader := c.leader()

@@ -63,8 +63,8 @@ func EndedAt(lineage []Predecessor, index, term uint64) []Predecessor {
 	return lineage
 }
 
-// SuccessorOf returns the change of an identity that founds a cluster with the data of the clusters
-// in after.
+// SuccessorOf returns the change of an identity that bootstraps a cluster with the data of the
+// clusters in after.
 func SuccessorOf(after []Predecessor) func(*Identity) {
 	return func(i *Identity) {
 		i.Cluster = RandomID()

@@ -163,7 +163,7 @@ func (s *Store) raft() *raft.Raft {
 }
 
 // ResetLog removes all log entries and resets the term. It is for a node that was stopped while it
-// founded a cluster, before raft ran for the first time.
+// bootstrapped a cluster, before raft ran for the first time.
 func (s *Store) ResetLog() error {
 	last, err := s.LastIndex()
 	if err == nil && last > 0 {

@@ -39,8 +39,8 @@ type supportResponse struct {
 // HandleSupport responds to SupportRPC. It returns an error if this node could not vote, or if
 // the sender is not a voter.
 func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (resp supportResponse, err error) {
-	// In a new cluster, only the founder has a log. The others learn the members from the first
-	// leader, so they must support an election without knowing the voters.
+	// In a new cluster, only the bootstrapping node has a log. The others learn the members from the
+	// first leader, so they must support an election without knowing the voters.
 	members := e.replica.Members()
 	isNewMember := len(members) == 0 && e.replica.Leader() == ""
 	if sender, _ := members.Find(from.ID); !sender.Voter && !isNewMember {

@@ -103,7 +103,7 @@ func TestFirstStep(t *testing.T) {
 	t.Parallel()
 	names := []string{"a", "b", "c"}
 	directory := func(name, cluster string, names ...string) membership.Directory {
-		return membership.Directory{Self: membership.Self{ID: name, Name: name, Cluster: cluster}, Empty: cluster == "", Founders: names}
+		return membership.Directory{Self: membership.Self{ID: name, Name: name, Cluster: cluster}, Empty: cluster == "", InitialMembers: names}
 	}
 	for _, c := range []struct {
 		name    string
@@ -114,14 +114,14 @@ func TestFirstStep(t *testing.T) {
 	}{
 		{"no other node answers", "a", nil, membership.Wait, "waiting for b and c"},
 		{"one node is missing", "a", []membership.Directory{directory("b", "", names...)}, membership.Wait, "waiting for c"},
-		{"all nodes answer", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...)}, membership.Found, ""},
-		{"all nodes answer, and another one founds the cluster", "b", []membership.Directory{directory("a", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
+		{"all nodes answer", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...)}, membership.Bootstrap, ""},
+		{"all nodes answer, and another one bootstraps the cluster", "b", []membership.Directory{directory("a", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
 		{"one node has data", "a", []membership.Directory{directory("b", "old", "b")}, membership.Join, ""},
 		{"two nodes have data of different clusters", "a", []membership.Directory{directory("b", "old", "b"), directory("c", "other", "c")}, membership.Wait, "b belongs to cluster old, and c to cluster other"},
-		{"a further node is no founder", "a", []membership.Directory{directory("b", "", names...), directory("d", "", names...)}, membership.Wait, "waiting for c"},
-		{"a further node founds nothing", "d", []membership.Directory{directory("a", "", names...), directory("b", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
+		{"a further node is no initial member", "a", []membership.Directory{directory("b", "", names...), directory("d", "", names...)}, membership.Wait, "waiting for c"},
+		{"a further node bootstraps nothing", "d", []membership.Directory{directory("a", "", names...), directory("b", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
 		{"only a further node has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "old", names...)}, membership.Join, ""},
-		{"a neighbour has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "other", "d", "e")}, membership.Found, ""},
+		{"a neighbour has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "other", "d", "e")}, membership.Bootstrap, ""},
 		{"the lists differ", "a", []membership.Directory{directory("b", "", "b", "a", "d"), directory("c", "", names...)}, membership.Wait, "give all the same list"},
 	} {
 		answers := map[string]membership.Directory{}
@@ -133,8 +133,8 @@ func TestFirstStep(t *testing.T) {
 			t.Errorf("%s: got step %d and reason %q, want %d and %q", c.name, step, reason, c.want, c.reason)
 		}
 	}
-	if step, reason := membership.FirstStep(directory("a", "", "a"), nil, true); step != membership.Found {
-		t.Errorf("cluster of one node: got step %d and reason %q, want Found", step, reason)
+	if step, reason := membership.FirstStep(directory("a", "", "a"), nil, true); step != membership.Bootstrap {
+		t.Errorf("cluster of one node: got step %d and reason %q, want Bootstrap", step, reason)
 	}
 }
 

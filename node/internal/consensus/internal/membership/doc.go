@@ -1,4 +1,4 @@
-// Package membership decides which nodes are members of a cluster: which node founds the cluster,
+// Package membership decides which nodes are members of a cluster: which node bootstraps the cluster,
 // and which ones join, replace a member or become voters. It also decides which connections between
 // nodes are accepted.
 //

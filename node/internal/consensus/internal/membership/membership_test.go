@@ -68,7 +68,7 @@ func TestEveryRuleIsNeeded(t *testing.T) {
 				return membership.Receive(self, h)
 			}
 		},
-		"a majority of the names can found a cluster": func(r *rules) {
+		"a majority of the names can bootstrap a cluster": func(r *rules) {
 			r.firstStep = func(self membership.Directory, answers map[string]membership.Directory) (membership.Step, string) {
 				names := []string{self.Self.Name}
 				for name, a := range answers {
@@ -77,10 +77,10 @@ func TestEveryRuleIsNeeded(t *testing.T) {
 					}
 					names = append(names, name)
 				}
-				if len(names) <= len(self.Founders)/2 {
+				if len(names) <= len(self.InitialMembers)/2 {
 					return membership.Wait, ""
 				}
-				return membership.Found, ""
+				return membership.Bootstrap, ""
 			}
 		},
 		"a change starts before the previous one is committed": func(r *rules) { r.overlapping = true },

@@ -135,7 +135,7 @@ func newWorld(rules rules, seed uint64, tracing bool) *world {
 		}
 	}
 	if w.rand.IntN(3) == 0 { // the first machine has data already, as the only member
-		w.found(w.machines[0], membership.Configuration{w.server(w.machines[0])})
+		w.bootstrap(w.machines[0], membership.Configuration{w.server(w.machines[0])})
 	}
 	return w
 }
@@ -375,19 +375,19 @@ func (w *world) replicate(m *machine, to membership.Server) {
 	w.advance(m)
 }
 
-func (w *world) found(m *machine, members membership.Configuration) {
+func (w *world) bootstrap(m *machine, members membership.Configuration) {
 	for cluster, acked := range w.acked {
 		if acked > 0 {
-			w.fail("a second cluster is founded beside one with acknowledged writes: %s beside %s", m.name, cluster)
+			w.fail("a second cluster is bootstrapped beside one with acknowledged writes: %s beside %s", m.name, cluster)
 		}
 	}
 	f := m.directory
 	f.cluster, f.term, f.vote = fmt.Sprint("c", w.nextNumber()), max(1, f.term), ""
 	f.add(entry{term: 1, members: members})
-	w.tracef("%s (%s) founds %s: %s", m.name, f.id, f.cluster, show(members))
+	w.tracef("%s (%s) bootstraps %s: %s", m.name, f.id, f.cluster, show(members))
 }
 
-// firstStart lets a machine with an empty log found a cluster, if the rules allow it.
+// firstStart lets a machine with an empty log bootstrap a cluster, if the rules allow it.
 func (w *world) firstStart(m *machine) {
 	f := m.directory
 	if !m.up || m.foreign || len(f.log) > 0 {
@@ -401,14 +401,14 @@ func (w *world) firstStart(m *machine) {
 			servers = append(servers, w.server(o))
 		}
 	}
-	if step, _ := w.firstStep(w.describe(m), answers); step == membership.Found {
-		w.found(m, servers)
+	if step, _ := w.firstStep(w.describe(m), answers); step == membership.Bootstrap {
+		w.bootstrap(m, servers)
 	}
 }
 
 func (w *world) describe(m *machine) membership.Directory {
 	f := m.directory
-	return membership.Directory{Self: f.self(), Empty: len(f.log) == 0, Founders: w.names}
+	return membership.Directory{Self: f.self(), Empty: len(f.log) == 0, InitialMembers: w.names}
 }
 
 // changeMembers lets a leader make the next change. If remove is a name, an operator asks to remove

@@ -54,7 +54,7 @@ func ParseAddress(id, address string) (Attributes, error) {
 	return Attributes{Name: fields[1], Raft: fields[2], HTTP: fields[3], Health: fields[4]}, nil
 }
 
-// MaxMembers is the maximum number of members with which a cluster can be founded. Raft gains
+// MaxMembers is the maximum number of members with which a cluster can be bootstrapped. Raft gains
 // nothing from more voters.
 const MaxMembers = 9
 

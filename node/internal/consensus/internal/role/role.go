@@ -193,7 +193,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 	}
 	if len(f.ListedNodes) == 1 && len(members) > 1 {
 		out.Notice = "its settings name only itself: add the other members to initial-cluster. " +
-			"Otherwise this node founds a new cluster if its data directory is lost"
+			"Otherwise this node bootstraps a new cluster if its data directory is lost"
 	}
 	if isStopped {
 		return
@@ -280,10 +280,10 @@ func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppen
 	}
 }
 
-// percentFilled returns the percentage of the committed entries that a node has in its state,
+// catchUpPercent returns the percentage of the committed entries that a node has in its state,
 // including the received part of an incoming snapshot. The maximum is 99, because a node with the
-// whole state is not filling.
-func percentFilled(applied, commit uint64, snapshot *transport.IncomingSnapshot) int {
+// whole state is not catching up.
+func catchUpPercent(applied, commit uint64, snapshot *transport.IncomingSnapshot) int {
 	have := float64(applied)
 	all := float64(max(applied, commit, 1))
 	if snapshot != nil && snapshot.Index > applied && snapshot.Size > 0 {
@@ -300,10 +300,10 @@ func (f *Reporter) describeCatchUp(p *Parts, out *healthcheck.Report, lastAppend
 	if out.Ready || out.Leader.ID == "" || (snapshot == nil && !isLearning) {
 		return
 	}
-	percent := percentFilled(out.Applied, out.Commit, snapshot)
-	out.Filled = &percent
+	percent := catchUpPercent(out.Applied, out.Commit, snapshot)
+	out.CatchUpPercent = &percent
 	if p.LeaderUnreachable() == nil {
-		out.Reason = fmt.Sprintf("filling, %d %%", percent)
+		out.Reason = fmt.Sprintf("catching up, %d %%", percent)
 	}
 }
 

@@ -29,7 +29,7 @@ func TestPercentFilled(t *testing.T) {
 		{"more bytes than the snapshot's size", 0, 200, snapshot(100, 5000), 50},
 		{"a restored snapshot", 100, 200, snapshot(100, 1000), 50},
 	} {
-		if got := percentFilled(c.applied, c.commit, c.incoming); got != c.want {
+		if got := catchUpPercent(c.applied, c.commit, c.incoming); got != c.want {
 			t.Errorf("%s: got %d %%, want %d %%", c.name, got, c.want)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// A node with an empty data directory founds a cluster together with all nodes in its settings, or
+// A node with an empty data directory bootstraps a cluster together with all nodes in its settings, or
 // joins the existing one: see membership.FirstStep. In both cases, it is a new member. The votes
 // and acknowledgements of an earlier data directory with the same name belong to another member.
 
@@ -25,9 +25,9 @@ type Joiner struct {
 	JoinerConfig
 	Port *peer.Port
 
-	mu         sync.Mutex    // held while the directory changes its cluster
-	hasFounded bool          // this process has founded the cluster
-	admitted   chan struct{} // has an element once a member has connected to this node by its member id
+	mu              sync.Mutex    // held while the directory changes its cluster
+	hasBootstrapped bool          // this process has bootstrapped the cluster
+	admitted        chan struct{} // has an element once a member has connected to this node by its member id
 }
 
 // JoinerConfig has the dependencies and settings of a Joiner.
@@ -35,8 +35,8 @@ type JoinerConfig struct {
 	Dir              *datadir.Dir
 	Own              membership.Server       // this node as an entry of a configuration
 	ListedNodes      []membership.Attributes // the nodes in the settings, including this one
-	FounderCount     int                     // the first ListedNodes found a cluster; the rest join later
-	MayFound         bool                    // an empty directory may found a cluster; otherwise it only joins one
+	InitialCount     int                     // the first ListedNodes bootstrap a cluster; the rest join later
+	MayBootstrap     bool                    // an empty directory may bootstrap a cluster; otherwise it only joins one
 	Incarnation      string                  // random id of this start of the process
 	Ctx              context.Context         // ends with the node
 	Timeout          time.Duration           // for each step of a discovery request
@@ -64,8 +64,8 @@ func (j *Joiner) indexOf(name string) int {
 	return slices.IndexFunc(j.ListedNodes, func(a membership.Attributes) bool { return a.Name == name })
 }
 
-// isFutureMember reports whether the settings list a name, but not among the founders.
-func (j *Joiner) isFutureMember(name string) bool { return j.indexOf(name) >= j.FounderCount }
+// isFutureMember reports whether the settings list a name, but not among the initial members.
+func (j *Joiner) isFutureMember(name string) bool { return j.indexOf(name) >= j.InitialCount }
 
 // Identity implements peer.Node.
 func (j *Joiner) Identity() datadir.Identity { return j.Dir.Identity() }
@@ -80,7 +80,7 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 		Name:        self.Name,
 		Incarnation: j.Incarnation,
 		Address:     j.Own.Address(),
-		Names:       j.founderNames(),
+		Names:       j.initialNames(),
 		Format:      kv.ReadableFormat,
 	}
 	if r := j.Roster(); r != nil {
@@ -97,9 +97,9 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 	return resp.SignedBy(own.Key, own.Cluster, req.Nonce)
 }
 
-// founderNames returns the names of the nodes that found a cluster.
-func (j *Joiner) founderNames() (names []string) {
-	for _, m := range j.ListedNodes[:j.FounderCount] {
+// initialNames returns the names of the nodes that bootstrap a cluster.
+func (j *Joiner) initialNames() (names []string) {
+	for _, m := range j.ListedNodes[:j.InitialCount] {
 		names = append(names, m.Name)
 	}
 	return names
@@ -158,16 +158,16 @@ func (j *Joiner) NameOf(id string) string {
 	return m.Name
 }
 
-// FoundOrJoin returns once this node belongs to a cluster and may run raft. If this node has just
-// founded the cluster with others, founders has its members. Otherwise it is nil.
-func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
+// BootstrapOrJoin returns once this node belongs to a cluster and may run raft. If this node has just
+// bootstrapped the cluster with others, initialMembers has its members. Otherwise it is nil.
+func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err error) {
 	pause := 20 * time.Millisecond
 	var logged string
 	for {
-		step, why, met := j.firstStep(j.MayFound)
+		step, why, met := j.firstStep(j.MayBootstrap)
 		switch step {
-		case membership.Found:
-			return j.found(met)
+		case membership.Bootstrap:
+			return j.bootstrap(met)
 		case membership.Join:
 			why = "its directory is empty, and it waits for a leader to let it in"
 			if leader := j.askToJoin(); leader.Refused != "" {
@@ -192,18 +192,18 @@ func (j *Joiner) FoundOrJoin() (founders membership.Configuration, err error) {
 
 // firstStep asks the nodes in the settings, and returns what membership.FirstStep decides, and
 // their responses.
-func (j *Joiner) firstStep(mayFound bool) (step membership.Step, why string, met map[string]peer.DiscoveryResponse) {
+func (j *Joiner) firstStep(mayBootstrap bool) (step membership.Step, why string, met map[string]peer.DiscoveryResponse) {
 	met = j.discover("")
 	others := make(map[string]membership.Directory)
 	for name, resp := range met {
 		others[name] = membership.Directory{
-			Self:     membership.Self{Cluster: resp.Cluster, ID: resp.Member, Name: name},
-			Empty:    resp.Cluster == "",
-			Founders: resp.Names,
+			Self:           membership.Self{Cluster: resp.Cluster, ID: resp.Member, Name: name},
+			Empty:          resp.Cluster == "",
+			InitialMembers: resp.Names,
 		}
 	}
-	own := membership.Directory{Self: j.Self(), Empty: true, Founders: j.founderNames()}
-	step, why = membership.FirstStep(own, others, mayFound)
+	own := membership.Directory{Self: j.Self(), Empty: true, InitialMembers: j.initialNames()}
+	step, why = membership.FirstStep(own, others, mayBootstrap)
 	return step, why, met
 }
 
@@ -229,11 +229,11 @@ func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 	return responses
 }
 
-// found founds a cluster of this node and the other founders, which it has met, unless another
-// cluster has admitted it in the meantime.
-func (j *Joiner) found(met map[string]peer.DiscoveryResponse) (membership.Configuration, error) {
+// bootstrap creates a cluster of this node and the other initial members, which it has met, unless
+// another cluster has admitted it in the meantime.
+func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Configuration, error) {
 	members := membership.Configuration{j.Own}
-	for _, m := range j.ListedNodes[:j.FounderCount] {
+	for _, m := range j.ListedNodes[:j.InitialCount] {
 		resp, isOther := met[m.Name]
 		if !isOther {
 			continue
@@ -252,7 +252,7 @@ func (j *Joiner) found(met map[string]peer.DiscoveryResponse) (membership.Config
 		return nil, nil
 	default:
 	}
-	j.hasFounded = true
+	j.hasBootstrapped = true
 	err := j.Dir.Change(func(id *datadir.Identity) {
 		id.Cluster = cluster
 		id.Key = datadir.NewKey()
@@ -260,7 +260,7 @@ func (j *Joiner) found(met map[string]peer.DiscoveryResponse) (membership.Config
 	if err != nil {
 		return nil, err
 	}
-	j.Log.Info("founded a new cluster", zap.String("cluster", cluster), zap.Int("members", len(members)))
+	j.Log.Info("bootstrapped a new cluster", zap.String("cluster", cluster), zap.Int("members", len(members)))
 	return members, nil
 }
 
@@ -293,8 +293,8 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 	case err != nil || adopt == "":
 		return err
 	case adopt == own: // an earlier connection has brought the key
-	case j.hasFounded:
-		return fmt.Errorf("%w: %s has just founded cluster %s, and %s belongs to cluster %s",
+	case j.hasBootstrapped:
+		return fmt.Errorf("%w: %s has just bootstrapped cluster %s, and %s belongs to cluster %s",
 			membership.ErrOtherCluster, j.Own.Name, own, h.From.Name, adopt)
 	case j.Port.HasRaftStreamsOf(peer.Process{}):
 		return fmt.Errorf("%w: members of cluster %s are connected to %s, and %s belongs to cluster %s",

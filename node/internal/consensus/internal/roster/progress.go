@@ -14,13 +14,13 @@ import (
 
 // Status is a member's response to statusRPC.
 type Status struct {
-	Name         string `json:"name"`
-	IsLeader     bool   `json:"leads"`   // the member is the primary
-	Follows      string `json:"follows"` // member id of the leader whose appends it receives; "" if there is none
-	Term         uint64 `json:"term"`
-	Applied      uint64 `json:"applied"`
-	StaysLearner bool   `json:"learner"`          // the member stays a learner
-	Filled       *int   `json:"filled,omitempty"` // see healthcheck.Report
+	Name           string `json:"name"`
+	IsLeader       bool   `json:"leads"`   // the member is the primary
+	Follows        string `json:"follows"` // member id of the leader whose appends it receives; "" if there is none
+	Term           uint64 `json:"term"`
+	Applied        uint64 `json:"applied"`
+	StaysLearner   bool   `json:"learner"`                    // the member stays a learner
+	CatchUpPercent *int   `json:"catch_up_percent,omitempty"` // see healthcheck.Report
 	// Members has the ids of the members, according to its log.
 	Members     []string `json:"members"`
 	IsNameTaken bool     `json:"taken"` // another member has the name of the node that asks
@@ -32,12 +32,12 @@ var statusRPC = peer.RPC[struct{}, Status]{Name: "progress", ResponseField: "pro
 func (r *Roster) handleStatus(from membership.Self, _ struct{}) (Status, error) {
 	report := r.Role.Report()
 	status := Status{
-		Name:         r.Joiner.Own.Name,
-		IsLeader:     report.Primary,
-		Term:         report.Term,
-		Applied:      report.Applied,
-		StaysLearner: r.StaysLearner,
-		Filled:       report.Filled,
+		Name:           r.Joiner.Own.Name,
+		IsLeader:       report.Primary,
+		Term:           report.Term,
+		Applied:        report.Applied,
+		StaysLearner:   r.StaysLearner,
+		CatchUpPercent: report.CatchUpPercent,
 	}
 	if report.Following {
 		status.Follows = string(r.Replica.Leader())
@@ -57,7 +57,7 @@ func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, o
 	defer cancel()
 	s, err := statusRPC.Call(ctx, r.Port, m.ID, struct{}{})
 	if err != nil { // the member may start again with other settings, but with the same data
-		r.statuses.Store(m.ID, Status{Filled: r.LastStatus(m.ID).Filled})
+		r.statuses.Store(m.ID, Status{CatchUpPercent: r.LastStatus(m.ID).CatchUpPercent})
 		return s, false
 	}
 	r.statuses.Store(m.ID, s)
@@ -65,7 +65,7 @@ func (r *Roster) statusOf(ctx context.Context, m membership.Server) (s Status, o
 }
 
 // LastStatus returns the last status that a member has reported to this node, or the zero value.
-// After a request without a response, only Filled is left.
+// After a request without a response, only CatchUpPercent is left.
 func (r *Roster) LastStatus(id string) Status {
 	stored, _ := r.statuses.Load(id)
 	status, _ := stored.(Status)

@@ -21,24 +21,25 @@ import (
 // ErrHasData means that a restore would replace a cluster.
 var ErrHasData = errors.New("this node or another one belongs to a cluster, and a restore replaces no data: see Restoring in docs/operations.md")
 
-// restoreTimeout is how long Restore waits for the other founders. DNS may cache their old
+// restoreTimeout is how long Restore waits for the other initial members. DNS may cache their old
 // addresses for 30 s.
 const restoreTimeout = 45 * time.Second
 
-// Restore founds a cluster from the file admin.BackupFile in the data directory. This node is its
+// Restore bootstraps a cluster from the file admin.BackupFile in the data directory. This node is its
 // only member, and the others join as usual. The rule is that for every new cluster: this node is
-// the first founder, and all founders respond that they are empty. So Restore cannot replace data.
+// the first initial member, and all initial members respond that they are empty. So Restore cannot
+// replace data.
 func (j *Joiner) Restore() error {
-	if first := slices.Min(j.founderNames()); first != j.Own.Name {
-		return fmt.Errorf("only %s founds a cluster: run restore there", first)
+	if first := slices.Min(j.initialNames()); first != j.Own.Name {
+		return fmt.Errorf("only %s bootstraps a cluster: run restore there", first)
 	}
 	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
 	defer cancel()
 	for {
 		step, why, _ := j.firstStep(true)
 		switch {
-		case step == membership.Found:
-			return j.foundFromBackup()
+		case step == membership.Bootstrap:
+			return j.bootstrapFromBackup()
 		case step == membership.Join:
 			return ErrHasData
 		case !clock.Sleep(ctx, time.Second):
@@ -47,9 +48,9 @@ func (j *Joiner) Restore() error {
 	}
 }
 
-// foundFromBackup writes the backup's state, and then the identity that makes it count. After a
+// bootstrapFromBackup writes the backup's state, and then the identity that makes it count. After a
 // crash in between, the directory is still empty: see storage.RemoveInterruptedRestore.
-func (j *Joiner) foundFromBackup() error {
+func (j *Joiner) bootstrapFromBackup() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.Identity().Cluster != "" {

@@ -11,13 +11,13 @@ import (
 // cluster.
 type Directory struct {
 	Self
-	Empty    bool     // the log has no entries, so the node has acknowledged nothing
-	Founders []string // the founders that the node's settings list
+	Empty          bool     // the log has no entries, so the node has acknowledged nothing
+	InitialMembers []string // the initial members that the node's settings list
 }
 
 // lists reports whether the node's settings list exactly these sorted names.
 func (d Directory) lists(names []string) bool {
-	return slices.Equal(slices.Sorted(slices.Values(d.Founders)), names)
+	return slices.Equal(slices.Sorted(slices.Values(d.InitialMembers)), names)
 }
 
 // Step is what a node with an empty data directory does next.
@@ -25,24 +25,24 @@ type Step int
 
 // The steps.
 const (
-	Wait  Step = iota // ask the other nodes again
-	Found             // found a cluster of all listed nodes: write its first configuration, and send it to them
-	Join              // ask the existing cluster to admit this node
+	Wait      Step = iota // ask the other nodes again
+	Bootstrap             // bootstrap a cluster of all listed nodes: write its first configuration, and send it to them
+	Join                  // ask the existing cluster to admit this node
 )
 
 // FirstStep returns what a node with an empty data directory does next, and for Wait the reason,
-// for operators. others has the other nodes that responded in this round, by name. Unless mayFound
+// for operators. others has the other nodes that responded in this round, by name. Unless mayBootstrap
 // is true, the node only joins an existing cluster.
 //
-// The first of the listed names founds the cluster, once every listed node has responded that its
+// The first of the listed names bootstraps the cluster, once every listed node has responded that its
 // log is empty. A majority is not enough: "n1 lost its disk, n2 is down, n3 is new" looks like a
 // first start at which n2 is late.
 //
-// A node whose name only continues the pattern need not respond, and never founds a cluster. Its
+// A node whose name only continues the pattern need not respond, and never bootstraps a cluster. Its
 // data count if it lists the same names. Otherwise it is a neighbour: n{1..3} and n{4..6} can be
 // two clusters.
-func FirstStep(self Directory, others map[string]Directory, mayFound bool) (Step, string) {
-	names := slices.Sorted(slices.Values(self.Founders))
+func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (Step, string) {
+	names := slices.Sorted(slices.Values(self.InitialMembers))
 	var withData Directory
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		other := others[name]
@@ -59,8 +59,8 @@ func FirstStep(self Directory, others map[string]Directory, mayFound bool) (Step
 	if withData.Cluster != "" {
 		return Join, ""
 	}
-	if !mayFound {
-		return Wait, "waiting for a node that has data: this node may not found a cluster, since initial-cluster-state is existing. To found one from a backup, run restore at " + names[0]
+	if !mayBootstrap {
+		return Wait, "waiting for a node that has data: this node may not bootstrap a cluster, since initial-cluster-state is existing. To bootstrap one from a backup, run restore at " + names[0]
 	}
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		_, hasResponded := others[name]
@@ -72,11 +72,11 @@ func FirstStep(self Directory, others map[string]Directory, mayFound bool) (Step
 	for _, name := range names {
 		if other, isOther := others[name]; isOther && !other.lists(names) {
 			return Wait, fmt.Sprintf("the initial cluster of %s is %s, and that of %s is %s: give all the same list",
-				self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(other.Founders)), ", "))
+				self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(other.InitialMembers)), ", "))
 		}
 	}
 	if names[0] != self.Name {
-		return Wait, "waiting for " + names[0] + ", which founds the cluster"
+		return Wait, "waiting for " + names[0] + ", which bootstraps the cluster"
 	}
-	return Found, ""
+	return Bootstrap, ""
 }
