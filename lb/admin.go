@@ -93,10 +93,10 @@ type HeldStatus struct {
 	Refused uint64 `json:"refused"` // because too many waited already
 }
 
-// SessionStatus is the state of numbered writes, which the balancer can send again after the loss
-// of a leader.
+// SessionStatus is the state of writes with sequence numbers, which the balancer can send again
+// after the loss of a leader.
 type SessionStatus struct {
-	// State is "open"; "opening"; "none" while no leader supports numbered writes; "refused" if the
+	// State is "open"; "opening"; "none" while no leader supports sequence numbers; "refused" if the
 	// cluster has no room for another session; or "off".
 	State     string `json:"state"`
 	Open      int    `json:"open"`       // sessions; a second one is opened if the numbers of the first run out

@@ -27,19 +27,19 @@ func BenchmarkProxyPut(b *testing.B) {
 	benchmarkProxy(b, benched{request: shortPut})
 }
 
-// BenchmarkProxyPutNumbered measures writes with sequence numbers.
-func BenchmarkProxyPutNumbered(b *testing.B) {
-	benchmarkProxy(b, benched{numbered: true, request: shortPut})
+// BenchmarkProxyPutWithSequence measures writes with sequence numbers.
+func BenchmarkProxyPutWithSequence(b *testing.B) {
+	benchmarkProxy(b, benched{withSequence: true, request: shortPut})
 }
 
 // BenchmarkProxyPutMuxed measures writes on a mux.
 func BenchmarkProxyPutMuxed(b *testing.B) {
-	benchmarkProxy(b, benched{numbered: true, muxed: true, request: shortPut})
+	benchmarkProxy(b, benched{withSequence: true, muxed: true, request: shortPut})
 }
 
 // BenchmarkProxyGetMuxed measures GETs on a mux.
 func BenchmarkProxyGetMuxed(b *testing.B) {
-	benchmarkProxy(b, benched{numbered: true, muxed: true, request: shortGet})
+	benchmarkProxy(b, benched{withSequence: true, muxed: true, request: shortGet})
 }
 
 // In the steady state, a request allocates no memory if the access log is off.
@@ -49,8 +49,8 @@ func TestRequestsAllocateNothing(t *testing.T) {
 	}
 	for name, bench := range map[string]func(*testing.B){
 		"GET": BenchmarkProxyGet, "GET, over a mux": BenchmarkProxyGetMuxed,
-		"PUT":           BenchmarkProxyPut,
-		"PUT, numbered": BenchmarkProxyPutNumbered, "PUT, over a mux": BenchmarkProxyPutMuxed,
+		"PUT":                         BenchmarkProxyPut,
+		"PUT, with a sequence number": BenchmarkProxyPutWithSequence, "PUT, over a mux": BenchmarkProxyPutMuxed,
 	} {
 		r := testing.Benchmark(bench)
 		if r.N == 0 {
@@ -73,9 +73,9 @@ const (
 
 // benched is what a benchmark measures.
 type benched struct {
-	numbered bool // writes have sequence numbers
-	muxed    bool // requests use a mux
-	request  string
+	withSequence bool // writes have sequence numbers
+	muxed        bool // requests use a mux
+	request      string
 }
 
 func benchmarkProxy(b *testing.B, what benched) {
@@ -119,9 +119,9 @@ func benchmarkProxy(b *testing.B, what benched) {
 		}
 	})
 	cfg, leader := foreign(b, addr), addr
-	if what.numbered {
+	if what.withSequence {
 		n := startNode(b, "n1")
-		n.set(func(r *healthcheck.Report) { r.Identities = true })
+		n.set(func(r *healthcheck.Report) { r.Deduplicates = true })
 		n.lead(2)
 		cfg, leader = config(n), "n1"
 		cfg.Backends[0].HTTP = addr
@@ -133,7 +133,7 @@ func benchmarkProxy(b *testing.B, what benched) {
 	}
 	p := start(b, cfg)
 	p.settled(b, 1, leader)
-	if what.numbered {
+	if what.withSequence {
 		p.session(b, "open")
 	}
 	conn, err := net.Dial("tcp", p.Addr())

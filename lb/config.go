@@ -81,7 +81,7 @@ type Config struct {
 	ReadPaths []string
 
 	// HoldTimeout is how long a request may wait for a backend; zero: requests do not wait. If a
-	// numbered write loses its leader, the time begins again, but only once.
+	// write with a sequence number loses its leader, the time begins again, but only once.
 	HoldTimeout time.Duration
 
 	// ConnectTimeout is how long an attempt waits for a new or a free connection to a backend. A slow

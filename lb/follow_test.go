@@ -192,8 +192,8 @@ func TestServiceIsRestored(t *testing.T) {
 		if k.arrived["/kv/lost"] != 1 || len(k.opened) != 2 {
 			t.Errorf("the write in doubt was sent %d times, and %d sessions were opened", k.arrived["/kv/lost"], len(k.opened))
 		}
-		for identity := range k.numbers["/kv/b"] {
-			if !strings.HasPrefix(identity, k.opened[1]) {
+		for dedupID := range k.numbers["/kv/b"] {
+			if !strings.HasPrefix(dedupID, k.opened[1]) {
 				t.Error("a number of an old session was used again")
 			}
 		}

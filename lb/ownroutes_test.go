@@ -128,11 +128,11 @@ func TestRouteDeclinesTheNumber(t *testing.T) {
 	t.Parallel()
 	k, p := withRoutes(t)
 	decline := fault{before: func(ctx *fasthttp.RequestCtx) bool {
-		isNumbered := len(ctx.Request.Header.Peek("Dengine-Sequence")) > 0
-		if isNumbered {
+		hasSequence := len(ctx.Request.Header.Peek("Dengine-Sequence")) > 0
+		if hasSequence {
 			problem(ctx, 421, "not_once", "not-applied")
 		}
-		return isNumbered
+		return hasSequence
 	}}
 	k.fail(k.nodes[0], decline)
 	if r := do(t, client(t), "POST", p.url("/plain"), "x"); r.status != 200 {

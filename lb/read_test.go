@@ -211,7 +211,7 @@ func TestSlowReadIsExecutedOnce(t *testing.T) {
 			nodes, g := cluster(t), newGate(t)
 			var probes atomic.Int64
 			for _, n := range nodes {
-				n.set(func(r *healthcheck.Report) { r.Identities = c.dengine })
+				n.set(func(r *healthcheck.Report) { r.Deduplicates = c.dengine })
 				n.answer(func(ctx *fasthttp.RequestCtx) {
 					if path := string(ctx.Path()); path == "/" || path == "/dengine/probe" {
 						probes.Add(1)

@@ -204,7 +204,7 @@ func TestElectionMakesNoNodeHang(t *testing.T) {
 func TestRefusalThatArrivesInParts(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "n1")
-	n.set(func(r *healthcheck.Report) { r.Identities = true })
+	n.set(func(r *healthcheck.Report) { r.Deduplicates = true })
 	var asked atomic.Int64
 	cfg := config(n)
 	cfg.Backends[0].HTTP = rawBackend(t, func(c net.Conn, r *bufio.Reader) {

@@ -230,8 +230,8 @@ func TestBrokenEchoNamesItsCause(t *testing.T) {
 			if !strings.Contains(string(access), "broken: "+why) {
 				t.Errorf("the access log has %s, want the cause %q", access, why)
 			}
-			if isLogged := logs.FilterField(zap.String("code", "answer_broken")).Len() > 0; isLogged == isClientFirst {
-				t.Errorf("the log has answer_broken: %v, want %v", isLogged, !isClientFirst)
+			if isLogged := logs.FilterField(zap.String("code", "response_incomplete")).Len() > 0; isLogged == isClientFirst {
+				t.Errorf("the log has response_incomplete: %v, want %v", isLogged, !isClientFirst)
 			}
 		})
 	}

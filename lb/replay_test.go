@@ -152,7 +152,7 @@ func TestHoldTimeBeginsWithTheDoubt(t *testing.T) {
 	k.once(t, "/kv/a", 3) // the second attempt went to the leader that hangs
 }
 
-// Only another leader breaks off writes, and only numbered ones.
+// Only another leader breaks off writes, and only those with sequence numbers.
 func TestBreakingOffSparesOtherWrites(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -204,7 +204,7 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 		"streamed":     {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 1 }, func(*keepers) {}},
 		"not kept": {func(*lb.Config) {}, func(k *keepers) {
 			for _, n := range k.nodes {
-				n.set(func(r *healthcheck.Report) { r.Identities = false })
+				n.set(func(r *healthcheck.Report) { r.Deduplicates = false })
 			}
 		}},
 	} {
@@ -238,7 +238,7 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 func TestDoubtGoesOnlyToAKeeper(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
-	k.nodes[1].set(func(r *healthcheck.Report) { r.Identities = false })
+	k.nodes[1].set(func(r *healthcheck.Report) { r.Deduplicates = false })
 	p := k.start(t, config(k.nodes...))
 	k.fail(k.nodes[0], fault{after: func(ctx *fasthttp.RequestCtx) bool {
 		k.elect(k.nodes[1], 3)

@@ -12,12 +12,12 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-func TestWritesAreNumbered(t *testing.T) {
+func TestWritesGetSequenceNumbers(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
 	p := k.start(t, config(k.nodes...))
 	c := client(t)
-	// The balancer replaces the identity that a client sends.
+	// The balancer replaces the deduplication id that a client sends.
 	r := do(t, c, "PUT", p.url("/kv/a"), "x", "Dengine-Session", strings.Repeat("0", 32), "Dengine-Sequence", "7")
 	if r.status != 200 || r.body != "/kv/a" {
 		t.Fatalf("got %+v, want status 200, body /kv/a", r)
@@ -131,7 +131,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 			})
 		}, "opening"},
 		"full":        {func(k *keepers) { k.refuse = true }, "refused"},
-		"none is had": {func(k *keepers) { k.nodes[0].set(func(r *healthcheck.Report) { r.Identities = false }) }, "none"},
+		"none is had": {func(k *keepers) { k.nodes[0].set(func(r *healthcheck.Report) { r.Deduplicates = false }) }, "none"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -171,7 +171,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 	}
 }
 
-func TestIdentitiesCanBeSwitchedOff(t *testing.T) {
+func TestDeduplicationCanBeSwitchedOff(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
 	cfg := config(k.nodes...)

@@ -29,7 +29,7 @@ type keepers struct {
 	timeout  int // ms
 	executed map[string]int
 	arrived  map[string]int            // attempts that reached a node, by path
-	numbers  map[string]map[string]int // by path: how often each identity arrived
+	numbers  map[string]map[string]int // by path: how often each deduplication id arrived
 	plain    map[string]int            // attempts without a number, by path
 	faults   map[string]fault          // by node
 	slowOpen chan struct{}             // if it is not nil, the opening of a session waits until it is closed
@@ -57,7 +57,7 @@ func startKeepers(t testing.TB) *keepers {
 	}
 	for _, n := range k.nodes {
 		n.answer(func(ctx *fasthttp.RequestCtx) { k.serve(n, ctx) })
-		n.set(func(r *healthcheck.Report) { r.Identities = true })
+		n.set(func(r *healthcheck.Report) { r.Deduplicates = true })
 	}
 	k.nodes[0].lead(2)
 	return k
@@ -170,7 +170,7 @@ func (k *keepers) serveSession(ctx *fasthttp.RequestCtx) {
 	switch {
 	case ctx.IsPost() && id == "new" && k.refuse:
 		k.refused++
-		problem(ctx, 503, "identities_full", "not-applied")
+		problem(ctx, 503, "deduplication_full", "not-applied")
 	case ctx.IsPost() && id == "new":
 		id = fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
 		k.opened, k.sessions[id] = append(k.opened, id), &kept{newest: make(map[uint64]uint64), answers: make(map[uint64]string)}
@@ -223,7 +223,7 @@ func (k *keepers) apply(ctx *fasthttp.RequestCtx, path string) {
 	answer, repeated := s.answers[n]
 	switch {
 	case n < s.newest[n%k.slots]:
-		problem(ctx, 409, "sequence_answered", "unknown")
+		problem(ctx, 409, "response_dropped", "unknown")
 		return
 	case !repeated:
 		answer = path

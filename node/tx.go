@@ -46,7 +46,7 @@ func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 		return markInvalid(err)
 	}
 	var onCommit []func() // of the last run
-	result, err := n.engine.Update(ctx, engine.Identity{}, nil, func(tx *txn.Tx) error {
+	result, err := n.engine.Update(ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
 		err := f(&Tx{tx})
 		onCommit = tx.OnCommitFunctions()
 		return err

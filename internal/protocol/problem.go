@@ -19,7 +19,7 @@ const (
 	CodeShuttingDown      = "shutting_down"
 	CodeOutOfService      = "out_of_service"
 	CodeSessionUnknown    = "session_unknown"
-	CodeIdentitiesFull    = "identities_full"
+	CodeDeduplicationFull = "deduplication_full"
 )
 
 // Problem is an error response. Its body is {"error":code,"message":message}.

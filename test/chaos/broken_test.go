@@ -21,14 +21,15 @@ type brokenNode struct {
 	detectedBy []string
 }
 
-// brokenNodes returns all defects. The workload identities does not read data, so it detects only forgotten identities.
+// brokenNodes returns all defects. The workload deduplication does not read data, so it detects only forgotten
+// deduplication ids.
 func brokenNodes(t *testing.T) []brokenNode {
 	t.Helper()
 	all := slices.DeleteFunc(workload.Names(), func(name string) bool { return name == "locks" }) // it writes too little
 	without := func(workload string) []string {
 		return slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == workload })
 	}
-	data := without("identities")
+	data := without("deduplication")
 	// The workload registers rarely detects a write that is executed twice: another write must come between the two
 	// executions, and a read after them. It did so in one of eight rounds.
 	doubles := without("registers")
@@ -37,7 +38,7 @@ func brokenNodes(t *testing.T) []brokenNode {
 		{"stale reads", "DENGINE_FAULT_STALE_READS=1", named(t, "two-way"), data},
 		{"no fsync", "DENGINE_FAULT_LATE_DISK=1", named(t, "kill-all"), data},
 		{"acknowledged before it is committed", "DENGINE_FAULT_EARLY_ACK=1", named(t, "kill"), data},
-		{"identities are forgotten", "DENGINE_FAULT_NO_IDENTITIES=1", named(t, "pause"), doubles},
+		{"deduplication ids are forgotten", "DENGINE_FAULT_NO_DEDUPLICATION=1", named(t, "pause"), doubles},
 	}
 }
 
@@ -104,11 +105,11 @@ func (b brokenNode) caught(t *testing.T, workloads []string) string {
 }
 
 // Sessions expire during a load, and writes in expired sessions are rejected.
-func TestIdentitiesExpire(t *testing.T) {
+func TestDedupIDsExpire(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())
 	profile := workload.DefaultProfile()
-	profile.Only = []string{"identities"}
+	profile.Only = []string{"deduplication"}
 	l := workload.New(profile, linearizable, "")
 	t.Cleanup(l.Stop)
 	l.Start(seed, targets(c, profile))

@@ -42,17 +42,17 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// Without identities, a repeated write is executed again. The benchmark must report this. Otherwise, it would not report
-// a write that is executed twice in spite of its identity.
+// Without deduplication ids, a repeated write is executed again. The benchmark must report this. Otherwise, it would not
+// report a write that is executed twice in spite of its deduplication id.
 func TestFaultsSeeDoubledWrites(t *testing.T) {
 	t.Parallel()
 	f, err := failover.Find("mute-leader")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.Needs.NodeEnv = []string{"DENGINE_FAULT_NO_IDENTITIES=1"}
+	f.Needs.NodeEnv = []string{"DENGINE_FAULT_NO_DEDUPLICATION=1"}
 	if row := measure(t, f, 2); row.Doubled == 0 || row.Lost > 0 {
-		t.Errorf("the leader applied writes and died before it responded, and no identity prevented a second execution: %+v", row)
+		t.Errorf("the leader applied writes and died before it responded, and no deduplication id prevented a second execution: %+v", row)
 	}
 }
 

@@ -47,7 +47,7 @@ var hopByHop = []string{
 }
 
 // The headers that are not copied: the balancer sets them itself, if they are necessary. Only the
-// balancer may send the identities of writes. The server has handled Expect already. nginx does
+// balancer may send the deduplication ids of writes. The server has handled Expect already. nginx does
 // not compress the response to a request with a Via header.
 var (
 	replacedInRequests = namesOf(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,

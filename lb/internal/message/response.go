@@ -233,9 +233,9 @@ func (r *Response) Body(in *bufio.Reader, skipped int) io.Reader {
 
 // Changes says how the head that the client gets differs from the backend's.
 type Changes struct {
-	IsNumbered bool   // Dengine-Sequence is removed, because the number is the balancer's own
-	IsInDoubt  bool   // the outcome is unknown, whatever the backend reports for this attempt
-	ID         []byte // the id of the request
+	HasSequence bool   // Dengine-Sequence is removed, because the number is the balancer's own
+	IsInDoubt   bool   // the outcome is unknown, whatever the backend reports for this attempt
+	ID          []byte // the id of the request
 }
 
 // Fill makes out the head for the client. fasthttp adds the headers of the client's connection.
@@ -248,7 +248,7 @@ func (r *Response) Fill(out *fasthttp.ResponseHeader, c Changes) {
 	for name, value := range in.All() {
 		switch {
 		case replacedInResponses.has(name), r.options.has(name):
-		case c.IsNumbered && http1.EqualFold(name, protocol.HeaderSequence):
+		case c.HasSequence && http1.EqualFold(name, protocol.HeaderSequence):
 		case c.IsInDoubt && http1.EqualFold(name, protocol.HeaderOutcome):
 		default:
 			out.AddBytesKV(name, value)

@@ -26,7 +26,7 @@ func TestDecide(t *testing.T) {
 	foreign := func(s *Situation) { s.IsAppRequest = true }
 	unready := func(s *Situation) { s.Attempt.Unready = true }
 	waited := func(s *Situation) { s.HasWaited = true }
-	numbered := func(s *Situation) { s.HasNumber = true }
+	withSequence := func(s *Situation) { s.HasNumber = true }
 	doubted := func(s *Situation) { s.HasNumber, s.InDoubtBefore = true, true }
 	echoed := func(s *Situation) { s.Attempt.IsDecided = true }
 	broke, timedOut := Attempt{End: Broken, Sent: true}, Attempt{End: TimedOut, Sent: true}
@@ -83,21 +83,21 @@ func TestDecide(t *testing.T) {
 		"read, client left":                   {with(Read, Attempt{End: ClientLeft, Sent: true}), Fail},
 		"write, client left in a sent stream": {with(Write, Attempt{End: ClientLeft, Sent: true}, streamed), Fail},
 
-		"numbered, 200":                              {with(Write, responded(200, ""), numbered, echoed), Forward},
-		"numbered, 412":                              {with(Write, responded(412, protocol.NotApplied), numbered, echoed), Forward},
-		"numbered, broke":                            {with(Write, broke, numbered), Replay},
-		"numbered, broke, stale":                     {with(Write, Attempt{End: Broken, Sent: true, Reused: true}, numbered), Replay},
-		"numbered, broke, late":                      {with(Write, broke, numbered, late), Fail},
-		"numbered, broke, streamed":                  {with(Write, broke, numbered, streamed), Fail},
-		"numbered, timed out":                        {with(Write, timedOut, numbered), Replay},
-		"numbered, 504 unknown":                      {with(Write, responded(504, protocol.OutcomeUnknown), numbered), Replay},
-		"numbered, 503 unknown":                      {with(Write, responded(503, protocol.OutcomeUnknown), numbered), Replay},
-		"numbered, 504 unknown, late":                {with(Write, responded(504, protocol.OutcomeUnknown), numbered, late), Forward},
-		"numbered, 409 unknown":                      {with(Write, responded(409, protocol.OutcomeUnknown), numbered), Forward},
-		"numbered, 503 not applied":                  {with(Write, responded(503, protocol.NotApplied), numbered, alone), Hold},
-		"numbered, refused":                          {with(Write, Attempt{End: Unreachable}, numbered, alone), Hold},
-		"numbered, session expired":                  {with(Write, expired, numbered, alone), Hold},
-		"numbered, session expired, late":            {with(Write, expired, numbered, alone, late), Fail},
+		"sequence number, 200":                       {with(Write, responded(200, ""), withSequence, echoed), Forward},
+		"sequence number, 412":                       {with(Write, responded(412, protocol.NotApplied), withSequence, echoed), Forward},
+		"sequence number, broke":                     {with(Write, broke, withSequence), Replay},
+		"sequence number, broke, stale":              {with(Write, Attempt{End: Broken, Sent: true, Reused: true}, withSequence), Replay},
+		"sequence number, broke, late":               {with(Write, broke, withSequence, late), Fail},
+		"sequence number, broke, streamed":           {with(Write, broke, withSequence, streamed), Fail},
+		"sequence number, timed out":                 {with(Write, timedOut, withSequence), Replay},
+		"sequence number, 504 unknown":               {with(Write, responded(504, protocol.OutcomeUnknown), withSequence), Replay},
+		"sequence number, 503 unknown":               {with(Write, responded(503, protocol.OutcomeUnknown), withSequence), Replay},
+		"sequence number, 504 unknown, late":         {with(Write, responded(504, protocol.OutcomeUnknown), withSequence, late), Forward},
+		"sequence number, 409 unknown":               {with(Write, responded(409, protocol.OutcomeUnknown), withSequence), Forward},
+		"sequence number, 503 not applied":           {with(Write, responded(503, protocol.NotApplied), withSequence, alone), Hold},
+		"sequence number, refused":                   {with(Write, Attempt{End: Unreachable}, withSequence, alone), Hold},
+		"sequence number, session expired":           {with(Write, expired, withSequence, alone), Hold},
+		"sequence number, session expired, late":     {with(Write, expired, withSequence, alone, late), Fail},
 		"in doubt, 200":                              {with(Write, responded(200, ""), doubted, echoed), Forward},
 		"in doubt, 412":                              {with(Write, responded(412, protocol.NotApplied), doubted, echoed), Forward},
 		"in doubt, 200 without a number":             {with(Write, responded(200, ""), doubted), Forward},

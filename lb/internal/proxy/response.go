@@ -23,9 +23,9 @@ func (x *exchange) deliver() (isStreamed bool) {
 	response := &x.buffers.response
 	x.record.Status = response.Status
 	response.Fill(&x.client.Response.Header, message.Changes{
-		IsNumbered: x.hasNumber(),
-		IsInDoubt:  x.numbering.isInDoubt,
-		ID:         x.buffers.request.ID,
+		HasSequence: x.hasNumber(),
+		IsInDoubt:   x.numbering.isInDoubt,
+		ID:          x.buffers.request.ID,
 	})
 	switch {
 	case x.attempt.conn == nil: // the whole body has arrived
@@ -130,7 +130,7 @@ func (x *exchange) breakReason(err error) string {
 	default:
 		cause = "the backend" + breakCause(err)
 	}
-	problem := &protocol.Problem{Status: x.record.Status, Code: "answer_broken", Message: cause}
+	problem := &protocol.Problem{Status: x.record.Status, Code: "response_incomplete", Message: cause}
 	x.proxy.Traffic.LogError(x.attempt.backend.Name(), problem, err)
 	return cause
 }

@@ -19,7 +19,7 @@ func TestPickLeader(t *testing.T) {
 		{true, true, false, false},
 		{false, true, true, false},
 	} {
-		v := &routing.View{Nodes: []routing.Node{{Report: healthcheck.Report{Identities: c.keepsNumbers}, Backend: new(routing.Backend)}}}
+		v := &routing.View{Nodes: []routing.Node{{Report: healthcheck.Report{Deduplicates: c.keepsNumbers}, Backend: new(routing.Backend)}}}
 		x := exchange{api: policy.APIWrite, settings: &Settings{NumberWrites: c.mayHaveNumber}}
 		x.numbering.isInDoubt = c.isInDoubt
 		if got := x.pickBackend(v) != nil; got != c.wantsLeader {

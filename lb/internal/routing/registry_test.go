@@ -91,8 +91,8 @@ func TestNoWayBackToPlainConnections(t *testing.T) {
 	check("after forged reports", true)
 }
 
-// A numbered write is not sent to the old leader after a change of the leader. If the same leader
-// is elected again, the write is still sent.
+// A write with a sequence number is not sent to the old leader after a change of the leader. If the
+// same leader is elected again, the write is still sent.
 func TestNewLeaderVoidsClaims(t *testing.T) {
 	t.Parallel()
 	g := New(context.Background(), threeBackends(), zap.NewNop())

@@ -81,7 +81,7 @@ func TestElectedLeader(t *testing.T) {
 	t.Parallel()
 	a, b := &Backend{}, &Backend{}
 	node := func(be *Backend, role healthcheck.Role, term uint64, primary bool) Node {
-		return Node{Report: healthcheck.Report{Ready: true, Identities: true, Role: role, Term: term, Primary: primary}, Up: true, Backend: be}
+		return Node{Report: healthcheck.Report{Ready: true, Deduplicates: true, Role: role, Term: term, Primary: primary}, Up: true, Backend: be}
 	}
 	follower, leader := healthcheck.RoleFollower, healthcheck.RoleLeader
 	before := newView([]Node{node(a, leader, 5, true), node(b, follower, 5, false)}, nil)

@@ -309,7 +309,7 @@ func (k *Keeper) ask(
 // them.
 func refuses(reply routing.Response) bool {
 	if reply.Status == fasthttp.StatusServiceUnavailable { // other causes of this status pass soon
-		return reply.Code() == protocol.CodeIdentitiesFull
+		return reply.Code() == protocol.CodeDeduplicationFull
 	}
 	return reply.Status > fasthttp.StatusOK
 }

@@ -34,7 +34,7 @@ func TestBackupOfAnEarlierBuild(t *testing.T) {
 	l := c.Leader()
 	for _, w := range []struct {
 		key, value string
-		identity   []string
+		dedupID    []string
 	}{
 		{"plain", "one", nil},
 		{"keyed", "two", []string{"Idempotency-Key: once"}},
@@ -43,10 +43,10 @@ func TestBackupOfAnEarlierBuild(t *testing.T) {
 		if r := c.Do("GET", url, ""); strings.TrimSpace(r.Body) != fmt.Sprintf(`{"value":%q}`, w.value) {
 			t.Errorf("GET %s = %s, want %s", w.key, r.Body, w.value)
 		}
-		r := c.Do("PUT", url, w.value, w.identity...)
+		r := c.Do("PUT", url, w.value, w.dedupID...)
 		isReplayed := r.Header.Get("Idempotency-Replayed") == "true"
-		if r.Status != 200 || isReplayed != (w.identity != nil) {
-			t.Errorf("PUT %s = %d, replayed %v, want 200, replayed only with an identity", w.key, r.Status, isReplayed)
+		if r.Status != 200 || isReplayed != (w.dedupID != nil) {
+			t.Errorf("PUT %s = %d, replayed %v, want 200, replayed only with a deduplication id", w.key, r.Status, isReplayed)
 		}
 	}
 }

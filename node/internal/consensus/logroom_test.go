@@ -47,7 +47,7 @@ func TestLogIsBoundedInBytes(t *testing.T) {
 			return engine.Write{Key: fmt.Append(nil, i/2), Value: make([]byte, 512<<10), Delete: i%2 > 0}
 		},
 		"responses that are kept": func(i int) engine.Write {
-			return engine.Write{Key: make([]byte, engine.MaxKeyBytes), Value: make([]byte, 256<<10), Identity: engine.Identity{Key: fmt.Append(nil, i)}}
+			return engine.Write{Key: make([]byte, engine.MaxKeyBytes), Value: make([]byte, 256<<10), DedupID: engine.DedupID{Key: fmt.Append(nil, i)}}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

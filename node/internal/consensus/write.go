@@ -21,7 +21,7 @@ import (
 // leader changes, Commit sends the command again once the log shows that the earlier attempt is lost.
 // Without a leader, Commit waits for Config.WriteTimeout, and then returns ErrNotApplied with
 // ErrNoLeader. It does not retry after ErrOverloaded, ErrKeyShare or ErrNoRoom. If this node installs a
-// snapshot during the wait, a command without an identity (kv.Command.ID) ends with ErrUnknown.
+// snapshot during the wait, a command without a deduplication id (kv.Command.ID) ends with ErrUnknown.
 func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.Result, error) {
 	var token forward.LockToken
 	if lock != nil {

@@ -8,9 +8,9 @@ import (
 )
 
 // Batch has writes that share log entries, which is much faster than one entry for each. Each write
-// has its own condition, identity and outcome: a batch is no transaction. The writes are executed
-// in the order in which they were added. NewBatch makes a Batch. Only one goroutine at a time can
-// use it. Only the leader executes a batch.
+// has its own condition, deduplication id and outcome: a batch is no transaction. The writes are
+// executed in the order in which they were added. NewBatch makes a Batch. Only one goroutine at a
+// time can use it. Only the leader executes a batch.
 type Batch struct {
 	node     *Node
 	commands consensus.Batch

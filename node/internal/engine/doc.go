@@ -8,7 +8,7 @@
 // These files are the ones to read first:
 //
 //   - write.go validates a write, and passes it to the Group. The state machine recognises retries
-//     (identity.go, package kv).
+//     (dedup.go, package kv).
 //   - read.go waits until the local state is new enough for the read's Level, and then reads that
 //     state.
 //   - transaction.go builds optimistic transactions from a read and a conditional write.

@@ -23,13 +23,13 @@ var (
 	ErrTooLarge  = input.ErrTooLarge // a key, a value or a list exceeds its limit; the message has both
 )
 
-// Reasons why the cluster rejects a write because of its identity.
+// Reasons why the cluster rejects a write because of its deduplication id.
 var (
-	ErrSessionUnknown   = errors.New("the session has expired, was closed, or never existed")
-	ErrSequenceAnswered = errors.New("the cluster no longer has the response to this sequence number")
-	ErrSequenceReused   = errors.New("the sequence number was used for another write")
-	ErrIdentitiesFull   = errors.New("the cluster has reached its limit for sessions, idempotency keys or kept responses")
-	ErrKeyReused        = errors.New("the idempotency key was used for another request")
+	ErrSessionUnknown    = errors.New("the session has expired, was closed, or never existed")
+	ErrResponseDropped   = errors.New("the cluster no longer has the response to this sequence number")
+	ErrSequenceReused    = errors.New("the sequence number was used for another write")
+	ErrDeduplicationFull = errors.New("the cluster has reached its limit for sessions, idempotency keys or kept responses")
+	ErrKeyReused         = errors.New("the idempotency key was used for another request")
 )
 
 // Explain returns an error message for clients: msg, followed by the name of this node, its term

@@ -26,11 +26,11 @@ func init() {
 	}
 }
 
-// faultDropIdentity removes the identities of writes if DENGINE_FAULT_NO_IDENTITIES is 1. Tests must
-// then notice writes that were executed twice.
-func faultDropIdentity(c *kv.Command) {
-	if os.Getenv("DENGINE_FAULT_NO_IDENTITIES") == "1" {
-		c.ID = kv.Identity{}
+// faultDropDedupID removes the deduplication ids of writes if DENGINE_FAULT_NO_DEDUPLICATION is 1.
+// Tests must then notice writes that were executed twice.
+func faultDropDedupID(c *kv.Command) {
+	if os.Getenv("DENGINE_FAULT_NO_DEDUPLICATION") == "1" {
+		c.ID = kv.DedupID{}
 	}
 }
 

@@ -6,6 +6,6 @@ import "github.com/dengine/dengine/node/internal/kv"
 
 // Only builds with the tag faults have these faults for tests: see faults.go.
 
-func faultDropIdentity(*kv.Command) {}
+func faultDropDedupID(*kv.Command) {}
 
 func faultStaleReads() bool { return false }

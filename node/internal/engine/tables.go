@@ -31,7 +31,7 @@ func (t Table) Advice() (consequence, remedy string) {
 		return "At 100 %, a balancer that starts gets no session, and cannot repeat writes after a failover.",
 			"Make programs close their sessions, or use fewer balancers."
 	}
-	return "At 100 %, writes with long responses get 503 identities_full.",
+	return "At 100 %, writes with long responses get 503 deduplication_full.",
 		"Make the responses of routes shorter, or give the nodes more memory."
 }
 

@@ -25,7 +25,7 @@ const retryPause = 10 * time.Millisecond
 // The transaction is optimistic: f runs on this node without locks, and the log entry has its
 // writes and a check for each of its reads. If another write has changed what f has read, the state
 // machine reports a conflict, and Update runs f again.
-func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*txn.Tx) error) (result Result, _ error) {
+func (n *Node) Update(ctx context.Context, id DedupID, request []byte, f func(*txn.Tx) error) (result Result, _ error) {
 	if err := cmp.Or(input.CheckContext(ctx), id.validate()); err != nil {
 		return Result{}, consensus.NotApplied(err)
 	}
@@ -37,7 +37,7 @@ func (n *Node) Update(ctx context.Context, id Identity, request []byte, f func(*
 	u := update{node: n, f: f, lock: n.Group.NewKeyLock()}
 	u.command = kv.Command{Op: kv.OpTxn, Txn: &kv.Txn{IsOptimistic: true}}
 	id.addTo(&u.command, request)
-	faultDropIdentity(&u.command)
+	faultDropDedupID(&u.command)
 	var conflicts Conflicts
 	defer func() { result.Conflicts = conflicts }()
 	var deadline time.Time // for conflicts; it starts with the first one
@@ -115,7 +115,7 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	// Take the state before looking for a stored result. In the other order, a retry of the request
 	// could commit in between, and f would see its effects.
 	state := n.state.Items()
-	if u.hasIdentity() {
+	if u.hasDedupID() {
 		if res, found := n.state.StoredResult(&u.command.ID, u.command.Txn.Checksum); found {
 			return res, u.confirmState(ctx) // the key may have expired, and have another result now
 		}
@@ -147,7 +147,7 @@ func (u *update) confirmState(ctx context.Context) error {
 	return nil
 }
 
-func (u *update) hasIdentity() bool { return u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0 }
+func (u *update) hasDedupID() bool { return u.command.ID.Sequence != 0 || len(u.command.ID.Key) > 0 }
 
 // run calls the function on a state, fills the command, and reports whether it must enter the log.
 func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err error) {
@@ -178,9 +178,9 @@ func (u *update) run(ctx context.Context, state kv.Items) (needsCommit bool, err
 	if invalid := cmp.Or(tx.Err(), context.Cause(ctx)); invalid != nil {
 		return false, consensus.NotApplied(invalid)
 	}
-	// With an identity, even a transaction without writes enters the log. Otherwise, a retry could
+	// With a deduplication id, even a transaction without writes enters the log. Otherwise, a retry could
 	// answer "no funds" while the original request is still on its way, and commits later.
-	isRead := len(t.Changes) == 0 && !u.hasIdentity()
+	isRead := len(t.Changes) == 0 && !u.hasDedupID()
 	if err != nil || isRead {
 		return false, err
 	}

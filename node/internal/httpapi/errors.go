@@ -30,7 +30,7 @@ var nodeErrors = []nodeError{
 	{engine.ErrSessionUnknown, http.StatusConflict, protocol.CodeSessionUnknown,
 		"the cluster does not know this session: open another one; " +
 			"writes of the old session without a response may have been applied"},
-	{engine.ErrSequenceAnswered, http.StatusConflict, "sequence_answered",
+	{engine.ErrResponseDropped, http.StatusConflict, "response_dropped",
 		"the response to this number is forgotten, since its slot has a higher number: read the key before writing again"},
 	{engine.ErrNotANumber, http.StatusConflict, "not_a_number",
 		"nothing was written"},
@@ -39,10 +39,10 @@ var nodeErrors = []nodeError{
 			"slow transaction in the node's log names the keys"},
 	{engine.ErrSequenceReused, http.StatusUnprocessableEntity, "sequence_reused",
 		"this number was used for another write: use a new number for each write, and the same number only for a retry"},
-	{engine.ErrIdentitiesFull, unavailable, protocol.CodeIdentitiesFull,
-		"the table of identities is full: try again when some have expired"},
+	{engine.ErrDeduplicationFull, unavailable, protocol.CodeDeduplicationFull,
+		"the deduplication table is full: try again when some entries have expired"},
 	{consensus.ErrKeyShare, unavailable, "client_share",
-		"the remaining room for idempotency keys is for other clients: try again when some have expired"},
+		"the remaining room for idempotency keys is for other clients: try again when some entries have expired"},
 	{engine.ErrKeyReused, http.StatusUnprocessableEntity, "idempotency_key_reused",
 		"an earlier request had this Idempotency-Key, and differs from this one; " +
 			"it may have been the same order, so read what it has written"},

@@ -126,7 +126,7 @@ func (b *batch) add(stream uint32, w engine.Write) error {
 		err = b.writes.Add(w)
 	}
 	if err == nil {
-		b.waiting = append(b.waiting, batchedWrite{stream, w.Identity.Sequence, w.Txn})
+		b.waiting = append(b.waiting, batchedWrite{stream, w.DedupID.Sequence, w.Txn})
 	}
 	return err
 }

@@ -53,7 +53,7 @@ func TestTxn(t *testing.T) {
 	}
 }
 
-func TestTxnWithIdentity(t *testing.T) {
+func TestTxnWithDedupID(t *testing.T) {
 	t.Parallel()
 	c := serving(t)
 	const add = `{"then":[{"add":"n","by":1}]}`

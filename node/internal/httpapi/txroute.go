@@ -70,7 +70,7 @@ type call struct {
 
 	isRead  bool
 	options engine.ReadOptions // of a read
-	id      engine.Identity    // of a write
+	id      engine.DedupID     // of a write
 
 	// The transaction sets these fields, for the log.
 	runs      int
@@ -101,7 +101,8 @@ func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request, rou
 	return resp
 }
 
-// readRequest reads the body, and the options or the identity. An error is the client's mistake.
+// readRequest reads the body, and the options or the deduplication id. An error is the client's
+// mistake.
 func (c *call) readRequest(x *httpserver.Exchange, r *request) error {
 	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
 	if err != nil {
@@ -115,7 +116,7 @@ func (c *call) readRequest(x *httpserver.Exchange, r *request) error {
 	if c.isRead {
 		c.options, err = r.readOptions()
 	} else {
-		c.id, err = r.identity()
+		c.id, err = r.dedupID()
 	}
 	return err
 }
@@ -195,10 +196,10 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) respo
 	return resp
 }
 
-// identify returns the identity of a write, and all that two copies of its request have in common. A
-// client whose request differs never gets the kept response. user is the name that middleware has
-// given to the client, or "".
-func (c *call) identify(user string) (id engine.Identity, fingerprint []byte) {
+// identify returns the deduplication id of a write, and all that two copies of its request have in
+// common. A client whose request differs never gets the kept response. user is the name that
+// middleware has given to the client, or "".
+func (c *call) identify(user string) (id engine.DedupID, fingerprint []byte) {
 	id = c.id
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return id, nil
@@ -207,7 +208,7 @@ func (c *call) identify(user string) (id engine.Identity, fingerprint []byte) {
 	cookies := req.Header.Values("Cookie")
 	if user != "" {
 		// The name replaces the user's credentials, which can change between two copies. The name
-		// of a token has no line break, so no other client has this scope: see request.identity.
+		// of a token has no line break, so no other client has this scope: see request.dedupID.
 		id.Scope = []byte("\n" + c.token + "\n" + user)
 		cookies = nil
 	}

@@ -123,7 +123,7 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		}
 	}
 	c := put("key", "value", kv.Condition{Kind: kv.CondMatch, Revs: []uint64{300}})
-	c.ID = kv.Identity{Sequence: 300, Key: []byte("k")}
+	c.ID = kv.DedupID{Sequence: 300, Key: []byte("k")}
 	for what, cmds := range map[string][]kv.Command{
 		"write": {c}, "mark": {{Op: kv.OpTermStart, Limits: kv.DefaultLimits()}}, "session": {{Op: kv.OpRenewSession}},
 		"transaction": {optimistic("response", kv.Change{Key: []byte("k"), TTL: 300})},
@@ -137,7 +137,7 @@ func TestDecodeRefusesDamage(t *testing.T) {
 	refused("an overlong number", []byte{4, 0x81, 0x00, 0, 0})
 	refused("the format before", []byte{1, 0})
 	refused("an unknown condition", []byte{4, 1, 0, 1, byte(kv.OpDelete), 5, 0, 1, 'k'})
-	refused("an unknown identity", []byte{4, 1, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
+	refused("an unknown deduplication id", []byte{4, 1, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
 	c.ID.Key = bytes.Repeat([]byte("k"), kv.MaxIDKeyBytes+1)
 	refused("a long idempotency key", encode(&kv.Entry{Commands: []kv.Command{c}}))
 }
@@ -147,11 +147,11 @@ func full() *kv.Machine {
 	m := new(kv.Machine)
 	m.Advance(6, 2)
 	a, b := put("a", "1"), put("b", "2")
-	a.ID = kv.Identity{Session: kv.SessionID{1}, Sequence: 5, Key: []byte("x")}
-	b.ID = kv.Identity{Session: kv.SessionID{2}, Sequence: 1, Key: []byte("y"), Scope: kv.Scope{3}}
+	a.ID = kv.DedupID{Session: kv.SessionID{1}, Sequence: 5, Key: []byte("x")}
+	b.ID = kv.DedupID{Session: kv.SessionID{2}, Sequence: 1, Key: []byte("y"), Scope: kv.Scope{3}}
 	m.Apply(7, 2, &kv.Entry{Term: 2, Elapsed: 9, Commands: []kv.Command{
 		{Op: kv.OpTermStart, Limits: kv.DefaultLimits()},
-		{Op: kv.OpOpenSession, ID: kv.Identity{Session: kv.SessionID{1}}}, {Op: kv.OpOpenSession, ID: kv.Identity{Session: kv.SessionID{2}}}, a, b,
+		{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{1}}}, {Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{2}}}, a, b,
 	}}, nil)
 	return m
 }

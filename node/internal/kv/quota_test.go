@@ -42,22 +42,22 @@ func TestQuotaRefusesOnlyGrowth(t *testing.T) {
 func TestQuotaAndRetries(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
-	numbered, keyed := in(put("a", "v"), 1, 1), under(put("b", "v"), "first")
-	s.want(numbered, kv.StatusOK, false)
+	withSequence, keyed := in(put("a", "v"), 1, 1), under(put("b", "v"), "first")
+	s.want(withSequence, kv.StatusOK, false)
 	s.want(keyed, kv.StatusOK, false)
 	s.do(del("a"))
 	s.do(del("b"))
 	s.do(quota(1))
-	s.want(numbered, kv.StatusOK, true)
+	s.want(withSequence, kv.StatusOK, true)
 	s.want(keyed, kv.StatusOK, true)
 
-	numbered, keyed = in(put("c", "v"), 1, 2), under(put("d", "v"), "second")
-	s.want(numbered, kv.StatusOverQuota, false)
+	withSequence, keyed = in(put("c", "v"), 1, 2), under(put("d", "v"), "second")
+	s.want(withSequence, kv.StatusOverQuota, false)
 	s.want(keyed, kv.StatusOverQuota, false)
 	s.m = restored(t, s.m)
 	s.do(quota(1 << 20))
-	s.want(numbered, kv.StatusOverQuota, true) // a late copy of a write that was reported as not applied
-	s.want(keyed, kv.StatusOK, false)          // the client tries again
+	s.want(withSequence, kv.StatusOverQuota, true) // a late copy of a write that was reported as not applied
+	s.want(keyed, kv.StatusOK, false)              // the client tries again
 }
 
 // reserve is what keys with a short TTL may take beyond the quota, according to the manual.

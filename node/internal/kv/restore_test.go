@@ -16,7 +16,7 @@ func TestRestoreRefusesForgedAnswers(t *testing.T) {
 	m := new(kv.Machine)
 	const first, each = 5, 16 + 8 + 6 + 5 + 1 // a result: session, number, six small numbers, checksum, time
 	for _, id := range []byte{1, 2} {
-		s := kv.Identity{Session: kv.SessionID{id}}
+		s := kv.DedupID{Session: kv.SessionID{id}}
 		apply(m, kv.Command{Op: kv.OpOpenSession, ID: s}, kv.Command{Op: kv.OpRenewSession, ID: s})
 		apply(m, in(put("k", "v"), id, first+1), in(put("k", "v"), id, first+2))
 	}

@@ -42,9 +42,9 @@ func (m *Machine) countSlot(s *slot, sign int) {
 // shortResponse is the length up to which a session always has room for a response.
 const shortResponse = 256
 
-// hasRoomFor reports whether a response can be stored under an identity. Sessions and idempotency
-// keys have separate room of the same size, so that neither causes a refusal of the other.
-func (m *Machine) hasRoomFor(id *Identity, response string) bool {
+// hasRoomFor reports whether a response can be stored under a deduplication id. Sessions and
+// idempotency keys have separate room of the same size, so that neither causes a refusal of the other.
+func (m *Machine) hasRoomFor(id *DedupID, response string) bool {
 	isCounted := id.Sequence != 0 && len(response) > shortResponse
 	if isCounted && uint64(m.responseBytes+len(response)) > m.Limits().MaxKeyBytes {
 		return false

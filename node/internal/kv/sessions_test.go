@@ -20,14 +20,14 @@ func TestNumbersAgainstAModel(t *testing.T) {
 	newest := make(map[place]uint64)
 	results := make(map[place]kv.Result)
 	for i := range byte(3) {
-		apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.Identity{Session: kv.SessionID{i}}})
+		apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{i}}})
 	}
 	for step := range uint64(4_000) {
 		at := place{rnd.Uint64N(3), []uint64{0, 1, 2, 500, kv.Slots - 1}[rnd.IntN(5)]}
 		number := at.slot + kv.Slots*(1+step/100+rnd.Uint64N(3))
 		rev := apply(m, put("k", "v"))[0].Rev
 		got := apply(m, in(put("k", "v"), byte(at.session), number))[0]
-		want := kv.Result{Index: m.Index(), Status: kv.StatusSequenceAnswered}
+		want := kv.Result{Index: m.Index(), Status: kv.StatusResponseDropped}
 		if number == newest[at] {
 			want = results[at]
 			want.Replayed = true
@@ -59,7 +59,7 @@ func TestViewsOfSessionsDoNotMove(t *testing.T) {
 	m := new(kv.Machine)
 	const sessions = 5
 	command := func(op kv.Op, id int) {
-		apply(m, kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID{byte(id)}}})
+		apply(m, kv.Command{Op: op, ID: kv.DedupID{Session: kv.SessionID{byte(id)}}})
 	}
 	for round := range uint64(40) {
 		for i := range sessions {
@@ -118,14 +118,14 @@ func TestOpenBeforeTheSweep(t *testing.T) {
 // A write with a sequence number allocates no more memory than one without.
 func TestNumberAllocatesNothing(t *testing.T) {
 	m := new(kv.Machine)
-	apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.Identity{Session: kv.SessionID{1}}})
+	apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{1}}})
 	e := kv.Entry{Term: 1, Commands: []kv.Command{put("key", "value")}}
 	dst := make([]kv.Result, 0, 1)
 	c := &e.Commands[0]
 	one := func() { dst = m.Apply(m.Index()+1, 1, &e, dst[:0]) }
 	plain := testing.AllocsPerRun(1000, one)
 	next := func() {
-		c.ID = kv.Identity{Session: kv.SessionID{1}, Sequence: c.ID.Sequence + 1}
+		c.ID = kv.DedupID{Session: kv.SessionID{1}, Sequence: c.ID.Sequence + 1}
 		one()
 	}
 	for range kv.Slots {
@@ -167,7 +167,7 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	s.open(1)
 	long := func(number uint64) kv.Command { return in(optimistic(strings.Repeat("r", 1000)), 1, number) }
 	deliver := func(numbers ...uint64) {
-		s.do(kv.Command{Op: kv.OpDelivered, ID: kv.Identity{Session: kv.SessionID{1}}, Delivered: numbers})
+		s.do(kv.Command{Op: kv.OpDelivered, ID: kv.DedupID{Session: kv.SessionID{1}}, Delivered: numbers})
 	}
 	s.want(long(1), kv.StatusOK, false)
 	s.want(long(2+kv.Slots), kv.StatusOK, false)
@@ -178,6 +178,6 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	}
 	deliver(1)
 	s.want(long(4), kv.StatusOK, false)
-	s.want(long(1), kv.StatusSequenceAnswered, false)
+	s.want(long(1), kv.StatusResponseDropped, false)
 	s.want(long(2+kv.Slots), kv.StatusOK, true)
 }

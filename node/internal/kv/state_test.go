@@ -26,7 +26,7 @@ type writer struct {
 
 func (w *writer) command() kv.Command {
 	session := w.rnd.IntN(len(w.next))
-	id := kv.Identity{Session: kv.SessionID{byte(session)}}
+	id := kv.DedupID{Session: kv.SessionID{byte(session)}}
 	switch w.rnd.IntN(40) {
 	case 0:
 		return kv.Command{Op: kv.OpTermStart, Limits: kv.Limits{
@@ -45,7 +45,7 @@ func (w *writer) command() kv.Command {
 	case 6, 7, 8, 9, 10, 11, 12, 13:
 		if len(w.sent) > 0 {
 			if w.rnd.IntN(4) == 0 {
-				c := w.sent[max(0, len(w.sent)-1-w.rnd.IntN(8))] // another one with the same identity
+				c := w.sent[max(0, len(w.sent)-1-w.rnd.IntN(8))] // another one with the same deduplication id
 				c.Op, c.Value = kv.OpPut, []byte("another")
 				return c
 			}

@@ -128,7 +128,7 @@ func TestRoomForResponses(t *testing.T) {
 		s.pass(timeout - 1)
 		s.session(kv.OpRenewSession, 1)
 	}
-	s.want(in(long(), 1, 1+kv.Slots), kv.StatusSequenceAnswered, false)
+	s.want(in(long(), 1, 1+kv.Slots), kv.StatusResponseDropped, false)
 	s.want(in(long(), 1, 4), kv.StatusOK, false)
 	s.holds("n", "4")
 }

@@ -23,7 +23,7 @@ var ErrReadOnly = errors.New("a View, a Watch and the handler of a GET cannot wr
 // Tx is one run of a transaction's function. It reads one state, and collects the ranges that were
 // read and the writes. Package node documents the methods. Only one goroutine may use a Tx.
 type Tx struct {
-	// Response is stored under the identity of an Update.
+	// Response is stored under the deduplication id of an Update.
 	Response []byte
 
 	state   kv.Items

@@ -19,7 +19,7 @@ const (
 	Delete Kind = "delete"
 	CAS    Kind = "cas"    // a put that is executed only if the key holds Expect
 	Scan   Kind = "scan"   // a read of all keys that begin with Key
-	Repeat Kind = "repeat" // an acknowledged put that is sent again with its identity
+	Repeat Kind = "repeat" // an acknowledged put that is sent again with its deduplication id
 	Txn    Kind = "txn"    // a transaction on the keys that begin with Key
 )
 
@@ -29,7 +29,7 @@ type Result string
 // Results of operations. Rejected writes and failed reads are not operations.
 const (
 	OK      Result = "ok"
-	Failed  Result = "failed"  // for a CAS: the key held another value; for a Repeat: the identity has expired
+	Failed  Result = "failed"  // for a CAS: the key held another value; for a Repeat: the deduplication id has expired
 	Unknown Result = "unknown" // it may have been executed since Call, or may be executed later
 )
 

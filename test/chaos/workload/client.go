@@ -19,7 +19,7 @@ type client struct {
 	here     *place
 	writesAt *place // here, or the balancer
 	id       int    // changes after an unknown outcome, because the operation may still be running
-	made     int    // number of values and identities created so far
+	made     int    // number of values and deduplication ids created so far
 	random   *rand.Rand
 	parts    []part
 	workload string // workload of the current operation

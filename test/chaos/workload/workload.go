@@ -68,7 +68,7 @@ func (l *Load) all() []entry {
 		{"lists", 8, lists{in("lists")}, checker.Lists},
 		{"ladders", 10, &ladders{keyspace: in("ladders")}, checker.Ladders},
 		{"mirrors", 10, mirrors{in("mirrors")}, checker.Mirrors},
-		{"identities", 4, identities{in("identities")}, checker.Identities},
+		{"deduplication", 4, deduplication{in("deduplication")}, checker.Deduplication},
 		{"locks", 5, locks{in("locks")}, checker.Locks},
 		{"txns", 10, txns{arena{in("txns")}}, checker.Transactions},
 		{"routes", 14, routes{arena{in("routes")}}, checker.Transactions},

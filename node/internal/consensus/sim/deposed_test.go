@@ -77,7 +77,7 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 						err = fmt.Errorf("panic: %v", recovered)
 					}
 				}()
-				_, err = c.node(old).Update(context.Background(), engine.Identity{}, nil, func(tx *txn.Tx) (err error) {
+				_, err = c.node(old).Update(context.Background(), engine.DedupID{}, nil, func(tx *txn.Tx) (err error) {
 					hasRun.Store(true)
 					seen, err = use(tx, position)
 					return err
@@ -110,7 +110,7 @@ func TestStoredResultAtADeposedLeader(t *testing.T) {
 		send := func(host int, response string) (string, error) {
 			ctx, cancel := context.WithTimeout(context.Background(), 100*ms)
 			defer cancel()
-			result, err := c.node(host).Update(ctx, engine.Identity{Key: []byte("k")}, nil, func(tx *txn.Tx) error {
+			result, err := c.node(host).Update(ctx, engine.DedupID{Key: []byte("k")}, nil, func(tx *txn.Tx) error {
 				tx.Response = []byte(response)
 				return nil
 			})
@@ -140,7 +140,7 @@ func TestPanicInAnUpdateAtTheLeader(t *testing.T) {
 				c.t.Errorf("recovered %v, want the function's panic", got)
 			}
 		}()
-		_, _ = c.node(0).Update(context.Background(), engine.Identity{}, nil, func(*txn.Tx) error { panic("own") })
+		_, _ = c.node(0).Update(context.Background(), engine.DedupID{}, nil, func(*txn.Tx) error { panic("own") })
 	})
 }
 
@@ -151,7 +151,7 @@ func TestUpdateAtTheLeaderNeedsNoRound(t *testing.T) {
 		leader := c.leader()
 		before := c.readRounds(leader)
 		for range 20 {
-			_, err := c.node(leader).Update(context.Background(), engine.Identity{}, nil, func(tx *txn.Tx) error {
+			_, err := c.node(leader).Update(context.Background(), engine.DedupID{}, nil, func(tx *txn.Tx) error {
 				tx.Get("k")
 				tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("k")})
 				return nil

@@ -19,8 +19,8 @@ import (
 // busy is a network on which a client's writes are nearly always under way, and yet few.
 var busy = conditions{roundTrip: 10 * ms}
 
-// addDuring makes clients at some nodes add 1 to a key, without an identity, while disturb runs. Each
-// write must succeed, and must be executed once. disturb can wait for further writes of all clients.
+// addDuring makes clients at some nodes add 1 to a key, without a deduplication id, while disturb runs.
+// Each write must succeed, and must be executed once. disturb can wait for further writes of all clients.
 func (c *cluster) addDuring(hosts []int, disturb func(awaitWrites func(limit time.Duration))) {
 	c.t.Helper()
 	var added [6]atomic.Int64 // by client
@@ -126,7 +126,7 @@ func TestHotKey(t *testing.T) {
 		for i := range 12 {
 			clients.Go(func() {
 				for {
-					_, err := c.node(i%3).Update(context.Background(), engine.Identity{}, nil, increment)
+					_, err := c.node(i%3).Update(context.Background(), engine.DedupID{}, nil, increment)
 					if err != nil {
 						if !errors.Is(err, errEnough) {
 							c.t.Errorf("Update at %s: %v", name(i%3), err)
@@ -168,11 +168,11 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 			session, err := c.node(c.leader()).OpenSession(context.Background())
 			c.check(err)
 			writes := map[string]engine.Write{
-				"session":   {Identity: engine.Identity{Session: session.ID, Sequence: 1}},
-				"key":       {Identity: engine.Identity{Key: []byte("key")}},
-				"both":      {Identity: engine.Identity{Session: session.ID, Sequence: 2, Key: []byte("both")}},
-				"scoped":    {Identity: engine.Identity{Key: []byte("both"), Scope: []byte("me")}},
-				"condition": {Identity: engine.Identity{Session: session.ID, Sequence: 3}, Cond: engine.IfExists()},
+				"session":   {DedupID: engine.DedupID{Session: session.ID, Sequence: 1}},
+				"key":       {DedupID: engine.DedupID{Key: []byte("key")}},
+				"both":      {DedupID: engine.DedupID{Session: session.ID, Sequence: 2, Key: []byte("both")}},
+				"scoped":    {DedupID: engine.DedupID{Key: []byte("both"), Scope: []byte("me")}},
+				"condition": {DedupID: engine.DedupID{Session: session.ID, Sequence: 3}, Cond: engine.IfExists()},
 			}
 			send := func(key string) engine.Result {
 				w := writes[key]

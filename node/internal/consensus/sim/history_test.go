@@ -98,7 +98,7 @@ func (h *history) runClient(ctx context.Context, c *cluster, id int, random *ran
 			key, call := h.begin()
 			w := engine.Write{Key: []byte(key), Value: fmt.Append(nil, id, "/", number)}
 			if hasIdempotencyKeys {
-				w.Identity.Key = w.Value
+				w.DedupID.Key = w.Value
 			}
 			res, err := n.Do(ctx, w)
 			if errors.Is(err, consensus.ErrNotApplied) {

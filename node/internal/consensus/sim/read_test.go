@@ -248,7 +248,7 @@ func TestWaitsEndOutOfService(t *testing.T) {
 		}
 		watched := inBackground(func() error { return n.Watch(context.Background(), false, notYet) })
 		updated := inBackground(func() error {
-			_, err := n.Update(context.Background(), engine.Identity{}, nil, notYet)
+			_, err := n.Update(context.Background(), engine.DedupID{}, nil, notYet)
 			return err
 		})
 		time.Sleep(10 * ms) // until both have read the key

@@ -20,7 +20,7 @@ func TestSessionsAndTicksWhileAllWritesWait(t *testing.T) {
 		leader := c.leader()
 		n := c.node(leader)
 		runs := 0
-		_, err := n.Update(ctx, engine.Identity{}, nil, func(tx *txn.Tx) error {
+		_, err := n.Update(ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
 			for range tx.Scan("", "") {
 			}
 			tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("total")})

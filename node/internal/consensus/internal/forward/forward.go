@@ -73,12 +73,12 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 			f.emptied.Notify()
 		}
 	}()
-	hasIdentity := c.ID.Sequence != 0 || len(c.ID.Key) > 0
+	hasDedupID := c.ID.Sequence != 0 || len(c.ID.Key) > 0
 	isInDoubt := false
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
 		res, err := f.attempt(ctx, c, token)
 		switch {
-		case errors.Is(err, fsm.ErrSkipped) && hasIdentity: // the state machine recognises a copy
+		case errors.Is(err, fsm.ErrSkipped) && hasDedupID: // the state machine recognises a copy
 			isInDoubt = true
 			token = max(token, 1) // a refusal because of locks would say nothing about that copy
 		case errors.Is(err, fsm.ErrSkipped):

@@ -21,7 +21,7 @@ type State struct {
 }
 
 // StoredResult calls kv.Machine.StoredResult.
-func (s *State) StoredResult(id *kv.Identity, checksum uint32) (kv.Result, bool) {
+func (s *State) StoredResult(id *kv.DedupID, checksum uint32) (kv.Result, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.StoredResult(id, checksum)
@@ -95,7 +95,7 @@ func (s *State) Limits() kv.Limits {
 }
 
 // ExceedsShare calls kv.Machine.ExceedsShare.
-func (s *State) ExceedsShare(id *kv.Identity) bool {
+func (s *State) ExceedsShare(id *kv.DedupID) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.machine.ExceedsShare(id)

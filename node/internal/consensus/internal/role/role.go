@@ -176,7 +176,7 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 // has stopped serving.
 func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped bool, now time.Time) {
 	r := p.Replica
-	out.Identities = true
+	out.Deduplicates = true
 	// The state must be read before the term. If the leader steps down in between, the report then
 	// has the new term, in which this node has applied nothing, so it is not primary.
 	state := r.Raft.State()

@@ -65,7 +65,7 @@ func TestLateCopyUndoesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	write := func(number uint64, value string) (engine.Result, error) {
-		return n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte(value), Identity: engine.Identity{Session: s.ID, Sequence: number}})
+		return n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte(value), DedupID: engine.DedupID{Session: s.ID, Sequence: number}})
 	}
 	first, err := write(1, "old")
 	if err != nil {
@@ -78,8 +78,8 @@ func TestLateCopyUndoesNothing(t *testing.T) {
 		}
 	}
 	late, err := write(1, "old")
-	if !errors.Is(err, engine.ErrSequenceAnswered) || !errors.Is(err, consensus.ErrUnknown) || errors.Is(err, consensus.ErrNotApplied) {
-		t.Errorf("a copy of an earlier write in the slot: got %+v, %v, want ErrSequenceAnswered and ErrUnknown, not ErrNotApplied", late, err)
+	if !errors.Is(err, engine.ErrResponseDropped) || !errors.Is(err, consensus.ErrUnknown) || errors.Is(err, consensus.ErrNotApplied) {
+		t.Errorf("a copy of an earlier write in the slot: got %+v, %v, want ErrResponseDropped and ErrUnknown, not ErrNotApplied", late, err)
 	}
 	kept, err := write(1+many*kv.Slots, fmt.Sprint("new ", many-1))
 	if err != nil || !kept.Replayed {
@@ -115,7 +115,7 @@ func TestIdleSessionEnds(t *testing.T) {
 		}
 		return nil
 	})
-	_, err = n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte("late"), Identity: engine.Identity{Session: idle.ID, Sequence: 1}})
+	_, err = n.Do(t.Context(), engine.Write{Key: []byte("a"), Value: []byte("late"), DedupID: engine.DedupID{Session: idle.ID, Sequence: 1}})
 	if !errors.Is(err, engine.ErrSessionUnknown) || !errors.Is(err, consensus.ErrUnknown) {
 		t.Errorf("a write in the expired session: got %v, want ErrSessionUnknown and ErrUnknown", err)
 	}
@@ -131,7 +131,7 @@ func TestSessionOverHTTP(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
-	if !c.Role(l, "").Identities {
+	if !c.Role(l, "").Deduplicates {
 		t.Error("/role does not report that the node detects repeated writes")
 	}
 	opened := c.Do("POST", c.API(l, sessionPath), "", "Dengine-Session: new")
@@ -154,7 +154,7 @@ func TestSessionOverHTTP(t *testing.T) {
 	}{
 		{"renew", "PUT", sessionPath, l, []string{session}, 200, "", "", ""},
 		{"a later number", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 1029"}, 200, "", "", "1029"},
-		{"an earlier one in its slot", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 5"}, 409, "sequence_answered", "unknown", ""},
+		{"an earlier one in its slot", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 5"}, 409, "response_dropped", "unknown", ""},
 		{"next", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 6"}, 200, "", "", "6"},
 		{"a delete", "DELETE", "/kv/a", l, []string{session, "Dengine-Sequence: 7"}, 200, "", "", "7"},
 		{"a failed condition", "PUT", "/kv/a", l, []string{session, "Dengine-Sequence: 8", "If-Match: *"}, 412, "precondition_failed", "not-applied", "8"},
@@ -209,7 +209,7 @@ func TestShareOfIdempotencyKeys(t *testing.T) {
 func TestTxnIsAddedTwice(t *testing.T) {
 	t.Parallel()
 	n := startCluster(t, 1).Nodes[0]
-	w := engine.Write{Txn: &kv.Txn{Changes: []kv.Change{{Key: []byte("a")}}}, Identity: engine.Identity{Key: []byte("k")}}
+	w := engine.Write{Txn: &kv.Txn{Changes: []kv.Change{{Key: []byte("a")}}}, DedupID: engine.DedupID{Key: []byte("k")}}
 	for i := range 2 {
 		if res, err := n.Do(t.Context(), w); err != nil || res.Replayed != (i == 1) {
 			t.Errorf("Do, copy %d: got %+v, %v, want success, with only copy 1 replayed", i, res, err)

@@ -27,16 +27,16 @@ type Session struct {
 	Timeout time.Duration // the session expires if it is not used for this long
 }
 
-// Identity lets the cluster recognise the retries of a write. It executes the write once, and each
-// retry gets the same Result. An identity is a sequence number in a session, an idempotency key, or
-// both. Either of them is enough to recognise a retry. A write without an identity is executed each
-// time that it is sent.
-type Identity struct {
+// DedupID lets the cluster recognise the retries of a write. It executes the write once, and each
+// retry gets the same Result. A deduplication id is a sequence number in a session, an idempotency
+// key, or both. Either of them is enough to recognise a retry. A write without a deduplication id is
+// executed each time that it is sent.
+type DedupID struct {
 	Session  SessionID
 	Sequence uint64 // number of the write in the session, from 1 (see kv.Slots); 0: the write belongs to no session
 	// Key is an idempotency key of 1 to 255 bytes, which the cluster remembers for
 	// Config.IdempotencyWindow. A failed condition is stored under the key, but ErrQuotaExceeded
-	// and ErrIdentitiesFull are not. Empty: the write has no such key.
+	// and ErrDeduplicationFull are not. Empty: the write has no such key.
 	Key []byte
 	// Scope separates the keys of different clients, for example by their credentials. The cluster
 	// stores only a hash of it. All keys with an empty Scope share one name space.
@@ -92,7 +92,7 @@ func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) 
 }
 
 // validate returns an error that names the first field with an invalid value.
-func (id *Identity) validate() error {
+func (id *DedupID) validate() error {
 	switch {
 	case id.Sequence != 0 && id.Session == SessionID{}:
 		return fmt.Errorf("sequence: %w: number %d was sent without a session: open a session first", ErrBadInput, id.Sequence)
@@ -104,11 +104,12 @@ func (id *Identity) validate() error {
 	return nil
 }
 
-// addTo sets the identity of a command, and a hash by which the cluster notices that the identity is
-// reused for another write. An optimistic transaction may differ between retries. So Update passes
-// the client's request for the hash, and a transaction that is still empty. A put or a delete with
-// only a sequence number needs no hash here, because the state machine computes its checksum.
-func (id *Identity) addTo(c *kv.Command, request []byte) {
+// addTo sets the deduplication id of a command, and a hash by which the cluster notices that the
+// deduplication id is reused for another write. An optimistic transaction may differ between
+// retries. So Update passes the client's request for the hash, and a transaction that is still
+// empty. A put or a delete with only a sequence number needs no hash here, because the state machine
+// computes its checksum.
+func (id *DedupID) addTo(c *kv.Command, request []byte) {
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return
 	}
@@ -121,7 +122,7 @@ func (id *Identity) addTo(c *kv.Command, request []byte) {
 	} else if len(id.Key) > 0 {
 		sum = fingerprint(c)
 	}
-	c.ID = kv.Identity{Session: kv.SessionID(id.Session), Sequence: id.Sequence, Key: id.Key}
+	c.ID = kv.DedupID{Session: kv.SessionID(id.Session), Sequence: id.Sequence, Key: id.Key}
 	if len(id.Key) == 0 {
 		return
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// identity returns the identity of a write.
-func (r *request) identity() (id engine.Identity, err error) {
+// dedupID returns the deduplication id of a write.
+func (r *request) dedupID() (id engine.DedupID, err error) {
 	session := r.fields[fieldSession]
 	sequence := r.fields[fieldSequence]
 	if session != nil || sequence != nil {
@@ -95,7 +95,7 @@ func parseIdempotencyKey(value []byte) ([]byte, error) {
 }
 
 var errSessionShare = fmt.Errorf("%w: this client has opened most of the sessions: %w",
-	engine.ErrIdentitiesFull, consensus.ErrNotApplied)
+	engine.ErrDeduplicationFull, consensus.ErrNotApplied)
 
 // serveOpen opens a session, and returns its id in the body. Clients then send the id in a header,
 // so that no access log has it.

@@ -11,13 +11,13 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// identities is a workload of writes that are repeated: at once, when each must get its first response again, and after
-// their identity has expired. Clients open sessions at the nodes, because the balancer does not forward sessions of
-// clients.
-type identities struct{ keyspace }
+// deduplication is a workload of writes that are repeated: at once, when each must get its first response again, and
+// after their deduplication id has expired. Clients open sessions at the nodes, because the balancer does not forward
+// sessions of clients.
+type deduplication struct{ keyspace }
 
 const (
-	mostHeld    = 8 // limit of unexpired identities of each kind for a client
+	mostHeld    = 8 // limit of unexpired deduplication ids of each kind for a client
 	repeatAfter = 2 // a write is repeated after this number of lifetimes
 )
 
@@ -32,15 +32,15 @@ type held struct {
 // holder is a client's part in the workload.
 type holder struct {
 	*client
-	w    identities
+	w    deduplication
 	held []held
 }
 
-func (w identities) last() (keys, prefixes []string) { return nil, []string{w.prefix} }
+func (w deduplication) last() (keys, prefixes []string) { return nil, []string{w.prefix} }
 
-func (w identities) join(c *client) func() { return (&holder{client: c, w: w}).act }
+func (w deduplication) join(c *client) func() { return (&holder{client: c, w: w}).act }
 
-// act repeats a write that is due, or starts with a new identity.
+// act repeats a write that is due, or starts with a new deduplication id.
 func (c *holder) act() {
 	due := slices.IndexFunc(c.held, func(h held) bool { return h.due <= c.Now() })
 	switch {

@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-func TestBadIdentities(t *testing.T) {
+func TestBadDedupIDs(t *testing.T) {
 	t.Parallel()
 	c := serving(t)
 	session := c.openSession()
@@ -56,7 +56,7 @@ func TestBadIdentities(t *testing.T) {
 	}
 }
 
-// If the table of identities is full, new ones are rejected, and known ones still get their
+// If the deduplication table is full, new ids are rejected, and known ones still get their
 // responses.
 func TestFullTablesOverHTTP(t *testing.T) {
 	t.Parallel()
@@ -73,8 +73,8 @@ func TestFullTablesOverHTTP(t *testing.T) {
 		"both":    put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 		"repeat":  put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 	} {
-		if a.Status != 503 || a.Code() != "identities_full" || a.Header.Get("Dengine-Outcome") != "not-applied" || a.Header.Get("Retry-After") == "" {
-			t.Errorf("%s: got %+v, want 503 identities_full, not-applied, with Retry-After", what, a)
+		if a.Status != 503 || a.Code() != "deduplication_full" || a.Header.Get("Dengine-Outcome") != "not-applied" || a.Header.Get("Retry-After") == "" {
+			t.Errorf("%s: got %+v, want 503 deduplication_full, not-applied, with Retry-After", what, a)
 		}
 		if echoes := a.Header.Get("Dengine-Sequence"); (echoes == "1") != (what == "both" || what == "repeat") {
 			t.Errorf("%s: got Dengine-Sequence %q, want 1 only for the writes that sent it", what, echoes)
@@ -88,7 +88,7 @@ func TestFullTablesOverHTTP(t *testing.T) {
 	}
 	metrics := c.do("GET", c.health("/metrics"), "").Body
 	for _, line := range []string{
-		"dengine_node_sessions 1", "dengine_node_session_answers 2", "dengine_node_idempotency_keys 1", "dengine_node_idempotency_bytes 277",
+		"dengine_node_sessions 1", "dengine_node_session_responses 2", "dengine_node_idempotency_keys 1", "dengine_node_idempotency_bytes 277",
 	} {
 		if !strings.Contains(metrics, line+"\n") {
 			t.Errorf("metrics lack %q", line)

@@ -57,7 +57,7 @@ func (s *story) open(id byte) kv.Status { return s.session(kv.OpOpenSession, id)
 
 func (s *story) session(op kv.Op, id byte) kv.Status {
 	s.t.Helper()
-	return s.do(kv.Command{Op: op, ID: kv.Identity{Session: kv.SessionID{id}}}).Status
+	return s.do(kv.Command{Op: op, ID: kv.DedupID{Session: kv.SessionID{id}}}).Status
 }
 
 // want applies a write, and checks its status and whether the result is a stored one.
@@ -433,7 +433,7 @@ func TestSweepIsBounded(t *testing.T) {
 }
 
 // The result of a write with a sequence number and an idempotency key is stored under both.
-func TestEitherIdentityAnswers(t *testing.T) {
+func TestEitherDedupIDAnswers(t *testing.T) {
 	s := newStory(t)
 	s.open(1)
 	s.open(2)
@@ -491,7 +491,7 @@ func TestKeyAnswersForARefusedNumber(t *testing.T) {
 	s.do(in(put("c", "v"), 1, kv.Slots+5))
 	s.want(under(put("a", "v"), "id"), kv.StatusOK, false)
 	for status, number := range map[kv.Status]kv.Command{
-		kv.StatusSessionUnknown: in(kv.Command{}, 9, 1), kv.StatusSequenceAnswered: in(kv.Command{}, 1, 5),
+		kv.StatusSessionUnknown: in(kv.Command{}, 9, 1), kv.StatusResponseDropped: in(kv.Command{}, 1, 5),
 	} {
 		as := func(c kv.Command) kv.Command {
 			return in(c, number.ID.Session[0], number.ID.Sequence)
@@ -512,8 +512,8 @@ func TestExceedsShare(t *testing.T) {
 	limits := kv.DefaultLimits()
 	limits.MaxKeys = 8
 	apply(m, kv.Command{Op: kv.OpTermStart, Limits: limits})
-	id := func(scope byte, key int) kv.Identity {
-		return kv.Identity{Scope: kv.Scope{scope}, Key: fmt.Append(nil, key)}
+	id := func(scope byte, key int) kv.DedupID {
+		return kv.DedupID{Scope: kv.Scope{scope}, Key: fmt.Append(nil, key)}
 	}
 	check := func(when string, m *kv.Machine, want ...bool) {
 		t.Helper()

@@ -8,22 +8,22 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// Lifetimes of the identities with which writes are repeated. Keys live longer than a client needs to learn the outcome
-// of a write.
+// Lifetimes of the deduplication ids with which writes are repeated. Keys live longer than a client needs to learn the
+// outcome of a write.
 const (
 	SessionLife = 3 * time.Second
 	KeyLife     = 20 * time.Second
 )
 
-// Kinds of identities. They are part of the names of the keys that are written with them.
+// Kinds of deduplication ids. They are part of the names of the keys that are written with them.
 const UnderKey, InSession = "key-", "session-"
 
-// Identities checks writes that are repeated at once, and again after their identity has expired. Each such write has a
-// key of its own, whose number of writes shows the executions.
-func Identities(h history.History) *Finding {
+// Deduplication checks writes that are repeated at once, and again after their deduplication id has expired. Each such
+// write has a key of its own, whose number of writes shows the executions.
+func Deduplication(h history.History) *Finding {
 	executed := map[string]int{}
 	f := eachKey(h.Only(func(o history.Op) bool { return o.Kind != history.Scan }), func(h history.History) (what string) {
-		executed[h[0].Key], what = identity(h)
+		executed[h[0].Key], what = checkRepeats(h)
 		return what
 	})
 	if f != nil {
@@ -39,11 +39,11 @@ func Identities(h history.History) *Finding {
 	return nil
 }
 
-// identity checks a write and its repeats, in order. It returns a violation or "", and how often the write may have
-// been executed. The cluster's clock runs no faster than the clients', so an identity lives at least for its lifetime
-// after the write was sent, or after the last use of a session. A write in an expired session is never executed. An
-// expired key counts as a new one.
-func identity(h history.History) (executed int, what string) {
+// checkRepeats checks a write and its repeats, in order. It returns a violation or "", and how often the write may have
+// been executed. The cluster's clock runs no faster than the clients', so a deduplication id lives at least for its
+// lifetime after the write was sent, or after the last use of a session. A write in an expired session is never
+// executed. An expired key counts as a new one.
+func checkRepeats(h history.History) (executed int, what string) {
 	session, life := strings.Contains(h[0].Key, "-"+InSession), KeyLife
 	if session {
 		life = SessionLife

@@ -7,7 +7,7 @@ import (
 	"github.com/dengine/dengine/test/chaos/history"
 )
 
-// response is the response to a write with an identity.
+// response is the response to a write with a deduplication id.
 type response struct {
 	at       time.Duration // time of the request; the response, if any, arrives at the same time
 	result   history.Result
@@ -16,7 +16,7 @@ type response struct {
 	writes   uint64
 }
 
-func TestIdentities(t *testing.T) {
+func TestDeduplication(t *testing.T) {
 	t.Parallel()
 	const s, k = SessionLife, KeyLife
 	for _, tt := range []struct {
@@ -48,7 +48,7 @@ func TestIdentities(t *testing.T) {
 		{"late repeat with an unknown outcome may be executed", true, UnderKey, []response{{0, history.OK, false, "1", 1}, {k + 1, history.Unknown, false, "", 0}}, 2},
 		{"expired key is rejected like a session", false, UnderKey, []response{{0, history.OK, false, "1", 1}, {k + 1, history.Failed, false, "", 0}}, 0},
 	} {
-		key := "identities-" + tt.kind + "1"
+		key := "deduplication-" + tt.kind + "1"
 		var h history.History
 		for i, a := range tt.responses {
 			o := history.Op{Key: key, Kind: history.Repeat, Result: a.result, Replayed: a.replayed, Tag: a.tag, Writes: a.writes, Call: a.at, Return: a.at}
@@ -60,12 +60,12 @@ func TestIdentities(t *testing.T) {
 			}
 			h = append(h, o)
 		}
-		if f := Identities(h); (f == nil) != tt.good {
+		if f := Deduplication(h); (f == nil) != tt.good {
 			t.Errorf("%s: %+v, want good %t", tt.name, f, tt.good)
 		}
 		for extra := range uint64(2) {
-			seen := history.Op{Key: "identities-", Kind: history.Scan, Pages: [][]history.Item{{{Key: key, Value: "v", Writes: tt.most + extra}}}}
-			if f := Identities(append(h[:len(h):len(h)], seen)); tt.good && (f == nil) != (extra == 0) {
+			seen := history.Op{Key: "deduplication-", Kind: history.Scan, Pages: [][]history.Item{{{Key: key, Value: "v", Writes: tt.most + extra}}}}
+			if f := Deduplication(append(h[:len(h):len(h)], seen)); tt.good && (f == nil) != (extra == 0) {
 				t.Errorf("%s, seen with %d writes: got %+v, want a finding only beyond %d", tt.name, tt.most+extra, f, tt.most)
 			}
 		}
