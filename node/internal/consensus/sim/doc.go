@@ -1,7 +1,8 @@
 // Package sim runs clusters in virtual time (testing/synctest). It has only tests.
 //
 // Each node is a whole engine, with hashicorp/raft, TLS and real files. The network is in memory
-// (network_test.go). It has delay, bandwidth and cuts, and a queue that stands for a slow processor.
+// (network_test.go). It has delay, bandwidth and cuts, a firewall (firewall_test.go), and a queue that
+// stands for a slow processor.
 // Disks can be slow or hang. Computing takes no virtual time, so the load of the machine does not
 // move the results, and a scenario can assert milliseconds.
 //

@@ -23,23 +23,24 @@ func (c *cluster) crashUnheard(leader, follower int) {
 
 // The leader crashes during a removal, before the voter that stays has the entry. If the removed voter had
 // it, that one would call no election, and would refuse its vote because of its longer log.
+//
+// Without withhold, this fails only in some runs: the leader usually closes its connections to the removed
+// voter before raft has sent the entry.
 func TestLeaderCrashesDuringARemoval(t *testing.T) {
 	t.Parallel()
-	for range 8 { // whether raft's last append to the removed voter would leave depends on the order of goroutines
-		run(t, "of a follower", setup{slow: busy}, func(c *cluster) {
-			leader := c.leader()
-			staying := c.followers()[0]
-			removed := name(c.followers()[1])
-			n := c.node(leader)
-			inBackground(func() error { return n.Group.RemoveMember(context.Background(), removed) })
-			c.within(heartbeatTimeout, "the entry of the removal", func() bool {
-				_, isListed := c.listing(leader, removed)
-				return !isListed
-			})
-			c.crashUnheard(leader, staying)
-			c.mustWrite(afterReturn, "with two of three voters")
+	simulate(t, setup{slow: busy}, func(c *cluster) {
+		leader := c.leader()
+		staying := c.followers()[0]
+		removed := name(c.followers()[1])
+		n := c.node(leader)
+		inBackground(func() error { return n.Group.RemoveMember(context.Background(), removed) })
+		c.within(heartbeatTimeout, "the entry of the removal", func() bool {
+			_, isListed := c.listing(leader, removed)
+			return !isListed
 		})
-	}
+		c.crashUnheard(leader, staying)
+		c.mustWrite(afterReturn, "with two of three voters")
+	})
 }
 
 // The leader crashes during a promotion, whose entry only the promoted node has. That node has the longest
