@@ -269,3 +269,24 @@ func TestPassedOnStartOutlastsARestart(t *testing.T) {
 		c.await(time.Second, "the older copy to be refused", func() bool { return errors.Is(c.node(copied).Err(), peer.ErrOlderCopy) })
 	})
 }
+
+// A follower that lacks many short entries gets them in a few appends. raft alone would send eight in
+// each, and need 125 round trips.
+func TestFollowerFarBehindNeedsFewRoundTrips(t *testing.T) {
+	t.Parallel()
+	const roundTrip = 100 * ms
+	run(t, "three nodes", setup{}, func(c *cluster) {
+		leader := c.leader()
+		behind := c.followers()[0]
+		c.kill(behind)
+		c.putKeys(leader, 1000)
+		c.set(conditions{roundTrip: roundTrip})
+		c.start(behind)
+		began := time.Now()
+		// The handshakes with their calls back take up to 20 round trips.
+		c.await(catchUpLimit+30*roundTrip, "the follower to catch up", func() bool {
+			return c.node(behind).AppliedIndex() >= c.node(leader).AppliedIndex()
+		})
+		c.t.Log(time.Since(began))
+	})
+}
