@@ -248,9 +248,9 @@ func TestManyWritersOneState(t *testing.T) {
 	})
 }
 
-// A member has learned of a start of n3 only from the others, and restarts. It still refuses the older copy
-// of n3's directory, which no other member can reach.
-func TestPassedOnStartOutlastsARestart(t *testing.T) {
+// A member has learned of an incarnation of n3 only from the others, and restarts. It still refuses the
+// older copy of n3's directory, which no other member can reach.
+func TestPassedOnIncarnationOutlastsARestart(t *testing.T) {
 	t.Parallel()
 	const copied, informed = 2, 3
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
@@ -260,7 +260,7 @@ func TestPassedOnStartOutlastsARestart(t *testing.T) {
 		c.awaitReady(leaderLimit, copied)
 		c.kill(copied)
 		c.start(informed)
-		time.Sleep(time.Second) // a passed-on start is stored after 250 ms
+		time.Sleep(time.Second) // a passed-on incarnation is stored after 250 ms
 		c.kill(c.running()...)
 
 		c.swapDir(copied, older)
