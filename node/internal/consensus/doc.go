@@ -9,8 +9,10 @@
 // # A write
 //
 // Any node calls Group.Commit, which finds the leader, outlasts a failover, and returns the result.
-// A leader that receives many writes from a balancer adds them to a Batch instead, which is faster,
-// and leaves retries to the balancer. Every error states the outcome: ErrNotApplied or ErrUnknown.
+// A balancer finds the leader and retries by itself, so its writes need Check(Leading), and share a
+// Batch, which is faster. Every error states the outcome: ErrNotApplied or ErrUnknown. Without an
+// error, the command was applied, and kv.Result.Status says whether the state machine has executed it,
+// has refused it, or no longer knows the result of an earlier copy.
 //
 // # A read
 //
@@ -26,9 +28,14 @@
 //
 // A transaction is a linearizable read, followed by one write. It waits with AwaitOwnCommits on the
 // leader, and otherwise with AwaitReadIndex. Then it runs on State.Items, a view that does not change.
-// It passes Commit a command (kv.Txn) with its changes, and with a check for each range that it has
-// read. The state machine executes the changes only if all checks still hold. Otherwise, the result is
-// kv.StatusConflict, and the transaction runs again with a KeyLock.
+// It passes Commit a kv.Txn that IsOptimistic, with its changes, and with a check for each range that it
+// has read. The state machine executes the changes only if all checks still hold. Otherwise, the result
+// is kv.StatusConflict, and the transaction runs again with a KeyLock.
+//
+// A transaction that fails or changes nothing does not enter the log. After AwaitOwnCommits, it
+// therefore needs AwaitReadIndex and an unchanged Term before it shows a result, or else runs again.
+// One with a deduplication id differs in two ways. It does not run if State.StoredResult has its
+// result, and it is committed even without changes, so that a retry gets the same result.
 //
 // # Life cycle
 //

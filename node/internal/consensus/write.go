@@ -19,9 +19,10 @@ import (
 //
 // A follower forwards the command to the leader, and learns the outcome from its own log. If the
 // leader changes, Commit sends the command again once the log shows that the earlier attempt is lost.
-// Without a leader, Commit waits for Config.WriteTimeout, and then returns ErrNotApplied with
-// ErrNoLeader. It does not retry after ErrOverloaded, ErrKeyShare or ErrNoRoom. If this node installs a
-// snapshot during the wait, a command without a deduplication id (kv.Command.ID) ends with ErrUnknown.
+// Without a leader, Commit waits for Config.WriteTimeout. It then returns ErrUnknown if an attempt is
+// undecided, and otherwise ErrNotApplied with ErrNoLeader. It does not retry after ErrOverloaded,
+// ErrKeyShare or ErrNoRoom. If this node installs a snapshot during the wait, a command without a
+// deduplication id (kv.Command.ID) ends with ErrUnknown.
 func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.Result, error) {
 	var token forward.LockToken
 	if lock != nil {
