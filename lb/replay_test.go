@@ -273,19 +273,20 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 		next   func(*keepers) // what n2 does with the write; nil: n2 does not lead
 		status int
 		code   string
+		breaks bool // attempts at n2 bring no valid response
 	}{
-		"no leader":  {nil, 504, "outcome_unknown"},
-		"overloaded": {func(k *keepers) { k.fail(k.nodes[1], fault{before: refusing("overloaded")}) }, 504, "outcome_unknown"},
-		"not leader": {func(k *keepers) { k.fail(k.nodes[1], fault{before: refusing("not_leader")}) }, 504, "outcome_unknown"},
+		"no leader":  {nil, 504, "outcome_unknown", false},
+		"overloaded": {func(k *keepers) { k.fail(k.nodes[1], fault{before: refusing("overloaded")}) }, 504, "outcome_unknown", false},
+		"not leader": {func(k *keepers) { k.fail(k.nodes[1], fault{before: refusing("not_leader")}) }, 504, "outcome_unknown", false},
 		"dies as well": {func(k *keepers) {
 			k.fail(k.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool { k.nodes[1].follow(4); return hangUp(ctx) }})
-		}, 504, "outcome_unknown"},
+		}, 504, "outcome_unknown", true},
 		"speaks of no number": {func(k *keepers) {
 			k.fail(k.nodes[1], fault{after: func(ctx *fasthttp.RequestCtx) bool { ctx.Response.Header.Del("Dengine-Sequence"); return true }})
-		}, 504, "outcome_unknown"},
+		}, 504, "outcome_unknown", true},
 		"refuses for good": {func(k *keepers) {
 			k.fail(k.nodes[1], fault{before: func(ctx *fasthttp.RequestCtx) bool { problem(ctx, 413, "body_too_large", "not-applied"); return true }})
-		}, 413, "body_too_large"},
+		}, 413, "body_too_large", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -304,7 +305,10 @@ func TestDoubtEndsAsUnknown(t *testing.T) {
 				return hangUp(ctx)
 			}})
 			r := do(t, client(t), "PUT", p.url("/kv/a"), "x")
-			if r.status != c.status || r.code() != c.code || len(r.header.Values("Dengine-Outcome")) != 1 || r.header.Get("Dengine-Outcome") != "unknown" {
+			// If the hold timeout expires during an attempt that breaks, the error names that cause.
+			endsInAttempt := c.breaks && r.status == 502 && r.code() == "backend_broken"
+			isExpected := endsInAttempt || (r.status == c.status && r.code() == c.code)
+			if !isExpected || len(r.header.Values("Dengine-Outcome")) != 1 || r.header.Get("Dengine-Outcome") != "unknown" {
 				t.Errorf("got %+v, want status %v, code %v, one outcome header, Dengine-Outcome: unknown", r, c.status, c.code)
 			}
 			if s := p.Status().Session; s.InFlight != 0 || s.Doubts != 1 {
