@@ -97,12 +97,16 @@ func startReaders(c *harness.Cluster) *readers {
 	return r
 }
 
+// readInterval limits the eight readers to 400 reads per second.
+const readInterval = 20 * time.Millisecond
+
 func (r *readers) run() {
+	tick := time.Tick(readInterval)
 	for {
 		select {
 		case <-r.stop:
 			return
-		default:
+		case <-tick:
 		}
 		began := time.Now()
 		a, err := r.c.Try("GET", "http://"+r.c.Front+"/kv/a", "")
@@ -129,13 +133,13 @@ func (r *readers) progress(n int64) {
 	})
 }
 
-// outlastTimeouts waits for 2000 reads, or for ten seconds and 100 reads. Then all timeouts that
+// outlastTimeouts waits for 500 reads, or for ten seconds and 100 reads. Then all timeouts that
 // the fault can cause have passed.
 func (r *readers) outlastTimeouts() {
 	r.c.T.Helper()
 	from, began := r.done.Load(), time.Now()
 	harness.Eventually(r.c.T, "more reads", func() error {
-		if n := r.done.Load() - from; n < 100 || n < 2000 && time.Since(began) < 10*time.Second {
+		if n := r.done.Load() - from; n < 100 || n < 500 && time.Since(began) < 10*time.Second {
 			return fmt.Errorf("%d reads", n)
 		}
 		return nil

@@ -43,7 +43,7 @@ func brokenNodes(t *testing.T) []brokenNode {
 }
 
 // brokenTransactions returns the defects for which the workloads of transactions, locks and mirrors exist. To save
-// time, only "make chaos-broken" tests them.
+// time, only "make chaos BROKEN=1" tests them.
 func brokenTransactions(t *testing.T) []brokenNode {
 	t.Helper()
 	return []brokenNode{
@@ -65,33 +65,31 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 	for _, b := range brokenNodes(t) {
 		t.Run(b.name, func(t *testing.T) {
 			t.Parallel()
-			t.Log(b.caught(t, nil))
+			t.Log(b.caught(t, shortLoad()))
 		})
 	}
 }
 
-// Each workload detects the defect alone. This takes minutes: "make chaos-broken" runs it.
+// Each workload detects the defect alone. This takes minutes: "make chaos BROKEN=1" runs it.
 func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
 	if os.Getenv("DENGINE_CHAOS_BROKEN") == "" {
-		t.Skip(`run by "make chaos-broken"`)
+		t.Skip(`run by "make chaos BROKEN=1"`)
 	}
 	for _, b := range slices.Concat(brokenNodes(t), brokenTransactions(t)) {
 		for _, name := range b.detectedBy {
-			t.Run(b.name+"/"+name, func(t *testing.T) { t.Log(b.caught(t, []string{name})) })
+			load := workload.DefaultProfile()
+			load.Only = []string{name}
+			t.Run(b.name+"/"+name, func(t *testing.T) { t.Log(b.caught(t, load)) })
 		}
 	}
 }
 
 // caught runs rounds until one detects the defect, and returns its verdict.
-func (b brokenNode) caught(t *testing.T, workloads []string) string {
+func (b brokenNode) caught(t *testing.T, load workload.Profile) string {
 	t.Helper()
 	for n := range brokenRounds {
 		c := harness.Start(t, harness.Options{Relays: true, Faults: true, Bank: true, NodeEnv: []string{b.env}, NodeArgs: linearizable.NodeArgs()})
-		s := Setup{Reads: linearizable, Faults: b.faults, Lasts: brokenLasts, Seed: seed + uint64(n), Load: workload.DefaultProfile(), Evidence: t.TempDir()}
-		s.Load.Only = workloads
-		if harness.Race {
-			s.Load.PerSecond /= 4
-		}
+		s := Setup{Reads: linearizable, Faults: b.faults, Lasts: brokenLasts, Seed: seed + uint64(n), Load: load, Evidence: t.TempDir()}
 		row := Run(t, c, s)
 		for _, p := range c.All() {
 			p.Kill()
@@ -108,7 +106,7 @@ func (b brokenNode) caught(t *testing.T, workloads []string) string {
 func TestDedupIDsExpire(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, Setup{Reads: linearizable}.Options())
-	profile := workload.DefaultProfile()
+	profile := shortLoad()
 	profile.Only = []string{"deduplication"}
 	l := workload.New(profile, linearizable, "")
 	t.Cleanup(l.Stop)

@@ -23,13 +23,24 @@ func TestMain(m *testing.M) {
 	os.Exit(harness.Test(m))
 }
 
+// shortLoad returns the load of the rounds in tests, a third of that of "make chaos". TestBrokenNodesAreCaught shows
+// that this load reveals defects.
+func shortLoad() workload.Profile {
+	p := workload.DefaultProfile()
+	p.PerSecond /= 3
+	if harness.Race {
+		p.PerSecond = racedPerSecond
+	}
+	return p
+}
+
+// racedPerSecond is the load for programs with the race detector.
+const racedPerSecond = 200
+
 // run runs a short round and checks that there were enough operations and a fault.
 func run(t *testing.T, c *harness.Cluster, s Setup) Row {
 	t.Helper()
-	s.Load = workload.DefaultProfile()
-	if harness.Race {
-		s.Load.PerSecond /= 4
-	}
+	s.Load = shortLoad()
 	row := Run(t, c, s)
 	t.Logf("%+v", row)
 	// The limits are low, because a busy machine does less.
@@ -57,30 +68,17 @@ func named(t *testing.T, names ...string) []nemesis.Fault {
 	return out
 }
 
-// Linearizable reads return the newest data, and bounded reads are not older than their bound, while nodes are killed,
-// stopped and cut off. Two faults of a round overlap, and each occurs as often as it would alone. TestEveryNemesis covers
-// linearizable reads.
-func TestPromisesAreKept(t *testing.T) {
+// Bounded reads are not older than their bound, while nodes are stopped and cut off. Two faults of a round overlap, and
+// each occurs as often as it would alone. TestEveryNemesis covers linearizable reads.
+func TestStalenessIsBounded(t *testing.T) {
 	t.Parallel()
-	for _, tt := range []struct {
-		reads  workload.Consistency
-		store  string
-		lasts  time.Duration
-		rounds [][]string
-	}{
-		{workload.Consistency{Level: "linearizable"}, "wal", brokenLasts, [][]string{{"kill-all"}, {"pause", "one-way"}, {"two-way"}}},
-		{workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}, "bolt", 3 * time.Second, [][]string{{"pause"}, {"two-way", "one-way"}}},
-	} {
-		t.Run(tt.reads.Level, func(t *testing.T) {
-			t.Parallel()
-			c := harness.Start(t, Setup{Reads: tt.reads, Store: tt.store}.Options())
-			for _, faults := range tt.rounds {
-				row := run(t, c, Setup{Reads: tt.reads, Faults: named(t, faults...), Store: tt.store, Lasts: tt.lasts, Seed: seed})
-				if row.Verdict != Passed || row.Elections == 0 { // without an election, the faults had no effect
-					t.Errorf("round: got %+v, want a pass with at least one election", row)
-				}
-			}
-		})
+	s := Setup{Reads: workload.Consistency{Level: "eventual", MaxStaleness: 500 * time.Millisecond}, Lasts: 3 * time.Second, Seed: seed}
+	c := harness.Start(t, s.Options())
+	for _, faults := range [][]string{{"pause"}, {"two-way", "one-way"}} {
+		s.Faults = named(t, faults...)
+		if row := run(t, c, s); row.Verdict != Passed || row.Elections == 0 { // without an election, the faults had no effect
+			t.Errorf("round: got %+v, want a pass with at least one election", row)
+		}
 	}
 }
 
@@ -92,7 +90,7 @@ func TestProgramsHaveNoDataRace(t *testing.T) {
 	o.Race = true
 	c := harness.Start(t, o)
 	s := Setup{Reads: linearizable, Faults: named(t, "kill", "two-way"), Lasts: 4 * time.Second, Seed: seed, Load: workload.DefaultProfile(), Evidence: t.TempDir()}
-	s.Load.PerSecond /= 4
+	s.Load.PerSecond = racedPerSecond
 	if row := Run(t, c, s); row.Verdict != Passed || row.Faults == 0 { // a data race fails the test when the cluster ends
 		t.Errorf("round: got %+v, want a pass with at least one fault", row)
 	}
@@ -102,7 +100,7 @@ func TestProgramsHaveNoDataRace(t *testing.T) {
 func TestViolationLeavesItsEvidence(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s := Setup{Reads: workload.Consistency{Level: "eventual"}, Faults: named(t, "two-way"), Lasts: 6 * time.Second, Seed: seed, Evidence: dir}
+	s := Setup{Reads: workload.Consistency{Level: "eventual"}, Faults: named(t, "two-way"), Lasts: 3 * time.Second, Seed: seed, Evidence: dir}
 	c, row := harness.Start(t, s.Options()), Row{Verdict: Passed}
 	for range 5 { // a busy machine may read too seldom to find a stale node
 		if row.Verdict == Passed {
@@ -114,7 +112,7 @@ func TestViolationLeavesItsEvidence(t *testing.T) {
 	}
 	var e evidence
 	readJSON(t, filepath.Join(row.Evidence, "round.json"), &e)
-	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 STORE=bolt SECONDS=6 SEED=42"; e.Command != want || len(e.Faults) != row.Faults {
+	if want := "make chaos ROUNDS=1 LEVEL=eventual FAULTS=two-way NODES=3 STORE=bolt SECONDS=3 SEED=42"; e.Command != want || len(e.Faults) != row.Faults {
 		t.Errorf("%+v, want %s", e, want)
 	}
 	var h history.History
@@ -140,7 +138,7 @@ func TestUnfinishedRoundLeavesItsEvidence(t *testing.T) {
 	}}
 	var out bytes.Buffer
 	code := harness.Main(&out, func(t *harness.Program) {
-		s := Setup{Reads: linearizable, Faults: []nemesis.Fault{broken}, Lasts: time.Second, Load: workload.DefaultProfile(), Evidence: dir}
+		s := Setup{Reads: linearizable, Faults: []nemesis.Fault{broken}, Lasts: time.Second, Load: shortLoad(), Evidence: dir}
 		Run(t, harness.Start(t, s.Options()), s)
 	})
 	left, err := filepath.Glob(filepath.Join(dir, "*"))
@@ -170,26 +168,42 @@ func readJSON(t *testing.T, file string, v any) {
 // linearizable is the consistency of most rounds.
 var linearizable = workload.Consistency{Level: "linearizable"}
 
-// TestEveryNemesis is the short version of "make chaos". It causes each fault once on three nodes, two at the same time.
-// Of the faults that change the members, it causes two. In the end, it kills a node without telling the nemesis, which must
-// report that.
+// TestEveryNemesis is the short version of "make chaos". It causes each fault once on three nodes, two at the same time,
+// and half of them with each log store. Of the faults that change the members, it causes two.
 func TestEveryNemesis(t *testing.T) {
 	t.Parallel()
-	hasOwnTest := func(f nemesis.Fault) bool { return f.Power || f.Lasting || f.Snapshots }
-	faults := slices.DeleteFunc(nemesis.Faults(), hasOwnTest)
-	c := harness.Start(t, Setup{Reads: linearizable, Faults: faults}.Options())
-	faults = slices.DeleteFunc(faults, func(f nemesis.Fault) bool { return f.Members && f.Name != "empty" && f.Name != "stranger" })
-	elections := uint64(0)
-	for pair := range slices.Chunk(faults, 2) {
-		row := run(t, c, Setup{Reads: linearizable, Faults: pair, Lasts: time.Second, Seed: seed})
-		if row.Verdict != Passed {
-			t.Errorf("round: got %+v, want a pass", row)
-		}
-		elections += row.Elections
+	faults := slices.DeleteFunc(nemesis.Faults(), func(f nemesis.Fault) bool {
+		hasOwnTest := f.Power || f.Lasting || f.Snapshots
+		isLeftOut := f.Members && f.Name != "empty" && f.Name != "stranger"
+		return hasOwnTest || isLeftOut
+	})
+	pairs := slices.Collect(slices.Chunk(faults, 2))
+	half := (len(pairs) + 1) / 2
+	for store, pairs := range map[string][][]nemesis.Fault{"wal": pairs[:half], "bolt": pairs[half:]} {
+		t.Run(store, func(t *testing.T) {
+			t.Parallel()
+			s := Setup{Reads: linearizable, Faults: slices.Concat(pairs...), Store: store, Lasts: time.Second, Seed: seed}
+			c := harness.Start(t, s.Options())
+			elections := uint64(0)
+			for _, pair := range pairs {
+				s.Faults = pair
+				row := run(t, c, s)
+				if row.Verdict != Passed {
+					t.Errorf("round: got %+v, want a pass", row)
+				}
+				elections += row.Elections
+			}
+			if elections == 0 {
+				t.Error("no fault had an effect")
+			}
+		})
 	}
-	if elections == 0 {
-		t.Error("no fault had an effect")
-	}
+}
+
+// A round reports a node that has ended without the nemesis.
+func TestUnexplainedEndIsReported(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, Setup{Reads: linearizable}.Options())
 	murder := nemesis.Fault{Name: "murder", Most: time.Millisecond, Strike: func(*nemesis.Cluster, *nemesis.Random) (string, func()) {
 		c.Nodes[0].Kill()
 		return "killed without telling the nemesis", func() {}

@@ -4,15 +4,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/test/chaos/workload"
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A round with lasting slowness passes. The load is small, so that the test takes little processor time.
+// A round with lasting slowness passes.
 func TestLastingSlowness(t *testing.T) {
 	t.Parallel()
-	s := Setup{Reads: linearizable, Faults: named(t, "slow-links", "slow-cpu"), Lasts: time.Second, Seed: seed, Load: workload.DefaultProfile()}
-	s.Load.PerSecond /= 4
+	s := Setup{Reads: linearizable, Faults: named(t, "slow-links", "slow-cpu"), Lasts: time.Second, Seed: seed, Load: shortLoad()}
 	if row := Run(t, harness.Start(t, s.Options()), s); row.Verdict != Passed || row.Faults < 2 {
 		t.Errorf("round: got %+v, want a pass with both faults", row)
 	}

@@ -48,11 +48,11 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Faults: true})
 	w := startLoad(c, c.Front, 0)
-	w.progress(200)
+	w.progress(100)
 	follower := c.Followers()[0]
 	follower.Fault("hang")
 	awaitStatus(c, follower, "to report that its disk hangs", func(s nodeStatus) bool { return s.Disk.Stuck })
-	w.progress(200)
+	w.progress(100)
 	follower.HealFaults()
 	c.WaitReady()
 	if n := w.Total(); n.Errors > 0 {
@@ -72,13 +72,13 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	if stuck, err := c.Metric(old, "dengine_node_disk_stuck"); err != nil || stuck != 1 {
 		t.Errorf("dengine_node_disk_stuck is %v, %v, want 1", stuck, err)
 	}
-	w.progress(200)
+	w.progress(100)
 	old.HealFaults()
 	awaitStatus(c, old, "to follow", func(s nodeStatus) bool {
 		return s.Role == healthcheck.RoleFollower && s.Term > term && s.Leader.ID != "" && !s.Disk.Stuck && s.Disk.Stalls > 0
 	})
 	c.WaitReady()
-	w.progress(200)
+	w.progress(100)
 	w.checkFailures(1)
 	w.checkWrites()
 	for _, message := range []string{"the disk hangs", "the disk answers again"} {

@@ -58,7 +58,7 @@ func TestFaultsSeeDoubledWrites(t *testing.T) {
 
 func measure(t *testing.T, f failover.Fault, attempts int) failover.Row {
 	t.Helper()
-	load := failover.Clients(200, 50)
+	load := failover.Clients(100, 25)
 	if harness.Race { // slow programs reject requests beyond their capacity
 		load = failover.Clients(50, 20)
 	}

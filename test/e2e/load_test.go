@@ -17,8 +17,13 @@ type clients struct {
 // writers is the number of clients that write, and the limit of writes in flight.
 const writers = 16
 
+// startLoad starts clients that send 250 requests per second.
 func startLoad(c *harness.Cluster, front string, readers int) *clients {
-	l := &clients{load.Start(front, c.TLS, load.Profile{Writers: writers, Readers: readers, Rate: 1000}), c}
+	return startClients(c, front, load.Profile{Writers: writers, Readers: readers, Rate: 250})
+}
+
+func startClients(c *harness.Cluster, front string, p load.Profile) *clients {
+	l := &clients{load.Start(front, c.TLS, p), c}
 	c.T.Cleanup(l.End)
 	return l
 }

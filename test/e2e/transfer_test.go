@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -46,7 +47,7 @@ func TestTransferDecidesWhatIsInFlight(t *testing.T) {
 	for _, p := range c.Followers()[1:] {
 		p.Fault("slow 50ms")
 	}
-	w := startLoad(c, leader.HTTP, 0)
+	w := startClients(c, leader.HTTP, load.Profile{Writers: writers}) // without pauses, so that writes are in flight
 	w.progress(100)
 	if code := leader.Stop(); code != 0 {
 		t.Errorf("stop of the leader: got exit code %d, want 0", code)

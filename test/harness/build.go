@@ -91,7 +91,8 @@ func (b *builder) compile() (string, error) {
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return "", fmt.Errorf("lock %s: %w", built, err)
 	}
-	args := append([]string{"build", "-o", built + "/", "-tags", strings.Join(b.tags, ",")}, flags...)
+	// Without debug information, linking takes half as long.
+	args := append([]string{"build", "-o", built + "/", "-ldflags=-w", "-tags", strings.Join(b.tags, ",")}, flags...)
 	if out, err := exec.Command("go", append(args, module+"/cmd/...", module+"/test/bank")...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the programs: %w\n%s", err, out)
 	}

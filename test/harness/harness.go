@@ -296,14 +296,17 @@ func (c *Cluster) WaitReady() {
 	})
 }
 
-// Within polls done until it returns true, and reports whether that happened within the limit.
+// Within polls done until it returns true, and reports whether that happened within the limit. The pauses grow with the
+// wait, because a poll often costs requests to several programs.
 func Within(limit time.Duration, done func() bool) bool {
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(limit); !done(); <-tick.C {
-		if time.Now().After(end) {
+	const minPause, maxPause = 10 * time.Millisecond, 50 * time.Millisecond
+	began := time.Now()
+	for !done() {
+		waited := time.Since(began)
+		if waited > limit {
 			return false
 		}
+		time.Sleep(min(max(waited/10, minPause), maxPause))
 	}
 	return true
 }
