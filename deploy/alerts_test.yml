@@ -1,4 +1,4 @@
-# Metrics from clusters with faults, and the alerts that must fire. "make alerts" records this file again.
+# Metrics from clusters with faults, and the alerts that must fire. TestRecordAlerts records this file again.
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:

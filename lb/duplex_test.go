@@ -58,6 +58,9 @@ func echoBodies(c net.Conn, r *bufio.Reader) {
 // A backend returns a body while it arrives. The body is longer than the buffers of all connections.
 func TestResponseStreamsDuringAnUpload(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("the test sends 160 MiB")
+	}
 	withAndWithoutTLS(t, func(t *testing.T, front func(func(net.Conn, *bufio.Reader)) *proxy) {
 		const size = 40 << 20
 		c := front(echoBodies).connect(t)

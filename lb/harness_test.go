@@ -336,3 +336,11 @@ func await(t testing.TB, ch <-chan reply) reply {
 		return reply{}
 	}
 }
+
+// repetitions returns n, or a third of n with -short.
+func repetitions(n int) int {
+	if testing.Short() {
+		return n / 3
+	}
+	return n
+}

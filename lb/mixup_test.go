@@ -95,7 +95,8 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 		}
 		return n == 3
 	})
-	const clients, each = 32, 150
+	const clients = 32
+	each := repetitions(150)
 	var wg sync.WaitGroup
 	for i := range clients {
 		wg.Go(func() {

@@ -429,7 +429,8 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 			}
 		}
 	})
-	const clients, each = 32, 12
+	const clients = 32
+	each := repetitions(12)
 	var writers sync.WaitGroup
 	for w := range clients {
 		c := client(t)
@@ -465,6 +466,9 @@ func TestEveryWriteIsExecutedOnce(t *testing.T) {
 // error.
 func TestLostWriteIsSentAgain(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("the test sends 1,200 writes, one after the other")
+	}
 	k := startKeepers(t)
 	cfg := config(k.nodes...)
 	cfg.BackendTimeout, cfg.HoldTimeout = 9*time.Second, 3*time.Second // the same ratio as the defaults, 30 s and 10 s

@@ -131,6 +131,9 @@ func TestNodesStayNodes(t *testing.T) {
 // A plain service can have 200 backends, and all of them receive requests.
 func TestManyBackends(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("the test checks 200 backends each second")
+	}
 	cfg, posts := application(t, 200, func(int, string) int { return 404 })
 	cfg.Checks.Interval = time.Second
 	p := start(t, cfg)

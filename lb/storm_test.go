@@ -177,7 +177,7 @@ func TestEverythingGoesWrongAtOnce(t *testing.T) {
 		})
 	}
 	executed := func() (n int) { k.locked(func() { n = len(k.executed) }); return n }
-	for round := range 12 {
+	for round := range repetitions(12) {
 		before := executed()
 		eventually(t, "more writes", func() bool { return executed() >= before+300 })
 		switch round % 4 {

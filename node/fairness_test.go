@@ -24,6 +24,9 @@ import (
 // A transaction that takes 10 ms commits, although writes that read nothing change its key all the time.
 func TestTransactionBesideBlindWrites(t *testing.T) {
 	t.Parallel()
+	if testing.Short() {
+		t.Skip("the test writes at full speed")
+	}
 	c := nodetest.Start(t, func(*node.Node) {})
 	ctx, stop := context.WithCancel(t.Context())
 	var writers sync.WaitGroup

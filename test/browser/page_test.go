@@ -1,5 +1,5 @@
 // Package browser tests the balancer's live page in a real browser. It is a module of its own, so that dengine does not
-// depend on the library that controls the browser. "make page-test" runs it.
+// depend on the library that controls the browser. "go -C test/browser test" runs it.
 package browser
 
 import (

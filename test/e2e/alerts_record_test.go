@@ -81,11 +81,11 @@ const (
 	before      = 4 // number of scrapes before the fault
 )
 
-// TestRecordAlerts writes deploy/alerts_test.yml. "make alerts" runs it after a change of an alert, or of a metric that
+// TestRecordAlerts writes deploy/alerts_test.yml. Run it after a change of an alert, or of a metric that
 // an alert uses. If only some of its subtests run, the other recordings remain.
 func TestRecordAlerts(t *testing.T) {
 	if os.Getenv("DENGINE_RECORD_ALERTS") == "" {
-		t.Skip("this test takes six minutes and writes a file: run make alerts")
+		t.Skip("this test takes six minutes and writes a file: CONTRIBUTING.md has its command")
 	}
 	parts := make([]string, len(incidents))
 	t.Run("clusters", func(t *testing.T) {
@@ -107,7 +107,7 @@ func TestRecordAlerts(t *testing.T) {
 			parts[i] = beginPart(s.name) + part
 		}
 	}
-	head := "# Metrics from clusters with faults, and the alerts that must fire. \"make alerts\" records this file again.\n" +
+	head := "# Metrics from clusters with faults, and the alerts that must fire. TestRecordAlerts records this file again.\n" +
 		"rule_files: [alerts.yml]\nevaluation_interval: 15s\ntests:\n"
 	if err := os.WriteFile("../../deploy/alerts_test.yml", []byte(head+strings.Join(parts, "")), 0o644); err != nil {
 		t.Fatal(err)

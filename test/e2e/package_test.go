@@ -95,7 +95,7 @@ func TestComposeFile(t *testing.T) {
 }
 
 // Each setting in the manifest for Kubernetes reaches one of the programs, also those for TLS and
-// tokens. "make kubernetes-test" tests the rest of the file.
+// tokens. The command test/kubernetes tests the rest of the file.
 func TestManifestSettings(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../deploy/kubernetes/dengine.yaml")

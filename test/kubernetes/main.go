@@ -1,5 +1,5 @@
-// Command kubernetes tests deploy/kubernetes/dengine.yaml on a real Kubernetes cluster, for
-// "make kubernetes-test". It installs the manifest in a new namespace, causes faults under a load
+// Command kubernetes tests deploy/kubernetes/dengine.yaml on a real Kubernetes cluster.
+// It installs the manifest in a new namespace, causes faults under a load
 // that checks every write, and deletes the namespace, also after Ctrl-C. Run it in the root of the
 // repository.
 package main
@@ -34,10 +34,10 @@ func main() {
 	os.Exit(harness.Main(os.Stdout, func(p *harness.Program) {
 		defer harness.Cleanup()
 		if o.context == "" || o.image == "" {
-			p.Fatal("usage: make kubernetes-test CONTEXT=NAME IMAGE=NAME; the Makefile explains the variables")
+			p.Fatal("usage: go run ./test/kubernetes --context NAME --image NAME; --help explains all flags")
 		}
 		if (o.stopDNS == "") != (o.startDNS == "") {
-			p.Fatal("give both STOP_DNS and START_DNS, or neither")
+			p.Fatal("give both --stop-dns and --start-dns, or neither")
 		}
 		chosen, err := choose(*only)
 		if err != nil {
@@ -45,7 +45,7 @@ func main() {
 		}
 		for _, s := range chosen {
 			if s.name == "dns" && o.stopDNS == "" {
-				p.Logf("dns: SKIPPED, NOT TESTED: give STOP_DNS and START_DNS")
+				p.Logf("dns: SKIPPED, NOT TESTED: give --stop-dns and --start-dns")
 				continue
 			}
 			if problem := p.Run(s.name, func(p *harness.Program) { s.test(p, o) }); problem != "" {

@@ -18,7 +18,7 @@ import (
 )
 
 // The programs compile for macOS. The test only checks the types: compiling all libraries would take a minute. With the race
-// detector, the test is slow, so only "make lint" runs it.
+// detector, the test is slow, so "make race" leaves it out.
 func TestMacOS(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command("go", "list", "-deps", "-json=ImportPath,Dir,GoFiles,ImportMap", module+"cmd/...")

@@ -1,13 +1,13 @@
 package membership_test
 
 import (
+	"flag"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/test/harness"
 )
 
 // attack runs the model with many seeds. It returns how often each kind of fault occurred, and the
@@ -42,16 +42,14 @@ func play(rules rules, seed uint64, steps int, tracing bool) *world {
 	return w
 }
 
-// The runs take 13 s of CPU time. With the race detector, a tenth of the runs takes as long.
+var runs = flag.Int("runs", 10_000, "number of orders of events that the model tries")
+
+// No order of faults and changes of members loses a write. "make fuzz" tries ten times as many orders.
 func TestNoOrderOfEventsLosesAnything(t *testing.T) {
 	t.Parallel()
-	runs := 100_000
-	if harness.Race { // the model is slower then, and has no concurrency in which the detector could find races
-		runs = 10_000
-	}
-	wrong, traces := attack(allRules(), runs, 600)
+	wrong, traces := attack(allRules(), *runs, 600)
 	for _, kind := range slices.Sorted(maps.Keys(wrong)) {
-		t.Errorf("%d of %d runs, want none: %s; shortest trace:\n  %s", wrong[kind], runs, kind, traces[kind])
+		t.Errorf("%d of %d runs, want none: %s; shortest trace:\n  %s", wrong[kind], *runs, kind, traces[kind])
 	}
 }
 
