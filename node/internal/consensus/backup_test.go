@@ -11,11 +11,10 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/dengine/dengine/node/internal/clustertest"
-	"github.com/dengine/dengine/node/internal/disk/backup"
-
 	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
+	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/clustertest"
-
 	"github.com/dengine/dengine/test/harness"
 )
 

@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/clustertest"
-
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
 )
 

@@ -16,12 +16,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// HangLog simulates a disk that hangs: no write to the log ends until release is called. Reads
-// continue, because the kernel serves them from memory.
-func (g *Group) HangLog() (release func()) {
-	return harness.Hold(func(write func() error) { _ = g.parts().store.Disk.Do("hang", write) })
-}
-
 // HoldSnapshot simulates a snapshot that takes until release is called.
 func (g *Group) HoldSnapshot() (release func()) {
 	return harness.Hold(func(take func() error) { g.parts().store.Snapshot(g.ctx, take) })

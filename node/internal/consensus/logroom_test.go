@@ -3,7 +3,6 @@ package consensus_test
 import (
 	"errors"
 	"fmt"
-	"sync"
 	"testing"
 	"time"
 
@@ -175,35 +174,4 @@ func TestLogLeavesTheLastRoomToASnapshot(t *testing.T) {
 		}
 		c.SameState()
 	}
-}
-
-// A slow follower gets its missing entries from the log, even if the leader must keep a longer log
-// than usual.
-func TestLogIsKeptForASlowFollower(t *testing.T) {
-	t.Parallel()
-	bothStores(t, func(t *testing.T, store consensus.LogStore) {
-		c := startCluster(t, 3, func(cfg *engine.Config) {
-			cfg.LogStore, cfg.SnapshotBytes, cfg.DiskTimeout = store, 2<<20, harness.Patience
-		})
-		l := c.Leader()
-		f := c.Others(l)[0]
-		release := sync.OnceFunc(c.Nodes[f].Group.HangLog())
-		defer release()
-		for range 24 {
-			if _, err := clustertest.Put(t.Context(), c.Nodes[l], []byte("k"), make([]byte, 256<<10), engine.Condition{}); err != nil {
-				t.Fatal(err)
-			}
-		}
-		harness.Eventually(t, "a snapshot", func() error {
-			if s := c.Nodes[l].Status(); s.Snapshot.Index < 15 {
-				return fmt.Errorf("%+v", s.Snapshot)
-			}
-			return nil
-		})
-		if s, has := c.Nodes[l].Status(), c.Nodes[f].Group.LastIndex(); s.Log.First > has+1 {
-			t.Errorf("the follower has entry %d, and the leader's log is %+v, want it to keep the next entry", has, s.Log)
-		}
-		release()
-		c.SameState()
-	})
 }

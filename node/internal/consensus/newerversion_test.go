@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/clustertest"
-
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clustertest"
-
 	"github.com/dengine/dengine/test/harness"
 )
 

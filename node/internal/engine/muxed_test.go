@@ -11,9 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/clustertest"
-
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )

@@ -208,3 +208,28 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 		c.checkWaitsForDisk(leader, c.hangAndWrite(leader))
 	})
 }
+
+// A slow follower gets its missing entries from the log, even if the leader must keep a longer log
+// than usual. That needs responses to heartbeats within the heartbeat timeout.
+func TestLogIsKeptForASlowFollower(t *testing.T) {
+	t.Parallel()
+	tune := func(cfg *engine.Config) {
+		cfg.SnapshotBytes = 2 << 20
+		cfg.DiskTimeout = time.Minute
+	}
+	runOnEachStore(t, setup{tune: tune}, func(c *cluster) {
+		leader := c.leader()
+		slow := c.followers()[0]
+		has := c.node(slow).Status().Log.Last
+		c.hosts[slow].isHung.Store(true)
+		for range 24 {
+			c.put(leader, "k", make([]byte, 256<<10))
+		}
+		c.await(slowLimit, "a snapshot", func() bool { return c.node(leader).Status().Snapshot.Index >= has+12 })
+		if first := c.node(leader).Status().Log.First; first > has+1 {
+			c.t.Errorf("the follower has entry %d, and the leader's log begins at %d, want it to keep the next entry", has, first)
+		}
+		c.hosts[slow].isHung.Store(false)
+		c.awaitEqualStates(slowLimit)
+	})
+}
