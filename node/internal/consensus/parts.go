@@ -149,6 +149,7 @@ func (p *parts) connect() {
 		LeaderUnreachable: p.reads.LeaderUnreachable,
 		CheckDisk:         p.store.Disk.Check,
 		SlowestWrite:      p.store.Disk.SlowestInTerm,
+		IsHandingOver:     p.transport.IsHandingOver,
 		IncomingSnapshot:  p.transport.IncomingSnapshot.Load,
 		OnRoleChange:      p.elections.Wake,
 	}

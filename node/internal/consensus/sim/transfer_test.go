@@ -147,3 +147,28 @@ func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
 		c.checkStop(stopped)
 	})
 }
+
+// The voters elect the target of a transfer although they hear the leader. So the leader must not wait
+// for news of that election before it stops being the primary.
+func TestTransferLeavesOnePrimary(t *testing.T) {
+	t.Parallel()
+	run(t, "three nodes", setup{}, func(c *cluster) {
+		leader := c.leader()
+		target := c.followers()[0]
+		c.slowDisks(20*ms, target)
+		transfer := inBackground(func() error {
+			return c.node(leader).Group.TransferLeadership(context.Background(), name(target))
+		})
+		c.within(time.Second, "the target to call an election", func() bool {
+			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
+		})
+		time.Sleep(5 * ms) // the response to TimeoutNow arrives, but the target is still writing its term
+		c.separate(leader, without(c.running(), leader)...)
+		c.within(500*ms, "the target to be the primary", func() bool { return c.node(target).Group.Report().Primary })
+		if c.node(leader).Group.Report().Primary {
+			c.t.Error("the old leader is still the primary too")
+		}
+		c.heal()
+		<-transfer
+	})
+}

@@ -65,6 +65,8 @@ type Parts struct {
 	CheckDisk func() error
 	// SlowestWrite returns the longest write of the log, the term or the vote in the current term.
 	SlowestWrite func() time.Duration
+	// IsHandingOver is transport.Transport.IsHandingOver.
+	IsHandingOver func(term uint64) bool
 	// IncomingSnapshot returns the snapshot that the leader is sending, or nil.
 	IncomingSnapshot func() *transport.IncomingSnapshot
 	// OnRoleChange is called after a change of the role, the term or the leader.
@@ -239,14 +241,17 @@ func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 // whyNotPrimary returns why a leader is not primary, or "" if it is. A primary has applied an entry
 // of its own term, and so all entries before it (Raft, section 8). And a majority has acknowledged
 // a message that it sent within the heartbeat timeout. These voters elect no other leader in that
-// time. The time of sending counts: after a pause of the process, old answers may still be in its
-// sockets.
+// time, unless this one has asked for it. The time of sending counts: after a pause of the process, old
+// answers may still be in its sockets.
 func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) string {
 	if p.Replica.FSM.Term.Load() != term {
 		return "it has not applied the entries from before its term yet"
 	}
 	if !p.HasCaughtUp() { // lasts only a moment after the first entry of the term was applied
 		return "it has not caught up since it started"
+	}
+	if p.IsHandingOver(term) {
+		return "it hands its leadership over"
 	}
 	if sent := f.PeerProgress.QuorumSent(voters, p.Replica.Self, term, now); now.Sub(sent) >= f.HeartbeatTimeout {
 		return fmt.Sprintf("no majority has responded to it for %v", f.HeartbeatTimeout)

@@ -103,12 +103,13 @@ func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
 }
 
 // TimeoutNow implements raft.Transport. After an error, the peer may still become the leader.
-func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
+func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) (err error) {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
 	term := t.cfg.Raft().CurrentTerm()
 	args.Addr = termOfTransfer(term)
+	t.handover.Store(&handover{term, time.Now()})
 	result := make(chan error, 1)
 	go func() { // ends with the connection, which the port closes if it stalls
 		result <- retryStaleConn(func() error {
@@ -116,11 +117,28 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 		})
 	}()
 	select {
-	case err := <-result:
-		return err
+	case err = <-result:
 	case <-time.After(t.cfg.TransferTimeout): // raft rejects writes until this method returns
-		return fmt.Errorf("it has not answered within %v", t.cfg.TransferTimeout)
+		err = fmt.Errorf("it has not answered within %v", t.cfg.TransferTimeout)
 	}
+	if err != nil { // raft accepts writes again
+		t.handover.Store(nil)
+	}
+	return err
+}
+
+// handover is a TimeoutNow that this leader has sent.
+type handover struct {
+	term uint64
+	sent time.Time
+}
+
+// IsHandingOver reports whether this leader has asked a peer to call an election. The voters then
+// elect that peer although they hear this leader, which may learn of it only later. If the term goes on,
+// the handover ends after twice Config.TransferTimeout, when raft gives it up too.
+func (t *Transport) IsHandingOver(term uint64) bool {
+	h := t.handover.Load()
+	return h != nil && h.term == term && time.Since(h.sent) < 2*t.cfg.TransferTimeout
 }
 
 // termOfTransfer returns the term as a TimeoutNow carries it: in the field for the sender's

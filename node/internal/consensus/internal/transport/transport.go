@@ -36,10 +36,11 @@ type Transport struct {
 	readTimeout time.Duration   // snapshotReadTimeout, except in tests
 	hints       chan commitHint // has the newest hint that dispatch has not read yet
 	tally       tally
-	askedInTerm atomic.Uint64 // see AskedInTerm; only dispatch changes it
-	lastLeader  atomic.Value  // the leadership that noteLeader has recorded last
-	failures    sync.Map      // by peer id: the last failure of replication, until one succeeds
-	fasterAt    sync.Map      // by peer id: when this leader last found the peer's disk to be faster
+	askedInTerm atomic.Uint64            // see AskedInTerm; only dispatch changes it
+	handover    atomic.Pointer[handover] // the last one, unless it has failed
+	lastLeader  atomic.Value             // the leadership that noteLeader has recorded last
+	failures    sync.Map                 // by peer id: the last failure of replication, until one succeeds
+	fasterAt    sync.Map                 // by peer id: when this leader last found the peer's disk to be faster
 
 	// Only the goroutine of dispatch uses these fields.
 	entry        kv.Entry   // buffer for checks
