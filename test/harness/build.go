@@ -108,8 +108,7 @@ func (b *builder) compile() (string, error) {
 	return dir, nil
 }
 
-// hasRaceDetector reports whether Go can build with the race detector, which needs cgo. "make test" prints a message if
-// it cannot.
+// hasRaceDetector reports whether Go can build with the race detector, which needs cgo.
 func hasRaceDetector() bool {
 	out, err := exec.Command("go", "env", "CGO_ENABLED").Output()
 	return err == nil && strings.TrimSpace(string(out)) == "1"

@@ -84,7 +84,13 @@ func mount(t harness.T) (*Disk, error) {
 		return nil, fmt.Errorf("power cuts need FUSE (/dev/fuse, and root or the program fusermount): %w", err)
 	}
 	t.Cleanup(func() {
-		if err := server.Unmount(); err != nil {
+		// A child of another test holds copies of this process's descriptors between its fork and its
+		// exec, and the disk is busy meanwhile. Each call of Unmount tries only for about 100 ms.
+		err := server.Unmount()
+		for end := time.Now().Add(harness.Patience); err != nil && time.Now().Before(end); {
+			err = server.Unmount()
+		}
+		if err != nil {
 			t.Errorf("unmount %s: %v", d.path, errors.Join(err, syscall.Unmount(d.path, syscall.MNT_DETACH)))
 		}
 	})
