@@ -23,12 +23,9 @@ down: build ## stop what "make up" started in another terminal
 
 ## Tests
 
-# Libraries with concurrent code: node, and those that import sync. "make test" runs their short tests with the race detector.
+# Libraries with concurrent code: node, and those that import sync. "make race SHORT=1" runs their short tests.
 IMPORTS_SYNC := {{range .Imports}}{{if eq . "sync"}}{{$$.ImportPath}}{{end}}{{end}}
 CONCURRENT = ./node $(shell $(GO) list -f '$(IMPORTS_SYNC)' ./lb/... ./node/... ./internal/... ./healthcheck ./client)
-
-# Go's race detector needs cgo, and cgo needs a C compiler.
-RACE = $(if $(filter 1,$(shell $(GO) env CGO_ENABLED)),-race)
 
 # Most tests wait more than they compute, so more of them run at the same time than there are processors.
 GOTEST := $(GO) test -count=1 -vet=off -timeout=30m -p=4 -parallel=4 -exec="'$(CURDIR)/test/tmpfs.sh'"
@@ -40,15 +37,18 @@ export GORACE ?= atexit_sleep_ms=0
 test: export DENGINE_TEST_SKIPS := $(CURDIR)/$(BIN)/skipped-tests.txt
 
 # The packages in test/ take longest, so they start first. The tests that count allocations run benchmarks.
-test: ## run every test once, and the short ones again with the race detector (5 minutes)
+test: ## run every test once (5 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
-	@$(if $(RACE),,echo "The tests run without the race detector, because cgo is off (go env CGO_ENABLED).")
 	@$(GOTEST) -benchtime=2000x ./test/... ./...
 	@sort -u "$$DENGINE_TEST_SKIPS"
-	@$(if $(RACE),$(GOTEST) -race -short $(CONCURRENT))
 
+# The race detector needs cgo, and so a C compiler. SHORT=1 runs only the short tests of concurrent libraries (2 minutes), as CI does.
 race: ## run every test, and every program, with the race detector (15 minutes)
+ifdef SHORT
+	@$(GOTEST) -race -short $(CONCURRENT)
+else
 	$(GO) test -count=1 -race -timeout=30m ./...
+endif
 
 # MINUTES=10 is how long random schedules run. SCHEDULES=2000 runs a number of them instead, and SEED=1 is the seed of the first one.
 sim: ## run clusters in virtual time under random faults, and print what was covered (1 minute)
