@@ -9,6 +9,9 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
+	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -82,12 +85,41 @@ func simulate(t *testing.T, s setup, scenario func(*cluster)) {
 func simulateUnstarted(t *testing.T, s setup, scenario func(*cluster)) {
 	t.Helper()
 	dir := t.TempDir()
+	var bubble string
+	defer func() {
+		if problem := recover(); problem != nil && !waitsOnlyForRaft(bubble) {
+			panic(problem)
+		}
+	}()
 	synctest.Test(t, func(t *testing.T) {
+		bubble = bubbleName.FindString(string(debug.Stack()))
 		c := newCluster(t, s, dir)
 		defer c.close()
 		c.set(s.slow)
 		scenario(c)
 	})
+}
+
+// bubbleName finds the bubble of synctest in the stack trace of a goroutine.
+var bubbleName = regexp.MustCompile(`synctest bubble \d+\]`)
+
+// waitsOnlyForRaft reports whether goroutines of a bubble are left, and all wait for a future of raft.
+// raft never completes the futures that are queued at its shutdown (docs/upstream.md). Any other
+// goroutine that outlasts its node is a fault, and synctest panics.
+func waitsOnlyForRaft(bubble string) bool {
+	stacks := make([]byte, 64<<20)
+	stacks = stacks[:runtime.Stack(stacks, true)]
+	left := 0
+	for stack := range strings.SplitSeq(string(stacks), "\n\n") {
+		if !strings.Contains(stack, bubble) {
+			continue
+		}
+		if !strings.Contains(stack, "raft.(*deferError).Error") {
+			return false
+		}
+		left++
+	}
+	return left > 0
 }
 
 // run runs a scenario as a parallel subtest.
