@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -231,5 +233,36 @@ func TestLogIsKeptForASlowFollower(t *testing.T) {
 		}
 		c.hosts[slow].isHung.Store(false)
 		c.awaitEqualStates(slowLimit)
+	})
+}
+
+// The leader's disk is fast enough, but each commit needs a follower whose disk is slow, and which also
+// compacts its log. Writes then queue behind several appends, and must still get their results.
+func TestWritesOutlastASlowFollower(t *testing.T) {
+	t.Parallel()
+	runOnEachStore(t, setup{nodes: 5, tune: snapshotsOften}, func(c *cluster) {
+		leader := c.leader()
+		followers := c.followers()
+		c.kill(followers[2:]...)
+		c.set(conditions{roundTrip: 50 * ms})
+		c.slowDisks(500*ms, leader)
+		c.slowDisks(800*ms, followers[0])
+		c.slowDisks(2*time.Second, followers[1])
+		c.mustWrite(slowLimit, "on slow disks")
+		var clients sync.WaitGroup
+		var longest atomic.Int64
+		for i := range 200 {
+			host := c.running()[i%3]
+			clients.Go(func() {
+				began := time.Now()
+				if _, err := c.node(host).Do(context.Background(), engine.Write{Key: []byte("k")}); err != nil {
+					c.t.Errorf("write %d at %s: %v", i, name(host), err)
+				}
+				longest.Store(max(longest.Load(), int64(time.Since(began))))
+			})
+			time.Sleep(300 * ms)
+		}
+		clients.Wait()
+		c.t.Log("the longest write:", time.Duration(longest.Load()))
 	})
 }

@@ -21,6 +21,9 @@ const (
 	// entriesInFlight is how many log entries may be in flight at once. Further proposals wait, and
 	// share the next entry. With few clients, no proposal ever waits.
 	entriesInFlight = 4
+	// slowCommit is the duration of a commit from which only one entry is in flight. A follower syncs
+	// each append by itself. So on its slow disk, a write would wait for all entries before its own.
+	slowCommit = time.Second
 	// MaxEntryCommands is the greatest number of commands in an entry. Reads wait while an entry is
 	// applied.
 	MaxEntryCommands = 1024
@@ -63,6 +66,8 @@ type Proposer struct {
 	queue   chan *proposal
 	pending atomic.Int64  // bytes of the proposals that have no decision yet
 	slots   chan struct{} // has one element for each entry in flight
+	isSlow  atomic.Bool   // the last entry has taken slowCommit or longer
+	decided clock.Signal  // notified when an entry has left its slot
 	wg      sync.WaitGroup
 	pool    sync.Pool // of proposals
 	clock   termClock
@@ -214,6 +219,9 @@ func (p *Proposer) run() {
 				held.reject(replica.ErrClosed)
 			}
 			return
+		}
+		if p.isSlow.Load() {
+			clock.Await(p.running, func() bool { return len(p.slots) == 1 }, &p.decided)
 		}
 		batch := make([]*proposal, 0, 16)
 		if held != nil {

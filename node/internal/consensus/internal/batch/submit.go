@@ -29,7 +29,9 @@ func (p *Proposer) submit(batch []*proposal) {
 	future := p.raft.Apply(entry, 0)
 	p.wg.Go(func() {
 		err := p.await(future)
+		p.isSlow.Store(time.Since(began) >= slowCommit)
 		<-p.slots
+		p.decided.Notify()
 		p.decide(batch, future, began, err)
 	})
 }
