@@ -49,6 +49,17 @@ func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
 		time.Sleep(time.Second)
 		meetCopy(c, c.newcomer(), older)
 	})
+	run(t, "could not call a member yet", setup{}, func(c *cluster) {
+		c.kill(victim)
+		older := c.copyDir(victim)
+		runOnce(c)
+		time.Sleep(time.Second)
+		c.start(c.newcomer())
+		c.within(joinLimit, "the key", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
+		c.refuse(c.newcomer(), 0, 1)
+		c.within(joinLimit, "the members", func() bool { return c.node(c.newcomer()).AppliedIndex() > 0 })
+		meetCopy(c, c.newcomer(), older)
+	})
 	run(t, "was down", setup{nodes: 5}, func(c *cluster) {
 		c.kill(victim, 3)
 		older := c.copyDir(victim)

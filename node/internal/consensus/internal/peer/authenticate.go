@@ -62,6 +62,8 @@ type credentials struct {
 	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The
 	// caller sends it only if the challenge asks for the key.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
+	// Others comes with Lineage, and is as in HelloReply: see Incarnations.noteHints.
+	Others map[string]incarnationHistory `json:"others,omitempty"`
 }
 
 // The kinds of proofs, by the node that makes them. A proof of one kind is not valid as another kind.
@@ -159,6 +161,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 		return creds, fmt.Errorf("%w: member %s had the key before, and another process answers at its address", ErrNoKey, h.To)
 	case c.NeedsKey:
 		creds.Lineage = p.Node.Identity().Lineage()
+		creds.Others = p.incarnationsFor(h.To)
 	case !proves(c.Proof, key, byAcceptor, transcript...):
 		return creds, ErrNoKey
 	}

@@ -105,7 +105,7 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if refusal != nil {
 		reply.Error = refusal.Error()
 	} else if from.sender == Member {
-		reply.Others = p.Incarnations.histories(func(id string) bool { return id != hello.Member && p.Node.NameOf(id) != "" })
+		reply.Others = p.incarnationsFor(hello.Member)
 	}
 	beginStep()
 	return kind, from, errors.Join(refusal, WriteFrame(c, reply))
@@ -124,6 +124,9 @@ func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) 
 	}
 	if err := p.Node.Admit(h.membership(), creds.Lineage); err != nil {
 		return Stranger, err
+	}
+	if creds.Lineage != nil {
+		p.Incarnations.noteHints(creds.Others)
 	}
 	if h.Member == p.self.Member {
 		return Stranger, fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)

@@ -31,8 +31,9 @@ import (
 // A member that has just joined, or was down, has missed incarnations. If it met an older copy first,
 // it would accept the copy, and then refuse the newest directory. So the response to each handshake
 // passes on the incarnations that the acceptor knows. Only the caller learns from it, because it has
-// chosen a member, and reached it at its address. A member that meets the copy before any node that
-// knows better is still misled, and the operator must then empty the directory.
+// chosen a member, and reached it at its address. A node that joins also gets hints with the cluster's
+// key. A member that was down, and meets the copy before any node that knows better, is still misled.
+// The operator must then empty the directory.
 
 // IncarnationsFile is the name of the file with the incarnations in a data directory.
 const IncarnationsFile = "starts.json"
@@ -82,8 +83,9 @@ type Incarnations struct {
 	writing clock.Mutex // held while the file is written
 
 	mu               sync.Mutex
-	changes, written uint64            // how many changes Stored has had, and how many of them the file has
-	lastChange       map[string]uint64 // the number of the last change of each member's incarnation
+	changes, written uint64                        // how many changes Stored has had, and how many of them the file has
+	lastChange       map[string]uint64             // the number of the last change of each member's incarnation
+	hints            map[string]incarnationHistory // see noteHints
 	Stored           struct {
 		Own     uint64                 `json:"own"`
 		IDs     []string               `json:"runs"`
@@ -141,10 +143,28 @@ func (s *Incarnations) KnowsName(name string) bool {
 // If isProven is false, the caller may be a copy of the member's directory elsewhere. The incarnation
 // is then checked but not stored, because otherwise the copy could discredit the original.
 func (s *Incarnations) noteIncarnation(member, name string, history incarnationHistory, isProven bool) error {
-	if err := s.update(member, name, history, isProven); err != nil {
+	mayStore := isProven && s.agreesWithHint(member, history)
+	if err := s.update(member, name, history, mayStore); err != nil {
 		return err
 	}
 	return s.save(member)
+}
+
+// noteHints keeps the incarnations that came with the cluster's key in memory. A node that joins cannot
+// verify their sender yet, so they are no reason to refuse a member. They only keep this node from
+// storing an incarnation that contradicts them, for which it would later refuse the newest directory.
+func (s *Incarnations) noteHints(histories map[string]incarnationHistory) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hints = histories
+}
+
+// agreesWithHint reports whether a history continues the hint about a member, or there is none.
+func (s *Incarnations) agreesWithHint(member string, history incarnationHistory) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	hint := s.hints[member]
+	return len(hint.IDs) == 0 || history.follows(incarnation{Number: hint.Number, ID: hint.IDs[len(hint.IDs)-1]})
 }
 
 // update is noteIncarnation without the write to the disk.
@@ -220,6 +240,11 @@ func (s *Incarnations) histories(isWanted func(member string) bool) map[string]i
 	s.mu.Unlock()
 	maps.DeleteFunc(out, func(member string, _ incarnationHistory) bool { return !isWanted(member) })
 	return out
+}
+
+// incarnationsFor returns what this node passes on to a member: the incarnations of the other ones.
+func (p *Port) incarnationsFor(member string) map[string]incarnationHistory {
+	return p.Incarnations.histories(func(id string) bool { return id != member && p.Node.NameOf(id) != "" })
 }
 
 // isNews reports whether a history continues the one that this node knows of a member.
