@@ -95,24 +95,26 @@ func TestLeadersAreComparedWithLeaders(t *testing.T) {
 func TestGrowthOfARealProcessIsDetected(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{Nodes: 1})
-	watch := func(each func()) (notes, bad string) {
+	watch := func(each func(samples int)) (notes, bad string) {
 		t.Helper()
 		w := watchLeaks(c, 20*time.Millisecond)
 		defer w.stop()
 		harness.Eventually(t, "enough samples", func() error {
 			if n := sampleCount(w, "lb"); n < minSamples {
-				each()
+				each(n)
 				return fmt.Errorf("%d so far", n)
 			}
 			return nil
 		})
 		return w.judge()
 	}
-	if notes, bad := watch(func() {}); bad != "" || !strings.Contains(notes, "lb: ") || strings.Contains(notes, " 0 to 0 ") {
+	if notes, bad := watch(func(int) {}); bad != "" || !strings.Contains(notes, "lb: ") || strings.Contains(notes, " 0 to 0 ") {
 		t.Errorf("without clients: %s; %s, want notes with figures of lb and no finding", notes, bad)
 	}
-	notes, bad := watch(func() {
-		for range 3 {
+	opened := 0
+	notes, bad := watch(func(samples int) {
+		// The medians are 20 samples apart, so they differ by three times the slack, at any speed.
+		for ; opened < 6*samples; opened++ {
 			conn, err := net.Dial("tcp", c.Front)
 			if err != nil {
 				t.Fatal(err)
