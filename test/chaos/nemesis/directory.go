@@ -92,9 +92,10 @@ func (c *Cluster) memory(p *harness.Process) (last, committed uint64) {
 
 // Log messages of a node about its data directory.
 const (
-	logKnown   = "all members know of this incarnation"
-	logOlder   = "the data directory is an older copy"
-	logRemoved = "it was removed from the cluster"
+	logKnown     = "all members know of this incarnation"
+	logOlder     = "the data directory is an older copy"
+	logRemoved   = "it was removed from the cluster"
+	logNoMembers = "no known peers" // by raft, if the log is empty
 )
 
 // oldCopy replaces a data directory by a copy from before the node's last run. The node has forgotten what it
@@ -123,7 +124,10 @@ func oldCopy(c *Cluster, r *Random) (string, func()) {
 	// If another fault has removed the member, the others refuse it for that reason first.
 	log := p.RunLog()
 	wasRefused := strings.Contains(log, logOlder) || strings.Contains(log, logRemoved)
-	if !killed && !wasRefused && !c.isFaulty(p) {
+	// A copy with an empty log knows no member that it could call, so it is not told. The members
+	// refuse it when they call, and it must never have followed a leader.
+	stayedOut := strings.Contains(log, logNoMembers) && !strings.Contains(log, `"leader":"n`)
+	if !killed && !wasRefused && !stayedOut && !c.isFaulty(p) {
 		c.find("%s took part with an older copy of its directory, or did not log that it is older: %s", p.Name, lastLine(log))
 	}
 	p.SwapData(func(dir string) error { return move(dir, old, kept, dir) })

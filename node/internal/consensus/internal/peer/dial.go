@@ -14,6 +14,7 @@ import (
 
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
 )
 
 // Connect returns a spare connection to a member as a stream of one kind. If ctx ends while Connect
@@ -194,6 +195,8 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	}
 	// This fails if the acceptor runs on an older copy of its data directory.
 	if err := p.Incarnations.noteIncarnation(to, p.Node.NameOf(to), reply.incarnationHistory, true); err != nil {
+		// The acceptor is not told, and finds it out only if it knows a member to call.
+		p.Log.Warn("a member is refused", zap.String("member", p.Node.NameOf(to)), zap.Error(err))
 		return reply, err
 	}
 	p.noteLocation(to, Location{addr, reply.Incarnation, reply.TokenHash})
