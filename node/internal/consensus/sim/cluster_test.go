@@ -56,6 +56,8 @@ type cluster struct {
 	random *rand.Rand
 	hosts  []*host
 	logs   logBuffer
+	// lastEnd is when a process has last ended, in Unix nanoseconds.
+	lastEnd atomic.Int64
 }
 
 // host is a machine with a data directory, on which at most one node runs.
@@ -286,6 +288,7 @@ func (c *cluster) killHost(i int) {
 }
 
 func (c *cluster) end(i int, hostDies bool) {
+	c.lastEnd.Store(time.Now().UnixNano())
 	h := c.hosts[i]
 	n := h.node.Swap(nil)
 	if n == nil {

@@ -241,8 +241,8 @@ func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 // whyNotPrimary returns why a leader is not primary, or "" if it is. A primary has applied an entry
 // of its own term, and so all entries before it (Raft, section 8). And a majority has acknowledged
 // a message that it sent within the heartbeat timeout. These voters elect no other leader in that
-// time, unless this one has asked for it. The time of sending counts: after a pause of the process, old
-// answers may still be in its sockets.
+// time, unless this one has asked for it, or they restart. The time of sending counts: after a pause of
+// the process, old answers may still be in its sockets.
 func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) string {
 	if p.Replica.FSM.Term.Load() != term {
 		return "it has not applied the entries from before its term yet"
