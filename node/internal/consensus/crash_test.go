@@ -50,7 +50,22 @@ func TestFailedLeaderIsReplaced(t *testing.T) {
 func TestOnlyVotersGetSupport(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	if err := c.Nodes[0].Group.AskForSupport("n9"); err == nil || !strings.Contains(err.Error(), "not a voter") {
+	if _, err := c.Nodes[0].Group.AskForSupport("n9", 0); err == nil || !strings.Contains(err.Error(), "not a voter") {
 		t.Errorf("an unknown node gets the error %v, want one that says that it is not a voter", err)
+	}
+}
+
+// A request for support may arrive after its sender has won the election. It does not mean that the
+// new leader has lost its leadership.
+func TestLateRequestOfTheLeaderCausesNoElection(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, clustertest.Timeouts10s)
+	l := c.Leader()
+	follower := c.Nodes[c.Others(l)[0]].Group
+	if supports, err := follower.AskForSupport(c.Configs[l].ID, follower.Term()-1); supports || err != nil {
+		t.Errorf("a request from before the election: got support %v and error %v, want neither", supports, err)
+	}
+	if supports, err := follower.AskForSupport(c.Configs[l].ID, follower.Term()); !supports || err != nil {
+		t.Errorf("a request from after the election: got support %v and error %v, want support", supports, err)
 	}
 }

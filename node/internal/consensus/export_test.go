@@ -32,12 +32,6 @@ func (g *Group) CallElection(leader string, term uint64) bool {
 	return g.parts().elections.Campaign(election.Suspicion{Leader: peer.Process{Member: string(g.idOf(leader)), Incarnation: "ended"}, Term: term, Since: time.Now()})
 }
 
-// AskForSupport asks the node to support an election of another node.
-func (g *Group) AskForSupport(from string) error {
-	_, err := g.parts().elections.HandleSupport(membership.Self{ID: string(g.idOf(from)), Name: from}, election.SupportRequest{})
-	return err
-}
-
 // TimeoutNow passes a TimeoutNow message to raft without the checks of package transport.
 func (g *Group) TimeoutNow() bool {
 	rpc := raft.RPC{Command: &raft.TimeoutNowRequest{RPCHeader: g.header()}, RespChan: make(chan raft.RPCResponse, 1)}
@@ -173,3 +167,10 @@ func (g *Group) HasMet(name string) bool { return g.port.Incarnations.KnowsName(
 
 // parts returns the parts of a Group whose Raft runs.
 func (g *Group) parts() *parts { return g.running.Load() }
+
+// AskForSupport asks the node to support an election of a member whose log ends in lastTerm.
+func (g *Group) AskForSupport(from string, lastTerm uint64) (supports bool, err error) {
+	req := election.SupportRequest{Rank: election.Rank{Term: lastTerm}}
+	resp, err := g.parts().elections.HandleSupport(membership.Self{ID: string(g.idOf(from)), Name: from}, req)
+	return resp.Supports, err
+}

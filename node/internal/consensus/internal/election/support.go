@@ -56,7 +56,10 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	case "":
 		e.suspectNoLeader(clock.Now())
 	case from.ID:
-		e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
+		// A leader's log ends in its own term. An earlier one shows a request from before its election.
+		if req.Rank.Term >= e.raft.CurrentTerm() {
+			e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
+		}
 	}
 	resp.Supports = isNewMember || e.awaitSuspicion()
 	resp.Rank = e.rank() // only now does it include the last appends of a crashed leader
