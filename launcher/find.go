@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dengine/dengine/internal/filelock"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
@@ -59,7 +60,7 @@ func (c Config) explain(ctx context.Context, err error) error {
 		flags := c.flags()
 		selection := cmp.Or(plan.QuoteShell(flags...), "user id "+strconv.Itoa(os.Getuid()))
 		err = fmt.Errorf("%w with %s; start one with: %s", err, selection, c.commandLine(flags))
-	case errors.Is(err, process.ErrLocked):
+	case errors.Is(err, filelock.ErrLocked):
 		o := plan.Options{BalancerKind: c.Balancer, LogLevel: c.LogLevel, Faults: c.Faults}
 		other := cmp.Or(process.FreeOffset(o, c.Nodes), "another --port-offset")
 		err = fmt.Errorf("%w: end the running cluster with the command down, or start another one with %s, and a --data-dir and a --socket of its own",

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/dengine/dengine/internal/filelock"
 	"golang.org/x/sys/unix"
 )
 
@@ -43,7 +44,7 @@ func Write(path string, perm fs.FileMode, fill func(*os.File) error) error {
 	if err != nil {
 		return err
 	}
-	defer f.Close() // releases the lock; Sync reports the errors of writes
+	defer filelock.Close(f) // Sync reports the errors of writes
 	if err := claim(f); err != nil {
 		return err
 	}
@@ -68,7 +69,7 @@ func removeLeft(partial string) error {
 		return nil
 	}
 	if err == nil {
-		defer f.Close() // nothing is written to f
+		defer filelock.Close(f) // nothing is written to f
 		if err := claim(f); err != nil {
 			return err
 		}
@@ -77,10 +78,10 @@ func removeLeft(partial string) error {
 	return nil
 }
 
-// claim locks a partial file until it is closed. Only the holder of the lock may rename or remove the
+// claim locks a partial file until filelock.Close. Only the holder of the lock may rename or remove the
 // file. Otherwise, one call could give the final name to the incomplete file of another.
 func claim(f *os.File) error {
-	isLocked := errors.Is(unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK)
+	isLocked := errors.Is(filelock.Try(f), filelock.ErrLocked)
 	opened, err := f.Stat()
 	if err != nil {
 		return err

@@ -128,7 +128,8 @@ func TestPublicPackagesSuffice(t *testing.T) {
 }
 
 // broken returns the dependencies of a package that the rule forbids. Packages in the directory of the rule may depend on each
-// other, and all may depend on the packages protocol and dial. Packages of the standard library are forbidden only as direct imports.
+// other, and all may depend on the packages protocol, dial and filelock. Packages of the standard library are forbidden only as
+// direct imports.
 func (r rule) broken(p pkg) []string {
 	var out []string
 	for _, never := range r.never {
@@ -138,7 +139,7 @@ func (r rule) broken(p pkg) []string {
 		}
 		for _, d := range deps {
 			own := d == module+r.directory || strings.HasPrefix(d, module+r.directory+"/")
-			isCommon := d == module+"internal/protocol" || d == module+"internal/dial"
+			isCommon := d == module+"internal/protocol" || d == module+"internal/dial" || d == module+"internal/filelock"
 			if !own && !isCommon && strings.HasPrefix(d+"/", strings.TrimSuffix(never, "/")+"/") {
 				out = append(out, d)
 			}

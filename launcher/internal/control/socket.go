@@ -24,6 +24,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/dengine/dengine/internal/filelock"
 	"github.com/dengine/dengine/launcher/internal/process"
 )
 
@@ -117,7 +118,7 @@ type Socket struct {
 
 // Listen opens the socket of the cluster with this data directory and port offset. Unless link is
 // empty, it becomes a symbolic link to the socket. If another cluster of this user has the port
-// offset or the link, the error is process.ErrLocked.
+// offset or the link, the error is filelock.ErrLocked.
 func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	info, err := os.Stat(dataDir)
 	if err != nil {
@@ -132,7 +133,7 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	defer unlock() // until then, no other cluster of this user can start
 	others := running(uid, "*."+ports+".*")
 	if len(others) > 0 {
-		return nil, fmt.Errorf("the ports are %w", process.ErrLocked)
+		return nil, fmt.Errorf("the ports are %w", filelock.ErrLocked)
 	}
 	s := &Socket{Path: fmt.Sprintf("%s/%s.%s.%d", userDir(uid), directoryName(info), ports, os.Getpid()), link: link}
 	_ = os.Remove(s.Path) // in a container, a killed process may have had the same process id
@@ -156,9 +157,9 @@ func lockDir(path string) (unlock func() error, err error) {
 	}
 	dir, err := os.Open(path)
 	if err == nil {
-		err = syscall.Flock(int(dir.Fd()), syscall.LOCK_EX)
+		err = filelock.Wait(dir)
 	}
-	return dir.Close, err
+	return func() error { return filelock.Close(dir) }, err
 }
 
 // makeLink replaces a link or a socket that an earlier run has left, but no other file.
@@ -167,7 +168,7 @@ func (s *Socket) makeLink() error {
 		return nil
 	}
 	if accepts(resolve(s.link)) {
-		return fmt.Errorf("--socket %s is %w", s.link, process.ErrLocked)
+		return fmt.Errorf("--socket %s is %w", s.link, filelock.ErrLocked)
 	}
 	dir := filepath.Dir(s.link)
 	if err := errors.Join(os.MkdirAll(dir, 0o700), checkPrivate(dir, os.Getuid())); err != nil {

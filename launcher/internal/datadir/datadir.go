@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/durable"
+	"github.com/dengine/dengine/internal/filelock"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"go.uber.org/zap"
@@ -119,7 +120,7 @@ func sweep(parent string, log *zap.Logger) {
 			err := os.RemoveAll(path)
 			log.Info("removed the temporary directory of a killed run", zap.String("directory", path), zap.Error(err))
 		}
-		lock.Close()
+		filelock.Close(lock)
 	}
 }
 
@@ -217,7 +218,7 @@ func locate(lock *os.File) string {
 
 // Close releases the directory, and removes it if it is temporary.
 func (d *Dir) Close() error {
-	defer d.lock.Close()
+	defer filelock.Close(d.lock)
 	if !d.Temporary {
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"syscall"
 
 	"github.com/dengine/dengine/launcher/internal/plan"
 )
@@ -41,6 +42,9 @@ type conflict struct {
 
 // taken binds all addresses at the same time for a moment, and returns those that cannot be bound.
 func taken(addrs []plan.Address) (out []conflict) {
+	// A child that is forked meanwhile would keep the ports until it executes its program.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	for _, a := range addrs {
 		l, err := net.Listen("tcp", a.Addr)
 		if err != nil {
