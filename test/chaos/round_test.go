@@ -15,11 +15,9 @@ import (
 	"github.com/dengine/dengine/test/chaos/nemesis"
 	"github.com/dengine/dengine/test/chaos/workload"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/powerdisk"
 )
 
 func TestMain(m *testing.M) {
-	powerdisk.EnterNamespace()
 	os.Exit(harness.Test(m))
 }
 

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+
+	"github.com/dengine/dengine/internal/filelock"
 )
 
 // module is the module with the programs, in cmd and test/bank.
@@ -87,8 +89,8 @@ func (b *builder) compile() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	defer lock.Close()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+	defer filelock.Close(lock)
+	if err := filelock.Wait(lock); err != nil {
 		return "", fmt.Errorf("lock %s: %w", built, err)
 	}
 	// Without debug information, linking takes half as long.
@@ -114,9 +116,10 @@ func hasRaceDetector() bool {
 	return err == nil && strings.TrimSpace(string(out)) == "1"
 }
 
-// Test runs the tests of a package that starts programs, deletes the built copies, and returns the exit code. TestMain
-// calls Test.
+// Test runs the tests of a package that starts programs or mounts disks, deletes the built copies, and returns the
+// exit code. TestMain calls Test.
 func Test(m interface{ Run() int }) int {
+	EnterNamespace()
 	defer Cleanup()
 	return m.Run()
 }

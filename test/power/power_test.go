@@ -22,7 +22,6 @@ var (
 )
 
 func TestMain(m *testing.M) {
-	powerdisk.EnterNamespace()
 	os.Exit(harness.Test(m))
 }
 

@@ -15,7 +15,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"regexp"
-	"runtime"
 	"sync"
 	"syscall"
 	"time"
@@ -95,35 +94,6 @@ func mount(t harness.T) (*Disk, error) {
 		}
 	})
 	return d, nil
-}
-
-// namespaceVariable is set in the environment of a process that EnterNamespace has started.
-const namespaceVariable = "POWERDISK_NAMESPACE"
-
-// EnterNamespace starts this program again in a mount namespace of its own, so that no disk stays
-// mounted if the program is killed. Call it first in main or TestMain. It returns in that namespace,
-// or at once if this user cannot create one.
-func EnterNamespace() {
-	if os.Getenv(namespaceVariable) != "" {
-		return
-	}
-	self, err := os.Executable()
-	if err != nil {
-		return
-	}
-	failed := make(chan struct{})
-	go func() {
-		defer close(failed)
-		runtime.LockOSThread() // only this thread is in the namespace, and it ends with the goroutine
-		if syscall.Unshare(syscall.CLONE_NEWNS) != nil {
-			return
-		}
-		if syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, "") != nil {
-			return
-		}
-		_ = syscall.Exec(self, os.Args, append(os.Environ(), namespaceVariable+"=1")) // returns only if it fails
-	}()
-	<-failed
 }
 
 // Path returns the directory on which the disk is mounted.

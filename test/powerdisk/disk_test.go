@@ -11,10 +11,7 @@ import (
 	"github.com/dengine/dengine/test/powerdisk"
 )
 
-func TestMain(m *testing.M) {
-	powerdisk.EnterNamespace()
-	os.Exit(m.Run())
-}
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
 
 func shell(d *powerdisk.Disk, script string) *exec.Cmd {
 	return exec.Command("sh", "-ec", `cd "$0"; `+script, d.Path())

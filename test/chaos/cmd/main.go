@@ -15,11 +15,10 @@ import (
 	"github.com/dengine/dengine/test/chaos"
 	"github.com/dengine/dengine/test/chaos/nemesis"
 	"github.com/dengine/dengine/test/harness"
-	"github.com/dengine/dengine/test/powerdisk"
 )
 
 func main() {
-	powerdisk.EnterNamespace()
+	harness.EnterNamespace()
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
 

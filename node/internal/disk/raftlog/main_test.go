@@ -1,0 +1,10 @@
+package raftlog_test
+
+import (
+	"os"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }
