@@ -162,6 +162,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 	case c.NeedsKey:
 		creds.Lineage = p.Node.Identity().Lineage()
 		creds.Others = p.incarnationsFor(h.To)
+		creds.Others[h.Member] = h.incarnationHistory // the acceptor cannot verify the hello yet, and stores nothing
 	case !proves(c.Proof, key, byAcceptor, transcript...):
 		return creds, ErrNoKey
 	}

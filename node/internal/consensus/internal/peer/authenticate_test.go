@@ -2,7 +2,9 @@ package peer
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -71,6 +73,40 @@ func TestKeyIsSentToNewNodesOnly(t *testing.T) {
 		}
 		if !errors.Is(err, want) || (a.Node.Identity().KeyOf("c") == "") != (want != nil) {
 			t.Errorf("got error %v and key %q, want error %v", err, a.Node.Identity().KeyOf("c"), want)
+		}
+	}
+}
+
+// A caller may know the key because it was a member once. Its hints count only at a node that has asked
+// for the key, and they include the caller itself.
+func TestOnlyNewNodesTakeHints(t *testing.T) {
+	t.Parallel()
+	for _, isNew := range []bool{true, false} {
+		a, b := openPort(t, "a", "1"), openPort(t, "b", "2")
+		if isNew {
+			a.Node.(*fakeNode).lineage = nil
+		}
+		conn, err := net.Dial("tcp", a.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		hello := b.self
+		hello.Cluster, hello.To = "c", "a"
+		raw, _ := json.Marshal(hello)
+		_, err = conn.Write([]byte{StreamLiveness})
+		var challenged challenge
+		if err := errors.Join(err, exchange(t.Context(), conn, time.Minute, json.RawMessage(raw), &challenged)); err != nil {
+			t.Fatal(err)
+		}
+		challenged.NeedsKey = true // the caller sends the key in any case
+		creds, err := b.credentialsFor(challenged, "", StreamLiveness, hello, raw)
+		if err := errors.Join(err, exchange(t.Context(), conn, time.Minute, creds, new(HelloReply))); err != nil {
+			t.Fatal(err)
+		}
+		otherStart := incarnationHistory{Number: 1, IDs: []string{"other"}}
+		if hasHint := !a.Incarnations.agreesWithHint("b", otherStart); hasHint != isNew {
+			t.Errorf("the node is new: %v; it has a hint about the caller: %v", isNew, hasHint)
 		}
 	}
 }

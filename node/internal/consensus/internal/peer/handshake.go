@@ -84,6 +84,9 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	if err := ReadFrame(c, &creds); err != nil {
 		return 0, from, err
 	}
+	if !challenged.NeedsKey { // a removed member could otherwise send hints, or a malformed lineage
+		creds.Lineage = nil
+	}
 	key, refusal := p.authenticate(challenged, creds, kind, hello, raw)
 	if refusal == nil && kind == streamRPC && p.Node.Identity().Joined {
 		refusal = p.awaitRaft(kind) // without its log, this node would have to ask the others about the caller

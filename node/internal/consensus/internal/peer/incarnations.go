@@ -277,7 +277,8 @@ func (p *Port) learnIncarnations(sender string, histories map[string]incarnation
 		maps.DeleteFunc(histories, isOld)
 		if len(histories) > 0 && !p.Node.WasRemoved(sender) && p.ctx.Err() == nil {
 			for member, history := range histories {
-				_ = p.Incarnations.update(member, p.Node.NameOf(member), history, true) // fails if this node knows better by now
+				mayStore := p.Incarnations.agreesWithHint(member, history)
+				_ = p.Incarnations.update(member, p.Node.NameOf(member), history, mayStore) // fails if this node knows better by now
 			}
 			if err := p.Incarnations.save(slices.Collect(maps.Keys(histories))...); err != nil {
 				p.Log.Warn("the incarnations of other members cannot be stored", zap.Error(err))
