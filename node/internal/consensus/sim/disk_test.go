@@ -266,3 +266,23 @@ func TestWritesOutlastASlowFollower(t *testing.T) {
 		c.t.Log("the longest write:", time.Duration(longest.Load()))
 	})
 }
+
+// Commits are slow mostly because of the distance. Entries that are full must not wait for each other.
+func TestLargeWritesShareSlowRoundTrips(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.node(c.leader())
+		c.set(conditions{roundTrip: 600 * ms})
+		c.slowDisks(450*ms, c.followers()...)
+		c.mustWrite(slowLimit, "far away")
+		var results []<-chan error
+		for range 12 {
+			large := engine.Write{Key: []byte("k"), Value: make([]byte, 600<<10)}
+			results = append(results, inBackground(func() error { return writeAsLeader(leader, large) }))
+		}
+		began := time.Now()
+		for _, result := range results {
+			c.check(c.resultWithin(8*time.Second-time.Since(began), "a large write", result))
+		}
+	})
+}

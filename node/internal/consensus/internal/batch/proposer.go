@@ -21,8 +21,9 @@ const (
 	// entriesInFlight is how many log entries may be in flight at once. Further proposals wait, and
 	// share the next entry. With few clients, no proposal ever waits.
 	entriesInFlight = 4
-	// slowCommit is the duration of a commit from which only one entry is in flight. A follower syncs
-	// each append by itself. So on its slow disk, a write would wait for all entries before its own.
+	// slowCommit is the duration of a commit from which only one entry is in flight, unless entries are
+	// full. A follower syncs each append by itself. So on its slow disk, a write would wait for all entries
+	// before its own.
 	slowCommit = time.Second
 	// MaxEntryCommands is the greatest number of commands in an entry. Reads wait while an entry is
 	// applied.
@@ -220,7 +221,7 @@ func (p *Proposer) run() {
 			}
 			return
 		}
-		if p.isSlow.Load() {
+		if p.isSlow.Load() && held == nil {
 			clock.Await(p.running, func() bool { return len(p.slots) == 1 }, &p.decided)
 		}
 		batch := make([]*proposal, 0, 16)
