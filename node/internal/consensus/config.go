@@ -102,7 +102,7 @@ type Member struct {
 	Health string // host:port of its health port, as load balancers reach it
 }
 
-// MaxMembers is the maximum number of members.
+// MaxMembers is the maximum length of Config.InitialCluster.
 const MaxMembers = membership.MaxMembers
 
 // Network opens all sockets between nodes: Listen(addr) and Dial(ctx, addr), with addresses of the form

@@ -9,10 +9,13 @@
 // # A write
 //
 // Any node calls Group.Commit, which finds the leader, outlasts a failover, and returns the result.
-// A balancer finds the leader and retries by itself, so its writes need Check(Leading), and share a
-// Batch, which is faster. Every error states the outcome: ErrNotApplied or ErrUnknown. Without an
-// error, the command was applied, and kv.Result.Status says whether the state machine has executed it,
-// has refused it, or no longer knows the result of an earlier copy.
+// A balancer finds the leader and retries by itself, so the engine calls Check(Leading) before it commits
+// a write with a sequence number. Writes that arrive together can share a Batch, which makes that check
+// itself, and is faster.
+//
+// Every error states the outcome: ErrNotApplied or ErrUnknown. Without an error, the command was
+// applied, and kv.Result.Status says whether the state machine has executed it, has refused it, or no
+// longer knows the result of an earlier copy.
 //
 // # A read
 //
@@ -26,16 +29,22 @@
 //
 // # A transaction
 //
-// A transaction is a linearizable read, followed by one write. It waits with AwaitOwnCommits on the
-// leader, and otherwise with AwaitReadIndex. Then it runs on State.Items, a view that does not change.
-// It passes Commit a kv.Txn that IsOptimistic, with its changes, and with a check for each range that it
-// has read. The state machine executes the changes only if all checks still hold. Otherwise, the result
-// is kv.StatusConflict, and the transaction runs again with a KeyLock.
+// A transaction with a function is a linearizable read, followed by one write:
 //
-// A transaction that fails or changes nothing does not enter the log. After AwaitOwnCommits, it
-// therefore needs AwaitReadIndex and an unchanged Term before it shows a result, or else runs again.
-// One with a deduplication id differs in two ways. It does not run if State.StoredResult has its
-// result, and it is committed even without changes, so that a retry gets the same result.
+//  1. It calls AwaitOwnCommits, and AwaitReadIndex if that returns 0.
+//  2. It takes State.Items, a view that does not change. If it has a deduplication id, it then asks
+//     State.StoredResult; in the other order, it could miss an earlier copy whose changes it sees.
+//  3. Without a stored result, it runs its function on the view.
+//  4. It passes Commit a kv.Txn that IsOptimistic, with its changes, and with a check for each range that it
+//     has read. The state machine executes the changes only if all checks still hold. Otherwise, the result
+//     is kv.StatusConflict, and the transaction runs again with a KeyLock, until Config.WriteTimeout.
+//
+// A transaction does not enter the log if it fails, has a stored result, or changes nothing and has no
+// deduplication id. AwaitOwnCommits does not prove that this node still leads, so such a transaction needs
+// a confirmation before it shows a result: AwaitReadIndex, and an unchanged Term. Otherwise, it runs
+// again. One that has seen something that no check covers needs the confirmation before step 4.
+//
+// A kv.Txn that is not optimistic has no function, and is an ordinary write.
 //
 // # Life cycle
 //

@@ -14,8 +14,8 @@ import (
 
 // Commit has a put, a delete or a transaction executed once, and returns its result after a majority
 // has it on disk and this node has applied it. A condition or a check that does not hold is no error:
-// see kv.Result.Status. An error wraps ErrNotApplied or ErrUnknown, and the cause. lock is nil, unless
-// the command is a transaction that has had a conflict. Commit releases the lock.
+// see kv.Result.Status. An error wraps ErrNotApplied or ErrUnknown, and the cause. lock belongs to an
+// optimistic transaction, and is nil for other commands. If it is held, Commit releases it.
 //
 // A follower forwards the command to the leader, and learns the outcome from its own log. If the
 // leader changes, Commit sends the command again once the log shows that the earlier attempt is lost.
