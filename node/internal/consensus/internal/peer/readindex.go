@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/internal/sock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 )
 
@@ -44,9 +45,19 @@ func decodeResponse(b []byte) ReadIndexResponse {
 	return ReadIndexResponse{OK: b[0] != 0, Number: number(b[1:]), Term: number(b[9:]), Index: number(b[17:])}
 }
 
+// withCheapCalls wraps a plain TCP connection that only one goroutine uses from now on. An ordinary
+// system call wakes the runtime's monitor thread, which cost busy nodes a tenth of their CPU time.
+func withCheapCalls(c net.Conn) net.Conn {
+	if _, isPlain := c.(*net.TCPConn); isPlain {
+		return sock.New(c)
+	}
+	return c
+}
+
 // serveReadIndex responds to a member's ReadIndex requests on a connection until it ends, or carries
 // none for readIndexIdle.
-func (p *Port) serveReadIndex(c net.Conn, member string, respond func(member string) ReadIndexResponse) {
+func (p *Port) serveReadIndex(c *inbound, member string, respond func(member string) ReadIndexResponse) {
+	c.Conn = withCheapCalls(c.Conn)
 	var in [requestBytes]byte
 	for {
 		if err := c.SetReadDeadline(time.Now().Add(readIndexIdle)); err != nil {
@@ -159,6 +170,7 @@ func (p *ReadIndexClient) exchange(ctx context.Context, peer string, link *readI
 		if err != nil {
 			return resp, err
 		}
+		conn.Conn = withCheapCalls(conn.Conn)
 		link.conn = conn
 		link.stopAfterFunc = context.AfterFunc(ctx, func() { conn.Close() })
 	}
