@@ -93,7 +93,7 @@ steady: ## check that healthy clusters keep their leaders on a busy machine (12 
 # ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
 # JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/chaos.md.
 # BROKEN=1 instead checks that each workload finds nodes that are broken on purpose (4 minutes).
-chaos: ## check the histories of clusters under faults with porcupine (25 minutes)
+chaos: ## check the histories of clusters under faults with porcupine (45 minutes)
 ifdef BROKEN
 	DENGINE_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./test/chaos
 else
