@@ -78,6 +78,7 @@ func TestMembersAreFollowed(t *testing.T) {
 	n4 := startNode(t, "n4")
 	belong("x", nodes[1], nodes[2], n4) // the report of n1, which does not lead, does not count
 	p.backends(t, "n2", "n3", "n4")
+	p.settled(t, 3, "n2") // n4 is listed before its first report
 	if got := p.readers(t); !slices.Equal(got, []string{"n2", "n3", "n4"}) {
 		t.Errorf("reads went to %v, want n2, n3 and n4", got)
 	}
