@@ -40,9 +40,10 @@
 //     is kv.StatusConflict, and the transaction runs again with a KeyLock, until Config.WriteTimeout.
 //
 // A transaction does not enter the log if it fails, has a stored result, or changes nothing and has no
-// deduplication id. AwaitOwnCommits does not prove that this node still leads, so such a transaction needs
-// a confirmation before it shows a result: AwaitReadIndex, and an unchanged Term. Otherwise, it runs
-// again. One that has seen something that no check covers needs the confirmation before step 4.
+// deduplication id. AwaitOwnCommits does not prove that this node still leads. If it has returned a term,
+// such a transaction therefore needs a confirmation before it shows a result: AwaitReadIndex must succeed.
+// If Term has changed by then, the transaction runs again. One that has seen something that no check
+// covers needs the confirmation before step 4.
 //
 // A kv.Txn that is not optimistic has no function, and is an ordinary write.
 //

@@ -139,7 +139,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 	checkKey := s.ID
 	if _, isMember := members.Find(s.ID); !isMember {
 		checkKey = s.Name
-		if !r.isExpected(s) { // the leader does not connect to an address that a stranger has chosen
+		if !r.isExpected(s) { // only a member may move, and identify then checks its key
 			rules := membership.State{Latest: members, NameAllowed: r.nameAllowed, IsExpected: r.isExpected}
 			return rules.Admit(s).Error()
 		}
