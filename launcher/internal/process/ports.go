@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net"
+	"runtime"
 	"strings"
 	"syscall"
 
@@ -42,9 +43,12 @@ type conflict struct {
 
 // taken binds all addresses at the same time for a moment, and returns those that cannot be bound.
 func taken(addrs []plan.Address) (out []conflict) {
-	// A child that is forked meanwhile would keep the ports until it executes its program.
-	syscall.ForkLock.RLock()
-	defer syscall.ForkLock.RUnlock()
+	// A child that is forked meanwhile would keep the ports until it executes its program. On macOS,
+	// net.Listen takes this lock too, and could then deadlock with a fork that waits.
+	if runtime.GOOS == "linux" {
+		syscall.ForkLock.RLock()
+		defer syscall.ForkLock.RUnlock()
+	}
 	for _, a := range addrs {
 		l, err := net.Listen("tcp", a.Addr)
 		if err != nil {
