@@ -37,12 +37,12 @@ export GORACE ?= atexit_sleep_ms=0
 test: export DENGINE_TEST_SKIPS := $(CURDIR)/$(BIN)/skipped-tests.txt
 
 # The packages in test/ take longest, so they start first. The tests that count allocations run benchmarks.
-test: ## run every test once (5 minutes)
+test: ## run every test once (5 to 6 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
 	@$(GOTEST) -benchtime=2000x ./test/... ./...
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
-# The race detector needs cgo, and so a C compiler. SHORT=1 runs only the short tests of concurrent libraries (2 minutes), as CI does.
+# The race detector needs cgo, and so a C compiler. SHORT=1 runs only the short tests of concurrent libraries (3 minutes), as CI does.
 race: ## run every test, and every program, with the race detector (15 minutes)
 ifdef SHORT
 	@$(GOTEST) -race -short $(CONCURRENT)
