@@ -19,7 +19,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The pause between two attempts begins with minPause, and doubles up to maxPause.
+// The pause between two attempts begins with minPause, and doubles up to maxPause. A change of the
+// leader ends it.
 const (
 	minPause = time.Millisecond
 	maxPause = 16 * time.Millisecond
@@ -76,6 +77,7 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 	hasDedupID := c.ID.Sequence != 0 || len(c.ID.Key) > 0
 	isInDoubt := false
 	for pause := minPause; ; pause = min(2*pause, maxPause) {
+		leader := f.cfg.Replica.Leader()
 		res, err := f.attempt(ctx, c, token)
 		switch {
 		case errors.Is(err, fsm.ErrSkipped) && hasDedupID: // the state machine recognises a copy
@@ -86,7 +88,9 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 		case !errors.Is(err, fsm.ErrLost):
 			return res, keepDoubt(err, isInDoubt)
 		}
-		if !clock.Sleep(ctx, pause) {
+		hasNewLeader := func() bool { return f.cfg.Replica.Leader() != leader }
+		clock.AwaitFor(ctx, pause, hasNewLeader, &f.cfg.Replica.Changed)
+		if ctx.Err() != nil {
 			err = replica.NoLeader(context.Cause(ctx))
 			return res, keepDoubt(replica.NotApplied(err), isInDoubt)
 		}
