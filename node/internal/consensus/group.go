@@ -53,7 +53,8 @@ type Group struct {
 	ctx        context.Context
 	cancel     context.CancelCauseFunc
 	tasks      replica.Tasks // the goroutines of all parts; Close waits for them
-	isDraining atomic.Bool   // the node refuses writes
+	isDraining atomic.Bool   // Drain has begun, so the node takes no leadership
+	isReadOnly atomic.Bool   // Drain has gone on, and the node refuses writes
 	starting   sync.Mutex    // held by Start, so that Close also closes what Start is opening
 	drainOnce  sync.Once
 	closeOnce  sync.Once
@@ -122,7 +123,7 @@ func (g *Group) openPort() error {
 		TLS:              g.security.Certs != nil,
 		NeedsToken:       g.security.Tokens.AreRequired,
 		HasRoutes:        g.cfg.HasRoutes,
-		IsDraining:       g.isDraining.Load,
+		IsDraining:       g.isReadOnly.Load,
 		Successor:        g.successorCluster,
 		Parts:            onceRunning(g, func(p *parts) *role.Parts { return &p.forRole }),
 		Log:              g.log,
@@ -268,7 +269,7 @@ func (g *Group) Fail(err error) {
 func (g *Group) Context() context.Context { return g.ctx }
 
 // IsStopping reports whether the node drains, has failed or is closed. It then refuses writes.
-func (g *Group) IsStopping() bool { return g.isDraining.Load() || g.ctx.Err() != nil }
+func (g *Group) IsStopping() bool { return g.isReadOnly.Load() || g.ctx.Err() != nil }
 
 // Time limits for the stop of Raft. A node that has failed ends sooner, so that the others can
 // elect a leader.
@@ -278,27 +279,39 @@ const (
 )
 
 // Drain is the first half of Close. A program that serves the node to clients calls Drain, then
-// closes its server, and then calls Close. Drain refuses new writes, tells load balancers,
-// transfers leadership, and ends all requests that still wait. Afterwards, AwaitReadIndex fails
-// with ErrClosed. The node continues to apply entries until Close.
+// closes its server, and then calls Close. A leader first finds a successor. Then Drain refuses new
+// writes, tells load balancers, transfers leadership, and ends all requests that still wait.
+// Afterwards, AwaitReadIndex fails with ErrClosed. The node continues to apply entries until Close.
 func (g *Group) Drain() {
 	g.drainOnce.Do(func() {
 		g.isDraining.Store(true)
-		if g.role != nil { // nil if the data directory could not be opened
-			g.Report() // publishes the new role to the balancers that wait for a change
+		p := g.running.Load()
+		// A transfer spares the cluster an election. A node that has failed does not wait for one.
+		if p != nil && g.ctx.Err() == nil {
+			p.elections.TransferBeforeStop(func(limit time.Duration) {
+				g.refuseWrites(p)
+				p.proposer.WaitInFlight(limit)
+			})
 		}
-		if p := g.running.Load(); p != nil {
-			p.proposer.Stop()
-			// A transfer spares the cluster an election. A node that has failed does not wait for
-			// one.
-			if g.ctx.Err() == nil {
-				p.elections.TransferBeforeStop(p.proposer.WaitInFlight)
-			}
+		g.refuseWrites(p)
+		if p != nil {
 			p.forwarder.Drain(g.cfg.HeartbeatTimeout)
 			p.proposer.Abandon() // the outcome of the remaining writes is unknown
 		}
 		g.cancel(ErrClosed)
 	})
+}
+
+// refuseWrites makes the node refuse all later writes, and tells load balancers. p is nil if Raft does
+// not run.
+func (g *Group) refuseWrites(p *parts) {
+	g.isReadOnly.Store(true)
+	if g.role != nil { // nil if the data directory could not be opened
+		g.Report() // publishes the new role to the balancers that wait for a change
+	}
+	if p != nil {
+		p.proposer.Stop()
+	}
 }
 
 // Close ends the node. It calls Drain, and then closes Raft with its port, the log and the data

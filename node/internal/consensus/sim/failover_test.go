@@ -34,6 +34,24 @@ func TestKilledLeaderStallsBriefly(t *testing.T) {
 	}
 }
 
+// A leader that stops takes writes while it checks its successor, which needs about ten round trips.
+func TestStoppedLeaderStallsBriefly(t *testing.T) {
+	t.Parallel()
+	const roundTrip = 20 * ms
+	for first := time.Duration(0); first < 15*roundTrip; first += 2 * roundTrip {
+		run(t, fmt.Sprint("after=", first), setup{slow: conditions{roundTrip: roundTrip}}, func(c *cluster) {
+			time.Sleep(time.Second) // the spare connections are opened
+			stopped := inBackground(c.node(c.leader()).Close)
+			time.Sleep(first)
+			_, isAcknowledged := c.nextWrite(5 * roundTrip)
+			c.check(<-stopped) // virtual time would stand still during a second Close
+			if !isAcknowledged {
+				c.t.Error("no write was acknowledged within five round trips")
+			}
+		})
+	}
+}
+
 // A leader whose host dies is replaced after the heartbeat timeout.
 func TestDeadHostStallsForASecond(t *testing.T) {
 	t.Parallel()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -25,9 +26,10 @@ const (
 // node does not lead. The transfer takes at most stopTimeout, or five election timeouts if that is
 // more.
 //
-// awaitWrites must return once raft has committed or rejected all its entries, because a transfer
-// would leave their outcome unknown.
-func (e *Elections) TransferBeforeStop(awaitWrites func(limit time.Duration)) {
+// endWrites must refuse new writes, and return once raft has committed or rejected all its entries,
+// because a transfer would leave their outcome unknown. Checking a target takes about ten round
+// trips, so endWrites is called only afterwards, or when no target was found.
+func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 	const failed = "leadership is not transferred: the other voters must elect a leader"
 	if e.raft.State() != raft.Leader {
 		return
@@ -39,7 +41,8 @@ func (e *Elections) TransferBeforeStop(awaitWrites func(limit time.Duration)) {
 		return
 	}
 	commitTimeout := min(e.timeouts.Heartbeat, stopTimeout)
-	awaitWrites(commitTimeout)
+	prepare := sync.OnceFunc(func() { endWrites(commitTimeout) })
+	defer prepare()
 	if len(e.replica.Voters()) == 1 {
 		return
 	}
@@ -53,7 +56,7 @@ func (e *Elections) TransferBeforeStop(awaitWrites func(limit time.Duration)) {
 		}
 		cancel()
 	})
-	switch err := e.Transfer(ctx, ""); {
+	switch err := e.transferToAny(ctx, prepare); {
 	case err == nil:
 		// Until its first commit, the new leader may need this node's acknowledgement, because the
 		// disk of another voter may still be busy with the vote.

@@ -35,8 +35,13 @@ var ErrCannotLead = errors.New("cannot take leadership over")
 // If ctx ends, the transfer is not aborted, and raft may reject writes until its own timeout.
 func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 	if to != "" {
-		return e.transferTo(ctx, to)
+		return e.transferTo(ctx, to, func() {})
 	}
+	return e.transferToAny(ctx, func() {})
+}
+
+// transferToAny calls transferTo for one voter after the other, until another node leads.
+func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
 	err := fmt.Errorf("leadership cannot be transferred: %w", membership.ErrNoMajority)
 	tried := make(map[raft.ServerID]bool)
 	for {
@@ -49,7 +54,7 @@ func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 			return err
 		}
 		tried[target] = true
-		if err = e.transferTo(ctx, target); err != nil {
+		if err = e.transferTo(ctx, target, prepare); err != nil {
 			e.cfg.Log.Warn("a node did not take leadership over", zap.Error(err))
 		}
 	}
@@ -79,11 +84,13 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 	}
 }
 
-// transferTo transfers leadership to one voter. Its error wraps ErrCannotLead.
-func (e *Elections) transferTo(ctx context.Context, target raft.ServerID) error {
+// transferTo transfers leadership to one voter. It calls prepare when that voter has passed the check.
+// Its error wraps ErrCannotLead.
+func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepare func()) error {
 	live, err := e.checkTarget(ctx, target)
 	if err == nil {
 		defer live.conn.Close()
+		prepare()
 		err = e.runTransfer(ctx, target, e.notifyOnBreak(live))
 	}
 	if err != nil {
