@@ -123,7 +123,7 @@ func (g *Group) openPort() error {
 		TLS:              g.security.Certs != nil,
 		NeedsToken:       g.security.Tokens.AreRequired,
 		HasRoutes:        g.cfg.HasRoutes,
-		IsDraining:       g.isReadOnly.Load,
+		IsReadOnly:       g.isReadOnly.Load,
 		Successor:        g.successorCluster,
 		Parts:            onceRunning(g, func(p *parts) *role.Parts { return &p.forRole }),
 		Log:              g.log,
@@ -268,7 +268,7 @@ func (g *Group) Fail(err error) {
 // failure, or ErrClosed.
 func (g *Group) Context() context.Context { return g.ctx }
 
-// IsStopping reports whether the node drains, has failed or is closed. It then refuses writes.
+// IsStopping reports whether the node refuses writes, because it drains, has failed or is closed.
 func (g *Group) IsStopping() bool { return g.isReadOnly.Load() || g.ctx.Err() != nil }
 
 // Time limits for the stop of Raft. A node that has failed ends sooner, so that the others can

@@ -3,12 +3,14 @@ package sim
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
+	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -88,6 +90,32 @@ func TestTransferFallsBack(t *testing.T) {
 		c.start(leader)
 		c.settle(pastRaftTimers)
 	})
+}
+
+// While clients keep slow followers busy, their last acknowledgements are too old for a transfer. A
+// leader that stops must look again after its last write.
+func TestBusyLeaderWithSlowFollowersTransfers(t *testing.T) {
+	t.Parallel()
+	for busy := 2 * time.Second; busy < 2600*ms; busy += 200 * ms {
+		run(t, fmt.Sprint("busy=", busy), setup{slow: lan}, func(c *cluster) {
+			leader := c.leader()
+			c.slowDisks(600*ms, c.followers()...)
+			ctx, cancel := context.WithCancel(context.Background())
+			written := inBackground(func() (err error) {
+				for n := c.node(leader); err == nil; {
+					_, err = n.Do(ctx, engine.Write{Key: []byte("a")})
+				}
+				return nil
+			})
+			time.Sleep(busy)
+			c.check(c.stop(leader))
+			cancel()
+			c.check(<-written)
+			if strings.Contains(c.logs.String(), membership.ErrNoMajority.Error()) {
+				c.t.Error("the leader has found no target")
+			}
+		})
+	}
 }
 
 // A leader does not transfer its leadership to a node that is stopping too.

@@ -23,12 +23,12 @@ const (
 )
 
 // TransferBeforeStop makes another voter the leader before this node stops. It does nothing if this
-// node does not lead. The transfer takes at most stopTimeout, or five election timeouts if that is
-// more.
+// node does not lead. Apart from endWrites, the transfer takes at most stopTimeout, or five election
+// timeouts if that is more.
 //
 // endWrites must refuse new writes, and return once raft has committed or rejected all its entries,
-// because a transfer would leave their outcome unknown. Checking a target takes about ten round
-// trips, so endWrites is called only afterwards, or when no target was found.
+// because a transfer would leave their outcome unknown. Checking the connections of a target takes
+// about ten round trips, so endWrites is called only afterwards, or when no target was found.
 func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 	const failed = "leadership is not transferred: the other voters must elect a leader"
 	if e.raft.State() != raft.Leader {
@@ -47,7 +47,7 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), max(stopTimeout, 5*e.timeouts.Election))
+	ctx, cancel := context.WithTimeout(context.Background(), commitTimeout+max(stopTimeout, 5*e.timeouts.Election))
 	defer cancel()
 	// A voter that is stopping can be chosen as the target, but its transport rejects the
 	// TimeoutNow. So the transfer is cancelled once all other voters are stopping or have ended.

@@ -40,12 +40,17 @@ func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 	return e.transferToAny(ctx, func() {})
 }
 
-// transferToAny calls transferTo for one voter after the other, until another node leads.
+// transferToAny calls transferTo for one voter after the other, until another node leads. It may call
+// prepare more than once.
 func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
 	err := fmt.Errorf("leadership cannot be transferred: %w", membership.ErrNoMajority)
 	tried := make(map[raft.ServerID]bool)
 	for {
 		target := e.chooseTarget(ctx, tried)
+		if target == "" { // under load, the last acknowledgements of slow voters can be old
+			prepare()
+			target = e.chooseTarget(ctx, tried)
+		}
 		// Any other leader will do, even one whose transfer seemed to have failed.
 		if _, hasOtherLeader := e.replica.OtherLeader(); hasOtherLeader {
 			return nil
@@ -84,13 +89,16 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 	}
 }
 
-// transferTo transfers leadership to one voter. It calls prepare when that voter has passed the check.
-// Its error wraps ErrCannotLead.
+// transferTo transfers leadership to one voter. It calls prepare between the checks of that voter's
+// connections and of its log. Its error wraps ErrCannotLead.
 func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepare func()) error {
 	live, err := e.checkTarget(ctx, target)
 	if err == nil {
 		defer live.conn.Close()
 		prepare()
+		err = e.awaitLog(ctx, target)
+	}
+	if err == nil {
 		err = e.runTransfer(ctx, target, e.notifyOnBreak(live))
 	}
 	if err != nil {
@@ -173,11 +181,10 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	clock.AwaitFor(ctx, abortTimeouts*e.timeouts.Election, hasLeader, &e.replica.Changed)
 }
 
-// checkTarget returns a liveness connection to a voter, or an error if the voter cannot lead now.
+// checkTarget returns a liveness connection to a voter, or an error if the voter does not respond or
+// cannot connect to a majority.
 func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*livenessConn, error) {
-	term := e.raft.CurrentTerm()
-	lastIndex := e.raft.LastIndex()
-	lastHeard := clock.Later(e.cfg.PeerProgress.LastAck(target, term), e.ElectedAt())
+	lastHeard := clock.Later(e.cfg.PeerProgress.LastAck(target, e.raft.CurrentTerm()), e.ElectedAt())
 	silence := clock.Now().Sub(lastHeard)
 	timeout := e.timeouts.Heartbeat
 	if silence > timeout {
@@ -192,24 +199,25 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*liv
 	if err != nil {
 		return nil, err
 	}
-	if err := e.awaitReady(ctx, target, term, lastIndex); err != nil {
+	asking, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
+	defer cancel()
+	if _, err := ConnectedRPC.Call(asking, e.cfg.Port, string(target), struct{}{}); err != nil {
 		live.conn.Close()
+		if asking.Err() != nil {
+			return nil, fmt.Errorf("it has not answered for %v", e.timeouts.Heartbeat)
+		}
 		return nil, err
 	}
 	return live, nil
 }
 
-// awaitReady returns an error unless a voter can connect to a majority, and acknowledges the log up
-// to lastIndex within a heartbeat timeout. raft would reject writes while it sends missing entries.
-func (e *Elections) awaitReady(ctx context.Context, target raft.ServerID, term, lastIndex uint64) error {
+// awaitLog returns an error unless a voter acknowledges the present log within a heartbeat timeout.
+// raft would reject writes while it sends missing entries.
+func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
-	if _, err := ConnectedRPC.Call(ctx, e.cfg.Port, string(target), struct{}{}); err != nil {
-		if ctx.Err() != nil {
-			return fmt.Errorf("it has not answered for %v", e.timeouts.Heartbeat)
-		}
-		return err
-	}
+	term := e.raft.CurrentTerm()
+	lastIndex := e.raft.LastIndex()
 	var index uint64
 	var sent time.Time
 	isReady := func() bool {

@@ -47,7 +47,7 @@ type Config struct {
 	TLS              bool        // the node accepts encrypted connections
 	NeedsToken       func() bool // see access.Tokens.AreRequired
 	HasRoutes        func() bool // for healthcheck.Report.Routes; may be nil
-	IsDraining       func() bool // reports whether the node is stopping
+	IsReadOnly       func() bool // reports whether the node refuses writes, because it is stopping
 	// Successor returns the cluster that has proven that it succeeds this node's cluster, or "".
 	Successor func() string
 	Parts     func() *Parts // returns nil until raft runs
@@ -158,7 +158,7 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 	}
 	stopReason, _ := f.outOfServiceNow()
 	if p := f.Parts(); p != nil {
-		if f.IsDraining() {
+		if f.IsReadOnly() {
 			stopReason = "it is shutting down"
 		}
 		f.describeRaft(p, &out, stopReason != "", now)
