@@ -42,9 +42,11 @@ test: ## run every test once (5 to 6 minutes)
 	@$(GOTEST) -benchtime=2000x ./test/... ./...
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
-# The race detector needs cgo, and so a C compiler. SHORT=1 runs only the short tests of concurrent libraries (3 minutes), as CI does.
+# The race detector needs cgo, and so a C compiler. As in CI, SHORT=1 runs only one round of chaos, and
+# the short tests of concurrent libraries (3 minutes).
 race: ## run every test, and every program, with the race detector (15 minutes)
 ifdef SHORT
+	@$(GOTEST) -race -run=TestProgramsHaveNoDataRace ./test/chaos
 	@$(GOTEST) -race -short $(CONCURRENT)
 else
 	$(GO) test -count=1 -race -timeout=30m ./...

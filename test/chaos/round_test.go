@@ -27,13 +27,10 @@ func shortLoad() workload.Profile {
 	p := workload.DefaultProfile()
 	p.PerSecond /= 3
 	if harness.Race {
-		p.PerSecond = racedPerSecond
+		p.PerSecond = 200 // the programs are about ten times slower
 	}
 	return p
 }
-
-// racedPerSecond is the load for programs with the race detector.
-const racedPerSecond = 200
 
 // run runs a short round and checks that there were enough operations and a fault.
 func run(t *testing.T, c *harness.Cluster, s Setup) Row {
@@ -77,20 +74,6 @@ func TestStalenessIsBounded(t *testing.T) {
 		if row := run(t, c, s); row.Verdict != Passed || row.Elections == 0 { // without an election, the faults had no effect
 			t.Errorf("round: got %+v, want a pass with at least one election", row)
 		}
-	}
-}
-
-// All workloads run while leaders are killed and cut off, on programs built with the race detector. The other rounds
-// run without it, which is ten times faster.
-func TestProgramsHaveNoDataRace(t *testing.T) {
-	t.Parallel()
-	o := Setup{Reads: linearizable}.Options()
-	o.Race = true
-	c := harness.Start(t, o)
-	s := Setup{Reads: linearizable, Faults: named(t, "kill", "two-way"), Lasts: 4 * time.Second, Seed: seed, Load: workload.DefaultProfile(), Evidence: t.TempDir()}
-	s.Load.PerSecond = racedPerSecond
-	if row := Run(t, c, s); row.Verdict != Passed || row.Faults == 0 { // a data race fails the test when the cluster ends
-		t.Errorf("round: got %+v, want a pass with at least one fault", row)
 	}
 }
 

@@ -22,17 +22,15 @@ const module = "github.com/dengine/dengine"
 type builder struct {
 	name string // of the build directory
 	tags []string
-	race bool // build with the race detector even if this process runs without it
 	once sync.Once
 	dir  string
 	err  error
 }
 
-// Three builds: as released, with the build tag faults, and with that tag and the race detector.
+// Two builds: as released, and with the build tag faults.
 var (
 	shipped = &builder{name: "shipped"}
 	faulty  = &builder{name: "faults", tags: []string{"faults"}}
-	raced   = &builder{name: "faults", tags: []string{"faults"}, race: true}
 )
 
 // Programs builds the programs, once for each process, and returns their directory.
@@ -78,7 +76,7 @@ func (b *builder) compile() (string, error) {
 		return "", fmt.Errorf("find the module %s: %w", module, err)
 	}
 	name, flags := b.name, []string(nil)
-	if Race || b.race && hasRaceDetector() {
+	if Race {
 		name, flags = name+"-race", []string{"-race"}
 	}
 	built := filepath.Join(strings.TrimSpace(string(root)), "bin", "harness", name)
@@ -110,12 +108,6 @@ func (b *builder) compile() (string, error) {
 	return dir, nil
 }
 
-// hasRaceDetector reports whether Go can build with the race detector, which needs cgo.
-func hasRaceDetector() bool {
-	out, err := exec.Command("go", "env", "CGO_ENABLED").Output()
-	return err == nil && strings.TrimSpace(string(out)) == "1"
-}
-
 // Test runs the tests of a package that starts programs or mounts disks, deletes the built copies, and returns the
 // exit code. TestMain calls Test.
 func Test(m interface{ Run() int }) int {
@@ -129,7 +121,7 @@ var tempDir = os.TempDir()
 
 // Cleanup deletes the copies. A program that uses Main calls Cleanup before it exits.
 func Cleanup() {
-	for _, b := range []*builder{shipped, faulty, raced} {
+	for _, b := range []*builder{shipped, faulty} {
 		b.once.Do(func() { b.err = errors.New("the built programs have been deleted") })
 		if b.dir != "" {
 			os.RemoveAll(b.dir)

@@ -33,9 +33,6 @@ type Options struct {
 	// Faults builds the programs with the tag faults: tests can cause faults in the nodes (see Fault), and the nodes
 	// have flags that only tests need (node/internal/command/settings_faults.go).
 	Faults bool
-	// Race builds the programs with the race detector and the tag faults, even if the test runs without the race
-	// detector. A data race in one of the programs fails the test.
-	Race bool
 	// Bank runs test/bank instead of dengine-node. It has routes of its own, and /kv is open.
 	Bank bool
 	// TLS gives certificates to all programs. They accept TLS and plain connections, and use TLS between each other.
@@ -99,14 +96,11 @@ func Prepare(t T, o Options) *Cluster {
 	if o.Nodes == 0 {
 		o.Nodes = 3
 	}
-	if Race || o.Race { // the programs are about ten times slower, so an election may take longer than the default hold-timeout
+	if Race { // the programs are about ten times slower, so an election may take longer than the default hold-timeout
 		o.LBArgs = append([]string{"--hold-timeout", "40s"}, o.LBArgs...)
 	}
 	build := shipped
-	switch {
-	case o.Race:
-		build = raced
-	case o.Faults:
+	if o.Faults {
 		build = faulty
 	}
 	bin := o.Programs
