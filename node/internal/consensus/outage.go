@@ -45,7 +45,7 @@ func (g *Group) logOutage(o *outage, r healthcheck.Report) {
 // only once. raft would log them again and again.
 type silentMembers struct {
 	term   uint64
-	since  time.Time // when this node began to lead the term
+	since  map[raft.ServerID]time.Time // when this leader first saw each member
 	silent map[raft.ServerID]bool
 }
 
@@ -57,11 +57,14 @@ func (g *Group) logSilentMembers(p *parts, s *silentMembers, term uint64, isLead
 	}
 	now := clock.Now()
 	if s.term != term {
-		*s = silentMembers{term, now, make(map[raft.ServerID]bool)}
+		*s = silentMembers{term, make(map[raft.ServerID]time.Time), make(map[raft.ServerID]bool)}
 	}
 	for _, other := range p.replica.Others() {
 		id := raft.ServerID(other)
-		last := s.since
+		if s.since[id].IsZero() {
+			s.since[id] = now
+		}
+		last := s.since[id]
 		if ack := g.peerProgress.LastAck(id, term); !ack.IsZero() {
 			last = ack
 		}
