@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -133,6 +134,33 @@ func TestEmptiedNodeComesBack(t *testing.T) {
 		c.kill(other)
 		c.mustWrite(100*ms, "with the vote of the emptied node")
 		c.awaitEqualStates(spreadLimit)
+	})
+}
+
+// The silence of a new member counts from its admission, not from the leader's election.
+func TestNewMemberIsNotLoggedAsSilent(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: conditions{roundTrip: 50 * ms}}, func(c *cluster) {
+		time.Sleep(3 * time.Second)
+		c.start(c.newcomer())
+		c.awaitVoter(10*time.Second, c.newcomer())
+		if strings.Contains(c.logs.String(), "a member does not answer") {
+			c.t.Error("the leader has logged a silent member")
+		}
+	})
+}
+
+// The settings of a node can be older than the member that leads. The other members name that leader.
+func TestEmptiedNodeFindsALeaderThatItsSettingsLack(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.start(c.newcomer())
+		c.awaitVoter(joinLimit, c.newcomer())
+		c.check(c.node(0).Group.TransferLeadership(c.changeContext(), name(c.newcomer())))
+		c.wipe(0)
+		c.hosts[0].config.FutureMembers = nil
+		c.start(0)
+		c.awaitVoter(joinLimit, 0)
 	})
 }
 

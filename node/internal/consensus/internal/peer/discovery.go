@@ -31,6 +31,7 @@ type DiscoveryResponse struct {
 	Names       []string          `json:"names"`             // the members that the node's settings list
 	Refused     string            `json:"refused,omitempty"` // why the node does not admit the caller, for operators
 	Leads       bool              `json:"leads,omitempty"`
+	LeaderAddr  string            `json:"leader,omitempty"`     // for a request with Join: the Raft address of another node that leads
 	Format      uint64            `json:"format"`               // the newest format of the state that the node reads
 	Proof       string            `json:"proof,omitempty"`      // see Knows
 	TokenHash   string            `json:"token_hash,omitempty"` // of the node's process token for the caller

@@ -93,6 +93,10 @@ func (j *Joiner) Receive(req peer.DiscoveryRequest) peer.DiscoveryResponse {
 			resp.Leads = true
 			resp.Refused = r.noteApplicant(req.Join)
 		}
+		if id, isOther := r.Replica.OtherLeader(); isOther && req.Join != "" {
+			leader, _ := r.Replica.Members().Find(string(id))
+			resp.LeaderAddr = leader.Raft
+		}
 	}
 	return resp.SignedBy(own.Key, own.Cluster, req.Nonce)
 }
@@ -267,13 +271,25 @@ func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Co
 // askToJoin asks all other nodes to admit this one, or to note its new addresses. It returns the
 // response of a leader that refuses, or the zero value. Once a leader has admitted this node, it
 // connects to it: see Admit.
-func (j *Joiner) askToJoin() peer.DiscoveryResponse {
-	for _, resp := range j.discover(j.Own.Address()) {
+func (j *Joiner) askToJoin() (refusal peer.DiscoveryResponse) {
+	hasAskedLeader := false
+	note := func(_ string, resp peer.DiscoveryResponse) {
+		hasAskedLeader = hasAskedLeader || resp.Leads
 		if resp.Leads && resp.Refused != "" {
-			return resp
+			refusal = resp
 		}
 	}
-	return peer.DiscoveryResponse{}
+	var leaders []string
+	for name, resp := range j.discover(j.Own.Address()) {
+		note(name, resp)
+		if resp.LeaderAddr != "" && !slices.Contains(leaders, resp.LeaderAddr) {
+			leaders = append(leaders, resp.LeaderAddr)
+		}
+	}
+	if !hasAskedLeader { // the settings may be older than the member that leads
+		j.Port.DiscoverEach(j.Ctx, leaders, peer.DiscoveryRequest{Join: j.Own.Address()}, j.Timeout, note)
+	}
+	return refusal
 }
 
 // Admit implements peer.Node. If a member connects to an empty directory by its member id, that
