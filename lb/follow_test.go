@@ -237,6 +237,7 @@ func TestNewClusterOnEmptyDisksIsNotServed(t *testing.T) {
 	if r := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/readyz", ""); r.status != 503 || !strings.Contains(r.body, way) {
 		t.Errorf("/readyz: got %+v, want 503 with %q", r, way)
 	}
+	eventually(t, "the log to have the error", func() bool { return logs.FilterMessageSnippet(way).Len() > 0 })
 	if n := logs.FilterMessageSnippet(way).FilterLevelExact(zap.ErrorLevel).Len(); n != 1 {
 		t.Errorf("the log has %d errors with %q, want 1", n, way)
 	}

@@ -175,6 +175,7 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 			if r := c.node(follower).Group.Report(); r.Ready || r.Replica || r.Following || r.Leader.ID != name(leader) {
 				c.t.Errorf("the follower reports %+v, want its leader, and neither ready, replica nor following", r)
 			}
+			time.Sleep(20 * ms) // a round that is under way notices it when it repeats its request
 			began := time.Now()
 			_, err := c.get(follower, "a", linearizable)
 			if took := time.Since(began); !errors.Is(err, consensus.ErrLeaderUnreachable) || !strings.Contains(err.Error(), reason) || took > 0 {
