@@ -167,12 +167,19 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 
 	// A killed cluster is not running, and can be started again.
 	out, _ := u.command("--data-dir", dir, "status", "--json").Output() // fails if there is no leader at the moment
-	var s struct{ PID int }
+	type process struct{ PID int }
+	var s struct {
+		process
+		Nodes    []process
+		Balancer process
+	}
 	if err := json.Unmarshal(out, &s); err != nil {
 		t.Fatal(err)
 	}
 	syscall.Kill(s.PID, syscall.SIGKILL)
-	harness.Until(t, "the end of the killed process", func() bool { return !harness.Lives(s.PID) })
+	for _, p := range append(s.Nodes, s.Balancer, s.process) {
+		harness.Until(t, "the end of the killed processes", func() bool { return !harness.Lives(p.PID) })
+	}
 	u.runs("restart", "lb")
 	u.fails("no dengine-up is running with --data-dir", "--data-dir", dir, "status")
 	root.fails("no dengine-up is running with --data-dir", "--data-dir", dir, "status")

@@ -20,13 +20,15 @@ func Until(t T, what string, is func() bool) {
 	})
 }
 
-// Lives reports whether a process exists and is not a zombie.
+// Lives reports whether any thread of a process is left. The first thread of a process that exits
+// may become a zombie while others still hold its sockets and locks.
 func Lives(pid int) bool {
 	if pid == 0 || syscall.Kill(pid, 0) != nil {
 		return false
 	}
-	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	return err == nil && !bytes.Contains(stat, []byte(") Z "))
+	status, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
+	hasEnded := bytes.Contains(status, []byte("\nState:\tZ")) && bytes.Contains(status, []byte("\nThreads:\t1\n"))
+	return err == nil && !hasEnded
 }
 
 // Buffer collects the output of a process. It may be read while the process writes.
