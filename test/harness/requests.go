@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -127,39 +128,63 @@ func (c *Cluster) Items(p *Process, prefix string) map[string]Item {
 }
 
 // WaitSame waits until all running nodes have the same state at the same index, byte for byte.
+//
+// A node repeats a hash for 20 times as long as it took, which can be minutes for a large state on
+// a busy machine. So WaitSame asks for the first hash when the indexes agree, and allows for that
+// pause if another entry follows.
 func (c *Cluster) WaitSame() {
 	c.T.Helper()
 	c.Leader() // a leader has applied all acknowledged writes; followers may agree on an older state
-	Eventually(c.T, "the same state on every node", func() error {
-		first := ""
-		for _, p := range c.Nodes {
-			if !p.Running() {
-				continue
-			}
-			var s struct {
-				StateHash string `json:"state_hash"`
-				Applied   uint64
-			}
-			before, err := c.Role(p)
-			if err != nil {
-				return err
-			}
-			if err := c.Ask(p, "/status?hash=true", Patience, &s); err != nil {
-				return err
-			}
-			if s.Applied < before.Applied { // a node pauses between two hashes
-				return fmt.Errorf("%s has applied %d, and its hash is that of %d", p.Name, before.Applied, s.Applied)
-			}
-			now := fmt.Sprintf("%s at %d", s.StateHash, s.Applied)
-			if first == "" {
-				first = now
-			}
-			if now != first {
-				return fmt.Errorf("%s has %s, others %s", p.Name, now, first)
-			}
+	Eventually(c.T, "the same index on every node", func() error { return c.compareNodes(c.appliedIndex) })
+	began := time.Now()
+	err := c.compareNodes(c.stateHash)
+	patience := Patience + 20*time.Since(began)
+	if err != nil && !Within(patience, func() bool { err = c.compareNodes(c.stateHash); return err == nil }) {
+		c.T.Fatalf("waited %v for the same state on every node: %v", patience, err)
+	}
+}
+
+// compareNodes returns an error unless describe returns the same for all running nodes.
+func (c *Cluster) compareNodes(describe func(*Process) (string, error)) error {
+	first := ""
+	for _, p := range c.Nodes {
+		if !p.Running() {
+			continue
 		}
-		return nil
-	})
+		now, err := describe(p)
+		if err != nil {
+			return err
+		}
+		first = cmp.Or(first, now)
+		if now != first {
+			return fmt.Errorf("%s has %s, others %s", p.Name, now, first)
+		}
+	}
+	return nil
+}
+
+func (c *Cluster) appliedIndex(p *Process) (string, error) {
+	r, err := c.Role(p)
+	return fmt.Sprint("index ", r.Applied), err
+}
+
+// stateHash returns the hash of a node's present state with its index.
+func (c *Cluster) stateHash(p *Process) (string, error) {
+	var s struct {
+		StateHash string `json:"state_hash"`
+		Applied   uint64
+	}
+	before, err := c.Role(p)
+	if err != nil {
+		return "", err
+	}
+	if err := c.Ask(p, "/status?hash=true", Patience, &s); err != nil {
+		return "", err
+	}
+	if s.Applied < before.Applied { // a node pauses between two hashes
+		return "", fmt.Errorf("%s has applied %d, and its hash is that of %d", p.Name, before.Applied, s.Applied)
+	}
+	return fmt.Sprintf("%s at %d", s.StateHash, s.Applied), nil
 }
 
 // WaitCaughtUp waits until a node has applied everything that the leader had committed at the time of the call.
