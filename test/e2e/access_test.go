@@ -208,6 +208,9 @@ func writeThroughHAProxy(t *testing.T, c *harness.Cluster, token string) {
 // checkRaftPorts connects to the Raft ports without the certificate of a node.
 func checkRaftPorts(c *harness.Cluster) {
 	c.T.Helper()
+	c.LB.Stop() // each renewal of its session changes the state
+	defer c.WaitReady()
+	defer c.LB.Start()
 	c.WaitSame()
 	state := func(p *harness.Process) string {
 		var s struct {
