@@ -83,10 +83,19 @@ func simulate(t *testing.T, s setup, scenario func(*cluster)) {
 	})
 }
 
+// realTimeLimit ends a simulation that hangs. Virtual time passes only while all goroutines wait, so
+// a busy loop in a node stops it, and with it every limit in a scenario.
+const realTimeLimit = 5 * time.Minute
+
 // simulateUnstarted calls scenario with hosts on which no node has run yet.
 func simulateUnstarted(t *testing.T, s setup, scenario func(*cluster)) {
 	t.Helper()
 	dir := t.TempDir()
+	watchdog := time.AfterFunc(realTimeLimit, func() {
+		debug.SetTraceback("all")
+		panic(fmt.Sprintf("%s has not ended within %v of real time: look for goroutines that never wait", t.Name(), realTimeLimit))
+	})
+	defer watchdog.Stop()
 	var bubble string
 	defer func() {
 		if problem := recover(); problem != nil && !waitsOnlyForRaft(bubble) {
