@@ -31,11 +31,16 @@ func (g *Group) monitor(p *parts) {
 		if isLeader && startedTerm.Load() != term && !isProposing.Load() {
 			isProposing.Store(true)
 			g.tasks.Go(func() {
-				if g.startTerm(p) {
+				isStarted := g.startTerm(p)
+				if isStarted {
 					startedTerm.Store(term)
 				}
 				isProposing.Store(false)
-				g.wakeMonitor()
+				// During a leadership transfer, raft rejects the command at once. So another
+				// attempt in the same term waits for the next tick.
+				if isStarted || p.raft.CurrentTerm() != term {
+					g.wakeMonitor()
+				}
 			})
 		}
 		g.port.Recheck() // closes the connections of removed members

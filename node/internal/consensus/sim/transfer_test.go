@@ -66,6 +66,27 @@ func TestTransferTargetDies(t *testing.T) {
 	})
 }
 
+// The target crashes, and its response to TimeoutNow is lost. The old leader is elected again, and takes
+// writes without waiting for that response.
+func TestTransferTargetNeverResponds(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
+		leader := c.leader()
+		term := c.term()
+		target := c.followers()[0]
+		c.hosts[target].isHung.Store(true)
+		transferred := inBackground(func() error { return c.node(leader).Group.TransferLeadership(context.Background(), name(target)) })
+		c.within(time.Second, "TimeoutNow to arrive", func() bool { return c.node(target).Group.Report().Role == healthcheck.RoleCandidate })
+		c.forgetBusy(leader, target)
+		c.kill(target)
+		c.mustWrite(500*ms, "after the target's crash")
+		c.checkLeader(leader, term+1)
+		if err := c.resultWithin(time.Second, "the transfer", transferred); !isRefusedTransfer(err, "its process ended") {
+			c.t.Errorf("TransferLeadership = %v, want a refusal because the target has ended", err)
+		}
+	})
+}
+
 // A leader that stops chooses a follower whose disk hangs, which does not show while there is nothing to
 // write. It then transfers its leadership to the other one.
 func TestTransferFallsBack(t *testing.T) {

@@ -1,11 +1,13 @@
 package transport
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strconv"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/hashicorp/raft"
 )
 
@@ -103,6 +105,9 @@ func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
 }
 
 // TimeoutNow implements raft.Transport. After an error, the peer may still become the leader.
+//
+// raft rejects writes until this method returns, even in a later term. So it stops waiting for the
+// response when this node no longer leads.
 func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) (err error) {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
@@ -115,10 +120,13 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 		result <- retryStaleConn(func() error {
 			return t.NetworkTransport.TimeoutNow(id, addr, args, new(raft.TimeoutNowResponse))
 		})
+		t.Changed.Notify()
 	}()
-	select {
-	case err = <-result:
-	case <-time.After(t.cfg.TransferTimeout): // raft rejects writes until this method returns
+	isOver := func() bool { return len(result) > 0 || !t.isLeaderOf(id, term) }
+	isInTime := clock.AwaitFor(context.Background(), t.cfg.TransferTimeout, isOver, &t.Changed)
+	if len(result) > 0 {
+		err = <-result
+	} else if !isInTime {
 		err = fmt.Errorf("it has not answered within %v", t.cfg.TransferTimeout)
 	}
 	if err != nil { // raft accepts writes again
