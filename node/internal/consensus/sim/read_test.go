@@ -85,6 +85,33 @@ func TestFollowersLearnOfALoneWrite(t *testing.T) {
 	})
 }
 
+// A follower at which a read waits for a change asks for the commit index without pauses. If it cannot
+// connect to the leader, each question fails at once, and must not be repeated in a busy loop.
+func TestWatchAtAFollowerThatCannotAskTheLeader(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		follower := c.followers()[0]
+		errFound := errors.New("the key exists")
+		watched := inBackground(func() error {
+			return c.node(follower).Watch(context.Background(), false, func(tx *txn.Tx) error {
+				if _, exists := tx.Get("a"); !exists {
+					return engine.ErrNotYet
+				}
+				return errFound
+			})
+		})
+		time.Sleep(10 * ms) // until it has read the key
+		c.refuse(follower, leader)
+		c.resetFrom(follower, leader)
+		c.awaitReason(slowLimit, follower, "cannot connect to leader")
+		c.put(leader, "a", nil)
+		time.Sleep(heartbeatTimeout)
+		c.heal()
+		c.wantError(c.resultWithin(slowLimit, "Watch", watched), errFound)
+	})
+}
+
 // A leader runs no round for a follower's read if both together are a majority. The check of a learner
 // proves nothing, because a learner does not vote.
 func TestFollowerConfirmsItsLeader(t *testing.T) {

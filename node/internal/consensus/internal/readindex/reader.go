@@ -144,7 +144,9 @@ func (r *Reader) learnCommits() {
 			if r.Replica.Raft.CommitIndex() >= last || r.Replica.Raft.State() != raft.Follower {
 				break
 			}
-			_ = r.AwaitReadIndex(r.Ctx) // follower.attempt passes the index to raft
+			if err := r.AwaitReadIndex(r.Ctx); err != nil { // follower.attempt passes the index to raft
+				eagerUntil = time.Time{} // the next attempt may fail at once too
+			}
 		}
 		previous = time.Now()
 	}
