@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"net"
 	"reflect"
 	"testing"
 	"time"
@@ -40,6 +41,7 @@ func testHandlers() *Handlers {
 			countRPC.Name: countRPC.HandledBy(func(membership.Self, []string) (int, error) { return 0, errors.New("none") }),
 		},
 		ReadIndex:       map[byte]func(string) ReadIndexResponse{StreamTerm: func(string) ReadIndexResponse { return ReadIndexResponse{OK: true, Term: 3} }, StreamIndex: func(string) ReadIndexResponse { return ReadIndexResponse{} }},
+		Forward:         func(net.Conn, string) {},
 		OnRaftStreamEnd: func() {},
 	}
 }
@@ -94,8 +96,16 @@ func FuzzMember(f *testing.F) {
 	f.Add(byte(streamRPC), frames(f, asks{"progress": struct{}{}}, asks{"change": []string{"a"}}, asks{}, asks{"progress": 1}, nil))
 	f.Add(byte(StreamTerm), []byte{0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 8, 1})
 	f.Add(byte(StreamLiveness), []byte("more"))
+	f.Add(byte(streamRPC), []byte{StreamForward}) // a spare connection can become a stream of any kind
+	f.Add(byte(streamRPC), []byte{StreamRaft})
 	p := openPort(f, "n1", "i")
 	startRaft(p, testHandlers())
+	p.OpenRaft()
+	go func() { // in place of raft, until the port closes
+		for c, err := p.Accept(); err == nil; c, err = p.Accept() {
+			c.Close()
+		}
+	}()
 	f.Fuzz(func(t *testing.T, kind byte, in []byte) {
 		switch kind {
 		case streamRPC, StreamTerm, StreamLiveness:
