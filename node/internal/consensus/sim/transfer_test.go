@@ -221,3 +221,25 @@ func TestTransferLeavesOnePrimary(t *testing.T) {
 		<-transfer
 	})
 }
+
+// If TimeoutNow fails, the target may still have received it, and be elected.
+func TestTransferWithALostResponseLeavesOnePrimary(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: conditions{roundTrip: 20 * ms}}, func(c *cluster) {
+		leader := c.leader()
+		target := c.followers()[0]
+		transfer := inBackground(func() error {
+			return c.node(leader).Group.TransferLeadership(context.Background(), name(target))
+		})
+		c.within(time.Second, "the target to call an election", func() bool {
+			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
+		})
+		c.feignCrash(leader)
+		c.within(500*ms, "the target to be the primary", func() bool { return c.node(target).Group.Report().Primary })
+		if c.node(leader).Group.Report().Primary {
+			c.t.Error("the old leader is still the primary too")
+		}
+		c.heal()
+		<-transfer
+	})
+}

@@ -71,6 +71,8 @@ type Transport interface {
 	NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration)
 	// IsUnreachable reports whether the last replication to a member failed.
 	IsUnreachable(raft.ServerID) bool
+	// IsHandingOver reports whether this leader has sent a TimeoutNow that may still cause an election.
+	IsHandingOver(term uint64) bool
 }
 
 // Config has the dependencies and settings of Elections.

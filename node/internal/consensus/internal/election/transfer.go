@@ -148,7 +148,8 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-deadline.C:
-			if needsAbort {
+			// A TimeoutNow that has failed may still arrive, and only a later term makes it invalid.
+			if needsAbort || e.cfg.Transport.IsHandingOver(e.raft.CurrentTerm()) {
 				e.abortTransfer(ctx, failure)
 			}
 			return failure

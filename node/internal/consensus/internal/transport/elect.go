@@ -108,7 +108,7 @@ func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
 //
 // raft rejects writes until this method returns, even in a later term. So it stops waiting for the
 // response when this node no longer leads.
-func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) (err error) {
+func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
@@ -125,14 +125,12 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 	isOver := func() bool { return len(result) > 0 || !t.isLeaderOf(id, term) }
 	isInTime := clock.AwaitFor(context.Background(), t.cfg.TransferTimeout, isOver, &t.Changed)
 	if len(result) > 0 {
-		err = <-result
-	} else if !isInTime {
-		err = fmt.Errorf("it has not answered within %v", t.cfg.TransferTimeout)
+		return <-result
 	}
-	if err != nil { // raft accepts writes again
-		t.handover.Store(nil)
+	if !isInTime {
+		return fmt.Errorf("it has not answered within %v", t.cfg.TransferTimeout)
 	}
-	return err
+	return nil
 }
 
 // handover is a TimeoutNow that this leader has sent.
