@@ -133,8 +133,11 @@ func (h *hosts) systemctl(host string, words []string) {
 	case "restart":
 		u.Stop()
 		u.start(h.t, h.all[host], name)
-	case "reload":
+	case "reload": // takes effect a moment after the signal, sooner than a person types the next command
+		reloads := func() int { return strings.Count(u.Log(), "settings reloaded") }
+		before := reloads()
 		u.Signal(syscall.SIGHUP)
+		harness.Until(h.t, "the reload of "+name, func() bool { return reloads() > before })
 		return
 	default:
 		h.t.Fatalf("systemctl %s: the test does not simulate this command", words)
