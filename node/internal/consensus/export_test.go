@@ -112,9 +112,12 @@ func (g *Group) header() raft.RPCHeader {
 	}
 }
 
-// SendTimeoutNow sends another node a TimeoutNow, as a leader does to transfer leadership.
+// SendTimeoutNow sends another node a TimeoutNow, as a leader does to transfer leadership. Unlike a
+// node, it waits for the response although it does not lead.
 func (g *Group) SendTimeoutNow(to string) error {
-	return g.parts().transport.TimeoutNow(g.idOf(to), "", &raft.TimeoutNowRequest{RPCHeader: g.header()}, new(raft.TimeoutNowResponse))
+	req := &raft.TimeoutNowRequest{RPCHeader: g.header()}
+	req.Addr = fmt.Append(nil, g.Term()) // see transport.termOfTransfer
+	return g.parts().transport.NetworkTransport.TimeoutNow(g.idOf(to), "", req, new(raft.TimeoutNowResponse))
 }
 
 // RPCHeader returns the header of this node's Raft messages.
