@@ -37,7 +37,7 @@ export GORACE ?= atexit_sleep_ms=0
 test: export DENGINE_TEST_SKIPS := $(CURDIR)/$(BIN)/skipped-tests.txt
 
 # The packages in test/ take longest, so they start first. The tests that count allocations run benchmarks.
-test: ## run every test once (5 to 7 minutes)
+test: ## run every test once (4 to 6 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
 	@$(GOTEST) -benchtime=2000x ./test/... ./...
 	@sort -u "$$DENGINE_TEST_SKIPS"
