@@ -2,6 +2,7 @@ package lb_test
 
 import (
 	"bufio"
+	"fmt"
 	"io"
 	"net"
 	"sync"
@@ -14,6 +15,64 @@ import (
 	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"
 )
+
+// Reads of keys go to the nodes in turn. A node gets several in a row only while many requests are in
+// progress, and each node still gets the same number.
+func TestReadsOfABusyBalancerComeInRuns(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		others int // requests in progress
+		path   string
+		run    int
+	}{{0, "/kv/a", 1}, {4, "/kv/a", 1}, {12, "/kv/a", 4}, {90, "/kv/a", 16}, {12, "/kv", 1}} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			t.Parallel()
+			nodes := cluster(t)
+			var arrived atomic.Int64
+			release := make(chan struct{})
+			for _, n := range nodes {
+				n.answer(func(ctx *fasthttp.RequestCtx) {
+					if string(ctx.Path()) == "/slow" {
+						arrived.Add(1)
+						<-release
+					}
+					ctx.SetBodyString(n.id)
+				})
+			}
+			p := start(t, config(nodes...))
+			p.settled(t, 3, "")
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			defer close(release)
+			others := client(t)
+			for range c.others {
+				wg.Go(func() { _, _ = try(others, "GET", p.url("/slow"), "") })
+			}
+			eventually(t, "the other requests", func() bool { return arrived.Load() == int64(c.others) })
+
+			const reads = 96
+			reader := client(t)
+			served := map[string]int{}
+			last, changes := "", 0
+			for range reads {
+				node := do(t, reader, "GET", p.url(c.path), "").body
+				served[node]++
+				if node != last {
+					changes++
+				}
+				last = node
+			}
+			if want := reads / c.run; changes != want && changes != want+1 { // the first run may have begun earlier
+				t.Errorf("%d reads came in %d runs, want %d", reads, changes, want)
+			}
+			for _, n := range nodes {
+				if served[n.id] != reads/3 {
+					t.Errorf("%s served %d reads, want %d", n.id, served[n.id], reads/3)
+				}
+			}
+		})
+	}
+}
 
 func TestReadIsRetriedOnAnotherNode(t *testing.T) {
 	t.Parallel()

@@ -14,7 +14,7 @@ func (x *exchange) view() *routing.View { return x.proxy.Registry.View() }
 // number. It releases a number that belongs to a replaced cluster, unless the write is in doubt.
 func (x *exchange) pickBackend(view *routing.View) *routing.Backend {
 	if !x.needsLeader(view) {
-		return view.PickReader(x.api, x.proxy.Registry.RoundRobin.Add(1), x.buffers.tried)
+		return view.PickReader(x.api, x.proxy.Registry.RoundRobin.Next(x.runLength(view)), x.buffers.tried)
 	}
 	number := &x.numbering
 	// A write that was not executed can move to a new cluster, but its number cannot.
@@ -35,6 +35,16 @@ func (x *exchange) pickBackend(view *routing.View) *routing.Backend {
 	return leader
 }
 
+// runLength returns how many reads in a row should go to the same node. Reads of keys that follow
+// each other share system calls on a mux, in the balancer and in the node. A run is one node's
+// share of the requests in progress, so that all nodes still work at the same time.
+func (x *exchange) runLength(view *routing.View) int {
+	if x.api != policy.APIKey || len(view.Readers) == 0 {
+		return 1
+	}
+	return int(x.proxy.Traffic.InFlight.Load()) / len(view.Readers)
+}
+
 // needsLeader reports whether only the leader may receive the request. A plain service has no
 // leader, so its writes go to any backend.
 func (x *exchange) needsLeader(view *routing.View) bool {
@@ -48,5 +58,5 @@ func (x *exchange) alternative() *routing.Backend {
 	if x.needsLeader(view) {
 		return nil
 	}
-	return view.PickReader(x.api, x.proxy.Registry.RoundRobin.Load(), x.buffers.tried)
+	return view.PickReader(x.api, x.proxy.Registry.RoundRobin.Current(), x.buffers.tried)
 }

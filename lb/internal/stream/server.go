@@ -239,7 +239,7 @@ func (s *Server) reserve(view *routing.View, toReplica bool) (best *routing.Back
 	}
 	if toReplica {
 		// The turn picks one of several replicas with equally few connections.
-		turn := int(s.registry.RoundRobin.Add(1) % routing.MaxBackends)
+		turn := int(s.registry.RoundRobin.Next(1) % routing.MaxBackends)
 		for i := range view.Readers {
 			node := view.Nodes[view.Readers[(i+turn)%len(view.Readers)]]
 			isCandidate := !node.Primary && now.After(s.resting[node.Backend])
