@@ -8,16 +8,15 @@ import (
 	"time"
 )
 
-// Sleep blocks for d or until ctx ends, and reports whether all of d has passed.
+// Sleep blocks for d or until ctx ends, and reports whether ctx is still running.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-		return true
 	case <-ctx.Done():
-		return false
 	}
+	return ctx.Err() == nil // if both have happened, select has chosen at random
 }
 
 // Later returns the later of two times.

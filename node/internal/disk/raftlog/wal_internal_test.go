@@ -100,8 +100,7 @@ func TestSegmentsAreRemoved(t *testing.T) {
 	})
 }
 
-// A walRemover removes a file in pieces, and stops at a pause when it is closed. A pause of some microseconds can be
-// over before the walRemover waits for it, and then it may remove another piece.
+// A walRemover removes a file in pieces, and stops after the current piece when it is closed.
 func TestRemoverStops(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -110,13 +109,13 @@ func TestRemoverStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "a"+removedSuffix)
-	const size = 64*truncateBytes + 1
+	const size = 4*truncateBytes + 1
 	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
 		t.Fatal(err)
 	}
 	r.close()
 	r.remove(path)
-	if info, err := os.Stat(path); err != nil || info.Size() == size || (size-info.Size())%truncateBytes != 0 {
-		t.Errorf("the file is now %+v (%v), want %d bytes less some pieces of %d", info, err, size, truncateBytes)
+	if info, err := os.Stat(path); err != nil || info.Size() != size-truncateBytes {
+		t.Errorf("the file is now %+v (%v), want it truncated once, to %d bytes", info, err, size-truncateBytes)
 	}
 }
