@@ -2,6 +2,7 @@ package disk
 
 import (
 	"io"
+	"os"
 	"time"
 )
 
@@ -58,4 +59,27 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 		}
 	}
 	return written, nil
+}
+
+// ShrinkBytes is how much of a file Shrink frees at once.
+const ShrinkBytes = 4 << 20
+
+// Shrink frees the space of f in pieces, because freeing a large file at once delays the fsync of the
+// log. It calls pause after each piece, and returns false at once if pause does. The caller must
+// remove what is left: the last piece, or more after an error.
+func Shrink(f *os.File, pause func(time.Duration) bool) bool {
+	info, err := f.Stat()
+	if err != nil {
+		return true
+	}
+	for size := info.Size() - ShrinkBytes; size > 0; size -= ShrinkBytes {
+		began := time.Now()
+		if f.Truncate(size) != nil {
+			break
+		}
+		if !pause(PauseAfter(time.Since(began))) {
+			return false
+		}
+	}
+	return true
 }

@@ -18,3 +18,6 @@ func PunchHole(*os.File, int64, int64) error { return errors.ErrUnsupported }
 
 // DropCache has no effect on this platform.
 func DropCache(*os.File, int64, int64) error { return nil }
+
+// IsLastReference returns false, because this platform cannot tell whether f is open elsewhere.
+func IsLastReference(*os.File) bool { return false }

@@ -182,12 +182,8 @@ func (m *walMeta) recordSeal(last uint64) error {
 	return m.save(types.PersistentState{NextSegmentID: next.ID + 1, Segments: append(segments, next)})
 }
 
-const (
-	// removedSuffix is appended to the names of segments that wait to be removed.
-	removedSuffix = ".removed"
-	// truncateBytes is how much of a file is removed at once.
-	truncateBytes = 4 << 20
-)
+// removedSuffix is appended to the names of segments that wait to be removed.
+const removedSuffix = ".removed"
 
 // walRemover removes files in the background. It removes one file at a time, in pieces with pauses:
 // removing a whole segment at once would delay the fsync of the log.
@@ -238,16 +234,10 @@ func (r *walRemover) run() {
 // remove truncates the file at path step by step, and then removes it. Errors are ignored, because
 // the next start tries again and reports them.
 func (r *walRemover) remove(path string) {
-	info, err := os.Stat(path)
-	if err != nil {
-		return
-	}
-	for size := info.Size() - truncateBytes; size > 0; size -= truncateBytes {
-		began := time.Now()
-		if err := os.Truncate(path, size); err != nil {
-			break // removing the file may still succeed
-		}
-		if !clock.Sleep(r.ctx, disk.PauseAfter(time.Since(began))) {
+	if f, err := os.OpenFile(path, os.O_WRONLY, 0); err == nil {
+		isDone := disk.Shrink(f, func(d time.Duration) bool { return clock.Sleep(r.ctx, d) })
+		_ = f.Close()
+		if !isDone {
 			return
 		}
 	}

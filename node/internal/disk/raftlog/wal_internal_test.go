@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -109,13 +110,13 @@ func TestRemoverStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "a"+removedSuffix)
-	const size = 4*truncateBytes + 1
+	const size = 4*disk.ShrinkBytes + 1
 	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, size)); err != nil {
 		t.Fatal(err)
 	}
 	r.close()
 	r.remove(path)
-	if info, err := os.Stat(path); err != nil || info.Size() != size-truncateBytes {
-		t.Errorf("the file is now %+v (%v), want it truncated once, to %d bytes", info, err, size-truncateBytes)
+	if info, err := os.Stat(path); err != nil || info.Size() != size-disk.ShrinkBytes {
+		t.Errorf("the file is now %+v (%v), want it truncated once, to %d bytes", info, err, size-disk.ShrinkBytes)
 	}
 }

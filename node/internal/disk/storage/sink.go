@@ -94,9 +94,11 @@ type snapshotSink struct {
 // of Snapshots is written in paced pieces, which leaves disk time to the log; see disk.Paced.
 func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) (err error) {
 	var w io.Writer = sink
+	finish := sink.Close
 	if s, ok := sink.(*snapshotSink); ok {
 		err = s.snapshots.checkRoom(state)
 		w = disk.Paced(s, s.flush, s.pause)
+		finish = s.closePaced
 	}
 	if err == nil {
 		_, err = state.WriteTo(w)
@@ -104,7 +106,7 @@ func WriteSnapshot(sink raft.SnapshotSink, state io.WriterTo) (err error) {
 	if err != nil {
 		return fmt.Errorf("write snapshot %s: %w", sink.ID(), errors.Join(err, sink.Cancel()))
 	}
-	if err := sink.Close(); err != nil {
+	if err := finish(); err != nil {
 		return fmt.Errorf("finish snapshot %s: %w", sink.ID(), err)
 	}
 	return nil
@@ -167,6 +169,29 @@ func (s *snapshotSink) Close() error {
 		s.snapshots.took.Store(int64(s.took))
 	}
 	return nil
+}
+
+// closePaced closes the sink, and frees the space of the previous snapshot in pieces. raft removes
+// that snapshot in Close, but a file keeps its space while it is open. closePaced does not change a
+// file that has another reader, such as a follower or a backup, or another name.
+func (s *snapshotSink) closePaced() error {
+	previous := s.snapshots.last()
+	if previous.size <= disk.ShrinkBytes {
+		return s.Close()
+	}
+	state, err := os.OpenFile(filepath.Join(s.snapshots.path, previous.id, snapshotState), os.O_WRONLY, 0)
+	if err != nil { // a snapshot from the leader may have replaced it
+		return s.Close()
+	}
+	defer state.Close()
+	err = s.Close()
+	if disk.IsLastReference(state) {
+		disk.Shrink(state, func(d time.Duration) bool {
+			s.pause(d)
+			return !s.snapshots.isAbandoned()
+		})
+	}
+	return err
 }
 
 // Cancel implements raft.SnapshotSink. It removes the files itself: raft's Cancel first flushes its

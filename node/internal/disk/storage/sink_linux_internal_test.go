@@ -1,0 +1,60 @@
+//go:build linux
+
+package storage
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/hashicorp/raft"
+	"golang.org/x/sys/unix"
+)
+
+// A new snapshot frees the previous one in pieces, unless something else still uses that file.
+func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
+	t.Parallel()
+	state := bytes.Repeat([]byte("x"), 2*disk.ShrinkBytes)
+	for _, user := range []string{"none", "reader", "hard link", "failed snapshot"} {
+		t.Run(user, func(t *testing.T) {
+			t.Parallel()
+			store, first := openSink(t)
+			check := func(err error) {
+				t.Helper()
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			check(WriteSnapshot(first, bytes.NewReader(state)))
+			path := filepath.Join(store.path, first.ID(), snapshotState)
+			watcher, err := os.OpenFile(path, unix.O_PATH, 0) // shows the size, but does not count as a reader
+			check(err)
+			defer watcher.Close()
+
+			index := uint64(8)
+			switch user {
+			case "reader":
+				_, reader, err := store.Open(first.ID())
+				check(err)
+				defer reader.Close()
+			case "hard link":
+				check(os.Link(path, filepath.Join(t.TempDir(), "link")))
+			case "failed snapshot":
+				index = 6 // older than the first
+			}
+			second, err := store.Create(raft.SnapshotVersionMax, index, 1, raft.Configuration{}, 1, nil)
+			check(err)
+			if err := WriteSnapshot(second, bytes.NewReader(nil)); (err != nil) != (index == 6) {
+				t.Fatalf("the snapshot of entry %d: got error %v, want one only if it is older than the first", index, err)
+			}
+
+			info, err := watcher.Stat()
+			check(err)
+			if isWhole, want := info.Size() > int64(len(state)), user != "none"; isWhole != want {
+				t.Errorf("the previous snapshot of %d bytes now has %d, want it whole: %v", len(state), info.Size(), want)
+			}
+		})
+	}
+}
