@@ -16,15 +16,18 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Reads of keys go to the nodes in turn. A node gets several in a row only while many requests are in
+// Reads of keys go to the nodes in turn. A node gets several in a row only while many of them are in
 // progress, and each node still gets the same number.
 func TestReadsOfABusyBalancerComeInRuns(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		others int // requests in progress
-		path   string
-		run    int
-	}{{0, "/kv/a", 1}, {4, "/kv/a", 1}, {12, "/kv/a", 4}, {90, "/kv/a", 16}, {12, "/kv", 1}} {
+		others          int // requests in progress
+		otherPath, path string
+		run             int
+	}{
+		{4, "/kv/slow", "/kv/a", 1}, {12, "/kv/slow", "/kv/a", 4}, {90, "/kv/slow", "/kv/a", 16},
+		{12, "/kv/slow", "/kv", 1}, {12, "/slow", "/kv/a", 1},
+	} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
 			nodes := cluster(t)
@@ -32,21 +35,21 @@ func TestReadsOfABusyBalancerComeInRuns(t *testing.T) {
 			release := make(chan struct{})
 			for _, n := range nodes {
 				n.answer(func(ctx *fasthttp.RequestCtx) {
-					if string(ctx.Path()) == "/slow" {
+					if string(ctx.Path()) == c.otherPath {
 						arrived.Add(1)
 						<-release
 					}
 					ctx.SetBodyString(n.id)
 				})
 			}
-			p := start(t, config(nodes...))
+			p := start(t, patient(nodes...))
 			p.settled(t, 3, "")
 			var wg sync.WaitGroup
 			defer wg.Wait()
 			defer close(release)
 			others := client(t)
 			for range c.others {
-				wg.Go(func() { _, _ = try(others, "GET", p.url("/slow"), "") })
+				wg.Go(func() { _, _ = try(others, "GET", p.url(c.otherPath), "") })
 			}
 			eventually(t, "the other requests", func() bool { return arrived.Load() == int64(c.others) })
 

@@ -56,6 +56,14 @@ func patient(nodes ...*node) lb.Config {
 	return cfg
 }
 
+// countReady returns how many of the responses have arrived.
+func countReady(answers []<-chan reply) (n int64) {
+	for _, ch := range answers {
+		n += int64(len(ch))
+	}
+	return n
+}
+
 // A read that waits at a node that cannot serve it any more goes to another node, and does not wait
 // for a timeout.
 func TestReadLeavesANodeThatCannotServeIt(t *testing.T) {
@@ -76,10 +84,14 @@ func TestReadLeavesANodeThatCannotServeIt(t *testing.T) {
 			k.reads(sick, func(*fasthttp.RequestCtx) { g.wait() })
 			p := k.start(t, patient(k.nodes...))
 			var answers []<-chan reply
-			for range 9 {
-				answers = append(answers, async(client(t), "GET", p.url("/kv/a"), ""))
+			for round := range int64(3) { // so few reads at once that the nodes get them one by one
+				for range 3 {
+					answers = append(answers, async(client(t), "GET", p.url("/kv/a"), ""))
+				}
+				eventually(t, "one more read to wait, and the others to end", func() bool {
+					return int64(g.waiting.Load()) == round+1 && countReady(answers) == 2*(round+1)
+				})
 			}
-			eventually(t, "a third of them to wait", func() bool { return g.waiting.Load() == 3 })
 			c.happens(k)
 			for _, ch := range answers {
 				if r := await(t, ch); r.status != 200 || r.body == sick.id || r.body == "" {

@@ -4,6 +4,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/dengine/dengine/lb/internal/routing"
+	"github.com/valyala/fasthttp"
 )
 
 // view returns what is known of the backends now. Each call may return a newer View.
@@ -35,14 +36,19 @@ func (x *exchange) pickBackend(view *routing.View) *routing.Backend {
 	return leader
 }
 
+// isKeyRead reports whether the request is a GET of one key that does not wait for a change.
+func (x *exchange) isKeyRead() bool {
+	return x.api == policy.APIKey && x.pollTime == 0 && string(x.client.Head.Method) == fasthttp.MethodGet
+}
+
 // runLength returns how many reads in a row should go to the same node. Reads of keys that follow
 // each other share system calls on a mux, in the balancer and in the node. A run is one node's
-// share of the requests in progress, so that all nodes still work at the same time.
+// share of such reads in progress, so that all nodes still work at the same time.
 func (x *exchange) runLength(view *routing.View) int {
-	if x.api != policy.APIKey || len(view.Readers) == 0 {
+	if !x.isKeyRead() || len(view.Readers) == 0 {
 		return 1
 	}
-	return int(x.proxy.Traffic.InFlight.Load()) / len(view.Readers)
+	return int(x.proxy.keyReads.Load()) / len(view.Readers)
 }
 
 // needsLeader reports whether only the leader may receive the request. A plain service has no

@@ -15,6 +15,10 @@ import (
 // tryBackends sends the request to backends. It returns true if the last attempt has the response
 // for the client, and false after it has made an error the response.
 func (x *exchange) tryBackends() bool {
+	if x.isKeyRead() {
+		x.proxy.keyReads.Add(1)
+		defer x.proxy.keyReads.Add(-1)
+	}
 	now := time.Now() // the time that the client took for a buffered body does not count
 	x.holding.readDeadline = now.Add(x.timeout())
 	x.holding.holdUntil = now.Add(x.settings.HoldTimeout)

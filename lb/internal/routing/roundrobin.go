@@ -2,8 +2,7 @@ package routing
 
 import "sync/atomic"
 
-// maxRun is the most requests that share a turn. Longer runs gain little, and leave nodes idle if
-// most requests in progress are long polls or writes.
+// maxRun limits how many requests share a turn. Longer runs gain little.
 const maxRun = 16
 
 // wholeTurn is the unit in which a RoundRobin counts. It is large, so that a fraction of it loses
@@ -13,8 +12,8 @@ const wholeTurn = 1 << 16
 // RoundRobin counts the turns for View.PickReader. The zero value is ready for concurrent use.
 type RoundRobin struct{ count atomic.Uint64 }
 
-// Next returns the turn of a new request. About run requests in a row get the same turn, but at
-// most maxRun. With a run of 1 or less, the request has a turn of its own.
+// Next returns the turn of a new request. run says how many requests in a row should share a turn,
+// and is limited to the range from 1 to maxRun.
 func (r *RoundRobin) Next(run int) uint64 {
 	step := wholeTurn / min(max(run, 1), maxRun)
 	return r.count.Add(uint64(step)) / wholeTurn
