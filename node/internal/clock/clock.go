@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Sleep blocks for d or until ctx ends, and reports whether ctx is still running.
+// Sleep blocks for d or until ctx ends. It returns false if ctx has ended.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -65,8 +65,8 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 const ShrinkBytes = 4 << 20
 
 // Shrink frees the space of f in pieces, because freeing a large file at once delays the fsync of the
-// log. It calls pause after each piece, and returns false at once if pause does. The caller must
-// remove what is left: the last piece, or more after an error.
+// log. It calls pause after each piece. If pause returns false, Shrink stops and returns false.
+// Otherwise it returns true, and the caller removes the rest: the last piece, or more after an error.
 func Shrink(f *os.File, pause func(time.Duration) bool) bool {
 	info, err := f.Stat()
 	if err != nil {

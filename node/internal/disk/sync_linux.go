@@ -45,11 +45,11 @@ func DropCache(f *os.File, offset, length int64) error {
 	return os.NewSyscallError("fadvise", unix.Fadvise(int(f.Fd()), offset, length, unix.FADV_DONTNEED))
 }
 
-// IsLastReference reports whether the file f has no name, and is open nowhere else in any process.
+// IsUnshared reports whether the file f has only one name, and is open nowhere else in any process.
 // It returns false if the file system cannot tell. f must be open for writing.
-func IsLastReference(f *os.File) bool {
+func IsUnshared(f *os.File) bool {
 	var info unix.Stat_t
-	if unix.Fstat(int(f.Fd()), &info) != nil || info.Nlink > 0 {
+	if unix.Fstat(int(f.Fd()), &info) != nil || info.Nlink > 1 {
 		return false
 	}
 	// Linux grants a write lease only if the file is open nowhere else: see "Leases" in fcntl(2).

@@ -19,5 +19,5 @@ func PunchHole(*os.File, int64, int64) error { return errors.ErrUnsupported }
 // DropCache has no effect on this platform.
 func DropCache(*os.File, int64, int64) error { return nil }
 
-// IsLastReference returns false, because this platform cannot tell whether f is open elsewhere.
-func IsLastReference(*os.File) bool { return false }
+// IsUnshared returns false, because this platform cannot tell whether f is open elsewhere.
+func IsUnshared(*os.File) bool { return false }

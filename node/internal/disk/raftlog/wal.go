@@ -235,9 +235,9 @@ func (r *walRemover) run() {
 // the next start tries again and reports them.
 func (r *walRemover) remove(path string) {
 	if f, err := os.OpenFile(path, os.O_WRONLY, 0); err == nil {
-		isDone := disk.Shrink(f, func(d time.Duration) bool { return clock.Sleep(r.ctx, d) })
+		isRunning := disk.Shrink(f, func(d time.Duration) bool { return clock.Sleep(r.ctx, d) })
 		_ = f.Close()
-		if !isDone {
+		if !isRunning {
 			return
 		}
 	}

@@ -159,7 +159,11 @@ func (s *snapshotSink) Close() error {
 	s.release()
 	// Closing the sink removes older snapshots, so Store.Files must not list one meanwhile.
 	s.snapshots.newest.Store(&snapshotInfo{index: before.index, size: before.size})
-	if err := s.SnapshotSink.Close(); err != nil {
+	err := s.SnapshotSink.Close()
+	// raft removes the previous snapshot only after this one is durable. If that fails halfway, raft
+	// logs the error, and the next start removes the rest.
+	hasReplaced := before.id != "" && !s.snapshots.hasFiles(before.id) && s.snapshots.hasFiles(s.ID())
+	if err != nil && !hasReplaced {
 		s.snapshots.newest.Store(before)
 		return errors.Join(s.snapshots.explain(err), s.snapshots.removePartial(s.ID()))
 	}
@@ -172,26 +176,31 @@ func (s *snapshotSink) Close() error {
 }
 
 // closePaced closes the sink, and frees the space of the previous snapshot in pieces. raft removes
-// that snapshot in Close, but a file keeps its space while it is open. closePaced does not change a
-// file that has another reader, such as a follower or a backup, or another name.
+// that snapshot in Close, so closePaced first gives its state a second name. If the node is killed
+// meanwhile, the next start removes that name.
 func (s *snapshotSink) closePaced() error {
 	previous := s.snapshots.last()
-	if previous.size <= disk.ShrinkBytes {
+	state := filepath.Join(s.snapshots.path, previous.id, snapshotState)
+	link := filepath.Join(s.snapshots.path, previousState)
+	if previous.size <= disk.ShrinkBytes || os.Link(state, link) != nil { // not all file systems have links
 		return s.Close()
 	}
-	state, err := os.OpenFile(filepath.Join(s.snapshots.path, previous.id, snapshotState), os.O_WRONLY, 0)
-	if err != nil { // a snapshot from the leader may have replaced it
-		return s.Close()
+	defer os.Remove(link)
+	if err := s.Close(); err != nil {
+		return err
 	}
-	defer state.Close()
-	err = s.Close()
-	if disk.IsLastReference(state) {
-		disk.Shrink(state, func(d time.Duration) bool {
+	f, err := os.OpenFile(link, os.O_WRONLY, 0)
+	if err != nil {
+		return nil // the file is freed at once
+	}
+	defer f.Close()
+	if disk.IsUnshared(f) { // raft may still send it to a follower, or a program may copy it
+		disk.Shrink(f, func(d time.Duration) bool {
 			s.pause(d)
 			return !s.snapshots.isAbandoned()
 		})
 	}
-	return err
+	return nil
 }
 
 // Cancel implements raft.SnapshotSink. It removes the files itself: raft's Cancel first flushes its

@@ -105,6 +105,53 @@ func TestSnapshotIsOvertaken(t *testing.T) {
 	}
 }
 
+// failingClose is a sink of raft whose Close returns an error after it has done its work.
+type failingClose struct{ raft.SnapshotSink }
+
+func (f failingClose) Close() error {
+	return errors.Join(f.SnapshotSink.Close(), errors.New("directory not empty"))
+}
+
+// raft may remove the files of the previous snapshot and then fail, as it does on NFS while one of them
+// is open. The new snapshot must be the newest then: the node would stop if it looked for the other.
+func TestPreviousSnapshotIsRemovedHalfway(t *testing.T) {
+	t.Parallel()
+	store, first := openSink(t)
+	if err := first.Close(); err != nil {
+		t.Fatal(err)
+	}
+	second, err := store.Create(raft.SnapshotVersionMax, 8, 1, raft.Configuration{}, 1, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := second.(*snapshotSink)
+	s.SnapshotSink = failingClose{s.SnapshotSink}
+	if err := s.Close(); err != nil || store.last().id != s.ID() {
+		t.Errorf("Close returned %v, and the newest snapshot is %q; want nil and %q", err, store.last().id, s.ID())
+	}
+}
+
+// If the node is killed just before raft replaces a snapshot, the state of that snapshot has a second
+// name. The next start removes the name, and keeps the state.
+func TestSecondNameOfASnapshotIsRemoved(t *testing.T) {
+	t.Parallel()
+	store, sink := openSink(t)
+	link := filepath.Join(store.path, previousState)
+	if err := errors.Join(sink.Close(), os.Link(filepath.Join(store.path, sink.ID(), snapshotState), link)); err != nil {
+		t.Fatal(err)
+	}
+	again, err := openSnapshots(store.store)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := again.load(io.ReadCloser.Close); err != nil {
+		t.Errorf("reading the snapshot returned %v, want nil", err)
+	}
+	if _, err := os.Stat(link); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("looking for the second name returned %v, want %v", err, os.ErrNotExist)
+	}
+}
+
 // If this node completes its own snapshot while the leader's newer one arrives, the newer one is
 // the newest afterwards. The node would stop if it looked for the files of the other.
 func TestSnapshotsAreClosedTogether(t *testing.T) {

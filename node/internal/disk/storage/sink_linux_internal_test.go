@@ -9,11 +9,13 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 	"golang.org/x/sys/unix"
 )
 
-// A new snapshot frees the previous one in pieces, unless something else still uses that file.
+// A new snapshot frees the previous one in pieces, unless something else still uses that file, or the
+// new snapshot fails.
 func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 	t.Parallel()
 	state := bytes.Repeat([]byte("x"), 2*disk.ShrinkBytes)
@@ -29,6 +31,7 @@ func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 			}
 			check(WriteSnapshot(first, bytes.NewReader(state)))
 			path := filepath.Join(store.path, first.ID(), snapshotState)
+			requireLeases(t, path)
 			watcher, err := os.OpenFile(path, unix.O_PATH, 0) // shows the size, but does not count as a reader
 			check(err)
 			defer watcher.Close()
@@ -55,6 +58,24 @@ func TestPreviousSnapshotIsFreedInPieces(t *testing.T) {
 			if isWhole, want := info.Size() > int64(len(state)), user != "none"; isWhole != want {
 				t.Errorf("the previous snapshot of %d bytes now has %d, want it whole: %v", len(state), info.Size(), want)
 			}
+			if left, err := filepath.Glob(filepath.Join(store.path, "*"+partialSuffix)); len(left) != 0 || err != nil {
+				t.Errorf("the files %q are left (%v), want none", left, err)
+			}
 		})
+	}
+}
+
+// requireLeases skips the test unless Linux grants a write lease on a file that is open with O_PATH.
+func requireLeases(t *testing.T, path string) {
+	t.Helper()
+	for _, flag := range []int{unix.O_PATH, unix.O_WRONLY} {
+		f, err := os.OpenFile(path, flag, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); err != nil && flag == unix.O_WRONLY {
+			harness.Skip(t, "this machine grants no file leases:", err)
+		}
 	}
 }

@@ -28,6 +28,9 @@ const (
 	partialSuffix = ".tmp" // of the directory of a snapshot that is still being written
 )
 
+// previousState is the name of the previous snapshot's state while closePaced frees its space.
+const previousState = "previous" + partialSuffix
+
 // Snapshots is raft's SnapshotStore. It uses raft.FileSnapshotStore, and is stricter in three ways:
 //   - Damaged metadata is detected. The state file, which has a checksum, begins with a copy of it.
 //   - Only the newest snapshot is offered to raft. If that were damaged, raft would silently
@@ -115,6 +118,13 @@ func (s *Snapshots) ids() (ids []string, err error) {
 	}
 	slices.SortFunc(ids, func(a, b string) int { return slices.Compare(idNumbers(b), idNumbers(a)) })
 	return ids, nil
+}
+
+// hasFiles reports whether both files of a snapshot exist.
+func (s *Snapshots) hasFiles(id string) bool {
+	_, errMeta := os.Stat(filepath.Join(s.path, id, snapshotMeta))
+	_, errState := os.Stat(filepath.Join(s.path, id, snapshotState))
+	return errMeta == nil && errState == nil
 }
 
 // removeOld removes all complete snapshots but the newest. There are others if the node was killed
