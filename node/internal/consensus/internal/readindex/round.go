@@ -2,6 +2,7 @@ package readindex
 
 import (
 	"context"
+	"runtime"
 	"sync"
 	"time"
 
@@ -83,6 +84,7 @@ func (r *rounds) Join() *Round {
 // loop runs rounds as long as reads wait for one.
 func (r *rounds) loop() {
 	for {
+		runtime.Gosched() // reads that are ready to run can join the same round
 		r.mu.Lock()
 		round := r.next
 		run := r.run
