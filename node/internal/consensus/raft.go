@@ -119,7 +119,7 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		TransferTimeout:      g.cfg.HeartbeatTimeout,
 		IsDraining:           g.isDraining.Load,
 		DiskTimeout:          g.cfg.DiskTimeout,
-		OnSlowerThanMajority: p.store.Disk.ResetLimit,
+		OnSlowerThanMajority: p.store.Disk.NoteFasterMajority,
 		IsElectionUnderWay:   g.isElectionUnderWay,
 		Logger:               g.log,
 	})

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -236,6 +237,77 @@ func TestLeaderWithTheOnlySlowDiskGivesWay(t *testing.T) {
 			c.mustWrite(slowLimit, "beside one slow disk")
 		}
 		c.mustWrite(100*ms, "although a majority has fast disks")
+	})
+}
+
+// Each write of the leader ends before the followers would notice its silence. If it stayed, it would
+// reject the waiting writes during each of its own, and some clients would never get their turn. Near
+// 2 s, a write ends just as an election begins, which the slow node must not win.
+func TestLeaderGivesWayAlthoughItsWritesEnd(t *testing.T) {
+	t.Parallel()
+	for _, s := range []struct{ leader, followers time.Duration }{
+		{1200 * ms, 0},
+		{1600 * ms, 0},
+		{1900 * ms, 300 * ms},
+		{2000 * ms, 300 * ms},
+		{2100 * ms, 300 * ms},
+	} {
+		run(t, fmt.Sprintf("leader=%v,followers=%v", s.leader, s.followers), setup{}, func(c *cluster) {
+			old := c.leader()
+			c.slowDisks(s.leader, old)
+			c.slowDisks(s.followers, c.followers()...)
+			for range 3 {
+				c.mustWrite(8*time.Second, "beside one slow disk")
+			}
+			c.keepsWriting()
+			if c.leader() == old {
+				c.t.Errorf("%s still leads, although a majority has faster disks", name(old))
+			}
+		})
+	}
+}
+
+// An election would cost more than one slow write, or than writes that stay below the disk timeout.
+func TestLeaderStaysAfterRareOrShortDelays(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		term := c.term()
+		for range 3 {
+			c.slowDisks(1200*ms, leader)
+			c.put(leader, "k", nil)
+			c.slowDisks(0, leader)
+			time.Sleep(15 * time.Second)
+		}
+		c.slowDisks(900*ms, leader)
+		for _, result := range c.writeMany(leader) {
+			c.check(c.resultWithin(slowLimit, "a write", result))
+		}
+		c.keepsWriting()
+		if now := c.term(); now != term {
+			c.t.Errorf("the term rose from %d to %d", term, now)
+		}
+	})
+}
+
+// The leader has given way, but the faster nodes die before they elect another one. Once they are
+// back, the cluster needs the slow node for its majority.
+func TestLeaderThatGaveWayTakesPartAgain(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		old := c.leader()
+		followers := c.followers()
+		c.slowDisks(1200*ms, old)
+		for range 2 {
+			c.put(old, "k", nil)
+		}
+		if err := c.node(old).Group.Check(consensus.Leading); !errors.Is(err, consensus.ErrDiskStuck) {
+			c.t.Fatalf("after two slow writes, Check(Leading) = %v, want ErrDiskStuck", err)
+		}
+		c.kill(followers...)
+		time.Sleep(pastRaftTimers)
+		c.start(followers[0])
+		c.keepsWriting()
 	})
 }
 

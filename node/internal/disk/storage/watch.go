@@ -12,7 +12,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// ErrDiskStuck is returned while a write to the log takes longer than its limit: see DiskWatch.
+// ErrDiskStuck is returned while a write to the log takes longer than its limit, and while a leader
+// gives way because of its disk: see DiskWatch.
 var ErrDiskStuck = errors.New("the disk does not answer")
 
 // DiskWatch runs all writes to the log, and detects writes that hang or fail.
@@ -25,7 +26,7 @@ var ErrDiskStuck = errors.New("the disk does not answer")
 // together. So the limit follows the disk. It is twice the duration of the last write, and each fast
 // write halves it, down to the disk timeout. A leader gives way at its first slow write. If the next
 // one is slow too, it is patient, because it has just written its term and its vote. A leader that
-// finds a majority to be faster loses its patience: see ResetLimit.
+// finds a majority to be faster loses its patience: see NoteFasterMajority.
 //
 // DiskWatch never abandons a write that hangs. The write may still complete, and then the log would
 // hold entries that raft does not know of.
@@ -38,6 +39,8 @@ type DiskWatch struct {
 	limit   atomic.Int64              // after which a write counts as stuck, in ns
 	stalls  atomic.Uint64
 	failed  atomic.Pointer[error] // the first failure
+	// isGivingWay is set by NoteFasterMajority, and is nil before that.
+	isGivingWay atomic.Pointer[func() bool]
 
 	// WriteDuration measures the duration of the writes, including their fsync.
 	WriteDuration prometheus.Histogram
@@ -62,13 +65,29 @@ func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write 
 		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // to 6.5 s
 	})
 	w := &DiskWatch{timeout: timeout, onRecovered: unstuck, WriteDuration: took}
-	w.ResetLimit()
+	w.limit.Store(int64(timeout))
 	return w
 }
 
-// ResetLimit makes the disk timeout the limit again, also for the present write. The caller has
-// found that the disks of other nodes are faster.
-func (w *DiskWatch) ResetLimit() { w.limit.Store(int64(w.timeout)) }
+// NoteFasterMajority is for a leader that has found the disks of a majority to be faster. It makes the
+// disk timeout the limit again, also for the present write.
+//
+// A slow write may end before the followers notice the silence, and the leader then stays. That is
+// best after a single one. But if more follow, each would interrupt the service again. And if a write
+// ends while the followers begin an election, the slow node would win it with its longer log. So once
+// slow writes have taken two of the last maxLimit disk timeouts, Check fails while stillLeads is true.
+func (w *DiskWatch) NoteFasterMajority(stillLeads func() bool) {
+	w.limit.Store(int64(w.timeout))
+	var stalled time.Duration
+	for _, took := range w.recent.sorted(maxLimit * w.timeout) {
+		if took >= w.timeout {
+			stalled += took
+		}
+	}
+	if stalled >= 2*w.timeout {
+		w.isGivingWay.Store(&stillLeads)
+	}
+}
 
 // Slowness returns by how much slow writes have raised the limit. It is 0 while the disk is fast.
 func (w *DiskWatch) Slowness() time.Duration { return time.Duration(w.limit.Load()) - w.timeout }
@@ -118,13 +137,16 @@ func (w *DiskWatch) Failure() error {
 }
 
 // Check returns Failure, or an error that wraps ErrDiskStuck while a write takes longer than its
-// limit.
+// limit, or while a leader gives way.
 func (w *DiskWatch) Check() error {
 	if err := w.Failure(); err != nil {
 		return err
 	}
 	if d, what := w.stuck(); d > 0 {
 		return fmt.Errorf("%w: a write (%s) has taken %v so far", ErrDiskStuck, what, d.Round(time.Millisecond))
+	}
+	if isGivingWay := w.isGivingWay.Load(); isGivingWay != nil && (*isGivingWay)() {
+		return fmt.Errorf("%w as fast as those of a majority", ErrDiskStuck)
 	}
 	return nil
 }
@@ -161,7 +183,13 @@ func (w *DiskWatch) SlowestInTerm() time.Duration { return time.Duration(w.slowe
 
 // Recent returns the median and the maximum duration of recent writes: the last 128, if they ended
 // within the last 5 minutes. Both are 0 if there was none.
-func (w *DiskWatch) Recent() (median, longest time.Duration) { return w.recent.summary() }
+func (w *DiskWatch) Recent() (median, longest time.Duration) {
+	took := w.recent.sorted(recentAge)
+	if len(took) == 0 {
+		return 0, 0
+	}
+	return took[len(took)/2], took[len(took)-1]
+}
 
 // Which writes count as recent.
 const (
@@ -188,19 +216,17 @@ func (r *recentWrites) add(took time.Duration) {
 	r.next = (r.next + 1) % recentCount
 }
 
-func (r *recentWrites) summary() (median, longest time.Duration) {
+// sorted returns the durations of the writes that have ended within age, the shortest first.
+func (r *recentWrites) sorted(age time.Duration) []time.Duration {
 	r.mu.Lock()
 	writes := r.writes
 	r.mu.Unlock()
 	var took []time.Duration
 	for _, w := range writes {
-		if time.Since(w.ended) < recentAge { // false for an unused place, whose time is zero
+		if time.Since(w.ended) < age { // false for an unused place, whose time is zero
 			took = append(took, w.took)
 		}
 	}
-	if len(took) == 0 {
-		return 0, 0
-	}
 	slices.Sort(took)
-	return took[len(took)/2], took[len(took)-1]
+	return took
 }

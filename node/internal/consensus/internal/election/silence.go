@@ -43,7 +43,10 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		e.adjustRaftTimer()
 		leader, lastHeard, isVoter := e.leaderContact()
 		hasNewLeader := leader != "" && leader != lastLeader
-		if !isVoter || hasNewLeader || !lastHeard.Equal(silentSince) {
+		// A leader whose disk is stuck causes the silence itself. If it called an election as soon as
+		// the write ends, it would win with its longer log, and all would wait for its slow disk.
+		isOwnSilence := leader == e.self && e.cfg.CheckDisk() != nil
+		if !isVoter || hasNewLeader || isOwnSilence || !lastHeard.Equal(silentSince) {
 			lastLeader = leader
 			silentSince = lastHeard
 			silentTicks = 0

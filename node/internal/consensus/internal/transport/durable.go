@@ -19,16 +19,18 @@ func (t *Transport) awaitDurable(peer raft.ServerID, req *raft.AppendEntriesRequ
 		return t.cfg.Log.AwaitDurable(req, resp, cancel)
 	}
 	began := clock.Now()
-	overdue := time.AfterFunc(began.Sub(sent)+t.cfg.DiskTimeout, func() { t.noteFaster(peer, began) }) // the write may never end
+	// raft may reuse req before the timer runs.
+	term := req.Term
+	overdue := time.AfterFunc(began.Sub(sent)+t.cfg.DiskTimeout, func() { t.noteFaster(peer, term, began) }) // the write may never end
 	err := t.cfg.Log.AwaitDurable(req, resp, cancel)
 	if !overdue.Stop() && err == nil { // the end of the slow write has raised the limit again
-		t.noteFaster(peer, began)
+		t.noteFaster(peer, term, began)
 	}
 	return err
 }
 
 // noteFaster notes that this leader's disk is late with entries that a peer has had since began.
-func (t *Transport) noteFaster(peer raft.ServerID, began time.Time) {
+func (t *Transport) noteFaster(peer raft.ServerID, term uint64, began time.Time) {
 	t.fasterAt.Store(peer, clock.Now())
 	voters := 0
 	faster := 0
@@ -42,6 +44,6 @@ func (t *Transport) noteFaster(peer raft.ServerID, began time.Time) {
 		}
 	}
 	if faster >= membership.Majority(voters) {
-		t.cfg.OnSlowerThanMajority()
+		t.cfg.OnSlowerThanMajority(func() bool { return t.leadsIn(term) })
 	}
 }

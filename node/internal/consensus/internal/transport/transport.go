@@ -69,8 +69,9 @@ type Config struct {
 	TransferTimeout time.Duration // for a peer to accept leadership
 	IsDraining      func() bool   // reports whether the node is stopping
 	// OnSlowerThanMajority is called when the disks of a majority were faster than this leader's by
-	// DiskTimeout. If that is 0, the disks are not compared.
-	OnSlowerThanMajority func()
+	// DiskTimeout. If that is 0, the disks are not compared. stillLeads reports whether this node
+	// still leads in the term in which that happened.
+	OnSlowerThanMajority func(stillLeads func() bool)
 	DiskTimeout          time.Duration
 	// IsElectionUnderWay reports whether this node expects a candidate to win.
 	IsElectionUnderWay func() bool
@@ -192,12 +193,17 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 
 // isLeaderOf reports whether this node leads in the term, and the peer is a member.
 func (t *Transport) isLeaderOf(id raft.ServerID, term uint64) bool {
-	r := t.cfg.Raft()
-	if r == nil || r.State() != raft.Leader || r.CurrentTerm() != term {
+	if !t.leadsIn(term) {
 		return false
 	}
-	servers := r.GetConfiguration().Configuration().Servers
+	servers := t.cfg.Raft().GetConfiguration().Configuration().Servers
 	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
+}
+
+// leadsIn reports whether this node is the leader, and term is its term.
+func (t *Transport) leadsIn(term uint64) bool {
+	r := t.cfg.Raft()
+	return r != nil && r.State() == raft.Leader && r.CurrentTerm() == term
 }
 
 // IsUnreachable reports whether the last replication to a peer failed.
