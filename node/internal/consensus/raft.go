@@ -120,6 +120,7 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		IsDraining:           g.isDraining.Load,
 		DiskTimeout:          g.cfg.DiskTimeout,
 		OnSlowerThanMajority: p.store.Disk.NoteFasterMajority,
+		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // the lease takes two of them
 		IsElectionUnderWay:   g.isElectionUnderWay,
 		Logger:               g.log,
 	})

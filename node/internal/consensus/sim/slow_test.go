@@ -290,20 +290,48 @@ func TestLeaderStaysAfterRareOrShortDelays(t *testing.T) {
 	})
 }
 
+// makeLeaderGiveWay slows the leader's disk, and returns that node once it has fallen silent.
+func (c *cluster) makeLeaderGiveWay() int {
+	c.t.Helper()
+	old := c.leader()
+	c.slowDisks(1200*ms, old)
+	for range 2 {
+		c.put(old, "k", nil)
+	}
+	if err := c.node(old).Group.Check(consensus.Leading); !errors.Is(err, consensus.ErrDiskStuck) {
+		c.t.Fatalf("after two slow writes, Check(Leading) = %v, want ErrDiskStuck", err)
+	}
+	return old
+}
+
+// The followers need longer for their election than the leader needs to step down, as distant ones
+// do. If the old leader took part, it could win, and give way again and again. The seeds vary the
+// order of the members.
+func TestLeaderThatGaveWayIsNotElectedAgain(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(4) {
+		run(t, fmt.Sprint("seed=", seed), setup{seed: seed}, func(c *cluster) {
+			followers := c.followers()
+			old := c.makeLeaderGiveWay()
+			c.separate(followers[0], followers[1])
+			c.await(slowLimit, "the leader to step down", func() bool { return c.leader() < 0 })
+			time.Sleep(time.Second)
+			c.heal()
+			c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
+			if c.leader() == old {
+				c.t.Errorf("%s was elected again, although it has given way", name(old))
+			}
+		})
+	}
+}
+
 // The leader has given way, but the faster nodes die before they elect another one. Once they are
 // back, the cluster needs the slow node for its majority.
 func TestLeaderThatGaveWayTakesPartAgain(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
-		old := c.leader()
 		followers := c.followers()
-		c.slowDisks(1200*ms, old)
-		for range 2 {
-			c.put(old, "k", nil)
-		}
-		if err := c.node(old).Group.Check(consensus.Leading); !errors.Is(err, consensus.ErrDiskStuck) {
-			c.t.Fatalf("after two slow writes, Check(Leading) = %v, want ErrDiskStuck", err)
-		}
+		c.makeLeaderGiveWay()
 		c.kill(followers...)
 		time.Sleep(pastRaftTimers)
 		c.start(followers[0])

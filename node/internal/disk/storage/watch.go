@@ -75,8 +75,8 @@ func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write 
 // A slow write may end before the followers notice the silence, and the leader then stays. That is
 // best after a single one. But if more follow, each would interrupt the service again. And if a write
 // ends while the followers begin an election, the slow node would win it with its longer log. So once
-// slow writes have taken two of the last maxLimit disk timeouts, Check fails while stillLeads is true.
-func (w *DiskWatch) NoteFasterMajority(stillLeads func() bool) {
+// slow writes have taken two of the last maxLimit disk timeouts, Check fails while isGivingWay is true.
+func (w *DiskWatch) NoteFasterMajority(isGivingWay func() bool) {
 	w.limit.Store(int64(w.timeout))
 	var stalled time.Duration
 	for _, took := range w.recent.sorted(maxLimit * w.timeout) {
@@ -85,7 +85,7 @@ func (w *DiskWatch) NoteFasterMajority(stillLeads func() bool) {
 		}
 	}
 	if stalled >= 2*w.timeout {
-		w.isGivingWay.Store(&stillLeads)
+		w.isGivingWay.Store(&isGivingWay)
 	}
 }
 

@@ -44,6 +44,15 @@ func (t *Transport) noteFaster(peer raft.ServerID, term uint64, began time.Time)
 		}
 	}
 	if faster >= membership.Majority(voters) {
-		t.cfg.OnSlowerThanMajority(func() bool { return t.leadsIn(term) })
+		since := clock.Now()
+		t.cfg.OnSlowerThanMajority(func() bool { return t.isGivingWay(term, since) })
 	}
+}
+
+// isGivingWay reports whether a leader that began to give way at since must still keep quiet, and stay
+// out of elections. That ends with the next term. Once the node has stepped down, it also ends after
+// Config.GiveWayFor, because the faster nodes may have failed, and then the others need this one.
+func (t *Transport) isGivingWay(term uint64, since time.Time) bool {
+	r := t.cfg.Raft()
+	return r.CurrentTerm() == term && (r.State() == raft.Leader || time.Since(since) < t.cfg.GiveWayFor)
 }

@@ -69,10 +69,11 @@ type Config struct {
 	TransferTimeout time.Duration // for a peer to accept leadership
 	IsDraining      func() bool   // reports whether the node is stopping
 	// OnSlowerThanMajority is called when the disks of a majority were faster than this leader's by
-	// DiskTimeout. If that is 0, the disks are not compared. stillLeads reports whether this node
-	// still leads in the term in which that happened.
-	OnSlowerThanMajority func(stillLeads func() bool)
+	// DiskTimeout. If that is 0, the disks are not compared. isGivingWay reports whether the
+	// others still need time to replace this leader.
+	OnSlowerThanMajority func(isGivingWay func() bool)
 	DiskTimeout          time.Duration
+	GiveWayFor           time.Duration // how long they have for that
 	// IsElectionUnderWay reports whether this node expects a candidate to win.
 	IsElectionUnderWay func() bool
 	Logger             *zap.Logger
@@ -193,17 +194,12 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 
 // isLeaderOf reports whether this node leads in the term, and the peer is a member.
 func (t *Transport) isLeaderOf(id raft.ServerID, term uint64) bool {
-	if !t.leadsIn(term) {
+	r := t.cfg.Raft()
+	if r == nil || r.State() != raft.Leader || r.CurrentTerm() != term {
 		return false
 	}
-	servers := t.cfg.Raft().GetConfiguration().Configuration().Servers
+	servers := r.GetConfiguration().Configuration().Servers
 	return slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id })
-}
-
-// leadsIn reports whether this node is the leader, and term is its term.
-func (t *Transport) leadsIn(term uint64) bool {
-	r := t.cfg.Raft()
-	return r != nil && r.State() == raft.Leader && r.CurrentTerm() == term
 }
 
 // IsUnreachable reports whether the last replication to a peer failed.
