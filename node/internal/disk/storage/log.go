@@ -246,8 +246,19 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 	if string(key) != keyTerm { // the term of a vote stays in memory until Set writes the candidate
 		return s.logDisk.SetUint64(key, val)
 	}
+	// raft sets the same term again when a candidate hears from the leader. On a slow disk, that write
+	// would delay the response until the new leader has given up.
+	if val != 0 && val == s.writtenTerm.Load() {
+		return s.Disk.Failure()
+	}
 	s.Disk.BeginTerm()
-	return s.write("write the term", func() error { return s.logDisk.SetUint64(key, val) })
+	return s.write("write the term", func() error {
+		err := s.logDisk.SetUint64(key, val)
+		if err == nil {
+			s.writtenTerm.Store(val)
+		}
+		return err
+	})
 }
 
 // SetTerm sets raft's current term. Call it only before raft runs.

@@ -124,6 +124,25 @@ func TestFailedWriteEndsTheNode(t *testing.T) {
 	}
 }
 
+// raft sets the term again when a candidate hears from the leader. A process writes each term once,
+// also the one that it has found on the disk: the process before it may have ended before its fsync.
+func TestTermIsWrittenOnce(t *testing.T) {
+	t.Parallel()
+	writes := 0
+	s := openIn(t, t.TempDir(), raftlog.Bolt, func(c *Config) { c.BeforeWrite = func() error { writes++; return nil } })
+	if err := s.logDisk.SetUint64([]byte(keyTerm), 1); err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range []struct {
+		term   uint64
+		writes int
+	}{{1, 1}, {1, 1}, {2, 2}, {2, 2}} {
+		if err := s.SetTerm(step.term); err != nil || writes != step.writes {
+			t.Errorf("SetTerm(%d) = %v after %d writes in total, want nil after %d", step.term, err, writes, step.writes)
+		}
+	}
+}
+
 // If a running node reads a damaged entry, it stops with an error that names the entry. raft does
 // not panic.
 func TestEntryThatCannotBeReadEndsTheNode(t *testing.T) {

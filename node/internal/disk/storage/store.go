@@ -80,6 +80,8 @@ type Store struct {
 	reserve uint64 // free space in bytes that the next append may need
 	behind  writeBehind
 
+	// writtenTerm is the last term that this Store has made durable, or 0.
+	writtenTerm atomic.Uint64
 	// snapshotting is the number of snapshots being taken, including the compaction that follows.
 	snapshotting atomic.Int32
 	// isOverdue means that a snapshot has been due since the start, and has not been tried yet.
