@@ -242,6 +242,7 @@ func (g *Group) stopRaft(p *parts, limit time.Duration) (err error) {
 	case <-time.After(limit):
 		err = errors.New("raft did not stop in time, because its disk hangs")
 	}
+	p.transport.Abandon()
 	p.proposer.Abandon()
 	p.proposer.Wait()
 	return err

@@ -116,9 +116,12 @@ func New(inner *raft.NetworkTransport, cfg Config) *Transport {
 	return t
 }
 
+// Abandon ends all waits for raft. A raft whose disk hangs responds to nothing, and never calls Close.
+func (t *Transport) Abandon() { t.cancel() }
+
 // Close implements raft.WithClose; raft calls it when it shuts down.
 func (t *Transport) Close() error {
-	t.cancel()
+	t.Abandon()
 	err := t.NetworkTransport.Close()
 	t.CloseStreams() // raft does not close the connections in its pool
 	t.wg.Wait()
