@@ -150,6 +150,7 @@ func (p *parts) connect() {
 		CheckDisk:         p.store.Disk.Check,
 		SlowestWrite:      p.store.Disk.SlowestInTerm,
 		IsHandingOver:     p.transport.IsHandingOver,
+		AskedForElection:  p.elections.AskedAt,
 		IncomingSnapshot:  p.transport.IncomingSnapshot.Load,
 		OnRoleChange:      p.elections.Wake,
 	}

@@ -1,10 +1,12 @@
 package sim
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -185,4 +187,64 @@ func TestHungVoterDelaysNoMajority(t *testing.T) {
 			c.t.Log(c.mustWrite(5*time.Second, "after the return"))
 		})
 	}
+}
+
+// A candidate's disk hangs while it ends a lost election to call the next one. The node still stops.
+func TestCandidateWithAHungDiskStops(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		leader := c.leader()
+		followers := c.rankedFollowers()
+		candidate := followers[0]
+		c.hosts[followers[1]].isHung.Store(true)
+		c.kill(leader)
+		time.Sleep(300 * ms)
+		c.hosts[candidate].isHung.Store(true)
+		c.start(leader)
+		time.Sleep(3 * time.Second)
+		stopped := inBackground(func() error { return c.stop(candidate) })
+		defer func() { // so a stop that waits for the disk ends before the cluster closes
+			c.hosts[candidate].isHung.Store(false)
+			time.Sleep(time.Second)
+		}()
+		if err := c.resultWithin(10*time.Second, "the stop", stopped); err == nil {
+			c.t.Error("Close returned nil, want an error because the disk hangs")
+		}
+	})
+}
+
+// A leader without a majority asks its last follower for an election, in which that follower takes part.
+// Then a voter responds that knows nothing of it. The follower's earlier response no longer counts.
+func TestLeaderThatAskedForAnElectionIsNoSecondPrimary(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5}, func(c *cluster) {
+		old := c.leader()
+		followers := c.followers()
+		last := followers[0]
+		absent := followers[1]
+		electors := without(followers, absent)
+		c.separate(absent, electors...)
+		c.separate(old, without(followers, last)...)
+		var hasAsked atomic.Bool
+		c.listen(func(way route, data []byte) {
+			if way == (route{old, last}) && bytes.Contains(data, []byte(`"election"`)) {
+				hasAsked.Store(true)
+			}
+		})
+		c.within(2*time.Second, "the leader to ask for an election", hasAsked.Load)
+		time.Sleep(ms)
+		c.separate(old, last)
+		c.within(500*ms, "the next primary", func() bool {
+			return slices.ContainsFunc(electors, func(i int) bool { return c.node(i).Group.Report().Primary })
+		})
+		c.heal()
+		c.separate(old, electors...)
+		c.separate(absent, electors...)
+		for range 100 {
+			time.Sleep(10 * ms)
+			if c.node(old).Group.Report().Primary {
+				c.t.Fatal("the old leader is primary too")
+			}
+		}
+	})
 }

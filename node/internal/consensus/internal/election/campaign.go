@@ -94,6 +94,9 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	if e.mayStillWin() { // another election would discard the votes that are on their way
 		return outcome{pause: electionWait}
 	}
+	if e.raft.State() == raft.Leader && !e.stillHolds(&s) { // an overlapping attempt has won
+		return outcome{}
+	}
 	if !e.promiseTo(own.ID) {
 		return outcome{obstacle: "this node has promised the election to another voter", pause: electionWait}
 	}

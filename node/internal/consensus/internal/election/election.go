@@ -108,6 +108,7 @@ type Elections struct {
 	wake      chan struct{}             // see Wake
 	lastState atomic.Uint32             // raft's state at the last call of Observe
 	electedAt atomic.Pointer[time.Time] // see ElectedAt
+	askedAt   atomic.Pointer[time.Time] // see AskedAt
 	delays    delayMeter
 
 	timerRestarts int // each adds a nanosecond to raft's election timeout: see adjustRaftTimer
@@ -135,6 +136,7 @@ func New(cfg Config) *Elections {
 		nextSuspicion: make(chan struct{}),
 	}
 	e.electedAt.Store(new(time.Time))
+	e.askedAt.Store(new(time.Time))
 	return e
 }
 

@@ -14,12 +14,13 @@ import (
 // port's timeout. A poll for support, unlike one for promises, gives all voters slowVoterWait to
 // respond, or a quarter more than the needed ones took.
 func (e *Elections) poll(ctx context.Context, voters []string, needed int, req SupportRequest) (granted []Rank) {
+	began := clock.Now()
+	e.askedAt.Store(&began)
 	responses := make(chan *Rank, len(voters)) // nil stands for a refusal or an error
 	for _, id := range voters {
 		e.ask(ctx, id, req, responses)
 	}
 	waitsForAll := !req.Promise && needed > 0
-	began := time.Now()
 	var slowVoterTimeout <-chan time.Time // nil until the needed number has granted the request
 	timeout := time.After(e.cfg.Port.Timeout)
 	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
@@ -43,6 +44,9 @@ func (e *Elections) poll(ctx context.Context, voters []string, needed int, req S
 	}
 	return granted
 }
+
+// AskedAt returns when this node last asked the voters for an election, or the zero time.
+func (e *Elections) AskedAt() time.Time { return *e.askedAt.Load() }
 
 // ask sends a voter's next response to a channel that has room for it. The polls that wait for a
 // voter share their requests, so a slow voter gets one in each heartbeat timeout. A request outlasts

@@ -67,6 +67,8 @@ type Parts struct {
 	SlowestWrite func() time.Duration
 	// IsHandingOver is transport.Transport.IsHandingOver.
 	IsHandingOver func(term uint64) bool
+	// AskedForElection is election.Elections.AskedAt.
+	AskedForElection func() time.Time
 	// IncomingSnapshot returns the snapshot that the leader is sending, or nil.
 	IncomingSnapshot func() *transport.IncomingSnapshot
 	// OnRoleChange is called after a change of the role, the term or the leader.
@@ -241,8 +243,8 @@ func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 // whyNotPrimary returns why a leader is not primary, or "" if it is. A primary has applied an entry
 // of its own term, and so all entries before it (Raft, section 8). And a majority has acknowledged
 // a message that it sent within the heartbeat timeout. These voters elect no other leader in that
-// time, unless this one has asked for it, or they restart. The time of sending counts: after a pause of
-// the process, old answers may still be in its sockets.
+// time, unless they restart, or this one asks for it: then earlier responses no longer count. The time of
+// sending counts: after a pause of the process, old answers may still be in its sockets.
 func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) string {
 	if p.Replica.FSM.Term.Load() != term {
 		return "it has not applied the entries from before its term yet"
@@ -253,8 +255,12 @@ func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, 
 	if p.IsHandingOver(term) {
 		return "it hands its leadership over"
 	}
-	if sent := f.PeerProgress.QuorumSent(voters, p.Replica.Self, term, now); now.Sub(sent) >= f.HeartbeatTimeout {
+	sent := f.PeerProgress.QuorumSent(voters, p.Replica.Self, term, now)
+	if now.Sub(sent) >= f.HeartbeatTimeout {
 		return fmt.Sprintf("no majority has responded to it for %v", f.HeartbeatTimeout)
+	}
+	if sent.Before(p.AskedForElection()) {
+		return "no majority has responded to it since it asked for an election"
 	}
 	return ""
 }
