@@ -249,8 +249,7 @@ func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Dura
 	}
 	var body []byte
 	if err == nil {
-		defer resp.Body.Close()
-		body, err = io.ReadAll(io.LimitReader(resp.Body, maxReportBytes))
+		body, err = readBody(resp)
 	}
 	if err == nil {
 		return resp, body, nil
@@ -268,4 +267,14 @@ func (p *Prober) get(ctx context.Context, scheme, path string, timeout time.Dura
 		err = op.Err
 	}
 	return nil, nil, fmt.Errorf("check %s://%s%s: %w", scheme, p.addr, path, err)
+}
+
+// readBody reads and closes the body of a response. It rejects the statuses 000 to 099 and 101,
+// which net/http returns as final. The body after 101 may be the connection, without a timeout.
+func readBody(resp *http.Response) ([]byte, error) {
+	defer resp.Body.Close()
+	if resp.StatusCode < http.StatusOK {
+		return nil, fmt.Errorf("the status %03d is not valid for a final response", resp.StatusCode)
+	}
+	return io.ReadAll(io.LimitReader(resp.Body, maxReportBytes))
 }

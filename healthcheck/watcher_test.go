@@ -274,6 +274,28 @@ func TestReasonOfAFailedCheck(t *testing.T) {
 	}
 }
 
+// net/http returns these statuses, although none of them is that of a final response.
+func TestStatusBelow200FailsACheck(t *testing.T) {
+	t.Parallel()
+	for _, status := range []string{"000", "099", "101"} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+				fmt.Fprintf(conn, "HTTP/1.1 %s OK\r\nContent-Length: 0\r\n\r\n", status)
+				conn.Close()
+			}
+		}))
+		t.Cleanup(server.Close)
+		c := healthcheck.DefaultChecks()
+		c.HealthPath = "/up"
+		c.Timeout = patience
+		p := healthcheck.NewProber(server.Listener.Addr().String(), c)
+		t.Cleanup(p.Close)
+		if r, err := p.Poll(t.Context()); err == nil || !strings.Contains(err.Error(), status+" is not valid") {
+			t.Errorf("status %s: got %+v and %v, want an error that names the status", status, r, err)
+		}
+	}
+}
+
 // A backend that accepts only HTTPS is no plain service, but the API port of a node, for which the
 // balancer needs certificates.
 func TestNodeThatAcceptsOnlyHTTPS(t *testing.T) {

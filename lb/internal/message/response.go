@@ -143,10 +143,13 @@ func (r *Response) parse(in *bufio.Reader, head []byte, isHead bool) error {
 }
 
 // checkLines looks at what fasthttp hides: it accepts a bare LF, folded lines, spaces in names and
-// two framings, and keeps only the last Content-Encoding. head is without its empty line.
+// two framings, keeps only the last Content-Encoding, and reports the status 000 as 200. head is
+// without its empty line.
 func (r *Response) checkLines(head []byte) error {
 	status, fields, _ := bytes.Cut(head, []byte("\r\n"))
-	if len(status) == 0 || bytes.ContainsFunc(status, http1.IsControl) {
+	_, code, _ := bytes.Cut(status, []byte(" "))
+	code = bytes.TrimLeft(code, " ")
+	if len(code) == 0 || code[0] == '0' || bytes.ContainsFunc(status, http1.IsControl) {
 		return badResponse("status line")
 	}
 	r.codings = r.codings[:0]

@@ -31,6 +31,9 @@ func TestResponseHeads(t *testing.T) {
 		"HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n":        rejected,
 		"HTTP/2.0 200 OK\r\n":     rejected,
 		"HTTP/1.1 600 OK\r\n":     rejected,
+		"HTTP/1.1 099 OK\r\n":     rejected,
+		"HTTP/1.1 000 OK\r\n":     rejected,
+		"HTTP/1.1  000\r\n":       rejected,
 		"HTTP/1.1 200 O\x01K\r\n": rejected,
 	} {
 		var r Response
