@@ -176,6 +176,7 @@ func checkForwarded(t *testing.T, in []byte, arrived []fuzzing.Request) {
 func improper(h http.Header) string {
 	for _, name := range []string{
 		"Keep-Alive", "Proxy-Connection", "Te", "Trailer", "Expect", "Http2-Settings", "Dengine-Session", "Dengine-Sequence",
+		"Dengine-Cluster",
 	} {
 		if h.Get(name) != "" {
 			return name

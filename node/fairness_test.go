@@ -100,11 +100,20 @@ func behindBalancer(t *testing.T, setup func(*node.Node)) (front, health string)
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { n.Close() })
+	return startBalancer(t, m), "http://" + m.Health
+}
+
+// startBalancer starts a balancer in front of nodes, and returns its URL.
+func startBalancer(t *testing.T, members ...node.Member) string {
+	t.Helper()
 	cfg := lb.DefaultConfig()
 	cfg.Listen = "127.0.0.1:0"
 	cfg.Admin = "127.0.0.1:0"
 	cfg.HoldTimeout = harness.Patience
-	cfg.Backends = []lb.Backend{{ID: m.ID, HTTP: m.HTTP, Health: m.Health}}
+	cfg.Backends = nil
+	for _, m := range members {
+		cfg.Backends = append(cfg.Backends, lb.Backend{ID: m.ID, HTTP: m.HTTP, Health: m.Health})
+	}
 	balancer, err := lb.New(cfg, zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
@@ -112,7 +121,7 @@ func behindBalancer(t *testing.T, setup func(*node.Node)) (front, health string)
 	ended := make(chan error)
 	go func() { ended <- balancer.Run(t.Context()) }()
 	t.Cleanup(func() { <-ended })
-	return "http://" + balancer.Addr(), "http://" + m.Health
+	return "http://" + balancer.Addr()
 }
 
 // Without the balancer's report, a response would stay for a minute.

@@ -49,6 +49,10 @@ const (
 	HeaderIdempotencyKey = "Idempotency-Key"  // 1 to 255 visible ASCII characters, bare or quoted
 )
 
+// HeaderCluster has the id of a cluster. A node refuses a request that names another cluster than
+// its own.
+const HeaderCluster = "Dengine-Cluster"
+
 // HeaderDelivered is a header of a session's renewal. It lists sequence numbers whose responses the
 // cluster may free, with commas between them.
 const HeaderDelivered = "Dengine-Delivered"

@@ -51,7 +51,7 @@ var hopByHop = []string{
 // not compress the response to a request with a Via header.
 var (
 	replacedInRequests = namesOf(append(hopByHop, "Content-Length", "Expect", "Host", "HTTP2-Settings", "Via", IDHeader,
-		protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWaited)...)
+		protocol.HeaderCluster, protocol.HeaderSession, protocol.HeaderSequence, protocol.HeaderWaited)...)
 	replacedInResponses = namesOf(append(hopByHop, "Date", "Content-Encoding", IDHeader)...)
 )
 

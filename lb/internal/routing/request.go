@@ -37,6 +37,9 @@ func (g *Registry) RequestLeader(
 		be.Pool.Put(conn)
 		return r, pool.ErrNewLeader
 	}
+	if v.Cluster != "" {
+		request.Set(protocol.HeaderCluster, v.Cluster)
+	}
 	if proof := g.tokens.Proof(); proof != "" {
 		request.Set(fasthttp.HeaderAuthorization, proof)
 	}

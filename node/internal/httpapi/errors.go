@@ -91,6 +91,8 @@ var errNoMemory = errors.New("no memory for a long response")
 func (a *api) refuse(err error) response {
 	var problem *protocol.Problem
 	switch {
+	case err == errOtherCluster: // an index of this node's log would mislead the client
+		return response{status: errOtherCluster.Status, problem: errOtherCluster}
 	case errors.As(err, &problem):
 	case errors.Is(err, engine.ErrTooLarge):
 		problem = protocol.NewProblem(http.StatusRequestEntityTooLarge, "too_large", err.Error())

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"net/http"
 
 	"github.com/dengine/dengine/internal/access"
@@ -14,11 +15,25 @@ var errKVClosed = protocol.NewProblem(http.StatusForbidden, "kv_closed",
 	"/kv is closed, because the data belong to this program: start its nodes with the setting tokens, or with kv-api; "+
 		"on a node's host, kv --at DIR works without them")
 
+var errOtherCluster = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOutOfService,
+	"this node is no member of the cluster in the header "+protocol.HeaderCluster+": use another node")
+
+// checkCluster returns errOtherCluster if a request is meant for a cluster that this node does not
+// belong to, or not yet. It is called before the path and the token are checked, because another
+// cluster may have other routes and tokens.
+func (a *api) checkCluster(h *http1.Head) error {
+	if id := h.Get(protocol.HeaderCluster); id != nil && string(id) != a.node.Group.Cluster() {
+		return errOtherCluster
+	}
+	return nil
+}
+
 // parseAndAuthorize reads what a request asks for, and finds its token. It checks the right for a
 // key in the path. All other rights are checked when the body is decoded, since it may have the
 // keys.
 func (a *api) parseAndAuthorize(r *request, h *http1.Head) (err error) {
-	if err := r.parse(h); err != nil {
+	errParse := r.parse(h)
+	if err := cmp.Or(a.checkCluster(h), errParse); err != nil {
 		return err
 	}
 	if a.isKVClosed && r.route.class != classOther {

@@ -1,0 +1,96 @@
+package node_test
+
+import (
+	"fmt"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// openCluster starts a cluster whose routes respond with its name. Without a name, it has no routes.
+func openCluster(t *testing.T, size int, name string) []node.Member {
+	t.Helper()
+	members := make([]node.Member, size)
+	for i := range members {
+		ports := harness.FreePorts(t, 3)
+		members[i] = node.Member{ID: fmt.Sprint("n", i+1), Raft: ports[0], HTTP: ports[1], Health: ports[2]}
+	}
+	for _, m := range members {
+		n, err := node.Open(node.Config{ID: m.ID, DataDir: t.TempDir(), InitialCluster: members, KVAPI: true}, func(n *node.Node) {
+			if name != "" {
+				n.Handle("/name", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					fmt.Fprint(w, name, r.Header.Get("Dengine-Cluster"))
+				}))
+			}
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { n.Close() })
+	}
+	harness.Until(t, "a write", func() bool {
+		a, err := harness.Ask(http.DefaultClient, "PUT", "http://"+members[0].HTTP+"/kv/name", name)
+		return err == nil && a.Status == http.StatusOK
+	})
+	return members
+}
+
+// A node of another cluster has taken the HTTP address of a follower, and no health check has shown
+// this yet. Clients of the balancer get only responses of their own cluster.
+func TestOtherClusterBetweenHealthChecks(t *testing.T) {
+	t.Parallel()
+	for _, other := range []string{"other", ""} {
+		members := openCluster(t, 3, "own")
+		stranger := openCluster(t, 1, other)[0]
+		var follower int
+		harness.Until(t, "a follower", func() bool {
+			follower = slices.IndexFunc(members, func(m node.Member) bool {
+				return ask(t, "GET", "http://"+m.Health+"/replica").Status == http.StatusOK
+			})
+			return follower >= 0
+		})
+		members[follower].HTTP = stranger.HTTP
+		front := startBalancer(t, members...)
+		for _, path := range []string{"/kv/name?raw", "/name"} {
+			before := refusals(t, stranger)
+			harness.Until(t, "a request to the other cluster", func() bool {
+				if a := ask(t, "GET", front+path); a.Status != http.StatusOK || a.Body != "own" {
+					t.Fatalf("GET %s: %+v, want 200 with the body own", path, a)
+				}
+				return refusals(t, stranger) != before
+			})
+		}
+	}
+}
+
+// refusals returns the lines of a node's metrics that count refusals.
+func refusals(t *testing.T, m node.Member) string {
+	t.Helper()
+	metrics := ask(t, "GET", "http://"+m.Health+"/metrics").Body
+	return strings.Join(regexp.MustCompile(`.*"5(03|xx)".*`).FindAllString(metrics, -1), "\n")
+}
+
+// A node executes no request that names another cluster, and says so.
+func TestRequestForAnotherCluster(t *testing.T) {
+	t.Parallel()
+	m := openCluster(t, 1, "own")[0]
+	for _, s := range [][2]string{
+		{"GET", "/kv/name"}, {"DELETE", "/kv/name"}, {"GET", "/name"}, {"POST", "/name"}, {"POST", "/dengine/session"}, {"GET", "/dengine/unknown"},
+	} {
+		a, err := harness.Ask(http.DefaultClient, s[0], "http://"+m.HTTP+s[1], "", "Dengine-Cluster: 0123")
+		if err != nil || a.Status != http.StatusServiceUnavailable || a.Header.Get("Dengine-Outcome") != "not-applied" {
+			t.Errorf("%s: %+v and %v, want 503 with the outcome not-applied", s, a, err)
+		}
+		if index := a.Header.Get("Dengine-Index"); index != "0" {
+			t.Errorf("%s: the index is %q, want 0", s, index)
+		}
+	}
+	if a := ask(t, "GET", "http://"+m.HTTP+"/kv/name?raw"); a.Body != "own" {
+		t.Errorf("the key is %+v, want the value own", a)
+	}
+}
