@@ -63,13 +63,13 @@ fuzz: ## run every fuzz target for FUZZTIME (10s), and the model of membership
 	@GO=$(GO) .ci/fuzz $(FUZZTIME) $(if $(FUZZ),'$(FUZZ)')
 	$(if $(FUZZ),,$(GO) test -count=1 ./node/internal/consensus/internal/membership -runs 100000)
 
-lint: ## check formatting, code, texts and the build for macOS
+lint: ## check formatting, code, and the build for macOS
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "run gofmt -w on: $$unformatted"; exit 1; }
 	$(GO) vet ./...
 	$(GO) -C bench/compare vet ./...
 	$(GO) -C test/browser vet ./...
 	$(GO) tool -modfile=tools/go.mod staticcheck ./...
-	$(GO) test -count=1 -v -run='TestWriting|TestMacOS' ./test/rules
+	$(GO) test -count=1 -v -run=TestMacOS ./test/rules
 
 
 ## Measurements

@@ -11,6 +11,8 @@
 //	}
 //
 // "dengine-up --node-cmd ./program" runs three copies behind a balancer. If the leader dies, no
-// client gets an error, and each request is executed once. docs/embedding.md is the guide, and
-// package nodetest runs a cluster in a test.
+// client of a [Node.HandleTx] route gets an error, and each request is executed once. A write to an
+// ordinary [Node.Handle] route can end with an unknown outcome instead.
+//
+// docs/embedding.md is the guide, and package nodetest runs a cluster in a test.
 package node

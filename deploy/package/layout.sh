@@ -20,8 +20,5 @@ for unit in *.service; do
 	install -D -m 644 "$unit" "$root/usr/lib/systemd/system/$unit"
 done
 install -D -m 644 logrotate "$root/etc/logrotate.d/dengine"
-for file in ../../docs/operations.md ../../docs/api.md ../../docs/other-services.md \
-	../prometheus.yml ../alerts.yml ../dashboard.json ../keepalived.conf; do
-	install -D -m 644 "$file" "$root/usr/share/doc/dengine/$(basename "$file")"
-done
+./documents.sh "$root/usr/share/doc/dengine"
 ./licenses.sh >"$root/usr/share/doc/dengine/copyright"

@@ -49,12 +49,12 @@ func TestREADME(t *testing.T) {
 	p.follow()
 
 	// The settings of dengine-lb name one node, which may be a follower. dengine-lb finds the leader through it.
-	balancer := regexp.MustCompile("`bin/dengine-lb (.*?)`").FindStringSubmatch(p.text)
+	balancer := regexp.MustCompile("`bin/dengine-up (--lb none)`.*`bin/dengine-lb (.*?)`").FindStringSubmatch(p.text)
 	if balancer == nil {
 		t.Fatal("README.md does not show how to start dengine-lb alone")
 	}
-	p.stay("", "--lb", "none")
-	args := strings.Fields(p.here(balancer[1] + " --listen 127.0.0.1:8080 --admin 127.0.0.1:8088"))
+	p.stay("", strings.Fields(balancer[1])...)
+	args := strings.Fields(p.here(balancer[2] + " --listen 127.0.0.1:8080 --admin 127.0.0.1:8088"))
 	harness.Foreign(t, p.dir, filepath.Join(p.programs, "dengine-lb"), args, p.env()...)
 	p.enter("", "curl localhost:8080/kv/nothing", []string{`{"error":"key_not_found",…}`})
 	p.enter("", "curl -X PUT localhost:8080/kv/colour -d blue", []string{"{}"})
@@ -67,10 +67,29 @@ func TestOperations(t *testing.T) {
 	p.hosts = openHosts(t, p.programs)
 	p.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # as a disk for the data would be")
 	p.follow()
-	p.hosts.run("desk", "curl --silent --fail 10.0.0.1:10001/livez")
-	p.hosts.run("desk", "ip address add 192.0.2.1/32 dev eth0")
-	p.hosts.run("n1", "ip route add 192.0.2.1 dev eth0")
-	p.hosts.run("desk", "curl --silent --interface 192.0.2.1 10.0.0.1:10001/livez; test $? = 7 # the firewall refuses other networks")
+	checkFirewall(t, p.hosts)
+}
+
+// checkFirewall checks that a stranger can connect to no port on which a node or the balancer
+// listens. The hosts name these ports themselves, so a port that the document forgets fails the test.
+func checkFirewall(t *testing.T, h *hosts) {
+	const stranger = "192.0.2.1"
+	h.run("desk", "ip address add "+stranger+"/32 dev eth0")
+	for host, address := range map[string]string{"n1": "10.0.0.1", "lb": "10.0.0.9"} {
+		h.run(host, "ip route add "+stranger+" dev eth0")
+		sockets, err := h.named(host).Command("ss --listening --tcp --numeric --no-header").Output()
+		listening := regexp.MustCompile(`:(\d+) `).FindAllStringSubmatch(string(sockets), -1)
+		if err != nil || len(listening) < 2 {
+			t.Fatalf("%s listens on %q (%v), want at least two ports", host, sockets, err)
+		}
+		for _, port := range listening {
+			target := address + ":" + port[1]
+			curl := "curl --silent --max-time 30 " + target
+			const cannotConnect = "7" // the exit status of curl
+			h.run("desk", curl+"; test $? != "+cannotConnect+" # the own network can connect")
+			h.run("desk", curl+" --interface "+stranger+"; test $? = "+cannotConnect+" # a stranger cannot")
+		}
+	}
 }
 
 // apiAt has, for each section of docs/api.md that lists paths, the address that serves them.

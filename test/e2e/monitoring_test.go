@@ -147,10 +147,6 @@ func readPanels(t *testing.T) []panel {
 // A scraped cluster has all metrics and labels that the files in deploy/ use, and each alert has a runbook.
 func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 	t.Parallel()
-	doc, err := os.ReadFile("../../docs/operations.md")
-	if err != nil {
-		t.Fatal(err)
-	}
 	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true, Bank: true})
 	c.Put("a", "v")
 	c.Do(http.MethodPost, "http://"+c.LB.HTTP+"/swap/a", "w") // a route has metrics from its first request on
@@ -169,8 +165,9 @@ func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 		if err := lacks(all, rule.Expr, rule.Annotations["summary"]); err != nil {
 			t.Errorf("%s: %v", rule.Alert, err)
 		}
-		if rule.Annotations["runbook"] != "docs/operations.md#"+strings.ToLower(rule.Alert) || !strings.Contains(string(doc), "\n### "+rule.Alert+"\n") {
-			t.Errorf("docs/operations.md has no section %s, or the alert has no link to it", rule.Alert)
+		// TestLinksInThePackage checks that the section exists.
+		if runbook := rule.Annotations["runbook"]; !strings.HasSuffix(runbook, "#"+strings.ToLower(rule.Alert)) {
+			t.Errorf("the runbook of %s is %q, want a section with the name of the alert", rule.Alert, runbook)
 		}
 	}
 	for wrong, says := range map[string]string{

@@ -16,7 +16,6 @@ var (
 	word    = regexp.MustCompile(`\w+(?:-\w+)*`)
 	quoted  = regexp.MustCompile("`([^`\n]+)`")
 	block   = regexp.MustCompile("(?ms)^ *```.*?^ *```")
-	link    = regexp.MustCompile(`(?:\]\(|src=")([^)#:"]+)(?:#[^)]*)?[)"]`)
 	version = regexp.MustCompile(`(?m)^## (\S+ v?\d\S*)$`)
 
 	goFile      = regexp.MustCompile(`\b[\w/]+\.go\b`)
@@ -124,9 +123,6 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 			if !exists && !slices.Contains(foreignNames, name) {
 				t.Errorf("%s names the %s %s, which does not exist", file, kind, name)
 			}
-		}
-		for _, target := range firstGroups(link, text) {
-			check("file", target, r.hasFile(path.Join(path.Dir(file), target)))
 		}
 		for _, name := range goFile.FindAllString(text, -1) {
 			isPrinted := strings.Contains(text, "```go\n// "+name+"\n") // the document has the file itself

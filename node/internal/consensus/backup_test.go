@@ -143,14 +143,21 @@ func numberIn(t *testing.T, form, key string, writer int) int {
 
 // After a restore, clients can still compare: a value keeps its ETag, and a retried write gets its
 // old response. No ETag, index or term is used a second time, even if a backup is restored twice.
+// The ETags of new writes keep growing, so fencing tokens stay valid.
 func TestRestoreRepeatsNoNumber(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1, clustertest.Timeouts10s)
 	keyed := c.Do("PUT", c.API(0, "/kv/keyed"), "once", "Idempotency-Key: \"k\"")
 	backup := c.backup(0)
 	seen := map[string]string{}
+	var highest uint64
 	note := func(what string, a clustertest.Response) {
 		t.Helper()
+		revision, err := strconv.ParseUint(strings.Trim(a.Header.Get("ETag"), `"`), 10, 64)
+		if err != nil || revision <= highest {
+			t.Errorf("%s has the ETag %d (%v), want more than %d", what, revision, err, highest)
+		}
+		highest = revision
 		for _, name := range []string{"ETag", "Dengine-Index"} {
 			value := a.Header.Get(name)
 			if before := seen[name+value]; before != "" || value == "" {

@@ -1,0 +1,27 @@
+#!/usr/bin/env bash
+# documents.sh DIRECTORY copies the documents of a package into DIRECTORY: the README, the files for
+# monitoring and keepalived, and every file that they link to, directly or through other pages.
+# Each file keeps its path in the repository, so that the links between them still work.
+set -euo pipefail
+mkdir -p "$1"
+destination=$(realpath "$1")
+cd "$(dirname "$0")/../.."
+
+# copy copies a file or a directory, and then the targets of its relative links.
+copy() {
+	local path=$1 target
+	if [ -d "$path" ]; then
+		for target in "$path"/*; do copy "$target"; done
+		return
+	fi
+	[ ! -e "$destination/$path" ] || return 0
+	install -D -m 644 "$path" "$destination/$path"
+	[[ $path == *.md ]] || return 0
+	for target in $(grep -oP '(\]\(|src=")\K[^)#:"]+(?=[)#"])' "$path"); do
+		copy "$(realpath --no-symlinks --relative-to=. "$(dirname "$path")/$target")"
+	done
+}
+
+for path in README.md deploy/{prometheus.yml,alerts.yml,dashboard.json,keepalived.conf}; do
+	copy "$path"
+done
