@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -36,7 +37,8 @@ type DedupID struct {
 	Sequence uint64 // number of the write in the session, from 1 (see kv.Slots); 0: the write belongs to no session
 	// Key is an idempotency key of 1 to 255 bytes, which the cluster remembers for
 	// Config.IdempotencyWindow. A failed condition is stored under the key, but ErrQuotaExceeded
-	// and ErrDeduplicationFull are not. Empty: the write has no such key.
+	// and ErrDeduplicationFull are not. Empty: the write has no such key. Keys that begin with
+	// kv.SeriesPrefix share one record, which also stores ErrQuotaExceeded.
 	Key []byte
 	// Scope separates the keys of different clients, for example by their credentials. The cluster
 	// stores only a hash of it. All keys with an empty Scope share one name space.
@@ -93,7 +95,11 @@ func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) 
 
 // validate returns an error that names the first field with an invalid value.
 func (id *DedupID) validate() error {
+	_, numberInSeries := kv.ParseSeries(id.Key)
 	switch {
+	case numberInSeries == 0 && bytes.HasPrefix(id.Key, []byte(kv.SeriesPrefix)):
+		return fmt.Errorf("idempotency key: %w: %q: want %sID:NUMBER with a number from 1, or another beginning",
+			ErrBadInput, id.Key, kv.SeriesPrefix)
 	case id.Sequence != 0 && id.Session == SessionID{}:
 		return fmt.Errorf("sequence: %w: number %d was sent without a session: open a session first", ErrBadInput, id.Sequence)
 	case id.Sequence == 0 && id.Session != SessionID{}:
@@ -127,6 +133,11 @@ func (id *DedupID) addTo(c *kv.Command, request []byte) {
 		return
 	}
 	c.ID.Fingerprint = sum
+	if bytes.HasPrefix(id.Key, []byte(kv.SeriesPrefix)) {
+		// The record of a series lacks the text after the number, which tells equal writes apart.
+		withKey := sha256.Sum256(append(sum[:], id.Key...))
+		c.ID.Fingerprint = kv.Fingerprint(withKey[:])
+	}
 	if len(id.Scope) > 0 {
 		scope := sha256.Sum256(id.Scope)
 		c.ID.Scope = kv.Scope(scope[:])

@@ -29,7 +29,7 @@ var (
 	ErrResponseDropped   = errors.New("the cluster no longer has the response to this sequence number")
 	ErrSequenceReused    = errors.New("the sequence number was used for another write")
 	ErrDeduplicationFull = errors.New("the cluster has reached its limit for sessions, idempotency keys or kept responses")
-	ErrKeyReused         = errors.New("the idempotency key was used for another request")
+	ErrKeyReused         = errors.New("the idempotency key was used for another request, or its series has a higher number")
 )
 
 // Explain returns an error message for clients: msg, followed by the name of this node, its term

@@ -39,6 +39,9 @@ func TestBadDedupIDs(t *testing.T) {
 		{"DELETE", "/kv/a", []string{"Idempotency-Key: "}, "Idempotency-Key"},
 		{"DELETE", "/kv/a", []string{"Idempotency-Key: " + strings.Repeat("k", 256)}, "Idempotency-Key"},
 		{"DELETE", "/kv/a", []string{"Idempotency-Key: a", "Authorization: a", "Authorization: b"}, "Authorization"},
+		{"DELETE", "/kv/a", []string{"Idempotency-Key: dengine-series:a"}, "dengine-series:ID:NUMBER"},
+		{"DELETE", "/kv/a", []string{"Idempotency-Key: dengine-series:a:0"}, "dengine-series:ID:NUMBER"},
+		{"DELETE", "/kv/a", []string{"Idempotency-Key: dengine-series::1"}, "dengine-series:ID:NUMBER"},
 		{"POST", protocol.PathSession, nil, "Dengine-Session"},
 		{"POST", protocol.PathSession, []string{session}, "Dengine-Session"},
 		{"PUT", protocol.PathSession, nil, "Dengine-Session"},
@@ -53,6 +56,22 @@ func TestBadDedupIDs(t *testing.T) {
 	}
 	if v, err := c.Node.Get(t.Context(), []byte("a"), engine.ReadOptions{}); err != nil || v.Found {
 		t.Errorf("Get after the rejected writes: got %+v, %v, want no such key", v, err)
+	}
+}
+
+// Two clones of a process send equal writes with the same number. The second one must not get the
+// response of the first, or its write would be lost.
+func TestClonesShareNoResponse(t *testing.T) {
+	t.Parallel()
+	c := serving(t)
+	for _, step := range []struct {
+		key    string
+		status int
+	}{{"a:1:x", 200}, {"a:1:x", 200}, {"a:1:y", 422}, {"a:2:y", 200}, {"a:1:x", 422}} {
+		a := c.do("PUT", "/kv/a", "v", "Idempotency-Key: dengine-series:"+step.key)
+		if a.Status != step.status {
+			t.Errorf("key %s: status = %d, want %d", step.key, a.Status, step.status)
+		}
 	}
 }
 

@@ -44,7 +44,7 @@ var nodeErrors = []nodeError{
 	{consensus.ErrKeyShare, unavailable, "client_share",
 		"the remaining room for idempotency keys is for other clients: try again when some entries have expired"},
 	{engine.ErrKeyReused, http.StatusUnprocessableEntity, "idempotency_key_reused",
-		"an earlier request had this Idempotency-Key, and differs from this one; " +
+		"another request had this Idempotency-Key, or a higher number in its series; " +
 			"it may have been the same order, so read what it has written"},
 	{engine.ErrQuotaExceeded, http.StatusInsufficientStorage, "quota_exceeded",
 		"delete keys, or give the nodes more memory and raise max-data-bytes"},

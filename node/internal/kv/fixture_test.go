@@ -50,6 +50,10 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 		s.do(under(in(put(key, "v"+key[:i%3]), 2, uint64(i+4)), key))
 	}
 	s.do(in(optimistic("kept", kv.Change{Key: []byte("t"), Value: []byte("v"), TTL: 1e9}), 2, 20))
+	if format >= 7 {
+		s.mark(func(l *kv.Limits) { l.MaxKeys++ })
+		s.want(inSeries(put("s", "1"), "a", 300), kv.StatusOK, false)
+	}
 	s.term, s.elapsed = 4, 0
 	s.pass(timeout / 2)
 	s.do(del("k1"))

@@ -49,5 +49,9 @@ func (m *Machine) hasRoomFor(id *DedupID, response string) bool {
 	if isCounted && uint64(m.responseBytes+len(response)) > m.Limits().MaxKeyBytes {
 		return false
 	}
-	return len(id.Key) == 0 || m.makeRoom(len(keyName(id))+len(response))
+	if len(id.Key) == 0 {
+		return true
+	}
+	p := m.placeOf(id)
+	return m.makeRoom(&p, len(response))
 }

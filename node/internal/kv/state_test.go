@@ -69,6 +69,9 @@ func (w *writer) command() kv.Command {
 	}
 	if w.rnd.IntN(2) == 0 {
 		c.ID.Key = fmt.Append(nil, w.rnd.IntN(40))
+		if w.rnd.IntN(2) == 0 {
+			c.ID.Key = fmt.Appendf(nil, "%s%d:%d", kv.SeriesPrefix, w.rnd.IntN(4), len(w.sent)+w.rnd.IntN(5))
+		}
 		c.ID.Scope[0] = byte(w.rnd.IntN(2))
 		c.ID.Fingerprint[0] = byte(w.rnd.IntN(10) / 9)
 	}
