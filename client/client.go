@@ -1,10 +1,34 @@
 // Package client uses the keys of a dengine cluster from another process: reads, transactions,
 // watches, locks and registrations. It needs only the standard library.
 //
-// After a network error, or the status 502, 503 or 504, a request is repeated at the next address.
-// A write is executed once, however often it is repeated. Keys and values may have any bytes.
+// Make one [Client] for your program, and share it between goroutines:
 //
-// Calls that outlast an outage report it as a warning to the default logger of package log/slog.
+//	db, err := client.New(client.Config{URLs: []string{"lb1:8080", "lb2:8080"}})
+//
+// Keys and values are strings, and may have any bytes. The example of the package is a whole service
+// with live settings, a lock and a counter.
+//
+// # Failures and timeouts
+//
+// After a network error, or a status such as 429 or 503, the client repeats a request at the next
+// address. A write is executed once, however often it is repeated. So the caller sees no error when the
+// leader dies, and needs no retries of its own.
+//
+// A call ends when its context ends, or after [Config.Timeout], whichever comes first. It then returns
+// [ErrUnavailable]. If a write may have been executed nevertheless, the error is also
+// [ErrOutcomeUnknown]. After any other error of the cluster, nothing was written.
+//
+// The calls that wait have no timeout: [Client.Watch], [Client.Changes], [Client.Wait], [Client.Lock]
+// and [Client.Register]. They outlast outages until their context ends, and report a long outage as a
+// warning to the default logger of package log/slog.
+//
+// # Known limits
+//
+// A Client reads ca.crt once, so restart your program after the cluster has got a new CA.
+//
+// The package shares its module with the servers. Your program links none of their dependencies, but
+// their versions take part in the version selection of your module.
+//
 // docs/api.md describes the HTTP API behind this package.
 package client
 
@@ -35,32 +59,54 @@ type Config struct {
 	// addresses without a scheme use TLS. The default is DENGINE_CERTS, unless Transport is set.
 	Certs string
 	// Transport sends the requests, if they need another dialer or other settings for TLS. It
-	// excludes Certs.
+	// excludes Certs. If it has the method CloseIdleConnections, the client calls that after a
+	// connection has failed.
 	Transport http.RoundTripper
-	// Timeout is how long a request is repeated after its first failure. The default is 15 s. A write
-	// is repeated for at most 5 minutes, because the cluster forgets it after 10.
+	// Timeout limits a call with all of its retries. The default is 15 s, which outlasts a failover
+	// and a slow cluster. A write is repeated for at most 5 minutes, because the cluster forgets it
+	// after 10.
 	Timeout time.Duration
+	// Consistency is that of Get, GetMany and List. The default is Linearizable, whatever the default
+	// of the cluster is. Locks, registrations, watches and Wait are always linearizable.
+	Consistency Consistency
 }
+
+// Consistency says how recent the result of a read is.
+type Consistency string
+
+const (
+	// Linearizable reads see every write that was acknowledged before they began.
+	Linearizable Consistency = "linearizable"
+	// Eventual reads are cheaper, but may miss recent writes, also those of the same client. Do not use
+	// them for data that a lock guards.
+	Eventual Consistency = "eventual"
+)
+
+const defaultTimeout = 15 * time.Second
 
 // Client sends requests to one cluster. It is safe for concurrent use, and needs no closing.
 type Client struct {
-	urls      []string
-	token     string
-	transport http.RoundTripper
-	timeout   time.Duration
-	current   atomic.Int64 // position of the URL that gets the next request
+	urls        []string
+	token       string
+	transport   http.RoundTripper
+	timeout     time.Duration
+	consistency Consistency
+	current     atomic.Int64 // position of the URL that gets the next request
 }
 
 // New returns a client, or an error if a setting is invalid. It makes no connection.
 func New(cfg Config) (*Client, error) {
 	c := &Client{
-		token:     strings.TrimSpace(cmp.Or(cfg.Token, os.Getenv("DENGINE_TOKEN"))),
-		transport: cfg.Transport,
-		timeout:   cmp.Or(cfg.Timeout, 15*time.Second),
+		token:       strings.TrimSpace(cmp.Or(cfg.Token, os.Getenv("DENGINE_TOKEN"))),
+		transport:   cfg.Transport,
+		timeout:     cmp.Or(cfg.Timeout, defaultTimeout),
+		consistency: cmp.Or(cfg.Consistency, Linearizable),
 	}
 	switch {
 	case c.timeout < 0:
 		return nil, fmt.Errorf("timeout is %v: want a positive duration", c.timeout)
+	case c.consistency != Linearizable && c.consistency != Eventual:
+		return nil, fmt.Errorf("consistency is %q: want %s or %s", c.consistency, Linearizable, Eventual)
 	case strings.ContainsFunc(c.token, func(r rune) bool { return r < ' ' || r > '~' }):
 		return nil, errors.New("the token has a line break or another special character: pass only its secret")
 	case cfg.Transport != nil && cfg.Certs != "":
@@ -68,8 +114,7 @@ func New(cfg Config) (*Client, error) {
 	}
 	scheme := "http://"
 	if c.transport == nil {
-		// Idle connections end by themselves, so the client needs no Close.
-		transport := &http.Transport{MaxIdleConnsPerHost: 128, IdleConnTimeout: 30 * time.Second}
+		transport := newTransport()
 		if dir := cmp.Or(cfg.Certs, os.Getenv("DENGINE_CERTS")); dir != "" {
 			roots, err := readRoots(filepath.Join(dir, "ca.crt"))
 			if err != nil {

@@ -24,6 +24,7 @@ func TestInvalidSettings(t *testing.T) {
 		{client.Config{URLs: []string{"ftp://a"}}, "want one HOST:PORT"},
 		{client.Config{Token: "a\nb"}, "line break"},
 		{client.Config{Timeout: -time.Second}, "positive"},
+		{client.Config{Consistency: "weak"}, "want linearizable or eventual"},
 		{client.Config{Certs: "missing"}, "missing/ca.crt"},
 		{client.Config{Certs: ".", Transport: http.DefaultTransport}, "both"},
 	} {

@@ -52,7 +52,7 @@ func newPythonDriver(t *testing.T, cfg client.Config) driver {
 type goDriver struct {
 	t          *testing.T
 	db         *client.Client
-	next       func() ([]client.Item, error, bool)
+	next       func() ([]client.Change, error, bool)
 	lock       *client.Lock
 	unregister func() error
 }
@@ -69,11 +69,13 @@ func newGoDriver(t *testing.T, cfg client.Config) driver {
 			words[i], _ = url.QueryUnescape(word)
 		}
 		reply, err := d.run(t.Context(), words[0], words[1], words[2], words[3])
-		var refusal client.Error
+		var refusal *client.Error
 		switch {
 		case err == nil:
 			return reply
-		case errors.Is(err, client.ErrConditionFailed):
+		case errors.Is(err, client.ErrNotFound):
+			return "absent"
+		case errors.Is(err, client.ErrConditionFailed), errors.Is(err, client.ErrLockHeld):
 			return "condition failed"
 		case errors.Is(err, client.ErrUnavailable):
 			return "unavailable"
@@ -91,23 +93,22 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 	switch verb {
 	case "get":
 		it, err := d.db.Get(ctx, key)
-		if it.ETag == 0 {
-			return "absent", err
-		}
 		return escape(it.Value), err
 	case "list":
-		var items []client.Item
+		var items []client.Change
 		for it, err := range d.db.List(ctx, key) {
 			if err != nil {
 				return "", err
 			}
-			items = append(items, it)
+			items = append(items, client.Change{Item: it})
 		}
 		return show(items), nil
 	case "add":
-		return firstValue(d.db.Do(ctx, client.Add(key, number(value))))
+		sum, err := d.db.Add(ctx, key, number(value))
+		return fmt.Sprint(sum), err
 	case "delete-prefix":
-		return firstValue(d.db.Do(ctx, client.DeletePrefix(key)))
+		deleted, err := d.db.DeletePrefix(ctx, key)
+		return fmt.Sprint(deleted), err
 	case "next":
 		items, err, _ := d.next()
 		return show(items), err
@@ -126,7 +127,7 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 	case "changes":
 		d.pull(d.db.Changes(ctx, key))
 	case "lock":
-		d.lock, err = d.db.Lock(ctx, key, seconds(value), seconds(third))
+		d.lock, err = d.takeLock(ctx, key, seconds(value), seconds(third))
 	case "await-loss":
 		<-d.lock.Context.Done()
 		if cause := context.Cause(d.lock.Context); !errors.Is(cause, client.ErrLockLost) {
@@ -135,12 +136,19 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 	case "release":
 		err = d.lock.Release()
 	case "register":
-		ctx, cancel := context.WithCancel(ctx)
-		ended := make(chan error, 1)
-		go func() { ended <- d.db.Register(ctx, key, value, seconds(third)) }()
+		// Register blocks during an outage, where the call in Python returns.
+		var registration *client.Registration
+		registered := make(chan error, 1)
+		go func() {
+			var err error
+			registration, err = d.db.Register(ctx, key, value, seconds(third))
+			registered <- err
+		}()
 		d.unregister = func() error {
-			cancel()
-			return <-ended
+			if err := <-registered; err != nil {
+				return err
+			}
+			return registration.Release()
 		}
 	case "unregister":
 		err = d.unregister()
@@ -150,7 +158,16 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 	return "ok", err
 }
 
-func (d *goDriver) pull(stream iter.Seq2[[]client.Item, error]) {
+func (d *goDriver) takeLock(ctx context.Context, name string, ttl, wait time.Duration) (*client.Lock, error) {
+	if wait == 0 {
+		return d.db.TryLock(ctx, name, ttl)
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	return d.db.Lock(ctx, name, ttl)
+}
+
+func (d *goDriver) pull(stream iter.Seq2[[]client.Change, error]) {
 	next, stop := iter.Pull2(stream)
 	d.next = next
 	d.t.Cleanup(func() {
@@ -160,22 +177,18 @@ func (d *goDriver) pull(stream iter.Seq2[[]client.Item, error]) {
 	})
 }
 
-func sortedStates(states iter.Seq2[map[string]client.Item, error]) iter.Seq2[[]client.Item, error] {
-	byKey := func(a, b client.Item) int { return strings.Compare(a.Key, b.Key) }
-	return func(yield func([]client.Item, error) bool) {
+func sortedStates(states iter.Seq2[map[string]client.Item, error]) iter.Seq2[[]client.Change, error] {
+	return func(yield func([]client.Change, error) bool) {
 		for items, err := range states {
-			if !yield(slices.SortedFunc(maps.Values(items), byKey), err) {
+			var sorted []client.Change
+			for _, key := range slices.Sorted(maps.Keys(items)) {
+				sorted = append(sorted, client.Change{Item: items[key]})
+			}
+			if !yield(sorted, err) {
 				return
 			}
 		}
 	}
-}
-
-func firstValue(results []client.Item, err error) (string, error) {
-	if err != nil {
-		return "", err
-	}
-	return results[0].Value, nil
 }
 
 func number(text string) int64 {
@@ -191,10 +204,10 @@ func seconds(text string) time.Duration {
 func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "%2F", "/") }
 
 // show returns KEY=VALUE for each item, or -KEY for a deleted one.
-func show(items []client.Item) string {
+func show(items []client.Change) string {
 	var words []string
 	for _, it := range items {
-		if it.ETag == 0 {
+		if it.Deleted {
 			words = append(words, "-"+escape(it.Key))
 		} else {
 			words = append(words, escape(it.Key)+"="+escape(it.Value))

@@ -2,52 +2,83 @@ package client
 
 import (
 	"cmp"
-	"context"
+	"encoding/json"
 	"errors"
-	"log/slog"
-	"time"
+	"fmt"
+	"net/http"
 )
 
 // These errors are for [errors.Is].
 var (
-	// ErrConditionFailed means that a condition does not hold, and nothing was written. From
-	// Client.Lock, it means that another client holds the lock.
-	ErrConditionFailed error = Error{Code: "precondition_failed"}
-	// ErrUnavailable means that no server has decided the request before the timeout, or before the
-	// context ended. The outcome of a write is unknown: it may have been executed, or may still be.
-	ErrUnavailable = errors.New("no server has decided the request")
+	// ErrNotFound means that a key does not exist.
+	ErrNotFound = errors.New("the key does not exist")
+	// ErrConditionFailed means that a condition does not hold, and nothing was written. [Error.Failed]
+	// lists the conditions.
+	ErrConditionFailed = errors.New("a condition does not hold")
+	// ErrUnavailable means that no server has served the request before the timeout, or before the
+	// context ended. Unless the error is also ErrOutcomeUnknown, nothing was written.
+	ErrUnavailable = errors.New("the cluster is unavailable")
+	// ErrOutcomeUnknown comes with ErrUnavailable, and means that the write may have been executed, or
+	// may still be. Read the key before you repeat a write that must not happen twice.
+	ErrOutcomeUnknown = errors.New("the outcome of the write is unknown")
+	// ErrLockHeld means that another client, or another goroutine, holds the lock.
+	ErrLockHeld = errors.New("another client holds the lock")
 	// ErrLockLost means that another client may have held the lock before it was released.
 	ErrLockLost = errors.New("the lock was lost")
 )
 
-var (
-	errKeyNotFound = Error{Code: "key_not_found"}
-	errTooOld      = Error{Code: "too_old"}
-)
+var errTooOld = errors.New("the position of the watch is too old")
 
-// Error is a server's refusal of a request. [errors.As] finds it in the errors of this package.
+// Error is a server's refusal of a request. [errors.As] finds an *Error in the errors of this package.
 type Error struct {
-	Status  int    // of HTTP
-	Code    string // as in docs/api.md, such as "forbidden"; empty if the server is not dengine
-	Message string // for people
+	Status  int               // of HTTP
+	Code    string            // as in docs/api.md, such as "forbidden"; empty if the server is not dengine
+	Message string            // for people
+	Failed  []FailedCondition // with ErrConditionFailed: the conditions that do not hold
+}
+
+// FailedCondition is a condition of a transaction that does not hold.
+type FailedCondition struct {
+	Key  string
+	ETag uint64 // that the key has instead; 0 if the key does not exist
 }
 
 // Error returns the message, or the code if there is no message.
-func (e Error) Error() string { return cmp.Or(e.Message, e.Code) }
+func (e *Error) Error() string { return cmp.Or(e.Message, e.Code) }
 
-// Is reports whether target is an Error that has only a code, and the same one.
-func (e Error) Is(target error) bool { return target == Error{Code: e.Code} }
-
-// outagePause keeps a client with a short timeout from filling its log during an outage.
-const outagePause = 250 * time.Millisecond
-
-// outlast reports whether err is an outage that a wait goes on after. If so, it logs the error and
-// pauses.
-func outlast(ctx context.Context, key string, err error) bool {
-	if ctx.Err() != nil || !errors.Is(err, ErrUnavailable) {
-		return false
+// Is reports whether target is the error of this package that stands for the code.
+func (e *Error) Is(target error) bool {
+	switch e.Code {
+	case "key_not_found":
+		return target == ErrNotFound
+	case "precondition_failed":
+		return target == ErrConditionFailed
+	case "too_old":
+		return target == errTooOld
 	}
-	slog.WarnContext(ctx, "dengine is unavailable, trying again", "key", key, "error", err)
-	sleep(ctx, outagePause)
-	return true
+	return false
+}
+
+// refusal returns the error in a response.
+func refusal(resp response) *Error {
+	var problem struct {
+		Error, Message string
+		Failed         []wireItem
+	}
+	_ = json.Unmarshal(resp.body, &problem) // the errors of a proxy are not JSON
+	e := &Error{Status: resp.status, Code: problem.Error}
+	e.Message = cmp.Or(problem.Message, fmt.Sprintf("%d %s", resp.status, http.StatusText(resp.status)))
+	for i, w := range problem.Failed {
+		it := w.item()
+		e.Failed = append(e.Failed, FailedCondition{Key: it.Key, ETag: it.ETag})
+		if i < 3 {
+			e.Message += fmt.Sprintf(" (key %.100q)", it.Key)
+		}
+	}
+	return e
+}
+
+// unexpected returns the error for a response that dengine would not send.
+func unexpected(fault string) error {
+	return fmt.Errorf("the response has %s, so the server may not be dengine: check the url", fault)
 }

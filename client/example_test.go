@@ -2,59 +2,209 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
 	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/client"
 )
 
-// must ends an example after an error.
-func must[T any](result T, err error) T {
+// db is the program's client in these examples. ExampleNew shows how to make it.
+var db *client.Client
+
+// Make one client, and share it between goroutines. Without URLs, it reads DENGINE_URL.
+func ExampleNew() {
+	db, err := client.New(client.Config{URLs: []string{"lb1:8080", "lb2:8080"}, Timeout: 5 * time.Second})
 	if err != nil {
-		log.Panic(err)
+		log.Fatal(err)
 	}
-	return result
+	if _, err := db.Put(context.Background(), "colour", "blue", 0); err != nil {
+		log.Fatal(err)
+	}
 }
 
-// Live settings: the loop runs at once, and after each change.
-func ExampleClient_Watch() {
-	db := must(client.New(client.Config{}))
-	for flags, err := range db.Watch(context.Background(), "flags/") {
+func ExampleClient_Get() {
+	item, err := db.Get(context.Background(), "colour")
+	switch {
+	case errors.Is(err, client.ErrNotFound):
+		fmt.Println("no colour is set")
+	case err != nil:
+		log.Fatal(err)
+	default:
+		fmt.Println("the colour is", item.Value)
+	}
+}
+
+// Both balances come from one state, so a transfer is either seen in both or in neither.
+func ExampleClient_GetMany() {
+	items, err := db.GetMany(context.Background(), "balance/alice", "balance/bob")
+	if err != nil {
+		log.Fatal(err)
+	}
+	for key, item := range items {
+		fmt.Println(key, item.Value)
+	}
+}
+
+// The session expires after an hour. With a TTL of 0, it would never expire.
+func ExampleClient_Put() {
+	if _, err := db.Put(context.Background(), "sessions/7f3a", "alice", time.Hour); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleClient_List() {
+	for item, err := range db.List(context.Background(), "sessions/") {
 		if err != nil {
 			log.Fatal(err)
+		}
+		fmt.Println(item.Key, item.Value)
+	}
+}
+
+// A counter: a request that the client has to repeat counts once.
+func ExampleClient_Add() {
+	visits, err := db.Add(context.Background(), "visits", 1)
+	switch {
+	case errors.Is(err, client.ErrOutcomeUnknown):
+		log.Print("the visit may have been counted: ", err)
+	case err != nil:
+		log.Print("the visit was not counted: ", err)
+	default:
+		fmt.Println("visit number", visits)
+	}
+}
+
+// A transaction creates a user and counts it, unless the name or the address is taken.
+func ExampleClient_Do() {
+	results, err := db.Do(context.Background(),
+		client.IfAbsent("users/alice"),
+		client.IfAbsent("emails/alice@example.org"),
+		client.Put("users/alice", "alice@example.org", 0),
+		client.Put("emails/alice@example.org", "alice", 0),
+		client.Add("user-count", 1),
+	)
+	var refusal *client.Error
+	switch {
+	case errors.Is(err, client.ErrConditionFailed) && errors.As(err, &refusal):
+		for _, failed := range refusal.Failed {
+			fmt.Println(failed.Key, "is taken")
+		}
+	case err != nil:
+		log.Fatal(err)
+	default:
+		fmt.Println("user number", results[2].Sum)
+	}
+}
+
+// Compare and swap: append to a value, and begin again if another client was faster.
+func ExampleIf() {
+	ctx := context.Background()
+	for {
+		item, err := db.Get(ctx, "guests")
+		if err != nil && !errors.Is(err, client.ErrNotFound) {
+			log.Fatal(err)
+		}
+		_, err = db.Do(ctx, client.If("guests", item.ETag), client.Put("guests", item.Value+"alice\n", 0))
+		if err == nil {
+			return
+		}
+		if !errors.Is(err, client.ErrConditionFailed) {
+			log.Fatal(err)
+		}
+	}
+}
+
+// With the ETag 0, Wait blocks until the key exists.
+func ExampleClient_Wait() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	item, err := db.Wait(ctx, "results/42", 0)
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	fmt.Println(item.Value)
+}
+
+// Live settings: the loop runs at once, and after each change, until SIGTERM or Ctrl-C. The example of
+// the package shares the settings with other goroutines.
+func ExampleClient_Watch() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	for flags, err := range db.Watch(ctx, "flags/") {
+		if err != nil {
+			log.Print("the watch has ended: ", err)
+			return
 		}
 		fmt.Println("checkout is", flags["flags/checkout"].Value)
 	}
 }
 
-// A cron job that one of several hosts does once a day.
-func ExampleClient_Lock() {
-	db := must(client.New(client.Config{}))
-	lock := must(db.Lock(context.Background(), "report", 10*time.Second, time.Hour))
-	defer lock.Release()
-	today := time.Now().UTC().Format(time.DateOnly)
-	if must(db.Get(lock.Context, "report/last")).Value != today {
-		fmt.Println("writing the report")
-		must(db.Do(lock.Context, lock.Check(), client.Put("report/last", today, 0)))
+func ExampleClient_Changes() {
+	for changes, err := range db.Changes(context.Background(), "services/web/") {
+		if err != nil {
+			log.Fatal(err)
+		}
+		for _, change := range changes {
+			if change.Deleted {
+				fmt.Println(change.Key, "has left")
+			} else {
+				fmt.Println(change.Key, "is at", change.Value)
+			}
+		}
 	}
 }
 
-// Service discovery: the key exists until Ctrl-C. Other programs watch the prefix services/web/.
-func ExampleClient_Register() {
-	db := must(client.New(client.Config{}))
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
-	defer stop()
-	if err := db.Register(ctx, "services/web/a", "127.0.0.1:3000", 3*time.Second); err != nil {
+// A job that waits for up to an hour for its turn.
+func ExampleClient_Lock() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
+	defer cancel()
+	lock, err := db.Lock(ctx, "report", 10*time.Second)
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer lock.Release()
+
+	// lock.Context ends if the lock is lost, and lock.Check keeps a late write from being executed.
+	today := time.Now().UTC().Format(time.DateOnly)
+	if _, err := db.Do(lock.Context, lock.Check(), client.Put("report/last", today, 0)); err != nil {
 		log.Print(err)
 	}
 }
 
-// A counter: a request that the client has to repeat counts once.
-func ExampleClient_Do() {
-	db := must(client.New(client.Config{}))
-	results := must(db.Do(context.Background(), client.Add("visits", 1)))
-	fmt.Println(results[0].Value)
+// A job that is skipped while another process does it.
+func ExampleClient_TryLock() {
+	lock, err := db.TryLock(context.Background(), "cleanup", 10*time.Second)
+	if errors.Is(err, client.ErrLockHeld) {
+		fmt.Println("another process is cleaning up")
+		return
+	}
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("cleaning up")
+	if err := lock.Release(); errors.Is(err, client.ErrLockLost) {
+		log.Print("another process may have cleaned up at the same time: ", err)
+	}
+}
+
+// Service discovery: the key exists until SIGTERM or Ctrl-C. Other programs watch the prefix
+// services/web/.
+func ExampleClient_Register() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	registration, err := db.Register(ctx, "services/web/a", "127.0.0.1:3000", 10*time.Second)
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer registration.Release()
+	fmt.Println("other programs can find this one now")
+	<-ctx.Done()
 }

@@ -14,8 +14,8 @@ const (
 	loseAt  = 80
 )
 
-// cleanupTime is how long a call may go on after its context has ended, to leave no key behind.
-const cleanupTime = 5 * time.Second
+// outagePause is the pause before a call that outlasts outages begins again.
+const outagePause = 250 * time.Millisecond
 
 var errReplaced = errors.New("the key has expired, or another client has changed it")
 
@@ -43,21 +43,31 @@ func (l *lease) timeAt(percent time.Duration) time.Time {
 	return l.renewed.Load().Add(l.ttl / 100 * percent)
 }
 
-// request returns limits with which a server that hangs leaves time to renew the key at another.
-func (l *lease) request() request {
-	return request{silence: min(l.ttl/6, silenceLimit)}
+// request returns a request with a deadline, and with limits with which a server that hangs leaves
+// time to renew the key at another.
+func (l *lease) request(deadline time.Time) request {
+	return request{deadline: deadline, silence: min(l.ttl/6, maxSilence)}
 }
 
-// put writes the key if the conditions hold. It gives up at half of the TTL, because a later
-// response would leave no time for a renewal.
-func (l *lease) put(ctx context.Context, conditions ...Op) error {
+// get reads the key. A missing key has the ETag 0.
+func (l *lease) get(ctx context.Context, deadline time.Time) (Item, error) {
+	return l.client.get(ctx, l.request(deadline), Linearizable, l.key)
+}
+
+// firstWriteDeadline returns the deadline for a write that takes the key: at most half of the TTL,
+// because a later response would leave no time for a renewal.
+func (l *lease) firstWriteDeadline(deadline time.Time) time.Time {
+	return time.Now().Add(min(l.ttl/2, time.Until(deadline)))
+}
+
+// put writes the key if the conditions hold.
+func (l *lease) put(ctx context.Context, deadline time.Time, conditions ...Op) error {
 	sent := time.Now()
-	ctx, cancel := context.WithTimeout(ctx, l.ttl/2)
-	defer cancel()
-	results, err := l.client.transact(ctx, l.request(), append(conditions, Put(l.key, l.value, l.ttl))...)
+	r := l.request(l.firstWriteDeadline(deadline))
+	results, err := l.client.transact(ctx, r, append(conditions, Put(l.key, l.value, l.ttl))...)
 	if err != nil {
 		// A repeated put fails its condition if the first one was executed.
-		l.isInDoubt = l.isInDoubt || errors.Is(err, ErrUnavailable) || errors.Is(err, ErrConditionFailed)
+		l.isInDoubt = l.isInDoubt || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrConditionFailed)
 		return err
 	}
 	l.etag = results[0].ETag
@@ -68,19 +78,17 @@ func (l *lease) put(ctx context.Context, conditions ...Op) error {
 
 // adopt takes over the key of a put whose response was lost, and restarts its TTL. Another put would
 // change the ETag, and so fail again if its response were lost too.
-func (l *lease) adopt(ctx context.Context, etag uint64) error {
+func (l *lease) adopt(ctx context.Context, deadline time.Time, etag uint64) error {
 	l.etag = etag
-	ctx, cancel := context.WithTimeout(ctx, l.ttl/2)
-	defer cancel()
-	return l.touch(ctx)
+	return l.touch(ctx, l.firstWriteDeadline(deadline))
 }
 
 // touch restarts the TTL, if the key still has this client's ETag. The TTL counts from the first
 // attempt, because a response may belong to any of them.
-func (l *lease) touch(ctx context.Context) error {
+func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	sent := time.Now()
 	op := Op{key: l.key, fields: fields{"touch_base64": []byte(l.key), "ttl": l.ttl.String()}}
-	if _, err := l.client.transact(ctx, l.request(), If(l.key, l.etag), op); err != nil {
+	if _, err := l.client.transact(ctx, l.request(deadline), If(l.key, l.etag), op); err != nil {
 		return err
 	}
 	l.renewed.Store(&sent)
@@ -99,16 +107,17 @@ func (l *lease) keep(ctx context.Context) error {
 
 // renew restarts the TTL. It tries until the key counts as lost, whatever the client's timeout is.
 func (l *lease) renew(ctx context.Context) error {
-	ctx, cancel := context.WithDeadline(ctx, l.timeAt(loseAt))
+	deadline := l.timeAt(loseAt)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	for {
-		err := l.touch(ctx)
+		err := l.touch(ctx, deadline)
 		switch {
 		case err == nil:
 			return nil
 		case errors.Is(err, ErrConditionFailed):
 			return errReplaced
-		case !sleep(ctx, l.request().silence/pausesPerLimit):
+		case !sleep(ctx, l.request(deadline).silence/pausesPerLimit):
 			return fmt.Errorf("the key was not renewed in time: %v", err) // a loss is no ErrUnavailable
 		}
 	}
@@ -118,10 +127,8 @@ func (l *lease) renew(ctx context.Context) error {
 // key first, because a repeated deletion cannot tell a lost response from a lost key. If that read
 // fails, wasOwn is false.
 func (l *lease) remove(ctx context.Context) (wasOwn bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, cleanupTime)
-	defer cancel()
-	r := request{silence: min(l.request().silence, cleanupTime/3)}
-	it, err := l.client.get(ctx, l.key, r)
+	deadline := time.Now().Add(l.cleanupTime())
+	it, err := l.get(ctx, deadline)
 	if err != nil {
 		return false, err
 	}
@@ -129,54 +136,34 @@ func (l *lease) remove(ctx context.Context) (wasOwn bool, err error) {
 	if it.ETag == 0 || it.Value != l.value || !hasOwnETag {
 		return false, errReplaced
 	}
-	_, err = l.client.transact(ctx, r, If(l.key, it.ETag), Delete(l.key))
+	_, err = l.client.transact(ctx, l.request(deadline), If(l.key, it.ETag), Delete(l.key))
 	if errors.Is(err, ErrConditionFailed) {
 		return true, nil
 	}
 	return true, err
 }
 
+// abandon deletes the key if this client may have written it. After an error, the key expires.
+func (l *lease) abandon(ctx context.Context) {
+	if l.etag != 0 || l.isInDoubt {
+		_, _ = l.remove(ctx)
+	}
+}
+
+// cleanupTime returns how long the deletion of the key may take.
+func (l *lease) cleanupTime() time.Duration { return min(l.client.timeout, 5*time.Second) }
+
 // withCleanupTime returns a context that ends cleanupTime after ctx. A put that is canceled can still
 // be executed, so only its response tells whether there is a key to delete.
-func withCleanupTime(ctx context.Context) (context.Context, context.CancelFunc) {
+func (l *lease) withCleanupTime(ctx context.Context) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	go func() {
 		select {
 		case <-ctx.Done():
-			sleep(late, cleanupTime)
+			sleep(late, l.cleanupTime())
 			cancel()
 		case <-late.Done():
 		}
 	}()
 	return late, cancel
-}
-
-// Register keeps a key present until ctx ends, and then deletes it and returns nil. If the process
-// dies, the key expires after ttl, which is at least a second. Register outlasts outages, and writes
-// the key again if it has expired or was changed. It returns an error if the cluster refuses the key.
-//
-// Register needs the rights to read and to write the key. It returns at most 5 s after ctx ends.
-func (c *Client) Register(ctx context.Context, key, value string, ttl time.Duration) error {
-	l, err := c.newLease(key, value, ttl)
-	if err != nil {
-		return err
-	}
-	late, cancel := withCleanupTime(ctx)
-	defer cancel()
-	// Without the right to read, the put would succeed, and each renewal fail.
-	if _, err := c.get(ctx, key, l.request()); err != nil && !errors.Is(err, ErrUnavailable) {
-		return err
-	}
-	for ctx.Err() == nil {
-		err := l.put(late)
-		if err == nil {
-			_ = l.keep(ctx) // the next put repairs a loss, or finds its cause
-		} else if !outlast(ctx, key, err) && ctx.Err() == nil {
-			return err
-		}
-	}
-	if l.etag != 0 || l.isInDoubt {
-		_, _ = l.remove(late) // otherwise the key expires
-	}
-	return nil
 }

@@ -5,14 +5,14 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"sync"
 	"time"
 )
 
 // Lock is a lock that this client has taken. A goroutine renews it after each third of its TTL,
-// until Release.
+// until Release. A Lock stands for one acquisition: to take the lock again, or in another goroutine,
+// call [Client.Lock] again. Its methods are safe for concurrent use.
 //
 // A process that is paused can go on after it has lost its lock. So add Check to each write that
 // the lock guards, and pass ETag to other systems.
@@ -27,78 +27,114 @@ type Lock struct {
 	release func() error
 }
 
-// Lock takes the lock with a name, which is the key locks/NAME. If the holder dies, the lock expires
-// after ttl, which is at least a second. The caller must call Release. Lock needs the rights to read
-// and to write the key.
+// Lock blocks until it has taken the lock with a name, which is the key locks/NAME. The caller must
+// call [Lock.Release]. If the holder dies, the lock expires after ttl, which is at least a second; 10 s
+// suits most uses. Lock needs the rights to read and to write the key.
 //
-// If another client holds the lock, Lock waits for at most wait, and then returns
-// [ErrConditionFailed]. Waiting clients have no order. Lock outlasts outages for as long as it waits.
+// The lock excludes goroutines of the same process too, and is not reentrant. Waiting clients have no
+// order.
 //
-// ctx limits only this call, and not the time for which the lock is held. If ctx ends during the
-// write that takes the lock, Lock needs up to 5 s more to undo it.
-func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration) (*Lock, error) {
+// Lock outlasts outages. When ctx ends, it returns the context's error, together with [ErrLockHeld]
+// or [ErrUnavailable]. ctx limits only this call, and not the time for which the lock is held. If ctx
+// ends during the write that takes the lock, Lock undoes that write first, for at most 5 s or the
+// client's timeout.
+func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
+	return c.lock(ctx, name, ttl, (*lease).acquire)
+}
+
+// TryLock is [Client.Lock] for a caller that does not wait. It returns [ErrLockHeld] if another client
+// holds the lock. It returns [ErrUnavailable] after the client's timeout, or already after 5 s if it
+// cannot even read the lock's key.
+func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
+	return c.lock(ctx, name, ttl, func(l *lease, ctx, late context.Context) error {
+		_, err := l.try(ctx, late, c.timeout)
+		return err
+	})
+}
+
+// lock takes a lock with a function, whose puts end with late, and whose other requests end with ctx.
+func (c *Client) lock(ctx context.Context, name string, ttl time.Duration, take func(l *lease, ctx, late context.Context) error) (*Lock, error) {
 	host, _ := os.Hostname() // only for people that read the key
 	holder := fmt.Sprintf("process %d on %s (%s)", os.Getpid(), host, rand.Text())
 	l, err := c.newLease("locks/"+name, holder, ttl)
 	if err != nil {
 		return nil, err
 	}
-	late, cancel := withCleanupTime(ctx)
+	late, cancel := l.withCleanupTime(ctx)
 	defer cancel()
-	err = l.acquire(ctx, late, wait)
-	if err == nil {
-		err = ctx.Err()
+	err = take(l, ctx, late)
+	if err == nil && ctx.Err() != nil {
+		err = fmt.Errorf("%w: %w", ErrUnavailable, ctx.Err())
 	}
-	if err == nil {
-		return hold(context.WithoutCancel(ctx), l), nil
+	if err != nil {
+		l.abandon(late)
+		return nil, err
 	}
-	if l.etag != 0 || l.isInDoubt {
-		_, _ = l.remove(late) // otherwise the key expires
-	}
-	return nil, err
+	return hold(context.WithoutCancel(ctx), l), nil
 }
 
-// acquire writes the key once no other client has it. Its puts end with late, and all else with ctx.
-func (l *lease) acquire(ctx, late context.Context, wait time.Duration) error {
-	waiting, cancel := context.WithTimeout(ctx, wait)
-	defer cancel()
-	var firstFailure time.Time // of the writes, which give up sooner than other requests
+// acquire writes the key once no other client has it.
+func (l *lease) acquire(ctx, late context.Context) error {
+	warned := time.Now()
+	var obstacle error // why the last complete try has failed
+	for ctx.Err() == nil || obstacle == nil {
+		etag, err := l.try(ctx, late, defaultTimeout)
+		isHeld := errors.Is(err, ErrLockHeld)
+		if !isHeld && !errors.Is(err, ErrUnavailable) {
+			return err
+		}
+		if isHeld || obstacle == nil || ctx.Err() == nil {
+			obstacle = err
+		}
+		if isHeld {
+			err = l.awaitChange(ctx, etag)
+		}
+		if errors.Is(err, ErrUnavailable) {
+			warn(ctx, &warned, err)
+			sleep(ctx, outagePause)
+		} else if err != nil {
+			return err
+		}
+	}
+	if errors.Is(obstacle, ctx.Err()) {
+		return obstacle
+	}
+	return fmt.Errorf("%w: %w", ctx.Err(), obstacle)
+}
+
+// awaitChange blocks until the key has another ETag. Unlike Client.Wait, it reports an outage.
+func (l *lease) awaitChange(ctx context.Context, etag uint64) error {
 	for {
-		it, err := l.client.Get(ctx, l.key)
-		if outlast(waiting, l.key, err) {
-			continue
+		r := request{deadline: time.Now().Add(maxWait + 3*endlessSilence)}
+		it, err := l.client.waitOnce(ctx, r, l.key, etag)
+		if err != nil || it.ETag != etag {
+			return err
 		}
+	}
+}
+
+// try writes the key within a timeout, unless another client has it. It then returns ErrLockHeld and
+// the key's ETag.
+func (l *lease) try(ctx, late context.Context, timeout time.Duration) (etag uint64, err error) {
+	began := time.Now()
+	deadline := began.Add(min(timeout, maxSilence)) // until a read has shown that the cluster works
+	for {
+		it, err := l.get(ctx, deadline)
 		if err != nil {
-			return err
+			return 0, err
 		}
-		// The key has this client's value if the response to a put was lost.
-		if it.ETag != 0 && it.Value != l.value {
-			firstFailure = time.Time{}
-			if waiting.Err() != nil {
-				message := fmt.Sprintf("another client holds %s: %.200q", l.key, it.Value)
-				return Error{Status: http.StatusPreconditionFailed, Code: "precondition_failed", Message: message}
-			}
-			if _, err := l.client.Wait(waiting, l.key, it.ETag); err != nil && waiting.Err() == nil {
-				return err
-			}
-			continue
+		deadline = began.Add(timeout)
+		switch {
+		case it.ETag == 0:
+			err = l.put(late, deadline, IfAbsent(l.key))
+		case it.Value == l.value: // the response to a put was lost
+			err = l.adopt(ctx, deadline, it.ETag)
+		default:
+			return it.ETag, fmt.Errorf("%w: %s has the value %.200q", ErrLockHeld, l.key, it.Value)
 		}
-		if it.ETag == 0 {
-			err = l.put(late, If(l.key, 0))
-		} else {
-			err = l.adopt(ctx, it.ETag)
-		}
-		if errors.Is(err, ErrConditionFailed) || outlast(waiting, l.key, err) {
-			continue
-		}
-		if !errors.Is(err, ErrUnavailable) {
-			return err
-		}
-		if firstFailure.IsZero() {
-			firstFailure = time.Now()
-		}
-		if time.Since(firstFailure) > l.client.timeout-l.ttl/2 {
-			return err
+		canRetry := errors.Is(err, ErrUnavailable) && time.Now().Before(deadline)
+		if !canRetry && !errors.Is(err, ErrConditionFailed) {
+			return 0, err
 		}
 	}
 }
@@ -143,7 +179,7 @@ func (l *Lock) Check() Op { return If(l.lease.key, l.lease.etag) }
 // deleted the key.
 func (l *Lock) Expiry() time.Time { return l.lease.timeAt(100) }
 
-// Release ends the renewals and deletes the key, within 5 s. It returns [ErrLockLost] if the lock was
-// lost before. After any other error, the lock was renewed in time, and its key will expire. Further
-// calls return the same result.
+// Release ends the renewals and deletes the key, within 5 s or the client's timeout. It returns
+// [ErrLockLost] if the lock was lost before. After any other error, the lock was renewed in time, and
+// its key will expire. Further calls return the same result.
 func (l *Lock) Release() error { return l.release() }

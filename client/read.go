@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -15,23 +14,22 @@ import (
 // Item is a key with its value.
 type Item struct {
 	Key, Value string
-	// ETag is the revision of the value, which grows with each write of the cluster. It is 0 if the key
-	// does not exist.
+	// ETag is the revision of the value, which grows with each write of the cluster. Pass it to [If]
+	// to write the key only if it has not changed since.
 	ETag uint64
 }
 
-// wireItem is an item, a failed check or the result of a write, as the HTTP API sends it.
+// wireItem is an item or a failed condition, as the HTTP API sends it. A missing key has no ETag.
 type wireItem struct {
 	Key, Value, ETag string
 	KeyBytes         []byte `json:"key_base64"`
 	ValueBytes       []byte `json:"value_base64"`
-	Deleted          json.Number
 }
 
 func (w wireItem) item() Item {
 	return Item{
 		Key:   w.Key + string(w.KeyBytes),
-		Value: w.Value + string(w.ValueBytes) + string(w.Deleted),
+		Value: w.Value + string(w.ValueBytes),
 		ETag:  parseETag(w.ETag),
 	}
 }
@@ -50,53 +48,91 @@ type page struct {
 	More          bool
 }
 
-// Get reads a key. If the key does not exist, the item's ETag is 0, and the error is nil.
+// Get reads a key. If the key does not exist, it returns [ErrNotFound], and an item with the ETag 0.
 func (c *Client) Get(ctx context.Context, key string) (Item, error) {
-	return c.get(ctx, key, request{})
+	return found(c.get(ctx, request{}, c.consistency, key))
 }
 
-// get reads a key with the limits in r.
-func (c *Client) get(ctx context.Context, key string, r request) (Item, error) {
-	r.path = "/kv/get"
-	r.body = encode(fields{"keys_base64": [][]byte{[]byte(key)}})
-	var p page
-	if err := c.call(ctx, r, &p); err != nil {
+// found turns the item of a missing key into ErrNotFound.
+func found(it Item, err error) (Item, error) {
+	if err == nil && it.ETag == 0 {
+		return it, fmt.Errorf("%.100q: %w", it.Key, ErrNotFound)
+	}
+	return it, err
+}
+
+// GetMany reads up to 1,000 keys from one state of the cluster. The map lacks the keys that do not
+// exist.
+func (c *Client) GetMany(ctx context.Context, keys ...string) (map[string]Item, error) {
+	items := make(map[string]Item, len(keys))
+	if len(keys) == 0 {
+		return items, nil
+	}
+	read, err := c.read(ctx, request{}, c.consistency, keys...)
+	if err != nil {
+		return nil, err
+	}
+	for _, w := range read {
+		if it := w.item(); it.ETag != 0 {
+			items[it.Key] = it
+		}
+	}
+	return items, nil
+}
+
+// get reads a key with the limits in r. A missing key has the ETag 0.
+func (c *Client) get(ctx context.Context, r request, level Consistency, key string) (Item, error) {
+	read, err := c.read(ctx, r, level, key)
+	if err != nil {
 		return Item{}, err
 	}
-	if len(p.Items) != 1 {
-		return Item{}, unexpected("no item")
-	}
-	return p.Items[0].item(), nil
+	return read[0].item(), nil
 }
 
-// Wait blocks until a key has another ETag than etag, and returns the key as Get does. So with the
-// ETag 0, it waits until the key exists. It outlasts outages, and ends with an error when ctx ends.
+// read returns an item for each distinct key, and at least one.
+func (c *Client) read(ctx context.Context, r request, level Consistency, keys ...string) ([]wireItem, error) {
+	names := make([][]byte, len(keys))
+	for i, key := range keys {
+		names[i] = []byte(key)
+	}
+	r.path = "/kv/get?consistency=" + string(level)
+	r.body = encode(fields{"keys_base64": names})
+	var p page
+	if err := c.call(ctx, r, &p); err != nil {
+		return nil, err
+	}
+	if len(p.Items) == 0 {
+		return nil, unexpected("no item")
+	}
+	return p.Items, nil
+}
+
+// Wait blocks until a key has another ETag than etag, and returns the key as [Client.Get] does: the
+// error is [ErrNotFound] if the key was deleted or has expired. With the ETag 0, Wait blocks until the
+// key exists. It outlasts outages, and returns the context's error when ctx ends.
 func (c *Client) Wait(ctx context.Context, key string, etag uint64) (Item, error) {
 	for {
-		it, err := c.waitOnce(ctx, key, etag)
-		if outlast(ctx, key, err) {
-			continue
-		}
+		it, err := c.waitOnce(ctx, request{isEndless: true}, key, etag)
 		if err != nil || it.ETag != etag {
-			return it, err
+			return found(it, err)
 		}
 	}
 }
 
-// waitOnce waits for at most maxWait. If nothing has changed, it returns an item with the same ETag.
-func (c *Client) waitOnce(ctx context.Context, key string, etag uint64) (Item, error) {
+// waitOnce waits for at most maxWait, with the limits in r. If nothing has changed, it returns an item
+// with the same ETag.
+func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint64) (Item, error) {
 	if key == "" {
 		return Item{}, errors.New("the key is empty: a key has at least one byte")
 	}
 	// Dots and slashes are encoded too, so that no proxy shortens a path with ".." or "//".
 	path := "/kv/" + strings.ReplaceAll(url.PathEscape(key), ".", "%2E")
-	r := request{path: path + "?raw&wait=" + maxWait.String(), wait: maxWait}
-	if etag != 0 {
-		r.header = http.Header{"If-None-Match": {fmt.Sprintf(`"%d"`, etag)}}
-	}
+	r.path = path + "?raw&wait=" + maxWait.String()
+	r.wait = maxWait
+	r.ifNoneMatch = etag
 	resp, err := c.send(ctx, r)
 	switch {
-	case err != nil && !errors.Is(err, errKeyNotFound):
+	case err != nil && !errors.Is(err, ErrNotFound):
 		return Item{}, err
 	case err != nil:
 		return Item{Key: key}, nil
@@ -111,13 +147,13 @@ func (c *Client) waitOnce(ctx context.Context, key string, etag uint64) (Item, e
 }
 
 // List returns all keys with a prefix, in byte order. It reads them in pages of up to 1,000 keys,
-// each from one state of the cluster. An error is the last element.
+// each from one state of the cluster. The timeout applies to each page. An error is the last element.
 func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Item, error] {
 	return func(yield func(Item, error) bool) {
 		query := "prefix=" + url.QueryEscape(prefix)
 		for {
 			var p page
-			err := c.call(ctx, request{path: "/kv?limit=1000&" + query}, &p)
+			err := c.call(ctx, request{path: "/kv?limit=1000&consistency=" + string(c.consistency) + "&" + query}, &p)
 			if err == nil && p.Items == nil {
 				err = unexpected("no items")
 			}

@@ -1,40 +1,44 @@
 package client
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net"
+	"log/slog"
 	"net/http"
 	"time"
 )
 
+// DESIGN.md explains these limits.
 const (
-	maxWait        = 20 * time.Second // of one read that waits for a change
-	silenceLimit   = 5 * time.Second  // after this time without a byte, an attempt has failed
-	maxWriteRetry  = 5 * time.Minute  // half of the default idempotency-window
-	firstPause     = 10 * time.Millisecond
-	pausesPerLimit = 10 // the longest pause between attempts is this part of the limit for silence
+	maxWait         = 3 * time.Second        // of one read that waits for a change
+	minSilence      = 100 * time.Millisecond // the least time without a byte after which an attempt fails
+	maxSilence      = 5 * time.Second        // the most time for that, in a first attempt
+	endlessSilence  = 3 * time.Second        // that time for an endless request, after its wait
+	maxWriteRetry   = 5 * time.Minute        // half of the default idempotency-window
+	firstPause      = 10 * time.Millisecond
+	pausesPerLimit  = 10              // the longest pause between attempts is this part of the limit for silence
+	warningInterval = 5 * time.Second // between the warnings about an outage, and before the first one
 )
 
-var errSilent = errors.New("no response in time")
-
 type request struct {
-	path    string // with the query
-	body    []byte // JSON; nil for a GET
-	header  http.Header
-	isWrite bool
-	wait    time.Duration // how long the server may wait for a change
-	silence time.Duration // 0: silenceLimit
+	path           string // with the query
+	body           []byte // JSON; nil for a GET
+	isWrite        bool
+	idempotencyKey string        // the same for all attempts; may be empty
+	ifNoneMatch    uint64        // an ETag, or 0
+	wait           time.Duration // how long the server may wait for a change
+	deadline       time.Time     // of all attempts; zero: after the client's timeout
+	isEndless      bool          // the request has no deadline, and is repeated until its context ends
+	silence        time.Duration // an upper limit for the silence of the first attempt; 0: maxSilence
 }
 
 type response struct {
-	status int // 0 if no complete response has arrived
+	status int  // 0 if no complete response has arrived
+	isSent bool // the request may have left this process
 	header http.Header
 	body   []byte
 }
@@ -51,87 +55,154 @@ func (c *Client) call(ctx context.Context, r request, result any) error {
 	return nil
 }
 
-// unexpected returns the error for a response that dengine would not send.
-func unexpected(fault string) error {
-	return fmt.Errorf("the response has %s, so the server may not be dengine: check the url", fault)
+// withLimits returns r with the deadline and the silence that it has if it begins now. The first
+// attempt gets a third of the time, so that a server that hangs leaves time for another one.
+func (c *Client) withLimits(ctx context.Context, r request, now time.Time) request {
+	if r.isEndless {
+		r.silence = endlessSilence
+		return r
+	}
+	if r.deadline.IsZero() {
+		r.deadline = now.Add(c.timeout)
+	}
+	available := r.deadline.Sub(now) - r.wait
+	if end, ok := ctx.Deadline(); ok && r.wait == 0 {
+		available = min(available, end.Sub(now))
+	}
+	r.silence = max(min(cmp.Or(r.silence, maxSilence), available/3), minSilence)
+	return r
 }
 
 // send repeats a request at one server after the other, until one decides it. Each status but 200
 // and 304 is an error.
 func (c *Client) send(ctx context.Context, r request) (response, error) {
-	r.silence = cmp.Or(r.silence, silenceLimit)
+	began := time.Now()
+	r = c.withLimits(ctx, r, began)
 	maxPause := r.silence / pausesPerLimit
-	began := time.Now().Round(0) // by the wall clock, which goes on while the host sleeps
-	var deadline time.Time
-	isInDoubt := false // an attempt may have executed the write
-	untrusted := 0     // attempts in a row that have met a bad certificate
-	for pause := firstPause; ; pause = min(2*pause, maxPause) {
+	warned := began
+	untrusted := 0 // attempts in a row that have met a bad certificate
+	var history failures
+	for pause := firstPause; ctx.Err() == nil; pause = min(2*pause, maxPause) {
 		i := c.current.Load()
 		resp, err := c.attempt(ctx, c.urls[i], r)
 		if err == nil {
 			return resp, nil
 		}
 		err = fmt.Errorf("%s: %w", c.urls[i], err)
+		history.add(r, resp, err)
 		untrusted++
 		if !errors.As(err, new(*tls.CertificateVerificationError)) {
 			untrusted = 0
 		}
-		if r.isWrite && mayHaveExecuted(resp, err) {
-			isInDoubt = true
-		}
 		if !isRetried(resp.status) || untrusted == len(c.urls) {
-			if isInDoubt && !settlesWrite(resp) {
-				return resp, unavailable(err, true)
+			if history.doubt != nil && !settlesWrite(resp) {
+				break
 			}
 			return resp, err
+		}
+		if !errors.Is(ctx.Err(), context.Canceled) { // after a deadline, the server may hang
+			c.leave(i, resp)
 		}
 		if errors.Is(err, errSilent) {
 			r.silence *= 2 // the cluster may only be slow
 		}
-		if !errors.Is(ctx.Err(), context.Canceled) { // after a deadline, the server may hang
-			c.current.CompareAndSwap(i, (i+1)%int64(len(c.urls)))
+		if r.isEndless {
+			r.silence = min(r.silence, 2*maxSilence)
+			warn(ctx, &warned, err)
 		}
-		if deadline.IsZero() {
-			deadline = time.Now().Add(c.timeout)
+		if !pauseBeforeRetry(ctx, r, pause, maxPause) {
+			break
 		}
-		if !sleep(ctx, pause) {
-			if !errors.Is(err, ctx.Err()) {
-				err = fmt.Errorf("%w, after %w", ctx.Err(), err)
-			}
-			return resp, unavailable(err, isInDoubt)
+		// The wall clock goes on while the host sleeps.
+		if mayBeForgotten := r.isWrite && time.Since(began.Round(0)) > maxWriteRetry; mayBeForgotten {
+			break
 		}
-		mayBeForgotten := r.isWrite && time.Since(began) > maxWriteRetry // as after a pause of this process
-		if time.Now().After(deadline) || mayBeForgotten {
-			return resp, unavailable(err, isInDoubt)
-		}
+	}
+	if r.isEndless {
+		return response{}, ctx.Err()
+	}
+	return response{}, history.unavailable(ctx)
+}
+
+// leave moves the client from the server at a position to the next one, after a failed attempt.
+func (c *Client) leave(position int64, resp response) {
+	c.current.CompareAndSwap(position, (position+1)%int64(len(c.urls)))
+	// What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
+	if pool, ok := c.transport.(interface{ CloseIdleConnections() }); ok && resp.status == 0 {
+		pool.CloseIdleConnections()
 	}
 }
 
-func unavailable(cause error, isInDoubt bool) error {
-	if isInDoubt {
-		return fmt.Errorf("%w, and the outcome is unknown: %w", ErrUnavailable, cause)
+// pauseBeforeRetry pauses, and reports whether another attempt would have at least minTime. If not, it
+// waits for the end of the request. An attempt that is cut off at once would only turn a write that was
+// refused into one with an unknown outcome.
+func pauseBeforeRetry(ctx context.Context, r request, pause, minTime time.Duration) bool {
+	if r.isEndless {
+		return sleep(ctx, pause)
+	}
+	end, hasEnd := ctx.Deadline()
+	endsFirst := hasEnd && !end.After(r.deadline)
+	switch {
+	case endsFirst && time.Until(end) < pause+minTime:
+		<-ctx.Done()
+		return false
+	case time.Until(r.deadline) < pause+minTime:
+		sleep(ctx, time.Until(r.deadline))
+		return false
+	}
+	return sleep(ctx, pause)
+}
+
+// failures remembers the failed attempts of a request.
+type failures struct {
+	last  error
+	doubt error // of the last attempt that may have executed the write; nil if none may have
+}
+
+func (f *failures) add(r request, resp response, err error) {
+	f.last = err
+	if r.isWrite && mayHaveExecuted(resp) {
+		f.doubt = err
+	}
+}
+
+// unavailable returns the error of a request that no server has decided.
+func (f *failures) unavailable(ctx context.Context) error {
+	cause := cmp.Or(f.doubt, f.last, ctx.Err())
+	// The message of a later refusal would say that the write was not executed, so only its code is shown.
+	if later, ok := errors.AsType[*Error](f.last); ok && f.doubt != nil && f.doubt != f.last {
+		cause = fmt.Errorf("%w; a retry got status %d %s", cause, later.Status, later.Code)
+	}
+	if ctx.Err() != nil && !errors.Is(cause, ctx.Err()) {
+		cause = fmt.Errorf("%w, after %w", ctx.Err(), cause)
+	}
+	if f.doubt != nil {
+		return fmt.Errorf("%w, and %w: %w", ErrUnavailable, ErrOutcomeUnknown, cause)
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
 }
 
+// isRetried reports whether another attempt can get a better response than one with this status.
+// Proxies report their own trouble with 408, 429, 500 and further statuses from 520 on.
 func isRetried(status int) bool {
 	switch status {
-	case 0, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
+	case 0, http.StatusRequestTimeout, http.StatusTooManyRequests:
 		return true
+	case http.StatusNotImplemented, http.StatusHTTPVersionNotSupported, http.StatusInsufficientStorage:
+		return false
 	}
-	return false
+	return status >= http.StatusInternalServerError
 }
 
 // mayHaveExecuted reports whether an attempt that has failed may have executed its write.
-func mayHaveExecuted(resp response, err error) bool {
-	if resp.status != 0 {
-		return resp.status >= http.StatusInternalServerError && resp.header.Get("Dengine-Outcome") != "not-applied"
+func mayHaveExecuted(resp response) bool {
+	if resp.status == 0 {
+		return resp.isSent
 	}
-	var failed *net.OpError
-	if errors.As(err, &failed) && failed.Op == "dial" {
-		return false
+	if outcome := resp.header.Get("Dengine-Outcome"); outcome != "" {
+		return outcome != "not-applied"
 	}
-	return !errors.As(err, new(*tls.CertificateVerificationError))
+	return resp.status >= http.StatusInternalServerError
 }
 
 // settlesWrite reports whether a refusal also holds for earlier attempts of the same write: the cluster
@@ -142,6 +213,14 @@ func settlesWrite(resp response) bool {
 	return isStored || refusal(resp).Code == "bad_request"
 }
 
+// warn logs an outage that a call outlasts, unless less than warningInterval has passed since last.
+func warn(ctx context.Context, last *time.Time, err error) {
+	if ctx.Err() == nil && time.Since(*last) >= warningInterval {
+		*last = time.Now()
+		slog.WarnContext(ctx, "a request to dengine has failed, trying again", "error", err)
+	}
+}
+
 // sleep waits for a duration, and reports whether ctx is still alive.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
@@ -149,76 +228,4 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	case <-time.After(d):
 	}
 	return ctx.Err() == nil
-}
-
-// attempt sends a request once. A response may take any time, as long as its bytes keep arriving.
-func (c *Client) attempt(ctx context.Context, server string, r request) (response, error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	watchdog := time.AfterFunc(r.wait+r.silence, func() { cancel(errSilent) })
-	defer watchdog.Stop()
-	resp, err := c.exchange(ctx, server, r, func() { watchdog.Reset(r.silence) })
-	switch {
-	case err != nil && context.Cause(ctx) == errSilent:
-		return response{}, errSilent
-	case err != nil:
-		return response{}, err
-	case resp.status == http.StatusOK || resp.status == http.StatusNotModified:
-		return resp, nil
-	}
-	return resp, refusal(resp)
-}
-
-// exchange sends a request and reads the response. It calls progress before it waits for more of
-// the body.
-func (c *Client) exchange(ctx context.Context, server string, r request, progress func()) (response, error) {
-	method := http.MethodGet
-	if r.body != nil {
-		method = http.MethodPost
-	}
-	req, err := http.NewRequestWithContext(ctx, method, server+r.path, bytes.NewReader(r.body))
-	if err != nil {
-		return response{}, err
-	}
-	req.GetBody = nil // otherwise net/http repeats a write, and hides that it was sent
-	if r.header != nil {
-		req.Header = r.header.Clone()
-	}
-	if r.body != nil {
-		req.Header.Set("Content-Type", "application/json")
-	}
-	if c.token != "" {
-		req.Header.Set("Authorization", "Bearer "+c.token)
-	}
-	resp, err := c.transport.RoundTrip(req)
-	if err != nil {
-		return response{}, err
-	}
-	defer resp.Body.Close()
-	body, err := io.ReadAll(progressReader{resp.Body, progress})
-	return response{resp.StatusCode, resp.Header, body}, err
-}
-
-type progressReader struct {
-	from     io.Reader
-	progress func()
-}
-
-func (r progressReader) Read(p []byte) (int, error) {
-	r.progress()
-	return r.from.Read(p)
-}
-
-// refusal returns the error in a response.
-func refusal(resp response) Error {
-	var problem struct {
-		Error, Message string
-		Failed         []wireItem
-	}
-	_ = json.Unmarshal(resp.body, &problem) // the errors of a proxy are not JSON
-	message := cmp.Or(problem.Message, fmt.Sprintf("%d %s", resp.status, http.StatusText(resp.status)))
-	for _, check := range problem.Failed[:min(len(problem.Failed), 3)] {
-		message += fmt.Sprintf(" (key %.100q)", check.item().Key)
-	}
-	return Error{Status: resp.status, Code: problem.Error, Message: message}
 }

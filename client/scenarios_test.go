@@ -100,7 +100,7 @@ func keysThatAreNoText(s *stage) {
 	c.want("delete @"+odd, "ok")
 	c.want("next", "-@"+odd)
 	c.want("lock @"+odd+" 3600 0", "ok")
-	s.connect(s.url).want("lock @"+odd+" 3600 0.2", "condition failed")
+	s.connect(s.url).want("lock @"+odd+" 3600 1", "condition failed")
 	c.want("release", "ok")
 }
 
@@ -263,7 +263,7 @@ func longOutage(s *stage) {
 			failures.Add(1)
 			return http.StatusServiceUnavailable
 		})
-		return s.connectWith(client.Config{URLs: []string{url}, Timeout: 50 * time.Millisecond})
+		return s.connectWith(client.Config{URLs: []string{url}, Timeout: 2 * time.Second})
 	}
 	watcher, waiter, service, writer := connect(), connect(), connect(), connect()
 	watcher.want("watch @flags/", "ok")
@@ -275,7 +275,7 @@ func longOutage(s *stage) {
 	writer.want("put @a 1", "unavailable")
 	writer.want("get @a", "unavailable")
 	writer.want("lock @b 3600 0", "unavailable")
-	// The pauses between 8 attempts add up to more than the timeout.
+	// The writer's calls have taken three timeouts.
 	for _, failures := range all[:3] {
 		harness.Until(s.t, "attempts beyond the timeout", func() bool { return failures.Load() >= 8 })
 	}

@@ -3,6 +3,7 @@ package client_test
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"io"
 	"log"
 	"net/http"
@@ -54,11 +55,11 @@ func (s *stage) do(ops ...client.Op) {
 
 func (s *stage) put(key, value string) client.Op { return client.Put(s.key(key), value, 0) }
 
-// get reads a key as another client.
+// get reads a key as another client. A missing key has the ETag 0.
 func (s *stage) get(key string) client.Item {
 	s.t.Helper()
 	it, err := s.other.Get(s.t.Context(), s.key(key))
-	if err != nil {
+	if err != nil && !errors.Is(err, client.ErrNotFound) {
 		s.t.Fatal(err)
 	}
 	return it

@@ -101,16 +101,103 @@ func (r slowReader) Read(p []byte) (int, error) {
 	}
 }
 
-func TestSlowDownloadGoesOn(t *testing.T) {
+// A response whose bytes keep arriving is not given up before the timeout, but then it is.
+func TestSlowDownload(t *testing.T) {
+	for timeout, want := range map[time.Duration]error{time.Hour: nil, time.Minute: client.ErrUnavailable} {
+		synctest.Test(t, func(t *testing.T) {
+			db := connect(t, timeout, func(r *http.Request) (*http.Response, error) {
+				body := slowReader{r.Context(), strings.NewReader(`{"items":[{"key":"a","etag":"1"}]}`)}
+				return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}, nil
+			})
+			began := time.Now()
+			_, err := db.Get(t.Context(), "a")
+			if took := time.Since(began); !errors.Is(err, want) || took > timeout {
+				t.Errorf("timeout %v: got %v after %v, want %v", timeout, err, took, want)
+			}
+		})
+	}
+}
+
+func hangForever(r *http.Request) (*http.Response, error) { return respondAfter(r, 24*time.Hour, "") }
+
+func TestCallsEndInTime(t *testing.T) {
+	get := func(ctx context.Context, db *client.Client) error { return errorOf(db.Get(ctx, "a")) }
+	add := func(ctx context.Context, db *client.Client) error { return errorOf(db.Add(ctx, "a", 1)) }
+	tryLock := func(ctx context.Context, db *client.Client) error { return errorOf(db.TryLock(ctx, "a", time.Minute)) }
+	lock := func(ctx context.Context, db *client.Client) error { return errorOf(db.Lock(ctx, "a", time.Minute)) }
+	wait := func(ctx context.Context, db *client.Client) error { return errorOf(db.Wait(ctx, "a", 0)) }
+	register := func(ctx context.Context, db *client.Client) error {
+		return errorOf(db.Register(ctx, "a", "", time.Minute))
+	}
+	const contextTime = time.Minute
+	for _, c := range []struct {
+		name          string
+		call          func(context.Context, *client.Client) error
+		timeout, want time.Duration
+		wantErr       error
+	}{
+		{"Get", get, time.Second, time.Second, client.ErrUnavailable},
+		{"Get", get, 0, 15 * time.Second, client.ErrUnavailable},
+		{"Get", get, time.Hour, contextTime, context.DeadlineExceeded},
+		{"Add", add, time.Second, time.Second, client.ErrOutcomeUnknown},
+		{"TryLock", tryLock, time.Second, time.Second, client.ErrUnavailable},
+		{"TryLock", tryLock, 0, 5 * time.Second, client.ErrUnavailable},
+		{"Lock", lock, time.Second, contextTime, context.DeadlineExceeded},
+		{"Lock", lock, time.Second, contextTime, client.ErrUnavailable},
+		{"Wait", wait, time.Second, contextTime, context.DeadlineExceeded},
+		{"Register", register, time.Second, contextTime, context.DeadlineExceeded},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), contextTime)
+			defer cancel()
+			began := time.Now()
+			err := c.call(ctx, connect(t, c.timeout, hangForever))
+			if took := time.Since(began); !errors.Is(err, c.wantErr) || took != c.want {
+				t.Errorf("%s with the timeout %v: got %q after %v, want %q after %v", c.name, c.timeout, err, took, c.wantErr, c.want)
+			}
+		})
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func TestWatchLeavesAHungServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
-			body := slowReader{r.Context(), strings.NewReader(`{"items":[{"key":"a","found":false}]}`)}
-			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(body)}, nil
+			if r.URL.Host == "a:1" && r.URL.Query().Has("wait") {
+				return hangForever(r)
+			}
+			return respond(http.StatusOK, `{"items":[{"key":"k","etag":"1","value":"`+r.URL.Host+`"}],"since":"s"}`)
 		})
-		if _, err := db.Get(t.Context(), "a"); err != nil {
-			t.Error(err)
+		began := time.Now()
+		for items, err := range db.Watch(t.Context(), "") {
+			if err != nil || items["k"].Value == "b:1" {
+				break
+			}
+		}
+		if took := time.Since(began).Round(time.Second); took != 6*time.Second {
+			t.Errorf("the watch has left the server after %v, want 6s", took)
 		}
 	})
+}
+
+// Each attempt takes a while to be refused. The timeout must not cut off the last one.
+func TestRefusedWriteHasAKnownOutcome(t *testing.T) {
+	for timeout := time.Second; timeout < 3*time.Second; timeout += 7 * time.Millisecond {
+		synctest.Test(t, func(t *testing.T) {
+			db := connect(t, timeout, func(r *http.Request) (*http.Response, error) {
+				resp, err := respondAfter(r, 20*time.Millisecond, "")
+				if err == nil {
+					resp.StatusCode = http.StatusServiceUnavailable
+					resp.Header.Set("Dengine-Outcome", "not-applied")
+				}
+				return resp, err
+			})
+			if err := db.Delete(t.Context(), "a"); !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrOutcomeUnknown) {
+				t.Fatalf("timeout %v: got %q, want only ErrUnavailable", timeout, err)
+			}
+		})
+	}
 }
 
 // lockServer has one key. Its writes take a while, and are executed even if the client gives up.
@@ -156,7 +243,7 @@ func (s *lockServer) roundTrip(r *http.Request) (*http.Response, error) {
 func TestLockTimes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &lockServer{writeTime: time.Second, began: time.Now()}
-		lock, err := connect(t, 0, s.roundTrip).Lock(t.Context(), "a", 100*time.Second, 0)
+		lock, err := connect(t, 0, s.roundTrip).Lock(t.Context(), "a", 100*time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -183,7 +270,7 @@ func TestLockTimes(t *testing.T) {
 func TestReleaseInAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &lockServer{writeTime: time.Millisecond}
-		lock, err := connect(t, 0, s.roundTrip).Lock(t.Context(), "a", 2*time.Second, 0)
+		lock, err := connect(t, 0, s.roundTrip).Lock(t.Context(), "a", 2*time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -196,8 +283,8 @@ func TestReleaseInAnOutage(t *testing.T) {
 
 func TestCanceledPutLeavesNoKey(t *testing.T) {
 	for name, call := range map[string]func(context.Context, *client.Client){
-		"Lock":     func(ctx context.Context, db *client.Client) { _, _ = db.Lock(ctx, "a", time.Hour, 0) },
-		"Register": func(ctx context.Context, db *client.Client) { _ = db.Register(ctx, "a", "up", time.Hour) },
+		"Lock":     func(ctx context.Context, db *client.Client) { _, _ = db.Lock(ctx, "a", time.Hour) },
+		"Register": func(ctx context.Context, db *client.Client) { _, _ = db.Register(ctx, "a", "up", time.Hour) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &lockServer{writeTime: time.Second}

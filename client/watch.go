@@ -19,24 +19,32 @@ const restartPause = 100 * time.Millisecond
 // The map is the same one each time, and is updated between the runs of the loop's body. Do not
 // change it, and use [maps.Clone] to keep a state or to pass it to another goroutine.
 //
-// Watch outlasts outages. It ends with an error when ctx ends, or when the cluster refuses the read.
+// Watch outlasts outages, and leaves a server that hangs within about 6 s. Its last element is an
+// error: the context's when ctx ends, or an [Error] if the cluster refuses the read.
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[map[string]Item, error] {
 	return func(yield func(map[string]Item, error) bool) {
 		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
-		err := w.follow(ctx, func([]Item) bool { return yield(w.items, nil) })
+		err := w.follow(ctx, func([]Change) bool { return yield(w.items, nil) })
 		if err != nil {
 			yield(nil, err)
 		}
 	}
 }
 
+// Change is a key that differs from the previous state of a watch.
+type Change struct {
+	Item
+	// Deleted means that the key was deleted or has expired. The item then has only its Key.
+	Deleted bool
+}
+
 // Changes is [Client.Watch] for a caller that needs to know what has changed. It returns all keys
-// with a prefix, and then each time the keys that differ from the previous state, in byte order. A key
-// that was deleted or has expired has the ETag 0. The slices belong to the caller.
-func (c *Client) Changes(ctx context.Context, prefix string) iter.Seq2[[]Item, error] {
-	return func(yield func([]Item, error) bool) {
+// with a prefix, and then each time the keys that differ from the previous state, in byte order. The
+// slices belong to the caller.
+func (c *Client) Changes(ctx context.Context, prefix string) iter.Seq2[[]Change, error] {
+	return func(yield func([]Change, error) bool) {
 		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
-		err := w.follow(ctx, func(changed []Item) bool { return yield(changed, nil) })
+		err := w.follow(ctx, func(changed []Change) bool { return yield(changed, nil) })
 		if err != nil {
 			yield(nil, err)
 		}
@@ -53,7 +61,7 @@ type watcher struct {
 
 // follow calls show for the first state, and for each one that differs. It returns nil once show
 // has returned false.
-func (w *watcher) follow(ctx context.Context, show func(changed []Item) bool) error {
+func (w *watcher) follow(ctx context.Context, show func(changed []Change) bool) error {
 	isFirst := true
 	for {
 		updates, err := w.readRound(ctx)
@@ -83,17 +91,14 @@ func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 	}
 	mayWait := w.since != ""
 	for {
-		r := request{path: "/kv?prefix=" + url.QueryEscape(w.prefix) + "&since=" + url.QueryEscape(w.since)}
+		r := request{isEndless: true}
+		r.path = "/kv?consistency=linearizable&prefix=" + url.QueryEscape(w.prefix) + "&since=" + url.QueryEscape(w.since)
 		if mayWait {
 			r.wait = maxWait
 			r.path += "&wait=" + maxWait.String()
 		}
 		var p page
-		err := w.client.call(ctx, r, &p)
-		if outlast(ctx, w.prefix, err) {
-			continue
-		}
-		if err != nil {
+		if err := w.client.call(ctx, r, &p); err != nil {
 			return nil, err
 		}
 		if p.Since == "" {
@@ -112,7 +117,7 @@ func (w *watcher) readRound(ctx context.Context) (map[string]Item, error) {
 }
 
 // apply updates the copy, and returns the updates that have changed it, in byte order.
-func (w *watcher) apply(updates map[string]Item) (changed []Item) {
+func (w *watcher) apply(updates map[string]Item) (changed []Change) {
 	for key, it := range updates {
 		old, existed := w.items[key]
 		switch {
@@ -123,8 +128,8 @@ func (w *watcher) apply(updates map[string]Item) (changed []Item) {
 		default:
 			continue
 		}
-		changed = append(changed, it)
+		changed = append(changed, Change{Item: it, Deleted: it.ETag == 0})
 	}
-	slices.SortFunc(changed, func(a, b Item) int { return strings.Compare(a.Key, b.Key) })
+	slices.SortFunc(changed, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
 	return changed
 }

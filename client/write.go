@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
-	"net/http"
 	"strconv"
 	"time"
 )
@@ -25,8 +24,16 @@ func encode(f fields) []byte {
 	return text
 }
 
-// If is the condition that a key has an ETag, or with 0, that the key does not exist. It needs the
-// right to read the key.
+// Result is the result of one write of a transaction.
+type Result struct {
+	Key     string // the key or the prefix of the write
+	ETag    uint64 // of Put and Add: the key's new ETag
+	Sum     int64  // of Add: the key's new value
+	Deleted int    // of DeletePrefix: the number of keys that were deleted
+}
+
+// If is the condition that a key has an ETag. It needs the right to read the key. With the ETag 0, it
+// is [IfAbsent], so the item from [Client.Get] makes a valid condition also after [ErrNotFound].
 func If(key string, etag uint64) Op {
 	op := Op{key: key, isCondition: true, fields: fields{"key_base64": []byte(key)}}
 	if etag == 0 {
@@ -36,6 +43,9 @@ func If(key string, etag uint64) Op {
 	}
 	return op
 }
+
+// IfAbsent is the condition that a key does not exist. It needs the right to read the key.
+func IfAbsent(key string) Op { return If(key, 0) }
 
 // Put stores a value. The key expires after ttl, which is at least a second, or never if ttl is 0.
 // The result has the new ETag.
@@ -52,7 +62,7 @@ func Delete(key string) Op {
 	return Op{key: key, fields: fields{"delete_base64": []byte(key)}}
 }
 
-// DeletePrefix removes all keys with a prefix. The result's value is their number, in decimal.
+// DeletePrefix removes all keys with a prefix. The result has their number.
 func DeletePrefix(prefix string) Op {
 	return Op{key: prefix, fields: fields{"delete_prefix_base64": []byte(prefix)}}
 }
@@ -62,7 +72,8 @@ func Add(key string, n int64) Op {
 	return Op{key: key, fields: fields{"add_base64": []byte(key), "by": n}}
 }
 
-// Put stores a value as the function [Put] does, and returns its ETag. The errors are those of Do.
+// Put stores a value, and returns its ETag. The key expires after ttl, which is at least a second, or
+// never if ttl is 0. The errors are those of [Client.Do].
 func (c *Client) Put(ctx context.Context, key, value string, ttl time.Duration) (etag uint64, err error) {
 	results, err := c.Do(ctx, Put(key, value, ttl))
 	if err != nil {
@@ -71,30 +82,51 @@ func (c *Client) Put(ctx context.Context, key, value string, ttl time.Duration) 
 	return results[0].ETag, nil
 }
 
-// Delete removes a key, if it exists. The errors are those of Do.
+// Delete removes a key, if it exists. The errors are those of [Client.Do].
 func (c *Client) Delete(ctx context.Context, key string) error {
 	_, err := c.Do(ctx, Delete(key))
 	return err
 }
 
+// DeletePrefix removes all keys with a prefix in one step, and returns their number. The errors are
+// those of [Client.Do].
+func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted int, err error) {
+	results, err := c.Do(ctx, DeletePrefix(prefix))
+	if err != nil {
+		return 0, err
+	}
+	return results[0].Deleted, nil
+}
+
+// Add adds n to the decimal value of a key, and returns the sum. A missing key counts as 0. The errors
+// are those of [Client.Do], with the code "not_a_number" for another value or an overflow.
+func (c *Client) Add(ctx context.Context, key string, n int64) (sum int64, err error) {
+	results, err := c.Do(ctx, Add(key, n))
+	if err != nil {
+		return 0, err
+	}
+	return results[0].Sum, nil
+}
+
 // Do executes writes in their order, as one step and once, if all conditions hold. It returns a
 // result for each write, and none for a condition.
 //
-// The error is [ErrConditionFailed] if a condition does not hold, and [ErrUnavailable] if the outcome
-// is unknown. After another [Error], nothing was written.
-func (c *Client) Do(ctx context.Context, ops ...Op) ([]Item, error) {
-	return c.transact(ctx, request{header: http.Header{"Idempotency-Key": {rand.Text()}}}, ops...)
+// If a condition does not hold, the error is [ErrConditionFailed], and [Error.Failed] lists the
+// conditions. After [ErrOutcomeUnknown], the writes may have been executed. After another
+// [ErrUnavailable] or [Error], nothing was written.
+func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
+	return c.transact(ctx, request{idempotencyKey: rand.Text()}, ops...)
 }
 
-// transact sends a transaction with the headers and limits in r.
-func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Item, error) {
+// transact sends a transaction with the idempotency key and the limits in r.
+func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, error) {
 	conditions := []fields{}
 	writes := []fields{}
 	var keys []string // of the writes
 	for _, op := range ops {
 		switch {
 		case op.fields == nil:
-			return nil, errors.New("an Op is empty: make it with If, Put, Delete, DeletePrefix or Add")
+			return nil, errors.New("an Op is empty: make it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
 		case op.isCondition:
 			conditions = append(conditions, op.fields)
 		default:
@@ -105,17 +137,22 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Item, er
 	r.path = "/kv/txn"
 	r.body = encode(fields{"if": conditions, "then": writes})
 	r.isWrite = true
-	var body struct{ Results []wireItem }
+	var body struct {
+		Results []struct {
+			ETag    string
+			Sum     int64 `json:"value,string"`
+			Deleted int
+		}
+	}
 	if err := c.call(ctx, r, &body); err != nil {
 		return nil, err
 	}
 	if len(body.Results) != len(keys) {
 		return nil, unexpected("a wrong number of results")
 	}
-	results := make([]Item, len(keys))
+	results := make([]Result, len(keys))
 	for i, w := range body.Results {
-		results[i] = w.item()
-		results[i].Key = keys[i]
+		results[i] = Result{Key: keys[i], ETag: parseETag(w.ETag), Sum: w.Sum, Deleted: w.Deleted}
 	}
 	return results, nil
 }

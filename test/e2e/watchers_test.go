@@ -187,7 +187,7 @@ func turnWheel(t *testing.T, c *client.Client, steps int) (n int) {
 	for range steps {
 		<-pace.C
 		counter, err := c.Get(t.Context(), wheel+checker.WheelCounter)
-		if err != nil {
+		if err != nil && !errors.Is(err, client.ErrNotFound) {
 			t.Fatal(err)
 		}
 		n, _ = strconv.Atoi(counter.Value) // 0 before the first step

@@ -18,27 +18,34 @@ func clientFlags(more ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
 		&cli.StringFlag{Name: "url", Usage: "addresses of balancers or nodes, separated by commas", Value: "127.0.0.1:8080,127.0.0.1:8081", EnvVars: []string{"DENGINE_URL"}},
 		&cli.StringFlag{Name: "certs", Usage: "directory with ca.crt, for TLS; the secret of a token is read from DENGINE_TOKEN", EnvVars: []string{"DENGINE_CERTS"}},
-		&cli.DurationFlag{Name: "timeout", Usage: "how long to retry a request that fails", Value: 15 * time.Second},
+		&cli.DurationFlag{Name: "timeout", Usage: "give up a request, with all of its retries, after this duration", Value: 15 * time.Second},
 	}, more...)
 }
 
 // newClient returns a client for the servers that the flags of a command name.
 func newClient(c *cli.Context) (*client.Client, error) {
-	timeout := max(c.Duration("timeout"), time.Nanosecond) // for the client, 0 is the default
-	if c.IsSet("at") {
-		return newSocketClient(c.Context, c.String("at"), timeout)
+	cfg := client.Config{Timeout: c.Duration("timeout"), Consistency: client.Consistency(c.String("consistency"))}
+	if cfg.Timeout <= 0 {
+		return nil, fmt.Errorf("--timeout is %v: want a positive duration, such as 15s", cfg.Timeout)
 	}
-	return client.New(client.Config{URLs: strings.Split(c.String("url"), ","), Certs: c.String("certs"), Timeout: timeout})
+	if c.IsSet("at") {
+		return newSocketClient(c.Context, c.String("at"), cfg)
+	}
+	cfg.URLs = strings.Split(c.String("url"), ",")
+	cfg.Certs = c.String("certs")
+	return client.New(cfg)
 }
 
 // newSocketClient returns a client for the node with a data directory, or an error if no node runs
 // there.
-func newSocketClient(ctx context.Context, dir string, timeout time.Duration) (*client.Client, error) {
+func newSocketClient(ctx context.Context, dir string, cfg client.Config) (*client.Client, error) {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return admin.Dial(ctx, dir, admin.KVSocket) }
 	conn, err := dial(ctx, "", "")
 	if err != nil {
 		return nil, fmt.Errorf("--at %s: %w: name the data directory of a node that runs on this host, as its owner or as root", dir, err)
 	}
 	conn.Close()
-	return client.New(client.Config{URLs: []string{"localhost"}, Transport: &http.Transport{DialContext: dial}, Timeout: timeout})
+	cfg.URLs = []string{"localhost"}
+	cfg.Transport = &http.Transport{DialContext: dial}
+	return client.New(cfg)
 }

@@ -21,7 +21,7 @@ const kvOperands = "get KEY | put KEY [VALUE] | delete KEY | list [PREFIX] | wat
 // kvFlagVerbs has the flags of kv that only some of its verbs take.
 var kvFlagVerbs = map[string][]string{
 	"ttl": {"put"}, "if-absent": {"put"}, "if-match": {"put", "delete"}, "if-locked": {"put", "delete"},
-	"etag": {"get"}, "prefix": {"watch"},
+	"etag": {"get"}, "prefix": {"watch"}, "consistency": {"get", "list"},
 }
 
 // kvCommand returns the command that reads and writes keys.
@@ -31,14 +31,15 @@ func kvCommand(stdout io.Writer) *cli.Command {
 		Description: "Without VALUE, put reads standard input. Put -- before a key or value that begins with a dash.\n" +
 			"list prints a line for each key: the key, a tab, and the value.\n" +
 			"watch prints the value now and after each change, or an empty line if the key does not exist. It outlasts outages.\n" +
-			"The exit status is 2 if the key does not exist, and 3 if a condition does not hold.",
+			"The exit status is 2 if the key does not exist, 3 if a condition does not hold, and 4 if the outcome of a write is unknown.",
 		Flags: clientFlags(
 			&cli.StringFlag{Name: "at", Usage: "instead of --url: the data directory of a node that runs on this host; this needs no token, and works while /kv is closed"},
-			&cli.DurationFlag{Name: "ttl", Usage: "put: the key expires after this duration", DefaultText: "never"},
+			&cli.DurationFlag{Name: "ttl", Usage: "put: the key expires after this duration; 0 means never", DefaultText: "never"},
 			&cli.BoolFlag{Name: "if-absent", Usage: "put: only if the key does not exist"},
 			&cli.Uint64Flag{Name: "if-match", Usage: "put, delete: only if the key has this ETag", DefaultText: "any"},
 			&cli.BoolFlag{Name: "if-locked", Usage: "put, delete: only if the lock command that runs this one still holds its lock"},
 			&cli.BoolFlag{Name: "etag", Usage: "get: print the ETag instead of the value"},
+			&cli.StringFlag{Name: "consistency", Usage: "get, list: linearizable, or eventual for a cheaper read that may miss recent writes", Value: string(client.Linearizable)},
 			&cli.BoolFlag{Name: "prefix", Usage: "watch: print the list of all keys that begin with KEY, and an empty line"},
 		),
 		Action: func(c *cli.Context) error { return runKV(c, stdout) },
@@ -84,9 +85,6 @@ func runKV(c *cli.Context, out io.Writer) error {
 		}
 		return nil
 	case "put":
-		if c.IsSet("ttl") && c.Duration("ttl") == 0 {
-			return errors.New("--ttl is 0: leave it out for a key that never expires")
-		}
 		if hasValue {
 			return writeKey(c, db, key, client.Put(key, args[2], c.Duration("ttl")))
 		}
@@ -108,7 +106,7 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) er
 		ops = append(ops, client.If(key, c.Uint64("if-match")))
 	}
 	if c.Bool("if-absent") {
-		ops = append(ops, client.If(key, 0))
+		ops = append(ops, client.IfAbsent(key))
 	}
 	if c.Bool("if-locked") {
 		etag, err := strconv.ParseUint(os.Getenv(envLockToken), 10, 64)
@@ -121,6 +119,9 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) er
 	if errors.Is(err, client.ErrConditionFailed) {
 		return exitError{exitConditionFailed, fmt.Sprintf("key %q was not changed: %v", key, err)}
 	}
+	if errors.Is(err, client.ErrOutcomeUnknown) {
+		return exitError{exitOutcomeUnknown, err.Error()}
+	}
 	return err
 }
 
@@ -128,10 +129,10 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) er
 func printValue(c *cli.Context, db *client.Client, out io.Writer, key string) error {
 	it, err := db.Get(c.Context, key)
 	switch {
+	case errors.Is(err, client.ErrNotFound):
+		return exitError{exitNotFound, fmt.Sprintf("key %q does not exist", key)}
 	case err != nil:
 		return err
-	case it.ETag == 0:
-		return exitError{exitNotFound, fmt.Sprintf("key %q does not exist", key)}
 	case c.Bool("etag"):
 		_, err = fmt.Fprintln(out, it.ETag)
 	default:
@@ -157,7 +158,7 @@ func watchKey(ctx context.Context, db *client.Client, out io.Writer, key string)
 	etag := uint64(math.MaxUint64) // no key has it, so the first wait returns at once
 	for {
 		it, err := db.Wait(ctx, key, etag)
-		if err != nil {
+		if err != nil && !errors.Is(err, client.ErrNotFound) {
 			return err
 		}
 		if _, err := fmt.Fprintln(out, it.Value); err != nil {

@@ -109,7 +109,9 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 		{[]string{"delete", "v/n", "--if-match", "999999"}, 3, ""},
 		{[]string{"delete", "v/", "--prefix"}, 1, ""},
 		{[]string{"delete", "v/n", "--if-locked"}, 1, ""}, // not under lock
-		{[]string{"put", "v/n", "2", "--ttl", "0"}, 1, ""},
+		{[]string{"put", "v/n", "2", "--ttl", "0"}, 0, ""},
+		{[]string{"get", "v/n", "--consistency", "weak"}, 1, ""},
+		{[]string{"get", "v/n", "--timeout", "0"}, 1, ""},
 		{[]string{"delete", odd, "--certs", "missing"}, 1, ""}, // also a setting of the node
 		{[]string{"delete", odd}, 0, ""},
 		{[]string{"get", odd}, 2, ""},
@@ -137,6 +139,7 @@ func testWatch(t *testing.T, c *nodetest.Cluster) {
 func testLostResponse(t *testing.T, c *nodetest.Cluster) {
 	broken := proxy(t, c.URL, func() bool { return true })
 	start(t, broken.URL+","+c.URL, "kv", "put", "--if-absent", "once", "1").ends(0, "")
+	start(t, broken.URL, "kv", "put", "--timeout", "2s", "unknown", "1").ends(4, "")
 }
 
 func testPages(t *testing.T, c *nodetest.Cluster) {

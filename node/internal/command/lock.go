@@ -27,6 +27,7 @@ const (
 const (
 	guardName = "lock-guard"
 	killDelay = 10 * time.Second // from SIGTERM to SIGKILL, while the lock is held
+	shortWait = 5 * time.Second  // a shorter --wait cannot tell a slow cluster from an unavailable one
 )
 
 // lockCommand returns the command that runs another command under a lock.
@@ -78,12 +79,12 @@ func runLock(c *cli.Context) error {
 	ctx, killNow, stop := program.TwoStageContext(ctx)
 	defer stop()
 
-	lock, err := db.Lock(ctx, args[0], c.Duration("ttl"), c.Duration("wait"))
+	lock, err := takeLock(ctx, db, args[0], c.Duration("ttl"), c.Duration("wait"))
 	switch {
-	case errors.Is(err, client.ErrConditionFailed):
-		return exitError{exitLockHeld, err.Error() + "; --wait sets how long to wait for it"}
 	case err != nil && ctx.Err() != nil:
 		return errors.New("a signal has arrived, and the command was not started")
+	case errors.Is(err, client.ErrLockHeld):
+		return exitError{exitLockHeld, err.Error() + "; --wait sets how long to wait for it"}
 	case err != nil:
 		return err
 	}
@@ -108,6 +109,22 @@ func runLock(c *cli.Context) error {
 		return exitError{status, err.Error()}
 	}
 	return exitError{status: status}
+}
+
+// takeLock tries to take a lock once, however short wait is, and then waits for the rest of that time.
+func takeLock(ctx context.Context, db *client.Client, name string, ttl, wait time.Duration) (*client.Lock, error) {
+	waiting, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	lock, err := db.TryLock(ctx, name, ttl)
+	mayPass := errors.Is(err, client.ErrLockHeld) || errors.Is(err, client.ErrUnavailable)
+	if !mayPass || waiting.Err() != nil {
+		return lock, err
+	}
+	lock, waitErr := db.Lock(waiting, name, ttl)
+	if errors.Is(waitErr, client.ErrUnavailable) && wait < shortWait {
+		return nil, err // the wait may have ended during the first read, which does not show an outage
+	}
+	return lock, waitErr
 }
 
 // runLocked runs cmd, and returns its exit status once its whole process group has ended. Each ending
