@@ -79,7 +79,7 @@ func alone(t *testing.T, cfg node.Config, setup func(*node.Node)) (*node.Node, s
 	return n, "http://" + ports[1]
 }
 
-// Each request to a route is executed once while leaders stop, and kept responses survive that.
+// Each request to a route is executed once while leaders stop or crash, and kept responses survive that.
 func TestRoutesSurviveTheLeader(t *testing.T) {
 	t.Parallel()
 	c := nodetest.Start(t, counter)
@@ -99,8 +99,9 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 			}
 		})
 	}
-	for range 3 {
+	for range 2 {
 		c.RestartLeader()
+		c.CrashLeader()
 	}
 	stop()
 	wg.Wait()

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -68,8 +70,11 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 	task := func(ctx context.Context) error {
 		started <- struct{}{}
 		<-ctx.Done()
-		n.Go(func(context.Context) error {
-			t.Error("a task has started after the stop had begun")
+		n.Go(func(ctx context.Context) error {
+			if err := n.Update(n.Context(), put("late", "write")); err != nil || ctx.Err() == nil {
+				t.Errorf("a task that starts during the stop: Update = %v, ctx.Err = %v, want nil and an error", err, ctx.Err())
+			}
+			finished.Add(1)
 			return nil
 		})
 		if err := n.Update(n.Context(), put("last", "write")); err != nil {
@@ -85,9 +90,54 @@ func TestTasksFinishBeforeTheNodeStops(t *testing.T) {
 	n.WhileLeading(task)
 	<-started
 	<-started
-	if err := n.Close(); err != nil || finished.Load() != 2 {
-		t.Errorf("Close = %v after %d tasks had finished, want nil after 2", err, finished.Load())
+	if err := n.Close(); err != nil || finished.Load() != 4 {
+		t.Errorf("Close = %v after %d tasks had finished, want nil after 4", err, finished.Load())
 	}
+}
+
+// A request that outlasts the node's other tasks starts one more, and Close waits for it.
+func TestTaskOfTheLastRequest(t *testing.T) {
+	t.Parallel()
+	entered := make(chan struct{})
+	var isDone atomic.Bool
+	n, url := alone(t, node.Config{}, func(n *node.Node) {
+		n.Handle("POST /last", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			close(entered)
+			<-n.Context().Done()
+			n.Go(func(context.Context) error {
+				isDone.Store(true)
+				return nil
+			})
+		}))
+	})
+	var request sync.WaitGroup
+	defer request.Wait()
+	request.Go(func() { ask(t, "POST", url+"/last") })
+	<-entered
+	if err := n.Close(); err != nil || !isDone.Load() {
+		t.Errorf("Close = %v, and the task has ended: %v, want nil and true", err, isDone.Load())
+	}
+}
+
+// After a crash, the leader's task cannot write any more, and runs again on the next leader.
+func TestCrashCutsTheLeadersTask(t *testing.T) {
+	t.Parallel()
+	started := make(chan struct{}, 100)
+	lastWrites := make(chan error, 100)
+	c := nodetest.Start(t, func(n *node.Node) {
+		n.WhileLeading(func(ctx context.Context) error {
+			started <- struct{}{}
+			<-ctx.Done()
+			lastWrites <- n.Update(n.Context(), put("last", "write"))
+			return nil
+		})
+	})
+	<-started
+	c.CrashLeader()
+	if err := <-lastWrites; !errors.Is(err, node.ErrNotApplied) {
+		t.Errorf("Update of the crashed leader = %v, want ErrNotApplied", err)
+	}
+	<-started
 }
 
 // If a port is taken, Open does not wait for a task that waits for the node.
@@ -121,7 +171,7 @@ func TestFailedOpenEndsTasks(t *testing.T) {
 // Each supervisor lets a node wait for its tasks, and then for each of the six steps of its drain.
 func TestSupervisorsWaitForTheStop(t *testing.T) {
 	t.Parallel()
-	const want = tasks.StopTimeout + 6*5*time.Second
+	const want = tasks.StopTimeout + 6*5*time.Second + tasks.FinishTimeout
 	if got := launcher.DefaultConfig().Grace; got < want {
 		t.Errorf("the launcher waits %v, want at least %v", got, want)
 	}

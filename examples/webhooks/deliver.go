@@ -14,10 +14,11 @@ import (
 )
 
 const (
-	dueFormat   = "20060102T150405.000" // sorts like the times
-	batchSize   = 32                    // jobs that are delivered at the same time
-	maxAttempts = 10
-	callTimeout = 5 * time.Second // less than the 10 s for which a stopping node waits
+	dueFormat    = "20060102T150405.000" // sorts like the times
+	batchSize    = 32                    // jobs that are delivered at the same time
+	maxAttempts  = 10
+	maxRedirects = 10
+	callTimeout  = 5 * time.Second // less than the 10 s for which a stopping node waits
 )
 
 // deliverAll is the leader's task. After an error, the node calls it again.
@@ -94,10 +95,19 @@ func (j *job) call(ctx context.Context) bool {
 		return false
 	}
 	req.Header.Set("Idempotency-Key", j.User+"/"+j.ID) // lets the receiver recognise a repeated call
-	resp, err := (&http.Client{Timeout: callTimeout}).Do(req)
+	resp, err := (&http.Client{Timeout: callTimeout, CheckRedirect: followOnlyPosts}).Do(req)
 	if err != nil {
 		return false
 	}
 	resp.Body.Close()
 	return resp.StatusCode >= http.StatusOK && resp.StatusCode < http.StatusMultipleChoices
+}
+
+// followOnlyPosts follows the redirects 307 and 308, which keep the body. After 301, 302 or 303, the
+// next request would be a GET without the body, and its success would say nothing about the job.
+func followOnlyPosts(next *http.Request, earlier []*http.Request) error {
+	if next.Method != http.MethodPost || len(earlier) >= maxRedirects {
+		return http.ErrUseLastResponse
+	}
+	return nil
 }

@@ -160,3 +160,41 @@ func TestDelivery(t *testing.T) {
 		t.Errorf("the job was delivered after %d calls with error %v, want at least 2 calls", calls.Load(), err)
 	}
 }
+
+// A call counts only if a POST with the body was accepted.
+func TestRedirects(t *testing.T) {
+	t.Parallel()
+	for status, want := range map[int]bool{301: false, 302: false, 303: false, 307: true, 308: true} {
+		mux := http.NewServeMux()
+		mux.Handle("/old", http.RedirectHandler("/new", status))
+		mux.HandleFunc("/new", func(http.ResponseWriter, *http.Request) {})
+		receiver := httptest.NewServer(mux)
+		j := job{URL: receiver.URL + "/old", Body: "hello"}
+		if got := j.call(t.Context()); got != want {
+			t.Errorf("after a redirect with %d, call = %v, want %v", status, got, want)
+		}
+		receiver.Close()
+	}
+}
+
+// The leader dies during a call, and the next one repeats the call.
+func TestCallIsRepeatedAfterACrash(t *testing.T) {
+	t.Parallel()
+	keys := make(chan string, maxAttempts)
+	var calls atomic.Int64
+	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		keys <- r.Header.Get("Idempotency-Key")
+		if calls.Add(1) == 1 {
+			<-r.Context().Done()
+		}
+	}))
+	t.Cleanup(receiver.Close)
+	s := start(t)
+	s.send("POST /jobs", "ada", "", jobAt(receiver.URL, time.Now()), http.StatusCreated, nil)
+	first := <-keys
+	s.CrashLeader()
+	if second := <-keys; second != first {
+		t.Errorf("the second call has the key %q, want %q", second, first)
+	}
+}

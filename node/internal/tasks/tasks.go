@@ -8,6 +8,8 @@ package tasks
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,11 +21,13 @@ import (
 const (
 	// StopTimeout is how long Stop waits for the tasks.
 	StopTimeout = 10 * time.Second
+	// FinishTimeout is how long Finish waits if Stop has used up its time.
+	FinishTimeout = 2 * time.Second
 	// restartPause is the time between the failure of a task and its next call.
 	restartPause = time.Second
 )
 
-// Group has the tasks of one node. Its methods may be called from any goroutine.
+// Group has the tasks of one node. Its methods, except Stop and Finish, may be called from any goroutine.
 type Group struct {
 	// Failures counts the errors and panics.
 	Failures prometheus.Counter
@@ -33,13 +37,18 @@ type Group struct {
 	cancel context.CancelFunc
 	log    *zap.Logger
 
-	mu      sync.Mutex // held to start a task, and to end ctx, so that Stop misses no task
-	running sync.WaitGroup
+	deadline time.Time // when Stop gives up; zero before the stop
+
+	mu      sync.Mutex
+	running map[task]struct{}
 }
+
+// task is closed when its goroutine ends.
+type task chan struct{}
 
 // NewGroup returns a group for a node that serves until the context ends.
 func NewGroup(node context.Context, log *zap.Logger) *Group {
-	g := &Group{node: node, log: log}
+	g := &Group{node: node, log: log, running: make(map[task]struct{})}
 	g.ctx, g.cancel = context.WithCancel(node)
 	g.Failures = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "dengine_node_program_failures_total",
@@ -48,19 +57,24 @@ func NewGroup(node context.Context, log *zap.Logger) *Group {
 	return g
 }
 
-// Go calls f in a goroutine, with a context that ends when the stop begins. From then on, Go does
-// nothing. f must call the program's functions through Supervise.
+// Go calls f in a goroutine, with a context that ends when the stop begins. After that, f is still
+// called, with the context that has ended. f must call the program's functions through Supervise.
 func (g *Group) Go(f func(context.Context)) {
+	ended := make(task)
 	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.ctx.Err() == nil {
-		g.running.Go(func() { f(g.ctx) })
-	}
+	g.running[ended] = struct{}{}
+	g.mu.Unlock()
+	go func() {
+		defer close(ended)
+		defer g.forget(ended)
+		f(g.ctx)
+	}()
 }
 
-// Supervise calls f until it returns nil, or ctx ends. It logs and counts each failure.
+// Supervise calls f, also if ctx has ended, and then again until f returns nil or ctx ends. It logs
+// and counts each failure.
 func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
-	for ctx.Err() == nil {
+	for {
 		var err error
 		hasReturned := g.Protect("a task of the program panicked", func() { err = f(ctx) })
 		switch {
@@ -73,7 +87,9 @@ func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 		case !errors.Is(err, context.Canceled): // the end of ctx is the likely cause, so this is no failure
 			g.log.Info("a task of the program ended with an error", zap.Error(err))
 		}
-		clock.Sleep(ctx, restartPause)
+		if !clock.Sleep(ctx, restartPause) {
+			return
+		}
 	}
 }
 
@@ -105,22 +121,66 @@ func (g *Group) RunOnCommit(functions []func()) {
 	}
 }
 
-// Stop ends the context of the tasks, and waits up to StopTimeout for them. It does not wait for
-// the tasks of a node that has failed, because the others cannot replace the node before its end.
+// Stop ends the context of the tasks, and waits for them, and then for the tasks that have started
+// meanwhile. It leaves later ones to Finish, because a busy node may never be without a task. Stop
+// waits up to StopTimeout in all. It does not wait for the tasks of a node that has failed, because
+// the others cannot replace the node before its end.
 func (g *Group) Stop() {
-	g.mu.Lock()
 	g.cancel()
-	g.mu.Unlock()
-	ended := make(chan struct{})
-	go func() {
-		g.running.Wait()
-		close(ended)
-	}()
-	select {
-	case <-ended:
-	case <-g.node.Done():
-	case <-time.After(StopTimeout):
-		g.log.Warn("the node stops although a task of the program still runs: tasks must return when their context ends",
-			zap.Duration("waited", StopTimeout))
+	g.deadline = time.Now().Add(StopTimeout)
+	ctx, cancel := context.WithDeadline(g.node, g.deadline)
+	defer cancel()
+	first := g.snapshot()
+	if !await(ctx, first) && g.node.Err() == nil {
+		g.warnOfRunningTask()
 	}
+	g.forget(first...) // Finish must not wait again for a task that hangs
+	await(ctx, g.snapshot())
+}
+
+// Finish waits for the tasks that have started since Stop began, such as those of the last requests.
+// It waits for what Stop has left of StopTimeout, but at least for FinishTimeout. The goroutine that
+// has called Stop calls it once no request runs any more.
+func (g *Group) Finish() {
+	ctx, cancel := context.WithTimeout(context.Background(), max(time.Until(g.deadline), FinishTimeout))
+	defer cancel()
+	for running := g.snapshot(); len(running) > 0; running = g.snapshot() {
+		if ctx.Err() != nil || !await(ctx, running) {
+			g.warnOfRunningTask()
+			return
+		}
+	}
+}
+
+func (g *Group) warnOfRunningTask() {
+	g.log.Warn("the node stops although a task of the program still runs: tasks must return when their context ends",
+		zap.Duration("waited", time.Since(g.deadline)+StopTimeout))
+}
+
+// snapshot returns the tasks that run now.
+func (g *Group) snapshot() []task {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return slices.Collect(maps.Keys(g.running))
+}
+
+// forget removes tasks from those that run.
+func (g *Group) forget(tasks ...task) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, t := range tasks {
+		delete(g.running, t)
+	}
+}
+
+// await reports whether the tasks have ended before ctx.
+func await(ctx context.Context, tasks []task) bool {
+	for _, ended := range tasks {
+		select {
+		case <-ended:
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"runtime"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -83,11 +84,50 @@ func TestStop(t *testing.T) {
 			if got := time.Since(began); got != c.want {
 				t.Errorf("%s: Stop took %v, want %v", name, got, c.want)
 			}
-			g.Go(func(context.Context) { t.Errorf("%s: a task has started after Stop", name) })
 			<-ended
 			if got := failures(t, g); got != 0 {
 				t.Errorf("%s: %v failures, want none for an error at the stop", name, got)
 			}
+		})
+	}
+}
+
+// Requests start tasks during the whole stop. All are called and waited for, and none delays the drain.
+func TestTasksThatStartDuringTheStop(t *testing.T) {
+	for name, firstNeeds := range map[string]time.Duration{"short task": time.Second, "task that hangs": time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			g := tasks.NewGroup(t.Context(), zap.NewNop())
+			var started, ended atomic.Int64
+			start := func(needs time.Duration) {
+				started.Add(1)
+				g.Go(func(ctx context.Context) {
+					g.Supervise(ctx, func(context.Context) error {
+						time.Sleep(needs)
+						ended.Add(1)
+						return nil
+					})
+				})
+			}
+			g.Go(func(context.Context) { time.Sleep(firstNeeds) })
+			serving, endServing := context.WithCancel(t.Context())
+			go func() {
+				for ; serving.Err() == nil; time.Sleep(70 * time.Millisecond) {
+					start(time.Second)
+				}
+			}()
+			began := time.Now()
+			g.Stop()
+			if got, want := time.Since(began), min(firstNeeds+time.Second, tasks.StopTimeout); got > want {
+				t.Errorf("%s: Stop took %v, want at most %v", name, got, want)
+			}
+			endServing()
+			synctest.Wait()
+			began = time.Now()
+			g.Finish()
+			if took := time.Since(began); ended.Load() != started.Load() || took > time.Second {
+				t.Errorf("%s: %d of %d tasks had ended after %v, want all within 1s", name, ended.Load(), started.Load(), took)
+			}
+			time.Sleep(firstNeeds)
 		})
 	}
 }
