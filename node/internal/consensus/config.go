@@ -92,6 +92,7 @@ type Config struct {
 
 	Network         Network      // between the nodes; nil: TCP
 	BeforeDiskWrite func() error // see storage.Config.BeforeWrite
+	Probe           Probe        // nil: there is none
 }
 
 // Member is a node as Config.InitialCluster lists it.

@@ -39,6 +39,7 @@ func (g *Group) startRaft(initialMembers membership.Configuration) error {
 		MaxEntryBytes:     g.cfg.entryDiskBytes(),
 		DiskTimeout:       g.cfg.DiskTimeout,
 		BeforeWrite:       g.cfg.BeforeDiskWrite,
+		WrapLog:           g.probedLog,
 		Raft:              g.runningRaft,
 		OnRecovered:       g.diskRecovered,
 		SnapshotInterval:  g.cfg.SnapshotInterval,
@@ -196,8 +197,9 @@ func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.
 func (g *Group) newRaft(p *parts, cfg *raft.Config) error {
 	err := errors.New("its term cannot be written") // remains if the goroutine ends early
 	var started sync.WaitGroup
+	machine, network := g.probedRaft(p)
 	started.Go(func() {
-		p.raft, err = raft.NewRaft(cfg, g.fsm, p.store, p.store.StableStore(), p.store.Snapshots, p.transport)
+		p.raft, err = raft.NewRaft(cfg, machine, p.store, p.store.StableStore(), p.store.Snapshots, network)
 	})
 	started.Wait()
 	return err

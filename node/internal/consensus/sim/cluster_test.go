@@ -56,6 +56,8 @@ type cluster struct {
 	random *rand.Rand
 	hosts  []*host
 	logs   logBuffer
+	// invariants checks all nodes, in every scenario.
+	invariants *invariants
 	// lastEnd is when a process has last ended, in Unix nanoseconds.
 	lastEnd atomic.Int64
 }
@@ -144,6 +146,10 @@ func run(t *testing.T, name string, s setup, scenario func(*cluster)) {
 
 func newCluster(t *testing.T, s setup, dir string) *cluster {
 	c := &cluster{network: newNetwork(s.seed), t: t, random: rand.New(rand.NewPCG(s.seed, 2))}
+	c.invariants = newInvariants(func(report string) {
+		c.note("%s", report)
+		t.Error(report)
+	})
 	initialMembers := cmp.Or(s.nodes, 3)
 	var members []consensus.Member
 	var certified []certs.Host
@@ -246,6 +252,7 @@ func (c *cluster) configOf(i int) engine.Config {
 	h.isHung.Store(false) // the start would not end otherwise
 	cfg := h.config
 	cfg.Network = p
+	cfg.Probe = &probe{invariants: c.invariants, host: i}
 	cfg.BeforeDiskWrite = func() error {
 		end := time.Now().Add(time.Duration(h.fsync.Load()))
 		for !p.hasEnded() {

@@ -6,6 +6,9 @@
 // Disks can be slow or hang. Computing takes no virtual time, so the load of the machine does not
 // move the results, and a scenario can assert milliseconds.
 //
+// In every test, a probe in each node (probe_test.go) reports what the node stores, sends and applies,
+// and invariants_test.go checks Raft's invariants at that moment. A failure names the broken invariant.
+//
 // Scenarios state one promise each. Random schedules (schedule_test.go) mix the faults, and check
 // what clients have seen. "make sim MINUTES=10" runs more of them than "make test" does.
 //

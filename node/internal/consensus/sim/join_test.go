@@ -238,7 +238,9 @@ func TestInterruptedStart(t *testing.T) {
 		run(t, kind, setup{nodes: nodes}, func(c *cluster) {
 			last := nodes - 1
 			c.kill(last)
-			// The log has more entries than at a first start, which makes no difference.
+			// The log has more entries than at a first start, which makes no difference. The node
+			// discards them, although they are committed.
+			c.invariants.waive(keepsCommitted, matchingLogs, equalEntries, equalStates, termOnDisk, appliedInOrder)
 			dir, err := datadir.Open(c.dataDir(last), name(last), "")
 			c.check(err)
 			err = dir.Change(func(i *datadir.Identity) { i.Joined = false })

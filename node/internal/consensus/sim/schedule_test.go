@@ -103,6 +103,7 @@ func (c *cluster) copyDir(host int) string {
 func (c *cluster) swapDir(host int, other string) {
 	c.note("exchange the directory of %s", name(host))
 	dir := c.dataDir(host)
+	c.invariants.noteExchange(host)
 	c.check(os.Rename(dir, dir+".tmp"))
 	c.check(os.Rename(other, dir))
 	c.check(os.Rename(dir+".tmp", other))
@@ -123,16 +124,20 @@ func TestRandomSchedules(t *testing.T) {
 	t.Cleanup(func() { t.Log("covered:\n" + covered.String()) })
 	end := time.Now().Add(time.Duration(*minutes * float64(time.Minute)))
 	var started atomic.Uint64
+	var hasFailed atomic.Bool // no schedule begins after a failure
 	for worker := range runtime.GOMAXPROCS(0) {
 		t.Run(fmt.Sprint("worker=", worker), func(t *testing.T) {
 			t.Parallel()
 			for {
 				number := started.Add(1) - 1
-				if number >= uint64(*schedules) && time.Now().After(end) {
+				isDone := number >= uint64(*schedules) && time.Now().After(end)
+				if isDone || hasFailed.Load() {
 					return
 				}
 				seed := *firstSeed + number
-				t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runSchedule(t, seed, covered) })
+				if !t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runSchedule(t, seed, covered) }) {
+					hasFailed.Store(true)
+				}
 			}
 		})
 	}
@@ -140,6 +145,11 @@ func TestRandomSchedules(t *testing.T) {
 
 func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 	shape := setup{nodes: 3 + 2*int(seed/2%2), seed: seed, tls: seed%7 == 0, slow: lan, tune: snapshotsOften}
+	defer func() { // a failed simulation ends this goroutine
+		if t.Failed() {
+			t.Logf("to repeat these faults: make sim SEED=%d SCHEDULES=1", seed)
+		}
+	}()
 	simulate(t, shape, func(c *cluster) {
 		began := time.Now()
 		ctx, endClients := context.WithCancel(context.Background())
@@ -181,9 +191,6 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 		covered.add("snapshots installed", strings.Count(c.logs.String(), "Installed remote snapshot"))
 		covered.add("virtual seconds", int(time.Since(began).Seconds()))
 	})
-	if t.Failed() {
-		t.Logf("to repeat these faults: make sim SEED=%d SCHEDULES=1", seed)
-	}
 }
 
 // snapshotsOften makes a node that was down for some seconds need a snapshot.

@@ -24,6 +24,9 @@ type logDisk interface {
 	Close() error
 }
 
+// LogDisk is the name of logDisk for Config.WrapLog. A Store embeds it without exporting it.
+type LogDisk = logDisk
+
 // write calls do through DiskWatch.Do, and stops the node if do fails.
 func (s *Store) write(what string, do func() error) error {
 	err := s.Disk.Do(what, func() error {

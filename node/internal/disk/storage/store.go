@@ -37,6 +37,9 @@ type Config struct {
 	// BeforeWrite is called before each write of the log, the term or the vote, which fails with its
 	// error. The simulator makes disks slow with it. It may be nil.
 	BeforeWrite func() error
+	// WrapLog returns what the Store uses in place of the files of the log. The simulator sees with it
+	// what reaches the disk. It may be nil.
+	WrapLog func(LogDisk) LogDisk
 	// Raft returns the raft that uses the Store, or nil until it runs. Until then, StoreLogs syncs all
 	// entries before it returns. The function is nil for a Store that no raft uses.
 	Raft func() *raft.Raft
@@ -108,6 +111,9 @@ func Open(cfg Config) (*Store, error) {
 		reserve: 2*cfg.MaxEntryBytes + files.ReserveBytes(),
 		grew:    make(chan struct{}, 1),
 		cache:   logCache{max: cfg.CacheBytes},
+	}
+	if cfg.WrapLog != nil {
+		s.logDisk = cfg.WrapLog(files)
 	}
 	s.Snapshots, err = openSnapshots(s)
 	if err != nil {

@@ -1,0 +1,265 @@
+package sim
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/hashicorp/raft"
+)
+
+// probe tells the invariants what one run of a node stores, sends and applies. It implements
+// consensus.Probe.
+type probe struct {
+	invariants *invariants
+	host       int
+
+	// WrapLog sets these fields.
+	dir    *datadir.Dir
+	ledger *ledger
+	member *member
+	lost   string // what the disk has lost since the last run; "" if nothing
+}
+
+// locked calls f with the lock of the invariants.
+func (p *probe) locked(f func()) {
+	p.invariants.mu.Lock()
+	defer p.invariants.mu.Unlock()
+	// A node with an empty log may join another cluster while it runs.
+	if l := p.invariants.ledgerOf(p.dir.Identity().Cluster); l != p.ledger {
+		p.ledger = l
+		if p.member != nil {
+			l.members[p.member.id] = p.member
+		}
+	}
+	f()
+}
+
+func (p *probe) WrapLog(dir *datadir.Dir, log storage.LogDisk) storage.LogDisk {
+	p.dir = dir
+	identity := dir.Identity()
+	found := diskContent{ballot: readBallot(p.dir.Path), snapshot: readSnapshotID(p.dir.Path)}
+	first, _ := log.FirstIndex()
+	last, _ := log.LastIndex()
+	for index := max(first, 1); index <= last; index++ {
+		entry := new(raft.Log)
+		if log.GetLog(index, entry) == nil { // the node reports damage itself
+			found.entries = append(found.entries, entry)
+		}
+	}
+	p.locked(func() {
+		p.member = p.ledger.memberOf(raft.ServerID(identity.Member))
+		p.member.name = identity.Name
+		lost := p.ledger.opened(p.member, found)
+		if identity.Joined && !p.invariants.isExchanged[p.host] {
+			p.lost = lost
+		}
+		delete(p.invariants.isExchanged, p.host)
+	})
+	return probedLog{log, p}
+}
+
+func (p *probe) WrapRaft(machine *fsm.FSM, network *transport.Transport) (raft.FSM, raft.Transport) {
+	probed := &probedFSM{FSM: machine, probe: p}
+	p.locked(func() {
+		if p.lost != "" {
+			p.invariants.broken(keepsItsDisk, "%s starts without %s", p.member.name, p.lost)
+		}
+		p.ledger.loaded(p.member, machine.View())
+	})
+	return probed, probedTransport{network, p}
+}
+
+// readBallot returns the term and the vote that a data directory has. It reads the file itself, because
+// the node may have other values in its memory.
+func readBallot(dir string) ballot {
+	content, _ := os.ReadFile(filepath.Join(dir, "votes"))
+	_, text, _ := bytes.Cut(content, []byte(" ")) // after the checksum
+	var file struct{ Term, Vote []byte }
+	if json.Unmarshal(text, &file) != nil || len(file.Term) < 8 || len(file.Vote) < 8 {
+		return ballot{}
+	}
+	candidate, _, _ := strings.Cut(string(file.Vote[8:]), " ") // an address begins with the member's id
+	return ballot{binary.BigEndian.Uint64(file.Term), binary.BigEndian.Uint64(file.Vote), raft.ServerID(candidate)}
+}
+
+// readSnapshotID returns the last entry of the newest complete snapshot in a data directory.
+func readSnapshotID(dir string) (newest entryID) {
+	snapshots, _ := os.ReadDir(filepath.Join(dir, "snapshots"))
+	for _, s := range snapshots {
+		var id entryID
+		_, err := fmt.Sscanf(s.Name(), "%d-%d-", &id.term, &id.index)
+		if err == nil && filepath.Ext(s.Name()) == "" && id.index > newest.index {
+			newest = id
+		}
+	}
+	return newest
+}
+
+// probedLog is below all caches and queues of a node: what it has stored is on the disk.
+type probedLog struct {
+	storage.LogDisk
+	probe *probe
+}
+
+func (l probedLog) StoreLog(entry *raft.Log) error { return l.StoreLogs([]*raft.Log{entry}) }
+
+func (l probedLog) StoreLogs(entries []*raft.Log) error {
+	if err := l.LogDisk.StoreLogs(entries); err != nil {
+		return err
+	}
+	p := l.probe
+	p.locked(func() { p.ledger.stored(p.member, entries) })
+	return nil
+}
+
+func (l probedLog) DeleteRange(from, to uint64) error {
+	p := l.probe
+	snapshot := readSnapshotID(p.dir.Path)
+	p.locked(func() {
+		p.member.noteSnapshot(snapshot)
+		p.ledger.deleted(p.member, from, to)
+	})
+	return l.LogDisk.DeleteRange(from, to)
+}
+
+func (l probedLog) Set(key, value []byte) error {
+	defer l.noteBallot()
+	return l.LogDisk.Set(key, value)
+}
+
+func (l probedLog) SetUint64(key []byte, value uint64) error {
+	defer l.noteBallot()
+	return l.LogDisk.SetUint64(key, value)
+}
+
+func (l probedLog) noteBallot() {
+	p := l.probe
+	written := readBallot(p.dir.Path)
+	p.locked(func() { p.ledger.wroteBallot(p.member, written) })
+}
+
+// compareEvery is the number of batches after which a node's state is compared with the reference. The
+// comparison reads the whole state.
+const compareEvery = 64
+
+// probedFSM is what raft applies entries to. raft calls it from one goroutine.
+type probedFSM struct {
+	*fsm.FSM
+	probe   *probe
+	batches int
+}
+
+func (f *probedFSM) ApplyBatch(entries []*raft.Log) []any {
+	p := f.probe
+	p.locked(func() { p.ledger.applies(p.member, f.Index.Load(), entries) })
+	results := f.FSM.ApplyBatch(entries)
+	f.batches++
+	if f.batches%compareEvery == 0 {
+		p.locked(func() { p.ledger.compare(p.member, f.View()) })
+	}
+	return results
+}
+
+func (f *probedFSM) Restore(snapshot io.ReadCloser) error {
+	before := f.Index.Load()
+	if err := f.FSM.Restore(snapshot); err != nil {
+		return err
+	}
+	p := f.probe
+	installed := readSnapshotID(p.dir.Path)
+	p.locked(func() {
+		p.member.noteSnapshot(installed)
+		p.ledger.restored(p.member, before, f.View())
+	})
+	return nil
+}
+
+// probedTransport sees the requests that raft sends, and each response before raft does.
+type probedTransport struct {
+	*transport.Transport
+	probe *probe
+}
+
+func (t probedTransport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	err := t.Transport.RequestVote(id, addr, req, resp)
+	if p := t.probe; err == nil && resp.Granted {
+		p.locked(func() { p.ledger.granted(p.ledger.memberOf(id), p.member, req) })
+	}
+	return err
+}
+
+func (t probedTransport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	p := t.probe
+	p.locked(func() { p.ledger.leads(p.member, req.Term) })
+	err := t.Transport.AppendEntries(id, addr, req, resp)
+	if err == nil {
+		p.noteResponse(id, req, resp)
+	}
+	return err
+}
+
+func (p *probe) noteResponse(follower raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) {
+	if resp.Success {
+		p.locked(func() { p.ledger.acknowledged(p.ledger.memberOf(follower), p.member, req) })
+	}
+}
+
+func (t probedTransport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, state io.Reader) error {
+	err := t.Transport.InstallSnapshot(id, addr, req, resp, state)
+	if p := t.probe; err == nil && resp.Success {
+		p.locked(func() { p.ledger.mustHaveStored(p.ledger.memberOf(id), entryID{req.LastLogIndex, req.LastLogTerm}) })
+	}
+	return err
+}
+
+func (t probedTransport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) (raft.AppendPipeline, error) {
+	inner, err := t.Transport.AppendEntriesPipeline(id, addr)
+	if err != nil {
+		return nil, err
+	}
+	closed := make(chan struct{})
+	pipe := probedPipeline{inner, make(chan raft.AppendFuture), sync.OnceFunc(func() { close(closed) })}
+	go func() {
+		for {
+			var f raft.AppendFuture
+			select {
+			case f = <-inner.Consumer():
+			case <-closed:
+				return
+			}
+			if f.Error() == nil {
+				t.probe.noteResponse(id, f.Request(), f.Response())
+			}
+			select {
+			case pipe.responses <- f:
+			case <-closed:
+				return
+			}
+		}
+	}()
+	return pipe, nil
+}
+
+type probedPipeline struct {
+	raft.AppendPipeline
+	responses chan raft.AppendFuture
+	stop      func()
+}
+
+func (p probedPipeline) Consumer() <-chan raft.AppendFuture { return p.responses }
+
+func (p probedPipeline) Close() error {
+	p.stop()
+	return p.AppendPipeline.Close()
+}
