@@ -6,18 +6,18 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
-	"github.com/dengine/dengine/node/internal/disk/storage"
+	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"go.uber.org/zap"
 )
 
-// raftGate keeps a node out of Raft while its disk hangs or has failed, and once its cluster has a
-// successor. It implements transport.Gate.
+// raftGate keeps a node out of Raft while its disk hangs or has failed, while it gives way, and once
+// its cluster has a successor. It implements transport.Gate.
 //
 // raft sends heartbeats without touching the disk. Without the gate, a leader whose disk hangs
 // would stay the leader, and commit nothing.
 type raftGate struct {
 	group *Group
-	store *storage.Store
+	parts *parts
 }
 
 // Check returns why the node must not lead, vote or acknowledge entries now, or nil.
@@ -25,11 +25,18 @@ func (gate raftGate) Check() error {
 	if gate.group.fenceChecks.Load() > 0 {
 		return errMayBeSuperseded
 	}
-	return cmp.Or(gate.checkSuccessor(), gate.store.Disk.Check())
+	return cmp.Or(gate.checkSuccessor(), gate.parts.checkFitness())
 }
 
 // Failure returns why the node will never take part again, or nil.
-func (gate raftGate) Failure() error { return cmp.Or(gate.checkSuccessor(), gate.store.Disk.Failure()) }
+func (gate raftGate) Failure() error {
+	return cmp.Or(gate.checkSuccessor(), gate.parts.store.Disk.Failure())
+}
+
+// checkFitness returns an error while the disk hangs or has failed, or while this node gives way.
+func (p *parts) checkFitness() error {
+	return cmp.Or(p.store.Disk.Check(), p.transport.CheckGivingWay())
+}
 
 func (gate raftGate) checkSuccessor() error {
 	if gate.group.successorCluster() == "" {
@@ -40,15 +47,19 @@ func (gate raftGate) checkSuccessor() error {
 
 // rejectIfBlocked reports whether raftGate keeps this node out of Raft. If so, it rejects the
 // writes that wait for a place in the log, so that the forwarder or the client can try the next
-// leader. wasBlocked is the previous result: a disk that hangs is logged only once.
+// leader. wasBlocked is the previous result: the cause is logged only once.
 func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
-	cause := raftGate{g, p.store}.Check()
+	cause := raftGate{g, p}.Check()
 	if cause == nil {
 		return false
 	}
 	if errors.Is(cause, ErrDiskStuck) && !wasBlocked {
 		g.log.Error("the disk hangs: this node stops sending heartbeats, so that another node can lead",
 			zap.String("log", p.store.Path()), zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
+	}
+	if errors.Is(cause, transport.ErrEntriesLost) && !wasBlocked {
+		g.log.Error("this leader can commit nothing: it stops sending heartbeats, so that another node can lead",
+			zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
 	}
 	p.proposer.RejectWaiting(cmp.Or(g.role.OutOfService(), replica.NoLeader(cause)))
 	return true

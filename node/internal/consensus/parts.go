@@ -107,7 +107,7 @@ func (g *Group) createParts(p *parts) {
 		Closing:      g.isDraining.Load,
 		Log:          g.log,
 		PeerProgress: g.peerProgress,
-		CheckDisk:    raftGate{g, p.store}.Check,
+		CheckFitness: raftGate{g, p}.Check,
 		DiskSlowness: p.store.Disk.Slowness,
 		IsWriting:    p.store.Disk.IsWriting,
 	})
@@ -147,7 +147,7 @@ func (p *parts) connect() {
 		Replica:           p.replica,
 		HasCaughtUp:       p.reads.Freshness.HasCaughtUp,
 		LeaderUnreachable: p.reads.LeaderUnreachable,
-		CheckDisk:         p.store.Disk.Check,
+		CheckFitness:      p.checkFitness,
 		SlowestWrite:      p.store.Disk.SlowestInTerm,
 		IsHandingOver:     p.transport.IsHandingOver,
 		AskedForElection:  p.elections.AskedAt,

@@ -67,7 +67,7 @@ func (g *Group) Check(c Condition) error {
 	return nil
 }
 
-// checkLeader returns an error unless this node leads, and can write to its disk.
+// checkLeader returns an error unless this node leads, and is fit for it.
 func (p *parts) checkLeader() error {
 	if p.raft.State() != raft.Leader {
 		if _, isKnown := p.replica.OtherLeader(); isKnown {
@@ -75,7 +75,7 @@ func (p *parts) checkLeader() error {
 		}
 		return ErrNoLeader
 	}
-	if err := p.store.Disk.Check(); err != nil {
+	if err := p.checkFitness(); err != nil {
 		return replica.NoLeader(err)
 	}
 	return nil

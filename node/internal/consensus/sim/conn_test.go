@@ -107,7 +107,8 @@ func (c *conn) tryRead(b []byte) (n int, wait time.Duration, err error) {
 		return 0, wait, nil
 	}
 	first := &c.incoming[0]
-	if !first.due.After(time.Now()) && c.net.isCut[c.other.route] {
+	isLost := c.net.isCut[c.other.route] || (c.net.dropsLarge[c.other.route] && isLarge(*first))
+	if !first.due.After(time.Now()) && isLost {
 		first.due = time.Now().Add((minRetransmit + c.net.roundTrip) << min(first.losses, 8))
 		first.losses++
 	}

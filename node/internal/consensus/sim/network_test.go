@@ -30,26 +30,28 @@ type route struct{ from, to int }
 type network struct {
 	mu sync.Mutex
 	conditions
-	random    *rand.Rand
-	listeners map[string]*listener // by address
-	conns     []*conn
-	isCut     map[route]bool    // packets are dropped
-	firewall  map[route]rule    // for new connections
-	sendsTill map[int]time.Time // when each host has sent its queue of long messages
-	busyTill  time.Time         // when the processor has done its queue
-	dials     int               // connections that were opened
-	bytes     int               // that were sent
+	random     *rand.Rand
+	listeners  map[string]*listener // by address
+	conns      []*conn
+	isCut      map[route]bool    // packets are dropped
+	dropsLarge map[route]bool    // see dropLarge
+	firewall   map[route]rule    // for new connections
+	sendsTill  map[int]time.Time // when each host has sent its queue of long messages
+	busyTill   time.Time         // when the processor has done its queue
+	dials      int               // connections that were opened
+	bytes      int               // that were sent
 
 	tap func(route, []byte) // see listen; may be nil
 }
 
 func newNetwork(seed uint64) *network {
 	return &network{
-		random:    rand.New(rand.NewPCG(seed, 1)),
-		listeners: make(map[string]*listener),
-		isCut:     make(map[route]bool),
-		firewall:  make(map[route]rule),
-		sendsTill: make(map[int]time.Time),
+		random:     rand.New(rand.NewPCG(seed, 1)),
+		listeners:  make(map[string]*listener),
+		isCut:      make(map[route]bool),
+		dropsLarge: make(map[route]bool),
+		firewall:   make(map[route]rule),
+		sendsTill:  make(map[int]time.Time),
 	}
 }
 
@@ -68,6 +70,20 @@ func (n *network) cut(from int, to ...int) {
 	}
 }
 
+// mtu is the size of the largest message that passes dropLarge.
+const mtu = 1400
+
+func isLarge(s segment) bool { return len(s.data) > mtu }
+
+// dropLarge drops the large packets from one host to others, as a wrong MTU does, until heal is called.
+func (n *network) dropLarge(from int, to ...int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, host := range to {
+		n.dropsLarge[route{from, host}] = true
+	}
+}
+
 // separate drops the packets between one host and others, in both directions.
 func (n *network) separate(host int, others ...int) {
 	for _, other := range others {
@@ -81,6 +97,7 @@ func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.isCut)
+	clear(n.dropsLarge)
 	clear(n.firewall)
 }
 

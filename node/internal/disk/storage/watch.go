@@ -39,8 +39,6 @@ type DiskWatch struct {
 	limit   atomic.Int64              // after which a write counts as stuck, in ns
 	stalls  atomic.Uint64
 	failed  atomic.Pointer[error] // the first failure
-	// isGivingWay is set by NoteFasterMajority, and is nil before that.
-	isGivingWay atomic.Pointer[func() bool]
 
 	// WriteDuration measures the duration of the writes, including their fsync.
 	WriteDuration prometheus.Histogram
@@ -75,8 +73,9 @@ func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write 
 // A slow write may end before the followers notice the silence, and the leader then stays. That is
 // best after a single one. But if more follow, each would interrupt the service again. And if a write
 // ends while the followers begin an election, the slow node would win it with its longer log. So once
-// slow writes have taken two of the last maxLimit disk timeouts, Check fails while isGivingWay is true.
-func (w *DiskWatch) NoteFasterMajority(isGivingWay func() bool) {
+// slow writes have taken two of the last maxLimit disk timeouts, it returns an error that wraps
+// ErrDiskStuck, and the leader must give way.
+func (w *DiskWatch) NoteFasterMajority() error {
 	w.limit.Store(int64(w.timeout))
 	var stalled time.Duration
 	for _, took := range w.recent.sorted(maxLimit * w.timeout) {
@@ -85,8 +84,9 @@ func (w *DiskWatch) NoteFasterMajority(isGivingWay func() bool) {
 		}
 	}
 	if stalled >= 2*w.timeout {
-		w.isGivingWay.Store(&isGivingWay)
+		return fmt.Errorf("%w as fast as those of a majority", ErrDiskStuck)
 	}
+	return nil
 }
 
 // Slowness returns by how much slow writes have raised the limit. It is 0 while the disk is fast.
@@ -137,16 +137,13 @@ func (w *DiskWatch) Failure() error {
 }
 
 // Check returns Failure, or an error that wraps ErrDiskStuck while a write takes longer than its
-// limit, or while a leader gives way.
+// limit.
 func (w *DiskWatch) Check() error {
 	if err := w.Failure(); err != nil {
 		return err
 	}
 	if d, what := w.stuck(); d > 0 {
 		return fmt.Errorf("%w: a write (%s) has taken %v so far", ErrDiskStuck, what, d.Round(time.Millisecond))
-	}
-	if isGivingWay := w.isGivingWay.Load(); isGivingWay != nil && (*isGivingWay)() {
-		return fmt.Errorf("%w as fast as those of a majority", ErrDiskStuck)
 	}
 	return nil
 }

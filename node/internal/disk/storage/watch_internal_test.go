@@ -39,7 +39,7 @@ func TestDiskWatch(t *testing.T) {
 		write(time.Second, true)
 		write(time.Minute, true)
 		write(maxLimit*time.Second, true)
-		w.NoteFasterMajority(func() bool { return false })
+		_ = w.NoteFasterMajority()
 		write(time.Second-1, false)
 		for range 2 * recentCount { // replaces the earlier writes
 			_ = w.Do("quick", func() error { time.Sleep(time.Millisecond); return nil })

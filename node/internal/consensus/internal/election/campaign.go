@@ -76,7 +76,7 @@ func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outco
 // tryElection makes one attempt to call an election. It polls the other voters twice: first for
 // their support and their ranks, and then, if this node ranks first, for their promises.
 func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
-	if e.cfg.Closing() || e.cfg.CheckDisk() != nil { // this node could not lead
+	if e.cfg.Closing() || e.cfg.CheckFitness() != nil { // this node could not lead
 		return outcome{pause: maxRetryPause}
 	}
 	others, needed := e.replica.OtherVoters()

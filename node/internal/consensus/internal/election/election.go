@@ -83,7 +83,7 @@ type Config struct {
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
 	Tasks        *replica.Tasks
-	CheckDisk    func() error         // returns an error while the disk hangs or has failed
+	CheckFitness func() error         // returns an error while the disk hangs or has failed, or the node gives way
 	IsWriting    func() bool          // reports whether the disk is busy with a write that is not stuck
 	DiskSlowness func() time.Duration // see storage.DiskWatch.Slowness
 	Closing      func() bool          // reports whether the node is stopping

@@ -45,7 +45,7 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		hasNewLeader := leader != "" && leader != lastLeader
 		// A leader whose disk is stuck causes the silence itself. If it called an election as soon as
 		// the write ends, it would win with its longer log, and all would wait for its slow disk.
-		isOwnSilence := leader == e.self && e.cfg.CheckDisk() != nil
+		isOwnSilence := leader == e.self && e.cfg.CheckFitness() != nil
 		if !isVoter || hasNewLeader || isOwnSilence || !lastHeard.Equal(silentSince) {
 			lastLeader = leader
 			silentSince = lastHeard

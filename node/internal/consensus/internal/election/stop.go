@@ -36,7 +36,7 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 	}
 	start := time.Now()
 	log := e.cfg.Log.With(zap.Uint64("term", e.raft.CurrentTerm()))
-	if err := e.cfg.CheckDisk(); err != nil {
+	if err := e.cfg.CheckFitness(); err != nil {
 		log.Warn(failed, zap.Error(err))
 		return
 	}

@@ -46,7 +46,7 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	if sender, _ := members.Find(from.ID); !sender.Voter && !isNewMember {
 		return resp, errors.New(from.Name + " is not a voter")
 	}
-	if err := e.cfg.CheckDisk(); err != nil { // raft could not write its vote
+	if err := e.cfg.CheckFitness(); err != nil { // raft could not write its vote
 		return resp, err
 	}
 	// There is no reason to wait until watchSilence has counted its ticks if raft knows no leader,

@@ -61,8 +61,8 @@ type Parts struct {
 	HasCaughtUp func() bool
 	// LeaderUnreachable is readindex.Reader.LeaderUnreachable.
 	LeaderUnreachable func() error
-	// CheckDisk returns an error while the disk hangs or has failed.
-	CheckDisk func() error
+	// CheckFitness returns an error while the disk hangs or has failed, or the node gives way.
+	CheckFitness func() error
 	// SlowestWrite returns the longest write of the log, the term or the vote in the current term.
 	SlowestWrite func() time.Duration
 	// IsHandingOver is transport.Transport.IsHandingOver.
@@ -217,7 +217,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		out.Reason = "raft has stopped"
 		return
 	}
-	switch err := p.CheckDisk(); {
+	switch err := p.CheckFitness(); {
 	case err != nil:
 		out.Reason = err.Error()
 	case state == raft.Leader:

@@ -123,12 +123,12 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 		t.Changed.Notify()
 	}()
 	isOver := func() bool { return len(result) > 0 || !t.isLeaderOf(id, term) }
-	isInTime := clock.AwaitFor(context.Background(), t.cfg.TransferTimeout, isOver, &t.Changed)
+	isInTime := clock.AwaitFor(context.Background(), t.cfg.HeartbeatTimeout, isOver, &t.Changed)
 	if len(result) > 0 {
 		return <-result
 	}
 	if !isInTime {
-		return fmt.Errorf("it has not answered within %v", t.cfg.TransferTimeout)
+		return fmt.Errorf("it has not answered within %v", t.cfg.HeartbeatTimeout)
 	}
 	return nil
 }
@@ -141,10 +141,10 @@ type handover struct {
 
 // IsHandingOver reports whether this leader has asked a peer to call an election. The voters then
 // elect that peer although they hear this leader, which may learn of it only later. If the term goes on,
-// the handover ends after twice Config.TransferTimeout, when raft gives it up too.
+// the handover ends after twice Config.HeartbeatTimeout, when raft gives it up too.
 func (t *Transport) IsHandingOver(term uint64) bool {
 	h := t.handover.Load()
-	return h != nil && h.term == term && time.Since(h.sent) < 2*t.cfg.TransferTimeout
+	return h != nil && h.term == term && time.Since(h.sent) < 2*t.cfg.HeartbeatTimeout
 }
 
 // termOfTransfer returns the term as a TimeoutNow carries it: in the field for the sender's

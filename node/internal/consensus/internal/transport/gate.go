@@ -23,7 +23,7 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 	}
 	t.cfg.Logger.Warn("message rejected", zap.String("from", from), zap.Uint64("term", p.term), zap.Error(err))
 	t.cfg.PeerProgress.noteRejected(err)
-	respondAfterBody(rpc, nil, err)
+	refuse(rpc, err)
 	return false
 }
 

@@ -55,7 +55,7 @@ func (t *Transport) handle(rpc raft.RPC) {
 // raft that waits for its disk does not.
 func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 	if len(req.Entries) > 0 && t.cfg.Log.LacksRoom() { // the leader will send the entries again
-		rpc.Respond(nil, storage.ErrNoRoom)
+		refuse(rpc, storage.ErrNoRoom)
 		return
 	}
 	if req.Term == t.hint.term {
@@ -113,7 +113,7 @@ const diskCheckInterval = 20 * time.Millisecond
 func (t *Transport) deliver(rpc raft.RPC) bool {
 	for err := t.cfg.Gate.Failure(); ; err = t.cfg.Gate.Check() {
 		if err != nil {
-			respondAfterBody(rpc, nil, err)
+			refuse(rpc, err)
 			return false
 		}
 		select {

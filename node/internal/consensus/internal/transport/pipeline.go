@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/hashicorp/raft"
 )
 
@@ -43,7 +44,9 @@ func (p *pipeline) watch() {
 		select {
 		case f := <-p.inner.Consumer():
 			failed := f.Error() != nil || !f.Response().Success
-			if f.Error() == nil && p.record(f) != nil {
+			if f.Error() != nil {
+				p.t.losses.note(p.id, f.Request().Term, f.Start(), f.Error(), p.t.cfg.GiveWayFor)
+			} else if p.record(f) != nil {
 				return
 			}
 			select {
@@ -86,11 +89,11 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	for {
 		fitting := boundBytes(rest.Entries, p.t.cfg.MaxBytes)
 		if len(fitting) == len(rest.Entries) {
-			return p.inner.AppendEntries(&rest, resp)
+			return p.send(&rest, resp)
 		}
 		part := rest
 		part.Entries = fitting
-		if f, err := p.inner.AppendEntries(&part, new(raft.AppendEntriesResponse)); err != nil {
+		if f, err := p.send(&part, new(raft.AppendEntriesResponse)); err != nil {
 			return f, err
 		}
 		last := fitting[len(fitting)-1]
@@ -98,6 +101,16 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 		rest.PrevLogTerm = last.Term
 		rest.Entries = rest.Entries[len(fitting):]
 	}
+}
+
+// send sends one request.
+func (p *pipeline) send(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+	sent := clock.Now()
+	f, err := p.inner.AppendEntries(req, resp)
+	if err != nil {
+		p.t.losses.note(p.id, req.Term, sent, err, p.t.cfg.GiveWayFor)
+	}
+	return f, err
 }
 
 // Consumer implements raft.AppendPipeline.

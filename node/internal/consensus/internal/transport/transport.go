@@ -41,6 +41,8 @@ type Transport struct {
 	lastLeader  atomic.Value             // the leadership that noteLeader has recorded last
 	failures    sync.Map                 // by peer id: the last failure of replication, until one succeeds
 	fasterAt    sync.Map                 // by peer id: when this leader last found the peer's disk to be faster
+	losses      losses
+	givingWay   atomic.Pointer[givingWay] // the last time, or nil
 
 	// Only the goroutine of dispatch uses these fields.
 	entry        kv.Entry   // buffer for checks
@@ -65,15 +67,18 @@ type Config struct {
 	Log          Log
 	Gate         Gate
 	// MaxBytes limits the entries in one AppendEntries request. A larger entry is sent alone.
-	MaxBytes        int
-	TransferTimeout time.Duration // for a peer to accept leadership
-	IsDraining      func() bool   // reports whether the node is stopping
+	MaxBytes int
+	// HeartbeatTimeout is how long a peer may take to respond to a heartbeat, or to accept leadership.
+	HeartbeatTimeout time.Duration
+	IsDraining       func() bool // reports whether the node is stopping
 	// OnSlowerThanMajority is called when the disks of a majority were faster than this leader's by
-	// DiskTimeout. If that is 0, the disks are not compared. isGivingWay reports whether the
-	// others still need time to replace this leader.
-	OnSlowerThanMajority func(isGivingWay func() bool)
+	// DiskTimeout. If that is 0, the disks are not compared. It returns an error if the leader
+	// must give way.
+	OnSlowerThanMajority func() error
 	DiskTimeout          time.Duration
-	GiveWayFor           time.Duration // how long they have for that
+	// GiveWayFor is how long the others have to replace a leader that gives way. A leader also tries
+	// for that long to get its entries to a peer that responds.
+	GiveWayFor time.Duration
 	// IsElectionUnderWay reports whether this node expects a candidate to win.
 	IsElectionUnderWay func() bool
 	Logger             *zap.Logger
@@ -152,12 +157,17 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 		err = t.checkResponse(id, args.Term, resp.Term, err)
 		// raft ignores a later term in the response to a heartbeat, so awaitPeer must let an append pass.
 		if !isHeartbeat || (err == nil && resp.Term > args.Term) {
-			t.noteReplication(id, args.Term, err)
+			t.noteReplication(id, args.Term, sent, err)
+		} else if err != nil { // the peer is away, which explains the lost appends
+			t.losses.forget(id)
 		}
 		if err == nil {
 			t.cfg.PeerProgress.noteResponse(id, args, resp, sent)
 			if t.IsUnreachable(id) {
 				t.Changed.Notify()
+			}
+			if t.losses.isBlocked(id, args.Term, t.cfg.HeartbeatTimeout) {
+				t.checkLinks(args.Term)
 			}
 			return t.awaitDurable(id, args, resp, sent, t.ctx.Done())
 		}
@@ -212,7 +222,8 @@ func (t *Transport) IsUnreachable(id raft.ServerID) bool {
 }
 
 // noteReplication records whether an append or a snapshot has reached a peer.
-func (t *Transport) noteReplication(id raft.ServerID, term uint64, err error) {
+func (t *Transport) noteReplication(id raft.ServerID, term uint64, sent time.Time, err error) {
+	t.losses.note(id, term, sent, err, t.cfg.GiveWayFor)
 	if err != nil {
 		t.failures.Store(id, failure{term, clock.Now()})
 	} else if _, hadFailed := t.failures.LoadAndDelete(id); hadFailed {
@@ -229,7 +240,7 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, a
 	sent := clock.Now()
 	err := t.NetworkTransport.InstallSnapshot(id, addr, args, resp, data)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
-	t.noteReplication(id, args.Term, err)
+	t.noteReplication(id, args.Term, sent, err)
 	if err == nil && resp.Term == args.Term {
 		a := ack{term: args.Term, sent: sent}
 		if resp.Success {
