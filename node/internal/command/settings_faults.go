@@ -11,7 +11,7 @@ import (
 func testSettings(c *engine.Config) []settings.Setting {
 	return []settings.Setting{
 		{Name: "commit-timeout", Usage: "how often a follower asks the leader whether new entries are committed", Value: settings.Duration(&c.CommitTimeout)},
-		{Name: "snapshot-threshold", Usage: "number of log entries after which a snapshot is due", Value: settings.Int(&c.SnapshotThreshold)},
+		{Name: "snapshot-threshold", Usage: "number of log entries after which a snapshot is due; 0: derived from the size of the state", Value: settings.Int(&c.SnapshotThreshold)},
 		{Name: "snapshot-interval", Usage: "how often to check whether a snapshot is due; randomised up to twice this", Value: settings.Duration(&c.SnapshotInterval)},
 		{Name: "snapshot-bytes", Usage: "size of the log after which a snapshot is due; 0: derived from the size of the last snapshot", Value: settings.Bytes(&c.SnapshotBytes)},
 		{Name: "trailing-logs", Usage: "maximum number of log entries to keep after a snapshot", Value: settings.Int(&c.TrailingLogs)},

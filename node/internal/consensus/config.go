@@ -76,7 +76,7 @@ type Config struct {
 	WriteTimeout    time.Duration // after which an undecided write returns ErrUnknown; a slow disk extends it
 	ReadTimeout     time.Duration // for each wait of a read: MinIndex, read index, apply
 
-	SnapshotThreshold uint64        // number of log entries after which a snapshot is due
+	SnapshotThreshold uint64        // number of log entries after which a snapshot is due; 0: see storage.Config
 	SnapshotInterval  time.Duration // how often to check whether a snapshot is due; randomised up to twice this
 	SnapshotBytes     int           // size of the log after which a snapshot is due; 0: see storage.Config
 	TrailingLogs      uint64        // maximum number of log entries to keep after a snapshot
@@ -137,7 +137,6 @@ func DefaultConfig() Config {
 		CommitTimeout:      5 * time.Millisecond,
 		WriteTimeout:       10 * time.Second,
 		ReadTimeout:        2 * time.Second,
-		SnapshotThreshold:  8192,
 		SnapshotInterval:   10 * time.Second,
 		TrailingLogs:       10240,
 		MaxEntryBytes:      512 << 10,

@@ -44,6 +44,7 @@ func (g *Group) startRaft(initialMembers membership.Configuration) error {
 		OnRecovered:       g.diskRecovered,
 		SnapshotInterval:  g.cfg.SnapshotInterval,
 		SnapshotThreshold: g.cfg.SnapshotThreshold,
+		StateBytes:        g.fsm.Bytes,
 		SnapshotBytes:     uint64(g.cfg.SnapshotBytes),
 		TrailingLogs:      g.cfg.TrailingLogs,
 		ApplyingIndex:     &g.fsm.ApplyingIndex,

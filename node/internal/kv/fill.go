@@ -8,6 +8,15 @@ type Fill struct {
 	Keys      float64 // idempotency keys, by their number or their memory, whichever is nearer to its limit
 }
 
+// resultBytes is the memory of a session's slot, without the response.
+const resultBytes = 64
+
+// Bytes returns the approximate memory of the whole state: the data, and the tables that recognise
+// retries.
+func (m *Machine) Bytes() uint64 {
+	return m.DataBytes() + m.idempotency.bytes + uint64(m.results*resultBytes+m.responseBytes)
+}
+
 // Fill returns how full the tables are.
 func (m *Machine) Fill() Fill {
 	l := m.Limits()

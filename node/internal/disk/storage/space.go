@@ -18,6 +18,8 @@ import (
 //
 //   - A snapshot is due when the log since the last snapshot is as large as that snapshot. It is
 //     due earlier if the disk would otherwise lack the space for the next snapshot.
+//   - Many short entries take longer to replay than their size suggests. So a snapshot is also due
+//     after a number of entries, which grows with the state.
 //   - The log that is kept after a snapshot, for followers that lag, is limited in the same way.
 //   - While a snapshot needs the last free space, the log waits: the leader holds writes, and a
 //     follower rejects appends.
@@ -25,6 +27,11 @@ const (
 	// minLogBytes is the minimum of maxGrowth. Without it, the snapshot of a small state would be
 	// written again and again.
 	minLogBytes = 256 << 20
+	// minEntries is the minimum of maxEntries, for the same reason.
+	minEntries = 8192
+	// stateBytesPerEntry is how much of a snapshot one log entry pays for. A lower value spares the
+	// disk, and makes a restart longer.
+	stateBytesPerEntry = 512
 	// minGrowth is how much the log must grow between two snapshots even if the disk lacks space.
 	minGrowth = 1 << 20
 	// removalPoll is how often FreeDiskSpace checks whether removed segments have freed enough space.
@@ -43,6 +50,16 @@ func (s *Store) maxGrowth() uint64 {
 		return s.cfg.SnapshotBytes
 	}
 	return max(minLogBytes, s.Snapshots.last().size)
+}
+
+// maxEntries returns the number of entries after a snapshot that makes the next snapshot due. It
+// depends on the present state, not on the last snapshot, so that the disk follows when much data has
+// been added or deleted.
+func (s *Store) maxEntries() uint64 {
+	if s.cfg.SnapshotThreshold > 0 {
+		return s.cfg.SnapshotThreshold
+	}
+	return max(minEntries, s.cfg.StateBytes()/stateBytesPerEntry)
 }
 
 // snapshotMayNotFit reports whether the disk may soon lack the space for the next snapshot, given
@@ -145,7 +162,7 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 		case <-timer:
 			timer = interval()
 			last, err := s.LastIndex()
-			hasManyEntries := err == nil && last >= s.Snapshots.last().index+s.cfg.SnapshotThreshold
+			hasManyEntries := err == nil && last >= s.Snapshots.last().index+s.maxEntries()
 			isDue = hasManyEntries || s.snapshotDue(0)
 			if !isDue {
 				runUntil(ctx, s.compact) // a follower for which entries were kept may have become unreachable

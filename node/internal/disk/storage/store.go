@@ -50,7 +50,10 @@ type Config struct {
 	// twice this.
 	SnapshotInterval time.Duration
 	// SnapshotThreshold is the number of entries since the last snapshot that makes another one due.
+	// For 0, see Store.maxEntries.
 	SnapshotThreshold uint64
+	// StateBytes returns the approximate size of the present state. Only TakeSnapshots calls it.
+	StateBytes func() uint64
 	// SnapshotBytes is the size of the log since the last snapshot that makes another one due. For
 	// 0, see Store.maxGrowth.
 	SnapshotBytes uint64

@@ -115,6 +115,13 @@ func (s *State) Fill() kv.Fill {
 	return s.machine.Fill()
 }
 
+// Bytes calls kv.Machine.Bytes.
+func (s *State) Bytes() uint64 {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.machine.Bytes()
+}
+
 // DataAndQuota returns the size of the data, and the quota that limits it.
 func (s *State) DataAndQuota() (bytes uint64, quota kv.Quota) {
 	s.mu.RLock()
