@@ -39,6 +39,9 @@ func (g *Group) Backup(ctx context.Context) (Backup, error) {
 	return Backup{g.fsm.View(), g.dir.Identity().Lineage()}, nil
 }
 
+// ViewAt returns this node's state at a present or future log index, or nil: see fsm.FSM.ViewAt.
+func (g *Group) ViewAt(ctx context.Context, index uint64) *kv.View { return g.fsm.ViewAt(ctx, index) }
+
 // applyWholeLog returns a copy of the state to which all entries of the log are applied.
 func (g *Group) applyWholeLog(p *parts) (*kv.View, error) {
 	var failure error

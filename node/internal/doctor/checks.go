@@ -39,6 +39,7 @@ func Examine(a Responses) []Check {
 	return []Check{
 		c.checkMembers(),
 		c.checkAddresses(),
+		c.checkReplicas(),
 		a.checkClocks(),
 		a.checkDisks(),
 		a.checkQuota(),

@@ -37,7 +37,8 @@ func healthy(size int) doctor.Responses {
 		if i == 0 {
 			s.Role = healthcheck.RoleLeader
 		}
-		a.Members = append(a.Members, doctor.Response{Member: m, Asked: at, Answered: at.Add(3 * time.Millisecond), Status: s})
+		state := doctor.StateHash{Index: 99, Hash: "5eed"}
+		a.Members = append(a.Members, doctor.Response{Member: m, Asked: at, Answered: at.Add(3 * time.Millisecond), Status: s, State: state})
 	}
 	return a
 }
@@ -85,6 +86,15 @@ func TestFindings(t *testing.T) {
 			m[1].Status.Applied++
 			m[1].Status.Tables = map[engine.Table]float64{engine.TableKeys: 0.6, engine.TableSessions: 1, engine.TableResponses: 0.9}
 		}, 3},
+		{"a replica differs", 3, func(m []doctor.Response) { m[0].State.Hash = "bad" }, 1},
+		{"two of five replicas differ", 5, func(m []doctor.Response) {
+			m[1].State.Hash = "bad"
+			m[4].State.Hash = "worse"
+		}, 1},
+		{"the only two replicas that were compared differ", 3, func(m []doctor.Response) {
+			m[0].State.Hash = "bad"
+			m[2].State = doctor.StateHash{}
+		}, 1},
 		{"one has too little memory", 3, func(m []doctor.Response) { m[2].Status.Data.MaxQuota = 900 << 20 }, 1},
 		{"one is down", 3, func(m []doctor.Response) { silent(&m[2]) }, 1},
 		{"the majority is down", 3, func(m []doctor.Response) {
@@ -194,6 +204,11 @@ func TestFindings(t *testing.T) {
 	} {
 		a := healthy(c.size)
 		c.hurt(a.Members)
+		for i, m := range a.Members {
+			if m.Status == nil || !m.Status.Ready {
+				a.Members[i].State = doctor.StateHash{}
+			}
+		}
 		if a.Members[0].Member.Member == "" {
 			a.Cluster = ""
 		}

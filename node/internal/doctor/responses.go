@@ -36,12 +36,13 @@ type Response struct {
 	Status   *engine.Status `json:"status,omitempty"`
 	Silent   string         `json:"silent,omitempty"` // the error of the health port, if Status is nil
 	NoAPI    string         `json:"no_api,omitempty"` // why the port of the node's HTTP API cannot be reached
+	State    StateHash      `json:"state,omitzero"`   // of the same index for all nodes; zero if the node was not compared
 }
 
 // Ask requests the status of the members, of the node that returned m, and of the other nodes that
 // their settings name: after a restore or a recovery, these may belong to the old cluster. Each
 // node has the time limit to respond. node is the client that has requested m. It also requests the
-// status of its node, if that has no health port.
+// status of its node, if that has no health port. Finally, Ask requests hashes of the members' states.
 func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limit time.Duration) Responses {
 	first := m
 	m = admin.FromLeader(ctx, m)
@@ -89,6 +90,7 @@ func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limi
 		named = slices.Concat(named, a.Status.Members, a.Status.InitialCluster)
 	}
 	askAll(named)
+	out.askForHashes(ctx, portOf, limit)
 	return out
 }
 

@@ -1,27 +1,48 @@
 package engine
 
 import (
+	"context"
 	"encoding/hex"
 	"sync"
 	"time"
+
+	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// hashPauseFactor is the pause after a hash, as a multiple of the time that the hash took.
-const hashPauseFactor = 20
+// A hash reads all data, and any client of the health port can ask for it. So each hash is followed by
+// a pause, in which the node returns its previous result.
+const (
+	// hashPauseFactor is the pause for a hash, as a multiple of the time that the hash took.
+	hashPauseFactor = 20
+	// minHashCredit is how much of the pauses StateHashAt may always postpone.
+	minHashCredit = time.Minute
+	// maxHashWait is how long StateHashAt waits for its index.
+	maxHashWait = 2 * time.Second
+)
 
-// hashCache is the last result of Node.StateHash.
+// hashCache is the last hash of the state.
 type hashCache struct {
-	mu    sync.Mutex
-	hash  string
-	index uint64
-	next  time.Time // before this time, no new hash is computed
+	mu       sync.Mutex // held while a hash is computed
+	hash     string
+	index    uint64
+	pause    time.Duration // for this hash
+	pauseEnd time.Time     // when the pauses for all hashes so far are over
+}
+
+// compute replaces the cached hash with that of a view. The caller holds the lock.
+func (c *hashCache) compute(v *kv.View) {
+	began := time.Now()
+	sum := v.Hash()
+	c.hash = hex.EncodeToString(sum[:])
+	c.index = v.Index()
+	c.pause = hashPauseFactor * time.Since(began)
+	postponed := max(0, time.Until(c.pauseEnd))
+	c.pauseEnd = time.Now().Add(postponed + c.pause)
 }
 
 // StateHash returns a hash of the whole state, and the log index of this state. Nodes with the same
-// index have the same hash.
-//
-// A hash reads all data, and any client of the health port can ask for it. So StateHash uses at most
-// a twentieth of one processor, and returns its previous result in the pauses.
+// index have the same hash. Hashes use at most a twentieth of one processor, so the result may be that
+// of an earlier call.
 func (n *Node) StateHash() (hash string, index uint64) {
 	if n.Group.Term() == 0 {
 		return "", 0
@@ -29,13 +50,34 @@ func (n *Node) StateHash() (hash string, index uint64) {
 	last := &n.lastHash
 	last.mu.Lock()
 	defer last.mu.Unlock()
-	began := time.Now()
-	if began.After(last.next) {
-		v := n.state.View()
-		sum := v.Hash()
-		last.hash = hex.EncodeToString(sum[:])
-		last.index = v.Index()
-		last.next = time.Now().Add(hashPauseFactor * time.Since(began))
+	if time.Now().After(last.pauseEnd) {
+		last.compute(n.state.View())
 	}
+	return last.hash, last.index
+}
+
+// StateHashAt is StateHash for the state at a present or future log index, so that nodes can be
+// compared while clients write. If the node has passed the index, or does not reach it within two
+// seconds, StateHashAt returns no hash, and the index that the node has applied.
+//
+// A comparison may need several attempts, and callers of StateHash must not prevent it. So StateHashAt
+// may postpone the pauses of some hashes. Beyond that, and while another hash is being computed, it
+// returns the result of another call.
+func (n *Node) StateHashAt(wanted uint64) (hash string, index uint64) {
+	ctx, cancel := context.WithTimeout(n.Context(), maxHashWait)
+	defer cancel()
+	view := n.Group.ViewAt(ctx, wanted)
+	if view == nil {
+		return "", n.AppliedIndex()
+	}
+	last := &n.lastHash
+	if last.mu.TryLock() {
+		if time.Until(last.pauseEnd) <= max(minHashCredit, 3*last.pause) {
+			last.compute(view)
+		}
+	} else {
+		last.mu.Lock() // without the view, which would keep overwritten values in memory meanwhile
+	}
+	defer last.mu.Unlock()
 	return last.hash, last.index
 }

@@ -88,8 +88,8 @@ func (a *adminServer) routes() http.Handler {
 	}))
 	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
 	mux.HandleFunc("GET "+admin.PathProfile+"{name}", a.serveProfile)
-	mux.HandleFunc("GET "+healthcheck.PathStatus, func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, n.Status()) // for doctor, if the node has no health port
+	mux.HandleFunc("GET "+healthcheck.PathStatus, func(w http.ResponseWriter, r *http.Request) {
+		writeJSON(w, http.StatusOK, status(n, r.URL.Query())) // for doctor, if the node has no health port
 	})
 	return mux
 }

@@ -33,7 +33,8 @@ type FSM struct {
 
 	BeforeApply atomic.Pointer[func()] // tests use it to delay the next entries
 
-	attempts attempts
+	attempts     attempts
+	awaitedViews map[uint64]*awaitedView // by log index; guarded by mu
 
 	entry kv.Entry // reused for each entry; raft calls ApplyBatch from one goroutine
 
@@ -51,6 +52,7 @@ func New(fatal func(error)) *FSM {
 		Buckets: prometheus.ExponentialBuckets(0.000005, 4, 11), // to 5 s
 	})}
 	f.attempts.pending = make(map[kv.Attempt]chan Outcome)
+	f.awaitedViews = make(map[uint64]*awaitedView)
 	f.waiters.bySubject = make(map[subject]map[chan struct{}]bool)
 	f.waiters.lengths = make(map[int]int)
 	f.ReplaceState(new(kv.Machine))
@@ -87,6 +89,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 func (f *FSM) applyLog(l *raft.Log) any {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	defer f.takeAwaitedView()
 	switch {
 	case f.broken != nil:
 		return Applied{Err: f.broken}

@@ -1,0 +1,209 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// This file compares the states of the members. Only hashes of the same log index are comparable, and
+// under writes the members are never at the same index at the same time. So all members are asked for
+// an index that lies shortly ahead, and each hashes its state when it gets there. If the writes stop
+// earlier or a member is faster, the attempt fails, which is never taken for a difference.
+const (
+	maxAttempts = 6
+	// firstLead is how far ahead the index of the first attempt should lie. It doubles with each
+	// attempt up to maxLead, which must be well below the time that a node waits for an index.
+	firstLead = 100 * time.Millisecond
+	maxLead   = 800 * time.Millisecond
+	// slowestHashing, in bytes per second, extends the time limit of a request by the size of the data.
+	slowestHashing = 16 << 20
+)
+
+// StateHash is the hash of a member's whole replicated state at a log index.
+type StateHash struct {
+	Index uint64 `json:"index"`
+	Hash  string `json:"hash"`
+}
+
+// replica is a member whose state is being compared.
+type replica struct {
+	response *Response
+	node     *admin.Client
+	last     StateHash // from its last response; without a Hash, Index is what it has applied
+	isSilent bool
+}
+
+// askForHashes sets State in the responses of the members that serve. Each has the time limit to
+// respond, and more for a hash of much data.
+func (a *Responses) askForHashes(ctx context.Context, portOf func(healthcheck.Member) *admin.Client, limit time.Duration) {
+	c := clusterOf(*a)
+	var replicas []*replica
+	for _, m := range c.members {
+		if !m.hasData() || !m.Status.Ready {
+			continue
+		}
+		i := slices.IndexFunc(a.Members, func(o Response) bool { return o.Status == m.Status })
+		replicas = append(replicas, &replica{response: &a.Members[i], node: portOf(a.Members[i].Member)})
+	}
+	newest := a.newestStatus()
+	hashLimit := limit + time.Duration((newest.Data.Bytes+newest.Dedup.KeyBytes)/slowestHashing)*time.Second
+	var index uint64
+	var lagging []*replica
+	mostCompared := 1
+	for attempt := 0; attempt < maxAttempts && mostCompared < len(replicas); attempt++ {
+		asked := lagging
+		if len(asked) == 0 {
+			asked = replicas
+			index = indexAhead(ctx, replicas, min(firstLead<<attempt, maxLead), limit)
+		}
+		askReplicas(ctx, asked, fmt.Sprintf("?hash=true&index=%d", index), hashLimit)
+		replicas = slices.DeleteFunc(replicas, func(r *replica) bool { return r.isSilent })
+		lagging = laggingBehind(replicas, index)
+		if group := mostAtOneIndex(replicas); len(group) > mostCompared {
+			mostCompared = len(group)
+			a.setStates(group)
+		}
+	}
+}
+
+// setStates keeps the last hashes of the replicas, instead of those of earlier attempts.
+func (a *Responses) setStates(replicas []*replica) {
+	for i := range a.Members {
+		a.Members[i].State = StateHash{}
+	}
+	for _, r := range replicas {
+		r.response.State = r.last
+	}
+}
+
+// askReplicas requests the status of all replicas at the same time, except for the silent ones.
+func askReplicas(ctx context.Context, replicas []*replica, query string, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	var all sync.WaitGroup
+	for _, r := range replicas {
+		if r.isSilent {
+			continue
+		}
+		all.Go(func() {
+			s, err := statusOf(ctx, r.node, query)
+			r.isSilent = err != nil || !isSameMember(s, r.response.Status)
+			r.last = StateHash{s.Applied, s.StateHash}
+		})
+	}
+	all.Wait()
+}
+
+func isSameMember(a, b *engine.Status) bool { return a.Cluster == b.Cluster && a.Member == b.Member }
+
+// indexAhead estimates the log index that the fastest replica will have applied after the time lead.
+// It takes that time to measure the rate of entries.
+func indexAhead(ctx context.Context, replicas []*replica, lead, limit time.Duration) uint64 {
+	newest := func() (index uint64) {
+		askReplicas(ctx, replicas, "", limit)
+		for _, r := range replicas {
+			index = max(index, r.last.Index)
+		}
+		return index
+	}
+	before := newest()
+	clock.Sleep(ctx, lead)
+	now := max(before, newest())
+	return now + (now - before)
+}
+
+// laggingBehind returns the replicas that can still hash the state at an index, if another replica has
+// done so.
+func laggingBehind(replicas []*replica, index uint64) (lagging []*replica) {
+	isReached := false
+	for _, r := range replicas {
+		hasHash := r.last.Hash != ""
+		switch {
+		case hasHash && r.last.Index == index:
+			isReached = true
+		case !hasHash && r.last.Index < index:
+			lagging = append(lagging, r)
+		}
+	}
+	if !isReached {
+		return nil
+	}
+	return lagging
+}
+
+// mostAtOneIndex returns the largest group of replicas whose last hashes are of the same index. That
+// need not be the index that was asked for, because a node may reuse a recent hash.
+func mostAtOneIndex(replicas []*replica) (most []*replica) {
+	byIndex := make(map[uint64][]*replica)
+	for _, r := range replicas {
+		if r.last.Hash == "" {
+			continue
+		}
+		group := append(byIndex[r.last.Index], r)
+		byIndex[r.last.Index] = group
+		if len(group) > len(most) {
+			most = group
+		}
+	}
+	return most
+}
+
+// checkReplicas looks for members whose state is not that of the others at the same log index.
+func (c cluster) checkReplicas() Check {
+	out := Check{Name: "replicas"}
+	var compared, others []Response
+	byHash := make(map[string][]Response)
+	for _, m := range c.members {
+		if m.State.Hash == "" {
+			others = append(others, m)
+			continue
+		}
+		compared = append(compared, m)
+		byHash[m.State.Hash] = append(byHash[m.State.Hash], m)
+	}
+	switch {
+	case len(c.members) == 1:
+		out.Summary = "there is only one"
+		return out
+	case len(compared) < 2:
+		out.Summary = "not compared: no two members that serve have reported the same log index"
+		return out
+	}
+	index := compared[0].State.Index
+	out.Summary = fmt.Sprintf("%d of %d have the same state at index %d", len(compared), len(c.members), index)
+	if len(others) > 0 {
+		out.Summary += "; not compared: " + names(others)
+	}
+	if len(byHash) == 1 {
+		return out
+	}
+	const consequence = "Reads and backups may return wrong data. The usual cause is faulty memory, or a data directory that was restored from a copy."
+	const manual = `docs/operations.md has all steps, under "A replica differs".`
+	var groups []string
+	for hash, agreeing := range byHash {
+		if len(agreeing) > len(compared)/2 {
+			differing := slices.DeleteFunc(compared, func(m Response) bool { return m.State.Hash == hash })
+			out.addFinding(fmt.Sprintf("the state of %s differs from that of %s at index %d", names(differing), names(agreeing), index),
+				consequence,
+				fmt.Sprintf("Replace %s, one member at a time: stop it, move its data directory aside, and start it with an empty one. %s", names(differing), manual))
+			return out
+		}
+	}
+	for _, agreeing := range byHash {
+		groups = append(groups, "one at "+names(agreeing))
+	}
+	slices.Sort(groups)
+	out.addFinding(fmt.Sprintf("the states differ at index %d, and none has a majority: %s", index, strings.Join(groups, ", ")),
+		consequence,
+		`Run "dengine-node backup --format json" at each member, and compare the files to find the right state. `+manual)
+	return out
+}
