@@ -10,16 +10,19 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/connlimit"
 	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/memlimit"
 	"github.com/valyala/fasthttp"
 	"github.com/valyala/fasthttp/fasthttpadaptor"
 	"go.uber.org/zap"
@@ -31,6 +34,8 @@ type adminServer struct {
 	node    *engine.Node
 	servers []*httpserver.Server
 	serving sync.WaitGroup
+
+	backupBytes atomic.Int64 // the memory that running backups may come to need
 }
 
 // openAdmin opens the admin ports and starts to serve them.
@@ -40,7 +45,7 @@ func openAdmin(n *engine.Node) (*adminServer, error) {
 		return nil, err
 	}
 	log := n.Log().Named("admin")
-	config := httpserver.OperatorConfig{Conns: connlimit.ForAdmins(connlimit.Files())}
+	config := httpserver.OperatorConfig{Conns: memlimit.AdminConns(n.Config().MemoryBytes)}
 	a := &adminServer{node: n, servers: []*httpserver.Server{httpserver.NewForOperators(socket, config, log)}}
 	if n.Config().AdminListen != "" {
 		port, err := net.Listen("tcp", n.Config().AdminListen)
@@ -152,6 +157,15 @@ func (a *adminServer) awaitLeader(ctx context.Context) {
 // continue meanwhile. If the backup fails, serveBackup closes the connection, so that the client
 // notices that the backup is incomplete.
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
+	release, hasRoom := a.reserveForBackup()
+	if !hasRoom {
+		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
+			Code:    protocol.CodeOverloaded,
+			Message: "this node has no memory for another backup beside those that are running: try again later, or ask another node",
+		})
+		return
+	}
+	defer release()
 	b, err := a.node.Group.Backup(context.Background())
 	if err != nil {
 		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
@@ -168,6 +182,26 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	}
 	a.node.Log().Info("a backup was taken", zap.Uint64("index", b.State.Index()), zap.Int("keys", b.State.Len()))
+}
+
+// backupBufferBytes is the memory that a backup needs for itself.
+const backupBufferBytes = 1 << 20
+
+// reserveForBackup reserves memory for a backup until release is called. While a backup runs, the
+// values that clients overwrite stay in memory, so each backup can cost a copy of the state. The memory
+// budget has room for one copy of a full quota. A single backup always gets its memory.
+func (a *adminServer) reserveForBackup() (release func(), hasRoom bool) {
+	bytes := int64(a.node.Group.State().Bytes()) + backupBufferBytes
+	limit := int64(a.node.Config().MemoryBytes / kv.DataDivisor)
+	for {
+		reserved := a.backupBytes.Load()
+		if reserved > 0 && reserved+bytes > limit {
+			return nil, false
+		}
+		if a.backupBytes.CompareAndSwap(reserved, reserved+bytes) {
+			return func() { a.backupBytes.Add(-bytes) }, true
+		}
+	}
 }
 
 // writeJSON writes v as JSON. It ignores errors, because they only mean that the client has

@@ -3,8 +3,8 @@ package httpapi
 import (
 	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/connlimit"
 	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/node/internal/memlimit"
 	"go.uber.org/zap"
 )
 
@@ -19,7 +19,7 @@ func (s *Server) openSocket(log *zap.Logger) error {
 	a := newAPI(s.Node, newRoutes(), s.Tasks)
 	a.security = new(access.Security)
 	a.serving = s.api.serving
-	a.limits.Conns = connlimit.ForAdmins(connlimit.Files())
+	a.limits.Conns = memlimit.AdminConns(s.Node.Config().MemoryBytes)
 	a.server = httpserver.New(ln, httpserver.Config{Limits: a.limits, WantsBody: a.wantsBody}, log)
 	s.socket = a.server
 	s.serve("socket", a.server, a)

@@ -21,7 +21,7 @@ const rightsCheckInterval = 2 * time.Second
 
 var errTooManyWaits = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
 	"too many reads of this client wait at this node: "+
-		"wait for a prefix instead of many keys, or raise max-connections")
+		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
 
 // readFunc reads the present state of this node for a waiting read. If the client would learn nothing
 // from the response, isUnchanged is true, and seen is what must change.

@@ -1,4 +1,5 @@
 // Package memlimit finds out how much memory this process may use, and tells Go's garbage collector.
+// It also derives a node's limits on connections from that memory.
 package memlimit
 
 import (

@@ -18,6 +18,7 @@ import (
 	"github.com/dengine/dengine/internal/connlimit"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/memlimit"
 	"go.uber.org/zap"
 )
 
@@ -97,7 +98,7 @@ type Config struct {
 	Incarnation  string  // random id of this start of the node's process
 	Node         Node
 	Incarnations *Incarnations
-	Memory       uint64        // for HelloReply.Memory
+	Memory       uint64        // the node's limit, for HelloReply.Memory and the limit on connections
 	Timeout      time.Duration // after which a member that is silent counts as unreachable: see stall.go
 	Certs        *certs.Store  // nil if TLS is off
 	TLS          certs.Mode
@@ -171,7 +172,7 @@ func Listen(cfg Config) (*Port, error) {
 	raftCtx, endRaft := context.WithCancel(ctx)
 	return &Port{
 		Config:     cfg,
-		ln:         connlimit.New(ln, connlimit.ForOthers(connlimit.Files()), cfg.Log),
+		ln:         connlimit.New(ln, memlimit.OtherConns(cfg.Memory), cfg.Log),
 		self:       Hello{From: self.Name, Member: self.ID, Incarnation: cfg.Incarnation, incarnationHistory: cfg.Incarnations.history()},
 		streams:    make(chan net.Conn),
 		ctx:        ctx,

@@ -1,0 +1,75 @@
+package httpapi
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// With default settings, each port of a node with little memory closes idle connections long before
+// the limit on open files.
+func TestConnectionsFitInTheMemory(t *testing.T) {
+	t.Parallel()
+	adminAddr := harness.FreePorts(t, 1)[0]
+	c := serving(t, func(cfg *engine.Config) {
+		cfg.MemoryBytes = 16 << 20 // for 64 connections to each port
+		cfg.AdminListen = adminAddr
+	})
+	for port, addr := range map[string]string{"API": c.Addr(), "health": c.HealthAddr(), "admin": adminAddr} {
+		first := dial(t, addr)
+		for range 64 {
+			dial(t, addr)
+		}
+		if _, err := io.Copy(io.Discard, first); errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("the oldest of 65 idle connections to the %s port stayed open, want it closed", port)
+		}
+	}
+}
+
+// Each backup can cost a copy of the state, so backups run at the same time only if their copies fit.
+func TestBackupsFitInTheMemory(t *testing.T) {
+	t.Parallel()
+	c := serving(t, func(cfg *engine.Config) { cfg.MemoryBytes = 64 << 20 }) // 16 MiB for backups
+	for i := range 6 {
+		c.write(fmt.Sprint(i), strings.Repeat("x", 1<<20))
+	}
+	// begin starts a backup, which stalls because nothing reads its data.
+	begin := func() (conn net.Conn, status int) {
+		conn, err := admin.Dial(t.Context(), c.Node.Config().DataDir, admin.Socket)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		_, _ = io.WriteString(conn, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // ReadResponse returns the error
+		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return conn, resp.StatusCode
+	}
+	var running []net.Conn
+	for i, want := range []int{http.StatusOK, http.StatusOK, http.StatusServiceUnavailable} {
+		conn, status := begin()
+		if status != want {
+			t.Fatalf("status of backup %d = %d, want %d", i+1, status, want)
+		}
+		running = append(running, conn)
+	}
+	_ = running[0].Close()
+	harness.Eventually(t, "room for a backup after a client has left", func() error {
+		if _, status := begin(); status != http.StatusOK {
+			return fmt.Errorf("status = %d", status)
+		}
+		return nil
+	})
+}
