@@ -307,3 +307,28 @@ func TestConnectionAfterAnEarlyRefusal(t *testing.T) {
 type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { return len(p), nil }
+
+// A write that waits for a connection to its backend is dropped if its client leaves meanwhile.
+func TestAbandonedWriteGetsNoConnection(t *testing.T) {
+	t.Parallel()
+	addr, came, answer := held(t)
+	p := startBefore(t, addr, func(cfg *lb.Config) {
+		cfg.BackendConns = 1
+		cfg.ConnectTimeout = deadline // the write does not go on to the queue, which has a check of its own
+		cfg.HoldTimeout = deadline
+	})
+	first := async(client(t), "GET", p.url("/held"), "")
+	<-came
+	c := dial(t, p.Addr())
+	write(t, c, plainPost("/"))
+	eventually(t, "the write to wait", func() bool { return p.Status().Requests.InFlight == 2 })
+	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
+		t.Fatal(err)
+	}
+	time.AfterFunc(150*time.Millisecond, func() { close(answer) }) // shorter waits do not count
+	r := readResponse(t, bufio.NewReader(c), "POST")
+	if r.code() != "client_left" || r.header.Get("Dengine-Outcome") != "not-applied" {
+		t.Errorf("got %+v, want client_left with the outcome not-applied", r)
+	}
+	await(t, first)
+}

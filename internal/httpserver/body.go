@@ -27,6 +27,7 @@ type bodyReader struct {
 	chunks      http1.ChunkReader
 	total       int         // bytes that were read
 	hasEnded    atomic.Bool // the whole body was read
+	hasWaited   bool        // see isAbandoned
 	bufferUntil time.Time   // set while BufferUntil runs
 	buffer      *firstBuffer
 }
@@ -53,6 +54,9 @@ func (b *bodyReader) Read(p []byte) (int, error) {
 		err = fasthttp.ErrBodyTooLarge
 	case err == nil:
 		return n, nil
+	case err == io.EOF && b.isAbandoned():
+		n = 0 // a backend that gets the body as it arrives must not get all of it
+		err = ErrClientLeft
 	case err == io.EOF && x.conn.client.SetBusy(): // until now, the connection counted as idle
 		b.hasEnded.Store(true)
 		return n, io.EOF

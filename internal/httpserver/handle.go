@@ -127,6 +127,9 @@ func (s *Server) admit(x *Exchange) bool {
 		problem = protocol.BadRequest("lines must end in CR LF")
 	case s.config.TLSOnly && c.tls == nil && !slices.Contains(s.config.PlainPaths, string(x.Head.Target)):
 		problem = httpsOnly(x.Head.Host)
+	case x.body.isAbandoned():
+		problem = ErrClientLeft
+		s.log.Info("dropped a write whose client has left", zap.Stringer("client", c.Client()))
 	case !x.Head.HasBody() && !c.client.SetBusy(): // otherwise, bodyReader.Read calls SetBusy
 		problem = ReadProblem(errEvicted, limits)
 	}

@@ -82,6 +82,8 @@ func ReadProblem(err error, l *Limits) *protocol.Problem {
 		return closingProblem(fasthttp.StatusServiceUnavailable, protocol.CodeOverloaded,
 			fmt.Sprintf("there is no memory for another long request body or response of this client; "+
 				"the limit for all clients is %d bytes: send the request again later", l.MemoryBytes))
+	case errors.Is(err, ErrClientLeft):
+		return ErrClientLeft
 	case errors.Is(err, errEvicted):
 		return closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
 			"this connection is closed to make room for others: send the request again")

@@ -48,11 +48,14 @@ func TestManyPipelinedRequests(t *testing.T) {
 	const many = 10000
 	for first, want := range map[string]string{quickGet: "quick", putAbc: "served /put abc"} {
 		c := s.dial(t)
+		mayClose := make(chan struct{}) // not before the first response: a write that waits would be dropped
 		go func() {
 			_, _ = io.WriteString(c.TCPConn, first+repeat(quickGet, many))
+			<-mayClose
 			_ = c.CloseWrite()
 		}()
 		c.want(want)
+		close(mayClose)
 		for range many {
 			c.want("quick")
 		}

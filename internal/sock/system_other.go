@@ -3,7 +3,9 @@
 package sock
 
 import (
+	"net"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -20,3 +22,6 @@ func call(trap, fd uintptr, p []byte, _ uintptr) (uintptr, syscall.Errno) {
 	errno, _ := err.(syscall.Errno) // 0 if err is nil
 	return uintptr(max(n, 0)), errno
 }
+
+// Silence reports that it does not know when the last data of a connection arrived. Only Linux tells.
+func Silence(net.Conn) (silence time.Duration, isKnown bool) { return 0, false }

@@ -74,7 +74,7 @@ func (x *exchange) failWait(waited waitResult) {
 func (x *exchange) failAttempt(result policy.Attempt) {
 	x.hasClientLeft = errors.Is(x.attempt.err, errClientGone)
 	switch {
-	case x.hasClientLeft && x.isRead:
+	case x.hasClientLeft && (x.isRead || !result.Sent):
 		x.failWait(waitClientLeft)
 	case x.hasClientLeft:
 		x.failInDoubt("the client closed the connection, or its sending side, before the backend answered: " +

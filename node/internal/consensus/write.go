@@ -39,6 +39,13 @@ func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.
 	return p.forwarder.Commit(ctx, cmd, token)
 }
 
+// WithRetryCheck returns a context with which Commit calls check after each wait for a leader. If check
+// returns an error, Commit makes no further attempt. Unlike the end of a context, this never interrupts
+// an attempt, and costs a write that does not wait nothing.
+func WithRetryCheck(ctx context.Context, check func() error) context.Context {
+	return forward.WithRetryCheck(ctx, check)
+}
+
 // proposeOne appends a command to the log of this leader, for the forwarder.
 func (g *Group) proposeOne(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
 	if err := cmp.Or(g.Check(Leading), g.checkKeyShare(cmd)); err != nil {

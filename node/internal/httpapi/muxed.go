@@ -26,7 +26,9 @@ func (a *api) serveMux(x *httpserver.Exchange, _ *request) response {
 	h.Set("Connection", "Upgrade")
 	h.Set(protocol.HeaderNode, a.id)
 	x.Tunnel(func(c *httpserver.Tunnel) {
-		m := mux.NewServer(c, a.limits.WriteTimeout, a.serveBatch)
+		m := mux.NewServer(c, a.limits.WriteTimeout, func(requests *mux.Batch) bool {
+			return c.CheckClient() == nil && a.serveBatch(requests) // the balancer may have given up
+		})
 		stop := context.AfterFunc(a.serving, m.Close)
 		defer stop()
 		m.Run()

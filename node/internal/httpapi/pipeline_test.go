@@ -3,6 +3,7 @@ package httpapi
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"testing"
@@ -61,7 +62,17 @@ func TestPipelinedRequests(t *testing.T) {
 		}[request])
 	}
 	rounds := metric(t, s, "read_rounds_total")
-	answers := fuzzing.Answers(t, []byte(in.String()), send(t, s, []byte(in.String())))
+	in.WriteString("GET /kv/k3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+	want = append(want, `{"value":"v3"}`)
+	c := dial(t, s.Addr()) // stays open, because the writes wait behind each other
+	if _, err := io.WriteString(c, in.String()); err != nil {
+		t.Fatal(err)
+	}
+	out, err := io.ReadAll(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	answers := fuzzing.Answers(t, []byte(in.String()), out)
 	if len(answers) != len(want) {
 		t.Fatalf("%d requests got %d responses, want one each", len(want), len(answers))
 	}

@@ -63,8 +63,9 @@ var errShuttingDown = fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.Er
 type call struct {
 	api   *api
 	route *txRoute
-	ctx   context.Context // ends after txTimeout, or when the node no longer serves
-	req   *http.Request   // as the client has sent it; the program gets only copies
+	conn  *httpserver.Conn // only for CheckClient, because the call may outlive its request
+	ctx   context.Context  // ends after txTimeout, or when the node no longer serves
+	req   *http.Request    // as the client has sent it; the program gets only copies
 	body  []byte
 	token string // the name of the client's dengine token
 
@@ -80,7 +81,7 @@ type call struct {
 
 // serveTx answers a request to a txRoute.
 func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request, route *txRoute) response {
-	c := &call{api: a, route: route, req: req, token: r.token.Name, isRead: r.route.class == classRead}
+	c := &call{api: a, route: route, conn: x.Conn(), req: req, token: r.token.Name, isRead: r.route.class == classRead}
 	if err := c.readRequest(x, r); err != nil {
 		resp := a.refuse(err)
 		c.record(resp.status, 0)
@@ -159,7 +160,11 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) respo
 	id, fingerprint := c.identify(User(ctx))
 	var onCommit []func() // of the last run
 	hasTimedOut := false
-	result, err := a.node.Update(ctx, id, fingerprint, func(tx *txn.Tx) error {
+	updateCtx := consensus.WithRetryCheck(ctx, c.conn.CheckClient)
+	result, err := a.node.Update(updateCtx, id, fingerprint, func(tx *txn.Tx) error {
+		if err := c.conn.CheckClient(); err != nil { // the request may have waited for a leader or a lock
+			return err
+		}
 		message, err := c.runHandler(tx, copyRequest(ctx, req, body), maxStoredResponse)
 		if err != nil {
 			hasTimedOut = err == errSlowHandler

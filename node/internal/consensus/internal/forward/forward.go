@@ -94,7 +94,21 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 			err = replica.NoLeader(context.Cause(ctx))
 			return res, keepDoubt(replica.NotApplied(err), isInDoubt)
 		}
+		if check, ok := ctx.Value(retryCheckKey{}).(func() error); ok {
+			if err := check(); err != nil {
+				return res, keepDoubt(replica.NotApplied(err), isInDoubt)
+			}
+		}
 	}
+}
+
+// retryCheckKey is the key of the context value of WithRetryCheck.
+type retryCheckKey struct{}
+
+// WithRetryCheck returns a context with which Commit calls check after each wait for a leader, and
+// gives up with its error.
+func WithRetryCheck(ctx context.Context, check func() error) context.Context {
+	return context.WithValue(ctx, retryCheckKey{}, check)
 }
 
 // keepDoubt turns a refusal into an unknown outcome if an earlier attempt may have been executed.
