@@ -235,9 +235,10 @@ func (b *Balancer) serveDrain(ctx *fasthttp.RequestCtx) {
 		return
 	}
 	if ctx.IsPost() && len(ctx.URI().QueryString()) == 0 {
-		// Unlike after SIGTERM, the process and this port stay, so that an operator can watch
-		// in_flight go to zero.
-		b.beginDrain()
+		// The ports stay open, because whatever is in front sends clients until it has noticed that
+		// /readyz fails.
+		b.server.Drain()
+		b.log.Info("drained by an operator: /readyz fails until the balancer restarts")
 	} else {
 		name := string(ctx.QueryArgs().Peek("backend"))
 		exists := b.registry.Drain(name, ctx.IsPost())

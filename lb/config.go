@@ -57,7 +57,7 @@ type Config struct {
 	// health port.
 	TCP            bool
 	ListenReplicas string
-	// Open opens the port for clients; nil: net.Listen does.
+	// Open opens each port; nil: net.Listen does.
 	Open func(listen string) (net.Listener, error)
 
 	// Backends are the backends at the start. The balancer serves the cluster of most of them.

@@ -12,8 +12,17 @@ import (
 // ErrDrain means that requests were still in progress when Run returned.
 var ErrDrain = errors.New("requests were still in flight at the end of the drain timeout")
 
-// lastResponses is how long the responses to the remaining requests may take after the drain timeout.
-const lastResponses = time.Second
+const (
+	// lastResponses is how long the responses to the remaining requests may take after the drain
+	// timeout.
+	lastResponses = time.Second
+	// lastErrors replaces lastResponses while new connections wait for a successor. It is enough for
+	// the errors of the requests that wait for a backend.
+	lastErrors = 25 * time.Millisecond
+	// shortRequest is the longest time for which a balancer lets new connections wait for its
+	// successor, so that its own last requests can end.
+	shortRequest = time.Second
+)
 
 // Linger prepares the end of a balancer whose clients need some time to learn of it. It makes
 // /readyz fail and closes each connection after its next response, but leaves the port open, and
@@ -27,62 +36,99 @@ func (b *Balancer) Linger(d time.Duration) {
 	time.Sleep(d)
 }
 
-// beginDrain makes /readyz fail, closes the port for clients, and closes each connection after its
-// current request. This cannot be reversed.
-func (b *Balancer) beginDrain() {
-	b.drainOnce.Do(func() {
-		b.server.Drain()
-		b.log.Info("draining", zap.Int64("in_flight", b.traffic.InFlight.Load()), zap.Int64("held", b.proxy.Queue.Requests.Used()))
-		go b.closeClients()
-	})
+// ExpectSuccessor tells the balancer that its sockets outlive it, and that another balancer starts
+// on them after Run has returned. Run then accepts connections during the drain, because they would
+// otherwise wait for its end. Call it before the context of Run ends.
+func (b *Balancer) ExpectSuccessor() { b.hasSuccessor.Store(true) }
+
+// drain makes /readyz fail, closes the ports for clients, and returns when all their connections
+// have ended. It closes those that are left after the drain timeout, and returns ErrDrain unless
+// these were only tunnels and TCP connections.
+func (b *Balancer) drain() error {
+	b.server.Drain()
+	b.admin.Drain()
+	hasSuccessor := b.hasSuccessor.Load()
+	b.log.Info("draining", zap.Int64("in_flight", b.traffic.InFlight.Load()),
+		zap.Int64("held", b.proxy.Queue.Requests.Used()), zap.Bool("accepting", hasSuccessor))
+	ctx, cancel := context.WithTimeout(context.Background(), b.cfg.Load().DrainTimeout)
+	defer cancel()
+	if hasSuccessor {
+		b.handOver(ctx)
+		return b.closeConns(lastErrors)
+	}
+	b.closePorts()
+	b.awaitConns(ctx, anyTime)
+	_ = b.server.AwaitTunnels(ctx) // closeConns finds what is left
+	return b.closeConns(lastResponses)
 }
 
-// closeClients waits for the end of all clients' connections except tunnels.
-func (b *Balancer) closeClients() {
-	defer close(b.drained)
-	b.closePorts()
-	if err := b.server.Shutdown(context.Background()); err != nil {
+// handOver accepts connections until only short requests are in progress, or ctx ends. Then it
+// closes the ports, and waits for the short requests. DESIGN.md has the reasons.
+func (b *Balancer) handOver(ctx context.Context) {
+	began := time.Now()
+	b.awaitConns(ctx, func(opened time.Time) bool {
+		// The best moment has no request in progress. A busy balancer has no such moment, so the age
+		// that a request may have grows with the wait.
+		return time.Since(opened) > min(time.Since(began)/10, shortRequest)
+	})
+	recently := time.Now().Add(-shortRequest)
+	b.closePorts() // first accepts the connections that have arrived
+	ctx, cancel := context.WithTimeout(context.Background(), shortRequest)
+	defer cancel()
+	b.awaitConns(ctx, recently.Before)
+}
+
+// anyTime selects all connections for awaitConns.
+func anyTime(time.Time) bool { return true }
+
+// awaitConns blocks until ctx ends, or until no connection of a client is open for whose time of
+// opening mustEnd returns true. Tunnels do not count.
+func (b *Balancer) awaitConns(ctx context.Context, mustEnd func(opened time.Time) bool) {
+	tick := time.NewTicker(2 * time.Millisecond)
+	defer tick.Stop()
+	for b.server.HasConn(mustEnd) || b.stream.HasConn(mustEnd) {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// closePorts closes the ports for clients. Afterwards, all connections that were accepted are known.
+func (b *Balancer) closePorts() {
+	for _, ln := range b.ports {
+		_ = ln.Close() // an error means that it is closed
+	}
+	b.accepting.Wait()
+	if err := b.server.ClosePort(); err != nil {
 		b.log.Warn("the port for clients was not closed cleanly", zap.Error(err))
 	}
 }
 
-// finishDrain waits for all requests and tunnels. After the drain timeout, it ends the remaining
-// ones, and returns ErrDrain unless these were only tunnels.
-func (b *Balancer) finishDrain() error {
-	timeout := time.After(b.cfg.Load().DrainTimeout)
-	ended := make(chan struct{})
-	go func() {
-		<-b.drained
-		_ = b.server.AwaitTunnels(context.Background()) // the context never ends
-		b.streams.Wait()
-		close(ended)
-	}()
-	select {
-	case <-ended:
-		return nil
-	case <-timeout:
-	}
-	var err error
-	select {
-	case <-b.drained:
-	default:
+// closeConns ends the remaining connections of clients. If these have requests, it gives them the
+// time grace for their responses, and returns ErrDrain.
+func (b *Balancer) closeConns(grace time.Duration) (err error) {
+	if b.server.HasConn(anyTime) {
 		err = ErrDrain
+		close(b.overdue) // requests that wait for a backend get an error
+		ctx, cancel := context.WithTimeout(context.Background(), grace)
+		defer cancel()
+		b.awaitConns(ctx, anyTime)
 	}
-	close(b.overdue) // requests that wait for a backend get an error
-	select {
-	case <-b.drained:
-	case <-time.After(lastResponses):
+	// If nothing is left, the connections to backends stay, so that the session can be closed.
+	if b.traffic.InFlight.Load() > 0 || b.stream.HasConn(anyTime) {
+		b.cancel()
+		b.registry.Abort()
 	}
-	b.cancel()
-	b.registry.Abort()
-	_ = b.server.Close() // Shutdown has reported any error of the port
-	<-ended
+	_ = b.server.Close() // closePorts has reported any error of the port
+	b.stream.Wait()
 	return err
 }
 
 // closeAdmin closes the admin port. It is the last port, so that operators can watch the drain.
 func (b *Balancer) closeAdmin() {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*adminIdleGrace)
 	defer cancel()
 	_ = b.admin.Shutdown(ctx)
 	_ = b.admin.Close()

@@ -36,7 +36,6 @@ func TestReloadWhileDraining(t *testing.T) {
 	if r := do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", ""); r.status != 202 {
 		t.Fatalf("drain: got %+v, want 202", r)
 	}
-	refused(t, p.Addr())
 	cfg.Limits.IdleTimeout++
 	if err := p.Reload(cfg); err != nil {
 		t.Fatal(err)

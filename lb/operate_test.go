@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"io"
 	"net"
 	"net/http"
 	"os"
@@ -131,7 +132,13 @@ func TestDrainByAdminPort(t *testing.T) {
 	if r := do(t, c, "GET", admin+"/readyz", ""); r.status != 503 || r.code() != "not_ready" {
 		t.Errorf("readyz after: got %+v, want 503 not_ready", r)
 	}
-	refused(t, p.Addr())
+	// Whatever is in front goes on sending clients until it has noticed.
+	conn := dial(t, p.Addr())
+	write(t, conn, "GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
+	got, err := io.ReadAll(conn)
+	if !strings.HasPrefix(string(got), "HTTP/1.1 200") || !strings.Contains(string(got), "Connection: close") {
+		t.Errorf("new client after the drain: got %q, %v, want 200 and the end of the connection", got, err)
+	}
 	if r := do(t, c, "GET", admin+"/livez", ""); r.status != 200 {
 		t.Errorf("livez: got %+v, want 200", r)
 	}

@@ -23,13 +23,6 @@ func (c *Config) stream() stream.Settings {
 	}
 }
 
-// closePorts closes the ports for TCP connections.
-func (b *Balancer) closePorts() {
-	for _, ln := range b.ports {
-		_ = ln.Close() // an error means that it is closed
-	}
-}
-
 // healthOf returns the address for health checks of a backend.
 func (c *Config) healthOf(be Backend) string {
 	if c.HealthPort != 0 && be.Health == "" {

@@ -177,7 +177,7 @@ func (o *options) list() []settings.Setting {
 		},
 		{
 			Name:  "drain-timeout",
-			Usage: "how long the program waits for requests in progress after SIGTERM",
+			Usage: "how long the program waits for requests in progress after SIGTERM; under systemd, it serves new connections meanwhile",
 			Value: settings.Duration(&c.DrainTimeout),
 		},
 	}, o.logs.Settings(), []settings.Setting{

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -17,91 +18,168 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A client that connects while systemd restarts the balancer gets a response from the new process.
-// The test plays the part of systemd, which keeps the port open between the two processes.
+// manager plays the part of systemd, which keeps the ports open between two processes.
+type manager struct {
+	t      *testing.T
+	socket *net.UnixConn
+	store  map[string]*os.File // the file descriptor store, by name
+}
+
+func newManager(t *testing.T) *manager {
+	t.Helper()
+	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(t.TempDir(), "notify"), Net: "unixgram"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &manager{t: t, socket: socket, store: make(map[string]*os.File)}
+	t.Cleanup(func() {
+		socket.Close()
+		for _, file := range m.store {
+			file.Close()
+		}
+	})
+	return m
+}
+
+// start runs the program with the stored sockets.
+func (m *manager) start(args ...string) *process {
+	m.t.Helper()
+	cmd := exec.Command("sh", append([]string{"-c", `LISTEN_PID=$$ exec "$0" "$@"`, os.Args[0]}, args...)...)
+	var names []string
+	for name, file := range m.store {
+		names = append(names, name)
+		cmd.ExtraFiles = append(cmd.ExtraFiles, file)
+	}
+	cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+m.socket.LocalAddr().String(),
+		fmt.Sprint("LISTEN_FDS=", len(names)), "LISTEN_FDNAMES="+strings.Join(names, ":"))
+	return launch(m.t, cmd)
+}
+
+// receive handles the next message of the program, and returns it.
+func (m *manager) receive() string {
+	m.t.Helper()
+	text, rights := make([]byte, 4096), make([]byte, 64)
+	if err := m.socket.SetReadDeadline(time.Now().Add(deadline)); err != nil {
+		m.t.Fatal(err)
+	}
+	n, rightsLen, _, _, err := m.socket.ReadMsgUnix(text, rights)
+	if err != nil {
+		m.t.Fatalf("no message from the program, with %d stored sockets: %v", len(m.store), err)
+	}
+	message := string(text[:n])
+	switch command, name, _ := strings.Cut(message, "\nFDNAME="); command {
+	case "FDSTOREREMOVE=1":
+		m.store[name].Close()
+		delete(m.store, name)
+	case "FDSTORE=1":
+		control, err := syscall.ParseSocketControlMessage(rights[:rightsLen])
+		if err != nil || len(control) != 1 {
+			m.t.Fatalf("no socket in the message %q: %v", message, err)
+		}
+		files, err := syscall.ParseUnixRights(&control[0])
+		if err != nil {
+			m.t.Fatal(err)
+		}
+		m.store[name] = os.NewFile(uintptr(files[0]), name)
+	}
+	return message
+}
+
+// awaitStored handles messages until the store has n sockets.
+func (m *manager) awaitStored(n int) {
+	m.t.Helper()
+	for len(m.store) != n {
+		m.receive()
+	}
+}
+
+// startAndStop runs a balancer until it is ready, and stops it. It must store n sockets.
+func (m *manager) startAndStop(n int, args ...string) {
+	m.t.Helper()
+	p := m.start(args...)
+	for isReady := false; !isReady; {
+		isReady = strings.Contains(m.receive(), "READY=1")
+	}
+	p.signal(m.t, syscall.SIGTERM)
+	m.awaitStored(n)
+	code, out := p.wait(m.t)
+	if code != 0 || !strings.Contains(out, `"accepting": true`) {
+		m.t.Fatalf("got exit %d, %q, want exit 0 after a drain that accepts connections", code, out)
+	}
+}
+
+// primary starts a server that answers all requests except /replica with 200.
+func primary(t *testing.T) string {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/replica" {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+	t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
+}
+
+// A client that connects to any port while systemd restarts the balancer gets a response from the new
+// process.
 func TestRestartRefusesNoClient(t *testing.T) {
 	t.Parallel()
-	socket := filepath.Join(t.TempDir(), "notify")
-	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
+	for _, mode := range []string{"http", "tcp"} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			addrs := harness.FreePorts(t, 2)
+			args := []string{"--listen", addrs[0], "--admin", addrs[1], "--backend", primary(t)}
+			if mode == "tcp" {
+				addrs = append(addrs, freeAddr(t))
+				_, healthPort, _ := net.SplitHostPort(primary(t))
+				args = append(args, "--tcp", "--listen-replicas", addrs[2], "--health-port", healthPort)
+			}
+			m := newManager(t)
+			m.startAndStop(len(addrs), args...)
+			var clients []net.Conn
+			for _, addr := range addrs {
+				c, err := net.Dial("tcp", addr)
+				if err != nil {
+					t.Fatalf("connect between the two processes: %v", err)
+				}
+				defer c.Close()
+				_ = c.SetDeadline(time.Now().Add(deadline))
+				fmt.Fprint(c, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+				clients = append(clients, c)
+			}
+			m.start(args...)
+			m.awaitStored(0)
+			for _, c := range clients {
+				resp, err := http.ReadResponse(bufio.NewReader(c), nil)
+				if err != nil || resp.StatusCode != http.StatusOK {
+					t.Errorf("request to %s across the restart: got %v, %v, want 200", c.RemoteAddr(), resp, err)
+				}
+			}
+		})
 	}
-	defer manager.Close()
-	// told waits for a message of the program that contains text, and returns the message and the
-	// file that it carries.
-	told := func(text string) (string, *os.File) {
-		t.Helper()
-		for {
-			said, rights := make([]byte, 4096), make([]byte, 64)
-			if err := manager.SetReadDeadline(time.Now().Add(deadline)); err != nil {
-				t.Fatal(err)
-			}
-			n, extra, _, _, err := manager.ReadMsgUnix(said, rights)
-			if err != nil {
-				t.Fatalf("no message with %q: %v", text, err)
-			}
-			if !strings.Contains(string(said[:n]), text) {
-				continue
-			}
-			messages, err := syscall.ParseSocketControlMessage(rights[:extra])
-			if err != nil || len(messages) == 0 {
-				return string(said[:n]), nil
-			}
-			files, err := syscall.ParseUnixRights(&messages[0])
-			if err != nil {
-				t.Fatal(err)
-			}
-			return string(said[:n]), os.NewFile(uintptr(files[0]), "port")
-		}
-	}
-	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "served") }))
-	defer backend.Close()
-	listen := freeAddr(t)
-	args := []string{"--listen", listen, "--admin", freeAddr(t), "--backend", strings.TrimPrefix(backend.URL, "http://")}
+}
 
-	exe, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
+// If the new program cannot start, clients are refused instead of waiting, and a later start works.
+func TestRestartWithAProgramThatCannotStart(t *testing.T) {
+	t.Parallel()
+	addrs := harness.FreePorts(t, 2)
+	args := []string{"--listen", addrs[0], "--admin", addrs[1], "--backend", primary(t)}
+	m := newManager(t)
+	m.startAndStop(2, args...)
+	broken := m.start(append(args, "--removed-setting")...)
+	m.awaitStored(0)
+	if code, out := broken.wait(t); code != 1 || !strings.Contains(out, "removed-setting") {
+		t.Errorf("got exit %d, %q, want exit 1 and an error that names the setting", code, out)
 	}
-	cmd := exec.Command(exe, args...)
-	cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+socket)
-	first := launch(t, cmd)
-	told("READY=1")
-	first.signal(t, syscall.SIGTERM)
-	said, port := told("FDSTORE=1")
-	if port == nil {
-		t.Fatalf("no port in the message %q", said)
+	for _, addr := range addrs {
+		harness.Until(t, "a refusal at "+addr, func() bool { // a child of another test may have the socket until its exec
+			c, err := net.Dial("tcp", addr)
+			if err == nil {
+				c.Close()
+			}
+			return errors.Is(err, syscall.ECONNREFUSED)
+		})
 	}
-	defer port.Close()
-	if code, out := first.wait(t); code != 0 {
-		t.Fatalf("end of the first balancer: got exit %d, %q, want exit 0", code, out)
-	}
-
-	between, err := net.Dial("tcp", listen)
-	if err != nil {
-		t.Fatalf("connect between the two processes: %v", err)
-	}
-	defer between.Close()
-	if _, err := fmt.Fprintf(between, "GET / HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
-		t.Fatal(err)
-	}
-	_, name, _ := strings.Cut(said, "FDNAME=")
-	cmd = exec.Command("sh", append([]string{"-c", `LISTEN_PID=$$ exec "$0" "$@"`, exe}, args...)...)
-	cmd.Env = append(os.Environ(), "NOTIFY_SOCKET="+socket, "LISTEN_FDS=1", "LISTEN_FDNAMES="+name)
-	cmd.ExtraFiles = []*os.File{port}
-	launch(t, cmd)
-	told("FDSTOREREMOVE=1\nFDNAME=" + name)
-	if err := between.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
-		t.Fatal(err)
-	}
-	resp, err := http.ReadResponse(bufio.NewReader(between), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		t.Errorf("request across the restart: got %s, want 200", resp.Status)
-	}
+	m.startAndStop(2, args...)
 }
 
 // In a pod, the balancer serves new connections after SIGTERM, unless no Service can reach its port.

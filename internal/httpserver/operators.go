@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"time"
 
 	"github.com/dengine/dengine/internal/certs"
 	"github.com/dengine/dengine/internal/http1"
@@ -14,10 +15,11 @@ import (
 
 // OperatorConfig has the settings of a health or admin port.
 type OperatorConfig struct {
-	Conns int         // see Limits
-	Hosts http1.Hosts // see Limits
-	TLS   *tls.Config // for clients that use TLS; nil if none may
-	Mode  certs.Mode  // says whether other clients are accepted
+	Conns     int           // see Limits
+	Hosts     http1.Hosts   // see Limits
+	TLS       *tls.Config   // for clients that use TLS; nil if none may
+	Mode      certs.Mode    // says whether other clients are accepted
+	IdleGrace time.Duration // see Config
 }
 
 // NewForOperators returns a Server for a health or admin port, whose requests have short bodies or
@@ -28,7 +30,13 @@ func NewForOperators(ln net.Listener, c OperatorConfig, log *zap.Logger) *Server
 	limits.Conns = c.Conns
 	limits.Hosts = c.Hosts
 	probes := []string{"/livez", "/readyz"} // so that health checks are the same with and without TLS
-	s := New(ln, Config{Limits: limits, TLS: c.TLS, TLSOnly: c.Mode == certs.On, PlainPaths: probes}, log)
+	s := New(ln, Config{
+		Limits:     limits,
+		TLS:        c.TLS,
+		TLSOnly:    c.Mode == certs.On,
+		PlainPaths: probes,
+		IdleGrace:  c.IdleGrace,
+	}, log)
 	s.fast.DisableHeaderNamesNormalizing = false // the handlers look up headers by their usual names
 	return s
 }

@@ -2,70 +2,104 @@ package program
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"net"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 )
 
-// Socket is a listening socket that stays open while systemd restarts the program. Connections that
-// arrive during the restart wait, instead of being refused. The unit needs
-// FileDescriptorStoreMax=1.
+// Sockets are listening sockets that stay open while systemd restarts the program. Connections that
+// arrive during the restart wait, instead of being refused. FileDescriptorStoreMax in the unit must
+// be at least the number of sockets.
 //
 // Only a program that stops in the normal way calls Keep, since a program that has crashed may not
 // start again. A program cannot know whether systemd restarts it or only stops it. If systemd only
-// stops it, connections that arrive during the shutdown are closed at its end.
-type Socket struct {
-	inherited     *os.File // from the previous run of the program; nil if there is none
-	inheritedName string
-	ln            net.Listener
-	name          string // names the socket in systemd's file descriptor store
+// stops it, the connections that it has not accepted are closed at its end.
+type Sockets struct {
+	// The keys are the names of the sockets in systemd's file descriptor store.
+	inherited map[string]*os.File // from the previous run of the program, and not used yet
+	listeners map[string]net.Listener
 }
 
 // firstFile is the number of the first file descriptor that systemd passes to a program, see
 // sd_listen_fds(3).
 const firstFile = 3
 
-// InheritSocket returns the socket that the previous run of the program has kept. Call it before
-// anything that can fail: if the program cannot start, the socket must be closed, so that
-// connections are refused.
-func InheritSocket() (*Socket, error) {
-	if os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) || os.Getenv("LISTEN_FDS") != "1" {
-		return &Socket{}, nil
+// InheritSockets returns the sockets that the previous run of the program has kept, and removes them
+// from systemd's store. Call it before anything that can fail: if the program cannot start, the
+// sockets must be closed, so that connections are refused.
+func InheritSockets() (*Sockets, error) {
+	s := &Sockets{inherited: make(map[string]*os.File), listeners: make(map[string]net.Listener)}
+	names := strings.Split(os.Getenv("LISTEN_FDNAMES"), ":")
+	if os.Getenv("LISTEN_PID") != strconv.Itoa(os.Getpid()) || os.Getenv("LISTEN_FDS") != strconv.Itoa(len(names)) {
+		return s, nil
 	}
-	name := os.Getenv("LISTEN_FDNAMES")
-	s := &Socket{inherited: os.NewFile(firstFile, "port"), inheritedName: name}
-	return s, send(os.Getenv("NOTIFY_SOCKET"), "FDSTOREREMOVE=1\nFDNAME="+name)
+	for i, name := range names {
+		s.inherited[name] = os.NewFile(uintptr(firstFile+i), name)
+		if err := send(os.Getenv("NOTIFY_SOCKET"), "FDSTOREREMOVE=1\nFDNAME="+name); err != nil {
+			return nil, fmt.Errorf("take the socket %s from systemd: %w", name, err)
+		}
+	}
+	return s, nil
 }
 
-// Listen listens on a TCP address. It uses the inherited socket if that has the same address.
-func (s *Socket) Listen(addr string) (ln net.Listener, err error) {
-	s.name = strings.ReplaceAll(addr, ":", "/") // systemd allows no colon in a name
-	if s.inheritedName == s.name {
-		s.ln, err = net.FileListener(s.inherited) // copies the file descriptor
+// storeName returns the name of the socket for an address. systemd allows no colon in a name.
+func storeName(addr string) string { return strings.ReplaceAll(addr, ":", "/") }
+
+// CloseExcept closes the inherited sockets that have none of the addresses. Call it before Listen,
+// because a new address may have the port of an old one.
+func (s *Sockets) CloseExcept(addrs ...string) {
+	for name, file := range s.inherited {
+		if !slices.ContainsFunc(addrs, func(addr string) bool { return storeName(addr) == name }) {
+			_ = file.Close() // nothing was written
+			delete(s.inherited, name)
+		}
 	}
-	_ = s.inherited.Close() // before listening, since the new address may have the same port
-	if s.ln == nil && err == nil {
-		s.ln, err = net.Listen("tcp", addr)
-	}
-	return s.ln, err
 }
 
-// Keep passes the socket to systemd, which gives it to the next run of the program. The listener
-// must still be open.
-func (s *Socket) Keep() error {
-	socket := os.Getenv("NOTIFY_SOCKET")
-	if socket == "" {
-		return nil
+// Listen listens on a TCP address. It uses an inherited socket if that has the same address.
+func (s *Sockets) Listen(addr string) (ln net.Listener, err error) {
+	name := storeName(addr)
+	if file := s.inherited[name]; file != nil {
+		defer file.Close()
+		delete(s.inherited, name)
+		ln, err = net.FileListener(file) // copies the file descriptor
+	} else {
+		ln, err = net.Listen("tcp", addr)
 	}
-	raw, err := s.ln.(syscall.Conn).SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	s.listeners[name] = ln
+	return ln, nil
+}
+
+// Keep passes the sockets to systemd, which gives them to the next run of the program. The listeners
+// must still be open. isKept is false if systemd has not started the program, and after an error.
+func (s *Sockets) Keep() (isKept bool, err error) {
+	manager := os.Getenv("NOTIFY_SOCKET")
+	if manager == "" {
+		return false, nil
+	}
+	for name, ln := range s.listeners {
+		err = errors.Join(err, store(manager, name, ln))
+	}
+	return err == nil, err
+}
+
+// store puts the socket of a listener into systemd's store.
+func store(manager, name string, ln net.Listener) error {
+	raw, err := ln.(syscall.Conn).SyscallConn()
 	if err != nil {
 		return err
 	}
 	var sendErr error
 	err = raw.Control(func(fd uintptr) {
-		sendErr = send(socket, "FDSTORE=1\nFDNAME="+s.name, int(fd))
+		sendErr = send(manager, "FDSTORE=1\nFDNAME="+name, int(fd))
 	})
 	return cmp.Or(err, sendErr)
 }

@@ -39,9 +39,13 @@ func (x *exchange) waitedMillis() uint64 {
 	return uint64(x.attempt.began.Sub(x.record.Start).Milliseconds())
 }
 
-// checkDrain returns errDraining once, if the balancer drains during a long poll.
-func (x *exchange) checkDrain() error {
+// checkDrain returns errDraining once, if the balancer drains during a long poll. While the port is
+// open, a poll may first wait for pollCheckInterval, because its client sends the next one at once.
+func (x *exchange) checkDrain(now time.Time) error {
 	if x.pollTime == 0 || x.mustEndPoll || !x.client.IsDraining() {
+		return nil
+	}
+	if !x.client.IsClosing() && now.Sub(x.record.Start) < pollCheckInterval {
 		return nil
 	}
 	x.mustEndPoll = true

@@ -45,7 +45,10 @@ type Server struct {
 	settings atomic.Pointer[Settings]
 	log      *zap.Logger
 
+	running sync.WaitGroup // the goroutines of the clients
+
 	mu      sync.Mutex
+	opened  map[net.Conn]time.Time         // when each open connection of a client was accepted
 	links   map[*link]func() bool          // the functions stop waiting for the end of ctx
 	resting map[*routing.Backend]time.Time // backends that could not be reached: no connection tries them until then
 }
@@ -72,6 +75,7 @@ func New(ctx context.Context, registry *routing.Registry, settings Settings,
 		waited:   waited,
 		registry: registry,
 		log:      log,
+		opened:   map[net.Conn]time.Time{},
 		links:    map[*link]func() bool{},
 		resting:  map[*routing.Backend]time.Time{},
 	}
@@ -87,12 +91,10 @@ func New(ctx context.Context, registry *routing.Registry, settings Settings,
 func (s *Server) Configure(settings Settings) { s.settings.Store(&settings) }
 
 // Serve forwards the connections of a port to the primary or to the replicas. It returns when the
-// port is closed and all these connections have ended.
+// port is closed. The connections stay open: see Wait.
 func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
 	port := connlimit.New(ln, connlimit.Unbounded, s.log) // for the errors of accept(2)
 	defer port.Close()
-	var running sync.WaitGroup
-	defer running.Wait()
 	for {
 		c, err := port.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -101,12 +103,34 @@ func (s *Server) Serve(ln net.Listener, toReplicas bool) error {
 		if err != nil {
 			return fmt.Errorf("accept connections: %w", err)
 		}
-		running.Go(func() {
-			defer c.Close()
+		s.mu.Lock()
+		s.opened[c] = time.Now()
+		s.mu.Unlock()
+		s.running.Go(func() {
 			s.serve(c.(*net.TCPConn), toReplicas)
+			_ = c.Close() // an error means that it is closed
+			s.mu.Lock()
+			delete(s.opened, c)
+			s.mu.Unlock()
 		})
 	}
 }
+
+// HasConn reports whether a connection of a client is open for whose time of opening matches returns
+// true.
+func (s *Server) HasConn(matches func(opened time.Time) bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, opened := range s.opened {
+		if matches(opened) {
+			return true
+		}
+	}
+	return false
+}
+
+// Wait blocks until all connections have ended. All calls of Serve must have returned.
+func (s *Server) Wait() { s.running.Wait() }
 
 // serve forwards the connection of a client, and counts why it has ended.
 func (s *Server) serve(client *net.TCPConn, toReplica bool) {

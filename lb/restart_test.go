@@ -1,0 +1,102 @@
+package lb_test
+
+import (
+	"bufio"
+	"errors"
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb"
+)
+
+// stopForSuccessor begins the drain of a balancer that expects a successor. The drain timeout must be
+// longer than the test, unless the test waits for its end.
+func (p *proxy) stopForSuccessor(t *testing.T) {
+	t.Helper()
+	p.ExpectSuccessor()
+	p.stop()
+	eventually(t, "the drain", func() bool { return p.Status().Draining })
+}
+
+// upgrading is a backend that accepts each upgrade, and answers other requests after their bodies.
+func upgrading(c net.Conn, r *bufio.Reader) {
+	for {
+		req, _, err := readRequest(r)
+		if err != nil {
+			return
+		}
+		response := okResponse
+		if req.Header.Get("Upgrade") != "" {
+			response = "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"
+		}
+		_, _ = io.WriteString(c, response) // the next read fails too
+	}
+}
+
+// Before a restart, new connections are served while an upload gets its time. A tunnel delays nothing.
+func TestHandOverServesNewConnections(t *testing.T) {
+	t.Parallel()
+	p := startBefore(t, rawBackend(t, upgrading), func(cfg *lb.Config) { cfg.DrainTimeout = 3 * deadline })
+	tunnel := dial(t, p.Addr())
+	write(t, tunnel, "GET / HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")
+	expect(t, bufio.NewReader(tunnel), "HTTP/1.1 101")
+	upload := dial(t, p.Addr())
+	write(t, upload, "PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na")
+	eventually(t, "two requests", func() bool { return p.Status().Requests.InFlight == 2 })
+
+	p.stopForSuccessor(t)
+	for range 20 {
+		if r := do(t, client(t), "GET", p.url("/"), ""); r.status != 200 {
+			t.Fatalf("new connection during the drain: got %+v, want 200", r)
+		}
+	}
+	write(t, upload, "b")
+	if r := readResponse(t, bufio.NewReader(upload), "PUT"); r.status != 200 {
+		t.Errorf("upload: got %+v, want 200", r)
+	}
+	p.ended(t)
+	if p.err != nil {
+		t.Errorf("Run: got %v, want no error", p.err)
+	}
+}
+
+// The drain timeout ends a request that never ends by itself.
+func TestHandOverEndsAtTheDrainTimeout(t *testing.T) {
+	t.Parallel()
+	p := startBefore(t, rawBackend(t, upgrading), func(cfg *lb.Config) { cfg.DrainTimeout = 50 * time.Millisecond })
+	write(t, dial(t, p.Addr()), "PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\na")
+	eventually(t, "the upload", func() bool { return p.Status().Requests.InFlight == 1 })
+	p.stopForSuccessor(t)
+	p.ended(t)
+	if !errors.Is(p.err, lb.ErrDrain) {
+		t.Errorf("Run: got %v, want ErrDrain", p.err)
+	}
+}
+
+// With TCP, both ports serve new connections while an old one is open.
+func TestHandOverServesNewTCPConnections(t *testing.T) {
+	t.Parallel()
+	var replicas string
+	p := startTCP(t, func(cfg *lb.Config) {
+		cfg.DrainTimeout = 3 * deadline
+		replicas = cfg.ListenReplicas
+	}, newDatabase(t, "a", 200, 503))
+	old := connect(t, p.Addr())
+	if got := old.ask(); got != "a" {
+		t.Fatalf("response = %q, want a", got)
+	}
+	p.stopForSuccessor(t)
+	for range 10 {
+		for _, addr := range []string{p.Addr(), replicas} {
+			s := connect(t, addr)
+			if got := s.ask(); got != "a" {
+				t.Fatalf("new connection to %s during the drain: response = %q, want a", addr, got)
+			}
+			_ = s.Close()
+		}
+	}
+	_ = old.Close()
+	p.ended(t)
+}
