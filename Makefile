@@ -5,7 +5,7 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test race sim fuzz lint failover hostile steady chaos compare bench dist
+.PHONY: help build up down test race sim fuzz lint failover hostile restart steady chaos compare bench dist
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
@@ -86,6 +86,11 @@ failover: ## measure what clients see when something breaks (75 minutes)
 hostile: ## measure what other clients see while one client tries to use up a resource (3 minutes)
 	@$(GO) build -o $(BIN)/failover ./test/failover/cmd
 	@$(BIN)/failover --hostile $(call option,FAULT,--fault) $(call option,FRONT,--front)
+
+# UPGRADES=2 is the number of upgrades.
+restart: ## measure what clients see while the balancer is upgraded, and while HAProxy is (2 minutes)
+	@$(GO) build -o $(BIN)/ ./test/restart
+	@$(BIN)/restart $(call option,UPGRADES,--upgrades)
 
 # LOOPS=8 is the number of busy processes. MINUTES=1 is how long they run.
 steady: ## check that healthy clusters keep their leaders on a busy machine (12 minutes)

@@ -6,6 +6,8 @@
 package main
 
 import (
+	"crypto/sha1"
+	"encoding/base64"
 	"encoding/json"
 	"flag"
 	"io"
@@ -23,6 +25,7 @@ func main() {
 		n.HandleTx("POST /branches/{branch}/transfer", write(transfer, *delay))
 		n.HandleTx("POST /branches/{branch}/close", write(closeDebts, *delay))
 		n.HandleTx("POST /swap/{key}", swap)
+		n.Handle("GET /echo", http.HandlerFunc(echo))
 	})
 }
 
@@ -139,4 +142,18 @@ func swap(tx *node.Tx, w http.ResponseWriter, r *http.Request) {
 	old, _ := tx.Get(r.PathValue("key"))
 	tx.Put(r.PathValue("key"), string(value))
 	io.WriteString(w, strconv.Itoa(len(old)))
+}
+
+// echo accepts the handshake of a WebSocket (RFC 6455, section 4.2.2), and then sends back all bytes
+// that it receives.
+func echo(w http.ResponseWriter, r *http.Request) {
+	conn, in, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	accept := sha1.Sum([]byte(r.Header.Get("Sec-WebSocket-Key") + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"))
+	io.WriteString(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"+
+		"Sec-WebSocket-Accept: "+base64.StdEncoding.EncodeToString(accept[:])+"\r\n\r\n")
+	io.Copy(conn, in)
 }

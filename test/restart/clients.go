@@ -1,0 +1,169 @@
+package main
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/test/harness"
+)
+
+const (
+	arrivalInterval = 10 * time.Millisecond // between two new clients
+	uploadBytes     = 20                    // of an upload that ends within the drain timeout
+	uploadPause     = 100 * time.Millisecond
+)
+
+// ask sends a request on a new connection, so that net/http does not repeat it.
+func ask(method, url, body string, headers ...string) (harness.Answer, error) {
+	client := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	return harness.Ask(client, method, url, body, headers...)
+}
+
+// arrivals are clients that each connect and send one write, whether or not earlier ones still wait.
+type arrivals struct {
+	stopped chan struct{}
+	running sync.WaitGroup
+
+	mu       sync.Mutex
+	requests int
+	failures []string
+	slowest  time.Duration
+}
+
+func startArrivals(addr string) *arrivals {
+	a := &arrivals{stopped: make(chan struct{})}
+	a.running.Go(func() {
+		tick := time.NewTicker(arrivalInterval)
+		defer tick.Stop()
+		for {
+			select {
+			case <-tick.C:
+				a.running.Go(func() { a.write(addr) })
+			case <-a.stopped:
+				return
+			}
+		}
+	})
+	return a
+}
+
+func (a *arrivals) write(addr string) {
+	began := time.Now()
+	response, err := ask(http.MethodPut, "http://"+addr+"/kv/arrival", "x")
+	took := time.Since(began)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.requests++
+	a.slowest = max(a.slowest, took)
+	if err != nil || response.Status != http.StatusOK {
+		a.failures = append(a.failures, fmt.Sprintf("new connection: status %d, error %v", response.Status, err))
+	}
+}
+
+// stop waits for the last clients, adds all to r, and returns the time of the slowest.
+func (a *arrivals) stop(r *result) time.Duration {
+	close(a.stopped)
+	a.running.Wait()
+	r.requests += a.requests
+	r.failures = append(r.failures, a.failures...)
+	return a.slowest
+}
+
+// longRequests are a WebSocket, a waiting read and a slow upload.
+type longRequests struct {
+	addr     string
+	socket   net.Conn
+	upgraded chan struct{} // closed after the upgrade
+	running  sync.WaitGroup
+
+	isUploaded bool
+	isAnswered bool // the last waiting read has a response
+}
+
+// openLongRequests returns when the three requests are in progress. If isEndless is true, the upload
+// goes on until the upgrade is over.
+func openLongRequests(t harness.T, addr string, isEndless bool) *longRequests {
+	l := &longRequests{addr: addr, upgraded: make(chan struct{})}
+	dial := func(request string) net.Conn {
+		c, err := net.Dial("tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = c.SetDeadline(time.Now().Add(harness.Patience)) // fails only if the connection is closed
+		_, _ = io.WriteString(c, request)                   // a failure shows in the response
+		return c
+	}
+	l.socket = dial("GET /echo HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
+		"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\r\n")
+	if status := readStatus(l.socket); status != http.StatusSwitchingProtocols {
+		t.Fatalf("open a WebSocket: status %d, want 101", status)
+	}
+	written, err := ask(http.MethodPut, "http://"+addr+"/kv/watched", "before")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.running.Go(func() { l.watch(written.Header.Get("ETag")) })
+	upload := dial("PUT /kv/upload HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n")
+	l.running.Go(func() { l.upload(upload, isEndless) })
+	time.Sleep(3 * uploadPause) // the requests reach the nodes
+	return l
+}
+
+// readStatus returns the status of a response, or 0 if there is none.
+func readStatus(c net.Conn) int {
+	response, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil {
+		return 0
+	}
+	return response.StatusCode
+}
+
+// watch waits for a change of the watched key, and asks again after each 304, as clients do.
+func (l *longRequests) watch(etag string) {
+	for {
+		response, err := ask(http.MethodGet, "http://"+l.addr+"/kv/watched?wait=30s", "", "If-None-Match: "+etag)
+		if err != nil || response.Status != http.StatusNotModified {
+			l.isAnswered = response.Status == http.StatusOK
+			return
+		}
+	}
+}
+
+// upload sends a body byte by byte.
+func (l *longRequests) upload(c net.Conn, isEndless bool) {
+	defer c.Close()
+	for sent := 0; sent < uploadBytes || isEndless; sent++ {
+		_, _ = io.WriteString(c, "1\r\nx\r\n") // a failure shows in the response
+		time.Sleep(uploadPause)
+		select {
+		case <-l.upgraded:
+			isEndless = false
+		default:
+		}
+	}
+	_, _ = io.WriteString(c, "0\r\n\r\n")
+	l.isUploaded = readStatus(c) == http.StatusOK
+}
+
+// finish ends the requests after the upgrade, and adds them to r.
+func (l *longRequests) finish(r *result) {
+	close(l.upgraded)
+	_, _ = ask(http.MethodPut, "http://"+l.addr+"/kv/watched", "after") // a failure shows in the waiting read
+	l.running.Wait()
+	if l.isAnswered {
+		r.reads++
+	}
+	if l.isUploaded {
+		r.uploads++
+	}
+	defer l.socket.Close()
+	_, _ = io.WriteString(l.socket, "x") // a failure shows in the echo
+	if _, err := l.socket.Read(make([]byte, 1)); err == nil {
+		r.sockets++
+	}
+}

@@ -1,0 +1,120 @@
+// Command restart measures what clients see while the balancer is upgraded as docs/operations.md
+// describes, and the same for a reload of HAProxy. Each upgrade happens under load, with a WebSocket,
+// a waiting read and a slow upload open. "make restart" runs it. The harness plays the part of
+// systemd, so the time that systemd itself takes to start a program is not included.
+//
+// The exit code is 1 if a short request through dengine-lb has failed, or has waited too long.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// maxWait is the longest time that a short request through dengine-lb may take.
+const maxWait = 1500 * time.Millisecond
+
+// endlessEvery is how many upgrades have one upload that outlasts the drain timeout.
+const endlessEvery = 10
+
+func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
+
+func run(args []string, stdout, stderr io.Writer) int {
+	return benchmark.Run("restart", stderr, func() (func(*harness.Program) error, error) {
+		f := flag.NewFlagSet("restart", flag.ContinueOnError)
+		upgrades := f.Int("upgrades", 20, "number of upgrades of each balancer")
+		if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+			return nil, err
+		}
+		if *upgrades < 1 {
+			return nil, fmt.Errorf("--upgrades %d: must be at least 1", *upgrades)
+		}
+		return func(p *harness.Program) error {
+			c := harness.Prepare(p, harness.Options{Bank: true})
+			c.LB.KeepPort()
+			for _, process := range c.All() {
+				process.Start()
+			}
+			c.WaitReady()
+			results := []result{measure(p, dengine(c), *upgrades)}
+			if rival, err := haproxy(c); err != nil {
+				p.Logf("*** NOT MEASURED: HAProxy: %v", err)
+			} else {
+				results = append(results, measure(p, rival, *upgrades))
+			}
+			return report(stdout, results)
+		}, nil
+	})
+}
+
+// result is what the clients of one balancer have seen in all upgrades.
+type result struct {
+	name     string
+	requests int             // short ones
+	failures []string        // of short requests
+	waits    []time.Duration // for each upgrade, the longest time that a short request took
+
+	// In how many upgrades each kind of long request has ended well, or is still open.
+	uploads, reads, sockets int
+}
+
+// measure upgrades a balancer under load.
+func measure(t harness.T, b balancer, upgrades int) result {
+	r := result{name: b.name}
+	keepAlive := load.Start(b.addr, nil, load.Profile{Writers: 16, Readers: 16, Rate: 1000})
+	for i := range upgrades {
+		arrivals := startArrivals(b.addr)
+		long := openLongRequests(t, b.addr, (i+1)%endlessEvery == 0)
+		b.upgrade()
+		long.finish(&r)
+		slowest := arrivals.stop(&r)
+		r.waits = append(r.waits, max(slowest, keepAlive.Second().Worst.Took))
+		t.Logf("%s, upgrade %d: the slowest short request took %v", b.name, i+1, r.waits[i].Round(time.Millisecond))
+	}
+	total, err := keepAlive.Stop(harness.Patience)
+	if err != nil || !total.Consistent() {
+		t.Errorf("%s: %d writes lost, %d doubled, %d reads stale, error of the check: %v",
+			b.name, total.Lost, total.Doubled, total.Stale, err)
+	}
+	r.requests += total.Requests
+	for reason, n := range total.Reasons {
+		r.failures = append(r.failures, slices.Repeat([]string{reason}, n)...)
+	}
+	return r
+}
+
+// report prints a table. It returns an error if the first result, that of dengine-lb, is over a limit.
+func report(w io.Writer, results []result) error {
+	var rows [][]string
+	for _, r := range results {
+		slices.Sort(r.waits)
+		of := func(n int) string { return fmt.Sprintf("%d of %d", n, len(r.waits)) }
+		rows = append(rows, []string{
+			r.name, fmt.Sprintf("%d of %d", len(r.failures), r.requests),
+			r.waits[len(r.waits)/2].Round(time.Millisecond).String(), slices.Max(r.waits).Round(time.Millisecond).String(),
+			of(r.reads), of(r.uploads), of(r.sockets),
+		})
+	}
+	fmt.Fprint(w, benchmark.Table([]string{
+		"balancer", "failed short requests", "longest wait, median", "longest wait, worst",
+		"waiting reads answered", "uploads completed", "WebSockets still open",
+	}, rows))
+	ours := results[0]
+	if len(ours.failures) > 0 {
+		slices.Sort(ours.failures)
+		return fmt.Errorf("short requests have failed:\n  %s", strings.Join(slices.Compact(ours.failures), "\n  "))
+	}
+	if worst := slices.Max(ours.waits); worst > maxWait {
+		return fmt.Errorf("a short request took %v, limit is %v", worst, maxWait)
+	}
+	return nil
+}
