@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"slices"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -58,7 +58,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 		if dir.HasCluster() {
 			return p, nil, fmt.Errorf("--restore: data directory %s already has a cluster: give a new --data-dir", dir.Path)
 		}
-		if err := restore(ctx, p.Nodes[0], cfg.Restore); err != nil {
+		if err := restore(ctx, p, cfg.Restore); err != nil {
 			return p, nil, err
 		}
 	}
@@ -68,10 +68,15 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 	return p, added, dir.Prepare(p)
 }
 
-// restore runs the program of a node to put a backup into its new data directory. The other nodes
-// copy the data from that node.
-func restore(ctx context.Context, n plan.Node, backup string) error {
-	cmd := exec.CommandContext(ctx, n.Path, slices.Concat(n.Args, []string{"restore", "--", backup})...)
+// restore runs the program of the first node to put a backup into its new data directory. The other
+// nodes copy the data from that node.
+func restore(ctx context.Context, p plan.Plan, backup string) error {
+	backup, err := filepath.Abs(backup) // a shell command may change its directory
+	if err != nil {
+		return fmt.Errorf("restore: %w", err)
+	}
+	n := p.Nodes[0]
+	cmd := exec.CommandContext(ctx, n.Path, p.ArgsWith(n, "restore", "--", backup)...)
 	cmd.Env = append(cmd.Environ(), n.Env...)
 	out, err := cmd.CombinedOutput()
 	if err != nil && ctx.Err() == nil {

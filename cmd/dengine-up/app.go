@@ -50,7 +50,9 @@ func newApp(args []string, stdout, stderr io.Writer) *app {
 			"--primary-path, or if the command has {health}, the address of a health port. Its leader\n" +
 			"answers that path, by default /primary, with 200, and the other copies with 503.\n" +
 			"Other placeholders are {id}, {port}, {raft} and {dir}, a directory for the node's data.\n" +
-			"$DENGINE_INITIAL_CLUSTER has the addresses of all nodes.\n\n" +
+			"$DENGINE_INITIAL_CLUSTER has the addresses of all nodes. /bin/sh runs the command, which\n" +
+			"must stay in the foreground. Signals go to all processes that the command starts.\n" +
+			"--node-arg and --restore append arguments to the command, or put them where it has \"$@\".\n\n" +
 			"With --faults, the nodes listen on 127.0.0.2, behind relays on the same ports of\n" +
 			"127.0.0.1. On macOS, add this address first: sudo ifconfig lo0 alias 127.0.0.2",
 		Writer:    stdout,

@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -31,6 +33,7 @@ func (a *app) startDetached(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("start in the background: %w", err)
 	}
+	closeInheritedOnExec(a.config.Restore)
 	ready, readyWriter, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("start in the background: %w", err)
@@ -58,6 +61,23 @@ func (a *app) startDetached(ctx context.Context) error {
 		return errReported
 	}
 	return errors.New("the cluster was ended before it was ready") // an error, so that a script does not continue
+}
+
+// closeInheritedOnExec keeps the descriptors that this process has inherited from the programs that
+// it starts. Otherwise, a lock or a pipe of the calling script would stay open until the cluster
+// ends. The exception is the descriptor that keep names, such as /dev/fd/63 for <(zcat backup.gz).
+func closeInheritedOnExec(keep string) {
+	files, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		files, _ = os.ReadDir("/dev/fd") // macOS
+	}
+	for _, file := range files {
+		fd, err := strconv.Atoi(file.Name())
+		isKept := strings.HasSuffix(keep, "/fd/"+file.Name())
+		if err == nil && fd > syscall.Stderr && !isKept {
+			syscall.CloseOnExec(fd)
+		}
+	}
 }
 
 // detachFunc returns nil unless startDetached has started this process. The function that it

@@ -3,12 +3,14 @@ package main_test
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/test/harness"
 	"golang.org/x/sys/unix"
@@ -49,6 +51,31 @@ func TestDetach(t *testing.T) {
 		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)
 	}
 	p.empty(pids)
+}
+
+// The lock of a script ends with the script, although the cluster continues.
+func TestDetachKeepsNoDescriptor(t *testing.T) {
+	t.Parallel()
+	p := &program{t: t, dir: tempDir(t), offset: freeOffset(t)}
+	reader, writer, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	cmd := command(t, p.dir, p.offset, "--detach", "--nodes", "1")
+	cmd.ExtraFiles = []*os.File{writer, writer, nil, writer}
+	out, err := cmd.CombinedOutput()
+	writer.Close()
+	if err != nil {
+		t.Fatalf("--detach: %v: %s", err, out)
+	}
+	defer p.ask("down")
+	if err := reader.SetReadDeadline(time.Now().Add(deadline)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadAll(reader); err != nil {
+		t.Errorf("read the caller's pipe: %v, want its end", err)
+	}
 }
 
 func TestDetachedStartThatFails(t *testing.T) {

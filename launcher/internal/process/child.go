@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -19,9 +20,13 @@ import (
 	"go.uber.org/zap"
 )
 
-// groupGrace limits the wait for the end of the processes that a child has started. In a container
-// without an init process, they stay zombies.
-const groupGrace = 500 * time.Millisecond
+const (
+	// killTimeout limits the wait for the descendants of a child after SIGKILL. They may belong to
+	// another user, or hang in the kernel.
+	killTimeout = 500 * time.Millisecond
+	// descendantsInterval is the time between two checks whether these descendants have ended.
+	descendantsInterval = 20 * time.Millisecond
+)
 
 var (
 	// ErrNotRunning means that a process has ended or was never started.
@@ -78,10 +83,10 @@ type Child struct {
 	closed  bool
 }
 
-// Run is one process of a child.
+// Run is one process of a child, together with its descendants.
 type Run struct {
 	PID    int
-	Ended  context.Context // ends after the process has ended
+	Ended  context.Context // ends after the process and its descendants have ended
 	child  *Child
 	cmd    *exec.Cmd
 	began  time.Time
@@ -89,9 +94,11 @@ type Run struct {
 	offset int64  // position of its output in that file
 
 	// Guarded by child.mu.
-	paused bool
-	cause  Cause // of the end that a command has asked for
-	end    *End  // nil while the process is running
+	groups    groups
+	paused    bool
+	isInGrace bool  // Stop has sent SIGTERM, and SIGKILL is not due yet
+	cause     Cause // of the end that a command has asked for
+	end       *End  // nil while the process is running
 }
 
 // NewChild returns a child without a program: SetProgram must follow. started and ended are called
@@ -139,6 +146,7 @@ func (c *Child) Start() (*Run, error) {
 		began:  time.Now(),
 		log:    log.Name(),
 		offset: offset,
+		groups: groups{cmd.Process.Pid},
 	}
 	c.spawner.log.Info("process started", zap.String("process", c.Name), zap.Int("pid", c.run.PID))
 	c.started()
@@ -150,11 +158,23 @@ func (c *Child) Start() (*Run, error) {
 func (r *Run) await(done func()) {
 	defer done()
 	err := r.cmd.Wait()
-	end := End{At: time.Now(), Exit: exitOf(r.cmd.ProcessState), Log: r.LastLines()}
-	// End what the process itself has started, which may still use its ports.
-	for syscall.Kill(-r.PID, syscall.SIGKILL) == nil && time.Since(end.At) < groupGrace {
-		time.Sleep(time.Millisecond)
+	end := End{At: time.Now(), Exit: exitOf(r.cmd.ProcessState)}
+	// A wrapper ends at SIGTERM at once, while its program still needs the grace period. In all other
+	// cases, the descendants are killed, because they may use the ports.
+	for {
+		left, isInGrace := r.descendants()
+		if isInGrace {
+			end.At = time.Now()
+		} else {
+			_ = left.signal(syscall.SIGKILL) // fails only for processes of another user
+		}
+		if len(left) == 0 || time.Since(end.At) > killTimeout {
+			break
+		}
+		time.Sleep(descendantsInterval)
 	}
+	_ = syscall.Kill(-r.PID, syscall.SIGKILL) // the list of processes can miss one that was just forked
+	end.Log = r.LastLines()
 
 	c := r.child
 	c.mu.Lock()
@@ -164,6 +184,15 @@ func (r *Run) await(done func()) {
 	c.mu.Unlock()
 	c.spawner.log.Info("process ended", zap.String("process", c.Name), zap.Int("pid", r.PID), zap.NamedError("exit", err))
 	c.ended(end)
+}
+
+// descendants returns the process groups of the run that have not ended, and whether their grace
+// period lasts.
+func (r *Run) descendants() (left groups, isInGrace bool) {
+	r.child.mu.Lock()
+	defer r.child.mu.Unlock()
+	r.groups = r.groups.current()
+	return r.groups, r.isInGrace
 }
 
 // LastLines returns the lines of the output that say most about the end of the process.
@@ -212,8 +241,12 @@ func (r *Run) signal(update func(), signals ...syscall.Signal) error {
 		return ErrNotRunning
 	}
 	update()
+	r.groups = r.groups.current()          // now, because a descendant loses its parent at the signal
+	if !slices.Contains(r.groups, r.PID) { // /proc may hide the process
+		r.groups = append(r.groups, r.PID)
+	}
 	for _, s := range signals {
-		if err := syscall.Kill(-r.PID, s); err != nil {
+		if err := r.groups.signal(s); err != nil {
 			return fmt.Errorf("send %v to %s: %w", s, r.child.Name, err)
 		}
 	}
@@ -222,15 +255,20 @@ func (r *Run) signal(update func(), signals ...syscall.Signal) error {
 
 // Kill ends a process with SIGKILL, and waits for its end.
 func (r *Run) Kill(cause Cause) {
-	_ = r.signal(func() { r.cause = cause }, syscall.SIGKILL) // fails only if the process has ended
+	markKilled := func() {
+		r.cause = cause
+		r.isInGrace = false
+	}
+	_ = r.signal(markKilled, syscall.SIGKILL) // fails only if the process has ended
 	<-r.Ended.Done()
 }
 
-// Stop ends a process with SIGTERM, and waits for its end. After grace, or when now is closed, Stop
-// sends SIGKILL and returns false.
+// Stop sends SIGTERM to a process and its descendants, and waits until all have ended. After grace,
+// or when now is closed, Stop sends SIGKILL and returns false.
 func (r *Run) Stop(grace time.Duration, now <-chan struct{}) bool {
 	markStopped := func() {
 		r.cause = Stopped
+		r.isInGrace = true
 		r.paused = false
 	}
 	// A paused process receives SIGTERM only after SIGCONT.

@@ -12,3 +12,6 @@ func childAttributes() *syscall.SysProcAttr {
 
 // IsStopped returns false, because only Linux has a file with the state of a process.
 func IsStopped(int) bool { return false }
+
+// listProcesses returns false, because only Linux has files that describe the processes.
+func listProcesses() (all []entry, ok bool) { return nil, false }

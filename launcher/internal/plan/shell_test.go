@@ -1,0 +1,67 @@
+package plan
+
+import (
+	"os/exec"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// A command of --node-cmd has the same output as in a shell.
+func TestShellCommands(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ command, arg, want string }{
+		{`cd / && pwd`, "", "/"},
+		{"cd /\npwd\n", "", "/"},
+		{`(cd / && pwd)`, "", "/"},
+		{`export A=1; printenv A`, "", "1"},
+		{`B='x  y'; A=$B printenv A`, "", "x  y"},
+		{`A="x y" B=2 printenv A B`, "", "x y\n2"},
+		{`A=$(echo x y) printenv A`, "", "x y"},
+		{`A="$(echo "x y")" printenv A`, "", "x y"},
+		{`A=${UNSET:-x y} printenv A`, "", "x y"},
+		{"A=x \\\n  B=y \\\n  printenv A B", "", "x\ny"},
+		{`exec echo a`, "", "a"},
+		{`A=1 exec printenv A`, "", "1"},
+		{`eval 'echo a'`, "", "a"},
+		{`. /dev/null`, "", ""},
+		{`for dir in a; do echo ${dir} {id}; done`, "", "a n1"},
+		{`if true; then echo a; fi`, "", "a"},
+		{`echo a | tr a b`, "", "b"},
+		{`echo a & wait`, "", "a"},
+		{`false || echo a # a comment`, "", "a"},
+		{`echo a`, "b  c", "a b  c"},
+		{"cd / && echo a;\n", "b", "a b"},
+		{`echo a "$@" | tr b c`, "b", "a c"},
+		{`sh -c 'echo "$@"' sh a`, "b", "a b"},
+	} {
+		o := options()
+		o.Command = c.command
+		if c.arg != "" {
+			o.NodeArgs = []string{c.arg}
+		}
+		p, err := New(o, []string{"n1"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		out, err := exec.Command("/bin/sh", p.Nodes[0].Args...).CombinedOutput()
+		if got := strings.TrimSpace(string(out)); err != nil || got != c.want {
+			t.Errorf("%q with argument %q printed %q, %v; want %q", c.command, c.arg, got, err, c.want)
+		}
+	}
+}
+
+// Only a direct child is killed by the kernel together with dengine-up.
+func TestSingleProgramReplacesTheShell(t *testing.T) {
+	t.Parallel()
+	for _, command := range []string{`sh -c 'true; echo $$'`, `A='x; y' B="&${A}" sh -c "echo \$\$" $((1 + 1)) 2>&1`} {
+		cmd := exec.Command("/bin/sh", shellArgs(command, nil)...)
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, want := strings.TrimSpace(string(out)), strconv.Itoa(cmd.Process.Pid); got != want {
+			t.Errorf("%q ran as process %s, want %s", command, got, want)
+		}
+	}
+}
