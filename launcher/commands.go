@@ -68,6 +68,8 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 			return cfg.writeMessage(out, s.Summary())
 		case err == nil && !s.Ready:
 			missing = errors.New("the cluster is still starting")
+		case err == nil && s.BalancerProblem() != "":
+			missing = fmt.Errorf("%s; %s", s.Summary(), s.BalancerProblem())
 		case err == nil:
 			missing = errors.New(s.Summary())
 		case waiting.Err() == nil:

@@ -2,13 +2,18 @@ package launcher_test
 
 import (
 	"bytes"
+	"errors"
+	"io"
 	"net/http"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/launcher"
+	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -51,4 +56,40 @@ func TestNoBalancer(t *testing.T) {
 		t.Errorf("status = %+v, want no balancer", s)
 	}
 	c.refused("kill", "lb", `unknown process "lb"`)
+}
+
+// Clients know only the balancer, so status and wait fail while it cannot serve them.
+func TestStatusAndWaitNeedTheBalancer(t *testing.T) {
+	t.Parallel()
+	c := up(t, func(cfg *launcher.Config) { cfg.Nodes = 1 })
+	fails := func(reason string) {
+		t.Helper()
+		var out bytes.Buffer
+		err := launcher.Status(t.Context(), c.cfg, &out)
+		if !errors.Is(err, launcher.ErrNoWrites) || !strings.Contains(out.String(), reason) {
+			t.Errorf("status: got %v, %s, want ErrNoWrites and the reason %q", err, &out, reason)
+		}
+		if launcher.Wait(t.Context(), c.cfg, io.Discard, 200*time.Millisecond) == nil {
+			t.Errorf("wait succeeded, want an error because of %q", reason)
+		}
+	}
+	c.do("kill", "lb")
+	fails("its state is killed")
+	c.do("start", "lb")
+
+	balancer := c.status().Balancer
+	_ = syscall.Kill(balancer.PID, syscall.SIGSTOP) // the launcher does not learn of this pause
+	harness.Until(t, "the balancer is paused", func() bool { return process.IsStopped(balancer.PID) })
+	fails("does not respond")
+	_ = syscall.Kill(balancer.PID, syscall.SIGCONT)
+	if err := launcher.Wait(t.Context(), c.cfg, io.Discard, deadline); err != nil {
+		t.Errorf("wait after the pause: %v", err)
+	}
+
+	resp, err := http.Post("http://"+balancer.Admin+"/drain", "", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp.Body.Close()
+	fails("draining")
 }

@@ -144,7 +144,7 @@ func (a *app) commands() []*cli.Command {
 	commands := []*cli.Command{{
 		Name: "status", Usage: "show every process, its role and its lag",
 		Description: "Exit status: 0 if the cluster accepts writes, 3 if it has no majority or no leader at the\n" +
-			"moment, 1 if no cluster is running or it does not answer.",
+			"moment or its balancer is not ready, 1 if no cluster is running or it does not answer.",
 		Flags:  []cli.Flag{&cli.BoolFlag{Name: "watch", Aliases: []string{"w"}, Usage: "repeat every second until Ctrl-C"}},
 		Action: wholeCluster(a.status),
 	}, a.loadCommand(), {
@@ -157,7 +157,7 @@ func (a *app) commands() []*cli.Command {
 		},
 		Action: wholeCluster(a.demo),
 	}, {
-		Name: "wait", Usage: "return when the cluster accepts writes, for scripts",
+		Name: "wait", Usage: "return when the cluster accepts writes through its balancer, for scripts",
 		Flags:  []cli.Flag{&cli.DurationFlag{Name: "timeout", Usage: "time limit", Value: 30 * time.Second}},
 		Action: wholeCluster(a.wait),
 	}, {

@@ -4,13 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
+	"os"
 	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/launcher/internal/plan"
+	"github.com/dengine/dengine/launcher/internal/process"
+	"github.com/dengine/dengine/launcher/internal/report"
 )
 
 const (
-	retryInterval  = 50 * time.Millisecond
-	requestTimeout = time.Second
+	retryInterval   = 50 * time.Millisecond
+	requestTimeout  = time.Second
+	maxProblemBytes = 4 << 10
 )
 
 // awaitBalancer waits until the balancer, if there is one, responds with 200 to a path of its admin
@@ -21,20 +30,59 @@ func (c *Cluster) awaitBalancer(ctx context.Context, path string) error {
 		return nil
 	}
 	return retry(ctx, func() error {
-		req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.URL(p.Balancer.Admin)+path, nil)
-		if err != nil {
-			return err
-		}
-		resp, err := c.client.Do(req)
-		if err != nil {
+		if err := c.checkBalancer(ctx, p, path); err != nil {
 			return fmt.Errorf("the balancer is not ready: %w", err)
-		}
-		defer resp.Body.Close()
-		if resp.StatusCode != http.StatusOK {
-			return fmt.Errorf("the balancer is not ready: %s responds with status %d", req.URL, resp.StatusCode)
 		}
 		return nil
 	})
+}
+
+// checkBalancer returns an error unless the balancer responds with 200 to a path of its admin port.
+func (c *Cluster) checkBalancer(ctx context.Context, p plan.Plan, path string) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.URL(p.Balancer.Admin)+path, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := c.client.Do(req)
+	if os.IsTimeout(err) {
+		return fmt.Errorf("%s does not respond within %v", req.URL, requestTimeout)
+	}
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusOK {
+		return nil
+	}
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, maxProblemBytes)) // without it, the status is enough
+	if problem := protocol.ParseProblem(body); problem.Message != "" {
+		return errors.New(problem.Message)
+	}
+	return fmt.Errorf("%s responds with status %d", req.URL, resp.StatusCode)
+}
+
+// balancerStatus returns the status of the balancer, or nil if there is none. It asks a running
+// balancer, which may hang, drain or know no leader, and so blocks for up to requestTimeout.
+func (c *Cluster) balancerStatus() *report.BalancerStatus {
+	p, children := c.current()
+	b := p.Balancer
+	if b == nil {
+		return nil
+	}
+	s := &report.BalancerStatus{
+		Status: children[len(p.Nodes)].Status(),
+		Kind:   p.BalancerKind,
+		HTTP:   b.HTTP,
+		Admin:  b.Admin,
+		Page:   b.Page,
+	}
+	if s.State != process.StateRunning {
+		s.Reason = "its state is " + s.Describe()
+	} else if err := c.checkBalancer(context.Background(), p, healthcheck.PathReady); err != nil {
+		s.Reason = err.Error()
+	}
+	s.Ready = s.Reason == ""
+	return s
 }
 
 // retry calls try until it returns nil. When ctx ends, retry returns the cause of that and the last

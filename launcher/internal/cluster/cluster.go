@@ -311,6 +311,7 @@ func (c *Cluster) emitReady() {
 
 // Status returns the state of every process.
 func (c *Cluster) Status() report.Status {
+	balancer := c.balancerStatus() // first, because it may take a while
 	p, children := c.current()
 	s := report.Status{
 		PID:       os.Getpid(),
@@ -323,6 +324,7 @@ func (c *Cluster) Status() report.Status {
 		Command:   p.Command,
 		Faults:    p.Faults,
 		Quorum:    c.monitor.Quorum(nil),
+		Balancer:  balancer,
 	}
 	for i, n := range p.Nodes {
 		known := c.monitor.Node(n.Name)
@@ -359,15 +361,6 @@ func (c *Cluster) Status() report.Status {
 	if leader := c.monitor.Node(c.monitor.Leader()); leader.Name != "" {
 		s.Leader = leader.Name
 		s.Term = leader.Report.Term
-	}
-	if b := p.Balancer; b != nil {
-		s.Balancer = &report.BalancerStatus{
-			Status: children[len(p.Nodes)].Status(),
-			Kind:   p.BalancerKind,
-			HTTP:   b.HTTP,
-			Admin:  b.Admin,
-			Page:   b.Page,
-		}
 	}
 	return s
 }

@@ -2,6 +2,7 @@ package process
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"runtime"
@@ -56,6 +57,18 @@ func taken(addrs []plan.Address) (out []conflict) {
 			continue
 		}
 		defer l.Close()
+		port, isLocalhost := strings.CutPrefix(a.Addr, "127.0.0.1:")
+		if !isLocalhost {
+			continue
+		}
+		// Clients of localhost try ::1 first, and would reach another program there.
+		a.Addr = net.JoinHostPort("::1", port)
+		l, err = net.Listen("tcp", a.Addr)
+		if err == nil {
+			defer l.Close()
+		} else if errors.Is(err, syscall.EADDRINUSE) { // other errors mean that the host has no IPv6
+			out = append(out, conflict{a, err})
+		}
 	}
 	return out
 }

@@ -3,9 +3,11 @@ package process
 import (
 	"fmt"
 	"net"
+	"strings"
 	"testing"
 
 	"github.com/dengine/dengine/launcher/internal/plan"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // All ports at the offset are free: if one of them is taken, the result is another offset.
@@ -33,4 +35,19 @@ func TestFreeOffset(t *testing.T) {
 		return
 	}
 	t.Error("other programs keep taking the ports")
+}
+
+// A program on ::1 would get the requests of clients that connect to localhost.
+func TestPortOfLocalhostOnIPv6(t *testing.T) {
+	t.Parallel()
+	_, port, _ := net.SplitHostPort(harness.FreePorts(t, 1)[0])
+	l, err := net.Listen("tcp", "[::1]:"+port)
+	if err != nil {
+		harness.Skip(t, "no IPv6 here: ", err)
+	}
+	defer l.Close()
+	conflict := CheckPorts([]plan.Address{{Purpose: "HTTP", Addr: "127.0.0.1:" + port}})
+	if conflict == nil || !strings.Contains(conflict.Error(), "[::1]:"+port) {
+		t.Errorf("conflict = %v, want one that names [::1]:%s", conflict, port)
+	}
 }

@@ -45,10 +45,12 @@ type NodeStatus struct {
 // BalancerStatus is the status of the balancer.
 type BalancerStatus struct {
 	process.Status
-	Kind  string `json:"kind"`
-	HTTP  string `json:"http"`
-	Admin string `json:"admin"`
-	Page  string `json:"page,omitempty"` // URL of the live page, with the token for its buttons
+	Kind   string `json:"kind"`
+	HTTP   string `json:"http"`
+	Admin  string `json:"admin"`
+	Page   string `json:"page,omitempty"`   // URL of the live page, with the token for its buttons
+	Ready  bool   `json:"ready"`            // it runs, and reports that it can serve reads and writes
+	Reason string `json:"reason,omitempty"` // why it is not ready
 }
 
 // Status is the status of the cluster, as --json prints it. Later versions may add fields, but
@@ -108,9 +110,19 @@ func (s Status) Processes() []NodeStatus {
 }
 
 // AcceptsWrites reports whether there are a majority and a leader, or a node of a service that has
-// no leader.
+// no leader, and whether the balancer, if there is one, is ready.
 func (s Status) AcceptsWrites() bool {
-	return s.Quorum.OK && (s.Leader != "" || slices.ContainsFunc(s.Nodes, NodeStatus.servesAlone))
+	hasWriter := s.Leader != "" || slices.ContainsFunc(s.Nodes, NodeStatus.servesAlone)
+	return s.Quorum.OK && hasWriter && s.BalancerProblem() == ""
+}
+
+// BalancerProblem says why the balancer cannot serve clients. It returns "" if the balancer is
+// ready, or if there is none.
+func (s Status) BalancerProblem() string {
+	if s.Balancer == nil || s.Balancer.Ready {
+		return ""
+	}
+	return "the balancer is not ready: " + s.Balancer.Reason
 }
 
 // servesAlone reports whether the node serves clients without a role, like a web application.

@@ -145,7 +145,7 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 	}
 	if b := s.Balancer; b != nil {
 		fmt.Fprintf(table, "%s\t%s\t%s\t-\t%s\t%s\t%s\n", b.Name, b.Kind, b.Describe(), b.HTTP, pid(b.PID), uptime(b.Status))
-		colours = append(colours, processColour(b.Status, true))
+		colours = append(colours, processColour(b.Status, b.Ready))
 	}
 	table.Flush()
 	// Colours are added afterwards, because the table would count their codes as text.
@@ -157,6 +157,9 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 	b.WriteString("\n" + s.Summary() + "\n")
 	if !s.Quorum.OK {
 		b.WriteString(t.paint("writes fail until the majority is back", color.FgRed) + "\n")
+	}
+	if problem := s.BalancerProblem(); problem != "" {
+		b.WriteString(t.paint(problem, color.FgRed) + "\n")
 	}
 	for _, n := range s.Nodes {
 		if n.CutOff {
@@ -186,7 +189,7 @@ func processColour(p process.Status, ready bool) color.Attribute {
 	return color.FgYellow
 }
 
-// Summary returns a summary of the cluster in one line.
+// Summary returns a summary of the nodes in one line.
 func (s Status) Summary() string {
 	if s.Quorum.Voters == 0 {
 		running := 0

@@ -30,6 +30,7 @@ func status() Status {
 		Quorum: Quorum{Nodes: 3, Voters: 3, Running: 3, Needed: 2, OK: true},
 		Nodes:  []NodeStatus{node(1, "follower"), node(2, "leader"), node(3, "follower")},
 		Balancer: &BalancerStatus{
+			Ready:  true,
 			Status: process.Status{Name: "lb", State: process.StateRunning, PID: 4104, Started: noon.Add(-time.Minute), Uptime: 60, Log: "/data/logs/lb.log"},
 			Kind:   "dengine", HTTP: "127.0.0.1:8080", Admin: "127.0.0.1:8088", Page: "http://localhost:8088/#token",
 		},
@@ -47,6 +48,7 @@ func hurt() Status {
 	s.Nodes[0].PID, s.Nodes[0].Uptime, s.Nodes[0].Ended, s.Nodes[0].Exit = 0, 0, &end, &process.Exit{Code: -1, Signal: "SIGKILL"}
 	s.Nodes[2].Role, s.Nodes[2].Ready, s.Nodes[2].Lag, s.Nodes[2].Reason = "candidate", false, 3, "no leader is known"
 	s.Balancer.State, s.Balancer.PID, s.Balancer.Exit = process.StateExited, 0, &process.Exit{Code: 1}
+	s.Balancer.Ready, s.Balancer.Reason = false, "its state is exited (code 1)"
 	s.Leader, s.Quorum = "", Quorum{Nodes: 3, Voters: 3, Running: 1, Needed: 2}
 	return s
 }
