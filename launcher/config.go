@@ -7,6 +7,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -44,6 +46,10 @@ type Config struct {
 	JSON        bool   // write JSON instead of text
 	Program     string // how the user calls dengine-up, for the commands in the output: "bin/dengine-up"
 	TempDir     string // parent of the temporary directory; empty: os.TempDir()
+	// Hosts are the names by which clients may call the cluster, besides localhost and IP addresses.
+	// Public adds "dengine" and the name of this host. Requests for other names get 403, which keeps
+	// websites out (DNS rebinding).
+	Hosts []string
 	// Detach, unless it is nil, is called when the cluster is ready. Its argument is the directory
 	// of the logs. After that, no person reads the output.
 	Detach func(logs string) error
@@ -98,8 +104,12 @@ func (c Config) options() (plan.Options, error) {
 	if err := o.Validate(); err != nil {
 		return o, err
 	}
-	exe, _ := os.Executable() // without it, only PATH is searched
 	var err error
+	o.Hosts, err = c.hosts()
+	if err != nil {
+		return o, err
+	}
+	exe, _ := os.Executable() // without it, only PATH is searched
 	if c.NodeCommand != "" {
 		o.NodeBin = "/bin/sh"
 	} else {
@@ -115,6 +125,26 @@ func (c Config) options() (plan.Options, error) {
 		o.BalancerBin, err = findHAProxy()
 	}
 	return o, err
+}
+
+var hostName = regexp.MustCompile(`^\w[\w.-]*$`)
+
+// hosts returns the names that nodes and balancer accept in the Host header.
+func (c Config) hosts() ([]string, error) {
+	for _, name := range c.Hosts {
+		if !hostName.MatchString(name) {
+			return nil, fmt.Errorf("--hosts %q: must be a host name such as db.example, without a scheme, a port or a wildcard", name)
+		}
+	}
+	names := slices.Clone(c.Hosts)
+	if c.Public {
+		names = append(names, "dengine") // the name of the image, and so the usual name of its service
+		own, _ := os.Hostname()
+		if hostName.MatchString(own) {
+			names = append(names, own)
+		}
+	}
+	return names, nil
 }
 
 // findProgram returns the path of one of dengine's programs: the one given by the flag, else the

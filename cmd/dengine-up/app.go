@@ -86,6 +86,9 @@ func (a *app) flags() []cli.Flag {
 			Usage: "encrypt all connections, with certificates in the directory certs of --data-dir"},
 		&cli.BoolFlag{Name: "public", Destination: &cfg.Public,
 			Usage: "let other hosts use the balancer's two ports, as published ports of a container require"},
+		// The flags of nodes and balancer override their own variables, so this flag reads those too.
+		&cli.GenericFlag{Name: "hosts", Value: (*names)(&cfg.Hosts), EnvVars: []string{"DENGINE_UP_HOSTS", "DENGINE_LB_HOSTS", "DENGINE_HOSTS"},
+			Usage: "names by which clients may call the cluster besides localhost and IP addresses, separated by commas; --public adds dengine and this host's name"},
 		&cli.StringFlag{Name: "log-level", Value: cfg.LogLevel, Destination: &cfg.LogLevel, EnvVars: env("LOG_LEVEL"),
 			Usage: "log level of nodes and balancer: debug, info, warn or error"},
 		&cli.BoolFlag{Name: "json", Destination: &cfg.JSON, EnvVars: env("JSON"),
@@ -115,6 +118,17 @@ func (a *arguments) Set(s string) error {
 }
 
 func (a *arguments) String() string { return strings.Join(*a, " ") }
+
+// names is a flag that may be repeated, and may have several names in each value. Semicolons
+// separate them too, as in the variables of nodes and balancer.
+type names []string
+
+func (n *names) Set(s string) error {
+	*n = append(*n, strings.FieldsFunc(s, func(r rune) bool { return strings.ContainsRune(",; ", r) })...)
+	return nil
+}
+
+func (n *names) String() string { return strings.Join(*n, ",") }
 
 // Processes that commands can name.
 const (

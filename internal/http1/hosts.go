@@ -25,8 +25,10 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 	}
 	withoutPort, _ := splitPort(host)
 	name := strings.ToLower(strings.Trim(string(withoutPort), "[]"))
+	name = strings.TrimSuffix(name, ".") // of a fully qualified name
 	isLocal := name == "localhost" || strings.HasSuffix(name, ".localhost")
-	if isLocal || slices.Contains(h, name) {
+	isSame := func(accepted string) bool { return strings.EqualFold(strings.TrimSuffix(accepted, "."), name) }
+	if isLocal || slices.ContainsFunc(h, isSame) {
 		return nil
 	}
 	if _, err := netip.ParseAddr(name); err == nil {
@@ -34,7 +36,7 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 	}
 	return protocol.NewProblem(fasthttp.StatusForbidden, "foreign_host",
 		"requests for the host "+name+" are not accepted here: "+
-			"use localhost or an address, or add the name to the setting hosts")
+			"use localhost or an address, or add the name to the setting hosts (--hosts "+name+")")
 }
 
 // splitPort splits the value of a Host header. The port is empty if there is none.

@@ -1,0 +1,34 @@
+package main_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+)
+
+// Another container calls the cluster by a service name. A website's name is still refused.
+func TestPublicByName(t *testing.T) {
+	t.Parallel()
+	p := up(t, "--public", "--hosts", "Store,kv.test.svc")
+	for host, want := range map[string]int{
+		"dengine:8080":       http.StatusOK,
+		"store:8080":         http.StatusOK,
+		"kv.test.svc.":       http.StatusOK,
+		"dengine.example:80": http.StatusForbidden,
+	} {
+		req, err := http.NewRequest(http.MethodPut, fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+p.offset), strings.NewReader("b"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		req.Host = host
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		resp.Body.Close()
+		if resp.StatusCode != want {
+			t.Errorf("status for Host %s = %d, want %d", host, resp.StatusCode, want)
+		}
+	}
+}
