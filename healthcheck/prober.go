@@ -124,6 +124,8 @@ func (p *Prober) report(ctx context.Context, scheme, path string, wait time.Dura
 			p.isNoNode.Store(resp.StatusCode < http.StatusInternalServerError)
 			return r, err
 		}
+	default:
+		r.FromHealthPort = resp.Header.Get(HeaderTerm) != ""
 	}
 	p.isNode.Store(true)
 	return r, err

@@ -94,6 +94,31 @@ func TestMembersAreFollowed(t *testing.T) {
 	p.backends(t, "n1", "n2")
 }
 
+// The settings name the health port of a node instead of its HTTP port.
+func TestHealthPortAsBackend(t *testing.T) {
+	t.Parallel()
+	nodes := cluster(t)
+	belong("x", nodes...)
+	nodes[0].lead(2)
+	health := nodes[0].health
+	for _, addr := range []string{health, strings.Replace(health, "127.0.0.1", "localhost", 1)} {
+		cfg := config()
+		cfg.Backends = []lb.Backend{{HTTP: addr}}
+		p := start(t, cfg)
+		p.settled(t, 3, "n1")
+		if got := p.readers(t); !slices.Equal(got, []string{"n1", "n2", "n3"}) {
+			t.Errorf("with backend %s, reads went to %v, want n1, n2 and n3", addr, got)
+		}
+
+		lb.Tune(&cfg).Discover = false
+		p = start(t, cfg)
+		eventually(t, "the backend to be checked", func() bool { return p.Status().Backends[0].State != "unchecked" })
+		if be := p.Status().Backends[0]; be.Ready || be.Leader || !strings.Contains(be.Reason, nodes[0].http) {
+			t.Errorf("without discovery, backend = %+v, want one that is left out and names %s", be, nodes[0].http)
+		}
+	}
+}
+
 // A node of another cluster, which leads in a higher term, has the address of a member. It receives
 // no requests.
 func TestNodeOfAnotherClusterGetsNothing(t *testing.T) {

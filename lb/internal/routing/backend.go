@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"fmt"
 	"net"
 	"net/netip"
 	"strings"
@@ -31,12 +32,14 @@ type Address struct {
 }
 
 // sameAs reports whether two backends have an address in common, with or without TLS. A backend with
-// a shared name is only the same as itself.
+// a shared name is only the same as itself. A backend with a single address is compared by that address
+// as its HTTP port, so a node's health port that is given as a backend never stands for the node.
 func (a Address) sameAs(o Address) bool {
 	if a.IsShared || o.IsShared {
 		return a == o
 	}
-	return hostPort(a.HTTP) == hostPort(o.HTTP) || hostPort(a.Health) == hostPort(o.Health)
+	haveHealthPorts := a.Health != a.HTTP && o.Health != o.HTTP
+	return hostPort(a.HTTP) == hostPort(o.HTTP) || (haveHealthPorts && hostPort(a.Health) == hostPort(o.Health))
 }
 
 // target returns the host:port to connect to for an address of the backend.
@@ -134,11 +137,31 @@ func (be *Backend) node(served choice, kind healthcheck.Kind) Node {
 	if be.observation.Report.Kind != kind { // the check is older than the kind
 		n.Report = healthcheck.Report{}
 	}
+	if err := be.checkHTTPPort(); err != nil {
+		n.Report = healthcheck.Report{ID: n.ID}
+		n.Up = false
+		n.Reason = err.Error()
+	}
 	n.ID = cmp.Or(be.ID, n.ID)
 	if err := cmp.Or(be.observation.Err, be.suspect); err != nil {
 		n.Reason = err.Error()
 	}
 	return n
+}
+
+// checkHTTPPort returns an error if the last report shows that the backend's address for requests is
+// a node's health port, which would answer them with 404. The registry's lock is held.
+func (be *Backend) checkHTTPPort() error {
+	r := be.observation.Report
+	for _, m := range r.Members {
+		hasResponded := m.ID == r.ID && r.FromHealthPort && be.health == be.HTTP
+		isHealthPort := hasResponded || m.Health == hostPort(be.HTTP)
+		if isHealthPort && m.HTTP != hostPort(be.HTTP) {
+			return fmt.Errorf("%s is the health port of node %s, and serves no clients: set backend to the node's HTTP port (%s)",
+				be.shown(be.HTTP), m.ID, cmp.Or(m.HTTP, "see its http-listen"))
+		}
+	}
+	return nil
 }
 
 // IsScarce reports whether long requests use half of the connections, and at most an eighth is

@@ -85,6 +85,9 @@ func (g *Registry) onlyFindsMembers(n Node) bool {
 // findHealthPort makes the watcher of a backend use the health port that its node reports, if the
 // settings name only the API port of a member. The lock is held.
 func (g *Registry) findHealthPort(be *Backend) {
+	if be.checkHTTPPort() != nil {
+		return
+	}
 	r := be.observation.Report
 	i := slices.IndexFunc(r.Members, func(m healthcheck.Member) bool {
 		return m.ID == r.ID && m.Health != "" && (m.HTTP == "" || be.sameAs(Address{HTTP: m.HTTP}))
@@ -113,8 +116,9 @@ func backendOf(m healthcheck.Member, given []Address, seen []nodeReport, aliases
 	}
 	for _, addr := range given {
 		alias := aliases[addr.HTTP]
+		isHealthPort := hostPort(addr.HTTP) == m.Health // the settings have swapped the two ports
 		// A member that was listed with this address before, and is not now, has moved away from it.
-		if addr.isEntrance() || alias.isListed {
+		if addr.isEntrance() || alias.isListed || isHealthPort {
 			continue
 		}
 		reportsMember := func(s nodeReport) bool {

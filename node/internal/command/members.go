@@ -1,57 +1,18 @@
 package command
 
 import (
-	"cmp"
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/settings"
 	"github.com/urfave/cli/v2"
-	"go.uber.org/zap"
 )
-
-// atAdminUsage describes where a node accepts admin requests, for help texts and errors.
-const atAdminUsage = "the data directory of a node that runs on this host, or the HOST:PORT of a node's admin-listen"
-
-// atAnyNodeUsage describes where a node lists the members, for help texts and errors.
-const atAnyNodeUsage = "the HOST:PORT of any node's health port, or its data directory"
-
-// certsFlag is for commands that connect to a node's admin-listen.
-var certsFlag = &cli.StringFlag{Name: "certs", Usage: "directory with ca.crt, for an admin-listen with TLS; the secret of a token is read from DENGINE_TOKEN"}
-
-// atFlag returns the flag that names the node to ask.
-func atFlag(usage string) cli.Flag {
-	return &cli.StringFlag{Name: "at", Usage: usage, Value: cmp.Or(os.Getenv("DENGINE_DATA_DIR"), standardDataDir)}
-}
-
-// adminAt returns a client for the node that the flags of a command name.
-func adminAt(c *cli.Context) (*admin.Client, error) {
-	at, err := settings.ParseAddress(c.String("at"))
-	if err != nil {
-		return nil, fmt.Errorf("--at %w", err)
-	}
-	var encryption *tls.Config
-	if dir := c.String("certs"); dir != "" {
-		store, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop())
-		if err != nil {
-			return nil, err
-		}
-		encryption = store.Client(certs.Node, "")
-	}
-	client := admin.At(at, encryption)
-	client.Token = os.Getenv("DENGINE_TOKEN")
-	return client, nil
-}
 
 // memberAction sends the request of a command to a node. It returns the members afterwards, and a
 // message to print above them.
@@ -60,24 +21,23 @@ type memberAction func(ctx context.Context, node *admin.Client, name string) (he
 // memberCommands returns the commands that list and change the members of a running cluster.
 func memberCommands(out io.Writer) []*cli.Command {
 	return []*cli.Command{
-		memberCommand(out, "members", "", atAnyNodeUsage, listMembers,
+		memberCommand(out, "members", "", toInspect, listMembers,
 			"list the members of a cluster"),
-		memberCommand(out, "add", "NAME", atAdminUsage, addMember,
+		memberCommand(out, "add", "NAME", toChange, addMember,
 			"allow a node to join: start it with an empty data directory, this name, and the other nodes in its settings"),
-		memberCommand(out, "remove", "NAME", atAdminUsage, removeMember,
+		memberCommand(out, "remove", "NAME", toChange, removeMember,
 			"remove a member; no node can join with its name until the name is added again"),
-		memberCommand(out, "transfer", "[NAME]", atAdminUsage, transferLeadership,
+		memberCommand(out, "transfer", "[NAME]", toChange, transferLeadership,
 			"transfer leadership to this member, or to the most up-to-date one"),
 	}
 }
 
-// memberCommand returns a command that runs action and prints the members. atUsage is the help text
-// of --at.
-func memberCommand(out io.Writer, name, operands, atUsage string, action memberAction, usage string) *cli.Command {
+// memberCommand returns a command that runs action and prints the members.
+func memberCommand(out io.Writer, name, operands string, use purpose, action memberAction, usage string) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage, ArgsUsage: operands,
 		Flags: []cli.Flag{
-			atFlag(atUsage),
+			atFlag(use),
 			&cli.DurationFlag{Name: "timeout", Usage: "stop after this duration", Value: 15 * time.Second},
 			&cli.BoolFlag{Name: "json", Usage: "print JSON"},
 			certsFlag,
@@ -90,7 +50,7 @@ func memberCommand(out io.Writer, name, operands, atUsage string, action memberA
 			}
 			ctx, cancel := context.WithTimeout(c.Context, c.Duration("timeout"))
 			defer cancel()
-			node, err := adminAt(c)
+			node, err := adminAt(c, use)
 			if err != nil {
 				return err
 			}
@@ -111,7 +71,10 @@ func memberCommand(out io.Writer, name, operands, atUsage string, action memberA
 
 func listMembers(ctx context.Context, node *admin.Client, _ string) (healthcheck.Membership, string, error) {
 	m, err := node.Members(ctx)
-	return m, "", err
+	if err != nil {
+		return m, "", fmt.Errorf("%w; --at also takes the HOST:PORT of any member's health port", err)
+	}
+	return m, "", nil
 }
 
 func addMember(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {

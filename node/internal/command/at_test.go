@@ -1,0 +1,39 @@
+package command
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+)
+
+// Without --at, commands find the nodes of dengine-up, or say which --at to use.
+func TestFindNode(t *testing.T) {
+	healthPort := func(id string, isReady bool) string {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, `{"id":%q,"ready":%t,"data_dir":"/up/%s"}`, id, isReady, id)
+		}))
+		t.Cleanup(s.Close)
+		return s.Listener.Addr().String()
+	}
+	dead, unready, ready := "127.0.0.1:1", healthPort("n2", false), healthPort("n3", true)
+	for _, c := range []struct {
+		addrs              []string
+		use                purpose
+		url, want, wantErr string
+	}{
+		{addrs: []string{dead, unready, ready}, use: toInspect, want: ready},
+		{addrs: []string{dead, unready}, use: toInspect, want: unready},
+		{addrs: []string{unready, ready}, use: toBackUp, want: "/up/n3"},
+		{addrs: []string{ready}, use: toChange, wantErr: "add --at /up/n3"},
+		{addrs: []string{ready}, use: toBackUp, url: "db.test:8080", wantErr: "add --at /up/n3"},
+		{addrs: []string{dead}, use: toInspect, wantErr: "add --at with"},
+	} {
+		t.Setenv("DENGINE_URL", c.url)
+		got, err := findNode(t.Context(), c.addrs, c.use)
+		if got != c.want || (err != nil && !strings.Contains(err.Error(), c.wantErr)) {
+			t.Errorf("%+v: got %q, %v", c, got, err)
+		}
+	}
+}
