@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"testing"
@@ -11,6 +14,7 @@ import (
 
 	"github.com/dengine/dengine/client"
 	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/test/harness"
 )
 
 func TestInvalidSettings(t *testing.T) {
@@ -87,6 +91,37 @@ func TestChangeCostsNoCopyOfAllKeys(t *testing.T) {
 	runtime.ReadMemStats(&after)
 	if each := (after.TotalAlloc - before.TotalAlloc) / changes; each > 100_000 {
 		t.Errorf("a change allocates %d bytes, limit is 100,000", each)
+	}
+}
+
+// The package, and the programs in its README and in the recipes, pass mypy --strict.
+func TestPythonTypes(t *testing.T) {
+	t.Parallel()
+	mypy, err := harness.Find("mypy")
+	if err != nil {
+		harness.Skip(t, err)
+	}
+	readme, err := os.ReadFile("python/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	recipes, err := os.ReadFile("../docs/recipes.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	args := []string{"--strict", "--cache-dir", os.DevNull, "python/dengine"}
+	for i, block := range regexp.MustCompile("(?s)```python\n(.*?)```").FindAllSubmatch(append(readme, recipes...), -1) {
+		file := filepath.Join(t.TempDir(), fmt.Sprintf("program%d.py", i))
+		if err := os.WriteFile(file, block[1], 0o600); err != nil {
+			t.Fatal(err)
+		}
+		args = append(args, file)
+	}
+	if out, err := exec.CommandContext(t.Context(), mypy, args...).CombinedOutput(); err != nil {
+		t.Errorf("mypy: %v\n%s", err, out)
+	}
+	if _, err := os.Stat("python/dengine/py.typed"); err != nil {
+		t.Errorf("mypy would ignore the types of the installed package: %v", err)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -29,7 +30,7 @@ type newDriver func(*testing.T, client.Config) driver
 func newPythonDriver(t *testing.T, cfg client.Config) driver {
 	// -B writes no files into the checkout, and -S hides all packages but the standard library.
 	cmd := exec.CommandContext(t.Context(), "python3", "-B", "-S", "-W", "error", "testdata/driver.py",
-		strings.Join(cfg.URLs, ","), cfg.Token, cfg.Certs, fmt.Sprint(cfg.Timeout.Seconds()))
+		strings.Join(cfg.URLs, ","), cfg.Token, cfg.Certs, fmt.Sprint(cfg.Timeout.Seconds()), string(cfg.Consistency))
 	cmd.Env = append(harness.QuietEnv(t.TempDir()), "PYTHONPATH=python")
 	cmd.Stderr = t.Output()
 	stdin, _ := cmd.StdinPipe()
@@ -55,6 +56,8 @@ type goDriver struct {
 	next       func() ([]client.Change, error, bool)
 	lock       *client.Lock
 	unregister func() error
+	endWatch   context.CancelFunc
+	lastErr    error
 }
 
 func newGoDriver(t *testing.T, cfg client.Config) driver {
@@ -69,13 +72,19 @@ func newGoDriver(t *testing.T, cfg client.Config) driver {
 			words[i], _ = url.QueryUnescape(word)
 		}
 		reply, err := d.run(t.Context(), words[0], words[1], words[2], words[3])
+		if err == nil {
+			return reply
+		}
+		d.lastErr = err
 		var refusal *client.Error
 		switch {
-		case err == nil:
-			return reply
 		case errors.Is(err, client.ErrNotFound):
 			return "absent"
-		case errors.Is(err, client.ErrConditionFailed), errors.Is(err, client.ErrLockHeld):
+		case errors.Is(err, client.ErrLockHeld):
+			return "lock held"
+		case errors.Is(err, client.ErrOutcomeUnknown):
+			return "outcome unknown"
+		case errors.Is(err, client.ErrConditionFailed):
 			return "condition failed"
 		case errors.Is(err, client.ErrUnavailable):
 			return "unavailable"
@@ -91,9 +100,31 @@ func newGoDriver(t *testing.T, cfg client.Config) driver {
 func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (string, error) {
 	var err error
 	switch verb {
+	case "ping":
 	case "get":
 		it, err := d.db.Get(ctx, key)
 		return escape(it.Value), err
+	case "get-many":
+		items, err := d.db.GetMany(ctx, key, value, third)
+		return show(sorted(items)), err
+	case "wait":
+		it, err := d.db.Wait(ctx, key, uint64(number(value)))
+		return escape(it.Value), err
+	case "last-error":
+		return d.lastErr.Error(), nil
+	case "failed-checks":
+		refusal, _ := errors.AsType[*client.Error](d.lastErr)
+		var words []string
+		for _, check := range refusal.Failed {
+			words = append(words, fmt.Sprint(check.Key, "=", check.ETag))
+		}
+		return strings.Join(words, " "), nil
+	case "wait-together":
+		err = together(func() error { return errorOf(d.db.Wait(ctx, key, 0)) })
+	case "count-together":
+		err = together(func() error { return d.countUnderLock(ctx, key) })
+	case "end-watch-after":
+		time.AfterFunc(seconds(key), d.endWatch)
 	case "list":
 		var items []client.Change
 		for it, err := range d.db.List(ctx, key) {
@@ -111,6 +142,9 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		return fmt.Sprint(deleted), err
 	case "next":
 		items, err, _ := d.next()
+		if errors.Is(err, context.Canceled) {
+			return "ended", nil
+		}
 		return show(items), err
 	case "put":
 		_, err = d.db.Put(ctx, key, value, 0)
@@ -123,8 +157,10 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 	case "delete-if":
 		_, err = d.db.Do(ctx, client.If(key, uint64(number(value))), client.Delete(key))
 	case "watch":
+		ctx, d.endWatch = context.WithCancel(ctx)
 		d.pull(sortedStates(d.db.Watch(ctx, key)))
 	case "changes":
+		ctx, d.endWatch = context.WithCancel(ctx)
 		d.pull(d.db.Changes(ctx, key))
 	case "lock":
 		d.lock, err = d.takeLock(ctx, key, seconds(value), seconds(third))
@@ -158,6 +194,34 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 	return "ok", err
 }
 
+// together calls work in four goroutines at once.
+func together(work func() error) error {
+	errs := make([]error, 4)
+	var all sync.WaitGroup
+	for i := range errs {
+		all.Go(func() { errs[i] = work() })
+	}
+	all.Wait()
+	return errors.Join(errs...)
+}
+
+func (d *goDriver) countUnderLock(ctx context.Context, key string) error {
+	for range 5 {
+		lock, err := d.db.Lock(ctx, key, time.Hour)
+		if err != nil {
+			return err
+		}
+		it, err := d.db.Get(ctx, key)
+		if err == nil || errors.Is(err, client.ErrNotFound) {
+			_, err = d.db.Put(ctx, key, fmt.Sprint(number(it.Value)+1), 0)
+		}
+		if err := errors.Join(err, lock.Release()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (d *goDriver) takeLock(ctx context.Context, name string, ttl, wait time.Duration) (*client.Lock, error) {
 	if wait == 0 {
 		return d.db.TryLock(ctx, name, ttl)
@@ -180,15 +244,18 @@ func (d *goDriver) pull(stream iter.Seq2[[]client.Change, error]) {
 func sortedStates(states iter.Seq2[map[string]client.Item, error]) iter.Seq2[[]client.Change, error] {
 	return func(yield func([]client.Change, error) bool) {
 		for items, err := range states {
-			var sorted []client.Change
-			for _, key := range slices.Sorted(maps.Keys(items)) {
-				sorted = append(sorted, client.Change{Item: items[key]})
-			}
-			if !yield(sorted, err) {
+			if !yield(sorted(items), err) {
 				return
 			}
 		}
 	}
+}
+
+func sorted(items map[string]client.Item) (list []client.Change) {
+	for _, key := range slices.Sorted(maps.Keys(items)) {
+		list = append(list, client.Change{Item: items[key]})
+	}
+	return list
 }
 
 func number(text string) int64 {

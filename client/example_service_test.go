@@ -60,7 +60,7 @@ func runShop() error {
 
 // followSettings keeps the settings up to date until ctx ends. It closes hasSettings after the first state.
 func (s *shop) followSettings(ctx context.Context, hasSettings chan<- struct{}) error {
-	for items, err := range s.db.Watch(ctx, "settings/") {
+	for items, err := range s.db.Watch(ctx, "shop/settings/") {
 		if err != nil {
 			return err
 		}
@@ -73,20 +73,20 @@ func (s *shop) followSettings(ctx context.Context, hasSettings chan<- struct{}) 
 }
 
 func (s *shop) greet(w http.ResponseWriter, r *http.Request) {
-	visits, err := s.db.Add(r.Context(), "visits", 1)
+	visits, err := s.db.Add(r.Context(), "shop/visits", 1)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
 	greeting := "Hello"
-	if item, ok := (*s.settings.Load())["settings/greeting"]; ok {
+	if item, ok := (*s.settings.Load())["shop/settings/greeting"]; ok {
 		greeting = item.Value
 	}
 	fmt.Fprintf(w, "%s, visitor %d\n", greeting, visits)
 }
 
 func (s *shop) report(w http.ResponseWriter, r *http.Request) {
-	lock, err := s.db.TryLock(r.Context(), "report", 10*time.Second)
+	lock, err := s.db.TryLock(r.Context(), "shop/report", 10*time.Second)
 	if errors.Is(err, client.ErrLockHeld) {
 		http.Error(w, "a report is being written", http.StatusConflict)
 		return
@@ -97,7 +97,7 @@ func (s *shop) report(w http.ResponseWriter, r *http.Request) {
 	}
 	defer lock.Release()
 	now := time.Now().Format(time.RFC3339)
-	if _, err := s.db.Do(lock.Context, lock.Check(), client.Put("report/last", now, 0)); err != nil {
+	if _, err := s.db.Do(lock.Context, lock.Check(), client.Put("shop/report", now, 0)); err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}

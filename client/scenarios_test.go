@@ -33,6 +33,15 @@ var scenarios = map[string]func(*stage){
 	"long outage":              longOutage,
 	"pages":                    pages,
 	"too_old":                  tooOld,
+	"wait for a key":           waitForAKey,
+	"lock of threads":          lockOfThreads,
+	"consistency":              consistency,
+	"dead idle connections":    deadIdleConnections,
+	"hung TLS handshake":       hungHandshake,
+	"watch at a hung server":   watchAtAHungServer,
+	"watch behind a proxy":     watchBehindAProxy,
+	"timeout":                  timeout,
+	"end of a watch":           endOfAWatch,
 	"tokens and TLS":           tokensAndTLS,
 }
 
@@ -63,6 +72,9 @@ func TestScenarios(t *testing.T) {
 				run(t, newDriver, "fork", fork)
 				run(t, newDriver, "interrupt", interrupt)
 				run(t, newDriver, "pause", pause)
+				run(t, newDriver, "lock that is entered again", lockThatIsEnteredAgain)
+				run(t, newDriver, "addresses of a name", addressesOfAName)
+				run(t, newDriver, "types", pythonTypes)
 			}
 		})
 	}
@@ -74,6 +86,9 @@ func keys(s *stage) {
 	c.want("put-if @a 1 0", "ok")
 	c.want("put-if @a 2 0", "condition failed")
 	etag := fmt.Sprint(s.get("@a").ETag)
+	c.want("failed-checks", "@a="+etag)
+	c.want("put-if @b 1 "+etag, "condition failed")
+	c.want("failed-checks", "@b=0")
 	c.want("put-if @a x "+etag, "ok")
 	c.want("delete-if @a "+etag, "condition failed")
 	c.want("add @a 1", "refused not_a_number")
@@ -81,6 +96,7 @@ func keys(s *stage) {
 	c.want("put @empty", "ok")
 	c.want("list @", "@a=x @empty= @n=-7")
 	c.want("get @empty", "")
+	c.want("get-many @n @missing @empty", "@empty= @n=-7")
 	c.want("delete @a", "ok")
 	c.want("delete-prefix @", "2")
 	c.want("put", "refused bad_request")
@@ -100,7 +116,7 @@ func keysThatAreNoText(s *stage) {
 	c.want("delete @"+odd, "ok")
 	c.want("next", "-@"+odd)
 	c.want("lock @"+odd+" 3600 0", "ok")
-	s.connect(s.url).want("lock @"+odd+" 3600 1", "condition failed")
+	s.connect(s.url).want("lock @"+odd+" 3600 1", "lock held")
 	c.want("release", "ok")
 }
 
@@ -161,7 +177,10 @@ func refusalAfterALoss(s *stage) {
 			next = refusal
 			return now
 		}))
-		c.want("put @a 1", "unavailable")
+		c.want("put @a 1", "outcome unknown")
+		if message := c.run("last-error"); strings.Contains(message, proxyRefusal) {
+			s.t.Errorf("the error %q says both that the outcome is unknown and that the write was not applied", message)
+		}
 		c.want("put @a 2", "refused ")
 	}
 }
@@ -199,7 +218,7 @@ func lockThatIsHeld(s *stage) {
 		return forward
 	}))
 	holder.want("lock @a 3600 0", "ok")
-	waiter.want("lock @a 3600 0", "condition failed")
+	waiter.want("lock @a 3600 0", "lock held")
 	taken := waiter.begin("lock @a 3600 3600")
 	harness.Until(s.t, "a wait for the lock", func() bool { return waits.Load() > 0 })
 	holder.want("put-locked @by holder", "ok")
@@ -209,6 +228,76 @@ func lockThatIsHeld(s *stage) {
 	holder.want("put-locked @by holder", "condition failed")
 	waiter.want("put-locked @by waiter", "ok")
 	waiter.want("release", "ok")
+}
+
+func waitForAKey(s *stage) {
+	c := s.connect(s.url)
+	created := c.begin("wait @a 0")
+	s.do(s.put("@a", "\xff"))
+	created("%FF")
+	deleted := c.begin(fmt.Sprint("wait @a ", s.get("@a").ETag))
+	s.do(client.Delete(s.key("@a")))
+	deleted("absent")
+}
+
+// Four threads of one client each add 1 five times, with a read and a write that only the lock guards.
+func lockOfThreads(s *stage) {
+	c := s.connect(s.url)
+	c.want("count-together @n", "ok")
+	c.want("get @n", "20")
+}
+
+// The cluster's default may be "eventual". This proxy refuses each read that a lagging node could serve.
+func consistency(s *stage) {
+	url := s.proxy(func(r *http.Request, _ string) fate {
+		query := r.URL.Query()
+		if r.URL.Path == "/kv/txn" || query.Has("wait") || query.Get("consistency") == "linearizable" {
+			return forward
+		}
+		return http.StatusTeapot
+	})
+	strict := s.connect(url)
+	strict.want("get @a", "absent")
+	strict.want("list @", "")
+	weak := s.connectWith(client.Config{URLs: []string{url}, Consistency: client.Eventual})
+	weak.want("get @a", "refused ")
+	weak.want("list @", "refused ")
+	weak.want("watch @", "ok")
+	weak.want("next", "")
+	weak.want("lock @a 3600 0", "ok")
+	weak.want("release", "ok")
+	s.wantAbsent("locks/@a")
+}
+
+// A Lock of Python stands for one acquisition. Go has no statement that could enter it again.
+func lockThatIsEnteredAgain(s *stage) {
+	c := s.connect(s.url)
+	c.want("lock @a 3600 0", "ok")
+	c.want("enter-in-threads", "rejected rejected rejected rejected")
+	c.want("enter", "rejected")
+	c.want("lock @a 3600 0", "ok")
+	c.want("release", "ok")
+	c.want("enter", "rejected")
+}
+
+func pythonTypes(s *stage) {
+	c := s.connect(s.url)
+	for _, step := range [][2]string{
+		{`db.put("@a", b"\xff\x00", ttl=datetime.timedelta(hours=1)) > 0`, "True"},
+		{`db.get("@a").value`, `b'\xff\x00'`},
+		{`db.wait("@never", timeout=0.1)`, "TimeoutError: no change of '@never' was seen within 0.1 s"},
+		{`db.put("@a", 1)`, "TypeError: value is int: want str or bytes"},
+		{`db.put("@a", "", ttl="1m")`, "TypeError: ttl is str: want a number of seconds, or a timedelta"},
+		{`db.put("@a", "", etag="7")`, "TypeError: etag is str: want int"},
+		{`db.add("@a", 0.5)`, "TypeError: by is float: want int"},
+		{`db.get_many("@a")`, "TypeError: keys is str: want a list of keys"},
+		{`db.watch(None)`, "TypeError: prefix is NoneType: want str or bytes"},
+		{`db.lock("@a", wait=True)`, "TypeError: wait is bool: want a number of seconds, or a timedelta"},
+		{`db.lock("@a", wait=-1)`, "ValueError: wait is -1 seconds: want a duration that is not negative"},
+		{`dengine.Client(timeout=0)`, "ValueError: timeout is 0: want a positive duration, or None for no limit"},
+	} {
+		c.want("evaluate "+escape(s.key(step[0])), step[1])
+	}
 }
 
 func lockThatIsTakenAway(s *stage) {
@@ -395,7 +484,7 @@ func fork(s *stage) {
 
 // For Go, see TestWriteIsNotRepeatedAfterAPause.
 func pause(s *stage) {
-	s.connect(losingProxy(s, func(*http.Request, string) {})).want("put-with-pause @a 1", "unavailable")
+	s.connect(losingProxy(s, func(*http.Request, string) {})).want("put-with-pause @a 1", "outcome unknown")
 }
 
 // Ctrl-C during the put of a lock leaves no key. For Go, see TestCanceledPutLeavesNoKey.

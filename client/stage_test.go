@@ -83,6 +83,17 @@ func (c subject) want(command, result string) {
 	c.begin(command)(result)
 }
 
+// wantSoon is want for a command that must not take ten seconds.
+func (c subject) wantSoon(command, result string) {
+	c.stage.t.Helper()
+	c.want("ping", "ok") // the start of Python does not count
+	began := time.Now()
+	c.want(command, result)
+	if took := time.Since(began); took >= 10*time.Second {
+		c.stage.t.Errorf("%s took %v, want less than 10s", command, took)
+	}
+}
+
 // begin starts a command, and returns a function that waits for its result and checks it.
 func (c subject) begin(command string) (want func(result string)) {
 	replies := make(chan string, 1)
@@ -112,6 +123,9 @@ const (
 	holdResponse      // forward the request, and never respond
 )
 
+// proxyRefusal is the message of the statuses that a proxy responds with.
+const proxyRefusal = "the write was not applied"
+
 // proxy returns the address of a proxy to the cluster. It calls decide for one request at a time, with
 // its body. decide may change the request.
 func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
@@ -140,6 +154,7 @@ func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 		default:
 			w.Header().Set("Dengine-Outcome", "not-applied")
 			w.WriteHeader(int(decided))
+			_, _ = io.WriteString(w, `{"message":"`+proxyRefusal+`"}`)
 			return
 		}
 		panic(http.ErrAbortHandler)

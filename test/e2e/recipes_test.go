@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -21,6 +22,7 @@ var (
 func TestRecipes(t *testing.T) {
 	t.Parallel()
 	doc := openDocument(t, "docs/recipes.md")
+	doc.text = strings.ReplaceAll(doc.text, "8000", strconv.Itoa(8087+doc.offset)) // the port of shop.py
 	module, err := filepath.Abs("../../client/python")
 	if err != nil {
 		t.Fatal(err)

@@ -113,7 +113,7 @@ def watch(watcher, urls):
     try:
         for items in dengine.Client(urls).watch(sys.argv[1]):
             with output:
-                print(json.dumps({"watcher": int(watcher), "values": {k: it.value for k, it in items.items()}}), flush=True)
+                print(json.dumps({"watcher": int(watcher), "values": {k: it.text for k, it in items.items()}}), flush=True)
     finally:
         traceback.print_exc()
         os._exit(1)

@@ -1,0 +1,215 @@
+"""The requests of the HTTP API, and the one loop that repeats all of them."""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+import ssl
+import time
+from typing import Any, Iterable, Mapping, NamedTuple, Sequence
+from urllib.parse import quote
+
+from ._connection import Attempt, Server, Silent, Watchdog
+from ._errors import ConditionFailed, Error, FailedCheck, OutcomeUnknown, Unavailable
+from ._stop import NEVER, Stop
+from ._values import Data, Item, parse_etag, parse_object, to_base64, to_bytes, to_element, to_item
+
+log = logging.getLogger("dengine")
+
+# client/DESIGN.md explains these limits, which are the same as in the client for Go.
+DEFAULT_TIMEOUT = 15.0
+MAX_WAIT = 3.0  # of one read that waits for a change
+MAX_SILENCE = 5.0  # the most time without a byte after which a first attempt fails
+ENDLESS_SILENCE = 3.0  # that time for a request without a deadline, after its wait
+_MIN_SILENCE = 0.1
+_MAX_WRITE_RETRY = 300.0  # half of the default idempotency-window
+_WARNING_INTERVAL = 5.0  # between the warnings about an outage, and before the first one
+
+_STORED = (409, 412)  # refusals that the cluster stores under the Idempotency-Key
+
+
+class Limits(NamedTuple):
+    """Says when a request and its attempts end."""
+
+    deadline: float | None = None  # of all attempts, by time.monotonic; None: after the client's timeout
+    is_endless: bool = False  # the request has no deadline, and is repeated until stop is set
+    stop: Stop = NEVER  # makes the request raise Stopped
+    wait: float = 0  # how long the server may wait for a change
+    silence: float = MAX_SILENCE  # an upper limit for the silence of the first attempt
+
+
+class OutageLog:
+    """Logs an outage that a call outlasts, but not each failure."""
+
+    def __init__(self) -> None:
+        self._last = time.monotonic()
+
+    def warn(self, error: Error) -> None:
+        if time.monotonic() - self._last >= _WARNING_INTERVAL:
+            self._last = time.monotonic()
+            log.warning("a request to dengine has failed, trying again: %s", error)
+
+
+class Cluster:
+    """The servers of a client."""
+
+    def __init__(self, servers: Sequence[Server], token: str, timeout: float):
+        self.timeout = timeout
+        self._servers = servers
+        self._current = 0  # position of the server that gets the next request
+        self._headers = {"Authorization": "Bearer " + token} if token else {}
+
+    def read(self, keys: Iterable[Data], limits: Limits, consistency: str = "linearizable") -> dict[str, Item]:
+        """Returns those of the keys that exist."""
+        names = [to_base64(key) for key in keys]
+        if not names:
+            return {}
+        page = self.call("/kv/get?consistency=" + consistency, "items", limits, {"keys_base64": names})
+        return {item.key: item for item in map(to_item, page["items"]) if item.etag}
+
+    def await_change(self, key: str, etag: int, limits: Limits) -> Item | None:
+        """Blocks until a key has another ETag, and returns it, or None if it is gone. limits apply to each poll."""
+        # Dots and slashes are encoded too, so that no proxy shortens a path with ".." or "//".
+        path = "/kv/" + quote(to_bytes(key), safe="").replace(".", "%2E") + f"?raw&wait={MAX_WAIT}s"
+        headers = {"If-None-Match": f'"{etag}"'} if etag else {}
+        while True:
+            deadline = time.monotonic() + MAX_WAIT + 3 * ENDLESS_SILENCE
+            try:
+                response = self.send(path, limits._replace(deadline=deadline, wait=MAX_WAIT), None, headers)
+            except Error as error:
+                if error.code != "key_not_found":
+                    raise
+                if etag:
+                    return None
+                continue
+            if response.status == 304:
+                continue
+            item = Item(key, response.body, parse_etag(response.headers.get("ETag", "")))
+            if not item.etag:
+                raise _unexpected(response)
+            if item.etag != etag:
+                return item
+
+    def transact(self, writes: Iterable[Mapping[str, Any]], checks: Iterable[Mapping[str, Any]],
+                 limits: Limits, headers: Mapping[str, str] | None = None) -> list[dict[str, int]]:
+        body = {"if": [to_element(c) for c in checks], "then": [to_element(w) for w in writes]}
+        results = self.call("/kv/txn", "results", limits, body, headers)["results"]
+        return [{name: int(str(value).strip('"')) for name, value in result.items()} for result in results]
+
+    def call(self, path: str, field: str, limits: Limits, body: Any = None, headers: Mapping[str, str] | None = None) -> dict[str, Any]:
+        """Sends a request, and returns the JSON of its response, which must have a field."""
+        response = self.send(path, limits, None if body is None else json.dumps(body).encode(), headers or {})
+        fields = parse_object(response.body)
+        if field not in fields:
+            raise _unexpected(response)
+        return fields
+
+    def send(self, path: str, limits: Limits, body: bytes | None, headers: Mapping[str, str]) -> Attempt:
+        """Repeats a request at one server after the other, until one decides it."""
+        is_write = path == "/kv/txn"
+        began = time.time()  # by the wall clock, which goes on while the host sleeps
+        headers = {**self._headers, **headers}
+        deadline, silence = self._first_limits(limits)
+        pause = 0.01
+        max_pause = silence / 10
+        outage = OutageLog()
+        doubt: Error | None = None  # of the last attempt that may have executed the write
+        untrusted = 0  # attempts in a row that have met a bad certificate
+        while True:
+            position = self._current
+            server = self._servers[position]
+            attempt = server.attempt(path, body, headers, limits.wait, Watchdog(silence, deadline, limits.stop))
+            if attempt.status in (200, 304):
+                return attempt
+            error = _to_error(server.url, attempt)
+            if is_write and _may_have_executed(attempt):
+                doubt = error
+            untrusted = untrusted + 1 if isinstance(attempt.failure, ssl.SSLCertVerificationError) else 0
+            if not _is_retried(attempt.status) or untrusted == len(self._servers):
+                if doubt and not _settles_write(attempt, error):
+                    break
+                raise error from attempt.failure
+            self._leave(position, attempt)
+            if isinstance(attempt.failure, Silent):
+                silence *= 2  # the cluster may only be slow
+            if limits.is_endless:
+                silence = min(silence, 2 * MAX_SILENCE)
+                outage.warn(error)
+            # An attempt that is cut off at once would only turn a refused write into one with an unknown outcome.
+            remaining = deadline - time.monotonic()
+            is_last = remaining < pause + max_pause
+            limits.stop.sleep(remaining if is_last else pause)
+            limits.stop.check()
+            pause = min(2 * pause, max_pause)
+            may_be_forgotten = is_write and time.time() - began > _MAX_WRITE_RETRY  # as after a pause of this process
+            if is_last or may_be_forgotten:
+                break
+        raise _unavailable(error, doubt) from attempt.failure
+
+    def _first_limits(self, limits: Limits) -> tuple[float, float]:
+        """Returns the deadline and the silence of a request that begins now.
+
+        The first attempt gets a third of the time, so that a server that hangs leaves time for another one.
+        """
+        if limits.is_endless:
+            return math.inf, ENDLESS_SILENCE
+        now = time.monotonic()
+        deadline = now + self.timeout if limits.deadline is None else limits.deadline
+        return deadline, max(min(limits.silence, (deadline - now - limits.wait) / 3), _MIN_SILENCE)
+
+    def _leave(self, position: int, attempt: Attempt) -> None:
+        """Moves the client from the server at a position to the next one, after a failed attempt."""
+        if self._current == position:
+            self._current = (position + 1) % len(self._servers)
+        # What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
+        if attempt.failure is not None:
+            for server in self._servers:
+                server.close_idle()
+
+
+def _is_retried(status: int) -> bool:
+    """Reports whether another attempt can get a better response than one with this status, or with none.
+
+    Proxies report their own trouble with 408, 429, 500 and further statuses from 520 on.
+    """
+    return status in (0, 408, 429) or (status >= 500 and status not in (501, 505, 507))
+
+
+def _may_have_executed(attempt: Attempt) -> bool:
+    if attempt.failure is not None:
+        return attempt.is_sent
+    outcome: str = attempt.headers.get("Dengine-Outcome", "")
+    return outcome != "not-applied" if outcome else attempt.status >= 500
+
+
+def _settles_write(attempt: Attempt, error: Error) -> bool:
+    """Reports whether a refusal also holds for earlier attempts of the same write."""
+    return attempt.status in _STORED or error.code == "bad_request"
+
+
+def _unavailable(last: Error, doubt: Error | None) -> Unavailable:
+    """Returns the error of a request that no server has decided."""
+    if doubt is None:
+        return Unavailable(f"the cluster is unavailable: {last}", last.status, last.code)
+    message = f"the cluster is unavailable, and the outcome of the write is unknown: {doubt}"
+    # The message of a later refusal would say that the write was not executed, so only its code is shown.
+    if last is not doubt and last.status:
+        message += f"; a retry got status {last.status} {last.code}"
+    return OutcomeUnknown(message, doubt.status, doubt.code)
+
+
+def _unexpected(response: Attempt) -> Error:
+    return Error(f"the response is not one of dengine, check the url: {response.body[:100]!r}")
+
+
+def _to_error(url: str, attempt: Attempt) -> Error:
+    if attempt.failure is not None:
+        return Error(f"{url}: {attempt.failure}")
+    fields = parse_object(attempt.body)
+    message = f"{url}: {fields.get('message') or f'status {attempt.status}'}"
+    code = fields.get("error")
+    if code != "precondition_failed":
+        return Error(message, attempt.status, code if isinstance(code, str) else "")
+    failed = [FailedCheck(item.key, item.etag) for item in map(to_item, fields.get("failed", []))]
+    return ConditionFailed(message + "".join(f" (key {check.key[:100]!r})" for check in failed[:3]), failed)

@@ -1,0 +1,267 @@
+"""Sends one attempt of a request to one server. No step of it can block for longer than the caller allows."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import http.client
+import io
+import os
+import queue
+import selectors
+import socket
+import ssl
+import threading
+import time
+import weakref
+from typing import Any, Callable, Mapping, NamedTuple, Sequence, TypeVar, cast
+from urllib.parse import urlsplit
+
+from ._stop import Stop
+
+_MAX_IDLE = 30.0  # of a connection
+_ADDRESS_DELAY = 0.25  # the head start of one address of a name over the next (RFC 8305, section 5)
+_STOP_CHECK = 0.25  # how often a blocked attempt looks at its Stop
+
+_T = TypeVar("_T")
+
+
+class Silent(OSError):
+    """An attempt has run out of time."""
+
+
+class Watchdog:
+    """Ends an attempt at a deadline, after a time without progress, or when its Stop is set."""
+
+    def __init__(self, silence: float, deadline: float, stop: Stop):
+        self._silence = silence
+        self._deadline = deadline
+        self._stop = stop
+        self.reset()
+
+    def reset(self, extra: float = 0) -> None:
+        """Notes progress, and allows extra seconds until the next."""
+        self._end = min(time.monotonic() + self._silence + extra, self._deadline)
+
+    def next_timeout(self) -> float:
+        """Returns how long the next system call may block. Raises Silent or Stopped if the attempt must end."""
+        now = time.monotonic()
+        until_stop = self._stop.at - now
+        self._stop.check()
+        if now >= self._end:
+            raise Silent("no response in time")
+        return min(self._end - now, until_stop, _STOP_CHECK)
+
+    def run(self, sock: socket.socket, operation: Callable[..., _T], *args: Any) -> _T:
+        """Calls an operation of a socket until it succeeds."""
+        while True:
+            sock.settimeout(self.next_timeout())
+            with contextlib.suppress(socket.timeout):
+                result = operation(*args)
+                self.reset()
+                return result
+
+
+class Attempt(NamedTuple):
+    is_sent: bool  # the request may have left this process
+    failure: Exception | None = None  # why no complete response has arrived
+    status: int = 0
+    headers: http.client.HTTPMessage = http.client.HTTPMessage()
+    body: bytes = b""
+
+
+class Server:
+    """One address, with its idle connections."""
+
+    def __init__(self, address: str, certs: str | os.PathLike[str] | None):
+        if not isinstance(address, str):
+            raise TypeError(f"a url is {type(address).__name__}: want str, such as 'lb1:8080'")
+        self.url = address.strip().rstrip("/")
+        if "://" not in self.url:
+            self.url = ("https://" if certs else "http://") + self.url
+        parts = urlsplit(self.url)
+        is_plain = self.url.isascii() and self.url.isprintable() and not any(c in self.url for c in ",?#@ ")
+        if not parts.hostname or parts.scheme not in ("http", "https") or not is_plain:
+            raise ValueError(f"url {address!r}: want one HOST:PORT, or one URL with http or https")
+        self._host = parts.hostname
+        self._port = parts.port or (443 if parts.scheme == "https" else 80)
+        self._authority = parts.netloc
+        self._path = parts.path
+        self._tls = ssl.create_default_context() if parts.scheme == "https" else None
+        if self._tls and certs:
+            with open(os.path.join(certs, "ca.crt"), encoding="ascii") as file:
+                self._tls.load_verify_locations(cadata=file.read())
+        self._idle: collections.deque[_Idle] = collections.deque()
+        weakref.finalize(self, _close_all, self._idle)
+
+    def attempt(self, path: str, body: bytes | None, headers: Mapping[str, str], wait: float, watchdog: Watchdog) -> Attempt:
+        """Sends a request once: a GET, or a POST of JSON. The server may take wait seconds more than usual."""
+        unsent = memoryview(self._encode(path, body, headers))
+        is_sent = False
+        with contextlib.ExitStack() as on_failure:
+            try:
+                sock = self._take_idle() or self._connect(watchdog)
+                on_failure.callback(sock.close)
+                is_sent = True
+                while unsent:
+                    unsent = unsent[watchdog.run(sock, sock.send, unsent):]
+                watchdog.reset(wait)
+                with http.client.HTTPResponse(cast(socket.socket, _Reader(sock, watchdog))) as response:
+                    response.begin()
+                    text = response.read()
+            except (OSError, http.client.HTTPException) as error:
+                return Attempt(is_sent, error)
+            if not response.will_close:
+                on_failure.pop_all()
+                self._idle.append(_Idle(sock, os.getpid(), time.monotonic()))
+        return Attempt(True, None, response.status, response.headers, text)
+
+    def close_idle(self) -> None:
+        _close_all(self._idle)
+
+    def _encode(self, path: str, body: bytes | None, headers: Mapping[str, str]) -> bytes:
+        method = "GET" if body is None else "POST"
+        lines = [f"{method} {self._path}{path} HTTP/1.1", f"Host: {self._authority}", "Accept-Encoding: identity"]
+        lines += [f"{name}: {value}" for name, value in headers.items()]
+        if body is not None:
+            lines += ["Content-Type: application/json", f"Content-Length: {len(body)}"]
+        return "\r\n".join([*lines, "", ""]).encode() + (body or b"")
+
+    def _take_idle(self) -> socket.socket | None:
+        while True:
+            try:
+                sock, pid, since = self._idle.pop()
+            except IndexError:
+                return None
+            # After a fork, two processes would read each other's responses.
+            if pid == os.getpid() and time.monotonic() - since < _MAX_IDLE and _is_open(sock):
+                return sock
+            sock.close()
+
+    def _connect(self, watchdog: Watchdog) -> socket.socket:
+        sock = _connect_first(_resolve(self._host, self._port, watchdog), watchdog)
+        try:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if self._tls:
+                sock = self._tls.wrap_socket(sock, server_hostname=self._host, do_handshake_on_connect=False)
+                watchdog.run(sock, sock.do_handshake)
+        except BaseException:
+            sock.close()
+            raise
+        return sock
+
+
+class _Idle(NamedTuple):
+    sock: socket.socket
+    pid: int  # of the process that has opened it
+    since: float
+
+
+class _Reader(io.RawIOBase):
+    """Reads one response under a watchdog. http.client.HTTPResponse takes it in place of a socket."""
+
+    def __init__(self, sock: socket.socket, watchdog: Watchdog):
+        self._sock = sock
+        self._watchdog = watchdog
+
+    def makefile(self, mode: str) -> io.BufferedReader:
+        return io.BufferedReader(self)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        return self._watchdog.run(self._sock, self._sock.recv_into, buffer)
+
+
+def _close_all(idle: collections.deque[_Idle]) -> None:
+    with contextlib.suppress(IndexError):  # other threads take connections meanwhile
+        while True:
+            idle.pop().sock.close()
+
+
+def _is_open(sock: socket.socket) -> bool:
+    """Reports whether the server has neither closed an idle connection nor written to it."""
+    sock.setblocking(False)
+    try:
+        sock.recv(1)
+    except (BlockingIOError, ssl.SSLWantReadError):
+        return True
+    except OSError:
+        pass
+    return False
+
+
+def _resolve(host: str, port: int, watchdog: Watchdog) -> Sequence[Any]:
+    """Returns the results of getaddrinfo. That function has no timeout, so a thread calls it for a name."""
+    with contextlib.suppress(socket.gaierror):
+        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+    results: queue.Queue[Sequence[Any] | OSError] = queue.Queue()
+
+    def look_up() -> None:
+        try:
+            results.put(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+        except OSError as error:
+            results.put(error)
+
+    try:
+        threading.Thread(target=look_up, name="dengine DNS", daemon=True).start()
+    except RuntimeError:  # an atexit function cannot start threads
+        look_up()
+    while True:
+        with contextlib.suppress(queue.Empty):
+            result = results.get(timeout=watchdog.next_timeout())
+            if isinstance(result, OSError):
+                raise result
+            return result
+
+
+def _connect_first(addresses: Sequence[Any], watchdog: Watchdog) -> socket.socket:
+    """Connects to the address that responds first.
+
+    Each address gets its turn once the previous one has failed, or has had its head start.
+    """
+    waiting = collections.deque(addresses)
+    failure = OSError("the name has no address")
+    next_start = 0.0
+    with selectors.DefaultSelector() as selector:
+        try:
+            while waiting or selector.get_map():
+                timeout = watchdog.next_timeout()
+                try:
+                    if waiting and time.monotonic() >= next_start:
+                        next_start = time.monotonic() + _ADDRESS_DELAY
+                        selector.register(_begin_connection(waiting.popleft()), selectors.EVENT_WRITE)
+                    if waiting:
+                        timeout = min(timeout, next_start - time.monotonic())
+                    for key, _ in selector.select(timeout):
+                        selector.unregister(key.fileobj)
+                        return _finish_connection(cast(socket.socket, key.fileobj))
+                except OSError as error:
+                    failure = error
+                    next_start = 0
+            raise failure
+        finally:
+            for key in selector.get_map().values():
+                cast(socket.socket, key.fileobj).close()
+
+
+def _begin_connection(address: Any) -> socket.socket:
+    family, kind, protocol, _, target = address
+    sock = socket.socket(family, kind, protocol)
+    try:
+        sock.setblocking(False)
+        with contextlib.suppress(BlockingIOError):
+            sock.connect(target)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+def _finish_connection(sock: socket.socket) -> socket.socket:
+    number = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    if number:
+        sock.close()
+        raise OSError(number, os.strerror(number))
+    return sock

@@ -1,0 +1,127 @@
+"""Locks and registrations, each with the thread that renews its key."""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import Any
+
+from ._cluster import DEFAULT_TIMEOUT, log
+from ._errors import Error, LockLost
+from ._lease import LOSE_AT, RENEW_AT, REPLACED, Lease
+
+
+class Lock:
+    """A lock that Client.lock has taken. A thread renews it after each third of its TTL, until release.
+
+    A Lock stands for one acquisition, and serves one with statement. A second with statement, in the
+    same thread or in another, raises RuntimeError: call Client.lock each time.
+
+    A process that is paused can go on after it has lost its lock. So pass check to each txn that the
+    lock guards, and pass etag, which grows with each holder, to other systems as a fencing token.
+    """
+
+    def __init__(self, lease: Lease):
+        self.etag: int = lease.etag
+        self.check: dict[str, Any] = {"key": lease.key, "etag": lease.etag}
+        self._lease = lease
+        self._loss = ""  # why the lock was lost
+        self._entered = threading.Lock()  # the first with statement takes it for good
+        self._released = threading.Lock()  # the first release takes it for good
+        self._thread = threading.Thread(target=self._keep, name="dengine lock", daemon=True)
+        self._thread.start()
+
+    def _keep(self) -> None:
+        reason = self._lease.keep()
+        if reason:
+            self._loss = reason
+
+    @property
+    def lost(self) -> bool:
+        """Whether the key has changed, or was not renewed for 80 % of its TTL. A long job asks now and then."""
+        if not self._loss and not self._lease.stop.is_set() and self._lease.time_until(LOSE_AT) <= 0:
+            self._loss = "the key was not renewed in time"
+        return bool(self._loss)
+
+    def release(self) -> None:
+        """Ends the renewals and deletes the key, within 5 s or the client's timeout.
+
+        Raises LockLost if the lock was lost before. If the cluster is unavailable, this logs a warning,
+        and the key expires. Further calls do nothing, and neither does a call in a forked process.
+        """
+        lease = self._lease
+        if not lease.is_in_own_process() or not self._released.acquire(blocking=False):
+            return
+        deadline = lease.cleanup_deadline()
+        was_lost = self.lost
+        lease.stop.set()
+        self._thread.join(deadline - time.monotonic())
+        try:
+            # After its TTL, the key may be missing because of an outage that began with this call.
+            if not lease.remove(deadline) and not was_lost and lease.time_until(1) > 0:
+                self._loss = REPLACED
+        except Error as error:
+            log.warning("%r stays until it expires: %s", lease.key, error)
+        if self._loss:
+            raise LockLost(f"the lock was lost: {lease.key}: {self._loss}")
+
+    def __enter__(self) -> Lock:
+        """Raises LockLost if the lock is lost already, and RuntimeError if the block would not run alone."""
+        key = self._lease.key
+        if not self._lease.is_in_own_process():
+            raise RuntimeError(f"{key} belongs to the process that has taken it: call lock() after the fork")
+        if not self._entered.acquire(blocking=False) or self._released.locked():
+            raise RuntimeError(f"this Lock for {key} was entered or released before: write 'with db.lock(name):' each time")
+        if self.lost:
+            self.release()
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        try:
+            self.release()
+        except LockLost as error:
+            if kind is None:
+                raise
+            log.warning("%s", error)  # the block's own exception goes on
+
+
+class Registration:
+    """A key that a thread keeps present, until release. A with statement releases it at its end."""
+
+    def __init__(self, lease: Lease):
+        self._lease = lease
+        self._thread = threading.Thread(target=self._keep, name="dengine registration", daemon=True)
+        self._thread.start()
+
+    def _keep(self) -> None:
+        lease = self._lease
+        if lease.etag:
+            lease.keep()
+        while not lease.stop.is_set():
+            try:
+                lease.put(time.monotonic() + DEFAULT_TIMEOUT)
+                lease.keep()
+            except Error as error:
+                log.warning("cannot register %r, trying again: %s", lease.key, error)
+                lease.stop.sleep(min(lease.ttl * RENEW_AT, 5))
+        lease.abandon(lease.cleanup_deadline())  # here, because a put can outlast the wait of release
+
+    def release(self) -> None:
+        """Ends the renewals and deletes the key, within 5 s or the client's timeout.
+
+        If the cluster is unavailable, the key expires. Further calls do nothing, and neither does a call
+        in a forked process.
+        """
+        lease = self._lease
+        if not lease.is_in_own_process() or lease.stop.is_set():
+            return
+        lease.stop.set()
+        self._thread.join(lease.cleanup_deadline() - time.monotonic())
+
+    def __enter__(self) -> Registration:
+        if self._lease.stop.is_set():
+            raise RuntimeError(f"the registration of {self._lease.key} was released: call register() again")
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()

@@ -1,0 +1,44 @@
+"""Ends a request or a pause from another thread, or at a time."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import threading
+import time
+
+
+class Stopped(Exception):
+    """A request has ended because of its Stop. No caller of the package sees this exception."""
+
+
+class Stop:
+    """A flag that any thread can set, and that sets itself at a time of time.monotonic.
+
+    Unlike threading.Event.set, set never blocks, so a signal handler may call it.
+    """
+
+    def __init__(self, at: float = math.inf):
+        self.at = at
+        self._gate = threading.Lock()  # set releases it, which wakes the thread that sleeps
+        self._gate.acquire()
+
+    def set(self) -> None:
+        self.at = -math.inf
+        with contextlib.suppress(RuntimeError):  # it was set before
+            self._gate.release()
+
+    def is_set(self) -> bool:
+        return time.monotonic() >= self.at
+
+    def check(self) -> None:
+        if self.is_set():
+            raise Stopped
+
+    def sleep(self, seconds: float) -> bool:
+        """Waits for some time or until the flag is set, and reports whether it is still not set."""
+        self._gate.acquire(timeout=max(min(seconds, self.at - time.monotonic()), 0))
+        return not self.is_set()
+
+
+NEVER = Stop()

@@ -1,0 +1,112 @@
+package e2e
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// The web application of docs/recipes.md, and the example of package client, follow their settings,
+// count, respect a lock, and end cleanly at SIGTERM.
+func TestShops(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, harness.Options{})
+	db, err := client.New(client.Config{URLs: []string{c.Front}, Timeout: harness.Patience})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for language, command := range map[string]func(t *testing.T, port string) *exec.Cmd{"Go": goShop, "Python": pythonShop} {
+		t.Run(language, func(t *testing.T) {
+			if _, err := db.DeletePrefix(t.Context(), "shop/"); err != nil {
+				t.Fatal(err)
+			}
+			address := harness.FreePorts(t, 1)[0]
+			_, port, _ := net.SplitHostPort(address)
+			shop := command(t, port)
+			shop.Env = append(harness.QuietEnv(t.TempDir()), "DENGINE_URL="+c.Front, "PYTHONPATH=../../client/python")
+			shop.Stderr = t.Output()
+			if err := shop.Start(); err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = shop.Wait() })
+			visitShop(t, db, "http://"+address)
+
+			_ = shop.Process.Signal(syscall.SIGTERM)
+			defer time.AfterFunc(harness.Patience, func() { _ = shop.Process.Kill() }).Stop()
+			if err := shop.Wait(); err != nil {
+				t.Errorf("after SIGTERM: %v, want the exit status 0", err)
+			}
+		})
+	}
+}
+
+func visitShop(t *testing.T, db *client.Client, url string) {
+	await := func(method, path, want string) {
+		t.Helper()
+		harness.Until(t, "the response "+want, func() bool {
+			req, _ := http.NewRequestWithContext(t.Context(), method, url+path, nil)
+			req.Close = true
+			resp, err := http.DefaultClient.Do(req)
+			if err != nil {
+				return false
+			}
+			defer resp.Body.Close()
+			body, _ := io.ReadAll(resp.Body)
+			return strings.HasPrefix(string(body), want)
+		})
+	}
+	await(http.MethodGet, "/", "Hello, visitor 2\n")
+	if _, err := db.Put(t.Context(), "shop/settings/greeting", "Welcome", 0); err != nil {
+		t.Fatal(err)
+	}
+	await(http.MethodGet, "/", "Welcome, visitor")
+	lock, err := db.Lock(t.Context(), "shop/report", time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	await(http.MethodPost, "/report", "a report is being written")
+	if err := lock.Release(); err != nil {
+		t.Fatal(err)
+	}
+	await(http.MethodPost, "/report", "the report is written")
+}
+
+func goShop(t *testing.T, port string) *exec.Cmd {
+	text, err := os.ReadFile("../../client/example_service_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	source := strings.NewReplacer("package client_test", "package main", "func Example()", "func main()", "3000", port).Replace(string(text))
+	program := filepath.Join(t.TempDir(), "shop")
+	if err := os.WriteFile(program+".go", []byte(source), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-o", program, program+".go").CombinedOutput(); err != nil {
+		t.Fatalf("build the example: %v\n%s", err, out)
+	}
+	return exec.CommandContext(t.Context(), program)
+}
+
+func pythonShop(t *testing.T, port string) *exec.Cmd {
+	python, err := harness.Find("python3")
+	if err != nil {
+		harness.Skip(t, err)
+	}
+	for _, block := range codeBlock.FindAllStringSubmatch(openDocument(t, "docs/recipes.md").text, -1) {
+		if strings.HasPrefix(block[2], "# shop.py\n") {
+			return exec.CommandContext(t.Context(), python, "-B", "-c", strings.ReplaceAll(block[2], "8000", port))
+		}
+	}
+	t.Fatal("docs/recipes.md has no shop.py")
+	return nil
+}
