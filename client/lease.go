@@ -87,7 +87,7 @@ func (l *lease) adopt(ctx context.Context, deadline time.Time, etag uint64) erro
 // attempt, because a response may belong to any of them.
 func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	sent := time.Now()
-	op := Op{key: l.key, fields: fields{"touch_base64": []byte(l.key), "ttl": l.ttl.String()}}
+	op := newOp("touch", l.key, ttlField(l.ttl))
 	if _, err := l.client.transact(ctx, l.request(deadline), If(l.key, l.etag), op); err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -96,7 +97,7 @@ func (c *Client) read(ctx context.Context, r request, level Consistency, keys ..
 		names[i] = []byte(key)
 	}
 	r.path = "/kv/get?consistency=" + string(level)
-	r.body = encode(fields{"keys_base64": names})
+	r.body, _ = json.Marshal(map[string]any{"keys_base64": names}) // bytes always have an encoding
 	var p page
 	if err := c.call(ctx, r, &p); err != nil {
 		return nil, err

@@ -81,6 +81,7 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 	maxPause := r.silence / pausesPerLimit
 	warned := began
 	untrusted := 0 // attempts in a row that have met a bad certificate
+	hasAskedAgain := false
 	var history failures
 	for pause := firstPause; ctx.Err() == nil; pause = min(2*pause, maxPause) {
 		i := c.current.Load()
@@ -95,10 +96,14 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 			untrusted = 0
 		}
 		if !isRetried(resp.status) || untrusted == len(c.urls) {
-			if history.doubt != nil && !settlesWrite(resp) {
+			if history.doubt == nil || settlesWrite(resp) {
+				return resp, err
+			}
+			// A series stores the refusal by the quota, and one more attempt shows whether it has.
+			if resp.status != http.StatusInsufficientStorage || hasAskedAgain {
 				break
 			}
-			return resp, err
+			hasAskedAgain = true
 		}
 		if !errors.Is(ctx.Err(), context.Canceled) { // after a deadline, the server may hang
 			c.leave(i, resp)
@@ -207,9 +212,10 @@ func mayHaveExecuted(resp response) bool {
 
 // settlesWrite reports whether a refusal also holds for earlier attempts of the same write: the cluster
 // has stored it under the Idempotency-Key, or the write itself is invalid. For example, a 401 does not,
-// because the token may have expired in between. After a 507, an earlier attempt can still find room.
+// because the token may have expired in between.
 func settlesWrite(resp response) bool {
-	isStored := resp.status == http.StatusConflict || resp.status == http.StatusPreconditionFailed
+	isReplayed := resp.header.Get("Idempotency-Replayed") == "true"
+	isStored := isReplayed || resp.status == http.StatusConflict || resp.status == http.StatusPreconditionFailed
 	return isStored || refusal(resp).Code == "bad_request"
 }
 

@@ -2,10 +2,10 @@ package client
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/json"
+	"encoding/base64"
 	"errors"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -13,15 +13,23 @@ import (
 type Op struct {
 	key         string
 	isCondition bool
-	fields      fields // the element of POST /kv/txn
+	element     string // of POST /kv/txn, as JSON
 }
 
-type fields = map[string]any
+// newOp returns an operation whose element has the key in a field with a name. rest is the JSON of the
+// further fields, each after a comma. Package json would take a tenth of the CPU time of a write.
+func newOp(name, key, rest string) Op {
+	return Op{key: key, element: `{"` + name + `_base64":"` + toBase64(key) + `"` + rest + `}`}
+}
 
-// encode returns JSON, in which bytes become base64.
-func encode(f fields) []byte {
-	text, _ := json.Marshal(f) // fields have only bytes, texts, numbers and other fields
-	return text
+func toBase64(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
+
+// ttlField returns the field for a TTL, after a comma, or nothing for 0.
+func ttlField(ttl time.Duration) string {
+	if ttl == 0 {
+		return ""
+	}
+	return `,"ttl":"` + ttl.String() + `"`
 }
 
 // Result is the result of one write of a transaction.
@@ -35,12 +43,12 @@ type Result struct {
 // If is the condition that a key has an ETag. It needs the right to read the key. With the ETag 0, it
 // is [IfAbsent], so the item from [Client.Get] makes a valid condition also after [ErrNotFound].
 func If(key string, etag uint64) Op {
-	op := Op{key: key, isCondition: true, fields: fields{"key_base64": []byte(key)}}
-	if etag == 0 {
-		op.fields["exists"] = false
-	} else {
-		op.fields["etag"] = strconv.FormatUint(etag, 10)
+	condition := `,"exists":false`
+	if etag != 0 {
+		condition = `,"etag":"` + strconv.FormatUint(etag, 10) + `"`
 	}
+	op := newOp("key", key, condition)
+	op.isCondition = true
 	return op
 }
 
@@ -50,26 +58,22 @@ func IfAbsent(key string) Op { return If(key, 0) }
 // Put stores a value. The key expires after ttl, which is at least a second, or never if ttl is 0.
 // The result has the new ETag.
 func Put(key, value string, ttl time.Duration) Op {
-	op := Op{key: key, fields: fields{"put_base64": []byte(key), "value_base64": []byte(value)}}
-	if ttl != 0 {
-		op.fields["ttl"] = ttl.String()
-	}
-	return op
+	return newOp("put", key, `,"value_base64":"`+toBase64(value)+`"`+ttlField(ttl))
 }
 
 // Delete removes a key, if it exists.
 func Delete(key string) Op {
-	return Op{key: key, fields: fields{"delete_base64": []byte(key)}}
+	return newOp("delete", key, "")
 }
 
 // DeletePrefix removes all keys with a prefix. The result has their number.
 func DeletePrefix(prefix string) Op {
-	return Op{key: prefix, fields: fields{"delete_prefix_base64": []byte(prefix)}}
+	return newOp("delete_prefix", prefix, "")
 }
 
 // Add adds n to a decimal value. A missing key counts as 0. The result has the sum and the new ETag.
 func Add(key string, n int64) Op {
-	return Op{key: key, fields: fields{"add_base64": []byte(key), "by": n}}
+	return newOp("add", key, `,"by":`+strconv.FormatInt(n, 10))
 }
 
 // Put stores a value, and returns its ETag. The key expires after ttl, which is at least a second, or
@@ -115,27 +119,29 @@ func (c *Client) Add(ctx context.Context, key string, n int64) (sum int64, err e
 // conditions. After [ErrOutcomeUnknown], the writes may have been executed. After another
 // [ErrUnavailable] or [Error], nothing was written.
 func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
-	return c.transact(ctx, request{idempotencyKey: rand.Text()}, ops...)
+	s := idleSeries.take()
+	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey()}, ops...)
+	idleSeries.put(s, err)
+	return results, err
 }
 
 // transact sends a transaction with the idempotency key and the limits in r.
 func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, error) {
-	conditions := []fields{}
-	writes := []fields{}
+	var conditions, writes []string
 	var keys []string // of the writes
 	for _, op := range ops {
 		switch {
-		case op.fields == nil:
+		case op.element == "":
 			return nil, errors.New("an Op is empty: make it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
 		case op.isCondition:
-			conditions = append(conditions, op.fields)
+			conditions = append(conditions, op.element)
 		default:
-			writes = append(writes, op.fields)
+			writes = append(writes, op.element)
 			keys = append(keys, op.key)
 		}
 	}
 	r.path = "/kv/txn"
-	r.body = encode(fields{"if": conditions, "then": writes})
+	r.body = []byte(`{"if":[` + strings.Join(conditions, ",") + `],"then":[` + strings.Join(writes, ",") + `]}`)
 	r.isWrite = true
 	var body struct {
 		Results []struct {
