@@ -123,7 +123,7 @@ func New(cfg Config) (*Client, error) {
 			transport.TLSClientConfig = &tls.Config{RootCAs: roots}
 			scheme = "https://"
 		}
-		c.transport = transport
+		c.transport = &writePool{other: transport, idle: make(map[string][]*pooledConn)}
 	}
 	addresses := cfg.URLs
 	if len(addresses) == 0 {

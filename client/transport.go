@@ -24,8 +24,8 @@ const (
 
 var errSilent = errors.New("no response in time")
 
-// newTransport returns the default transport. Its idle connections end by themselves, so a Client needs
-// no Close.
+// newTransport returns the transport behind the default writePool. Its idle connections end by
+// themselves, so a Client needs no Close.
 func newTransport() *http.Transport {
 	return &http.Transport{
 		DialContext:         dial,
