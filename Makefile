@@ -5,7 +5,7 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test race sim fuzz lint failover hostile restart steady chaos compare bench dist
+.PHONY: help build up down test race sim fuzz lint failover hostile restart steady soak chaos compare bench dist
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
@@ -97,6 +97,11 @@ steady: ## check that healthy clusters keep their leaders on a busy machine (12 
 	@$(GO) build -o $(BIN)/ ./test/steady
 	@$(BIN)/steady $(call option,LOOPS,--loops) $(if $(MINUTES),--for $(MINUTES)m)
 
+# PYTHON=1 uses the client for Python. MINUTES=12 is the length. DIRECT=1 writes to the nodes without a balancer.
+soak: ## check that a client writes at full speed while leaders are killed (15 minutes)
+	@$(GO) build -o $(BIN)/ ./test/soak
+	@$(BIN)/soak $(call option,MINUTES,--rounds) $(if $(PYTHON),--python) $(if $(DIRECT),--direct)
+
 # ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
 # JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/chaos.md.
 # BROKEN=1 instead checks that each workload finds nodes that are broken on purpose (4 minutes).
@@ -117,7 +122,7 @@ compare: ## check that dengine is as fast as in the revision BASE (12 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/revisions
 	@$(BIN)/revisions --base '$(BASE)' $(call option,SECONDS,--seconds) $(if $(UPGRADE),--upgrade)
 
-# SECONDS=1 is the length of a measurement, and RUNS=2 the number of repetitions. ONLY=reads, ONLY=writes, ONLY=transactions, ONLY=proxy, ONLY=scale
+# SECONDS=1 is the length of a measurement, and RUNS=2 the number of repetitions. ONLY=reads, ONLY=writes, ONLY=clients, ONLY=transactions, ONLY=proxy, ONLY=scale
 # or ONLY=get-16,node-put measures a part. KEYS=1000,1000000 are the numbers of keys for ONLY=scale.
 # REDRAW=1 measures nothing: it writes the tables and charts in bench/results, also those of failover and hostile.
 # PATRONI=1 instead compares failovers of PostgreSQL through the balancer and HAProxy (3 minutes), with SWITCHOVERS=20 switchovers.

@@ -50,7 +50,7 @@ const maxSeconds = int(harness.Patience / time.Second / 2)
 
 func parse(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("compare", flag.ContinueOnError)
-	f.IntVar(&o.seconds, "seconds", 0, "length of each measurement; 0: 5 for reads and for many keys, 3 for writes, 2 for proxies")
+	f.IntVar(&o.seconds, "seconds", 0, "length of each measurement; 0: 5 for reads and for many keys, 3 for writes and clients, 2 for proxies")
 	f.IntVar(&o.runs, "runs", 5, "number of rounds; each round measures everything once, and the results are medians")
 	f.StringVar(&o.only, "only", "", "what to measure, separated by commas; empty: everything")
 	f.BoolVar(&o.limits, "limits", false, "exit with an error if a target is missed")

@@ -36,7 +36,7 @@ type group struct {
 // parts returns all parts in the order of measurement. sizes are the numbers of keys for the part
 // scale.
 func parts(sizes []int) []part {
-	return []part{readPart(), writePart(), transactionPart(), proxyPart(), scalePart(sizes)}
+	return []part{readPart(), writePart(), clientPart(), transactionPart(), proxyPart(), scalePart(sizes)}
 }
 
 // choose returns the parts and groups that are named in list, separated by commas. An empty list

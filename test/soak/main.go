@@ -1,0 +1,166 @@
+// Command soak checks that a client can write at full speed for longer than the cluster remembers
+// idempotency keys. The writers add 1 to a counter, on nodes with 1 GiB of memory whose leader is
+// killed regularly. "make soak" runs it from the root of the repository, on ports of its own.
+//
+// The exit code is 1 if a write has failed, if the counter differs from the number of writes, or if
+// the memory has grown.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/harness"
+)
+
+const (
+	counter = "counter"
+	// nodeMemory is the limit that a node chooses in a container of 1 GiB: nine tenths of it.
+	nodeMemory = "GOMEMLIMIT=921MiB"
+	// maxGrowth is the limit for the peak of memory in the second half of a run, relative to the first.
+	maxGrowth = 1.25
+	// minRounds is the number of rounds from which the growth is judged. Caches fill in the first ones.
+	minRounds = 6
+)
+
+// options has the values of the flags.
+type options struct {
+	isPython bool
+	isDirect bool
+	rounds   int
+	round    time.Duration
+}
+
+func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
+
+func run(args []string, stdout, stderr io.Writer) int {
+	return benchmark.Run("soak", stderr, func() (func(*harness.Program) error, error) {
+		var o options
+		f := flag.NewFlagSet("soak", flag.ContinueOnError)
+		f.BoolVar(&o.isPython, "python", false, "write with 8 Python processes instead of 64 goroutines")
+		f.BoolVar(&o.isDirect, "direct", false, "write to the nodes instead of the balancer")
+		f.IntVar(&o.rounds, "rounds", 15, "number of rounds; the leader is killed in the middle of each")
+		f.DurationVar(&o.round, "round", time.Minute, "length of a round")
+		if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+			return nil, err
+		}
+		if o.rounds < 1 || o.round < 2*time.Second {
+			return nil, fmt.Errorf("--rounds %d, --round %v: want at least 1 and 2s", o.rounds, o.round)
+		}
+		return func(p *harness.Program) error { return soak(p, o, stdout) }, nil
+	})
+}
+
+// soak runs the writers and the rounds, and returns what has gone wrong.
+func soak(t harness.T, o options, stdout io.Writer) error {
+	c := harness.Start(t, harness.Options{NoLB: o.isDirect, NodeEnv: []string{nodeMemory}})
+	urls := []string{c.Front}
+	if o.isDirect {
+		urls = []string{c.Nodes[0].HTTP, c.Nodes[1].HTTP, c.Nodes[2].HTTP}
+	}
+	db, err := client.New(client.Config{URLs: urls})
+	if err != nil {
+		return err
+	}
+	start := startGoroutines
+	if o.isPython {
+		start = startPython
+	}
+	w, err := start(db, strings.Join(urls, ","))
+	if err != nil {
+		return err
+	}
+	var nodePeaks, clientPeaks []int
+	var records, firstRecords float64 // the first writes to a new cluster may precede its series
+	var before int64
+	began := time.Now()
+	for i := 1; i <= o.rounds && !w.hasEnded(); i++ {
+		nodePeak, clientPeak := runRound(c, w, o.round)
+		nodePeaks = append(nodePeaks, nodePeak)
+		clientPeaks = append(clientPeaks, clientPeak)
+		var count int64
+		count, err = readCounter(db)
+		if err == nil {
+			records, err = c.Metric(c.Leader(), "dengine_node_idempotency_keys")
+		}
+		if err != nil {
+			break
+		}
+		fmt.Fprintf(stdout, "round %d: %d writes, %.0f idempotency keys, largest node %d MiB, writers %d MiB\n",
+			i, count-before, records, nodePeak>>20, clientPeak>>20)
+		before = count
+		firstRecords = cmp.Or(firstRecords, records)
+	}
+	acknowledged, writeErr := w.stop()
+	took := time.Since(began)
+	count, readErr := readCounter(db)
+	fmt.Fprintf(stdout, "%d writes acknowledged in %v (%.0f a second), and the counter is %d\n",
+		acknowledged, took.Round(time.Second), float64(acknowledged)/took.Seconds(), count)
+	errs := []error{err, writeErr, readErr, checkLevel("the largest node", nodePeaks), checkLevel("the writers", clientPeaks)}
+	if count != acknowledged {
+		errs = append(errs, fmt.Errorf("the counter is %d, want %d", count, acknowledged))
+	}
+	if records > firstRecords+float64(w.count) {
+		errs = append(errs, fmt.Errorf("the cluster has %.0f idempotency keys for %d writers", records, w.count))
+	}
+	c.WaitSame()
+	return errors.Join(errs...)
+}
+
+// runRound kills and restarts the leader in the middle of a round. It returns the peaks of the resident
+// memory of the largest node and of all writers, in bytes.
+func runRound(c *harness.Cluster, w *writers, length time.Duration) (nodePeak, clientPeak int) {
+	began := time.Now()
+	watchUntil := func(end time.Time) {
+		for ; time.Now().Before(end) && !w.hasEnded(); time.Sleep(250 * time.Millisecond) {
+			for _, p := range c.Nodes {
+				bytes, err := benchmark.Resident(p.PID())
+				if err != nil {
+					c.T.Fatalf("%s has ended: %v", p.Name, err)
+				}
+				nodePeak = max(nodePeak, bytes)
+			}
+			bytes, _ := benchmark.Resident(w.pids()...) // writers that have ended report their own error
+			clientPeak = max(clientPeak, bytes)
+		}
+	}
+	watchUntil(began.Add(length / 2))
+	leader := c.Leader()
+	leader.Kill()
+	c.Leader()
+	leader.Start()
+	watchUntil(began.Add(length))
+	return nodePeak, clientPeak
+}
+
+func readCounter(db *client.Client) (int64, error) {
+	it, err := db.Get(context.Background(), counter)
+	if err != nil {
+		return 0, fmt.Errorf("read the counter: %w", err)
+	}
+	return strconv.ParseInt(it.Value, 10, 64)
+}
+
+// checkLevel returns an error if the peaks of memory, one for each round, have grown.
+func checkLevel(what string, peaks []int) error {
+	if len(peaks) < minRounds {
+		return nil
+	}
+	early := slices.Max(peaks[:len(peaks)/2])
+	late := slices.Max(peaks[len(peaks)/2:])
+	if float64(late) > maxGrowth*float64(early) {
+		return fmt.Errorf("the memory of %s has grown from %d MiB to %d MiB", what, early>>20, late>>20)
+	}
+	return nil
+}

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	_ "embed"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"sync"
+	"sync/atomic"
+
+	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/client"
+)
+
+// writers add to the counter until they are stopped, or until one of them gets an error.
+type writers struct {
+	count  int
+	pids   func() []int
+	cancel func()        // lets each writer end after its current write
+	ended  chan struct{} // closed when all have ended, and the next fields are set
+
+	acknowledged int64
+	err          error
+}
+
+func (w *writers) hasEnded() bool {
+	select {
+	case <-w.ended:
+		return true
+	default:
+		return false
+	}
+}
+
+// stop ends the writers, and returns the number of their acknowledged writes, and the first error.
+func (w *writers) stop() (int64, error) {
+	w.cancel()
+	<-w.ended
+	return w.acknowledged, w.err
+}
+
+// startGoroutines starts 64 goroutines that share a client.
+func startGoroutines(db *client.Client, _ string) (*writers, error) {
+	running, cancel := context.WithCancel(context.Background())
+	w := &writers{count: 64, pids: func() []int { return []int{os.Getpid()} }, cancel: cancel, ended: make(chan struct{})}
+	var acknowledged atomic.Int64
+	var all sync.WaitGroup
+	errs := make([]error, w.count)
+	for i := range w.count {
+		all.Go(func() {
+			defer cancel()
+			for running.Err() == nil {
+				if _, errs[i] = db.Add(context.Background(), counter, 1); errs[i] != nil {
+					return
+				}
+				acknowledged.Add(1)
+			}
+		})
+	}
+	go func() {
+		defer close(w.ended)
+		all.Wait()
+		w.acknowledged = acknowledged.Load()
+		w.err = cmp.Or(errs...)
+	}()
+	return w, nil
+}
+
+//go:embed writers.py
+var pythonWriters string
+
+// startPython starts a Python process that forks into 8 writers. They end with their standard input.
+func startPython(_ *client.Client, urls string) (*writers, error) {
+	const count = 8
+	cmd := exec.Command("python3", "-B", "-c", pythonWriters, urls, counter, strconv.Itoa(count))
+	cmd.Env = append(os.Environ(), "PYTHONPATH=client/python")
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
+	stdin, err := cmd.StdinPipe()
+	if err != nil {
+		return nil, err
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	w := &writers{count: count, cancel: func() { stdin.Close() }, ended: make(chan struct{})}
+	w.pids = func() []int {
+		pids, _ := benchmark.WithChildren(cmd.Process.Pid) // fails only after the end
+		return pids
+	}
+	go func() {
+		defer close(w.ended)
+		if err := cmd.Wait(); err != nil {
+			w.err = fmt.Errorf("python3: %w: %s", err, &stderr)
+		}
+		for line := range bytes.FieldsSeq(stdout.Bytes()) {
+			n, err := strconv.ParseInt(string(line), 10, 64)
+			w.acknowledged += n
+			w.err = cmp.Or(w.err, err)
+		}
+	}()
+	return w, nil
+}
