@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/dengine/dengine/test/harness"
 )
@@ -59,14 +60,13 @@ func haproxy(c *harness.Cluster) (balancer, error) {
 		return balancer{}, err
 	}
 	p := harness.Foreign(c.T, dir, path, []string{"-W", "-db", "-f", file})
-	loads := 0
-	awaitLoad := func() {
-		loads++
-		harness.Until(c.T, "a new worker of HAProxy", func() bool { return strings.Count(p.Log(), "Loading success") >= loads })
-	}
-	awaitLoad()
+	loads := func() int { return strings.Count(p.Log(), "Loading success") }
+	harness.Until(c.T, "the start of HAProxy", func() bool { return loads() > 0 })
 	return balancer{name: "HAProxy", addr: addr, upgrade: func() {
-		p.Signal(syscall.SIGUSR2)
-		awaitLoad()
+		before := loads()
+		harness.Until(c.T, "a new worker of HAProxy", func() bool {
+			p.Signal(syscall.SIGUSR2) // a master that has just started can miss the signal
+			return harness.Within(2*time.Second, func() bool { return loads() > before })
+		})
 	}}, nil
 }
