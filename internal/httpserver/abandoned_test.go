@@ -23,7 +23,7 @@ const longWait = 150 * time.Millisecond
 func TestAbandonedWriteIsDropped(t *testing.T) {
 	t.Parallel()
 	const deleteA = "DELETE /a HTTP/1.1\r\nHost: x\r\n\r\n"
-	const longBytes = 900 << 10 // its end arrives only after the server has begun to read
+	const longBytes = 256 << 10 // fits into the client's socket, but not into the server's
 	for name, tc := range map[string]struct {
 		request   string
 		stays     bool
@@ -54,7 +54,10 @@ func TestAbandonedWriteIsDropped(t *testing.T) {
 				if err := c.SetWriteBuffer(2 * longBytes); err != nil {
 					t.Fatal(err)
 				}
-				c.sendAndLeave(tc.request, !tc.stays)
+				c.send(tc.request)
+				if !tc.stays {
+					_ = c.CloseWrite() // a failure shows in the response
+				}
 				<-time.After(longWait)
 				if place == "pipeline" {
 					s.answer("first")
@@ -75,16 +78,6 @@ func TestAbandonedWriteIsDropped(t *testing.T) {
 	}
 }
 
-// sendAndLeave sends a request in the background, and then closes the sending half if leaves is true.
-func (c *client) sendAndLeave(request string, leaves bool) {
-	go func() {
-		_, _ = io.WriteString(c.TCPConn, request) // a failure shows in the response
-		if leaves {
-			_ = c.CloseWrite()
-		}
-	}()
-}
-
 // A client such as "nc -N" closes its sending half right after its write, and waits for the response.
 func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
 	t.Parallel()
@@ -101,7 +94,8 @@ func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
 	})
 	harness.Until(t, "a write that does not wait", func() bool { // on a busy machine, it may wait
 		c := s.dial(t)
-		c.sendAndLeave(putAbc, true)
+		c.send(putAbc)
+		_ = c.CloseWrite() // a failure shows in the response
 		got, _ := io.ReadAll(c.in)
 		return strings.HasSuffix(string(got), "error <nil>")
 	})

@@ -113,6 +113,7 @@ func TestAbandonedMux(t *testing.T) {
 	if got, _ := io.ReadAll(c); !strings.Contains(string(got), "HTTP/1.1 101") {
 		t.Fatalf("got %q, want the beginning of a mux", got)
 	}
+	harness.Until(t, "the end of the mux", func() bool { return node.api.server.Stats().Open == 0 })
 	if status := node.do("GET", "/kv/a", "").Status; status != http.StatusNotFound {
 		t.Errorf("status of the key = %d, want 404", status)
 	}
