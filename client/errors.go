@@ -12,8 +12,8 @@ import (
 var (
 	// ErrNotFound means that a key does not exist.
 	ErrNotFound = errors.New("the key does not exist")
-	// ErrConditionFailed means that a condition does not hold, and nothing was written. [Error.Failed]
-	// lists the conditions.
+	// ErrConditionFailed means that a condition does not hold, and nothing was written. The field Failed
+	// of the Error lists the conditions.
 	ErrConditionFailed = errors.New("a condition does not hold")
 	// ErrUnavailable means that no server has served the request before the timeout, or before the
 	// context ended. Unless the error is also ErrOutcomeUnknown, nothing was written.

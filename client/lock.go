@@ -47,7 +47,7 @@ func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Loc
 // cannot even read the lock's key.
 func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
 	return c.lock(ctx, name, ttl, func(l *lease, ctx, late context.Context) error {
-		_, err := l.try(ctx, late, c.timeout)
+		_, err := l.try(ctx, late, min(c.timeout, maxSilence), c.timeout)
 		return err
 	})
 }
@@ -78,7 +78,7 @@ func (l *lease) acquire(ctx, late context.Context) error {
 	warned := time.Now()
 	var obstacle error // why the last complete try has failed
 	for ctx.Err() == nil || obstacle == nil {
-		etag, err := l.try(ctx, late, defaultTimeout)
+		etag, err := l.try(ctx, late, defaultTimeout, defaultTimeout)
 		isHeld := errors.Is(err, ErrLockHeld)
 		if !isHeld && !errors.Is(err, ErrUnavailable) {
 			return err
@@ -114,10 +114,10 @@ func (l *lease) awaitChange(ctx context.Context, etag uint64) error {
 }
 
 // try writes the key within a timeout, unless another client has it. It then returns ErrLockHeld and
-// the key's ETag.
-func (l *lease) try(ctx, late context.Context, timeout time.Duration) (etag uint64, err error) {
+// the key's ETag. It gives up after readTimeout, unless a read has shown that the cluster works.
+func (l *lease) try(ctx, late context.Context, readTimeout, timeout time.Duration) (etag uint64, err error) {
 	began := time.Now()
-	deadline := began.Add(min(timeout, maxSilence)) // until a read has shown that the cluster works
+	deadline := began.Add(readTimeout)
 	for {
 		it, err := l.get(ctx, deadline)
 		if err != nil {

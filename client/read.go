@@ -15,7 +15,7 @@ import (
 // Item is a key with its value.
 type Item struct {
 	Key, Value string
-	// ETag is the revision of the value, which grows with each write of the cluster. Pass it to [If]
+	// ETag is the revision of the value, which grows with each write of the cluster. Pass it to If
 	// to write the key only if it has not changed since.
 	ETag uint64
 }

@@ -240,6 +240,22 @@ func (s *lockServer) roundTrip(r *http.Request) (*http.Response, error) {
 	return respondAfter(r, s.writeTime, written)
 }
 
+// A caller that waits for a lock is not held to the 5 s in which TryLock must read the key.
+func TestSlowClusterGivesLocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
+			return respondAfter(r, 4*time.Second, `{"items":[{}],"results":[{"etag":"7"}]}`)
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		lock, err := db.Lock(ctx, "a", time.Minute)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = lock.Release() // this server forgets the key
+	})
+}
+
 func TestLockTimes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &lockServer{writeTime: time.Second, began: time.Now()}

@@ -115,7 +115,7 @@ func (c *Client) Add(ctx context.Context, key string, n int64) (sum int64, err e
 // Do executes writes in their order, as one step and once, if all conditions hold. It returns a
 // result for each write, and none for a condition.
 //
-// If a condition does not hold, the error is [ErrConditionFailed], and [Error.Failed] lists the
+// If a condition does not hold, the error is [ErrConditionFailed], and its [Error] lists the
 // conditions. After [ErrOutcomeUnknown], the writes may have been executed. After another
 // [ErrUnavailable] or [Error], nothing was written.
 func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {

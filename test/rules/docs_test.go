@@ -31,7 +31,7 @@ var (
 
 // foreignNames are names that documents use, and that the tree does not have: those of other
 // programs and libraries, and files that only a run creates.
-var foreignNames = strings.Fields(`--data-binary EarlyHints MemoryMax dengine-nodes
+var foreignNames = strings.Fields(`--data-binary --preload post_fork EarlyHints MemoryMax dengine-nodes
 	bench/results/chaos.jsonl bench/results/reads.some.json`)
 
 // tree has the documents of the project, and what they can name.

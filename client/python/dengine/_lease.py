@@ -84,7 +84,7 @@ class Lease:
         """Writes the key once no other client has it. The first try is complete, however short wait is."""
         waiting = Stop(time.monotonic() + wait)
         outage = OutageLog()
-        obstacle = self._try(self._cluster.timeout, NEVER)
+        obstacle = self._try(min(self._cluster.timeout, MAX_SILENCE), self._cluster.timeout, NEVER)
         with contextlib.suppress(Stopped):
             while obstacle and not waiting.is_set():
                 try:
@@ -93,19 +93,20 @@ class Lease:
                     else:
                         outage.warn(obstacle)
                         waiting.sleep(_OUTAGE_PAUSE)
-                    obstacle = self._try(DEFAULT_TIMEOUT, waiting)
+                    obstacle = self._try(DEFAULT_TIMEOUT, DEFAULT_TIMEOUT, waiting)
                 except Unavailable as error:
                     obstacle = error
         if obstacle:
             raise obstacle
 
-    def _try(self, timeout: float, waiting: Stop) -> LockHeld | Unavailable | None:
+    def _try(self, read_timeout: float, timeout: float, waiting: Stop) -> LockHeld | Unavailable | None:
         """Writes the key within a timeout, or returns why it could not.
 
+        It gives up after read_timeout, unless a read has shown that the cluster works.
         waiting ends a read at once. A write gets the time of a cleanup more, because it can still be executed.
         """
         began = time.monotonic()
-        deadline = began + min(timeout, MAX_SILENCE)  # until a read has shown that the cluster works
+        deadline = began + read_timeout
         while True:
             try:
                 item = self.get(deadline, waiting)
