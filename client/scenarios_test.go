@@ -24,6 +24,8 @@ var scenarios = map[string]func(*stage){
 	"keys that are no text":    keysThatAreNoText,
 	"dead first address":       deadFirstAddress,
 	"lost responses":           lostResponses,
+	"many writes":              manyWrites,
+	"quota after a loss":       quotaAfterALoss,
 	"refusal after a loss":     refusalAfterALoss,
 	"lost responses of a lock": lostResponsesOfALock,
 	"lock that is held":        lockThatIsHeld,
@@ -70,6 +72,7 @@ func TestScenarios(t *testing.T) {
 			}
 			if language == "Python" {
 				run(t, newDriver, "fork", fork)
+				run(t, newDriver, "writes after a fork", writesAfterAFork)
 				run(t, newDriver, "interrupt", interrupt)
 				run(t, newDriver, "pause", pause)
 				run(t, newDriver, "lock that is entered again", lockThatIsEnteredAgain)
@@ -168,7 +171,8 @@ func lostResponses(s *stage) {
 }
 
 // A 401 says nothing about the copy that was sent before the token expired, nor does the 400 of a port
-// that wants TLS. After a 507, a copy that is still on its way can find room.
+// that wants TLS. After a 507 that the cluster has not stored, a copy that is
+// still on its way can find room.
 func refusalAfterALoss(s *stage) {
 	for _, refusal := range []fate{http.StatusUnauthorized, http.StatusBadRequest, http.StatusInsufficientStorage} {
 		next := loseResponse

@@ -92,6 +92,16 @@ def run(verb, key="", value="", third=""):
         if child == 0:
             os._exit(0 if is_right else 1)
         return "ok" if os.waitpid(child, 0)[1] == 0 and is_right else "crossed"
+    if verb == "add-after-fork":  # both processes send the same writes
+        child = os.fork()
+        try:
+            for _ in range(int(value)):
+                db.add(key, 1)
+        finally:
+            if child == 0:
+                os._exit(0)
+        os.waitpid(child, 0)
+        return "ok"
     if verb == "lock-and-interrupt":
         signal.signal(signal.SIGALRM, signal.default_int_handler)
         try:

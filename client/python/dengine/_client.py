@@ -16,6 +16,7 @@ from ._connection import Server
 from ._errors import Unavailable
 from ._lease import Lease
 from ._lock import Lock, Registration
+from ._series import next_key
 from ._stop import Stop, Stopped
 from ._values import Data, Duration, Item, to_bytes, to_int, to_item, to_key, to_seconds, to_timeout
 from ._watch import Watch
@@ -115,7 +116,8 @@ class Client:
         Raises ConditionFailed, whose field failed lists the checks that do not hold. After
         OutcomeUnknown, the writes may have been executed. After any other Error, nothing was written.
         """
-        return self._cluster.transact(writes, checks, Limits(), {"Idempotency-Key": secrets.token_hex(16)})
+        with next_key() as key:
+            return self._cluster.transact(writes, checks, Limits(), {"Idempotency-Key": key})
 
     def list(self, prefix: Data = "") -> Iterator[Item]:
         """Yields all keys with a prefix, in byte order.

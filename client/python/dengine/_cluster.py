@@ -116,6 +116,7 @@ class Cluster:
         outage = OutageLog()
         doubt: Error | None = None  # of the last attempt that may have executed the write
         untrusted = 0  # attempts in a row that have met a bad certificate
+        has_asked_again = False
         while True:
             position = self._current
             server = self._servers[position]
@@ -127,9 +128,12 @@ class Cluster:
                 doubt = error
             untrusted = untrusted + 1 if isinstance(attempt.failure, ssl.SSLCertVerificationError) else 0
             if not _is_retried(attempt.status) or untrusted == len(self._servers):
-                if doubt and not _settles_write(attempt, error):
+                if not doubt or _settles_write(attempt, error):
+                    raise error from attempt.failure
+                # A series stores the refusal by the quota, and one more attempt shows whether it has.
+                if attempt.status != 507 or has_asked_again:
                     break
-                raise error from attempt.failure
+                has_asked_again = True
             self._leave(position, attempt)
             if isinstance(attempt.failure, Silent):
                 silence *= 2  # the cluster may only be slow
@@ -185,7 +189,8 @@ def _may_have_executed(attempt: Attempt) -> bool:
 
 def _settles_write(attempt: Attempt, error: Error) -> bool:
     """Reports whether a refusal also holds for earlier attempts of the same write."""
-    return attempt.status in _STORED or error.code == "bad_request"
+    is_replayed: bool = attempt.headers.get("Idempotency-Replayed") == "true"
+    return is_replayed or attempt.status in _STORED or error.code == "bad_request"
 
 
 def _unavailable(last: Error, doubt: Error | None) -> Unavailable:

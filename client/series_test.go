@@ -1,0 +1,109 @@
+package client_test
+
+import (
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// sentWrite is a write as a proxy has seen it.
+type sentWrite struct{ key, body string }
+
+// sendTo sends a copy of the write to a cluster, and returns the status.
+func (w sentWrite) sendTo(t *testing.T, url string) int {
+	t.Helper()
+	req, _ := http.NewRequest(http.MethodPost, url+"/kv/txn", strings.NewReader(w.body))
+	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Idempotency-Key", w.key)
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		return 0
+	}
+	resp.Body.Close()
+	return resp.StatusCode
+}
+
+// recordingProxy returns the address of a proxy, and a function that returns the writes so far.
+func recordingProxy(s *stage) (url string, writes func() []sentWrite) {
+	var mu sync.Mutex
+	var seen []sentWrite
+	url = s.proxy(func(r *http.Request, body string) fate {
+		mu.Lock()
+		defer mu.Unlock()
+		if key := r.Header.Get("Idempotency-Key"); key != "" {
+			seen = append(seen, sentWrite{key, body})
+		}
+		return forward
+	})
+	return url, func() []sentWrite {
+		mu.Lock()
+		defer mu.Unlock()
+		return seen
+	}
+}
+
+// The writes of one caller take few records in the cluster, and late copies of them change nothing.
+func manyWrites(s *stage) {
+	const count = 100
+	url, writes := recordingProxy(s)
+	c := s.connect(url)
+	for i := 1; i <= count; i++ {
+		c.want("add @n 1", fmt.Sprint(i))
+	}
+	records := map[string]bool{}
+	for _, w := range writes() {
+		rest, _ := strings.CutPrefix(w.key, "dengine-series:")
+		id, _, _ := strings.Cut(rest, ":")
+		records[id] = true
+		if status := w.sendTo(s.t, s.url); status != http.StatusOK && status != http.StatusUnprocessableEntity {
+			s.t.Errorf("a late copy got status %d, want 200 or 422", status)
+		}
+	}
+	c.want("get @n", fmt.Sprint(count))
+	if len(records) > count/2 { // the scenarios for Go share the series of one process
+		s.t.Errorf("%d writes took %d records, want one for each concurrent write", count, len(records))
+	}
+}
+
+// The cluster stores a refusal by the quota, so it also decides a write of which a copy was lost.
+func quotaAfterALoss(s *stage) {
+	ports := harness.FreePorts(s.t, 2)
+	n, err := node.Open(node.Config{
+		ID: "n1", DataDir: filepath.Join(s.t.TempDir(), "data"), KVAPI: true, MaxDataBytes: 1,
+		InitialCluster: []node.Member{{ID: "n1", Raft: ports[0], HTTP: ports[1]}},
+	}, nil)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { _ = n.Close() })
+	s.url = "http://" + ports[1]
+	harness.Until(s.t, "the quota and series to apply", func() bool {
+		series := "dengine-series:" + rand.Text()
+		const body = `{"then":[{"put":"a","value":"1"},{"add":"n","by":1}]}`
+		isFull := sentWrite{series + ":2", body}.sendTo(s.t, s.url) == http.StatusInsufficientStorage
+		return isFull && sentWrite{series + ":1", body}.sendTo(s.t, s.url) == http.StatusUnprocessableEntity
+	})
+	for _, loss := range []fate{loseRequest, loseResponse} {
+		next := loss
+		s.connect(s.proxy(func(*http.Request, string) fate {
+			now := next
+			next = forward
+			return now
+		})).want("put @b 1", "refused quota_exceeded")
+	}
+}
+
+// A child process sends the same writes as its parent, and none of them counts as a retry.
+func writesAfterAFork(s *stage) {
+	c := s.connect(s.url)
+	c.want("add @n 1", "1")
+	c.want("add-after-fork @n 20", "ok")
+	c.want("get @n", "41")
+}
