@@ -277,6 +277,18 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
 		c.awaitEqualStates(catchUpLimit)
 	})
+	// With a log, the node would take itself for a member that was removed.
+	run(t, "the leader had time to send its log", setup{tune: toleratesHungDisks}, func(c *cluster) {
+		leader := c.leader()
+		for _, i := range c.followers() {
+			c.hosts[i].isHung.Store(true)
+		}
+		c.start(c.newcomer())
+		time.Sleep(joinLimit)
+		c.kill(c.initialMembers()...)
+		c.start(without(c.initialMembers(), leader)...)
+		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
+	})
 	run(t, "another cluster", setup{}, func(c *cluster) {
 		leader := admitAndForget(c)
 		first := c.copyDir(leader)

@@ -3,7 +3,9 @@ package transport
 import (
 	"errors"
 	"slices"
+	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/hashicorp/raft"
@@ -29,6 +31,32 @@ func withhold(to raft.ServerID, entries []*raft.Log, commit uint64) ([]*raft.Log
 		return nil, errWithheld
 	}
 	return entries[:n], nil
+}
+
+// admissionPoll is the time between two checks of the commit index in awaitAdmission. raft does not
+// announce its changes.
+const admissionPoll = 5 * time.Millisecond
+
+// awaitAdmission delays the first append to a learner until the entry that admits it is committed. It
+// returns an error if this node stops leading first.
+//
+// The next leader may lack that entry. A node with an empty log then asks to join again, but a node with
+// entries takes itself for a member that was removed. No commit needs a learner, so the wait ends.
+func (t *Transport) awaitAdmission(peer raft.ServerID, term uint64) error {
+	r := t.cfg.Raft()
+	if matched, _ := t.cfg.PeerProgress.Matched(peer, term); r == nil || matched > 0 {
+		return nil
+	}
+	isLearner := func(s raft.Server) bool { return s.ID == peer && s.Suffrage != raft.Voter }
+	if !slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, isLearner) {
+		return nil
+	}
+	for last := r.LastIndex(); r.CommitIndex() < last; {
+		if !clock.Sleep(t.ctx, admissionPoll) || !t.isLeaderOf(peer, term) {
+			return raft.ErrLeadershipLost
+		}
+	}
+	return nil
 }
 
 // voteByLogAlone makes raft decide about a vote by the term and the log alone, as in Ongaro's

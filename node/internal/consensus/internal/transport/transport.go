@@ -150,6 +150,9 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 	isHeartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0 && args.LeaderCommitIndex == 0
 	if !isHeartbeat {
 		t.awaitPeer(id, args.Term)
+		if err := t.awaitAdmission(id, args.Term); err != nil {
+			return err
+		}
 	}
 	for {
 		sent := clock.Now()
