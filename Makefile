@@ -53,9 +53,11 @@ else
 endif
 
 # MINUTES=10 is how long random schedules run. SCHEDULES=2000 runs a number of them instead, and SEED=1 is the seed of the first one.
-sim: ## run clusters in virtual time under random faults, and print what was covered (1 minute)
+# The first failure ends the run. Without SCHEDULES, the scenarios follow, which arrange what random faults seldom do.
+sim: ## run clusters in virtual time under random faults, and print what was covered (2 minutes)
 	@$(GOTEST) -timeout=0 -v -run=TestRandomSchedules ./node/internal/consensus/sim -seed $(or $(SEED),$(shell date +%s)) \
 		$(if $(SCHEDULES),-schedules $(SCHEDULES),-minutes $(or $(MINUTES),1)) | awk '/^FAIL/ { failed = 1 } !/^ *(=== |--- PASS)/; END { exit failed }'
+	@$(if $(SCHEDULES),,$(GOTEST) -failfast -skip=TestRandomSchedules ./node/internal/consensus/sim)
 
 # FUZZTIME=10m is the time for each fuzz target. FUZZ=Cursor runs only the targets whose name matches.
 FUZZTIME ?= 10s

@@ -58,6 +58,7 @@ type cluster struct {
 	logs   logBuffer
 	// invariants checks all nodes, in every scenario.
 	invariants *invariants
+	trap       atomic.Pointer[trap] // nil unless a fault waits for an event
 	// lastEnd is when a process has last ended, in Unix nanoseconds.
 	lastEnd atomic.Int64
 }
@@ -67,6 +68,7 @@ type host struct {
 	config  engine.Config
 	node    atomic.Pointer[engine.Node] // nil while no node runs
 	process *process
+	probe   *probe
 	closing sync.WaitGroup
 	fsync   atomic.Int64 // the duration of a write to the disk
 	isHung  atomic.Bool  // writes to the disk do not end
@@ -187,6 +189,10 @@ func name(host int) string { return fmt.Sprint("n", host+1) }
 func (c *cluster) close() {
 	if c.t.Failed() || *logLevel == zapcore.DebugLevel {
 		c.t.Logf("the faults and the logs:\n%s", c.logs.last(logLines))
+		for _, i := range c.running() {
+			r := c.node(i).Group.Report()
+			c.t.Logf("at the end, %s is %s in term %d, has applied entry %d, and reports %q and the error %v", name(i), r.Role, r.Term, r.Applied, r.Reason, c.node(i).Err())
+		}
 	}
 	c.set(conditions{})
 	c.kill(c.running()...)
@@ -252,12 +258,13 @@ func (c *cluster) configOf(i int) engine.Config {
 	h.isHung.Store(false) // the start would not end otherwise
 	cfg := h.config
 	cfg.Network = p
-	cfg.Probe = &probe{invariants: c.invariants, host: i}
+	h.probe = &probe{invariants: c.invariants, process: p, happens: func(e event) { c.happens(e, p) }}
+	cfg.Probe = h.probe
 	cfg.BeforeDiskWrite = func() error {
 		end := time.Now().Add(time.Duration(h.fsync.Load()))
 		for !p.hasEnded() {
 			switch left := time.Until(end); {
-			case h.isHung.Load():
+			case h.isHung.Load() || p.isPaused():
 				time.Sleep(50 * ms)
 			case left > 0:
 				time.Sleep(min(left, 50*ms))
@@ -294,6 +301,17 @@ func (c *cluster) kill(hosts ...int) {
 		c.note("kill %s", name(i))
 		c.end(i, false)
 	}
+}
+
+// pause stops a process for some time, as SIGSTOP does: it receives, sends, writes and applies nothing,
+// and loses nothing. But its timers go on.
+func (c *cluster) pause(i int, d time.Duration) {
+	c.note("pause %s for %v", name(i), d)
+	p := c.hosts[i].process
+	p.delayApply(d)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p.pausedTill = time.Now().Add(d)
 }
 
 // killHost ends a process with its host, which then responds to nothing until heal is called.
@@ -474,13 +492,20 @@ func (b *logBuffer) logger(p *process) *zap.Logger {
 	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(format), zapcore.AddSync(b), isEnabled))
 }
 
-// last returns all notes of the scenario, and the last lines of the logs.
+// routineLine matches what raft logs about each snapshot, which would crowd out all else.
+var routineLine = regexp.MustCompile(`\traft\t(starting snapshot up to|creating new snapshot|reaping snapshot|compacting logs|snapshot complete up to)\t`)
+
+// last returns all notes of the scenario, and the last lines of the logs. It ends with the first broken
+// invariant.
 func (b *logBuffer) last(count int) string {
-	lines := strings.SplitAfter(b.String(), "\n")
-	split := max(0, len(lines)-count)
 	if *logLevel == zapcore.DebugLevel {
-		split = 0
+		return b.String()
 	}
+	lines := slices.DeleteFunc(strings.SplitAfter(b.String(), "\n"), routineLine.MatchString)
+	if i := slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, brokenPrefix) }); i >= 0 {
+		lines = lines[:i+1]
+	}
+	split := max(0, len(lines)-count)
 	notes := slices.DeleteFunc(slices.Clone(lines[:split]), func(l string) bool { return !strings.Contains(l, "=====") })
 	return strings.Join(append(notes, lines[split:]...), "")
 }

@@ -107,6 +107,7 @@ func (c *conn) tryRead(b []byte) (n int, wait time.Duration, err error) {
 		return 0, wait, nil
 	}
 	first := &c.incoming[0]
+	first.due = clock.Later(first.due, c.owner.pausedTill)
 	isLost := c.net.isCut[c.other.route] || (c.net.dropsLarge[c.other.route] && isLarge(*first))
 	if !first.due.After(time.Now()) && isLost {
 		first.due = time.Now().Add((minRetransmit + c.net.roundTrip) << min(first.losses, 8))
@@ -188,6 +189,7 @@ func (c *conn) send(data []byte) {
 		leaves = queued
 	}
 	c.sendsTill = clock.Later(c.sendsTill, leaves)
+	leaves = clock.Later(leaves, c.owner.pausedTill)
 	c.other.incoming = append(c.other.incoming, segment{data: data, due: leaves.Add(n.travelTime())})
 	c.other.unread += len(data)
 	c.other.wake()

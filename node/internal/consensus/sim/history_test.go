@@ -85,7 +85,8 @@ func (h *history) record(req request, call int64, response any) {
 // runClient sends requests to random nodes until ctx ends. If it has idempotency keys, it repeats a
 // write whose outcome is unknown.
 func (h *history) runClient(ctx context.Context, c *cluster, id int, random *rand.Rand) {
-	hasIdempotencyKeys := id%2 == 0
+	// The retries must end before the cluster forgets the key.
+	hasIdempotencyKeys := id%2 == 0 && c.hosts[0].config.IdempotencyWindow > time.Minute
 	anyNode := func() *engine.Node { return c.node(random.IntN(len(c.hosts))) }
 	for number := 0; ctx.Err() == nil; number++ {
 		time.Sleep(time.Duration(random.Int64N(int64(300 * ms))))

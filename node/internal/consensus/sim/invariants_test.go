@@ -44,6 +44,7 @@ type invariants struct {
 	isReported  map[invariant]bool
 	ledgers     map[string]*ledger // by the id of the cluster
 	isExchanged map[int]bool       // the hosts that have got another directory since their last start
+	model       *model             // nil unless a workload runs
 }
 
 func newInvariants(report func(string)) *invariants {
@@ -55,11 +56,13 @@ func newInvariants(report func(string)) *invariants {
 	}
 }
 
+const brokenPrefix = "broken invariant: "
+
 // broken reports the first breach of an invariant. The caller holds the lock.
 func (v *invariants) broken(which invariant, format string, args ...any) {
 	if !v.isReported[which] {
 		v.isReported[which] = true
-		v.report(fmt.Sprintf("broken invariant: %s: %s", which, fmt.Sprintf(format, args...)))
+		v.report(brokenPrefix + string(which) + ": " + fmt.Sprintf(format, args...))
 	}
 }
 
@@ -80,10 +83,17 @@ func (v *invariants) noteExchange(host int) {
 	v.isExchanged[host] = true
 }
 
+func (v *invariants) onCommit(commands []kv.Command, results []kv.Result, state *kv.Machine) {
+	if v.model != nil {
+		v.model.commit(commands, results, state.Items())
+	}
+}
+
 func (v *invariants) ledgerOf(cluster string) *ledger {
 	if v.ledgers[cluster] == nil {
 		v.ledgers[cluster] = &ledger{
 			broken:    v.broken,
+			onCommit:  v.onCommit,
 			members:   make(map[raft.ServerID]*member),
 			leaders:   make(map[uint64]*member),
 			entries:   make(map[entryID]*entry),
@@ -173,6 +183,7 @@ type diskContent struct {
 // ledger has all that the members of one cluster have stored and applied.
 type ledger struct {
 	broken         func(which invariant, format string, args ...any)
+	onCommit       func([]kv.Command, []kv.Result, *kv.Machine) // called when the reference has applied an entry
 	members        map[raft.ServerID]*member
 	leaders        map[uint64]*member // by term
 	entries        map[entryID]*entry
@@ -428,12 +439,14 @@ func (l *ledger) commit(m *member, e *entry, log *raft.Log) {
 	e.committedBy = max(m.ballot.term, e.id.term)
 	l.committed[log.Index] = e
 	var decoded kv.Entry
+	var results []kv.Result
 	if log.Type == raft.LogCommand && kv.DecodeEntry(log.Data, &decoded) == nil {
-		l.reference.Apply(log.Index, log.Term, &decoded, nil)
+		results = l.reference.Apply(log.Index, log.Term, &decoded, nil)
 	} else {
 		l.reference.Advance(log.Index, log.Term)
 	}
 	l.states[log.Index] = l.reference.View()
+	l.onCommit(decoded.Commands, results, l.reference)
 }
 
 // differences returns how many members are in only one of two lists.

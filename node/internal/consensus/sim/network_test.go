@@ -92,7 +92,7 @@ func (n *network) separate(host int, others ...int) {
 	}
 }
 
-// heal ends all cuts, and removes the rules of the firewall.
+// heal ends all cuts and losses, and removes the rules of the firewall.
 func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -158,9 +158,39 @@ func (n *network) compute(messages int) time.Time {
 
 // process is the view that one run of a node has of the network. It implements peer.Network.
 type process struct {
-	net     *network
-	host    int
-	isEnded bool // guarded by net.mu
+	net  *network
+	host int
+
+	// net.mu guards these fields.
+	isEnded     bool
+	pausedTill  time.Time // see cluster.pause
+	appliesFrom time.Time // the state machine waits until then
+}
+
+func (p *process) isPaused() bool {
+	p.net.mu.Lock()
+	defer p.net.mu.Unlock()
+	return time.Now().Before(p.pausedTill)
+}
+
+// delayApply makes the state machine of the process wait for some time from now on.
+func (p *process) delayApply(d time.Duration) {
+	p.net.mu.Lock()
+	defer p.net.mu.Unlock()
+	p.appliesFrom = time.Now().Add(d)
+}
+
+// awaitApply blocks until the state machine may go on, or the process has ended.
+func (p *process) awaitApply() {
+	for {
+		p.net.mu.Lock()
+		left := time.Until(p.appliesFrom)
+		p.net.mu.Unlock()
+		if left <= 0 || p.hasEnded() {
+			return
+		}
+		time.Sleep(min(left, 50*ms))
+	}
 }
 
 // end closes all sockets of the process at once. If the host dies, the other ends are not told.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
@@ -22,7 +23,8 @@ import (
 // consensus.Probe.
 type probe struct {
 	invariants *invariants
-	host       int
+	process    *process
+	happens    func(event) // may let a fault strike; the caller must not hold the lock
 
 	// WrapLog sets these fields.
 	dir    *datadir.Dir
@@ -61,10 +63,10 @@ func (p *probe) WrapLog(dir *datadir.Dir, log storage.LogDisk) storage.LogDisk {
 		p.member = p.ledger.memberOf(raft.ServerID(identity.Member))
 		p.member.name = identity.Name
 		lost := p.ledger.opened(p.member, found)
-		if identity.Joined && !p.invariants.isExchanged[p.host] {
+		if !p.invariants.isExchanged[p.process.host] {
 			p.lost = lost
 		}
-		delete(p.invariants.isExchanged, p.host)
+		delete(p.invariants.isExchanged, p.process.host)
 	})
 	return probedLog{log, p}
 }
@@ -120,6 +122,10 @@ func (l probedLog) StoreLogs(entries []*raft.Log) error {
 	}
 	p := l.probe
 	p.locked(func() { p.ledger.stored(p.member, entries) })
+	p.happens(storedEntries)
+	if slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == raft.LogConfiguration }) {
+		p.happens(storedMembers)
+	}
 	return nil
 }
 
@@ -130,10 +136,12 @@ func (l probedLog) DeleteRange(from, to uint64) error {
 		p.member.noteSnapshot(snapshot)
 		p.ledger.deleted(p.member, from, to)
 	})
+	defer p.happens(removesEntries)
 	return l.LogDisk.DeleteRange(from, to)
 }
 
 func (l probedLog) Set(key, value []byte) error {
+	defer l.probe.happens(wroteVote)
 	defer l.noteBallot()
 	return l.LogDisk.Set(key, value)
 }
@@ -163,6 +171,8 @@ type probedFSM struct {
 func (f *probedFSM) ApplyBatch(entries []*raft.Log) []any {
 	p := f.probe
 	p.locked(func() { p.ledger.applies(p.member, f.Index.Load(), entries) })
+	p.happens(committedEntries)
+	p.process.awaitApply()
 	results := f.FSM.ApplyBatch(entries)
 	f.batches++
 	if f.batches%compareEvery == 0 {
@@ -172,6 +182,7 @@ func (f *probedFSM) ApplyBatch(entries []*raft.Log) []any {
 }
 
 func (f *probedFSM) Restore(snapshot io.ReadCloser) error {
+	f.probe.happens(installedSnapshot)
 	before := f.Index.Load()
 	if err := f.FSM.Restore(snapshot); err != nil {
 		return err
@@ -201,7 +212,14 @@ func (t probedTransport) RequestVote(id raft.ServerID, addr raft.ServerAddress, 
 
 func (t probedTransport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	p := t.probe
-	p.locked(func() { p.ledger.leads(p.member, req.Term) })
+	isNewLeader := false
+	p.locked(func() {
+		isNewLeader = p.ledger.leaders[req.Term] == nil
+		p.ledger.leads(p.member, req.Term)
+	})
+	if isNewLeader {
+		p.happens(wonElection)
+	}
 	err := t.Transport.AppendEntries(id, addr, req, resp)
 	if err == nil {
 		p.noteResponse(id, req, resp)

@@ -20,41 +20,16 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// A schedule has three parts, during which clients read and write.
+// A schedule has three parts, during which clients read and write. The invariants and the model check
+// each step, and a history checks once more, with nothing but what some clients have seen.
 //
-//  1. The members change, or a node meets an older copy of its directory.
-//  2. Faults follow each other, while disks, network or processor may be slow. Then the faults end,
-//     but the slowness stays, and a minority may stay down. Writes must go on.
+//  1. In half of the schedules, the members change, or a node meets an older copy of its directory.
+//  2. Faults follow each other (faults_test.go), while disks, network or processor may be slow. In the other
+//     half of the schedules, the members change among them. Then the faults end, but the slowness stays, and
+//     a minority may stay down. Writes must go on.
 //  3. All is repaired. All nodes must reach the same state, and the history must be linearizable.
 
 const faultsPerSchedule = 10
-
-// fault is something that may happen to a cluster at any moment. victim is a running member.
-type fault struct {
-	name   string
-	strike func(s *schedule, victim int)
-}
-
-var faults = []fault{
-	{"kill", func(s *schedule, victim int) { s.kill(victim) }},
-	{"kill all", func(s *schedule, _ int) { s.kill(s.running()...) }},
-	{"restart at once", func(s *schedule, victim int) {
-		s.kill(victim)
-		s.start(victim)
-	}},
-	{"stop", func(s *schedule, victim int) { _ = s.stop(victim) }}, // fails if its disk hangs
-	{"dead host", func(s *schedule, victim int) { s.killHost(victim) }},
-	{"cut off", func(s *schedule, victim int) { s.separate(victim, s.members...) }},
-	{"cut one link", func(s *schedule, victim int) { s.separate(victim, s.pick(without(s.members, victim))) }},
-	{"cut one way", func(s *schedule, victim int) { s.cut(victim, s.members...) }},
-	{"reset connections", func(s *schedule, victim int) { s.reset(victim) }},
-	{"forget connections", func(s *schedule, victim int) { s.forget(victim) }},
-	{"hung disk", func(s *schedule, victim int) { s.hosts[victim].isHung.Store(true) }},
-	{"transfer", func(s *schedule, victim int) {
-		n := s.node(victim)
-		s.background.Go(func() { _ = n.Group.TransferLeadership(s.ctx, "") })
-	}},
-}
 
 // changes need a healthy cluster.
 var changes = []fault{
@@ -116,6 +91,10 @@ type schedule struct {
 	members    []int
 	ctx        context.Context // ends with the clients
 	background sync.WaitGroup
+	client     *client // the others are its forks
+
+	leaving []int       // the member whose removal was requested amid faults, if any
+	hasLeft atomic.Bool // that removal has succeeded
 }
 
 func TestRandomSchedules(t *testing.T) {
@@ -144,7 +123,8 @@ func TestRandomSchedules(t *testing.T) {
 }
 
 func runSchedule(t *testing.T, seed uint64, covered *coverage) {
-	shape := setup{nodes: 3 + 2*int(seed/2%2), seed: seed, tls: seed%7 == 0, slow: lan, tune: snapshotsOften}
+	hasTLS := seed%21 == 0 // its handshakes make a schedule take four times as long
+	shape := setup{nodes: 3 + 2*int(seed/2%2), seed: seed, tls: hasTLS, slow: lan, tune: tuneForSchedules(seed)}
 	defer func() { // a failed simulation ends this goroutine
 		if t.Failed() {
 			t.Logf("to repeat these faults: make sim SEED=%d SCHEDULES=1", seed)
@@ -163,14 +143,10 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 		}
 		s.background.Go(s.watchPrimaries)
 
-		s.strikeOneOf(changes)
-		s.becomeSlow()
-		for range faultsPerSchedule {
-			s.strikeOneOf(faults)
-			time.Sleep(s.between(0, 2*time.Second))
-			s.repairSome()
-		}
-		s.leaveAMajority()
+		s.client = &client{cluster: c, model: newModel(c.invariants, c.hosts[0].config.IdempotencyWindow), ctx: ctx, background: &s.background, random: rand.New(rand.NewPCG(seed, 0))}
+		s.client.start()
+
+		s.causeFaults()
 		for range 3 {
 			covered.noteWait(s.mustWrite(slowLimit, "after the faults, while it stays slow"))
 		}
@@ -184,6 +160,11 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 		covered.add(fmt.Sprint("schedules with the log store ", c.hosts[0].config.LogStore), 1)
 		covered.add("operations checked", seen.check(c.t))
 		covered.add("writes with an unknown outcome", seen.unknowns)
+		s.client.model.locked(func() {
+			for what, count := range s.client.model.counts {
+				covered.add(what, count)
+			}
+		})
 		dials, _ := c.traffic()
 		c.note("%d connections were opened", dials)
 		covered.add("connections opened", dials)
@@ -200,17 +181,68 @@ func snapshotsOften(cfg *engine.Config) {
 	cfg.TrailingLogs = 10
 }
 
+// tuneForSchedules returns the settings of a schedule. Sessions expire within it, and in some schedules
+// idempotency keys do so too, and fill their table. Some schedules keep a long log, so that followers catch
+// up by appends, and some keep almost none.
+func tuneForSchedules(seed uint64) func(*engine.Config) {
+	return func(cfg *engine.Config) {
+		snapshotsOften(cfg)
+		cfg.TrailingLogs = []uint64{10, 10, 2, 1000, 10}[seed%5]
+		cfg.SessionTimeout = 10 * time.Second
+		cfg.WeakerReads = true
+		if seed%3 == 1 {
+			cfg.IdempotencyWindow = 8 * time.Second
+			cfg.MaxIdempotencyKeys = 12
+		}
+	}
+}
+
+// causeFaults is the first two parts of a schedule, up to the end of the faults.
+func (s *schedule) causeFaults() {
+	changeAt := s.random.IntN(2 * faultsPerSchedule)
+	changesAmid := changeAt < faultsPerSchedule
+	if !changesAmid {
+		s.strikeOneOf(changes)
+	}
+	s.becomeSlow()
+	for i := range faultsPerSchedule {
+		switch {
+		case i == changeAt:
+			s.strikeOneOf(changesAmidFaults)
+		case s.random.IntN(4) == 0:
+			s.strikeOneOf(ambushes)
+		case s.random.IntN(3) == 0:
+			s.strikeUnderLoad()
+		default:
+			s.strikeOneOf(faults)
+		}
+		time.Sleep(s.between(0, 2*time.Second))
+		s.repairSome()
+	}
+	s.endCutsAndHangs()
+	down := without(s.members, s.running()...)
+	if !changesAmid { // otherwise, it is open which members are voters
+		down = down[min(len(down), (len(s.members)-1)/2):]
+	}
+	s.start(down...)
+}
+
 // strikeOneOf causes a random fault. Every second victim is the leader.
 func (s *schedule) strikeOneOf(choices []fault) {
-	f := choices[s.random.IntN(len(choices))]
 	victim := s.pick(s.members)
 	prefersLeader := s.random.IntN(2) == 0
-	if leader := s.leader(); prefersLeader && leader >= 0 {
+	if leader := s.leader(); prefersLeader && slices.Contains(s.members, leader) {
 		victim = leader
 	}
 	if s.node(victim) == nil {
 		s.start(victim)
 	}
+	s.strikeAt(victim, choices)
+}
+
+// strikeAt causes a random fault at a running node.
+func (s *schedule) strikeAt(victim int, choices []fault) {
+	f := choices[s.random.IntN(len(choices))]
 	s.note("fault: %s, at %s", f.name, name(victim))
 	s.covered.add("fault: "+f.name, 1)
 	f.strike(s, victim)
@@ -268,18 +300,12 @@ func (s *schedule) endCutsAndHangs() {
 	}
 }
 
-// leaveAMajority ends all cuts and hangs, and starts nodes until a majority runs.
-func (s *schedule) leaveAMajority() {
-	s.endCutsAndHangs()
-	down := without(s.members, s.running()...)
-	s.start(down[min(len(down), (len(s.members)-1)/2):]...)
-}
-
 func (s *schedule) repairAll() {
 	s.note("all is fast again")
 	s.set(lan)
 	s.slowDisks(0, s.members...)
 	s.start(without(s.members, s.running()...)...)
+	s.finishChange()
 	s.awaitReady(slowLimit, s.members...)
 }
 
@@ -310,6 +336,10 @@ func (s *schedule) checkEnd(seen *history) {
 			return seen.readKey(context.Background(), s.node(s.members[0]), key) == nil
 		})
 	}
+	// Without clients, only the leader's ticks move the cluster clock.
+	s.await(slowLimit, "the invariant that "+string(expiresInTime), func() bool {
+		return !slices.ContainsFunc(slices.Collect(maps.Values(s.client.model.latest())), func(it item) bool { return it.deadline != 0 })
+	})
 	s.await(slowLimit, "the same state on all nodes", func() bool {
 		hashes := make(map[string]bool)
 		for _, i := range s.members {
@@ -319,6 +349,10 @@ func (s *schedule) checkEnd(seen *history) {
 		}
 		return len(hashes) == 1
 	})
+	for _, i := range s.members {
+		p := s.hosts[i].probe
+		p.locked(func() { p.ledger.compare(p.member, s.node(i).Group.State().View()) })
+	}
 }
 
 // coverage counts what the schedules have done.

@@ -1,0 +1,492 @@
+package sim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/txn"
+)
+
+// The keys of the workload. There are few, so that clients meet each other.
+const (
+	textPrefix    = modelPrefix + "text/"
+	numberPrefix  = modelPrefix + "number/"
+	receiptPrefix = modelPrefix + "receipt/" // each transaction writes its tag to such a key
+	leasePrefix   = modelPrefix + "lease/"   // these keys are written so seldom that they expire
+	burstPrefix   = modelPrefix + "burst/"
+)
+
+const (
+	writers = 3
+	// maxRetries is how often a client repeats a write with a deduplication id.
+	maxRetries = 8
+)
+
+// client sends random requests of all kinds, and the model checks each response. Only one goroutine
+// uses a client.
+type client struct {
+	cluster    *cluster
+	model      *model
+	ctx        context.Context
+	background *sync.WaitGroup
+	random     *rand.Rand
+
+	id       uint64
+	number   uint64 // of the last write
+	session  engine.SessionID
+	sequence uint64
+	earlier  []outgoing // the writes with a deduplication id
+}
+
+// outgoing is a write that can be sent several times.
+type outgoing struct {
+	write *write
+	id    engine.DedupID
+	send  func(*engine.Node) (engine.Result, error)
+}
+
+// fork returns a client for another goroutine.
+func (c *client) fork() *client {
+	id := c.random.Uint64()
+	return &client{cluster: c.cluster, model: c.model, ctx: c.ctx, background: c.background, random: rand.New(rand.NewPCG(id, 0)), id: id}
+}
+
+// start starts the clients of a schedule, which end with c.ctx.
+func (c *client) start() {
+	for range writers {
+		writer := c.fork()
+		c.background.Go(func() { writer.repeat(500*ms, writer.writeSomething) })
+	}
+	reader := c.fork()
+	c.background.Go(func() { reader.repeat(200*ms, reader.readInBackground) })
+	follower := c.fork()
+	c.background.Go(follower.followChanges)
+}
+
+func (c *client) repeat(longestPause time.Duration, f func()) {
+	for clock.Sleep(c.ctx, time.Duration(c.random.Int64N(int64(longestPause)))) {
+		f()
+	}
+}
+
+func (c *client) oneIn(n int) bool { return c.random.IntN(n) == 0 }
+
+func (c *client) key(prefix string) string { return fmt.Sprint(prefix, c.random.IntN(6)) }
+
+// ttl returns a TTL for every third key, and otherwise 0.
+func (c *client) ttl() time.Duration {
+	if !c.oneIn(3) {
+		return 0
+	}
+	return time.Second + time.Duration(c.random.Int64N(int64(3*time.Second)))
+}
+
+// value returns a value that begins with a tag. Some values need more than one packet.
+func (c *client) value(tag uint64) []byte {
+	padding := 0
+	if c.oneIn(8) {
+		padding = 2 * mtu
+	}
+	return tagged(tag, padding)
+}
+
+// anyNode returns a random running node, or nil. With prefersLeader, it is one that believes that it
+// leads, if there is one.
+func (c *client) anyNode(prefersLeader bool) (host int, n *engine.Node) {
+	for _, i := range c.random.Perm(len(c.cluster.hosts)) {
+		candidate := c.cluster.node(i)
+		if candidate == nil {
+			continue
+		}
+		host = i
+		n = candidate
+		if !prefersLeader || n.Group.Check(consensus.Leading) == nil {
+			break
+		}
+	}
+	return host, n
+}
+
+// writeSomething sends a new write. Sometimes it then repeats an old one, as a late copy from a balancer does.
+func (c *client) writeSomething() {
+	id := c.nextDedupID()
+	if len(c.earlier) > 0 && c.oneIn(20) { // a client's mistake, which must not get the result of the other write
+		id = c.earlier[c.random.IntN(len(c.earlier))].id
+	}
+	kinds := []func(*write, engine.DedupID) outgoing{c.put, c.put, c.deletion, c.transaction, c.update, c.update}
+	r := kinds[c.random.IntN(len(kinds))](&write{began: time.Now()}, id)
+	err := c.send(r)
+	if id.Sequence == 0 && len(id.Key) == 0 {
+		return
+	}
+	for retries := 0; err != nil && retries < maxRetries && clock.Sleep(c.ctx, 100*ms); retries++ {
+		if errors.Is(err, engine.ErrSessionUnknown) {
+			c.session = engine.SessionID{}
+			break
+		}
+		err = c.send(r)
+	}
+	c.earlier = append(c.earlier, r)
+	if c.oneIn(3) {
+		_ = c.send(c.earlier[c.random.IntN(len(c.earlier))])
+	}
+}
+
+// send sends a write to a random node. A read on another one follows an acknowledgement at once.
+func (c *client) send(r outgoing) error {
+	host, n := c.anyNode(r.id.Sequence != 0)
+	if n == nil {
+		return errKilled
+	}
+	_, err := c.model.call(r.write, host, func() (engine.Result, error) { return r.send(n) })
+	if err == nil {
+		c.readInBackground()
+	}
+	return err
+}
+
+// nextDedupID returns no id, an idempotency key, a key of a series, a sequence number, or a key and a number.
+func (c *client) nextDedupID() (id engine.DedupID) {
+	c.number++
+	switch c.random.IntN(6) {
+	case 0: // other clients use the same key in their scopes
+		id.Key = fmt.Append(nil, c.number)
+		id.Scope = fmt.Append(nil, c.id)
+	case 1:
+		id.Key = fmt.Appendf(nil, "%s%d:%d", kv.SeriesPrefix, c.id, c.number)
+	}
+	if c.oneIn(3) && c.keepSession() {
+		c.sequence++
+		if c.oneIn(8) { // takes the slot of the previous write
+			c.sequence += kv.Slots - 1
+		}
+		id.Session = c.session
+		id.Sequence = c.sequence
+	}
+	return id
+}
+
+// keepSession opens a session if the client has none, and sometimes renews or closes it. It reports
+// whether the client has one.
+func (c *client) keepSession() bool {
+	_, n := c.anyNode(true)
+	switch {
+	case n == nil:
+	case c.session == engine.SessionID{}:
+		opened, _ := n.OpenSession(c.ctx) // the id is zero after an error
+		c.session = opened.ID
+	case c.oneIn(8):
+		_ = n.RenewSession(c.ctx, c.session, c.sequence)
+	case c.oneIn(20):
+		_ = n.CloseSession(c.ctx, c.session)
+	}
+	return c.session != engine.SessionID{}
+}
+
+// plain returns a write that needs no function. Some are sent as a balancer's are.
+func (c *client) plain(w *write, content engine.Write) outgoing {
+	isBatched := c.oneIn(4)
+	return outgoing{w, content.DedupID, func(n *engine.Node) (engine.Result, error) {
+		if b := n.NewBatch(); isBatched && n.Group.Check(consensus.Leading) == nil && b.Add(content) == nil {
+			outcome := b.Do(c.ctx)[0]
+			return outcome.Result, outcome.Err
+		}
+		return n.Do(c.ctx, content)
+	}}
+}
+
+func always(keys) bool { return true }
+
+func (c *client) put(w *write, id engine.DedupID) outgoing {
+	key := c.key(textPrefix)
+	ttl := c.ttl()
+	if c.oneIn(3) {
+		key = c.key(leasePrefix)
+		ttl += time.Second
+	}
+	in := &intent{write: w, holds: always}
+	content := engine.Write{Key: []byte(key), Value: c.value(c.model.register(in)), TTL: ttl, DedupID: id}
+	in.changes = []kv.Change{{Kind: kv.ChangePut, Key: content.Key, Value: content.Value, TTL: uint64(content.TTL)}}
+	seen := c.model.latest()[key].rev
+	switch c.random.IntN(8) {
+	case 0:
+		content.Cond = engine.IfAbsent()
+		in.holds = func(k keys) bool { return k[key].rev == 0 }
+	case 1:
+		content.Cond = engine.IfExists()
+		in.holds = func(k keys) bool { return k[key].rev != 0 }
+	case 2:
+		content.Cond = engine.IfMatch(engine.ETag(seen))
+		in.holds = func(k keys) bool { return k[key].rev == seen && seen != 0 }
+	case 3:
+		content.Cond = engine.IfNoneMatch(engine.ETag(seen))
+		in.holds = func(k keys) bool { return k[key].rev != seen || seen == 0 }
+	}
+	return c.plain(w, content)
+}
+
+func (c *client) deletion(w *write, id engine.DedupID) outgoing {
+	key := c.key(textPrefix)
+	in := &intent{write: w, holds: always, changes: []kv.Change{{Kind: kv.ChangeDelete, Key: []byte(key)}}}
+	tag := engine.ETag(c.model.register(in))
+	content := engine.Write{Key: []byte(key), Delete: true, Cond: engine.IfNoneMatch(tag), DedupID: id}
+	if seen := c.model.latest()[key].rev; seen != 0 && c.oneIn(2) {
+		content.Cond = engine.IfMatch(tag, engine.ETag(seen))
+		in.holds = func(k keys) bool { return k[key].rev == seen }
+	}
+	return c.plain(w, content)
+}
+
+// addChanges gives the intent of a transaction its tag and some changes.
+func (c *client) addChanges(in *intent) {
+	tag := c.model.register(in)
+	add := func(kind kv.ChangeKind, key string, change kv.Change) {
+		change.Kind = kind
+		change.Key = []byte(key)
+		in.changes = append(in.changes, change)
+	}
+	add(kv.ChangePut, c.key(receiptPrefix), kv.Change{Value: c.value(tag)})
+	for range 1 + c.random.IntN(3) {
+		switch c.random.IntN(12) {
+		case 0, 1:
+			add(kv.ChangeDelete, c.key(textPrefix), kv.Change{})
+		case 2:
+			add(kv.ChangeDeletePrefix, []string{textPrefix, burstPrefix + "1"}[c.random.IntN(2)], kv.Change{})
+		case 3, 4:
+			add(kv.ChangeTouch, c.key([]string{textPrefix, numberPrefix}[c.random.IntN(2)]), kv.Change{TTL: uint64(c.ttl())})
+		case 5: // fails if the key has a text, and the earlier changes must be undone then
+			add(kv.ChangeAdd, c.key(textPrefix), kv.Change{Delta: 1})
+		case 6, 7:
+			add(kv.ChangeAdd, c.key(numberPrefix), kv.Change{Delta: c.random.Int64N(20) - 10})
+		default:
+			add(kv.ChangePut, c.key(textPrefix), kv.Change{Value: c.value(tag), TTL: uint64(c.ttl())})
+		}
+	}
+}
+
+// transaction returns a transaction with a check that a key, or all with a prefix, are unchanged.
+func (c *client) transaction(w *write, id engine.DedupID) outgoing {
+	checked := kv.Range{Key: c.key(textPrefix)}
+	if c.oneIn(2) {
+		checked = kv.Range{Key: textPrefix, IsPrefix: true}
+	}
+	summarize := func(k keys) (s kv.Summary) {
+		for _, key := range k.sorted(checked.Key) { // no key of the workload is the prefix of another text
+			s.Count++
+			s.Rev = max(s.Rev, k[key].rev)
+		}
+		return s
+	}
+	seen := summarize(c.model.latest())
+	in := &intent{write: w, holds: func(k keys) bool { return summarize(k) == seen }}
+	c.addChanges(in)
+	return c.plain(w, engine.Write{Txn: &kv.Txn{Checks: []kv.Check{{Range: checked, Summary: seen}}, Changes: in.changes}, DedupID: id})
+}
+
+// update returns an optimistic transaction, whose function reads, takes some time, and writes. Often,
+// another write comes in between.
+func (c *client) update(w *write, id engine.DedupID) outgoing {
+	identity := fmt.Append(nil, c.id, "/", c.number)
+	q := c.query()
+	isInterrupted := c.oneIn(2)
+	return outgoing{w, id, func(n *engine.Node) (engine.Result, error) {
+		return n.Update(c.ctx, id, identity, func(tx *txn.Tx) error {
+			seen := q.inTx(tx)
+			time.Sleep(time.Duration(c.random.Int64N(int64(50 * ms))))
+			if isInterrupted {
+				isInterrupted = false
+				other := []func(*write, engine.DedupID) outgoing{c.put, c.deletion}[c.random.IntN(2)]
+				_ = c.send(other(&write{began: time.Now()}, engine.DedupID{}))
+			}
+			in := &intent{write: w, holds: func(k keys) bool { return q.inModel(k) == seen }}
+			c.addChanges(in)
+			for _, change := range in.changes {
+				tx.Change(change)
+			}
+			tx.Response = in.changes[0].Value
+			return nil
+		})
+	}}
+}
+
+// burst sends many writes to one node within a short time, so that entries queue behind each other.
+func (c *client) burst(host int, n *engine.Node) {
+	longestPause := []time.Duration{1, ms, 10 * ms}[c.random.IntN(3)]
+	for i := range 20 + c.random.IntN(60) {
+		in := &intent{write: &write{began: time.Now()}, holds: always}
+		content := engine.Write{Key: fmt.Append(nil, burstPrefix, i), Value: tagged(c.model.register(in), 0)}
+		in.changes = []kv.Change{{Kind: kv.ChangePut, Key: content.Key, Value: content.Value}}
+		r := c.plain(in.write, content)
+		c.background.Go(func() { _, _ = c.model.call(r.write, host, func() (engine.Result, error) { return r.send(n) }) })
+		time.Sleep(time.Duration(c.random.Int64N(int64(longestPause))))
+	}
+}
+
+// query is what a transaction reads: one key, or the first texts from either end.
+type query struct {
+	key        string // "" for a scan
+	limit      int
+	isBackward bool
+}
+
+func (c *client) query() query {
+	if c.oneIn(2) {
+		return query{key: c.key(textPrefix)}
+	}
+	return query{limit: 1 + c.random.IntN(6), isBackward: c.oneIn(2)}
+}
+
+// pair describes a key with its value. The beginning of a value identifies it.
+func pair(key, value string) string { return fmt.Sprintf("%s=%.16s ", key, value) }
+
+func (q query) inTx(tx *txn.Tx) string {
+	if q.key != "" {
+		value, _ := tx.Get(q.key)
+		return pair(q.key, value)
+	}
+	scan := tx.Scan
+	if q.isBackward {
+		scan = tx.ScanBackward
+	}
+	var pairs []string
+	for key, value := range scan(textPrefix, "") {
+		pairs = append(pairs, pair(key, value))
+		if len(pairs) == q.limit {
+			break
+		}
+	}
+	return strings.Join(pairs, "")
+}
+
+func (q query) inModel(k keys) string {
+	if q.key != "" {
+		return pair(q.key, k[q.key].value)
+	}
+	sorted := k.sorted(textPrefix)
+	if q.isBackward {
+		slices.Reverse(sorted)
+	}
+	var pairs []string
+	for _, key := range sorted[:min(len(sorted), q.limit)] {
+		pairs = append(pairs, pair(key, k[key].value))
+	}
+	return strings.Join(pairs, "")
+}
+
+// readInBackground sends a read to a random node. It does not wait, so a node that cannot respond
+// keeps no reads from the others.
+func (c *client) readInBackground() {
+	host, n := c.anyNode(false)
+	if n == nil {
+		return
+	}
+	o := linearizable
+	oldest := c.model.committed(0)
+	switch c.random.IntN(8) {
+	case 0:
+		o = engine.ReadOptions{Level: engine.Eventual, MinIndex: oldest}
+	case 1:
+		o = engine.ReadOptions{Level: engine.Eventual, MaxStaleness: 1 + time.Duration(c.random.Int64N(int64(time.Second)))}
+		oldest = c.model.committed(o.MaxStaleness)
+	case 2:
+		o.Level = engine.Lease
+	}
+	read := []func(*engine.Node, engine.ReadOptions, query) (string, uint64, error){c.get, c.view, c.readOnlyUpdate}[c.random.IntN(3)]
+	q := c.query()
+	c.background.Go(func() {
+		if got, index, err := read(n, o, q); err == nil {
+			c.model.checkRead(fmt.Sprintf("a read at %s with %+v", name(host), o), oldest, index, got, q.inModel)
+		}
+	})
+}
+
+func (c *client) get(n *engine.Node, o engine.ReadOptions, q query) (got string, index uint64, err error) {
+	if q.isBackward {
+		return c.view(n, o, q)
+	}
+	if q.key != "" {
+		v, err := n.Get(c.ctx, []byte(q.key), o)
+		return pair(q.key, string(v.Value)), v.Index, err
+	}
+	reader, err := n.Reader(c.ctx, o)
+	if err != nil {
+		return "", 0, err
+	}
+	page := reader.Scan(engine.Range{Prefix: []byte(textPrefix), Limit: q.limit})
+	for _, it := range page.Items {
+		got += pair(it.Key, string(it.Value))
+	}
+	return got, page.Index, nil
+}
+
+func (c *client) view(n *engine.Node, o engine.ReadOptions, q query) (got string, index uint64, err error) {
+	_, err = n.View(c.ctx, o, func(tx *txn.Tx) error {
+		got = q.inTx(tx)
+		index = tx.Index()
+		return nil
+	})
+	return got, index, err
+}
+
+var errDeclined = errors.New("the function declines to write")
+
+// readOnlyUpdate is a transaction that decides not to write. What it has read is linearizable, also if
+// it ends with an error of its own.
+func (c *client) readOnlyUpdate(n *engine.Node, _ engine.ReadOptions, q query) (got string, index uint64, err error) {
+	_, err = n.Update(c.ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
+		got = q.inTx(tx)
+		index = tx.Index()
+		if index%2 == 0 {
+			return errDeclined
+		}
+		return nil
+	})
+	if errors.Is(err, errDeclined) {
+		err = nil
+	}
+	return got, index, err
+}
+
+// followChanges keeps a copy of the texts, as a watching client does. It gets each page from another node.
+func (c *client) followChanges() {
+	texts := query{limit: engine.MaxReadKeys}
+	copied := make(keys)
+	var position kv.Position
+	c.repeat(time.Second, func() {
+		host, n := c.anyNode(false)
+		if n == nil {
+			return
+		}
+		reader, err := n.Reader(c.ctx, eventual)
+		if err != nil {
+			return
+		}
+		page, err := reader.Changes(engine.Range{Prefix: []byte(textPrefix), Limit: 3}, position)
+		if errors.Is(err, kv.ErrTooOld) {
+			clear(copied)
+			position = kv.Position{}
+		}
+		if err != nil {
+			return
+		}
+		position = page.Since
+		for _, it := range page.Items {
+			copied[it.Key] = item{value: string(it.Value), rev: uint64(it.ETag)}
+		}
+		maps.DeleteFunc(copied, func(_ string, it item) bool { return it.rev == 0 })
+		if !page.More {
+			c.model.checkRead("a copy that follows the changes at "+name(host), 0, page.Index, texts.inModel(copied), texts.inModel)
+		}
+	})
+}
