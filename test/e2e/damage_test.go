@@ -52,7 +52,7 @@ func TestNodeWithDamagedFileExits(t *testing.T) {
 					damage(t, filepath.Join(p.Dir, filepath.FromSlash(file)))
 					p.Start()
 					name := filepath.Base(strings.TrimSuffix(file, "/*.wal")) // for a segment, the error names the directory
-					exitsWith(t, p, name, p.Dir, "the other members send it the data")
+					exitsWith(t, p, name, p.Dir, "the leader sends it the data", "In a cluster of one node")
 				})
 			}
 			c.Put("after", "v")

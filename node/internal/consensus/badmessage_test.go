@@ -54,13 +54,14 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 	one, garbage := members(raft.Server{ID: "n1", Address: "x:1"}), []byte("not a snapshot")
 	late := snapshot(last+1000, one, garbage)
 	late.RPCHeader, late.Term = leader, term
+	outdated := snapshot(1, one, empty.Bytes())
+	outdated.LastLogTerm = 1 // with another term, the message would prove a conflict, and stop the node
 	candidate := from
 	candidate.Addr = bytes.Repeat([]byte("a"), 600)
 	return []badMessage{
 		{"an entry far beyond the end of the log", appends(0, 0, entry(last+1000, raft.LogNoop, "")), nil},
 		{"a gap between entries", appends(last, 0, entry(last+1, raft.LogNoop, ""), entry(last+3, raft.LogNoop, "")), nil},
 		{"the highest possible index", appends(0, math.MaxUint64, entry(math.MaxUint64, raft.LogNoop, "")), nil},
-		{"other entries at committed indexes", appends(0, 0, entry(1, raft.LogNoop, ""), entry(2, raft.LogNoop, "")), nil},
 		{"members that cannot be decoded", appends(last, 0, entry(last+1, raft.LogConfiguration, "garbage")), nil},
 		{"no members", appends(last, 0, entry(last+1, raft.LogConfiguration, members())), nil},
 		{"a member twice", appends(last, 0, entry(last+1, raft.LogConfiguration,
@@ -75,7 +76,7 @@ func badMessages(t *testing.T, from, leader raft.RPCHeader, term, last uint64) [
 			RPCHeader: candidate, Term: next, LastLogTerm: term, LastLogIndex: last + 1000, LeadershipTransfer: true}, nil},
 		{"a snapshot without members", snapshot(last+1000, members(), empty.Bytes()), empty.Bytes()},
 		{"a snapshot whose members cannot be decoded", snapshot(last+1000, "garbage", empty.Bytes()), empty.Bytes()},
-		{"an outdated snapshot", snapshot(1, one, empty.Bytes()), empty.Bytes()},
+		{"an outdated snapshot", outdated, empty.Bytes()},
 		{"a snapshot with an invalid state", late, garbage},
 	}
 }

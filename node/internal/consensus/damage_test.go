@@ -80,7 +80,7 @@ func TestNodeWithDamagedFile(t *testing.T) {
 					if filepath.Ext(path) == ".wal" { // raft-wal does not always name the file
 						names = "wal"
 					}
-					for _, want := range []string{names, cfg.DataDir, "the other members send it the data"} {
+					for _, want := range []string{names, cfg.DataDir, datadir.AdviceAfterLoss} {
 						if !errors.Is(err, datadir.ErrDamaged) || !strings.Contains(err.Error(), want) {
 							t.Errorf("%s, %s: the start failed with %v, want ErrDamaged with %q", name, what, err, want)
 							break

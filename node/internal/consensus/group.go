@@ -3,7 +3,6 @@ package consensus
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -56,6 +55,7 @@ type Group struct {
 	isDraining atomic.Bool   // Drain has begun, so the node takes no leadership
 	isReadOnly atomic.Bool   // Drain has gone on, and the node refuses writes
 	starting   sync.Mutex    // held by Start, so that Close also closes what Start is opening
+	refuseOnce sync.Once     // see refuse
 	drainOnce  sync.Once
 	closeOnce  sync.Once
 	closeErr   error // what Close returned
@@ -155,7 +155,7 @@ func (g *Group) openPort() error {
 		OnRaftDial: func(member string, reply peer.HelloReply) {
 			g.peerProgress.NoteHandshake(raft.ServerID(member), reply.Format, reply.Memory)
 		},
-		OnOlderCopy: func(err error) { g.Fail(fmt.Errorf("data directory %s: %w", g.dir.Path, err)) },
+		OnOlderCopy: g.refuse,
 		OnSuccessor: g.noteSuccessor,
 		Successor:   g.successor,
 		OnFailure:   g.Fail,
@@ -182,6 +182,9 @@ func (g *Group) Start() error {
 	defer g.starting.Unlock()
 	if g.isDraining.Load() {
 		return ErrClosed
+	}
+	if err := g.checkRefusal(); err != nil {
+		return err
 	}
 	g.port.Serve()
 	watch, err := g.dir.Watch()
@@ -221,7 +224,7 @@ func (g *Group) joinAndMonitor() error {
 			return p.raft.State() == raft.Follower && p.replica.Leader() == ""
 		})
 	}
-	g.tasks.Go(func() { g.port.KeepConnected(g.ctx, p.replica.Others) })
+	g.tasks.Go(func() { g.port.KeepConnected(g.ctx, p.replica.Others, func() bool { return g.role.Report().Ready }) })
 	p.elections.Run(g.ctx) // starts its goroutines, and does not block
 	p.reads.Start()
 	g.tasks.Go(func() { p.roster.Run(g.ctx) })
@@ -338,6 +341,7 @@ func (g *Group) Close() error {
 		if after := g.running.Load(); after != before { // startRaft ran at the same time as Close
 			errs = append(errs, g.stopRaft(after, limit))
 		}
+		g.refuseOnce.Do(func() {}) // waits until a refusal is on disk, and lets no later one write
 		if g.dir != nil {
 			errs = append(errs, g.dir.Close())
 		}

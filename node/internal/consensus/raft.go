@@ -124,14 +124,14 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		OnSlowerThanMajority: p.store.Disk.NoteFasterMajority,
 		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // the lease takes two of them
 		IsElectionUnderWay:   g.isElectionUnderWay,
+		OnConflict:           g.refuse,
 		Logger:               g.log,
 	})
 	if err := g.bootstrap(p, cfg, initialMembers); err != nil {
 		return errors.Join(err, p.transport.Close())
 	}
 	if err := g.newRaft(p, cfg); err != nil {
-		err = fmt.Errorf("start raft from %s: %w: restore the directory from a copy, or empty it: the node then comes back by itself",
-			g.dir.Path, err)
+		err = fmt.Errorf("start raft from %s: %w: do not delete the directory. %s", g.dir.Path, err, datadir.AdviceAfterLoss)
 		return errors.Join(err, p.transport.Close())
 	}
 	p.replica = &replica.Replica{Raft: p.raft, FSM: g.fsm, Self: cfg.LocalID}

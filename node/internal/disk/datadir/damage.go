@@ -13,6 +13,12 @@ import (
 // that wrap it name the file and the way out.
 var ErrDamaged = errors.New("a file of this node is damaged")
 
+// AdviceAfterLoss tells an operator what to do with a data directory that a node cannot use. It holds for
+// every size of cluster, because a node with a damaged directory may not know its members.
+const AdviceAfterLoss = "If the other members have a leader, move the directory away, and start the node with an empty one: the leader sends it the data. " +
+	"In a cluster of one node, or without a majority, an empty node gets no data: " +
+	`run "dengine-node recover" on the member with the newest data, and if that fails, "dengine-node restore" with a backup and another directory`
+
 // Damaged returns an error that names the damaged file of a data directory, the cause and the way
 // out. It returns cause itself if that wraps ErrDamaged already.
 //
@@ -23,8 +29,8 @@ func Damaged(dir, file string, cause error) error {
 		return cause
 	}
 	return fmt.Errorf("%w: %s: %w: the node stops, because it could lose acknowledged writes; "+
-		"check the disk, move the data directory %s away, and start the node with an empty one: the other members send it the data",
-		ErrDamaged, file, cause, dir)
+		"check the disk, and do not delete the data directory %s. %s",
+		ErrDamaged, file, cause, dir, AdviceAfterLoss)
 }
 
 // Unreadable returns an error for a file that could not be opened or read. If the operating system

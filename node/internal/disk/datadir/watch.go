@@ -76,8 +76,8 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 			pause = recheckDelay
 		default:
 			return fmt.Errorf("the data directory %s has lost files (%w): the node stops, since its acknowledged writes would be lost; "+
-				"put back what was removed, moved or unmounted, and start the node again; "+
-				"if the files are lost, start it with an empty directory: the other members send it the data", w.path, err)
+				"put back what was removed, moved or unmounted, and start the node again. "+
+				"If the files are lost, keep what is left. %s", w.path, err, AdviceAfterLoss)
 		}
 	}
 	return nil

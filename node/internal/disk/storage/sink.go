@@ -33,7 +33,7 @@ func (s *Snapshots) Create(
 	if err != nil {
 		return nil, errors.Join(s.explain(err), s.removePartial(fmt.Sprintf("%d-%d-*", term, index)))
 	}
-	sink := &snapshotSink{SnapshotSink: files, snapshots: s, index: index, began: time.Now()}
+	sink := &snapshotSink{SnapshotSink: files, snapshots: s, index: index, term: term, began: time.Now()}
 	header := snapshotHeader(raft.SnapshotMeta{
 		Version:            version,
 		ID:                 sink.ID(),
@@ -84,6 +84,7 @@ type snapshotSink struct {
 	raft.SnapshotSink
 	snapshots *Snapshots
 	index     uint64 // last log index that the snapshot covers
+	term      uint64 // of that entry
 	began     time.Time
 	size      uint64        // bytes written so far
 	took      time.Duration // 0 until the snapshot is complete
@@ -158,7 +159,7 @@ func (s *snapshotSink) Close() error {
 	}
 	s.release()
 	// Closing the sink removes older snapshots, so Store.Files must not list one meanwhile.
-	s.snapshots.newest.Store(&snapshotInfo{index: before.index, size: before.size})
+	s.snapshots.newest.Store(&snapshotInfo{index: before.index, term: before.term, size: before.size})
 	err := s.SnapshotSink.Close()
 	// raft removes the previous snapshot only after this one is durable. If that fails halfway, raft
 	// logs the error, and the next start removes the rest.
@@ -167,7 +168,7 @@ func (s *snapshotSink) Close() error {
 		s.snapshots.newest.Store(before)
 		return errors.Join(s.snapshots.explain(err), s.snapshots.removePartial(s.ID()))
 	}
-	s.snapshots.newest.Store(&snapshotInfo{s.ID(), s.index, s.size})
+	s.snapshots.newest.Store(&snapshotInfo{s.ID(), s.index, s.term, s.size})
 	if s.took == 0 {
 		s.took = time.Since(s.began)
 		s.snapshots.took.Store(int64(s.took))

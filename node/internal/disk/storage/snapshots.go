@@ -58,11 +58,19 @@ type Snapshots struct {
 type snapshotInfo struct {
 	id    string // name of the directory; empty while a newer snapshot replaces this one
 	index uint64 // last log index that the snapshot covers
+	term  uint64 // of that entry
 	size  uint64 // in bytes
 }
 
 // last returns the newest snapshot, or the zero value if there is none.
 func (s *Snapshots) last() snapshotInfo { return *s.newest.Load() }
+
+// SnapshotEnd returns the index and the term of the last entry that the newest snapshot covers, or
+// zeros if there is no snapshot.
+func (s *Store) SnapshotEnd() (index, term uint64) {
+	newest := s.Snapshots.last()
+	return newest.index, newest.term
+}
 
 // openSnapshots removes incomplete snapshots, and reads the metadata of the newest complete one.
 func openSnapshots(store *Store) (*Snapshots, error) {
@@ -89,7 +97,7 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 	newest, err := s.List()
 	if len(newest) > 0 {
 		meta := newest[0]
-		s.newest.Store(&snapshotInfo{meta.ID, meta.Index, uint64(meta.Size)})
+		s.newest.Store(&snapshotInfo{meta.ID, meta.Index, meta.Term, uint64(meta.Size)})
 	}
 	return s, err
 }

@@ -33,6 +33,8 @@ type challenge struct {
 	Proof string `json:"proof,omitempty"`
 	// NeedsKey asks for the key, because the acceptor's data directory belongs to no cluster yet.
 	NeedsKey bool `json:"needs_key,omitempty"`
+	// Request is as in Hello, but has numbers of the caller's incarnations.
+	Request []uint64 `json:"request,omitempty"`
 	// Successor is the cluster that succeeds the one that the hello names, if the acceptor knows one.
 	Successor *Succession `json:"successor,omitempty"`
 	Error     string      `json:"error,omitempty"` // why the acceptor ends the handshake
@@ -59,6 +61,8 @@ func (s *Succession) proofKind() string {
 type credentials struct {
 	Proof        string `json:"proof"`
 	ProcessToken string `json:"process_token,omitempty"` // see processTokenFor
+	// Requested completes the history in the hello with the ids that the challenge asks for.
+	Requested map[uint64]string `json:"requested,omitempty"`
 	// Lineage has the keys of the cluster and of those that it succeeds, the latest first. The
 	// caller sends it only if the challenge asks for the key.
 	Lineage []datadir.Predecessor `json:"lineage,omitempty"`
@@ -126,6 +130,7 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 		c.NeedsKey = true
 	default:
 		c.Proof = prove(key, byAcceptor, string(kind), string(raw), c.Nonce)
+		c.Request = p.Incarnations.request(h.Member)
 	}
 	return c, refusal
 }
@@ -166,6 +171,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 	case !proves(c.Proof, key, byAcceptor, transcript...):
 		return creds, ErrNoKey
 	}
+	creds.Requested = p.Incarnations.history(c.Request...).Requested
 	return creds, nil
 }
 

@@ -104,8 +104,10 @@ func TestOnlyNewNodesTakeHints(t *testing.T) {
 		if err := errors.Join(err, exchange(t.Context(), conn, time.Minute, creds, new(HelloReply))); err != nil {
 			t.Fatal(err)
 		}
-		otherStart := incarnationHistory{Number: 1, IDs: []string{"other"}}
-		if hasHint := !a.Incarnations.agreesWithHint("b", otherStart); hasHint != isNew {
+		a.Incarnations.mu.Lock()
+		_, hasHint := a.Incarnations.Stored.Hints["b"]
+		a.Incarnations.mu.Unlock()
+		if hasHint != isNew {
 			t.Errorf("the node is new: %v; it has a hint about the caller: %v", isNew, hasHint)
 		}
 	}

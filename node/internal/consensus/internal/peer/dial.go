@@ -168,6 +168,7 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	hello.Cluster = p.Node.Identity().Cluster
 	hello.To = to
 	hello.Nonce = newNonce()
+	hello.Request = p.Incarnations.request(to)
 	raw, err := json.Marshal(hello)
 	if err == nil {
 		_, err = c.Write([]byte{kind})

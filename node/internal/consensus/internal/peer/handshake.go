@@ -107,7 +107,10 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 	}
 	if refusal != nil {
 		reply.Error = refusal.Error()
-	} else if from.sender == Member {
+	} else {
+		reply.incarnationHistory = p.Incarnations.history(hello.Request...)
+	}
+	if refusal == nil && from.sender == Member {
 		reply.Others = p.incarnationsFor(hello.Member)
 	}
 	beginStep()
@@ -130,6 +133,7 @@ func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) 
 	}
 	if creds.Lineage != nil {
 		p.Incarnations.noteHints(creds.Others)
+		p.wg.Go(func() { p.warnIfUnsaved(p.Incarnations.save(noMember)) }) // a slow disk must not delay the handshake
 	}
 	if h.Member == p.self.Member {
 		return Stranger, fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)
@@ -138,6 +142,7 @@ func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) 
 	if err != nil {
 		return Stranger, err
 	}
+	h.Requested = creds.Requested
 	return Member, p.Incarnations.noteIncarnation(h.Member, h.From, h.incarnationHistory, isProven)
 }
 

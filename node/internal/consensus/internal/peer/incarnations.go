@@ -20,10 +20,14 @@ import (
 // writes may be lost, or one term may get two leaders.
 //
 // Therefore, each start of a node from a directory is an incarnation. The directory counts them, and
-// has the ids of the last ones. On each connection, both sides state their incarnation history, and
-// each node stores the latest incarnation of every member. If a member then comes with an earlier
-// incarnation, or with a different history, its directory is an older copy. All peers refuse that
-// process, so it cannot vote or acknowledge.
+// has their ids. On each connection, both sides state their last incarnations, and each node stores
+// the latest incarnation of every member. If a member then comes with an earlier incarnation, or with
+// a different history, its directory is an older copy. All peers refuse that process, so it cannot
+// vote or acknowledge.
+//
+// No number of starts hides a copy. Each side of a handshake asks for the ids of the incarnations that
+// it knows of the other side, however old they are. A directory forgets ids only when all members have
+// accepted a later incarnation.
 //
 // Two cases are not detected. A copy may have been made while the node ran, and restored before the
 // next start. Or all members that know of a later incarnation may be down.
@@ -41,9 +45,12 @@ const IncarnationsFile = "starts.json"
 // ErrOlderCopy means that a data directory was started again after this copy of it was made.
 var ErrOlderCopy = errors.New("the data directory is an older copy")
 
-// keptIncarnations is how many of its last incarnations a directory has by id. A peer that missed
-// more of them accepts any history.
-const keptIncarnations = 16
+// errHistoryChanged ends a handshake during which this node has learned of an incarnation that it has
+// not asked for. The next handshake asks for it.
+var errHistoryChanged = errors.New("this node has learned of another start of the member during the handshake")
+
+// statedIncarnations is how many of its last incarnations a node states without being asked.
+const statedIncarnations = 16
 
 // incarnation is one start of a data directory.
 type incarnation struct {
@@ -56,6 +63,9 @@ type incarnation struct {
 type incarnationHistory struct {
 	Number uint64   `json:"incarnation_number,omitempty"`  // number of the current incarnation; 0 if the peer does not state it
 	IDs    []string `json:"incarnation_history,omitempty"` // ids of the last incarnations, the current one at the end
+	// Requested has the ids that the other side has asked for, by number. An id is empty if the
+	// directory has forgotten it.
+	Requested map[uint64]string `json:"incarnations_requested,omitempty"`
 }
 
 // storedHistory is an incarnationHistory with the JSON keys of IncarnationsFile.
@@ -64,15 +74,36 @@ type storedHistory struct {
 	IDs    []string `json:"runs,omitempty"`
 }
 
-// follows reports whether the history continues after s. It assumes so if s is older than the ids
-// in the history.
-func (h incarnationHistory) follows(s incarnation) bool {
-	if s.Number > h.Number {
-		return false
+// current returns the last incarnation of a history, or the zero value if the history is empty.
+func (h incarnationHistory) current() incarnation {
+	if len(h.IDs) == 0 {
+		return incarnation{}
 	}
-	age := h.Number - s.Number
-	kept := uint64(len(h.IDs))
-	return age >= kept || h.IDs[kept-1-age] == s.ID
+	return incarnation{Number: h.Number, ID: h.IDs[len(h.IDs)-1]}
+}
+
+// idOf returns the id of an earlier or the current incarnation. isStated is false if the history
+// says nothing about that incarnation.
+func (h incarnationHistory) idOf(number uint64) (id string, isStated bool) {
+	count := uint64(len(h.IDs))
+	if age := h.Number - number; number <= h.Number && age < count {
+		return h.IDs[count-1-age], true
+	}
+	id, isStated = h.Requested[number]
+	return id, isStated
+}
+
+// contradicts reports whether the history proves that its directory has not had the incarnation s.
+// No history contradicts the zero incarnation.
+func (h incarnationHistory) contradicts(s incarnation) bool {
+	id, _ := h.idOf(s.Number)
+	return s.Number > h.Number || (id != "" && id != s.ID)
+}
+
+// omits reports whether the history says nothing about the incarnation s, which is not the zero one.
+func (h incarnationHistory) omits(s incarnation) bool {
+	_, isStated := h.idOf(s.Number)
+	return s.Number > 0 && !isStated
 }
 
 // Incarnations has the incarnations of this node's directory and the latest known incarnation of each
@@ -83,15 +114,18 @@ type Incarnations struct {
 	writing clock.Mutex // held while the file is written
 
 	mu               sync.Mutex
-	changes, written uint64                        // how many changes Stored has had, and how many of them the file has
-	lastChange       map[string]uint64             // the number of the last change of each member's incarnation
-	hints            map[string]incarnationHistory // see noteHints
+	changes, written uint64            // how many changes Stored has had, and how many of them the file has
+	lastChange       map[string]uint64 // the number of the last change of each member's incarnation
 	Stored           struct {
 		Own     uint64                 `json:"own"`
 		IDs     []string               `json:"runs"`
 		Members map[string]incarnation `json:"members"` // by member id
 		// Histories has the history that ends with each incarnation in Members.
 		Histories map[string]storedHistory `json:"histories,omitempty"`
+		// Unlinked has the incarnation that this node knew of a member before another member passed on
+		// a history that does not reach back to it. The member's directory must have had both.
+		Unlinked map[string]incarnation `json:"unlinked,omitempty"`
+		Hints    map[string]incarnation `json:"hints,omitempty"` // see noteHints
 	}
 }
 
@@ -107,15 +141,61 @@ func OpenIncarnations(path, id string) (*Incarnations, error) {
 	if s.Stored.Histories == nil {
 		s.Stored.Histories = map[string]storedHistory{}
 	}
+	if s.Stored.Unlinked == nil {
+		s.Stored.Unlinked = map[string]incarnation{}
+	}
 	s.Stored.Own++
 	s.Stored.IDs = append(s.Stored.IDs, id)
-	s.Stored.IDs = s.Stored.IDs[max(0, len(s.Stored.IDs)-keptIncarnations):]
 	return s, datadir.WriteJSON(path, s.Stored)
 }
 
-// history returns what this node states about its own incarnations.
-func (s *Incarnations) history() incarnationHistory {
-	return incarnationHistory{s.Stored.Own, s.Stored.IDs}
+// history returns what this node states about its own incarnations to a peer that has asked for the
+// ids of those with some numbers.
+func (s *Incarnations) history(requested ...uint64) incarnationHistory {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	all := incarnationHistory{Number: s.Stored.Own, IDs: s.Stored.IDs}
+	stated := incarnationHistory{Number: all.Number, IDs: lastIDs(all.IDs), Requested: map[uint64]string{}}
+	for _, number := range requested {
+		stated.Requested[number], _ = all.idOf(number)
+	}
+	return stated
+}
+
+// lastIDs returns the ids that a node states without being asked.
+func lastIDs(ids []string) []string { return ids[max(0, len(ids)-statedIncarnations):] }
+
+// request returns the numbers of the incarnations whose ids a member must state in a handshake.
+func (s *Incarnations) request(member string) (numbers []uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, known := range []incarnation{s.Stored.Members[member], s.Stored.Unlinked[member], s.Stored.Hints[member]} {
+		if known.Number > 0 {
+			numbers = append(numbers, known.Number)
+		}
+	}
+	return numbers
+}
+
+// forgetEarlier drops the ids of this directory's earlier incarnations. Call it only when all members
+// have accepted the current one. Most calls write nothing, because a few more ids do no harm.
+func (s *Incarnations) forgetEarlier() error {
+	s.mu.Lock()
+	if len(s.Stored.IDs) > 2*statedIncarnations {
+		s.Stored.IDs = lastIDs(s.Stored.IDs)
+		s.noteChange(noMember)
+	}
+	s.mu.Unlock()
+	return s.save(noMember)
+}
+
+// noMember stands for the changes that no handshake waits for.
+const noMember = ""
+
+// noteChange makes the next call of save for a member write the file. The caller holds s.mu.
+func (s *Incarnations) noteChange(member string) {
+	s.changes++
+	s.lastChange[member] = s.changes
 }
 
 // knows reports whether a member has stated an incarnation to this node before.
@@ -143,55 +223,80 @@ func (s *Incarnations) KnowsName(name string) bool {
 // If isProven is false, the caller may be a copy of the member's directory elsewhere. The incarnation
 // is then checked but not stored, because otherwise the copy could discredit the original.
 func (s *Incarnations) noteIncarnation(member, name string, history incarnationHistory, isProven bool) error {
-	mayStore := isProven && s.agreesWithHint(member, history)
-	if err := s.update(member, name, history, mayStore); err != nil {
+	if err := s.update(member, name, history, isProven); err != nil {
 		return err
 	}
 	return s.save(member)
 }
 
-// noteHints keeps the incarnations that came with the cluster's key in memory. A node that joins cannot
-// verify their sender yet, so they are no reason to refuse a member. They only keep this node from
-// storing an incarnation that contradicts them, for which it would later refuse the newest directory.
+// noteHints notes the incarnations that came with the cluster's key; save(noMember) stores them. A node
+// that joins cannot verify their sender yet, so they are no reason to refuse a member. They only keep
+// this node from storing an incarnation that contradicts them, for which it would later refuse the
+// newest directory.
 func (s *Incarnations) noteHints(histories map[string]incarnationHistory) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.hints = histories
-}
-
-// agreesWithHint reports whether a history continues the hint about a member, or there is none.
-func (s *Incarnations) agreesWithHint(member string, history incarnationHistory) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	hint := s.hints[member]
-	return len(hint.IDs) == 0 || history.follows(incarnation{Number: hint.Number, ID: hint.IDs[len(hint.IDs)-1]})
+	s.Stored.Hints = make(map[string]incarnation, len(histories))
+	for member, history := range histories {
+		s.Stored.Hints[member] = history.current()
+	}
+	s.noteChange(noMember)
 }
 
 // update is noteIncarnation without the write to the disk.
 func (s *Incarnations) update(member, name string, history incarnationHistory, isProven bool) error {
-	if history.Number == 0 || len(history.IDs) == 0 {
+	if history.current().Number == 0 {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	known := s.Stored.Members[member]
-	// name is empty if the member was removed during the handshake. KnowsName needs it most then.
-	stated := incarnation{history.Number, history.IDs[len(history.IDs)-1], cmp.Or(name, known.Name)}
+	unlinked, hasUnlinked := s.Stored.Unlinked[member]
 	switch {
-	case stated == known:
-		return nil
-	case known.Number > 0 && !history.follows(known):
-		return fmt.Errorf("%w: member %s was started again after the copy was made, and this is incarnation %d. The copy lacks acknowledged writes and votes. "+
-			"Start the node with the newest copy. If there is none, or it is refused too, empty the directory: the other members send it the data",
-			ErrOlderCopy, member, history.Number)
-	case !isProven:
+	case history.contradicts(known), history.contradicts(unlinked):
+		return fmt.Errorf("%w: member %s was started again after the copy was made, and this is incarnation %d. "+
+			"The copy lacks acknowledged writes and votes", ErrOlderCopy, member, history.Number)
+	case history.omits(known), history.omits(unlinked):
+		return errHistoryChanged
+	case !isProven, history.contradicts(s.Stored.Hints[member]):
 		return nil
 	}
-	s.Stored.Members[member] = stated
-	s.Stored.Histories[member] = storedHistory(history)
-	s.changes++
-	s.lastChange[member] = s.changes
+	if hasUnlinked {
+		delete(s.Stored.Unlinked, member)
+		s.noteChange(member)
+	}
+	delete(s.Stored.Hints, member)
+	s.setLatest(member, name, history)
 	return nil
+}
+
+// notePassedOn notes a history of a member that another member has passed on, if it is news. save
+// stores it.
+func (s *Incarnations) notePassedOn(member, name string, history incarnationHistory) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.isNewsLocked(member, history) {
+		return
+	}
+	known := s.Stored.Members[member]
+	if _, hasUnlinked := s.Stored.Unlinked[member]; !hasUnlinked && history.omits(known) {
+		s.Stored.Unlinked[member] = known
+	}
+	s.setLatest(member, name, history)
+}
+
+// setLatest makes a history the latest one of a member. The caller holds s.mu.
+func (s *Incarnations) setLatest(member, name string, history incarnationHistory) {
+	known := s.Stored.Members[member]
+	latest := history.current()
+	// name is empty if the member was removed during the handshake. KnowsName needs it most then.
+	latest.Name = cmp.Or(name, known.Name)
+	if latest == known {
+		return
+	}
+	s.Stored.Members[member] = latest
+	s.Stored.Histories[member] = storedHistory{history.Number, history.IDs}
+	s.noteChange(member)
 }
 
 // save returns when the file has the latest known incarnations of some members. Callers that wait at
@@ -217,6 +322,8 @@ func (s *Incarnations) save(members ...string) error {
 	stored := s.Stored
 	stored.Members = maps.Clone(stored.Members)
 	stored.Histories = maps.Clone(stored.Histories)
+	stored.Unlinked = maps.Clone(stored.Unlinked)
+	stored.Hints = maps.Clone(stored.Hints)
 	s.mu.Unlock()
 	if isSaved {
 		return nil
@@ -235,7 +342,7 @@ func (s *Incarnations) histories(isWanted func(member string) bool) map[string]i
 	s.mu.Lock()
 	out := make(map[string]incarnationHistory, len(s.Stored.Histories))
 	for member, history := range s.Stored.Histories {
-		out[member] = incarnationHistory(history)
+		out[member] = incarnationHistory{Number: history.Number, IDs: history.IDs}
 	}
 	s.mu.Unlock()
 	maps.DeleteFunc(out, func(member string, _ incarnationHistory) bool { return !isWanted(member) })
@@ -247,12 +354,19 @@ func (p *Port) incarnationsFor(member string) map[string]incarnationHistory {
 	return p.Incarnations.histories(func(id string) bool { return id != member && p.Node.NameOf(id) != "" })
 }
 
-// isNews reports whether a history continues the one that this node knows of a member.
+// isNews reports whether a history of a member is later than the one that this node knows, and
+// contradicts nothing that it knows.
 func (s *Incarnations) isNews(member string, history incarnationHistory) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return s.isNewsLocked(member, history)
+}
+
+// isNewsLocked is isNews for a caller that holds s.mu.
+func (s *Incarnations) isNewsLocked(member string, history incarnationHistory) bool {
 	known := s.Stored.Members[member]
-	return history.Number > known.Number && (known.Number == 0 || history.follows(known))
+	isContradicted := slices.ContainsFunc([]incarnation{known, s.Stored.Unlinked[member], s.Stored.Hints[member]}, history.contradicts)
+	return history.current().Number > known.Number && !isContradicted
 }
 
 // learnIncarnations stores the incarnations that a member has passed on, if they continue those that
@@ -277,15 +391,19 @@ func (p *Port) learnIncarnations(sender string, histories map[string]incarnation
 		maps.DeleteFunc(histories, isOld)
 		if len(histories) > 0 && !p.Node.WasRemoved(sender) && p.ctx.Err() == nil {
 			for member, history := range histories {
-				mayStore := p.Incarnations.agreesWithHint(member, history)
-				_ = p.Incarnations.update(member, p.Node.NameOf(member), history, mayStore) // fails if this node knows better by now
+				p.Incarnations.notePassedOn(member, p.Node.NameOf(member), history)
 			}
-			if err := p.Incarnations.save(slices.Collect(maps.Keys(histories))...); err != nil {
-				p.Log.Warn("the incarnations of other members cannot be stored", zap.Error(err))
-			}
+			p.warnIfUnsaved(p.Incarnations.save(slices.Collect(maps.Keys(histories))...))
 		}
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		r.isLearning = false
 	})
+}
+
+// warnIfUnsaved logs the error of a write of the incarnations that no handshake depends on.
+func (p *Port) warnIfUnsaved(err error) {
+	if err != nil {
+		p.Log.Warn("the incarnations of the members cannot be stored", zap.Error(err))
+	}
 }

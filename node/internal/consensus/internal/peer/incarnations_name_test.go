@@ -12,7 +12,7 @@ func TestNameOfARemovedMemberIsKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"n3", ""} {
-		if err := s.noteIncarnation("id", name, incarnationHistory{1, []string{"run"}}, true); err != nil {
+		if err := s.noteIncarnation("id", name, historyOf(1, "a"), true); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -45,6 +45,8 @@ type Hello struct {
 	To          string `json:"to"`          // id of the member that the caller wants to reach
 	Incarnation string `json:"incarnation"` // random id of this start of the caller's process
 	Nonce       string `json:"nonce"`
+	// Request has the numbers of the acceptor's incarnations whose ids the caller wants to know.
+	Request []uint64 `json:"request,omitempty"`
 
 	incarnationHistory // embedded, so that its fields are part of the same JSON object
 }
@@ -70,7 +72,7 @@ type HelloReply struct {
 type Port struct {
 	Config
 	ln     *connlimit.Listener // limits the connections that are not authenticated yet
-	self   Hello               // without Cluster, To and Nonce
+	self   Hello               // without Cluster, To, Nonce and Request
 	secret string              // of this process, for its process tokens
 
 	isRaftOpen chan struct{} // closed by OpenRaft

@@ -242,14 +242,21 @@ func (p *Port) Reach(ctx context.Context, member string) error {
 	return err
 }
 
-// KeepConnected keeps spare connections to all members open, until ctx ends.
-func (p *Port) KeepConnected(ctx context.Context, members func() []string) {
+// KeepConnected keeps spare connections to all members open, until ctx ends. isUpToDate reports whether
+// this node has caught up with a leader, so that members returns the present members.
+func (p *Port) KeepConnected(ctx context.Context, members func() []string, isUpToDate func() bool) {
 	announce := sync.OnceFunc(func() {
 		p.Log.Info("all members know of this incarnation", zap.Uint64("incarnation", p.self.Number))
 	})
+	hasForgotten := false
 	for {
+		mayForget := !hasForgotten && isUpToDate()
 		if p.Refill(ctx, members(), p.Timeout) {
 			announce()
+			if mayForget {
+				hasForgotten = true
+				p.warnIfUnsaved(p.Incarnations.forgetEarlier())
+			}
 		}
 		if !clock.Sleep(ctx, refillPause) {
 			return

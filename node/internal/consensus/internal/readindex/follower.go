@@ -65,6 +65,11 @@ func (f *follower) attempt(round *Round) error {
 	if !resp.OK || r.Replica.Raft.CurrentTerm() > resp.Term {
 		return errNotConfirmed
 	}
+	// The entry that this node has at the index may belong to another history. Only an append of the
+	// leader shows that: see transport.ErrConflict.
+	if resp.Index <= r.Replica.Raft.LastIndex() && r.PeerProgress.LastAppend().Term < resp.Term {
+		return errNotConfirmed
+	}
 	round.Index = resp.Index
 	round.Term = resp.Term
 	r.Transport.HintCommitIndex(leader, resp.Term, resp.Index)

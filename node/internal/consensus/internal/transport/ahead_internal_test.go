@@ -15,8 +15,9 @@ import (
 // slowLog is a log whose entries are durable once written is closed, or at once if written is nil.
 type slowLog struct{ written chan struct{} }
 
-func (slowLog) LacksRoom() bool                { return false }
-func (slowLog) GetLog(uint64, *raft.Log) error { return raft.ErrLogNotFound }
+func (slowLog) SnapshotEnd() (index, term uint64) { return 0, 0 }
+func (slowLog) LacksRoom() bool                   { return false }
+func (slowLog) GetLog(uint64, *raft.Log) error    { return raft.ErrLogNotFound }
 
 func (l slowLog) AwaitDurable(*raft.AppendEntriesRequest, *raft.AppendEntriesResponse, <-chan struct{}) error {
 	if l.written != nil {

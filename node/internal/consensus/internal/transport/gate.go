@@ -2,6 +2,8 @@ package transport
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
 	"io"
 
 	"github.com/hashicorp/raft"
@@ -21,6 +23,9 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 	if m, ok := rpc.Command.(raft.WithRPCHeader); ok {
 		from = t.cfg.MemberName(raft.ServerID(m.GetRPCHeader().ID))
 	}
+	if errors.Is(err, ErrConflict) {
+		t.cfg.OnConflict(fmt.Errorf("%w (the leader is %s, and this node is in term %d)", err, from, p.term))
+	}
 	t.cfg.Logger.Warn("message rejected", zap.String("from", from), zap.Uint64("term", p.term), zap.Error(err))
 	t.cfg.PeerProgress.noteRejected(err)
 	refuse(rpc, err)
@@ -31,10 +36,14 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 func (t *Transport) localState() localState {
 	p := localState{self: t.cfg.Self, log: t.cfg.Log, entry: &t.entry}
 	if r := t.cfg.Raft(); r != nil {
-		// The term comes first, because raft clears its leader before it changes the term.
+		// The term comes after what is committed, so that no leader of that term can lack any of it.
+		p.commit = r.CommitIndex()
+		p.snapshot.index, p.snapshot.term = t.cfg.Log.SnapshotEnd()
+		p.commit = max(p.commit, p.snapshot.index) // raft's commit index is 0 after a start
+		// The term comes before the leader, because raft clears its leader before it changes the term.
 		p.term = r.CurrentTerm()
 		p.leader = t.leaderOf(r, p.term)
-		p.commit = r.CommitIndex()
+		p.last = r.LastIndex()
 	}
 	return p
 }

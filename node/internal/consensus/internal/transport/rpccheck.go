@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -38,12 +39,14 @@ const (
 
 // localState is the state of this node when a message arrives.
 type localState struct {
-	self   raft.ServerID
-	term   uint64
-	leader raft.ServerID // of the term; "" if it is unknown
-	commit uint64
-	log    interface{ GetLog(uint64, *raft.Log) error }
-	entry  *kv.Entry // buffer for decoding
+	self     raft.ServerID
+	term     uint64
+	leader   raft.ServerID // of the term; "" if it is unknown
+	commit   uint64        // the last entry that is known to be committed
+	snapshot entryID       // the last entry that the newest snapshot covers; zero if there is none
+	last     uint64        // the last entry of the log or of the snapshot
+	log      entryReader
+	entry    *kv.Entry // buffer for decoding
 }
 
 // check returns an error if no correct peer would send the message in this position.
@@ -57,9 +60,15 @@ func (p localState) check(message any) error {
 	}
 	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
-		return errors.Join(p.checkLeader(req.ID, req.Term), p.checkAppend(req))
+		if err := errors.Join(p.checkLeader(req.ID, req.Term), p.checkAppend(req)); err != nil {
+			return err
+		}
+		return p.findAppendConflict(req)
 	case *raft.InstallSnapshotRequest:
-		return errors.Join(p.checkLeader(req.ID, req.Term), p.checkSnapshot(req))
+		if err := errors.Join(p.checkLeader(req.ID, req.Term), checkSnapshot(req)); err != nil {
+			return err
+		}
+		return cmp.Or(p.findConflict(req.Term, entryID{req.LastLogIndex, req.LastLogTerm}), p.checkSnapshotAge(req))
 	case *raft.RequestVoteRequest:
 		return p.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
 	case *raft.RequestPreVoteRequest:
@@ -128,27 +137,10 @@ func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 		if err := p.checkEntry(e); err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
 		}
-		if err := p.checkCommitted(e); err != nil {
-			return err
-		}
 		last = e.Index
 		term = e.Term
 	}
 	return nil
-}
-
-// checkCommitted returns an error if the entry would replace a committed one. Each later leader has
-// all committed entries (Raft, figure 3: Leader Completeness).
-func (p localState) checkCommitted(e *raft.Log) error {
-	if e.Index > p.commit {
-		return nil
-	}
-	var here raft.Log
-	if p.log.GetLog(e.Index, &here) != nil || here.Term == e.Term {
-		return nil
-	}
-	return fmt.Errorf("entry %d is committed here with term %d, but the sender has it with term %d: "+
-		"the sender leads another cluster, or the nodes that elected it have lost their data", e.Index, here.Term, e.Term)
 }
 
 // checkEntry returns an error if this node could not store the entry, read it again or apply it.
@@ -169,9 +161,8 @@ func (p localState) checkEntry(e *raft.Log) error {
 	return fmt.Errorf("unknown entry type %d", e.Type)
 }
 
-func (p localState) checkSnapshot(req *raft.InstallSnapshotRequest) error {
+func checkSnapshot(req *raft.InstallSnapshotRequest) error {
 	isValidEnd := req.LastLogIndex > 0 && req.LastLogIndex <= maxLogIndex && req.LastLogTerm > 0 && req.LastLogTerm <= req.Term
-	isFromLeader := req.Term == p.term && p.leader == raft.ServerID(req.ID)
 	switch {
 	case req.SnapshotVersion != raft.SnapshotVersionMax:
 		return fmt.Errorf("the snapshot has version %d, this node supports version %d",
@@ -179,10 +170,16 @@ func (p localState) checkSnapshot(req *raft.InstallSnapshotRequest) error {
 	case !isValidEnd || req.ConfigurationIndex > req.LastLogIndex:
 		return fmt.Errorf("no leader of term %d can have a snapshot up to entry %d of term %d with the members of entry %d",
 			req.Term, req.LastLogIndex, req.LastLogTerm, req.ConfigurationIndex)
-	case req.LastLogIndex <= p.commit && !isFromLeader:
-		// raft would restore this old state. Once this node follows the sender, respondIfKnown
-		// responds to such a snapshot.
-		return fmt.Errorf("the snapshot ends with entry %d, but entries up to %d are committed here", req.LastLogIndex, p.commit)
 	}
 	return storage.CheckMembers(req.Configuration)
+}
+
+// checkSnapshotAge returns an error if raft would go back to an old state. Once this node follows the
+// sender, respondIfKnown responds to such a snapshot.
+func (p localState) checkSnapshotAge(req *raft.InstallSnapshotRequest) error {
+	isFromLeader := req.Term == p.term && p.leader == raft.ServerID(req.ID)
+	if req.LastLogIndex <= p.commit && !isFromLeader {
+		return fmt.Errorf("the snapshot ends with entry %d, but entries up to %d are committed here", req.LastLogIndex, p.commit)
+	}
+	return nil
 }

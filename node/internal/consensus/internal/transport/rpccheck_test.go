@@ -25,7 +25,7 @@ func here(t testing.TB) localState {
 			t.Fatal(err)
 		}
 	}
-	return localState{self: "a", term: 5, leader: "b", commit: 6, log: log, entry: new(kv.Entry)}
+	return localState{self: "a", term: 5, leader: "b", commit: 6, last: 8, log: log, entry: new(kv.Entry)}
 }
 
 func head(id string) raft.RPCHeader {

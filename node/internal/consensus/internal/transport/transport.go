@@ -81,7 +81,9 @@ type Config struct {
 	GiveWayFor time.Duration
 	// IsElectionUnderWay reports whether this node expects a candidate to win.
 	IsElectionUnderWay func() bool
-	Logger             *zap.Logger
+	// OnConflict is called with an error that wraps ErrConflict. The node must then stop.
+	OnConflict func(error)
+	Logger     *zap.Logger
 }
 
 // Log is the part of storage.Store that a transport needs.
@@ -89,6 +91,7 @@ type Log interface {
 	GetLog(index uint64, l *raft.Log) error
 	AwaitDurable(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, gone <-chan struct{}) error
 	LacksRoom() bool
+	SnapshotEnd() (index, term uint64)
 }
 
 // Gate decides whether this node may take part in Raft. It may not while its disk hangs or has
@@ -149,6 +152,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 	args.Entries = boundBytes(entries, t.cfg.MaxBytes)
 	isHeartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0 && args.LeaderCommitIndex == 0
 	if !isHeartbeat {
+		t.describePrevious(args)
 		t.awaitPeer(id, args.Term)
 		if err := t.awaitAdmission(id, args.Term); err != nil {
 			return err

@@ -1,0 +1,75 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"go.uber.org/zap"
+)
+
+// A node stops if it learns that its data directory does not fit the cluster: the directory is an
+// older copy, or its log conflicts with the leader's. A service manager then starts the node again,
+// and the proof may be gone. The member that knew of the later start may be down, and raft forgets
+// which entries are committed. So the directory records the refusal, and no later start takes part.
+
+// refusalFile is the file in the data directory that has the refusal. Operators delete it to lift one.
+const refusalFile = "refused.json"
+
+// refusal says why a member must not take part in its cluster.
+type refusal struct {
+	Member      string `json:"member"`
+	IsOlderCopy bool   `json:"older_copy"` // otherwise, the log conflicts with a leader's
+	Proof       string `json:"proof"`      // for operators
+}
+
+// refuse ends the node, and records the cause for its later starts. cause wraps peer.ErrOlderCopy or
+// transport.ErrConflict. The node ends first, because the disk may be slow. Close waits for the record.
+func (g *Group) refuse(cause error) {
+	g.refuseOnce.Do(func() {
+		r := refusal{Member: g.dir.Identity().Member, IsOlderCopy: errors.Is(cause, peer.ErrOlderCopy)}
+		r.Proof = strings.TrimPrefix(cause.Error(), r.kind().Error()+": ")
+		g.Fail(r.explain(g.dir.Path))
+		if err := datadir.WriteJSON(g.dir.File(refusalFile), r); err != nil {
+			g.log.Error("this node will forget at its next start that its data directory is refused: do not start it", zap.Error(err))
+		}
+	})
+}
+
+// checkRefusal returns the error with which refuse has ended an earlier run, or nil. A refusal does not
+// count if the directory has been recovered since, and so belongs to another member.
+func (g *Group) checkRefusal() error {
+	var r refusal
+	err := datadir.ReadJSON(g.dir.Path, g.dir.File(refusalFile), &r)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil || r.Member != g.dir.Identity().Member {
+		return err
+	}
+	return r.explain(g.dir.Path)
+}
+
+// kind returns the error that the cause of the refusal wraps.
+func (r refusal) kind() error {
+	if r.IsOlderCopy {
+		return peer.ErrOlderCopy
+	}
+	return transport.ErrConflict
+}
+
+// explain returns the error for operators, with the way out.
+func (r refusal) explain(dir string) error {
+	advice := "Some nodes were probably started from copies of their directories, and each side may have acknowledged writes that the other lacks. " +
+		"To keep the data of the other members while they have a leader, move this directory away, and start the node with an empty one. " +
+		`Otherwise, stop all nodes, and run "dengine-node recover" on the one whose data you want to keep`
+	if r.IsOlderCopy {
+		advice = "Start the node with the newest copy. If there is none, or it is refused too, keep the directory. " + datadir.AdviceAfterLoss
+	}
+	return fmt.Errorf("data directory %s: %w: %s. The refusal is recorded in %s, and holds for every later start. %s",
+		dir, r.kind(), r.Proof, refusalFile, advice)
+}

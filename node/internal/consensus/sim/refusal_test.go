@@ -1,0 +1,205 @@
+package sim
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// manyStarts is more than twice the number of incarnations that a node states without being asked.
+const manyStarts = 34
+
+// startRepeatedly starts the node of a host again and again, and kills it each time.
+func (c *cluster) startRepeatedly(host int) {
+	for range manyStarts {
+		c.start(host)
+		time.Sleep(50 * ms)
+		c.kill(host)
+	}
+}
+
+// awaitRefusal waits until a node has stopped with an error that wraps target and has the texts, and
+// then ends its process.
+func (c *cluster) awaitRefusal(host int, target error, texts ...string) {
+	c.t.Helper()
+	c.await(leaderLimit, name(host)+" to stop", func() bool { return c.node(host).Err() != nil })
+	c.wantError(c.node(host).Err(), target, texts...)
+	c.kill(host)
+}
+
+// No number of starts makes the members accept an older copy, or refuse the newest directory.
+func TestRefusalLasts(t *testing.T) {
+	t.Parallel()
+	const informed, other, copied = 0, 1, 2
+	// useOlderCopy returns the path of the newest directory.
+	useOlderCopy := func(c *cluster) string {
+		c.kill(copied)
+		path := c.copyDir(copied)
+		c.start(copied)
+		c.awaitReady(slowLimit, copied)
+		c.kill(copied)
+		c.swapDir(copied, path)
+		return path
+	}
+	run(t, "the copy reaches nobody", setup{}, func(c *cluster) {
+		newest := useOlderCopy(c)
+		c.kill(informed, other)
+		c.startRepeatedly(copied)
+		c.start(informed, other, copied)
+		c.awaitRefusal(copied, peer.ErrOlderCopy)
+		c.swapDir(copied, newest)
+		c.start(copied)
+		c.awaitReady(slowLimit, copied)
+	})
+	run(t, "the member that knows goes away", setup{}, func(c *cluster) {
+		c.kill(other)
+		useOlderCopy(c)
+		c.start(copied)
+		c.awaitRefusal(copied, peer.ErrOlderCopy)
+		c.kill(informed)
+		c.start(other, copied)
+		c.awaitRefusal(copied, peer.ErrOlderCopy, c.hosts[copied].config.DataDir, "refused.json")
+	})
+	run(t, "a misled member has accepted the copy", setup{}, func(c *cluster) {
+		c.kill(other)
+		useOlderCopy(c)
+		c.kill(informed)
+		c.startRepeatedly(copied)
+		c.start(other, copied)
+		c.awaitReady(slowLimit, other, copied)
+		time.Sleep(time.Second)
+		c.kill(copied)
+		c.start(informed)
+		time.Sleep(time.Second) // the misled member passes the copy's history on
+		c.start(copied)
+		c.awaitRefusal(copied, peer.ErrOlderCopy)
+	})
+	run(t, "a healthy node restarts while a member is away", setup{}, func(c *cluster) {
+		c.kill(other, copied)
+		c.startRepeatedly(copied)
+		c.start(other, copied)
+		c.awaitReady(slowLimit, c.initialMembers()...)
+		time.Sleep(time.Second)
+		c.kill(copied)
+		var stored struct{ Runs []string }
+		c.check(datadir.ReadJSON("", filepath.Join(c.dataDir(copied), peer.IncarnationsFile), &stored))
+		if len(stored.Runs) >= manyStarts {
+			c.t.Errorf("the directory has %d ids after all members have accepted it, want fewer than %d", len(stored.Runs), manyStarts)
+		}
+	})
+}
+
+// ahead is the host whose directory is newer than the others in beginSecondHistory.
+const ahead = 2
+
+// beginSecondHistory takes n1 and n2 back to copies that were made while they ran, and lets them take
+// so many writes. n3 has a snapshot with later writes of the first history, and does not run. meanwhile
+// is called after the copies were made.
+func (c *cluster) beginSecondHistory(writes int, meanwhile func()) {
+	c.makeLeader(0)
+	c.put(0, "owner", []byte("alice"))
+	time.Sleep(spreadLimit)
+	for _, i := range []int{0, 1} {
+		dir := c.hosts[i].config.DataDir
+		c.check(os.CopyFS(dir+".copy", os.DirFS(dir)))
+	}
+	meanwhile()
+	c.put(0, "owner", []byte("bob"))
+	c.putKeys(0, 20)
+	c.awaitSnapshot(ahead, c.node(0).AppliedIndex()-1)
+	c.kill(c.running()...)
+	for _, i := range []int{0, 1} {
+		c.swapDir(i, c.dataDir(i)+".copy")
+	}
+	c.start(0, 1)
+	c.mustWrite(slowLimit, "in the second history")
+	for range writes {
+		c.put(0, "second", []byte("v"))
+	}
+}
+
+// A node whose snapshot has writes that the leader's history lacks serves no linearizable read, stops,
+// and says what to do. Both ways out work.
+func TestConflictStopsANode(t *testing.T) {
+	t.Parallel()
+	keepsItsLog := setup{tune: func(cfg *engine.Config) {
+		if cfg.ID == name(ahead) {
+			cfg.SnapshotInterval = time.Second
+			cfg.SnapshotThreshold = 1
+		}
+	}}
+	meetLeader := func(c *cluster) {
+		c.start(ahead)
+		if got, err := c.get(ahead, "owner", engine.ReadOptions{Level: engine.Linearizable}); err == nil {
+			c.t.Errorf("a linearizable read returned %q, want an error", got)
+		}
+		c.awaitRefusal(ahead, transport.ErrConflict, c.hosts[ahead].config.DataDir, "dengine-node recover")
+	}
+	t.Run("the leader has a longer log", func(t *testing.T) {
+		runOnEachStore(t, keepsItsLog, func(c *cluster) {
+			c.beginSecondHistory(40, func() {})
+			meetLeader(c)
+			c.empty(ahead)
+			c.start(ahead)
+			c.awaitVoter(joinLimit, ahead)
+			c.wantValue(ahead, "owner", "alice")
+		})
+	})
+	t.Run("the leader has a shorter log", func(t *testing.T) {
+		runOnEachStore(t, keepsItsLog, func(c *cluster) {
+			c.beginSecondHistory(0, func() {})
+			meetLeader(c)
+			c.kill(0, 1)
+			c.start(ahead)
+			c.awaitRefusal(ahead, transport.ErrConflict)
+			c.recover(ahead)
+			c.start(ahead)
+			c.mustWrite(slowLimit, "after the recovery")
+			c.wantValue(ahead, "owner", "bob")
+		})
+	})
+	for what, writes := range map[string]int{"few": 3, "many": 40} {
+		t.Run("both histories have the same terms, and the second one "+what+" writes", func(t *testing.T) {
+			runOnEachStore(t, keepsItsLog, func(c *cluster) {
+				c.beginSecondHistory(writes, func() { c.makeLeader(1) })
+				meetLeader(c)
+			})
+		})
+	}
+}
+
+// A node that runs while the others go back knows which entries are committed. It keeps them, although
+// raft has forgotten that after a restart.
+func TestConflictOutlastsARestart(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		c.makeLeader(0)
+		time.Sleep(spreadLimit)
+		for _, i := range []int{0, 1} {
+			dir := c.hosts[i].config.DataDir
+			c.check(os.CopyFS(dir+".copy", os.DirFS(dir)))
+		}
+		c.putKeys(0, 5)
+		time.Sleep(spreadLimit)
+		c.separate(ahead, 0, 1)
+		c.kill(0, 1)
+		for _, i := range []int{0, 1} {
+			c.swapDir(i, c.dataDir(i)+".copy")
+		}
+		c.start(0, 1)
+		c.awaitReady(slowLimit, 0, 1)
+		c.heal()
+		c.awaitRefusal(ahead, transport.ErrConflict)
+		c.start(ahead)
+		if err := c.node(ahead).Err(); !errors.Is(err, transport.ErrConflict) {
+			c.t.Errorf("the next start: error = %v, want %v", err, transport.ErrConflict)
+		}
+	})
+}
