@@ -86,6 +86,18 @@ func (d *SmallDisks) Grow(path string, kib int) {
 	}
 }
 
+// UseUpInodes leaves a disk no inode for another file.
+func (d *SmallDisks) UseUpInodes(path string) {
+	d.t.Helper()
+	var st syscall.Statfs_t
+	if err := syscall.Statfs(path, &st); err != nil {
+		d.t.Fatal(err)
+	}
+	if err := syscall.Mount("tmpfs", path, "tmpfs", syscall.MS_REMOUNT, fmt.Sprint("nr_inodes=", st.Files-st.Ffree)); err != nil {
+		d.t.Fatal("limit the inodes of the file system: ", err)
+	}
+}
+
 // Leave shrinks a disk so that kib KiB are free.
 func (d *SmallDisks) Leave(path string, kib int) {
 	d.t.Helper()

@@ -35,6 +35,17 @@ func Free(dir string) uint64 {
 	return math.MaxUint64
 }
 
+// minFreeInodes is the number of free inodes below which a file system counts as having none. A failed
+// snapshot frees a few before its error is explained.
+const minFreeInodes = 8
+
+// lacksInodes reports whether the file system that holds dir can take no more files. Some file systems
+// have no such limit.
+func lacksInodes(dir string) bool {
+	var st unix.Statfs_t
+	return unix.Statfs(dir, &st) == nil && st.Files > 0 && st.Ffree < minFreeInodes
+}
+
 // CacheUnitBytes is the size of the largest units (folios) in which Linux caches a file. DropCache
 // keeps a unit of which a part is outside the given range.
 const CacheUnitBytes = 2 << 20
@@ -65,7 +76,11 @@ func Remedy(file string, err error) string {
 	dir := filepath.Dir(file)
 	_, free, known := Size(dir)
 	switch {
-	case known && free < MinFreeBytes, errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+	case errors.Is(err, syscall.EDQUOT):
+		return "the disk quota for " + dir + " is used up: raise the quota, or make room"
+	case errors.Is(err, syscall.ENOSPC) && lacksInodes(dir):
+		return fmt.Sprintf(`the file system of %s has no free inodes (see "df -i"): delete other files from it`, dir)
+	case known && free < MinFreeBytes, errors.Is(err, syscall.ENOSPC):
 		return fmt.Sprintf("the disk is full (%s free for %s): make room", MiB(free), dir)
 	case errors.Is(err, syscall.EROFS):
 		return "the file system is read-only: remount it read-write"

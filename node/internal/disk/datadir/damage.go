@@ -22,8 +22,8 @@ const AdviceAfterLoss = "If the other members have a leader, move the directory 
 // Damaged returns an error that names the damaged file of a data directory, the cause and the way
 // out. It returns cause itself if that wraps ErrDamaged already.
 //
-// The node neither repairs nor ignores damage. If it lost acknowledged writes or votes, the whole
-// cluster could lose writes. A node that stays down only costs redundancy.
+// The node does not ignore damage to data of which it has no second copy. If it lost acknowledged writes
+// or votes, the whole cluster could lose writes. A node that stays down only costs redundancy.
 func Damaged(dir, file string, cause error) error {
 	if errors.Is(cause, ErrDamaged) {
 		return cause

@@ -48,8 +48,9 @@ func (s *Store) write(what string, do func() error) error {
 	return err
 }
 
-// GetLog implements raft.LogStore. If the entry is damaged, GetLog stops the node and ends the
-// calling goroutine: raft would panic if it got an error for an entry that it must apply.
+// GetLog implements raft.LogStore. A damaged entry that has been applied counts as compacted, so raft
+// sends a snapshot instead. If another entry is damaged, GetLog stops the node and ends the calling
+// goroutine: raft would panic if it got an error for an entry that it must apply.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	if s.exceedsBacklog(index) {
 		clock.Await(context.Background(), func() bool { return !s.exceedsBacklog(index) }, s.cfg.ApplyingChanged)
@@ -67,6 +68,10 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	err := s.logDisk.GetLog(index, log)
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) {
 		return err
+	}
+	if r := s.raft(); r != nil && index <= r.AppliedIndex() {
+		s.giveUpEntry(index, err)
+		return raft.ErrLogNotFound
 	}
 	s.cfg.OnFailure(s.files.Damaged(index, err))
 	runtime.Goexit()
@@ -123,10 +128,15 @@ func (s *Store) track(l *raft.Log) {
 	s.cache.add(l)
 	isNewStep := s.size.add(l.Index, uint64(logBytes(l)))
 	if isNewStep {
-		select {
-		case s.grew <- struct{}{}:
-		default:
-		}
+		s.checkForSnapshot()
+	}
+}
+
+// checkForSnapshot makes TakeSnapshots check now whether a snapshot is due.
+func (s *Store) checkForSnapshot() {
+	select {
+	case s.mayBeDue <- struct{}{}:
+	default:
 	}
 }
 

@@ -9,8 +9,8 @@ import (
 )
 
 // check verifies the log before raft reads it: the log must have every entry after the newest
-// snapshot, which covers the entries up to snapshot, and no entry may be damaged. check also calls
-// visit with each entry, and loads the newest entries into the cache.
+// snapshot, which covers the entries up to snapshot, and neither these nor the last entry may be
+// damaged. check also calls visit with each entry, and loads the newest entries into the cache.
 func (s *Store) check(snapshot uint64, visit func(*raft.Log)) error {
 	err := datadir.RecoverPanic(func() error { return s.checkEntries(snapshot, visit) })
 	if err != nil {
@@ -39,6 +39,10 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 		err := s.logDisk.GetLog(index, l)
 		if errors.Is(err, raft.ErrLogNotFound) && index <= snapshot {
 			index = snapshot // the snapshot covers the missing entries
+			continue
+		}
+		if err != nil && index <= snapshot && index < last {
+			s.giveUpEntry(index, err)
 			continue
 		}
 		if err == nil && index == endIndex && endTerm != 0 && l.Term != endTerm {

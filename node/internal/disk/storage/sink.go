@@ -86,9 +86,9 @@ type snapshotSink struct {
 	index     uint64 // last log index that the snapshot covers
 	term      uint64 // of that entry
 	began     time.Time
-	size      uint64        // bytes written so far
-	took      time.Duration // 0 until the snapshot is complete
-	state     *os.File      // the state file, opened a second time by the first flush
+	size      uint64   // bytes written so far
+	isClosed  bool     // the snapshot is complete
+	state     *os.File // the state file, opened a second time by the first flush
 }
 
 // WriteSnapshot writes state to sink and closes the sink, or cancels the sink if that fails. A sink
@@ -153,31 +153,28 @@ func (s *snapshotSink) Close() error {
 	s.snapshots.unwritten.Store(0)
 	s.snapshots.closing.Lock()
 	defer s.snapshots.closing.Unlock()
-	before := s.snapshots.newest.Load()
-	if before.index > s.index {
+	if s.snapshots.last().index > s.index {
 		return errors.Join(errSnapshotOvertaken, s.Cancel())
 	}
+	if s.isClosed {
+		return nil
+	}
 	s.release()
-	// Closing the sink removes older snapshots, so Store.Files must not list one meanwhile.
-	s.snapshots.newest.Store(&snapshotInfo{index: before.index, term: before.term, size: before.size})
-	err := s.SnapshotSink.Close()
-	// raft removes the previous snapshot only after this one is durable. If that fails halfway, raft
-	// logs the error, and the next start removes the rest.
-	hasReplaced := before.id != "" && !s.snapshots.hasFiles(before.id) && s.snapshots.hasFiles(s.ID())
-	if err != nil && !hasReplaced {
-		s.snapshots.newest.Store(before)
+	if err := s.SnapshotSink.Close(); err != nil {
 		return errors.Join(s.snapshots.explain(err), s.snapshots.removePartial(s.ID()))
 	}
+	s.isClosed = true
 	s.snapshots.newest.Store(&snapshotInfo{s.ID(), s.index, s.term, s.size})
-	if s.took == 0 {
-		s.took = time.Since(s.began)
-		s.snapshots.took.Store(int64(s.took))
+	s.snapshots.took.Store(int64(time.Since(s.began)))
+	// This can fail on NFS while a file is open. The next snapshot or the next start removes the rest.
+	if err := s.snapshots.removeAllBut(s.ID()); err != nil {
+		s.snapshots.store.cfg.Logger.Warn("an old snapshot cannot be removed", "error", err)
 	}
 	return nil
 }
 
-// closePaced closes the sink, and frees the space of the previous snapshot in pieces. raft removes
-// that snapshot in Close, so closePaced first gives its state a second name. If the node is killed
+// closePaced closes the sink, and frees the space of the previous snapshot in pieces. Close removes
+// that snapshot, so closePaced first gives its state a second name. If the node is killed
 // meanwhile, the next start removes that name.
 func (s *snapshotSink) closePaced() error {
 	previous := s.snapshots.last()

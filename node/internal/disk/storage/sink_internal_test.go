@@ -3,6 +3,7 @@ package storage
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -105,29 +106,24 @@ func TestSnapshotIsOvertaken(t *testing.T) {
 	}
 }
 
-// failingClose is a sink of raft whose Close returns an error after it has done its work.
-type failingClose struct{ raft.SnapshotSink }
-
-func (f failingClose) Close() error {
-	return errors.Join(f.SnapshotSink.Close(), errors.New("directory not empty"))
-}
-
-// raft may remove the files of the previous snapshot and then fail, as it does on NFS while one of them
-// is open. The new snapshot must be the newest then: the node would stop if it looked for the other.
-func TestPreviousSnapshotIsRemovedHalfway(t *testing.T) {
+// A new snapshot replaces the previous one, even if the damaged metadata of that one names a later term.
+func TestSnapshotReplacesOneWithDamagedMetadata(t *testing.T) {
 	t.Parallel()
 	store, first := openSink(t)
-	if err := first.Close(); err != nil {
+	meta := filepath.Join(store.path, first.ID(), snapshotMeta)
+	damaged := fmt.Appendf(nil, `{"Version":1,"ID":%q,"Index":7,"Term":3}`, first.ID())
+	if err := errors.Join(first.Close(), os.WriteFile(meta, damaged, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	second, err := store.Create(raft.SnapshotVersionMax, 8, 1, raft.Configuration{}, 1, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := second.(*snapshotSink)
-	s.SnapshotSink = failingClose{s.SnapshotSink}
-	if err := s.Close(); err != nil || store.last().id != s.ID() {
-		t.Errorf("Close returned %v, and the newest snapshot is %q; want nil and %q", err, store.last().id, s.ID())
+	if err := second.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if left, err := store.ids(); err != nil || len(left) != 1 || left[0] != second.ID() {
+		t.Errorf("the snapshots %v are left (%v), want %s", left, err, second.ID())
 	}
 }
 

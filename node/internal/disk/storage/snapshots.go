@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,7 +17,6 @@ import (
 
 	"github.com/dengine/dengine/internal/durable"
 	"github.com/dengine/dengine/node/internal/disk"
-	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/hashicorp/raft"
 )
 
@@ -56,7 +56,7 @@ type Snapshots struct {
 
 // snapshotInfo is what a Store needs to know of a snapshot.
 type snapshotInfo struct {
-	id    string // name of the directory; empty while a newer snapshot replaces this one
+	id    string // name of the directory
 	index uint64 // last log index that the snapshot covers
 	term  uint64 // of that entry
 	size  uint64 // in bytes
@@ -89,7 +89,7 @@ func openSnapshots(store *Store) (*Snapshots, error) {
 		err = durable.MkdirAll(s.path, 0o700)
 	}
 	if err == nil {
-		s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, 1, store.cfg.Logger)
+		s.files, err = raft.NewFileSnapshotStoreWithLogger(dir, math.MaxInt, store.cfg.Logger) // see removeAllBut
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open the snapshots in %s: %w: %s", s.path, err, disk.Remedy(s.path, err))
@@ -128,19 +128,14 @@ func (s *Snapshots) ids() (ids []string, err error) {
 	return ids, nil
 }
 
-// hasFiles reports whether both files of a snapshot exist.
-func (s *Snapshots) hasFiles(id string) bool {
-	_, errMeta := os.Stat(filepath.Join(s.path, id, snapshotMeta))
-	_, errState := os.Stat(filepath.Join(s.path, id, snapshotState))
-	return errMeta == nil && errState == nil
-}
-
-// removeOld removes all complete snapshots but the newest. There are others if the node was killed
-// while raft removed them.
-func (s *Snapshots) removeOld() error {
+// removeAllBut removes all complete snapshots but one. It goes by their names. raft would go by their
+// metadata, and so could keep a damaged snapshot in place of the new one.
+func (s *Snapshots) removeAllBut(newest string) error {
 	ids, err := s.ids()
-	for i := 1; i < len(ids) && err == nil; i++ {
-		err = os.RemoveAll(filepath.Join(s.path, ids[i]))
+	for _, id := range ids {
+		if id != newest {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(s.path, id)))
+		}
 	}
 	return err
 }
@@ -159,7 +154,7 @@ func (s *Snapshots) readMeta(id string) (*raft.SnapshotMeta, error) {
 			meta.ID, meta.Index, meta.Term, meta.Version)
 	}
 	if err != nil {
-		return nil, datadir.Unreadable(s.store.cfg.Dir.Path, path, err)
+		return nil, s.store.unreadableSnapshot(id, path, err)
 	}
 	return &meta, nil
 }
@@ -188,7 +183,7 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	}
 	if err != nil {
 		err = fmt.Errorf("this file or the snapshot's %s: %w", snapshotMeta, err)
-		return nil, nil, datadir.Unreadable(s.store.cfg.Dir.Path, filepath.Join(s.path, id, snapshotState), err)
+		return nil, nil, s.store.unreadableSnapshot(id, filepath.Join(s.path, id, snapshotState), err)
 	}
 	return meta, state, nil
 }

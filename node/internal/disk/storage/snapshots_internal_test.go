@@ -82,7 +82,7 @@ func TestHalfRemovedSnapshot(t *testing.T) {
 		if index := s.last().index; index != 10 {
 			t.Errorf("%s: the newest snapshot ends with entry %d, want 10", name, index)
 		}
-		if err := s.removeOld(); err != nil {
+		if err := s.removeAllBut(s.last().id); err != nil {
 			t.Error(err)
 		}
 		if left, err := s.ids(); err != nil || len(left) != 1 || left[0] != ids[1] {

@@ -84,8 +84,8 @@ func (s *Store) snapshotDue(attemptedAt uint64) bool {
 // exceed neither TrailingLogs nor maxGrowth, nor a quarter of the free space. For a reachable
 // follower that lacks earlier entries, removable keeps up to four times maxGrowth, but at most half
 // of the free space. Otherwise, under many writes, this follower would need one snapshot after
-// another. If a snapshot has failed for lack of space, removable keeps nothing. The caller must
-// hold s.mu.
+// another. If a snapshot has failed for lack of space, removable keeps nothing. It never keeps a
+// damaged entry. The caller must hold s.mu.
 func (s *Store) removable(last uint64) uint64 {
 	if s.Snapshots.lacksRoom() {
 		return last
@@ -97,7 +97,7 @@ func (s *Store) removable(last uint64) uint64 {
 	if slowest := s.minMatchIndex(); slowest < index {
 		index = max(slowest, s.size.cutoff(maxBytes))
 	}
-	return index
+	return max(index, s.damage.entry.Load())
 }
 
 // minMatchIndex returns the last index that all reachable followers have, or the maximum if this
@@ -157,13 +157,13 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 	for {
 		isDue := false
 		select {
-		case <-s.grew:
-			isDue = !s.Snapshots.lacksRoom() && s.snapshotDue(attemptedAt)
+		case <-s.mayBeDue:
+			isDue = !s.Snapshots.lacksRoom() && (s.snapshotDue(attemptedAt) || s.needsRepair())
 		case <-timer:
 			timer = interval()
 			last, err := s.LastIndex()
 			hasManyEntries := err == nil && last >= s.Snapshots.last().index+s.maxEntries()
-			isDue = hasManyEntries || s.snapshotDue(0)
+			isDue = hasManyEntries || s.snapshotDue(0) || s.needsRepair()
 			if !isDue {
 				runUntil(ctx, s.compact) // a follower for which entries were kept may have become unreachable
 			}
@@ -175,7 +175,8 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 		}
 		index := applied()
 		isReplaying := index < lastAtStart && s.isOverdue.Load()
-		if isReplaying || index <= s.Snapshots.last().index {
+		isSaved := index <= s.Snapshots.last().index && !s.isSnapshotDamaged()
+		if isReplaying || isSaved {
 			timer = time.After(applyPoll) // the state machine has not applied enough entries yet
 			continue
 		}

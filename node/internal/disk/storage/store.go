@@ -92,8 +92,9 @@ type Store struct {
 	snapshotting atomic.Int32
 	// isOverdue means that a snapshot has been due since the start, and has not been tried yet.
 	isOverdue atomic.Bool
-	// grew receives a value when the log has grown by another logSizeStep.
-	grew chan struct{}
+	// mayBeDue receives a value when the log has grown by another logSizeStep, or damage was found.
+	mayBeDue chan struct{}
+	damage   knownDamage
 
 	mu    sync.RWMutex // guards what follows
 	cache logCache     // the newest entries
@@ -107,13 +108,13 @@ func Open(cfg Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		logDisk: files,
-		Disk:    NewDiskWatch(cfg.DiskTimeout, cfg.OnRecovered),
-		cfg:     cfg,
-		files:   files,
-		reserve: 2*cfg.MaxEntryBytes + files.ReserveBytes(),
-		grew:    make(chan struct{}, 1),
-		cache:   logCache{max: cfg.CacheBytes},
+		logDisk:  files,
+		Disk:     NewDiskWatch(cfg.DiskTimeout, cfg.OnRecovered),
+		cfg:      cfg,
+		files:    files,
+		reserve:  2*cfg.MaxEntryBytes + files.ReserveBytes(),
+		mayBeDue: make(chan struct{}, 1),
+		cache:    logCache{max: cfg.CacheBytes},
 	}
 	if cfg.WrapLog != nil {
 		s.logDisk = cfg.WrapLog(files)
@@ -145,7 +146,7 @@ func (s *Store) Load(restore func(io.ReadCloser) error, visit func(*raft.Log)) e
 // FreeDiskSpace removes log entries and snapshots that need not be kept, and returns an error if the
 // disk still lacks the space to start. Call it after Load and before raft starts.
 func (s *Store) FreeDiskSpace(ctx context.Context) error {
-	if err := s.Snapshots.removeOld(); err != nil {
+	if err := s.Snapshots.removeAllBut(s.Snapshots.last().id); err != nil {
 		return fmt.Errorf("remove old snapshots: %w", err)
 	}
 	if err := s.compact(); err != nil {

@@ -1,0 +1,115 @@
+package sim
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// flipBitAfter flips a bit in the byte that follows a text, wherever the files of a host that match a
+// pattern have that text.
+func (c *cluster) flipBitAfter(host int, pattern, text string) {
+	c.t.Helper()
+	c.note("damage %s of %s", pattern, name(host))
+	files, err := filepath.Glob(filepath.Join(c.hosts[host].config.DataDir, pattern))
+	c.check(err)
+	flipped := 0
+	for _, file := range files {
+		f, err := os.Open(file)
+		c.check(err)
+		content := make([]byte, 4<<20) // a segment of raft-wal is long, and mostly empty
+		_, _ = f.Read(content)
+		c.check(f.Close())
+		parts := bytes.SplitAfter(content, []byte(text))
+		offset := 0
+		for _, part := range parts[:len(parts)-1] {
+			offset += len(part)
+			c.check(harness.FlipBit(file, int64(offset), 2))
+			flipped++
+		}
+	}
+	if flipped == 0 {
+		c.t.Fatalf("no file %s has %q", pattern, text)
+	}
+}
+
+// flipBitInLog is flipBitAfter for the log of either store.
+func (c *cluster) flipBitInLog(host int, text string) {
+	c.t.Helper()
+	patterns := map[string]string{"bolt": "raft.db", "wal": "wal/*.wal"}
+	c.flipBitAfter(host, patterns[string(c.hosts[host].config.LogStore)], text)
+}
+
+// replaceFollowerAndRestart checks that an emptied follower gets the data from a leader with a damaged
+// file, and that the leader can start again afterwards.
+func (c *cluster) replaceFollowerAndRestart(leader int) {
+	c.t.Helper()
+	follower := c.followers()[0]
+	c.wipe(follower)
+	c.start(follower)
+	c.awaitVoter(2*joinLimit, follower)
+	c.check(c.node(leader).Err())
+	c.kill(leader)
+	c.start(leader)
+	c.check(c.node(leader).Err())
+	c.mustWrite(leaderLimit, "after the restart of the leader")
+	c.awaitEqualStates(catchUpLimit)
+}
+
+// A leader that finds its snapshot damaged writes a new one from its memory.
+func TestLeaderReplacesADamagedSnapshot(t *testing.T) {
+	t.Parallel()
+	for file, text := range map[string]string{"state.bin": "marked", "meta.json": `"Term":`} {
+		run(t, file, setup{tune: snapshotsOften}, func(c *cluster) {
+			leader := c.leader()
+			c.put(leader, "a", []byte("marked value"))
+			c.putKeys(leader, 20)
+			c.awaitSnapshot(leader, c.node(leader).AppliedIndex()-9)
+			c.flipBitAfter(leader, "snapshots/*/"+file, text)
+			c.replaceFollowerAndRestart(leader)
+		})
+	}
+}
+
+// A leader that finds an applied entry damaged sends a new snapshot in its place.
+func TestLeaderReplacesADamagedEntry(t *testing.T) {
+	t.Parallel()
+	const memory = 256 << 20
+	runOnEachStore(t, setup{tune: func(cfg *engine.Config) { cfg.MemoryBytes = memory }}, func(c *cluster) {
+		leader := c.leader()
+		c.put(leader, "a", []byte("marked value"))
+		for range memory/32>>20 + 1 { // the entry leaves the cache
+			c.put(leader, "large", make([]byte, 1<<20))
+		}
+		c.flipBitInLog(leader, "marked")
+		c.replaceFollowerAndRestart(leader)
+	})
+}
+
+// The only node of a cluster starts although an entry is damaged that its snapshot covers.
+func TestDamagedEntryBehindTheSnapshot(t *testing.T) {
+	t.Parallel()
+	keepsItsLog := func(cfg *engine.Config) {
+		cfg.SnapshotInterval = time.Second
+		cfg.SnapshotThreshold = 10
+	}
+	runOnEachStore(t, setup{nodes: 1, tune: keepsItsLog}, func(c *cluster) {
+		c.put(0, "a", []byte("marked value"))
+		damaged := c.node(0).AppliedIndex()
+		c.putKeys(0, 20)
+		c.awaitSnapshot(0, damaged)
+		c.check(c.stop(0))
+		c.flipBitInLog(0, "marked")
+		c.start(0)
+		c.check(c.node(0).Err())
+		c.wantValue(0, "a", "marked value")
+		if first := c.node(0).Status().Log.First; first != damaged+1 {
+			c.t.Errorf("the log begins with entry %d, want %d", first, damaged+1)
+		}
+	})
+}

@@ -1,0 +1,34 @@
+package raftlog_test
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/go-hclog"
+)
+
+// If a file cannot be created for lack of inodes, the error says so, and does not call the disk full.
+func TestLackOfInodesIsNamed(t *testing.T) {
+	disks := harness.NewSmallDisks(t)
+	path := t.TempDir()
+	disks.Mount(path, 64<<10)
+	dir, err := datadir.Open(filepath.Join(path, "n1"), "n1", raftlog.WAL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dir.Close()
+	disks.UseUpInodes(path)
+	_, errLog := raftlog.Open(dir, hclog.NewNullLogger())
+	_, errDir := datadir.Open(filepath.Join(path, "n2"), "n2", raftlog.WAL)
+	errFile := datadir.WriteJSON(dir.File("small.json"), 1)
+	for _, err := range []error{errLog, errDir, errFile} {
+		if text := fmt.Sprint(err); !strings.Contains(text, "no free inodes") || strings.Contains(text, "the disk is full") {
+			t.Errorf("error = %v, want one that names the inodes", err)
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+)
+
+// A node notices damage to its snapshot or to an old log entry only when it reads them, usually because
+// a follower needs them. If the node stopped then, the cluster would lack two members. So a node
+// replaces what it has a second copy of:
+//
+//   - The state in memory has all that the snapshot and the applied entries have. The node writes a new
+//     snapshot.
+//   - The snapshot has all that the entries up to its end have. The node removes a damaged one, with all
+//     earlier ones, as a compaction would.
+
+// knownDamage is the damage that a Store has found and can repair.
+type knownDamage struct {
+	snapshot atomic.Value  // the id of the last snapshot that could not be read
+	entry    atomic.Uint64 // the index of the last log entry that could not be read
+}
+
+// isSnapshotDamaged reports whether the newest snapshot could not be read.
+func (s *Store) isSnapshotDamaged() bool { return s.damage.snapshot.Load() == s.Snapshots.last().id }
+
+// needsRepair reports whether damage has been found that only a new snapshot repairs.
+func (s *Store) needsRepair() bool {
+	return s.isSnapshotDamaged() || s.damage.entry.Load() > s.Snapshots.last().index
+}
+
+// unreadableSnapshot returns the error for a file of a snapshot that could not be read. If the file
+// is damaged and raft runs, it also makes a new snapshot due.
+func (s *Store) unreadableSnapshot(id, file string, cause error) error {
+	err := datadir.Unreadable(s.cfg.Dir.Path, file, cause)
+	if s.raft() == nil || !errors.Is(err, datadir.ErrDamaged) {
+		return err
+	}
+	if id != s.Snapshots.last().id { // a newer snapshot has just replaced it
+		return fmt.Errorf("read %s: %w", file, cause)
+	}
+	if s.damage.snapshot.Swap(id) != id {
+		s.checkForSnapshot()
+	}
+	return fmt.Errorf("%w: %s: %w: the node writes a new snapshot from its memory, and must not be restarted before that; check the disk",
+		datadir.ErrDamaged, file, cause)
+}
+
+// giveUpEntry notes that a log entry is damaged whose effect is in the state or in the snapshot. The
+// next compaction after a snapshot that covers the entry removes it.
+func (s *Store) giveUpEntry(index uint64, cause error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if index <= s.damage.entry.Load() {
+		return
+	}
+	s.damage.entry.Store(index)
+	s.cfg.Logger.Error("a log entry is damaged, and a snapshot takes its place: no data is lost, but check the disk",
+		"log-path", s.files.Path, "index", index, "error", cause)
+	s.checkForSnapshot()
+}
