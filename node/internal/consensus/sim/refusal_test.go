@@ -99,6 +99,24 @@ func TestRefusalLasts(t *testing.T) {
 // ahead is the host whose directory is newer than the others in beginSecondHistory.
 const ahead = 2
 
+// copyRunningMajority copies the directories of n1 and n2 while they run, so that no member notices
+// when the copies are used.
+func (c *cluster) copyRunningMajority() {
+	for _, i := range []int{0, 1} {
+		dir := c.hosts[i].config.DataDir
+		c.check(os.CopyFS(dir+".copy", os.DirFS(dir)))
+	}
+}
+
+// startMajorityFromCopies starts n1 and n2 from the copies of copyRunningMajority.
+func (c *cluster) startMajorityFromCopies() {
+	c.invariants.waive(oneVote, oneLeader, completeLeader, matchingLogs, equalEntries, appliedInOrder, equalStates)
+	for _, i := range []int{0, 1} {
+		c.swapDir(i, c.dataDir(i)+".copy")
+	}
+	c.start(0, 1)
+}
+
 // beginSecondHistory takes n1 and n2 back to copies that were made while they ran, and lets them take
 // so many writes. n3 has a snapshot with later writes of the first history, and does not run. meanwhile
 // is called after the copies were made.
@@ -106,19 +124,13 @@ func (c *cluster) beginSecondHistory(writes int, meanwhile func()) {
 	c.makeLeader(0)
 	c.put(0, "owner", []byte("alice"))
 	time.Sleep(spreadLimit)
-	for _, i := range []int{0, 1} {
-		dir := c.hosts[i].config.DataDir
-		c.check(os.CopyFS(dir+".copy", os.DirFS(dir)))
-	}
+	c.copyRunningMajority()
 	meanwhile()
 	c.put(0, "owner", []byte("bob"))
 	c.putKeys(0, 20)
 	c.awaitSnapshot(ahead, c.node(0).AppliedIndex()-1)
 	c.kill(c.running()...)
-	for _, i := range []int{0, 1} {
-		c.swapDir(i, c.dataDir(i)+".copy")
-	}
-	c.start(0, 1)
+	c.startMajorityFromCopies()
 	c.mustWrite(slowLimit, "in the second history")
 	for range writes {
 		c.put(0, "second", []byte("v"))
@@ -143,6 +155,7 @@ func TestConflictStopsANode(t *testing.T) {
 		c.awaitRefusal(ahead, transport.ErrConflict, c.hosts[ahead].config.DataDir, "dengine-node recover")
 	}
 	t.Run("the leader has a longer log", func(t *testing.T) {
+		t.Parallel()
 		runOnEachStore(t, keepsItsLog, func(c *cluster) {
 			c.beginSecondHistory(40, func() {})
 			meetLeader(c)
@@ -153,6 +166,7 @@ func TestConflictStopsANode(t *testing.T) {
 		})
 	})
 	t.Run("the leader has a shorter log", func(t *testing.T) {
+		t.Parallel()
 		runOnEachStore(t, keepsItsLog, func(c *cluster) {
 			c.beginSecondHistory(0, func() {})
 			meetLeader(c)
@@ -165,14 +179,21 @@ func TestConflictStopsANode(t *testing.T) {
 			c.wantValue(ahead, "owner", "bob")
 		})
 	})
-	for what, writes := range map[string]int{"few": 3, "many": 40} {
-		t.Run("both histories have the same terms, and the second one "+what+" writes", func(t *testing.T) {
-			runOnEachStore(t, keepsItsLog, func(c *cluster) {
-				c.beginSecondHistory(writes, func() { c.makeLeader(1) })
-				meetLeader(c)
-			})
+	t.Run("both histories have the same terms", func(t *testing.T) {
+		t.Parallel()
+		runOnEachStore(t, keepsItsLog, func(c *cluster) {
+			c.beginSecondHistory(3, func() { c.makeLeader(1) })
+			meetLeader(c)
 		})
-	}
+	})
+	t.Run("the terms are the same, and the leader sends only later entries", func(t *testing.T) {
+		t.Parallel()
+		runOnEachStore(t, keepsItsLog, func(c *cluster) {
+			c.beginSecondHistory(40, func() { c.makeLeader(1) })
+			c.makeLeader(c.followers()[0])
+			meetLeader(c)
+		})
+	})
 }
 
 // A node that runs while the others go back knows which entries are committed. It keeps them, although
@@ -182,18 +203,12 @@ func TestConflictOutlastsARestart(t *testing.T) {
 	simulate(t, setup{}, func(c *cluster) {
 		c.makeLeader(0)
 		time.Sleep(spreadLimit)
-		for _, i := range []int{0, 1} {
-			dir := c.hosts[i].config.DataDir
-			c.check(os.CopyFS(dir+".copy", os.DirFS(dir)))
-		}
+		c.copyRunningMajority()
 		c.putKeys(0, 5)
 		time.Sleep(spreadLimit)
 		c.separate(ahead, 0, 1)
 		c.kill(0, 1)
-		for _, i := range []int{0, 1} {
-			c.swapDir(i, c.dataDir(i)+".copy")
-		}
-		c.start(0, 1)
+		c.startMajorityFromCopies()
 		c.awaitReady(slowLimit, 0, 1)
 		c.heal()
 		c.awaitRefusal(ahead, transport.ErrConflict)
@@ -201,5 +216,42 @@ func TestConflictOutlastsARestart(t *testing.T) {
 		if err := c.node(ahead).Err(); !errors.Is(err, transport.ErrConflict) {
 			c.t.Errorf("the next start: error = %v, want %v", err, transport.ErrConflict)
 		}
+	})
+}
+
+// A deposed leader has entries that were never committed, gets a snapshot, and leads again. A follower
+// whose log ends among those entries must not get them, or take them for proof of a conflict.
+func TestOutdatedEntriesAreNoConflict(t *testing.T) {
+	t.Parallel()
+	const deposed = 0
+	tune := func(cfg *engine.Config) {
+		cfg.MaxValueBytes = 8 << 20 // raft then reads one entry at a time, and does not notice a gap after it
+		if cfg.ID != name(deposed) {
+			snapshotsOften(cfg)
+		}
+	}
+	runOnEachStore(t, setup{nodes: 5, tune: tune}, func(c *cluster) {
+		c.makeLeader(deposed)
+		c.separate(deposed, c.everyHost()...)
+		for range 6 {
+			c.writeInBackground(deposed)
+			time.Sleep(10 * ms)
+		}
+		c.kill(deposed)
+		c.reset(deposed)
+		c.heal()
+		time.Sleep(leaderLimit)
+		successor := c.leader()
+		lagging := c.followers()[0]
+		c.kill(lagging)
+		c.putKeys(successor, 60)
+		time.Sleep(4 * time.Second)    // all take a snapshot, and stop keeping entries for the two
+		c.makeLeader(c.followers()[0]) // the successor still has an append for the deposed leader
+
+		c.start(deposed)
+		c.awaitReady(slowLimit, deposed)
+		c.makeLeader(deposed)
+		c.start(lagging)
+		c.awaitEqualStates(slowLimit)
 	})
 }

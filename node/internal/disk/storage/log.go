@@ -148,26 +148,15 @@ func (s *Store) sinceSnapshot() (since, written uint64) {
 	return s.size.after(s.Snapshots.last().index), s.size.total
 }
 
-// append writes logs to disk and syncs them. If they do not follow the last entry and the log store
-// allows no gaps, append first removes all entries.
-//
-// After raft has installed a snapshot from the leader, it empties such a log. A node that was
-// killed in between has the new snapshot and the old log. The next entries then follow the
-// snapshot, but not the log.
+// append writes logs to disk and syncs them.
 func (s *Store) append(logs []*raft.Log) error {
-	return s.write("append to the log", func() error {
-		if s.IsMonotonic() && len(logs) > 0 {
-			last, err := s.logDisk.LastIndex()
-			if err == nil && last > 0 && logs[0].Index > last+1 {
-				err = s.logDisk.DeleteRange(1, last)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return s.logDisk.StoreLogs(logs)
-	})
+	return s.write("append to the log", func() error { return s.logDisk.StoreLogs(logs) })
 }
+
+// IsMonotonic implements raft.MonotonicLogStore. It returns true for every log store, so that raft
+// empties the log after it has installed a snapshot. Otherwise, the log could keep entries that were
+// never committed, and this node would send them to followers once it leads.
+func (s *Store) IsMonotonic() bool { return true }
 
 // Close writes all entries that are not on disk yet, and closes the log.
 func (s *Store) Close() error {
@@ -197,7 +186,7 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	}
 	hi = s.prepareDelete(lo, hi, last)
 	chunk := uint64(deleteChunk)
-	if s.IsMonotonic() { // raft-wal removes any number of entries with one fsync
+	if s.logDisk.IsMonotonic() { // raft-wal removes any number of entries with one fsync
 		chunk = hi - lo + 1
 	}
 	isCompaction := hi < last

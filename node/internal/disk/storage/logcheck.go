@@ -38,6 +38,8 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 		l := new(raft.Log)
 		err := s.logDisk.GetLog(index, l)
 		if errors.Is(err, raft.ErrLogNotFound) && index <= snapshot {
+			// Earlier builds left such a gap in raft-boltdb. The entries before it may be uncommitted.
+			s.damage.entry.Store(index)
 			index = snapshot // the snapshot covers the missing entries
 			continue
 		}
@@ -62,6 +64,24 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 	if max(last, snapshot) < endIndex || last < first {
 		return datadir.Damaged(dir, s.files.Path,
 			fmt.Errorf("the log ends with entry %d, but entry %d was written", last, endIndex))
+	}
+	return nil
+}
+
+// removeReplacedLog empties a log that ends before the newest snapshot, or has another entry at its
+// end (Raft, figure 13). raft empties the log after it has installed a snapshot, but the node may have
+// been killed in between.
+func (s *Store) removeReplacedLog() error {
+	index, term := s.SnapshotEnd()
+	first, err1 := s.FirstIndex()
+	last, err2 := s.LastIndex()
+	if err := errors.Join(err1, err2); err != nil || last == 0 {
+		return err
+	}
+	var end raft.Log
+	hasOtherEnd := s.logDisk.GetLog(index, &end) == nil && end.Term != term
+	if last < index || hasOtherEnd {
+		return s.DeleteRange(first, last)
 	}
 	return nil
 }

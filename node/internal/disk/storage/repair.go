@@ -20,16 +20,21 @@ import (
 // knownDamage is the damage that a Store has found and can repair.
 type knownDamage struct {
 	snapshot atomic.Value  // the id of the last snapshot that could not be read
-	entry    atomic.Uint64 // the index of the last log entry that could not be read
+	entry    atomic.Uint64 // the index of the last log entry that could not be read; the log is removed up to it
 }
 
 // isSnapshotDamaged reports whether the newest snapshot could not be read.
 func (s *Store) isSnapshotDamaged() bool { return s.damage.snapshot.Load() == s.Snapshots.last().id }
 
 // needsRepair reports whether damage has been found that only a new snapshot repairs.
-func (s *Store) needsRepair() bool {
-	return s.isSnapshotDamaged() || s.damage.entry.Load() > s.Snapshots.last().index
-}
+func (s *Store) needsRepair() bool { return s.isSnapshotDamaged() || s.awaitsSnapshotOfEntry() }
+
+// awaitsSnapshotOfEntry reports whether a damaged entry follows the newest snapshot.
+func (s *Store) awaitsSnapshotOfEntry() bool { return s.damage.entry.Load() > s.Snapshots.last().index }
+
+// errSnapshotTooOld keeps raft from sending a snapshot in place of a later entry. The follower would
+// drop its log, which may go on after that snapshot.
+var errSnapshotTooOld = errors.New("the snapshot ends before a damaged log entry: the node writes a new one")
 
 // unreadableSnapshot returns the error for a file of a snapshot that could not be read. If the file
 // is damaged and raft runs, it also makes a new snapshot due.

@@ -175,6 +175,9 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 // Open implements raft.SnapshotStore. It reads the whole state once to verify the checksum before
 // it returns.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	if s.store.awaitsSnapshotOfEntry() {
+		return nil, nil, errSnapshotTooOld
+	}
 	meta, state, err := s.files.Open(id)
 	if err == nil {
 		if err = s.readHeader(meta, state); err != nil {

@@ -149,6 +149,9 @@ func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	if err := s.Snapshots.removeAllBut(s.Snapshots.last().id); err != nil {
 		return fmt.Errorf("remove old snapshots: %w", err)
 	}
+	if err := s.removeReplacedLog(); err != nil {
+		return err
+	}
 	if err := s.compact(); err != nil {
 		return err
 	}

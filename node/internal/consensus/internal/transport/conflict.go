@@ -21,8 +21,8 @@ import (
 //   - Log Matching: entries with the same index and term are equal. Both histories may have had an
 //     election for the same term, so the terms alone do not show every conflict.
 //
-// Log entries that the snapshot covers do not count as committed. After raft has installed a snapshot,
-// raft-boltdb keeps entries that never were, and so does raft-wal if the node is killed at that moment.
+// Log entries that the snapshot covers do not count as committed. While raft installs a snapshot, the
+// log still has entries that never were.
 
 // ErrConflict means that this node and a leader have logs of different histories.
 var ErrConflict = errors.New("the log conflicts with the leader's")
