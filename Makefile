@@ -82,7 +82,7 @@ option = $(if $($1),$2 $($1))
 # FAULT=kill-leader,rolling and FRONT=dengine,caddy choose rows of the table. KILLS=5 is the number of attempts for each.
 failover: ## measure what clients see when something breaks (75 minutes)
 	@$(GO) build -o $(BIN)/failover ./test/failover/cmd
-	@$(BIN)/failover $(call option,KILLS,--kills) $(call option,FAULT,--fault) $(call option,FRONT,--front)
+	@$(BIN)/failover $(call option,KILLS,--kills) $(call option,RIVAL_KILLS,--rival-kills) $(call option,LASTS,--lasts) $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
 # FAULT=connections,uploads and FRONT=dengine,haproxy-best choose rows of the table.
 hostile: ## measure what other clients see while one client tries to use up a resource (3 minutes)
@@ -95,9 +95,10 @@ restart: ## measure what clients see while the balancer is upgraded, and while H
 	@$(BIN)/restart $(call option,UPGRADES,--upgrades)
 
 # LOOPS=8 is the number of busy processes. MINUTES=1 is how long they run.
+# LOOPS=0 PAUSE=400ms instead stops each leader for that long, every 10 s.
 steady: ## check that healthy clusters keep their leaders on a busy machine (12 minutes)
 	@$(GO) build -o $(BIN)/ ./test/steady
-	@$(BIN)/steady $(call option,LOOPS,--loops) $(if $(MINUTES),--for $(MINUTES)m)
+	@$(BIN)/steady $(call option,LOOPS,--loops) $(call option,PAUSE,--pause) $(if $(MINUTES),--for $(MINUTES)m)
 
 # PYTHON=1 uses the client for Python. MINUTES=12 is the length. DIRECT=1 writes to the nodes without a balancer.
 soak: ## check that a client writes at full speed while leaders are killed (15 minutes)

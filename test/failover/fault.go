@@ -56,6 +56,7 @@ const majorityLimit = 500 * time.Millisecond
 
 // Faults returns all faults, the control first.
 func Faults() []Fault {
+	silenceLimit := Limit{P50: 400 * time.Millisecond, Max: time.Second}
 	return append([]Fault{
 		{
 			Name: Control, What: "control, no fault", Attempts: 20, Scope: AllFronts, Lasts: down,
@@ -78,12 +79,12 @@ func Faults() []Fault {
 		},
 		{
 			Name: "stop-leader", What: "SIGSTOP of the leader, SIGCONT after 10 s", Attempts: 20, Scope: AllFronts, Lasts: 10 * time.Second,
-			Limit:  Limit{P50: 1200 * time.Millisecond, Max: 2 * time.Second},
+			Limit:  silenceLimit,
 			Victim: (*harness.Cluster).Leader, Strike: signal(syscall.SIGSTOP), Heal: resume,
 		},
 		{
 			Name: "dead-host", What: "the leader's host dies, and is back after 10 s", Attempts: 10, Scope: AllFronts, Lasts: 10 * time.Second,
-			Limit:  Limit{P50: 1200 * time.Millisecond, Max: 2 * time.Second},
+			Limit:  silenceLimit,
 			Victim: (*harness.Cluster).Leader, Strike: killHost, Heal: restart,
 		},
 		{
@@ -112,8 +113,8 @@ func Faults() []Fault {
 			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: resize(1, 3, 5, 7, 3),
 		},
 		{
-			Name: "cut-leader", What: "leader cut off from followers and clients for 5 s", Attempts: 10, Lasts: 5 * time.Second,
-			Limit: Limit{P50: 1500 * time.Millisecond, Max: 3 * time.Second}, Needs: harness.Options{Relays: true},
+			Name: "cut-leader", What: "leader cut off from followers and clients for 5 s", Attempts: 10, Scope: AllProxies, Lasts: 5 * time.Second,
+			Limit: silenceLimit, Needs: harness.Options{Relays: true},
 			Victim: (*harness.Cluster).Leader, Strike: cutOff, Heal: reconnect,
 		},
 		{

@@ -128,9 +128,9 @@ var samplePort = regexp.MustCompile(`\b(808[0-3]|908[1-3]|1000[1-3])\b`)
 func WithPorts(text []byte, c *harness.Cluster, front string) []byte {
 	ports := map[string]string{"8080": port(front)}
 	for i, p := range c.Nodes {
-		ports[strconv.Itoa(8081+i)] = port(p.HTTP)
-		ports[strconv.Itoa(9081+i)] = port(p.Raft)
-		ports[strconv.Itoa(10001+i)] = port(p.Health)
+		ports[strconv.Itoa(8081+i)] = port(p.Known.HTTP)
+		ports[strconv.Itoa(9081+i)] = port(p.Known.Raft)
+		ports[strconv.Itoa(10001+i)] = port(p.Known.Health)
 	}
 	return samplePort.ReplaceAllFunc(text, func(b []byte) []byte { return []byte(ports[string(b)]) })
 }

@@ -24,6 +24,7 @@ type Busy struct {
 	Loops  int           // number of busy loops
 	Calm   time.Duration // time before the loops in which the CPU use of an idle leader is measured; 0: skip this
 	Lasts  time.Duration // duration of the loops
+	Pause  time.Duration // for which each leader is stopped every 10 s during that time; 0: never
 	Writes int           // writes per second to one of two clusters; the other is idle
 
 	NodeArgs []string // additional flags for every node
@@ -33,11 +34,12 @@ type Busy struct {
 type Steady struct {
 	Cluster   string
 	Elections uint64        // number of new terms
+	Flaps     int           // how often a primary lost its lease while it still led, and so failed /primary
 	Causes    []string      // log lines about elections
 	Cores     float64       // processors that the leader used before the loops, only for the idle cluster
 	Stall     time.Duration // longest time without a successful write
 	Writes    int
-	Failed    int
+	Failed    int // writes and reads
 }
 
 // electionLine is part of each log line about the cause of an election, or of a leader that steps down. The field has
@@ -72,17 +74,54 @@ func (b Busy) Measure(t harness.T) []Steady {
 	began := time.Now()
 	end := b.start(t)
 	t.Logf("%d loops for %v", b.Loops, b.Lasts)
-	time.Sleep(b.Lasts)
+	b.pauseLeaders(clusters, began.Add(b.Lasts))
 	out[1].Stall = l.Second().Stall
 	end()
 	for i, c := range clusters {
 		out[i].Elections = term(c) - terms[i]
+		out[i].Flaps = flaps(c, began)
 		out[i].Causes = causes(c, began)
 	}
 	l.End()
 	total := l.Total()
-	out[1].Writes, out[1].Failed = total.Writes, total.Writes-total.Acked
+	out[1].Writes, out[1].Failed = total.Writes, total.Errors
 	return out
+}
+
+// pauseInterval is the time from one pause of the leaders to the next.
+const pauseInterval = 10 * time.Second
+
+// pauseLeaders returns at end. Until then, it stops the present leaders for Busy.Pause again and again.
+func (b Busy) pauseLeaders(clusters []*harness.Cluster, end time.Time) {
+	for next := time.Now(); b.Pause > 0 && next.Add(pauseInterval).Before(end); next = next.Add(pauseInterval) {
+		time.Sleep(time.Until(next))
+		for _, c := range clusters {
+			leader := c.Leader()
+			leader.Signal(syscall.SIGSTOP)
+			time.Sleep(b.Pause)
+			leader.Signal(syscall.SIGCONT)
+		}
+	}
+	time.Sleep(time.Until(end))
+}
+
+// flaps counts how often a node has logged since then that it still leads, but is no longer primary.
+func flaps(c *harness.Cluster, since time.Time) (count int) {
+	for _, p := range c.Nodes {
+		wasPrimary := false
+		for _, l := range readLog(p.Name, p.Log()) {
+			if !strings.Contains(l.text, "role changed") {
+				continue
+			}
+			fields := strings.ReplaceAll(l.text, " ", "") // only one format of the log has spaces
+			isPrimary := strings.Contains(fields, `"primary":true`)
+			if wasPrimary && !isPrimary && strings.Contains(fields, `"role":"leader"`) && l.at.After(since) {
+				count++
+			}
+			wasPrimary = isPrimary
+		}
+	}
+	return count
 }
 
 // term returns the newest term that a node knows.

@@ -3,7 +3,7 @@
 // other executes writes. "make steady" runs it.
 //
 // The exit code is 1 if a cluster had more than one election, or if an idle leader used too much
-// CPU time.
+// CPU time. With --pause, each node may cost one election, and no request may fail.
 package main
 
 import (
@@ -21,8 +21,9 @@ import (
 
 // Limits for each cluster.
 const (
-	maxElections = 1
-	maxIdleCores = 0.04 // CPU time of an idle leader, in cores
+	maxElections           = 1
+	maxElectionsWithPauses = 3    // each node learns of the pauses for itself
+	maxIdleCores           = 0.04 // CPU time of an idle leader, in cores
 )
 
 func main() {
@@ -37,6 +38,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 		f.IntVar(&b.Loops, "loops", 30, "number of endless loops")
 		f.DurationVar(&b.Lasts, "for", 10*time.Minute, "how long the loops run")
 		f.DurationVar(&b.Calm, "calm", time.Minute, "how long to measure the CPU time of an idle leader before the loops start; 0: do not measure it")
+		f.DurationVar(&b.Pause, "pause", 0, "stop each leader for this long, every 10 s")
 		f.IntVar(&b.Writes, "writes", 100, "writes per second to one of the two clusters")
 		f.Func("node-arg", "an additional argument for every node, such as --node-arg=--heartbeat-timeout=2s (can be repeated)", func(arg string) error {
 			b.NodeArgs = append(b.NodeArgs, arg)
@@ -45,8 +47,8 @@ func run(args []string, stdout, stderr io.Writer) int {
 		if err := benchmark.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
-		if b.Loops < 1 || b.Lasts <= 0 || b.Writes < 1 {
-			return nil, fmt.Errorf("--loops %d, --for %v, --writes %d: all must be positive", b.Loops, b.Lasts, b.Writes)
+		if b.Loops < 0 || b.Lasts <= 0 || b.Writes < 1 {
+			return nil, fmt.Errorf("--loops %d, --for %v, --writes %d: want at least 0 loops, and positive values for the others", b.Loops, b.Lasts, b.Writes)
 		}
 		return func(p *harness.Program) error { return report(stdout, b, b.Measure(p)) }, nil
 	})
@@ -57,27 +59,36 @@ func run(args []string, stdout, stderr io.Writer) int {
 func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 	var cells [][]string
 	var causes, bad []string
+	limit := uint64(maxElections)
+	if b.Pause > 0 {
+		limit = maxElectionsWithPauses
+		fmt.Fprintf(w, "Each leader was stopped for %v, every 10 s.\n", b.Pause)
+	}
 	for _, r := range results {
-		row := []string{r.Cluster, fmt.Sprint(r.Elections), "", "", ""}
+		row := []string{r.Cluster, fmt.Sprint(r.Elections), fmt.Sprint(r.Flaps), "", "", ""}
 		if r.Cores > 0 {
-			row[2] = fmt.Sprintf("%.1f %%", 100*r.Cores)
+			row[3] = fmt.Sprintf("%.1f %%", 100*r.Cores)
 		}
 		if r.Writes > 0 {
-			row[3], row[4] = r.Stall.Round(time.Millisecond).String(), fmt.Sprintf("%d of %d", r.Failed, r.Writes)
+			row[4] = r.Stall.Round(time.Millisecond).String()
+			row[5] = fmt.Sprintf("%d, with %d writes", r.Failed, r.Writes)
 		}
 		cells = append(cells, row)
 		for _, c := range r.Causes {
 			causes = append(causes, r.Cluster+": "+c)
 		}
-		if r.Elections > maxElections {
-			bad = append(bad, fmt.Sprintf("%s: %d elections, limit is %d", r.Cluster, r.Elections, maxElections))
+		if r.Elections > limit {
+			bad = append(bad, fmt.Sprintf("%s: %d elections, limit is %d", r.Cluster, r.Elections, limit))
+		}
+		if b.Pause > 0 && r.Failed > 0 {
+			bad = append(bad, fmt.Sprintf("%s: %d requests failed, limit is 0", r.Cluster, r.Failed))
 		}
 		if r.Cores > maxIdleCores {
 			bad = append(bad, fmt.Sprintf("%s: the leader used %.1f %% of a core, limit is %.0f %%", r.Cluster, 100*r.Cores, 100*maxIdleCores))
 		}
 	}
 	fmt.Fprintf(w, "%d endless loops ran for %v, at the same time as both clusters.\n\n%s\n%s", b.Loops, b.Lasts,
-		benchmark.Table([]string{"cluster", "elections", "CPU of the idle leader", "longest stall of writes", "failed writes"}, cells),
+		benchmark.Table([]string{"cluster", "elections", "flaps of /primary", "CPU of the idle leader", "longest stall of writes", "failed requests"}, cells),
 		strings.Join(append(causes, ""), "\n"))
 	if len(bad) > 0 {
 		return fmt.Errorf("over the limit:\n  %s", strings.Join(bad, "\n  "))

@@ -11,13 +11,13 @@ import (
 func TestReport(t *testing.T) {
 	t.Parallel()
 	b := failover.Busy{Loops: 30, Lasts: 10 * time.Minute}
-	idle := failover.Steady{Cluster: "idle", Elections: 1, Cores: 0.02, Causes: []string{"n2: no heartbeat from the leader"}}
+	idle := failover.Steady{Cluster: "idle", Elections: 1, Flaps: 2, Cores: 0.02, Causes: []string{"n2: no heartbeat from the leader"}}
 	written := failover.Steady{Cluster: "100 writes/s", Writes: 60000, Stall: 1234 * time.Millisecond}
 	var out strings.Builder
 	if err := report(&out, b, []failover.Steady{idle, written}); err != nil {
 		t.Error(err)
 	}
-	for _, want := range []string{"| idle | 1 | 2.0 % |", "| 100 writes/s | 0 |  | 1.234s | 0 of 60000 |", "idle: n2: no heartbeat from the leader"} {
+	for _, want := range []string{"| idle | 1 | 2 | 2.0 % |", "| 100 writes/s | 0 | 0 |  | 1.234s | 0, with 60000 writes |", "idle: n2: no heartbeat from the leader"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q lacks %q", out.String(), want)
 		}

@@ -46,7 +46,8 @@ type Config struct {
 	// not have that address, for example to ":9081", which listens on all addresses.
 	RaftListen string
 
-	// HeartbeatTimeout is how long a leader may be silent. Then the followers elect another leader,
+	// HeartbeatTimeout is the longest time for which a leader may be silent. Unless it is above a second,
+	// the leader shortens that time to 250 ms while there are no delays. Then the followers elect another leader,
 	// and a leader that no majority answers is no longer primary.
 	HeartbeatTimeout time.Duration
 	// DiskTimeout is the longest time that a write to the log may take. After that, the node stops

@@ -33,6 +33,9 @@ func (gate raftGate) Failure() error {
 	return cmp.Or(gate.checkSuccessor(), gate.parts.store.Disk.Failure())
 }
 
+// WritingFor implements transport.Gate.
+func (gate raftGate) WritingFor() time.Duration { return gate.parts.store.Disk.WritingFor() }
+
 // checkFitness returns an error while the disk hangs or has failed, or while this node gives way.
 func (p *parts) checkFitness() error {
 	return cmp.Or(p.store.Disk.Check(), p.transport.CheckGivingWay())

@@ -18,6 +18,8 @@ const monitorInterval = 100 * time.Millisecond
 func (g *Group) monitor(p *parts) {
 	tick := time.NewTicker(min(monitorInterval, g.cfg.HeartbeatTimeout/10))
 	defer tick.Stop()
+	leaseEnd := time.NewTimer(0)
+	defer leaseEnd.Stop()
 	var (
 		isProposing   atomic.Bool   // startTerm runs; if it fails, the next round calls it again
 		startedTerm   atomic.Uint64 // the last term whose first command is applied
@@ -45,13 +47,19 @@ func (g *Group) monitor(p *parts) {
 		}
 		g.port.Recheck() // closes the connections of removed members
 		// Making a report publishes it to the health checks that wait for a change.
-		g.logOutage(&currentOutage, g.role.Report())
+		report := g.role.Report()
+		g.logOutage(&currentOutage, report)
 		isBlocked = g.rejectIfBlocked(p, isBlocked)
 		g.logSilentMembers(p, &members, term, isLeader)
+		leaseEnd.Stop()
+		if report.Primary { // a program's leader tasks must end before another node can be elected
+			leaseEnd.Reset(time.Until(g.peerProgress.LeaseEnd(p.replica.Voters(), p.replica.Self, term, clock.Now())))
+		}
 		select {
 		case <-g.ctx.Done():
 			return
 		case <-tick.C:
+		case <-leaseEnd.C:
 		case <-g.monitorWakeup:
 		}
 	}

@@ -16,6 +16,7 @@ type Status struct {
 	IsRunning      bool                 // Raft runs
 	Voters         int                  // including lost voters that are being replaced
 	TimersLate     string               // the longest delay of a timer in the last minute; "" if there was none
+	LeaderTimeout  string               // the silence after which the followers replace the leader at present
 	Disk           DiskStatus
 	Log            LogStatus
 	Snapshot       SnapshotStatus
@@ -70,6 +71,7 @@ func (g *Group) Status() Status {
 	s.Voters = len(p.replica.Voters())
 	s.Log = LogStatus{Store: string(g.cfg.LogStore), Bytes: p.store.Bytes()}
 	s.TimersLate = formatDuration(p.elections.TimerDelay())
+	s.LeaderTimeout = formatDuration(p.transport.LeaderTimeout())
 	median, worst := p.store.Disk.Recent()
 	s.Disk = DiskStatus{
 		Stalls:     p.store.Disk.Stalls(),

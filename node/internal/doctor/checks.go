@@ -194,21 +194,26 @@ func (a Responses) checkTables() Check {
 	return c
 }
 
-// checkTimers looks for processes that were not scheduled in time.
+// checkTimers looks for processes that were not scheduled in time. Its summary has the leader timeout, which
+// such delays raise.
 func (a Responses) checkTimers() Check {
 	c := Check{Name: "timers"}
-	var worst time.Duration
+	var worst, leaderTimeout time.Duration
 	for _, m := range a.withStatus() {
+		leaderTimeout = max(leaderTimeout, parseDuration(m.Status.LeaderTimeout))
 		late := parseDuration(m.Status.TimersLate)
 		heartbeat := parseDuration(m.Status.Settings["heartbeat-timeout"])
 		worst = max(worst, late)
 		if heartbeat > 0 && late.Seconds() > maxTimerDelayShare*heartbeat.Seconds() {
 			c.addFinding(fmt.Sprintf("%s did not run for %s within the last minute", m.ID, formatDuration(late)),
-				fmt.Sprintf("If a leader sends nothing for %s (heartbeat_timeout), the other nodes elect another one.", formatDuration(heartbeat)),
+				fmt.Sprintf("If a leader sends nothing for the leader timeout, which is at most %s (heartbeat_timeout), the other nodes elect another one.", formatDuration(heartbeat)),
 				"Look for programs that use the processor of its host (top), for other virtual machines that do (column st of vmstat 1), and whether the host was suspended.")
 		}
 	}
 	c.Summary = "at most " + formatDuration(worst) + " late in the last minute"
+	if leaderTimeout > 0 {
+		c.Summary += "; a silent leader is replaced after " + formatDuration(leaderTimeout)
+	}
 	return c
 }
 

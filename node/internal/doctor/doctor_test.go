@@ -181,7 +181,7 @@ func TestFindings(t *testing.T) {
 			m[1].Status.Disk.Stuck, m[1].Status.Disk.StuckFor = true, "3.1s"
 			m[2].Status.Disk.WriteWorst = "700ms"
 		}, 4},
-		{"a busy host", 3, func(m []doctor.Response) { m[2].Status.TimersLate = "730.4ms" }, 1},
+		{"a busy host", 3, func(m []doctor.Response) { m[2].Status.TimersLate, m[2].Status.LeaderTimeout = "730.4ms", "1s" }, 1},
 		{"settings", 3, func(m []doctor.Response) { m[2].Status.Settings["heartbeat-timeout"] = "300ms" }, 1},
 		{"open ports, and a certificate that expires", 3, func(m []doctor.Response) {
 			open := "connections are not encrypted: create certificates"

@@ -26,10 +26,14 @@ func main() {
 	os.Exit(run(os.Args[1:], os.Stdout, os.Stderr))
 }
 
+// defaultRivalKills keeps the whole run short.
+const defaultRivalKills = 5
+
 // options are what the command line says.
 type options struct {
 	kills      int
 	rivalKills int
+	lasts      time.Duration
 	faults     string
 	fronts     string
 	limits     bool
@@ -42,7 +46,8 @@ type options struct {
 func parse(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("failover", flag.ContinueOnError)
 	f.IntVar(&o.kills, "kills", 0, "attempts for each fault; 0: as many as each one has by default")
-	f.IntVar(&o.rivalKills, "rival-kills", 5, "attempts for each fault, at most, with all fronts except dengine and dengine-tls")
+	f.IntVar(&o.rivalKills, "rival-kills", defaultRivalKills, "attempts for each fault, at most, with all fronts except dengine and dengine-tls")
+	f.DurationVar(&o.lasts, "lasts", 0, "longest time before a fault is removed; 0: as long as each one lasts by default")
 	f.StringVar(&o.faults, "fault", "", "faults to cause, separated by commas; empty: all")
 	f.StringVar(&o.fronts, "front", "", "what to measure through, separated by commas; empty: all")
 	f.BoolVar(&o.limits, "limits", false, "fail also where a stall is over its limit")
@@ -188,6 +193,12 @@ func command(o options) string {
 	if o.kills > 0 {
 		out += fmt.Sprintf(" KILLS=%d", o.kills)
 	}
+	if o.rivalKills != defaultRivalKills {
+		out += fmt.Sprintf(" RIVAL_KILLS=%d", o.rivalKills)
+	}
+	if o.lasts > 0 {
+		out += fmt.Sprintf(" LASTS=%v", o.lasts)
+	}
 	if o.faults != "" {
 		out += " FAULT=" + o.faults
 	}
@@ -215,6 +226,9 @@ func plan(o options) ([]failover.Setup, error) {
 	for _, fault := range faults {
 		if fault.Extra && o.faults == "" {
 			continue
+		}
+		if o.lasts > 0 {
+			fault.Lasts = min(fault.Lasts, o.lasts)
 		}
 		for _, front := range fronts {
 			if !front.Measures(fault) {

@@ -50,17 +50,23 @@ type results[F any] struct {
 // readResults reads the results with a name from a directory. Without a file, they are empty.
 func readResults[F any](dir, name string) (*results[F], error) {
 	r := &results[F]{file: filepath.Join(dir, name+".json")}
+	return r, r.read()
+}
+
+// read replaces the records with those in the file, if it exists.
+func (r *results[F]) read() error {
 	text, err := os.ReadFile(r.file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return r, nil
+		return nil
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
+	r.records = nil
 	if err := json.Unmarshal(text, &r.records); err != nil {
-		return nil, fmt.Errorf("%s: %w", r.file, err)
+		return fmt.Errorf("%s: %w", r.file, err)
 	}
-	return r, nil
+	return nil
 }
 
 func (r *results[F]) index(fault, front string) int {
@@ -90,6 +96,9 @@ func (r *results[F]) ofFault(fault string) []record[F] {
 // store replaces the record of the same fault and proxy, and keeps all others. It writes the file,
 // the tables and the charts at once, so that an interrupted run keeps its finished rows.
 func (r *results[F]) store(newest record[F]) error {
+	if err := r.read(); err != nil { // another run may have stored rows meanwhile
+		return err
+	}
 	if i := r.index(newest.Fault, newest.Front); i >= 0 {
 		r.records[i] = newest
 	} else {

@@ -144,7 +144,7 @@ func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 			c.t.Fatalf("%d elections were called, want 1: %v", len(called), called)
 		}
 		for field, want := range map[string]any{
-			"cause":  "nothing was heard of a leader for the heartbeat timeout of 1s",
+			"cause":  "nothing was heard of a leader for the leader timeout of 250ms",
 			"node":   name(c.leader()),
 			"leader": name(leader),
 			"term":   float64(term),
@@ -155,8 +155,8 @@ func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 				c.t.Errorf("the log has %s = %v, want %v", field, got, want)
 			}
 		}
-		if silence, _ := time.ParseDuration(fmt.Sprint(called[0]["silence"])); silence < heartbeatTimeout {
-			c.t.Errorf("the log has a silence of %v, want at least %v", silence, heartbeatTimeout)
+		if silence, _ := time.ParseDuration(fmt.Sprint(called[0]["silence"])); silence < leaderTimeout {
+			c.t.Errorf("the log has a silence of %v, want at least %v", silence, leaderTimeout)
 		}
 	})
 }

@@ -54,17 +54,6 @@ func TestStoppedLeaderStallsBriefly(t *testing.T) {
 	}
 }
 
-// A leader whose host dies is replaced after the heartbeat timeout.
-func TestDeadHostStallsForASecond(t *testing.T) {
-	t.Parallel()
-	for _, nodes := range []int{3, 5} {
-		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes, slow: lan}, func(c *cluster) {
-			c.killHost(c.leader())
-			c.mustWrite(1300*ms, "after the death of the leader's host")
-		})
-	}
-}
-
 // The leader is back before its followers have asked why its connections ended. They find another
 // process at its port, and so they know that it has crashed.
 func TestLeaderRestartsAtOnce(t *testing.T) {

@@ -155,6 +155,14 @@ func (w *DiskWatch) StuckFor() time.Duration {
 	return d
 }
 
+// WritingFor returns how long the current write has taken so far, or 0 if there is none.
+func (w *DiskWatch) WritingFor() time.Duration {
+	if c := w.current.Load(); c != nil {
+		return time.Since(c.began)
+	}
+	return 0
+}
+
 // IsWriting reports whether a write is in progress that is not stuck.
 func (w *DiskWatch) IsWriting() bool { return w.current.Load() != nil && w.StuckFor() == 0 }
 

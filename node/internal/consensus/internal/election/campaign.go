@@ -14,7 +14,7 @@ import (
 const (
 	// slowVoterWait is how long a poll for support waits for all voters, although a majority would
 	// be enough. The slowest voter may have the longest log.
-	slowVoterWait = 2 * suspicionWait
+	slowVoterWait = 40 * time.Millisecond
 	// electionWait is the pause while this node or another one is expected to win an election.
 	electionWait = 50 * time.Millisecond
 	// raftBusyTimeout is how long raft may take to accept a message from this package.

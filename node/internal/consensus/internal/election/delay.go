@@ -8,7 +8,7 @@ import (
 )
 
 // TimerDelay returns the longest delay of this process's timers in the last minute. The process was
-// stopped or not scheduled for that long. No decision depends on it: it shows operators whether an
+// stopped or not scheduled for that long. It shows operators whether an
 // election was the fault of the leader or of this machine.
 func (e *Elections) TimerDelay() time.Duration { return e.delays.longestRecent(clock.Now()) }
 
@@ -22,14 +22,17 @@ type delayMeter struct {
 	longestAt time.Time
 }
 
-func (m *delayMeter) tick(now time.Time) {
+// tick records a tick, and returns how late it is.
+func (m *delayMeter) tick(now time.Time) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if delay := m.overdue(now); delay >= m.longest || now.Sub(m.longestAt) > time.Minute {
+	delay := m.overdue(now)
+	if delay >= m.longest || now.Sub(m.longestAt) > time.Minute {
 		m.longest = delay
 		m.longestAt = now
 	}
 	m.lastTick = now
+	return delay
 }
 
 // longestRecent returns the longest delay in the last minute, including that of the next tick.

@@ -35,7 +35,7 @@ import (
 
 // Timeouts are the time limits for leaders and candidates.
 type Timeouts struct {
-	// Heartbeat is how long a leader may be silent before its followers want another one. It is
+	// Heartbeat is the longest leader timeout, after which followers want another leader. It is
 	// also how long a leader may go without a response from a majority.
 	Heartbeat time.Duration
 	// Election is how long a candidate waits for a majority before it tries again.
@@ -69,6 +69,8 @@ type Transport interface {
 	HasMissedRequest(askedInTerm uint64, before time.Time) bool
 	// NoteAbility tells MayWin whether a voter whose vote is outstanding can vote at present.
 	NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration)
+	// NotePause records that this process has not run for some time, which raises its leader timeout.
+	NotePause(time.Duration)
 	// IsUnreachable reports whether the last replication to a member failed.
 	IsUnreachable(raft.ServerID) bool
 	// IsHandingOver reports whether this leader has sent a TimeoutNow that may still cause an election.

@@ -13,7 +13,7 @@ import (
 // not schedule any node for hundreds of milliseconds. By the clock, each node would then find that
 // all others were silent. A ticker drops the ticks of such a pause.
 const (
-	// silenceTicks make up one heartbeat timeout, after which a known leader is suspected.
+	// silenceTicks make up one heartbeat timeout.
 	silenceTicks = 20
 	// noLeaderTicks is how long a node that knows no leader waits after its last contact. A vote
 	// that it grants counts as contact, so the candidate has this long to win.
@@ -39,7 +39,7 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		}
 		// The time is read first, so that a heartbeat that leaderContact misses ends the suspicion.
 		now := clock.Now()
-		e.delays.tick(now)
+		e.cfg.Transport.NotePause(e.delays.tick(now))
 		e.adjustRaftTimer()
 		leader, lastHeard, isVoter := e.leaderContact()
 		hasNewLeader := leader != "" && leader != lastLeader
@@ -65,14 +65,20 @@ func (e *Elections) judgeSilence(leader raft.ServerID, ticks int, silentSince, n
 		}
 		return
 	}
-	if ticks < silenceTicks {
-		return
+	silence := time.Duration(ticks) * e.delays.interval
+	var cause error
+	if leader == e.self { // a leader that gave up sooner would help no client
+		if ticks < silenceTicks {
+			return
+		}
+		cause = fmt.Errorf("no majority has answered this leader for the heartbeat timeout of %v", e.timeouts.Heartbeat)
+	} else {
+		timeout, waitsUntil := e.cfg.PeerProgress.Announced()
+		if silence < timeout || now.Before(waitsUntil) {
+			return
+		}
+		cause = fmt.Errorf("nothing was heard of a leader for the leader timeout of %v", timeout.Round(time.Millisecond))
 	}
-	symptom := "nothing was heard of a leader"
-	if leader == e.self {
-		symptom = "no majority has answered this leader"
-	}
-	cause := fmt.Errorf("%s for the heartbeat timeout of %v", symptom, e.timeouts.Heartbeat)
 	s := e.newSuspicion(string(leader), now, cause)
 	s.silentSince = silentSince
 	e.suspect(s)

@@ -242,7 +242,7 @@ func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 
 // whyNotPrimary returns why a leader is not primary, or "" if it is. A primary has applied an entry
 // of its own term, and so all entries before it (Raft, section 8). And a majority has acknowledged
-// a message that it sent within the heartbeat timeout. These voters elect no other leader in that
+// a message whose leader timeout has not passed since it was sent. These voters elect no other leader in that
 // time, unless they restart, or this one asks for it: then earlier responses no longer count. The time of
 // sending counts: after a pause of the process, old answers may still be in its sockets.
 func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) string {
@@ -256,8 +256,8 @@ func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, 
 		return "it hands its leadership over"
 	}
 	sent := f.PeerProgress.QuorumSent(voters, p.Replica.Self, term, now)
-	if now.Sub(sent) >= f.HeartbeatTimeout {
-		return fmt.Sprintf("no majority has responded to it for %v", f.HeartbeatTimeout)
+	if !now.Before(f.PeerProgress.LeaseEnd(voters, p.Replica.Self, term, now)) {
+		return "no majority has responded to it within the leader timeout"
 	}
 	if sent.Before(p.AskedForElection()) {
 		return "no majority has responded to it since it asked for an election"

@@ -54,12 +54,15 @@ type leadership struct {
 	term   uint64
 }
 
-// noteLeader records the sender of a message that only leaders send, unless its term has ended.
+// noteLeader records the sender and the leader timeout of a message that only leaders send, unless its term
+// has ended.
 func (t *Transport) noteLeader(message any, currentTerm uint64) {
 	var sender leadership
+	timeout := t.cfg.HeartbeatTimeout
 	switch req := message.(type) {
 	case *raft.AppendEntriesRequest:
 		sender = leadership{raft.ServerID(req.ID), req.Term}
+		timeout = t.announcedIn(req)
 	case *raft.InstallSnapshotRequest:
 		sender = leadership{raft.ServerID(req.ID), req.Term}
 	default:
@@ -67,6 +70,7 @@ func (t *Transport) noteLeader(message any, currentTerm uint64) {
 	}
 	if sender.term >= currentTerm {
 		t.lastLeader.Store(sender)
+		t.cfg.PeerProgress.noteAnnounced(timeout)
 	}
 }
 

@@ -23,6 +23,8 @@ type PeerProgress struct {
 	acked      map[raft.ServerID]ack
 	handshakes map[raft.ServerID]handshake
 	lastAppend LastAppend
+	announced  time.Duration // see Announced
+	waitsUntil time.Time
 }
 
 // ack is what a peer has acknowledged in a term. The times are those at which the messages were
@@ -30,6 +32,8 @@ type PeerProgress struct {
 type ack struct {
 	term uint64
 	sent time.Time // the last message to which the peer responded
+	// waitsUntil is the time before which the peer certainly supports no election: see announce.go.
+	waitsUntil time.Time
 	// appended is the last append that the peer accepted. Heartbeats do not count, because a peer
 	// also accepts them while its disk hangs.
 	appended time.Time
@@ -61,6 +65,7 @@ func (p *PeerProgress) note(peer raft.ServerID, a ack) {
 	}
 	if a.term == old.term {
 		a.sent = clock.Later(a.sent, old.sent)
+		a.waitsUntil = clock.Later(a.waitsUntil, old.waitsUntil)
 		a.appended = clock.Later(a.appended, old.appended)
 		a.index = max(a.index, old.index)
 	}
@@ -83,12 +88,13 @@ func (p *PeerProgress) MinMatchIndex(term uint64, since time.Time) uint64 {
 	return index
 }
 
-// noteResponse records the response to an AppendEntries request.
-func (p *PeerProgress) noteResponse(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time) {
+// noteResponse records the response to an AppendEntries request that has announced timeout.
+func (p *PeerProgress) noteResponse(peer raft.ServerID, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, sent time.Time, timeout time.Duration) {
 	if resp.Term != req.Term {
+		p.note(peer, ack{term: resp.Term}) // a later term voids the peer's earlier responses
 		return
 	}
-	a := ack{term: req.Term, sent: sent}
+	a := ack{term: req.Term, sent: sent, waitsUntil: sent.Add(timeout)}
 	if resp.Success && req.PrevLogEntry > 0 { // a heartbeat names no entry
 		a.appended = sent
 		a.index = lastIndexOf(req)
@@ -123,6 +129,23 @@ func (p *PeerProgress) noteReceived(term, commit uint64, at time.Time) {
 	if term >= p.lastAppend.Term { // an append of an older leader may arrive late
 		p.lastAppend = LastAppend{Term: term, At: at, Commit: max(commit, p.lastAppend.Commit)}
 	}
+}
+
+// noteAnnounced records the leader timeout of a message that has just arrived. Heartbeats overtake appends,
+// so an earlier message may end later.
+func (p *PeerProgress) noteAnnounced(timeout time.Duration) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.announced = timeout
+	p.waitsUntil = clock.Later(p.waitsUntil, clock.Now().Add(timeout))
+}
+
+// Announced returns the last leader timeout that this node has received, and when all of them have ended.
+// Both are zero if there was none.
+func (p *PeerProgress) Announced() (last time.Duration, waitsUntil time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.announced, p.waitsUntil
 }
 
 // noteRejected records why entries or a snapshot were rejected, if a newer version has written them.
@@ -169,12 +192,23 @@ func (p *PeerProgress) Matched(peer raft.ServerID, term uint64) (index uint64, s
 // responded to a message of this term that was sent at that time or later. If self is a voter, it
 // counts as if it had responded now.
 func (p *PeerProgress) QuorumSent(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
+	return p.quorumTime(voters, self, term, now, func(a ack) time.Time { return a.sent })
+}
+
+// LeaseEnd returns the time before which a majority of the voters certainly supports no election. If self is
+// a voter, it counts as if it waited for longer than any other.
+func (p *PeerProgress) LeaseEnd(voters []raft.ServerID, self raft.ServerID, term uint64, now time.Time) time.Time {
+	return p.quorumTime(voters, self, term, now.Add(math.MaxInt64/2), func(a ack) time.Time { return a.waitsUntil })
+}
+
+// quorumTime returns the latest time that a majority of the voters has reached. own is the time of self.
+func (p *PeerProgress) quorumTime(voters []raft.ServerID, self raft.ServerID, term uint64, own time.Time, timeOf func(ack) time.Time) time.Time {
 	times := make([]time.Time, 0, membership.MaxMembers)
 	for _, v := range voters {
 		if v == self {
-			times = append(times, now)
+			times = append(times, own)
 		} else {
-			times = append(times, p.LastAck(v, term))
+			times = append(times, timeOf(p.ackOf(v, term)))
 		}
 	}
 	if len(times) == 0 {

@@ -68,7 +68,8 @@ func (p *pipeline) record(f raft.AppendFuture) error {
 	if err := p.t.checkResponse(p.id, f.Request().Term, f.Response().Term, nil); err != nil {
 		return err
 	}
-	p.t.cfg.PeerProgress.noteResponse(p.id, f.Request(), f.Response(), f.Start())
+	p.t.cfg.PeerProgress.noteResponse(p.id, f.Request(), f.Response(), f.Start(), p.t.announcedIn(f.Request()))
+	p.t.delays.noteResult(p.id, f.Request(), f.Start(), nil)
 	return p.t.awaitDurable(p.id, f.Request(), f.Response(), f.Start(), p.ctx.Done())
 }
 
@@ -85,6 +86,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 		return nil, err
 	}
 	args.Entries = entries
+	p.t.announce(p.id, args)
 	rest := *args // raft must find all entries in args afterwards
 	for {
 		fitting := boundBytes(rest.Entries, p.t.cfg.MaxBytes)

@@ -32,17 +32,19 @@ type Transport struct {
 	// responds that was unreachable.
 	Changed clock.Signal
 
-	cfg         Config
-	readTimeout time.Duration   // snapshotReadTimeout, except in tests
-	hints       chan commitHint // has the newest hint that dispatch has not read yet
-	tally       tally
-	askedInTerm atomic.Uint64            // see AskedInTerm; only dispatch changes it
-	handover    atomic.Pointer[handover] // the last one, unless it has failed
-	lastLeader  atomic.Value             // the leadership that noteLeader has recorded last
-	failures    sync.Map                 // by peer id: the last failure of replication, until one succeeds
-	fasterAt    sync.Map                 // by peer id: when this leader last found the peer's disk to be faster
-	losses      losses
-	givingWay   atomic.Pointer[givingWay] // the last time, or nil
+	cfg          Config
+	readTimeout  time.Duration   // snapshotReadTimeout, except in tests
+	hints        chan commitHint // has the newest hint that dispatch has not read yet
+	tally        tally
+	askedInTerm  atomic.Uint64            // see AskedInTerm; only dispatch changes it
+	handover     atomic.Pointer[handover] // the last one, unless it has failed
+	lastLeader   atomic.Value             // the leadership that noteLeader has recorded last
+	failures     sync.Map                 // by peer id: the last failure of replication, until one succeeds
+	fasterAt     sync.Map                 // by peer id: when this leader last found the peer's disk to be faster
+	delays       delays
+	heartbeating sync.Map // by peer and term: sendHeartbeats runs
+	losses       losses
+	givingWay    atomic.Pointer[givingWay] // the last time, or nil
 
 	// Only the goroutine of dispatch uses these fields.
 	entry        kv.Entry   // buffer for checks
@@ -68,7 +70,8 @@ type Config struct {
 	Gate         Gate
 	// MaxBytes limits the entries in one AppendEntries request. A larger entry is sent alone.
 	MaxBytes int
-	// HeartbeatTimeout is how long a peer may take to respond to a heartbeat, or to accept leadership.
+	// HeartbeatTimeout is how long a peer may take to respond to a heartbeat, or to accept leadership. It
+	// is also the longest leader timeout.
 	HeartbeatTimeout time.Duration
 	IsDraining       func() bool // reports whether the node is stopping
 	// OnSlowerThanMajority is called when the disks of a majority were faster than this leader's by
@@ -99,6 +102,8 @@ type Log interface {
 type Gate interface {
 	Check() error   // returns an error while the node must not take part
 	Failure() error // returns an error once the node will never take part again
+	// WritingFor returns how long the current write to the disk has taken so far, or 0.
+	WritingFor() time.Duration
 }
 
 // raft finds these interfaces by type assertion. Without raft.WithPreVote, it would silently turn
@@ -117,6 +122,7 @@ func New(inner *raft.NetworkTransport, cfg Config) *Transport {
 		ReceivedIndex:    make(chan uint64, 1),
 		cfg:              cfg,
 		readTimeout:      snapshotReadTimeout,
+		delays:           delays{limit: cfg.HeartbeatTimeout, began: clock.Now()},
 		hints:            make(chan commitHint, 1),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
@@ -150,43 +156,57 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 		return err
 	}
 	args.Entries = boundBytes(entries, t.cfg.MaxBytes)
-	isHeartbeat := args.PrevLogEntry == 0 && len(args.Entries) == 0 && args.LeaderCommitIndex == 0
-	if !isHeartbeat {
+	t.startHeartbeats(id, addr, args)
+	if !isHeartbeat(args) {
 		t.describePrevious(args)
 		t.awaitPeer(id, args.Term)
 		if err := t.awaitAdmission(id, args.Term); err != nil {
 			return err
 		}
+		return t.exchange(id, addr, args, resp)
 	}
+	// A heartbeat is repeated here, because raft's own pauses grow up to half its heartbeat
+	// timeout. A peer that is back would know no leader for that time.
 	for {
-		sent := clock.Now()
-		err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
-		err = t.checkResponse(id, args.Term, resp.Term, err)
-		// raft ignores a later term in the response to a heartbeat, so awaitPeer must let an append pass.
-		if !isHeartbeat || (err == nil && resp.Term > args.Term) {
-			t.noteReplication(id, args.Term, sent, err)
-		} else if err != nil { // the peer is away, which explains the lost appends
-			t.losses.forget(id)
-		}
-		if err == nil {
-			t.cfg.PeerProgress.noteResponse(id, args, resp, sent)
-			if t.IsUnreachable(id) {
-				t.Changed.Notify()
-			}
-			if t.losses.isBlocked(id, args.Term, t.cfg.HeartbeatTimeout) {
-				t.checkLinks(args.Term)
-			}
-			return t.awaitDurable(id, args, resp, sent, t.ctx.Done())
-		}
-		// A heartbeat is repeated here, because raft's own pauses grow up to half its heartbeat
-		// timeout. A peer that is back would know no leader for that time.
-		if !isHeartbeat || !clock.Sleep(t.ctx, heartbeatRetryPause) {
+		err := t.exchange(id, addr, args, resp)
+		if err == nil || !clock.Sleep(t.ctx, heartbeatRetryPause) {
 			return err
 		}
 		if !t.isLeaderOf(id, args.Term) || t.cfg.Gate.Check() != nil {
 			return err
 		}
 	}
+}
+
+// isHeartbeat reports whether a request names no entry.
+func isHeartbeat(req *raft.AppendEntriesRequest) bool {
+	return req.PrevLogEntry == 0 && len(req.Entries) == 0 && req.LeaderCommitIndex == 0
+}
+
+// exchange sends an append or a heartbeat once, and records the result.
+func (t *Transport) exchange(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	t.announce(id, args)
+	sent := clock.Now()
+	err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
+	err = t.checkResponse(id, args.Term, resp.Term, err)
+	t.delays.noteResult(id, args, sent, err)
+	// raft ignores a later term in the response to a heartbeat, so awaitPeer must let an append pass.
+	if !isHeartbeat(args) || (err == nil && resp.Term > args.Term) {
+		t.noteReplication(id, args.Term, sent, err)
+	} else if err != nil { // the peer is away, which explains the lost appends
+		t.losses.forget(id)
+	}
+	if err != nil {
+		return err
+	}
+	t.cfg.PeerProgress.noteResponse(id, args, resp, sent, t.announcedIn(args))
+	if t.IsUnreachable(id) {
+		t.Changed.Notify()
+	}
+	if t.losses.isBlocked(id, args.Term, t.cfg.HeartbeatTimeout) {
+		t.checkLinks(args.Term)
+	}
+	return t.awaitDurable(id, args, resp, sent, t.ctx.Done())
 }
 
 // heartbeatRetryPause is the pause between a failed heartbeat and the next one.
@@ -249,7 +269,7 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, a
 	err = t.checkResponse(id, args.Term, resp.Term, err)
 	t.noteReplication(id, args.Term, sent, err)
 	if err == nil && resp.Term == args.Term {
-		a := ack{term: args.Term, sent: sent}
+		a := ack{term: args.Term, sent: sent, waitsUntil: sent.Add(t.cfg.HeartbeatTimeout)}
 		if resp.Success {
 			a.index = args.LastLogIndex
 		}

@@ -143,10 +143,10 @@ func TestTransferTargets(t *testing.T) {
 	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
 	appended := func(c *PeerProgress, id raft.ServerID, of, index uint64, ms int) {
 		c.noteResponse(id, &raft.AppendEntriesRequest{Term: of, PrevLogEntry: index - 1, Entries: []*raft.Log{{}}},
-			&raft.AppendEntriesResponse{Term: of, Success: true}, at(ms))
+			&raft.AppendEntriesResponse{Term: of, Success: true}, at(ms), time.Second)
 	}
 	beats := func(c *PeerProgress, id raft.ServerID, ms int) {
-		c.noteResponse(id, &raft.AppendEntriesRequest{Term: term}, &raft.AppendEntriesResponse{Term: term, Success: true}, at(ms))
+		c.noteResponse(id, &raft.AppendEntriesRequest{Term: term}, &raft.AppendEntriesResponse{Term: term, Success: true}, at(ms), time.Second)
 	}
 	c := NewPeerProgress()
 	appended(c, "short", term, 10, 500)
@@ -160,7 +160,7 @@ func TestTransferTargets(t *testing.T) {
 	beats(c, "has no log", 500)
 	appended(c, "learner", term, 12, 500)
 	appended(c, "self", term, 12, 500)
-	c.noteResponse("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12}, &raft.AppendEntriesResponse{Term: term}, at(500))
+	c.noteResponse("rejects", &raft.AppendEntriesRequest{Term: term, PrevLogEntry: 12}, &raft.AppendEntriesResponse{Term: term}, at(500), time.Second)
 	voters := []raft.ServerID{"self", "short", "earlier term", "dead", "hangs", "has no log", "rejects", "unknown", "long", "as long"}
 	got := c.TransferTargets(voters, "self", term, at(200))
 	if want := []raft.ServerID{"as long", "long", "short"}; !slices.Equal(got, want) {

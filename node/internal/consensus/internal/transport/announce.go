@@ -1,0 +1,224 @@
+package transport
+
+import (
+	"encoding/binary"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/hashicorp/raft"
+)
+
+// Each append and each heartbeat announces a leader timeout: for that long after its arrival, the
+// follower supports no election. The leader is primary for the same time after sending it, once a
+// majority has responded. Both sides use one number, so the leader may change it with every message.
+// The DESIGN.md of package election has the reasons.
+
+const (
+	// minLeaderTimeout is the leader timeout on a quiet network.
+	minLeaderTimeout = 250 * time.Millisecond
+	// maxAdaptiveTimeout is the longest heartbeat timeout that a leader shortens. An operator who sets
+	// a longer one expects long pauses, and wants no election at the first one.
+	maxAdaptiveTimeout = time.Second
+	// timeoutParts divides a leader timeout. A heartbeat is due after one part, and may then be late by
+	// two parts, which is twice the longest recent delay.
+	timeoutParts = 3
+	// delayMemory is the shortest time for which a delay is remembered. The longest is twice that.
+	delayMemory = time.Minute
+)
+
+// recentMax is the longest of the durations that were added recently. The zero value is ready for use.
+type recentMax struct {
+	period            int64 // counts delayMemory
+	current, previous time.Duration
+}
+
+// add adds a duration, and returns the longest one of this period and of the previous one. age is the time
+// since the first period began.
+func (m *recentMax) add(d, age time.Duration) time.Duration {
+	switch period := int64(age / delayMemory); {
+	case period == m.period+1:
+		*m = recentMax{period: period, previous: m.current}
+	case period > m.period:
+		*m = recentMax{period: period}
+	}
+	m.current = max(m.current, d)
+	return max(m.current, m.previous)
+}
+
+// delays has the recent delays from which a leader derives its timeouts. A delay of limit or more does
+// not count, because no timeout would have bridged it. So an outage slows no later failover.
+type delays struct {
+	limit time.Duration // the heartbeat timeout
+	began time.Time     // of the first period of each recentMax
+
+	mu    sync.Mutex
+	own   recentMax // pauses of this process
+	links map[raft.ServerID]*link
+}
+
+// link is what this node has measured as the leader of a peer.
+type link struct {
+	roundTrips recentMax // of heartbeats
+	term       uint64
+	// upSince is when the peer first responded in this term, or after a failure. Messages that were sent
+	// earlier have also waited for a connection, or for the peer to start or to write the term.
+	upSince    time.Time
+	isMeasured bool // a round trip has counted since then
+}
+
+// linkTo returns the link to a peer in a term. The caller holds the lock.
+func (d *delays) linkTo(peer raft.ServerID, term uint64) *link {
+	if d.links == nil {
+		d.links = make(map[raft.ServerID]*link)
+	}
+	l := d.links[peer]
+	if l == nil {
+		l = new(link)
+		d.links[peer] = l
+	}
+	if term > l.term {
+		*l = link{roundTrips: l.roundTrips, term: term}
+	}
+	return l
+}
+
+// noteResult records the result of an append or a heartbeat. Only the round trips of heartbeats count,
+// because appends also wait for the peer's disk.
+func (d *delays) noteResult(peer raft.ServerID, req *raft.AppendEntriesRequest, sent time.Time, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	l := d.linkTo(peer, req.Term)
+	took := time.Since(sent)
+	switch {
+	case err != nil || (isHeartbeat(req) && took >= d.limit):
+		l.upSince = time.Time{}
+		l.isMeasured = false
+	case l.upSince.IsZero():
+		l.upSince = clock.Now()
+	case isHeartbeat(req) && !sent.Before(l.upSince):
+		l.roundTrips.add(took, time.Since(d.began))
+		l.isMeasured = true
+	}
+}
+
+// longest returns the longest recent delay of this process or of the link to a peer.
+func (d *delays) longest(peer raft.ServerID, term uint64) (delay time.Duration, isMeasured bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	l := d.linkTo(peer, term)
+	age := time.Since(d.began)
+	return max(d.own.add(0, age), l.roundTrips.add(0, age)), l.isMeasured
+}
+
+// NotePause records that this process has not run for some time.
+func (t *Transport) NotePause(pause time.Duration) {
+	d := &t.delays
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if pause < d.limit {
+		d.own.add(pause, time.Since(d.began))
+	}
+}
+
+// timeoutFor returns the leader timeout that the recent delays call for. A write to the disk counts while
+// it lasts, because this node stops sending if that write reaches the disk timeout.
+func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Duration, isMeasured bool) {
+	delay, isMeasured := t.delays.longest(peer, term)
+	if t.cfg.HeartbeatTimeout > maxAdaptiveTimeout {
+		return t.cfg.HeartbeatTimeout, isMeasured
+	}
+	delay = max(delay, t.cfg.Gate.WritingFor())
+	return min(max(timeoutParts*delay, minLeaderTimeout), t.cfg.HeartbeatTimeout), isMeasured
+}
+
+// LeaderTimeout returns the present leader timeout. On a leader, that is the longest one of the voters that
+// respond. On other nodes, it is the last one that a leader has announced. It is the heartbeat timeout if
+// there is none.
+func (t *Transport) LeaderTimeout() (longest time.Duration) {
+	if r := t.cfg.Raft(); r.State() != raft.Leader {
+		longest, _ = t.cfg.PeerProgress.Announced()
+	} else {
+		for _, s := range r.GetConfiguration().Configuration().Servers {
+			if timeout, isMeasured := t.timeoutFor(s.ID, r.CurrentTerm()); isMeasured && s.Suffrage == raft.Voter {
+				longest = max(longest, timeout)
+			}
+		}
+	}
+	if longest == 0 {
+		return t.cfg.HeartbeatTimeout
+	}
+	return longest
+}
+
+// announce writes the leader timeout into a request. It is the heartbeat timeout until this leader has
+// measured a round trip to the peer.
+//
+// raft's messages have no field for it, and raft frames them itself. So it goes into the deprecated field
+// Leader, which raft v1.7.3 ignores if the header has an address. A zero byte comes first, which no
+// address has.
+func (t *Transport) announce(peer raft.ServerID, req *raft.AppendEntriesRequest) {
+	timeout, isMeasured := t.timeoutFor(peer, req.Term)
+	if !isMeasured {
+		timeout = t.cfg.HeartbeatTimeout
+	}
+	req.Leader = binary.BigEndian.AppendUint64(make([]byte, 1, announcementBytes), uint64(timeout))
+}
+
+const announcementBytes = 9
+
+// announcedIn returns the leader timeout of a request, but at most the heartbeat timeout.
+func (t *Transport) announcedIn(req *raft.AppendEntriesRequest) time.Duration {
+	if len(req.Leader) != announcementBytes || req.Leader[0] != 0 {
+		return t.cfg.HeartbeatTimeout
+	}
+	return time.Duration(min(binary.BigEndian.Uint64(req.Leader[1:]), uint64(t.cfg.HeartbeatTimeout)))
+}
+
+// startHeartbeats starts sendHeartbeats for a peer, unless it runs in the term of the request.
+func (t *Transport) startHeartbeats(peer raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest) {
+	key := leadership{peer, req.Term}
+	if _, isRunning := t.heartbeating.LoadOrStore(key, true); isRunning {
+		return
+	}
+	heartbeat := &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term}
+	t.wg.Go(func() {
+		defer t.heartbeating.Delete(key)
+		t.sendHeartbeats(peer, addr, heartbeat)
+	})
+}
+
+// sendHeartbeats sends a heartbeat whenever one is due, until this node no longer leads the peer.
+func (t *Transport) sendHeartbeats(peer raft.ServerID, addr raft.ServerAddress, heartbeat *raft.AppendEntriesRequest) {
+	for t.isLeaderOf(peer, heartbeat.Term) {
+		pause := t.untilHeartbeat(peer, heartbeat.Term)
+		if pause <= 0 {
+			// The result is recorded, and raft's own messages handle its consequences.
+			_ = retryStaleConn(func() error { return t.exchange(peer, addr, heartbeat, new(raft.AppendEntriesResponse)) })
+			pause = max(t.untilHeartbeat(peer, heartbeat.Term), heartbeatRetryPause)
+		}
+		if !clock.Sleep(t.ctx, pause) {
+			return
+		}
+	}
+}
+
+// untilHeartbeat returns the time until the next heartbeat is due, or until it must be asked again. A heartbeat
+// is due after a part of the timeout that the peer has acknowledged, which may be shorter than the next one.
+// raft's own heartbeats are enough if that is the whole heartbeat timeout, or if the peer is away.
+func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duration {
+	const askAgain = minLeaderTimeout / timeoutParts
+	last := t.cfg.PeerProgress.ackOf(peer, term)
+	silence := time.Since(last.sent)
+	if silence >= t.cfg.HeartbeatTimeout || t.cfg.Gate.Check() != nil {
+		return askAgain
+	}
+	if next, isMeasured := t.timeoutFor(peer, term); !isMeasured && next < t.cfg.HeartbeatTimeout {
+		return 0 // the timeout can shrink as soon as a round trip has counted
+	}
+	acknowledged := last.waitsUntil.Sub(last.sent)
+	if acknowledged >= t.cfg.HeartbeatTimeout {
+		return askAgain
+	}
+	return acknowledged/timeoutParts - silence
+}
