@@ -46,15 +46,6 @@ func TestFailedLeaderIsReplaced(t *testing.T) {
 	runtime.KeepAlive(failed) // otherwise, the garbage collector could close sockets that the node has left open
 }
 
-// A node rejects the request for support of a node that is no voter.
-func TestOnlyVotersGetSupport(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 1)
-	if _, err := c.Nodes[0].Group.AskForSupport("n9", 0); err == nil || !strings.Contains(err.Error(), "not a voter") {
-		t.Errorf("an unknown node gets the error %v, want one that says that it is not a voter", err)
-	}
-}
-
 // A request for support may arrive after its sender has won the election. It does not mean that the
 // new leader has lost its leadership.
 func TestLateRequestOfTheLeaderCausesNoElection(t *testing.T) {

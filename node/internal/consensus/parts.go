@@ -59,12 +59,6 @@ func (g *Group) memberName(id raft.ServerID) string {
 	return p.replica.NameOf(id)
 }
 
-// isElectionUnderWay reports whether this node expects a candidate to win.
-func (g *Group) isElectionUnderWay() bool {
-	p := g.running.Load()
-	return p != nil && p.elections.IsUnderWay()
-}
-
 // createParts creates the parts that use a running Raft. joinAndMonitor starts their goroutines.
 func (g *Group) createParts(p *parts) {
 	timeouts := g.cfg.electionTimeouts()
@@ -108,7 +102,6 @@ func (g *Group) createParts(p *parts) {
 		Log:          g.log,
 		PeerProgress: g.peerProgress,
 		CheckFitness: raftGate{g, p}.Check,
-		DiskSlowness: p.store.Disk.Slowness,
 		IsWriting:    p.store.Disk.IsWriting,
 	})
 	p.roster = roster.New(roster.Config{

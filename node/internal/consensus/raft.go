@@ -123,7 +123,6 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		DiskTimeout:          g.cfg.DiskTimeout,
 		OnSlowerThanMajority: p.store.Disk.NoteFasterMajority,
 		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // the lease takes two of them
-		IsElectionUnderWay:   g.isElectionUnderWay,
 		OnConflict:           g.refuse,
 		Logger:               g.log,
 	})

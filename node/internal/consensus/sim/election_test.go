@@ -213,7 +213,7 @@ func TestSlowCampaignIsFinished(t *testing.T) {
 		cfg.RPCTimeout = 2 * time.Second
 		cfg.HeartbeatTimeout = roundTrip / 10 // raft's timeout then passes during the first poll
 		if cfg.ID == name(voter) {
-			cfg.HeartbeatTimeout = 2 * time.Second // so that its raft refuses the pre-vote
+			cfg.HeartbeatTimeout = 2 * time.Second // so that its raft stays a follower
 		}
 	}
 	simulate(t, setup{tune: tune}, func(c *cluster) {
@@ -277,14 +277,13 @@ func TestSlowEndOfACandidacyIsNotDisturbed(t *testing.T) {
 	tune := func(cfg *engine.Config) {
 		toleratesHungDisks(cfg)
 		if cfg.ID == name(candidate) {
-			patientCandidates(cfg) // so that its raft does not ask for pre-votes again
+			patientCandidates(cfg) // so that its first candidacy lasts
 		}
 	}
 	simulate(t, setup{nodes: 5, tune: tune}, func(c *cluster) {
 		term := c.term()
 		c.kill(0, 1, 2, 3)
 		c.awaitCandidate(pastRaftTimers, candidate)
-		time.Sleep(10 * ms) // until its requests for pre-votes have failed
 		c.slowDisks(fsync, candidate)
 		c.start(1, 2, 3)
 		c.slowDisks(fsync, 1, 2, 3)
@@ -296,11 +295,11 @@ func TestSlowEndOfACandidacyIsNotDisturbed(t *testing.T) {
 	})
 }
 
-// Only the voter that ranks last reaches a majority, so its raft calls the election by itself. raft starts
-// its election timer before it writes its term and its vote, which takes longer than that timer.
-func TestRaftsOwnElectionOutlastsASlowDisk(t *testing.T) {
+// Only the voter that ranks last reaches a majority, so it passes the others over. Its writes of the
+// term and the vote take longer than raft's election timer.
+func TestLastVoterWinsOnASlowDisk(t *testing.T) {
 	t.Parallel()
-	for range 5 { // raft would choose at random between the timer and its restart
+	for range 2 { // raft's timers are random
 		run(t, "star", setup{nodes: 4}, func(c *cluster) {
 			const fsync = 2 * time.Second
 			spokes := c.rankedFollowers()[:2]

@@ -16,8 +16,8 @@ import (
 
 // Limits for the default settings, on a fast network with fast disks.
 const (
-	// leaderLimit is the time within which a majority that has just started has a leader. At a first
-	// start, it waits for raft's own timer, which takes up to four heartbeat timeouts.
+	// leaderLimit is the time within which a majority that has just started has a leader. It is
+	// longer than raft's own timer, which takes up to four heartbeat timeouts.
 	leaderLimit = 4*time.Second + 500*ms
 	// askPause is the longest pause between two requests of a node that wants to join, or that wants
 	// to know whether it was removed.

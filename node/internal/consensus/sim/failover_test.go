@@ -126,8 +126,8 @@ func TestForgottenConnections(t *testing.T) {
 	}
 }
 
-// Of five nodes, each reaches only one, the hub. If another voter ranks first, the hub waits for
-// raft's own timeouts.
+// Of five nodes, each reaches only one, the hub. If another voter ranks first, the hub passes it
+// over after two heartbeat timeouts.
 func TestStar(t *testing.T) {
 	t.Parallel()
 	for hub := range 4 {
@@ -136,7 +136,7 @@ func TestStar(t *testing.T) {
 			for _, i := range spokes {
 				c.separate(i, spokes...)
 			}
-			c.t.Log(c.mustWrite(15*time.Second, "in the star"))
+			c.t.Log(c.mustWrite(4*time.Second, "in the star"))
 		})
 	}
 }

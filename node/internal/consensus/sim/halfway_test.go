@@ -60,9 +60,27 @@ func TestLeaderCrashesDuringAPromotion(t *testing.T) {
 		if m, _ := c.listing(uninformed, name(promoted)); m.Voter {
 			c.t.Fatal("the other voter knows of the promotion")
 		}
-		// The other voter supports no poll of a learner, so raft must call the election. Its first
-		// pre-vote may come before that voter has forgotten the leader.
-		c.mustWrite(pastRaftTimers+4*heartbeatTimeout+afterReturn, "with two of three voters")
+		c.mustWrite(afterReturn, "with two of three voters")
+	})
+}
+
+// Only the promoted node lacks the entry of its promotion. It takes itself for a learner, but the other voter
+// needs its support.
+func TestLeaderCrashesBeforeThePromotedNodeKnows(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 2, slow: busy}, func(c *cluster) {
+		leader := c.leader()
+		promoted := c.newcomer()
+		c.start(promoted)
+		c.within(2*joinLimit, "the entry of the promotion", func() bool {
+			m, _ := c.listing(leader, name(promoted))
+			return m.Voter
+		})
+		c.crashUnheard(leader, promoted)
+		if m, _ := c.listing(promoted, name(promoted)); m.Voter {
+			c.t.Fatal("the promoted node knows of its promotion")
+		}
+		c.mustWrite(pastRaftTimers+afterReturn, "with two of three voters") // a learner waits until raft forgets the leader
 	})
 }
 

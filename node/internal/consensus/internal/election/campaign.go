@@ -3,6 +3,7 @@ package election
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -77,13 +78,19 @@ func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outco
 // their support and their ranks, and then, if this node ranks first, for their promises.
 func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	if e.cfg.Closing() || e.cfg.CheckFitness() != nil { // this node could not lead
+		e.hasMajority.Store(false)
 		return outcome{pause: maxRetryPause}
 	}
 	others, needed := e.replica.OtherVoters()
 	voters := len(others) + 1
 	own := e.rank()
 	supporters := e.poll(ctx, others, needed, SupportRequest{Rank: own})
-	if result := checkSupport(own, supporters, voters, e.replica.NameOf); result.obstacle != "" {
+	rivals := supporters
+	if e.hasWaitedEnough(own, supporters, needed) {
+		supporters, rivals = passOver(own, supporters)
+	}
+	e.hasMajority.Store(len(supporters) >= needed)
+	if result := checkSupport(own, len(supporters), rivals, voters, e.replica.NameOf); result.obstacle != "" {
 		return result
 	}
 
@@ -113,19 +120,48 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	return outcome{pause: electionWait}
 }
 
+// hasWaitedEnough reports whether the polls of this node have found a majority, but also a better rank, for
+// two heartbeat timeouts.
+func (e *Elections) hasWaitedEnough(own Rank, supporters []Rank, needed int) bool {
+	isOutranked := len(supporters) >= needed && slices.ContainsFunc(supporters, func(r Rank) bool { return r.precedes(own) })
+	if !isOutranked {
+		e.outrankedSince.Store(nil)
+		return false
+	}
+	since := e.outrankedSince.Load()
+	if _, lastHeard, _ := e.leaderContact(); since == nil || lastHeard.After(*since) {
+		since = new(clock.Now())
+		e.outrankedSince.Store(since)
+	}
+	return time.Since(*since) >= 2*e.timeouts.Heartbeat
+}
+
+// passOver returns as rivals only the supporters that have a majority themselves. The others call no election.
+// If they have a longer log, they would refuse their votes, so they no longer count as supporters either.
+func passOver(own Rank, all []Rank) (supporters, rivals []Rank) {
+	for _, r := range all {
+		if r.HasMajority {
+			rivals = append(rivals, r)
+		}
+		if r.HasMajority || r.compareLogs(own) <= 0 {
+			supporters = append(supporters, r)
+		}
+	}
+	return supporters, rivals
+}
+
 // checkSupport returns an outcome with an obstacle unless this node and its supporters are a
-// majority, and this node ranks first among them. A majority without a living leader shows that no
+// majority, and this node precedes all rivals. A majority without a living leader shows that no
 // leader can commit anything, so an election interrupts nothing.
-func checkSupport(own Rank, supporters []Rank, voters int, nameOf func(raft.ServerID) string) outcome {
-	leaderless := len(supporters) + 1
+func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf func(raft.ServerID) string) outcome {
+	leaderless := supporters + 1
 	if majority := membership.Majority(voters); leaderless < majority {
 		const format = "%d of %d voters answer that they have no leader, and an election needs %d"
 		return outcome{obstacle: fmt.Sprintf(format, leaderless, voters, majority), pause: minRetryPause}
 	}
-	for _, r := range supporters {
+	for _, r := range rivals {
 		// That voter has a suspicion too, so it makes its own attempts. One that is stopping makes
 		// none, but precedes only with a longer log, with which it would also refuse its vote.
-		// If that voter cannot reach a majority, this node waits for raft's own timeouts.
 		if r.precedes(own) {
 			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " goes first", pause: electionWait}
 		}
@@ -163,11 +199,6 @@ func (e *Elections) mayStillWin() bool {
 	}
 	calledAt := e.promise.heldSince(string(e.self)) // tryElection promises just before it campaigns
 	return e.cfg.Transport.MayWin(calledAt, len(e.replica.Voters()), e.timeouts.Election)
-}
-
-// IsUnderWay reports whether this node may still win an election, or has left one to another voter.
-func (e *Elections) IsUnderWay() bool {
-	return e.mayStillWin() || e.promise.isHeld(e.cfg.PeerProgress.LastAppend().At)
 }
 
 // recordElection counts and logs an election that this node has called.

@@ -1,6 +1,5 @@
-// Package election replaces a leader sooner than raft's timeouts would. It only decides when an
-// election is called, and by which voter. raft's votes decide which voter wins, so a mistake here
-// can cost a needless election, but never a write.
+// Package election decides when an election is called, and by which voter. raft calls none itself.
+// Its votes decide which voter wins, so a mistake here can cost time, but never a write.
 //
 // A failover has three steps:
 //
@@ -9,7 +8,7 @@
 //     unknown (silence.go).
 //  2. A voter with a suspicion asks the others whether they have one too (campaign.go; support.go
 //     responds). If a majority has, the voter with the longest log goes on. This poll replaces
-//     raft's pre-vote, which a voter refuses until raft's own timeout makes it forget the leader.
+//     raft's pre-vote.
 //  3. That voter collects promises that the others will not compete (promise.go), and makes its
 //     raft call an election.
 //
@@ -26,6 +25,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
@@ -43,8 +43,8 @@ type Timeouts struct {
 }
 
 // RaftTimeout returns the timeout that raft gets in place of Heartbeat or Election. It is twice as
-// long, so that the voters agree on an election before raft calls one. raft's own timeouts remain
-// the fallback if the voter that ranks first cannot reach a majority.
+// long, because raft measures by the clock. These timeouts call no election: they make a follower
+// forget its leader, and end a leadership without a majority, a lost candidacy and a failed transfer.
 func (t Timeouts) RaftTimeout(timeout time.Duration) time.Duration {
 	return 2 * timeout
 }
@@ -85,10 +85,9 @@ type Config struct {
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
 	Tasks        *replica.Tasks
-	CheckFitness func() error         // returns an error while the disk hangs or has failed, or the node gives way
-	IsWriting    func() bool          // reports whether the disk is busy with a write that is not stuck
-	DiskSlowness func() time.Duration // see storage.DiskWatch.Slowness
-	Closing      func() bool          // reports whether the node is stopping
+	CheckFitness func() error // returns an error while the disk hangs or has failed, or the node gives way
+	IsWriting    func() bool  // reports whether the disk is busy with a write that is not stuck
+	Closing      func() bool  // reports whether the node is stopping
 	Log          *zap.Logger
 }
 
@@ -108,17 +107,18 @@ type Elections struct {
 	self     raft.ServerID
 
 	wake      chan struct{}             // see Wake
-	lastState atomic.Uint32             // raft's state at the last call of Observe
 	electedAt atomic.Pointer[time.Time] // see ElectedAt
 	askedAt   atomic.Pointer[time.Time] // see AskedAt
 	delays    delayMeter
 
-	timerRestarts int // each adds a nanosecond to raft's election timeout: see adjustRaftTimer
+	timerRestarts int // each adds a nanosecond to raft's election timeout: see restartRaftTimer
 
-	isCalling   atomic.Bool // Campaign runs
-	campaigning sync.Mutex  // held while this node collects promises and calls an election
-	promise     promise
-	questions   questions
+	hasMajority    atomic.Bool               // see Rank.HasMajority
+	outrankedSince atomic.Pointer[time.Time] // see hasWaitedEnough; nil unless the last poll has found a better rank
+	isCalling      atomic.Bool               // Campaign runs
+	campaigning    sync.Mutex                // held while this node collects promises and calls an election
+	promise        promise
+	questions      questions
 
 	mu            sync.Mutex
 	suspicion     *Suspicion    // the last one, which may no longer hold: see currentSuspicion
@@ -148,3 +148,14 @@ func (e *Elections) Run(ctx context.Context) {
 	e.cfg.Tasks.Go(func() { e.replaceLeaders(ctx) })
 	e.cfg.Tasks.Go(func() { e.watchSilence(ctx) })
 }
+
+// Observe must be called at each change of raft's state or leader. It does not block.
+func (e *Elections) Observe(o *raft.Observation) {
+	e.Wake()
+	if state, isStateChange := o.Data.(raft.RaftState); isStateChange && state == raft.Leader {
+		e.electedAt.Store(new(clock.Now()))
+	}
+}
+
+// ElectedAt returns when this node was last elected, or the zero time if it never was.
+func (e *Elections) ElectedAt() time.Time { return *e.electedAt.Load() }

@@ -72,13 +72,6 @@ func (p *promise) hasEnded(voidBefore time.Time) bool {
 	return !clock.Now().Before(p.expiry) || p.givenAt.Before(voidBefore)
 }
 
-// isHeld reports whether any voter holds the promise. voidBefore is that of give.
-func (p *promise) isHeld(voidBefore time.Time) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return !p.hasEnded(voidBefore)
-}
-
 // heldSince returns when a voter got the promise. It returns the zero time if the voter does not
 // hold it, or if it has expired.
 func (p *promise) heldSince(voter string) time.Time {

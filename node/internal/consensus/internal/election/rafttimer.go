@@ -8,31 +8,21 @@ import (
 	"go.uber.org/zap"
 )
 
-// adjustRaftTimer keeps raft from giving up an election that is only slow. Only the goroutine of
-// watchSilence calls it.
+// restartRaftTimer keeps raft from giving up an election whose votes are on their way. raft restarts its
+// timer if its election timeout has changed, and looks at that only when its heartbeat timeout is lowered
+// (Raft.ReloadConfig in v1.7.3). Only the goroutine of watchSilence calls restartRaftTimer.
 //
-// After a pre-vote, raft starts its election timer before it writes its term and its vote. So the
-// timeout grows with a slow disk.
-//
-// While votes are on their way, the timer is restarted. raft does that if its election timeout has
-// changed, and looks at that only when its heartbeat timeout is lowered (Raft.ReloadConfig in v1.7.3).
-func (e *Elections) adjustRaftTimer() {
-	cfg := e.raft.ReloadableConfig()
-	before := cfg.ElectionTimeout
-	if e.raft.State() == raft.Candidate && e.mayStillWin() {
-		e.timerRestarts++
-	}
-	cfg.ElectionTimeout = e.timeouts.RaftTimeout(e.timeouts.Election) + 2*e.cfg.DiskSlowness() + time.Duration(e.timerRestarts)
-	if cfg.ElectionTimeout == before {
+// The timer cannot simply be very long: DESIGN.md says what else it ends.
+func (e *Elections) restartRaftTimer() {
+	if e.raft.State() != raft.Candidate || !e.mayStillWin() {
 		return
 	}
-	var err error
-	if e.raft.State() == raft.Candidate && cfg.ElectionTimeout > cfg.HeartbeatTimeout {
-		raised := cfg
-		raised.HeartbeatTimeout++
-		err = e.raft.ReloadConfig(raised)
-	}
-	if err := errors.Join(err, e.raft.ReloadConfig(cfg)); err != nil {
-		e.cfg.Log.Warn("raft's election timer cannot be adjusted", zap.Error(err))
+	e.timerRestarts++
+	cfg := e.raft.ReloadableConfig()
+	cfg.ElectionTimeout = e.timeouts.RaftTimeout(e.timeouts.Election) + time.Duration(e.timerRestarts)
+	raised := cfg
+	raised.HeartbeatTimeout++
+	if err := errors.Join(e.raft.ReloadConfig(raised), e.raft.ReloadConfig(cfg)); err != nil {
+		e.cfg.Log.Warn("raft's election timer cannot be restarted", zap.Error(err))
 	}
 }

@@ -40,7 +40,7 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		// The time is read first, so that a heartbeat that leaderContact misses ends the suspicion.
 		now := clock.Now()
 		e.cfg.Transport.NotePause(e.delays.tick(now))
-		e.adjustRaftTimer()
+		e.restartRaftTimer()
 		leader, lastHeard, isVoter := e.leaderContact()
 		hasNewLeader := leader != "" && leader != lastLeader
 		// A leader whose disk is stuck causes the silence itself. If it called an election as soon as

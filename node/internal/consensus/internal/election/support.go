@@ -2,7 +2,6 @@ package election
 
 import (
 	"cmp"
-	"errors"
 	"strconv"
 	"time"
 
@@ -37,16 +36,11 @@ type supportResponse struct {
 	IsWriting   bool   `json:"is_writing,omitempty"`
 }
 
-// HandleSupport responds to SupportRPC. It returns an error if this node could not vote, or if
-// the sender is not a voter.
+// HandleSupport responds to SupportRPC. It returns an error if this node could not vote.
+//
+// Whether the sender and this node are voters does not matter, as for the vote itself. The sender's log may
+// have a promotion of either that this node's log lacks. In a new cluster, only the sender has a log.
 func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (resp supportResponse, err error) {
-	// In a new cluster, only the bootstrapping node has a log. The others learn the members from the
-	// first leader, so they must support an election without knowing the voters.
-	members := e.replica.Members()
-	isNewMember := len(members) == 0 && e.replica.Leader() == ""
-	if sender, _ := members.Find(from.ID); !sender.Voter && !isNewMember {
-		return resp, errors.New(from.Name + " is not a voter")
-	}
 	if err := e.cfg.CheckFitness(); err != nil { // raft could not write its vote
 		return resp, err
 	}
@@ -62,13 +56,15 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 			e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
 		}
 	}
-	resp.Supports = isNewMember || e.awaitSuspicion()
+	_, _, isVoter := e.leaderContact()
+	isLeaderlessLearner := !isVoter && e.replica.Leader() == ""
+	resp.Supports = isLeaderlessLearner || e.awaitSuspicion()
 	resp.Rank = e.rank() // only now does it include the last appends of a crashed leader
 	resp.IsWriting = e.cfg.IsWriting()
 	resp.AskedInTerm = e.cfg.Transport.AskedInTerm()
 	req.Rank.ID = from.ID
 	e.noteCandidate(req.Rank)
-	if req.Promise && resp.Supports && !resp.Rank.precedes(req.Rank) && !resp.Rank.MayWin {
+	if req.Promise && resp.Supports && !(resp.Rank.HasMajority && resp.Rank.precedes(req.Rank)) && !resp.Rank.MayWin {
 		resp.Promised = e.promiseTo(from.ID)
 	}
 	return resp, nil
@@ -101,20 +97,27 @@ type Rank struct {
 	// MayWin means that the voter is a candidate whose votes are on their way. It does not affect
 	// the order.
 	MayWin bool `json:"may_win,omitempty"`
+	// HasMajority means that the voter's last poll has found enough support for an election. It does
+	// not affect the order either.
+	HasMajority bool `json:"has_majority,omitempty"`
 }
 
 // precedes reports whether r should call the election rather than other. The longest log comes
 // first, because its owner would refuse its vote to the others (Raft, section 5.4.1). Among equal
 // logs, a voter that has just started or is stopping comes last, because it serves no clients.
 func (r Rank) precedes(other Rank) bool {
-	byLog := cmp.Or(cmp.Compare(r.Term, other.Term), cmp.Compare(r.Index, other.Index))
-	if byLog != 0 {
+	if byLog := r.compareLogs(other); byLog != 0 {
 		return byLog > 0
 	}
 	if r.Unready != other.Unready {
 		return other.Unready
 	}
 	return r.ID < other.ID
+}
+
+// compareLogs returns a positive number if r has the longer log, and a negative one if other has.
+func (r Rank) compareLogs(other Rank) int {
+	return cmp.Or(cmp.Compare(r.Term, other.Term), cmp.Compare(r.Index, other.Index))
 }
 
 // rank returns this node's rank. raft reveals the term of its last entry only in its statistics,
@@ -126,11 +129,12 @@ func (e *Elections) rank() Rank {
 		return n
 	}
 	r := Rank{
-		ID:      string(e.self),
-		Term:    number("last_log_term"),
-		Index:   number("last_log_index"),
-		Unready: e.raft.LastContact().IsZero() || e.cfg.Closing(),
-		MayWin:  e.mayStillWin(),
+		ID:          string(e.self),
+		Term:        number("last_log_term"),
+		Index:       number("last_log_index"),
+		Unready:     e.raft.LastContact().IsZero() || e.cfg.Closing(),
+		MayWin:      e.mayStillWin(),
+		HasMajority: e.hasMajority.Load(),
 	}
 	// Right after a snapshot was installed, the log ends before it.
 	if index := number("last_snapshot_index"); index > r.Index {

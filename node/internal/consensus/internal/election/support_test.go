@@ -161,7 +161,8 @@ func TestCheckSupport(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			got := checkSupport(self, pollVoters(t, self, c.others), len(c.others)+1, idAsName)
+			supporters := pollVoters(t, self, c.others)
+			got := checkSupport(self, len(supporters), supporters, len(c.others)+1, idAsName)
 			if got.pause != c.pause || (got.obstacle == "") != (c.pause == goesOn) {
 				t.Errorf("got %+v, want a pause of %v, and an obstacle only with a pause", got, c.pause)
 			}
@@ -183,7 +184,7 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 		var called []Rank
 		for i, self := range ranks {
 			supporters := slices.Delete(slices.Clone(ranks), i, i+1)
-			if checkSupport(self, supporters, voters, idAsName) == (outcome{}) {
+			if checkSupport(self, len(supporters), supporters, voters, idAsName) == (outcome{}) {
 				called = append(called, self)
 			}
 		}

@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"errors"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -39,13 +38,6 @@ func (t *Transport) handle(rpc raft.RPC) {
 		rpc.Respond(&raft.TimeoutNowResponse{}, t.takeOver(req))
 	case *raft.RequestVoteRequest:
 		t.askedInTerm.Store(max(t.askedInTerm.Load(), req.Term))
-		t.voteByLogAlone(&req.RPCHeader)
-		t.deliver(rpc)
-	case *raft.RequestPreVoteRequest:
-		if t.cfg.IsElectionUnderWay() { // raft's timeouts would end a slow election
-			rpc.Respond(nil, errors.New("it waits for the result of another election"))
-			return
-		}
 		t.voteByLogAlone(&req.RPCHeader)
 		t.deliver(rpc)
 	}

@@ -72,7 +72,7 @@ func (p localState) check(message any) error {
 	case *raft.RequestVoteRequest:
 		return p.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
 	case *raft.RequestPreVoteRequest:
-		return p.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
+		return errors.New("no member asks for pre-votes")
 	case *raft.TimeoutNowRequest:
 		// A leader that was paused during a transfer may send this message much later.
 		if raft.ServerID(req.ID) != p.leader || !bytes.Equal(req.Addr, termOfTransfer(p.term)) {

@@ -64,7 +64,7 @@ func TestMessagesAreChecked(t *testing.T) {
 		{"from this node", "this node itself as the sender", &appends{RPCHeader: head("a"), Term: 6}},
 		{"a second leader", "b leads in term 5", &appends{RPCHeader: c, Term: 5}},
 		{"the last term", "no cluster has had so many elections", &appends{RPCHeader: c, Term: math.MaxUint64}},
-		{"a candidate for the last term", "no cluster has had so many elections", &raft.RequestPreVoteRequest{RPCHeader: c, Term: math.MaxUint64}},
+		{"a candidate for the last term", "no cluster has had so many elections", &raft.RequestVoteRequest{RPCHeader: c, Term: math.MaxUint64}},
 		{"a candidate whose log has an entry of its new term", "no candidate of term 6", &raft.RequestVoteRequest{RPCHeader: c, Term: 6, LastLogTerm: 6}},
 		{"a transfer from a node that does not lead", "a transfer of leadership", transfer("c", 5)},
 		{"a transfer from an earlier term of the leader", "a transfer of leadership", transfer("b", 4)},

@@ -82,8 +82,6 @@ type Config struct {
 	// GiveWayFor is how long the others have to replace a leader that gives way. A leader also tries
 	// for that long to get its entries to a peer that responds.
 	GiveWayFor time.Duration
-	// IsElectionUnderWay reports whether this node expects a candidate to win.
-	IsElectionUnderWay func() bool
 	// OnConflict is called with an error that wraps ErrConflict. The node must then stop.
 	OnConflict func(error)
 	Logger     *zap.Logger
@@ -107,7 +105,7 @@ type Gate interface {
 }
 
 // raft finds these interfaces by type assertion. Without raft.WithPreVote, it would silently turn
-// pre-vote off.
+// pre-vote off, and call elections itself.
 var (
 	_ raft.WithPreVote = (*Transport)(nil)
 	_ raft.WithClose   = (*Transport)(nil)

@@ -28,7 +28,6 @@ func TestStuckDiskSilencesTransport(t *testing.T) {
 		"heartbeat": func() error { return tr.AppendEntries("b", "", &raft.AppendEntriesRequest{Term: 1}, nil) },
 		"snapshot":  func() error { return tr.InstallSnapshot("b", "", new(raft.InstallSnapshotRequest), nil, nil) },
 		"vote":      func() error { return tr.RequestVote("b", "", new(raft.RequestVoteRequest), nil) },
-		"pre-vote":  func() error { return tr.RequestPreVote("b", "", new(raft.RequestPreVoteRequest), nil) },
 		"transfer":  func() error { return tr.TimeoutNow("b", "", new(raft.TimeoutNowRequest), nil) },
 		"new pipeline": func() error {
 			_, err := tr.AppendEntriesPipeline("b", "")

@@ -122,13 +122,10 @@ func (t *Transport) MayWin(calledAt time.Time, voters int, timeout time.Duration
 	return isOpen && possible >= membership.Majority(voters)
 }
 
-// RequestPreVote implements raft.WithPreVote.
-func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if err := t.cfg.Gate.Check(); err != nil {
-		return err
-	}
-	err := retryStaleConn(func() error { return t.NetworkTransport.RequestPreVote(id, addr, args, resp) })
-	return t.checkResponse(id, args.Term, resp.Term, err)
+// RequestPreVote implements raft.WithPreVote. It sends nothing, and reports a refusal. So raft's own
+// timeouts never raise a term, and only package election calls elections.
+func (t *Transport) RequestPreVote(raft.ServerID, raft.ServerAddress, *raft.RequestPreVoteRequest, *raft.RequestPreVoteResponse) error {
+	return nil
 }
 
 // endsOfConnection are the errors of a connection to a process that has ended. The port closes such a
