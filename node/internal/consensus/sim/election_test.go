@@ -75,14 +75,15 @@ func TestCandidateWinsWhenAVoterReturns(t *testing.T) {
 	})
 }
 
-// The voters have promised the election to a candidate, which crashes before it asks for their votes.
-func TestPromiseEndsWithTheProcess(t *testing.T) {
+// The voters wait for a candidate, which crashes before it asks for their votes.
+func TestCrashedCandidateIsNotAwaited(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5, tune: patientCandidates}, func(c *cluster) {
 		candidate := c.rankedFollowers()[0]
 		c.hosts[candidate].isHung.Store(true)
 		c.kill(c.leader())
 		c.awaitCandidate(afterCrash, candidate)
+		time.Sleep(200 * ms) // until its next polls have told the others
 		c.kill(candidate)
 		c.mustWrite(afterReturn, "after the candidate's crash")
 	})
@@ -202,8 +203,8 @@ func TestMemberReturnsInALaterTerm(t *testing.T) {
 	})
 }
 
-// The polls of a voter take so long that raft's own timeout makes it a candidate meanwhile, and makes it
-// forget the leader that it suspects. The voter still calls its election at the end of those polls.
+// The poll of a voter takes so long that raft's own timeout makes it a candidate meanwhile, and makes it
+// forget the leader that it suspects. The voter still calls its election at the end of that poll.
 func TestSlowCampaignIsFinished(t *testing.T) {
 	t.Parallel()
 	const leader, candidate, voter = 0, 1, 2
@@ -229,7 +230,7 @@ func TestSlowCampaignIsFinished(t *testing.T) {
 		c.set(conditions{roundTrip: roundTrip})
 		c.awaitCandidate(roundTrip, candidate)
 		// One term ends raft's candidacy, and the next one is that of the election.
-		c.await(2*roundTrip+roundTrip/2, "the election after two polls", func() bool { return c.term() == term+2 })
+		c.await(roundTrip+roundTrip/2, "the election after the poll", func() bool { return c.term() == term+2 })
 		c.set(lan)
 		c.mustWrite(2*roundTrip+afterReturn, "after the election")
 	})
@@ -317,6 +318,25 @@ func TestLastVoterWinsOnASlowDisk(t *testing.T) {
 				c.t.Errorf("term = %d, want %d", now, term+1)
 			}
 		})
+	}
+}
+
+// The two voters that rank first cannot reach each other, so each finds a majority in which it is the first.
+// Their votes may be split once. Each then waits until its request to the other one has stalled.
+func TestRivalsThatCannotReachEachOther(t *testing.T) {
+	t.Parallel()
+	for seed, fsync := range []time.Duration{0, 5 * ms, 300 * ms, 900 * ms} {
+		for _, roundTrip := range []time.Duration{lan.roundTrip, 200 * ms} {
+			run(t, fmt.Sprintf("fsync=%v,rtt=%v", fsync, roundTrip), setup{nodes: 5, seed: uint64(seed), slow: conditions{roundTrip: roundTrip}}, func(c *cluster) {
+				time.Sleep(20 * roundTrip) // for the spare connections
+				rivals := c.rankedFollowers()[:2]
+				c.separate(rivals[0], rivals[1])
+				c.slowDisks(fsync, c.followers()...)
+				stall := c.node(rivals[0]).Config().RPCTimeout * 5 / 4
+				c.kill(c.leader())
+				c.t.Log(c.mustWrite(stall+afterReturn+16*(fsync+roundTrip), "after the kill"))
+			})
+		}
 	}
 }
 

@@ -74,8 +74,8 @@ func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outco
 	}
 }
 
-// tryElection makes one attempt to call an election. It polls the other voters twice: first for
-// their support and their ranks, and then, if this node ranks first, for their promises.
+// tryElection makes one attempt to call an election. It polls the other voters for their support and
+// their ranks, and calls the election if this node ranks first among a majority.
 func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	if e.cfg.Closing() || e.cfg.CheckFitness() != nil { // this node could not lead
 		e.hasMajority.Store(false)
@@ -104,19 +104,13 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	if e.raft.State() == raft.Leader && !e.stillHolds(&s) { // an overlapping attempt has won
 		return outcome{}
 	}
-	if !e.promiseTo(own.ID) {
-		return outcome{obstacle: "this node has promised the election to another voter", pause: electionWait}
+	if other := e.awaitedCandidate(); other != "" {
+		return outcome{obstacle: e.replica.NameOf(raft.ServerID(other)) + " may still win its election", pause: electionWait}
 	}
-	var supporterIDs []string
-	for _, r := range supporters {
-		supporterIDs = append(supporterIDs, r.ID)
+	if !e.Campaign(s) {
+		return outcome{pause: minRetryPause}
 	}
-	promised := e.poll(ctx, supporterIDs, needed, SupportRequest{Rank: e.rank(), Promise: true})
-	if len(promised) < needed || !e.Campaign(s) {
-		e.promise.withdraw(own.ID)
-		return outcome{obstacle: "too few voters promised to leave the election to this node", pause: minRetryPause}
-	}
-	e.recordElection(s, len(promised)+1, voters)
+	e.recordElection(s, len(supporters)+1, voters)
 	return outcome{pause: electionWait}
 }
 
@@ -171,7 +165,7 @@ func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf fu
 
 // Campaign makes raft call an election at once. It returns false if the suspicion no longer holds,
 // or if raft is busy for too long. The transport checks the suspicion at the last moment, so that
-// a follower does not depose a leader that it has heard from during the polls. A candidate may
+// a follower does not depose a leader that it has heard from during the poll. A candidate may
 // depose such a leader, because EndCandidacy raises the term before that check. That costs one more
 // election, but no write. Campaign is exported for tests.
 func (e *Elections) Campaign(s Suspicion) bool {
@@ -197,8 +191,7 @@ func (e *Elections) mayStillWin() bool {
 	if e.cfg.IsWriting() { // the term, or this node's own vote
 		return true
 	}
-	calledAt := e.promise.heldSince(string(e.self)) // tryElection promises just before it campaigns
-	return e.cfg.Transport.MayWin(calledAt, len(e.replica.Voters()), e.timeouts.Election)
+	return e.cfg.Transport.MayWin(len(e.replica.Voters()), e.timeouts.Election)
 }
 
 // recordElection counts and logs an election that this node has called.

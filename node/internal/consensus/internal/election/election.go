@@ -9,8 +9,8 @@
 //  2. A voter with a suspicion asks the others whether they have one too (campaign.go; support.go
 //     responds). If a majority has, the voter with the longest log goes on. This poll replaces
 //     raft's pre-vote.
-//  3. That voter collects promises that the others will not compete (promise.go), and makes its
-//     raft call an election.
+//  3. That voter makes its raft call an election. The others wait for it while it may still win
+//     (candidate.go).
 //
 // Step 2 finds no majority while a majority hears the leader, unless that leader itself asks for an
 // election.
@@ -58,10 +58,8 @@ type Transport interface {
 	// sends this node's own raft an append that names no leader and raises the term by one. After
 	// CallElection, raft stays a candidate despite appends of its own term, even the winner's.
 	EndCandidacy(timeout time.Duration) bool
-	// MayWin reports whether enough votes are granted or outstanding to win the last election. It
-	// also returns true if raft has requested no vote since calledAt. calledAt is zero if this
-	// package has not called the election: then only the votes count.
-	MayWin(calledAt time.Time, voters int, timeout time.Duration) bool
+	// MayWin reports whether enough votes are granted or outstanding to win the last election.
+	MayWin(voters int, timeout time.Duration) bool
 	// AskedInTerm returns the highest term in which a request for this node's vote has arrived.
 	AskedInTerm() uint64
 	// HasMissedRequest reports whether this node has asked for votes before a moment, and in a later
@@ -116,8 +114,8 @@ type Elections struct {
 	hasMajority    atomic.Bool               // see Rank.HasMajority
 	outrankedSince atomic.Pointer[time.Time] // see hasWaitedEnough; nil unless the last poll has found a better rank
 	isCalling      atomic.Bool               // Campaign runs
-	campaigning    sync.Mutex                // held while this node collects promises and calls an election
-	promise        promise
+	campaigning    sync.Mutex                // held while this node calls an election
+	awaited        otherCandidate
 	questions      questions
 
 	mu            sync.Mutex

@@ -2,7 +2,9 @@ package election
 
 import (
 	"context"
+	"errors"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
@@ -11,8 +13,8 @@ import (
 
 // poll sends a request to several voters at once, and returns the ranks of those that grant it. It
 // returns when all have responded, when the needed number has granted the request, or after the
-// port's timeout. A poll for support, unlike one for promises, gives all voters slowVoterWait to
-// respond, or a quarter more than the needed ones took.
+// port's timeout. It gives all voters slowVoterWait to respond, or a quarter more than the needed ones
+// took.
 func (e *Elections) poll(ctx context.Context, voters []string, needed int, req SupportRequest) (granted []Rank) {
 	began := clock.Now()
 	e.askedAt.Store(&began)
@@ -20,7 +22,7 @@ func (e *Elections) poll(ctx context.Context, voters []string, needed int, req S
 	for _, id := range voters {
 		e.ask(ctx, id, req, responses)
 	}
-	waitsForAll := !req.Promise && needed > 0
+	waitsForAll := needed > 0
 	var slowVoterTimeout <-chan time.Time // nil until the needed number has granted the request
 	timeout := time.After(e.cfg.Port.Timeout)
 	for pending := len(voters); pending > 0 && (waitsForAll || len(granted) < needed); {
@@ -52,8 +54,7 @@ func (e *Elections) AskedAt() time.Time { return *e.askedAt.Load() }
 // voter share their requests, so a slow voter gets one in each heartbeat timeout. A request outlasts
 // its poll, and a late response counts for a later one.
 func (e *Elections) ask(ctx context.Context, voter string, req SupportRequest, responses chan<- *Rank) {
-	q := question{voter, req.Promise}
-	if !e.questions.join(q, responses, e.timeouts.Heartbeat) {
+	if !e.questions.join(voter, responses, e.timeouts.Heartbeat) {
 		return
 	}
 	e.cfg.Tasks.Go(func() {
@@ -64,13 +65,15 @@ func (e *Elections) ask(ctx context.Context, voter string, req SupportRequest, r
 		} else {
 			e.cfg.Transport.NoteAbility(raft.ServerID(voter), e.canVote(resp, sentAt), 0)
 		}
-		if err != nil || !resp.Supports || (req.Promise && !resp.Promised) {
-			e.questions.answer(q, nil)
+		if err == nil || errors.Is(err, syscall.ECONNREFUSED) { // a candidate that has crashed cannot win
+			e.noteCandidate(voter, resp.Rank.MayWin)
+		}
+		if err != nil || !resp.Supports {
+			e.questions.answer(voter, nil)
 			return
 		}
 		resp.Rank.ID = voter
-		e.noteCandidate(resp.Rank)
-		e.questions.answer(q, &resp.Rank)
+		e.questions.answer(voter, &resp.Rank)
 	})
 }
 
@@ -81,16 +84,10 @@ func (e *Elections) canVote(resp supportResponse, sentAt time.Time) bool {
 	return resp.IsWriting || !e.cfg.Transport.HasMissedRequest(resp.AskedInTerm, sentAt.Add(-e.timeouts.Heartbeat))
 }
 
-// question identifies the requests that can share a response.
-type question struct {
-	voter     string
-	isPromise bool
-}
-
 // questions has the polls that wait for a response. The zero value is ready for use.
 type questions struct {
 	mu   sync.Mutex
-	open map[question]openQuestion
+	open map[string]openQuestion // by voter
 }
 
 type openQuestion struct {
@@ -100,28 +97,28 @@ type openQuestion struct {
 
 // join adds a poll to those that wait for a response. It reports whether the caller must send a
 // request, because there is none that is newer than maxAge.
-func (qs *questions) join(q question, poll chan<- *Rank, maxAge time.Duration) (mustAsk bool) {
+func (qs *questions) join(voter string, poll chan<- *Rank, maxAge time.Duration) (mustAsk bool) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	if qs.open == nil {
-		qs.open = make(map[question]openQuestion)
+		qs.open = make(map[string]openQuestion)
 	}
-	open := qs.open[q]
+	open := qs.open[voter]
 	open.polls = append(open.polls, poll)
 	mustAsk = time.Since(open.askedAt) >= maxAge
 	if mustAsk {
 		open.askedAt = time.Now()
 	}
-	qs.open[q] = open
+	qs.open[voter] = open
 	return mustAsk
 }
 
 // answer passes a response to all polls that wait for it.
-func (qs *questions) answer(q question, rank *Rank) {
+func (qs *questions) answer(voter string, rank *Rank) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	for _, poll := range qs.open[q].polls {
+	for _, poll := range qs.open[voter].polls {
 		poll <- rank
 	}
-	delete(qs.open, q)
+	delete(qs.open, voter)
 }

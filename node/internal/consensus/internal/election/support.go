@@ -22,14 +22,11 @@ var SupportRPC = peer.RPC[SupportRequest, supportResponse]{Name: "election", Res
 // SupportRequest asks a voter whether it has no living leader either.
 type SupportRequest struct {
 	Rank Rank `json:"rank"` // of the sender
-	// Promise also asks the voter to leave the election to the sender.
-	Promise bool `json:"promise,omitempty"`
 }
 
 type supportResponse struct {
 	Rank     Rank `json:"rank"`     // of the responding voter
-	Supports bool `json:"supports"` // the voter has no living leader
-	Promised bool `json:"promised"` // the voter leaves the election to the sender
+	Supports bool `json:"supports"` // the voter has no living leader, and awaits no other candidate
 
 	// These show a candidate whether its request for a vote is lost: see canVote.
 	AskedInTerm uint64 `json:"asked_in_term,omitempty"`
@@ -62,10 +59,9 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	resp.Rank = e.rank() // only now does it include the last appends of a crashed leader
 	resp.IsWriting = e.cfg.IsWriting()
 	resp.AskedInTerm = e.cfg.Transport.AskedInTerm()
-	req.Rank.ID = from.ID
-	e.noteCandidate(req.Rank)
-	if req.Promise && resp.Supports && !(resp.Rank.HasMajority && resp.Rank.precedes(req.Rank)) && !resp.Rank.MayWin {
-		resp.Promised = e.promiseTo(from.ID)
+	e.noteCandidate(from.ID, req.Rank.MayWin)
+	if other := e.awaitedCandidate(); other != "" && other != from.ID {
+		resp.Supports = false
 	}
 	return resp, nil
 }

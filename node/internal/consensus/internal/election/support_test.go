@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
@@ -125,7 +126,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 	if mustTimeOut {
 		timeout = 200 * time.Millisecond
 	}
-	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil), Tasks: new(replica.Tasks), Transport: new(transport.Transport)}}
+	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil), Tasks: new(replica.Tasks), Transport: new(transport.Transport), PeerProgress: transport.NewPeerProgress()}}
 	start := time.Now()
 	supporters := e.poll(t.Context(), ids, needed, SupportRequest{Rank: self})
 	if time.Since(start) >= harness.Patience {
@@ -199,59 +200,31 @@ func TestExactlyOneMayCampaign(t *testing.T) {
 	}
 }
 
-// In any order of messages, no two voters have the promises of a majority at the same time. Each
-// voter first promises the election to itself, and promises it to another one only after it has
-// withdrawn its own attempt.
-func TestPromisesNeverSplit(t *testing.T) {
+// A voter waits for one candidate, while that one reports that it may still win.
+func TestAwaitedCandidate(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(5000) {
-		rnd := rand.New(rand.NewPCG(seed, 7))
-		voters := 3 + 2*rnd.IntN(4)
-		nodes := make([]promise, voters-1)
-		got := make([]map[int]bool, len(nodes)) // by voter: the voters that have promised it the election
-		for i := range nodes {
-			got[i] = make(map[int]bool)
-		}
-		for range 100 {
-			from, to := rnd.IntN(len(nodes)), rnd.IntN(len(nodes))
-			switch name := fmt.Sprint(to); {
-			case from == to && len(got[to]) > 0 && rnd.IntN(4) == 0:
-				nodes[to].withdraw(name)
-				clear(got[to])
-			case (from == to || got[to][to]) && nodes[from].give(name, time.Time{}, time.Hour) == name:
-				got[to][from] = true
-			}
-			var winners []int
-			for i := range got {
-				if len(got[i]) >= membership.Majority(voters) {
-					winners = append(winners, i)
-				}
-			}
-			if len(winners) > 1 {
-				t.Fatalf("seed %d: of %d voters, %v all have a majority's promises", seed, voters, winners)
+	synctest.Test(t, func(t *testing.T) {
+		e := &Elections{cfg: Config{PeerProgress: transport.NewPeerProgress()}, timeouts: Timeouts{Election: time.Second}}
+		for i, step := range []struct {
+			after  time.Duration
+			voter  string
+			mayWin bool
+			want   string
+		}{
+			{0, "a", false, ""},
+			{0, "a", true, "a"},
+			{0, "b", true, "a"},
+			{0, "b", false, "a"},
+			{900 * time.Millisecond, "a", true, "a"},
+			{900 * time.Millisecond, "b", true, "a"},
+			{100 * time.Millisecond, "b", true, "b"},
+			{0, "b", false, ""},
+		} {
+			time.Sleep(step.after)
+			e.noteCandidate(step.voter, step.mayWin)
+			if got := e.awaitedCandidate(); got != step.want {
+				t.Errorf("step %d: the awaited candidate = %q, want %q", i, got, step.want)
 			}
 		}
-	}
-}
-
-func TestPromise(t *testing.T) {
-	t.Parallel()
-	now := time.Now()
-	for _, c := range []struct {
-		name         string
-		holder       string
-		until, heard time.Time
-		want         bool
-	}{
-		{"never given", "", time.Time{}, now, true},
-		{"again to the same voter", "b", now.Add(time.Hour), now, true},
-		{"to another", "a", now.Add(time.Hour), now, false},
-		{"after a leader was heard", "a", now.Add(time.Hour), now.Add(1), true},
-		{"when it has expired", "a", now, now, true},
-	} {
-		p := promise{holder: c.holder, givenAt: now, expiry: c.until}
-		if holder := p.give("b", c.heard, time.Hour); (holder == "b") != c.want || !p.heldSince("b").IsZero() != c.want {
-			t.Errorf("%s: give to b returned holder %q, want b to hold the promise: %v", c.name, holder, c.want)
-		}
-	}
+	})
 }

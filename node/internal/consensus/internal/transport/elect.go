@@ -31,6 +31,7 @@ func (t *Transport) CallElection(timeout time.Duration, isJustified func() bool)
 		if !isJustified() {
 			return nil
 		}
+		t.tally.noteCall()
 		return &raft.TimeoutNowRequest{RPCHeader: localHeader}
 	})
 }

@@ -39,7 +39,17 @@ type tally struct {
 	unableSince map[raft.ServerID]time.Time // see NoteAbility
 	lost        int
 	askedAt     time.Time // of the last request
-	changedAt   time.Time // of the last request or result
+	changedAt   time.Time // of the call, or of the last request or result
+}
+
+// noteCall begins the next election, in which raft has asked no peer yet.
+func (c *tally) noteCall() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.term = 0
+	c.pending = nil
+	c.lost = 0
+	c.changedAt = clock.Now()
 }
 
 func (c *tally) noteRequest(voter raft.ServerID, term uint64) {
@@ -103,15 +113,11 @@ func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Du
 
 // MayWin reports whether a majority of the voters may still vote for this node in its last
 // election. A vote is on its way until its request fails, however slow the voter's disk is. Once all
-// requests have a result, raft has timeout to count them. calledAt is when the node decided to call
-// an election.
-func (t *Transport) MayWin(calledAt time.Time, voters int, timeout time.Duration) bool {
+// requests have a result, raft has timeout to count them. It has as long for the first request.
+func (t *Transport) MayWin(voters int, timeout time.Duration) bool {
 	c := &t.tally
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if calledAt.After(c.changedAt) { // raft has not asked any peer yet
-		return true
-	}
 	possible := voters - c.lost
 	for _, canVote := range c.pending {
 		if !canVote {
