@@ -122,7 +122,8 @@ func (p *Port) takeSpare(member string) *Outbound {
 			p.mu.Unlock()
 			return nil
 		}
-		c := spares[0]
+		// Only a response on an old connection shows that the member is not silent: see countSilence.
+		c := slices.MaxFunc(spares, func(a, b *Outbound) int { return a.progress.ageTicks - b.progress.ageTicks })
 		p.dialled[c] = false
 		p.mu.Unlock()
 
