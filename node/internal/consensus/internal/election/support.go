@@ -11,9 +11,9 @@ import (
 )
 
 // suspicionWait is how long a voter that is asked for support waits for a suspicion of its own. The
-// voters do not notice the end of a leader at the same moment: their last heartbeats may be a third of
+// voters do not notice the end of a leader at the same moment: their last heartbeats may be half of
 // the leader timeout apart, and their ticks by 50 ms more.
-const suspicionWait = 150 * time.Millisecond
+const suspicionWait = 200 * time.Millisecond
 
 // SupportRPC is the request with which a voter prepares an election. Unlike a vote, it changes no
 // term and writes nothing to a disk, so a voter that is wrong about the leader disturbs no other.

@@ -20,9 +20,11 @@ const (
 	// maxAdaptiveTimeout is the longest heartbeat timeout that a leader shortens. An operator who sets
 	// a longer one expects long pauses, and wants no election at the first one.
 	maxAdaptiveTimeout = time.Second
-	// timeoutParts divides a leader timeout. A heartbeat is due after one part, and may then be late by
-	// two parts, which is twice the longest recent delay.
-	timeoutParts = 3
+	// delayFactor is how many times the longest recent delay a leader timeout is.
+	delayFactor = 3
+	// heartbeatsPerTimeout leaves half of the timeout for delays. With 3, an idle leader needed 60 % more
+	// CPU time than with raft's heartbeats alone.
+	heartbeatsPerTimeout = 2
 	// delayMemory is the shortest time for which a delay is remembered. The longest is twice that.
 	delayMemory = time.Minute
 )
@@ -129,7 +131,7 @@ func (t *Transport) timeoutFor(peer raft.ServerID, term uint64) (timeout time.Du
 		return t.cfg.HeartbeatTimeout, isMeasured
 	}
 	delay = max(delay, t.cfg.Gate.WritingFor())
-	return min(max(timeoutParts*delay, minLeaderTimeout), t.cfg.HeartbeatTimeout), isMeasured
+	return min(max(delayFactor*delay, minLeaderTimeout), t.cfg.HeartbeatTimeout), isMeasured
 }
 
 // LeaderTimeout returns the present leader timeout. On a leader, that is the longest one of the voters that
@@ -204,10 +206,10 @@ func (t *Transport) sendHeartbeats(peer raft.ServerID, addr raft.ServerAddress, 
 }
 
 // untilHeartbeat returns the time until the next heartbeat is due, or until it must be asked again. A heartbeat
-// is due after a part of the timeout that the peer has acknowledged, which may be shorter than the next one.
+// is due after half of the timeout that the peer has acknowledged, which may be shorter than the next one.
 // raft's own heartbeats are enough if that is the whole heartbeat timeout, or if the peer is away.
 func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duration {
-	const askAgain = minLeaderTimeout / timeoutParts
+	const askAgain = minLeaderTimeout / heartbeatsPerTimeout
 	last := t.cfg.PeerProgress.ackOf(peer, term)
 	silence := time.Since(last.sent)
 	if silence >= t.cfg.HeartbeatTimeout || t.cfg.Gate.Check() != nil {
@@ -220,5 +222,5 @@ func (t *Transport) untilHeartbeat(peer raft.ServerID, term uint64) time.Duratio
 	if acknowledged >= t.cfg.HeartbeatTimeout {
 		return askAgain
 	}
-	return acknowledged/timeoutParts - silence
+	return acknowledged/heartbeatsPerTimeout - silence
 }
