@@ -1,7 +1,6 @@
 package transport
 
 import (
-	"encoding/binary"
 	"sync"
 	"time"
 
@@ -155,26 +154,20 @@ func (t *Transport) LeaderTimeout() (longest time.Duration) {
 
 // announce writes the leader timeout into a request. It is the heartbeat timeout until this leader has
 // measured a round trip to the peer.
-//
-// raft's messages have no field for it, and raft frames them itself. So it goes into the deprecated field
-// Leader, which raft v1.7.3 ignores if the header has an address. A zero byte comes first, which no
-// address has.
 func (t *Transport) announce(peer raft.ServerID, req *raft.AppendEntriesRequest) {
 	timeout, isMeasured := t.timeoutFor(peer, req.Term)
 	if !isMeasured {
 		timeout = t.cfg.HeartbeatTimeout
 	}
-	req.Leader = binary.BigEndian.AppendUint64(make([]byte, 1, announcementBytes), uint64(timeout))
+	extras{timeout, extrasOf(req).previous}.addTo(req)
 }
-
-const announcementBytes = 9
 
 // announcedIn returns the leader timeout of a request, but at most the heartbeat timeout.
 func (t *Transport) announcedIn(req *raft.AppendEntriesRequest) time.Duration {
-	if len(req.Leader) != announcementBytes || req.Leader[0] != 0 {
-		return t.cfg.HeartbeatTimeout
+	if timeout := extrasOf(req).timeout; timeout > 0 {
+		return min(timeout, t.cfg.HeartbeatTimeout)
 	}
-	return time.Duration(min(binary.BigEndian.Uint64(req.Leader[1:]), uint64(t.cfg.HeartbeatTimeout)))
+	return t.cfg.HeartbeatTimeout
 }
 
 // startHeartbeats starts sendHeartbeats for a peer, unless it runs in the term of the request.

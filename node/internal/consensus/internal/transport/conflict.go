@@ -67,7 +67,7 @@ func (p localState) findAppendConflict(req *raft.AppendEntriesRequest) error {
 	if err := p.findConflict(req.Term, previous); err != nil {
 		return err
 	}
-	if theirs := *digestField(req); bytes.HasPrefix(theirs, []byte(digestPrefix)) {
+	if theirs := extrasOf(req).previous; len(theirs) > 0 {
 		here := findEntry(p.log, previous)
 		if here != nil && !bytes.Equal(digest(here), theirs) {
 			return differentEntries(previous)
@@ -107,25 +107,15 @@ func findEntry(log entryReader, id entryID) *raft.Log {
 	return e
 }
 
-// digestPrefix distinguishes a digest from the address that raft puts into the same field.
-const digestPrefix = "\x00previous "
-
 // digest returns a checksum of an entry's contents.
 func digest(e *raft.Log) []byte {
-	return fmt.Appendf(nil, "%s%d %08x", digestPrefix, e.Type, crc32.ChecksumIEEE(e.Data))
-}
-
-// digestField returns the field of an append that carries the digest of the previous entry. raft reads
-// this obsolete field only if the header has no address.
-func digestField(req *raft.AppendEntriesRequest) *[]byte {
-	//lint:ignore SA1019 the field is free because it is obsolete
-	return &req.Leader
+	return fmt.Appendf(nil, "%d %08x", e.Type, crc32.ChecksumIEEE(e.Data))
 }
 
 // describePrevious adds the digest of the entry that precedes an append. Appends in a pipeline need no
 // digest, because raft opens a pipeline only after the follower has accepted another append.
 func (t *Transport) describePrevious(req *raft.AppendEntriesRequest) {
 	if previous := findEntry(t.cfg.Log, entryID{req.PrevLogEntry, req.PrevLogTerm}); previous != nil {
-		*digestField(req) = digest(previous)
+		extras{previous: digest(previous)}.addTo(req)
 	}
 }

@@ -14,7 +14,7 @@ func TestConflictsAreFound(t *testing.T) {
 	t.Parallel()
 	appends := func(term uint64, previous *raft.Log, entries ...*raft.Log) any {
 		req := &raft.AppendEntriesRequest{RPCHeader: head("b"), Term: term, PrevLogEntry: previous.Index, PrevLogTerm: previous.Term, Entries: entries}
-		*digestField(req) = digest(previous)
+		extras{previous: digest(previous)}.addTo(req)
 		return req
 	}
 	snapshot := func(term uint64, end entryID) any {
