@@ -1,18 +1,24 @@
 package consensus_test
 
 import (
+	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 )
 
 // BenchmarkRestart measures the time from the start of a node with a million keys until it is
@@ -66,21 +72,15 @@ func BenchmarkRestart(b *testing.B) {
 //	go test -run xxx -bench LongestLog -benchtime 1x -timeout 30m ./node/internal/consensus
 func BenchmarkRestartWithLongestLog(b *testing.B) {
 	const dataMiB = 1024
-	const entries = dataMiB<<20/512 - 1024
-	for name, entryBytes := range map[string]int{"short": 1, "full": 370} {
-		b.Run(name, func(b *testing.B) {
+	const entries = dataMiB << 20 / 512
+	for _, writes := range []int{1, 15} {
+		b.Run(fmt.Sprint("writes=", writes), func(b *testing.B) {
 			cfg := clustertest.SingleNodeConfig(b)
 			cfg.DiskTimeout = time.Minute
-			snapshot := storeSnapshot(b, cfg, dataMiB)
-			cfg.MaxEntryBytes = entryBytes
-			n := clustertest.OpenReady(b, cfg)
-			writes := appendEntries(b, n, snapshot+entries)
-			status := n.Status()
-			if status.Snapshot.Index != snapshot {
-				b.Fatalf("snapshot index = %d, want it to stay at %d", status.Snapshot.Index, snapshot)
-			}
-			closeNode(b, n)
+			storeSnapshot(b, cfg, dataMiB)
+			last := appendEntries(b, cfg, entries, writes)
 			before := processorTime(b)
+			var logBytes uint64
 			for b.Loop() {
 				n, err := clustertest.Open(cfg, nil)
 				if err == nil {
@@ -89,17 +89,20 @@ func BenchmarkRestartWithLongestLog(b *testing.B) {
 				if err != nil {
 					b.Fatal(err)
 				}
+				if got := n.AppliedIndex(); got < last {
+					b.Fatalf("applied index = %d, want at least %d", got, last)
+				}
+				logBytes = n.Status().Log.Bytes
 				closeNode(b, n)
 			}
 			b.ReportMetric((processorTime(b)-before).Seconds()/float64(b.N), "cpu-s/op")
-			b.ReportMetric(float64(status.Log.Bytes>>20), "log-MiB")
-			b.ReportMetric(float64(writes), "writes")
+			b.ReportMetric(float64(logBytes>>20), "log-MiB")
 		})
 	}
 }
 
-// storeSnapshot leaves a snapshot with values of 1 MiB in a new data directory, and returns its index.
-func storeSnapshot(b *testing.B, cfg engine.Config, values int) (index uint64) {
+// storeSnapshot leaves a snapshot with values of 1 MiB in a new data directory.
+func storeSnapshot(b *testing.B, cfg engine.Config, values int) {
 	cfg.SnapshotThreshold = uint64(values)
 	cfg.SnapshotBytes = math.MaxInt
 	cfg.SnapshotInterval = time.Second
@@ -115,31 +118,36 @@ func storeSnapshot(b *testing.B, cfg engine.Config, values int) (index uint64) {
 	if !harness.Within(10*time.Minute, func() bool { return n.Status().Snapshot.Index > 0 }) {
 		b.Fatal("the node has taken no snapshot")
 	}
-	return n.Status().Snapshot.Index
 }
 
-// appendEntries fills log entries with short writes until about the index last, and returns the number
-// of writes.
-func appendEntries(b *testing.B, n *engine.Node, last uint64) int64 {
-	var writes atomic.Int64
-	var all sync.WaitGroup
-	for w := range 256 {
-		all.Go(func() {
-			batch := n.NewBatch()
-			write := engine.Write{Key: fmt.Append(nil, "counter", w), Value: []byte("12345678")}
-			for n.AppliedIndex() < last {
-				for batch.Add(write) == nil {
-					writes.Add(1)
-				}
-				if outcomes := batch.Do(b.Context()); len(outcomes) == 0 || outcomes[0].Err != nil {
-					b.Errorf("outcomes = %+v, want successful writes", outcomes)
-					return
-				}
-			}
-		})
+// appendEntries appends entries with short writes to the log of a stopped node, and returns the last
+// index. A running node would take many minutes for that.
+func appendEntries(b *testing.B, cfg engine.Config, entries, writesPerEntry int) (last uint64) {
+	check := func(err error) {
+		if err != nil {
+			b.Fatal(err)
+		}
 	}
-	all.Wait()
-	return writes.Load()
+	dir, err := datadir.Open(cfg.DataDir, cfg.ID, "")
+	check(err)
+	log, err := raftlog.Open(dir, hclog.NewNullLogger())
+	check(err)
+	last, term := log.End()
+	for batch := range slices.Chunk(make([]*raft.Log, entries), 4096) {
+		for i := range batch {
+			last++
+			data := kv.AppendEntry(nil, term, last, writesPerEntry)
+			for w := range uint64(writesPerEntry) {
+				key := fmt.Appendf(nil, "key%05d", (last*31+w*997)%10000)
+				data = kv.AppendCommand(data, &kv.Command{Op: kv.OpPut, Key: key, Value: []byte("12345678")})
+			}
+			batch[i] = &raft.Log{Index: last, Term: term, Data: data}
+		}
+		check(log.StoreLogs(batch))
+		clear(batch)
+	}
+	check(errors.Join(log.Close(), dir.Close()))
+	return last
 }
 
 // processorTime returns the processor time that this process has used.
