@@ -101,8 +101,10 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	if e.mayStillWin() { // another election would discard the votes that are on their way
 		return outcome{pause: electionWait}
 	}
-	if e.raft.State() == raft.Leader && !e.stillHolds(&s) { // an overlapping attempt has won
-		return outcome{}
+	// A leader polls only to release its last followers. The responses show that a majority is within its
+	// reach, so electing it again would gain nothing.
+	if e.raft.State() == raft.Leader {
+		return outcome{pause: electionWait}
 	}
 	if other := e.awaitedCandidate(); other != "" {
 		return outcome{obstacle: e.replica.NameOf(raft.ServerID(other)) + " may still win its election", pause: electionWait}
