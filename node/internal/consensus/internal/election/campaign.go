@@ -84,7 +84,7 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	others, needed := e.replica.OtherVoters()
 	voters := len(others) + 1
 	own := e.rank()
-	supporters := e.poll(ctx, others, needed, SupportRequest{Rank: own})
+	supporters := e.poll(ctx, s.Since, others, needed, SupportRequest{Rank: own})
 	rivals := supporters
 	if e.hasWaitedEnough(own, supporters, needed) {
 		supporters, rivals = passOver(own, supporters)

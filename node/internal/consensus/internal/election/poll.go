@@ -14,13 +14,13 @@ import (
 // poll sends a request to several voters at once, and returns the ranks of those that grant it. It
 // returns when all have responded, when the needed number has granted the request, or after the
 // port's timeout. It gives all voters slowVoterWait to respond, or a quarter more than the needed ones
-// took.
-func (e *Elections) poll(ctx context.Context, voters []string, needed int, req SupportRequest) (granted []Rank) {
+// took. since is that of the suspicion.
+func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, needed int, req SupportRequest) (granted []Rank) {
 	began := clock.Now()
 	e.askedAt.Store(&began)
 	responses := make(chan *Rank, len(voters)) // nil stands for a refusal or an error
 	for _, id := range voters {
-		e.ask(ctx, id, req, responses)
+		e.ask(ctx, question{id, since}, req, responses)
 	}
 	waitsForAll := needed > 0
 	var slowVoterTimeout <-chan time.Time // nil until the needed number has granted the request
@@ -52,9 +52,10 @@ func (e *Elections) AskedAt() time.Time { return *e.askedAt.Load() }
 
 // ask sends a voter's next response to a channel that has room for it. The polls that wait for a
 // voter share their requests, so a slow voter gets one in each heartbeat timeout. A request outlasts
-// its poll, and a late response counts for a later one.
-func (e *Elections) ask(ctx context.Context, voter string, req SupportRequest, responses chan<- *Rank) {
-	if !e.questions.join(voter, responses, e.timeouts.Heartbeat) {
+// its poll, and a late response counts for a later one of the same suspicion.
+func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, responses chan<- *Rank) {
+	voter := q.voter
+	if !e.questions.join(q, responses, e.timeouts.Heartbeat) {
 		return
 	}
 	e.cfg.Tasks.Go(func() {
@@ -69,11 +70,11 @@ func (e *Elections) ask(ctx context.Context, voter string, req SupportRequest, r
 			e.noteCandidate(voter, resp.Rank.MayWin)
 		}
 		if err != nil || !resp.Supports {
-			e.questions.answer(voter, nil)
+			e.questions.answer(q, nil)
 			return
 		}
 		resp.Rank.ID = voter
-		e.questions.answer(voter, &resp.Rank)
+		e.questions.answer(q, &resp.Rank)
 	})
 }
 
@@ -84,10 +85,17 @@ func (e *Elections) canVote(resp supportResponse, sentAt time.Time) bool {
 	return resp.IsWriting || !e.cfg.Transport.HasMissedRequest(resp.AskedInTerm, sentAt.Add(-e.timeouts.Heartbeat))
 }
 
+// question identifies the requests that can share a response. Support for an earlier suspicion proves
+// nothing, because a leader may have been heard since.
+type question struct {
+	voter string
+	since time.Time // of the suspicion
+}
+
 // questions has the polls that wait for a response. The zero value is ready for use.
 type questions struct {
 	mu   sync.Mutex
-	open map[string]openQuestion // by voter
+	open map[question]openQuestion
 }
 
 type openQuestion struct {
@@ -97,28 +105,28 @@ type openQuestion struct {
 
 // join adds a poll to those that wait for a response. It reports whether the caller must send a
 // request, because there is none that is newer than maxAge.
-func (qs *questions) join(voter string, poll chan<- *Rank, maxAge time.Duration) (mustAsk bool) {
+func (qs *questions) join(q question, poll chan<- *Rank, maxAge time.Duration) (mustAsk bool) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	if qs.open == nil {
-		qs.open = make(map[string]openQuestion)
+		qs.open = make(map[question]openQuestion)
 	}
-	open := qs.open[voter]
+	open := qs.open[q]
 	open.polls = append(open.polls, poll)
 	mustAsk = time.Since(open.askedAt) >= maxAge
 	if mustAsk {
 		open.askedAt = time.Now()
 	}
-	qs.open[voter] = open
+	qs.open[q] = open
 	return mustAsk
 }
 
 // answer passes a response to all polls that wait for it.
-func (qs *questions) answer(voter string, rank *Rank) {
+func (qs *questions) answer(q question, rank *Rank) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	for _, poll := range qs.open[voter].polls {
+	for _, poll := range qs.open[q].polls {
 		poll <- rank
 	}
-	delete(qs.open, voter)
+	delete(qs.open, q)
 }

@@ -128,7 +128,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 	}
 	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil), Tasks: new(replica.Tasks), Transport: new(transport.Transport), PeerProgress: transport.NewPeerProgress()}}
 	start := time.Now()
-	supporters := e.poll(t.Context(), ids, needed, SupportRequest{Rank: self})
+	supporters := e.poll(t.Context(), start, ids, needed, SupportRequest{Rank: self})
 	if time.Since(start) >= harness.Patience {
 		t.Error("the poll has waited for a voter that it does not need")
 	}
