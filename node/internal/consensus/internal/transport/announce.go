@@ -26,24 +26,27 @@ const (
 	heartbeatsPerTimeout = 2
 	// delayMemory is the shortest time for which a delay is remembered. The longest is twice that.
 	delayMemory = time.Minute
+	// largeAppendBytes is the size from which an append can delay a heartbeat by half of minLeaderTimeout
+	// on a link of 1 Mbit/s.
+	largeAppendBytes = 16_000
 )
 
-// recentMax is the longest of the durations that were added recently. The zero value is ready for use.
-type recentMax struct {
+// recentMax is the largest of the values that were added recently. The zero value is ready for use.
+type recentMax[T time.Duration | int] struct {
 	period            int64 // counts delayMemory
-	current, previous time.Duration
+	current, previous T
 }
 
-// add adds a duration, and returns the longest one of this period and of the previous one. age is the time
+// add adds a value, and returns the largest one of this period and of the previous one. age is the time
 // since the first period began.
-func (m *recentMax) add(d, age time.Duration) time.Duration {
+func (m *recentMax[T]) add(value T, age time.Duration) T {
 	switch period := int64(age / delayMemory); {
 	case period == m.period+1:
-		*m = recentMax{period: period, previous: m.current}
+		*m = recentMax[T]{period: period, previous: m.current}
 	case period > m.period:
-		*m = recentMax{period: period}
+		*m = recentMax[T]{period: period}
 	}
-	m.current = max(m.current, d)
+	m.current = max(m.current, value)
 	return max(m.current, m.previous)
 }
 
@@ -54,13 +57,14 @@ type delays struct {
 	began time.Time     // of the first period of each recentMax
 
 	mu    sync.Mutex
-	own   recentMax // pauses of this process
+	own   recentMax[time.Duration] // pauses of this process
 	links map[raft.ServerID]*link
 }
 
 // link is what this node has measured as the leader of a peer.
 type link struct {
-	roundTrips recentMax // of heartbeats
+	roundTrips recentMax[time.Duration] // of heartbeats
+	sizes      recentMax[int]           // of appends, in bytes
 	term       uint64
 	// upSince is when the peer first responded in this term, or after a failure. Messages that were sent
 	// earlier have also waited for a connection, or for the peer to start or to write the term.
@@ -79,7 +83,7 @@ func (d *delays) linkTo(peer raft.ServerID, term uint64) *link {
 		d.links[peer] = l
 	}
 	if term > l.term {
-		*l = link{roundTrips: l.roundTrips, term: term}
+		*l = link{roundTrips: l.roundTrips, sizes: l.sizes, term: term}
 	}
 	return l
 }
@@ -110,6 +114,36 @@ func (d *delays) longest(peer raft.ServerID, term uint64) (delay time.Duration, 
 	l := d.linkTo(peer, term)
 	age := time.Since(d.began)
 	return max(d.own.add(0, age), l.roundTrips.add(0, age)), l.isMeasured
+}
+
+// isUnusual records the size of an append, and reports whether it is more than twice that of all recent ones.
+func (d *delays) isUnusual(peer raft.ServerID, term uint64, bytes int) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	sizes := &d.linkTo(peer, term).sizes
+	age := time.Since(d.began)
+	usual := sizes.add(0, age)
+	sizes.add(bytes, age)
+	return bytes > 2*usual
+}
+
+// warnOfLargeAppend announces the heartbeat timeout before an unusually large append. On a thin link, heartbeats
+// wait behind such an append, and the peer must not give up before their round trips have raised its timeout.
+func (t *Transport) warnOfLargeAppend(peer raft.ServerID, req *raft.AppendEntriesRequest) {
+	bytes := 0
+	for _, e := range req.Entries {
+		bytes += len(e.Data)
+	}
+	if bytes < largeAppendBytes || !t.delays.isUnusual(peer, req.Term, bytes) {
+		return
+	}
+	if timeout, isMeasured := t.timeoutFor(peer, req.Term); !isMeasured || timeout == t.cfg.HeartbeatTimeout {
+		return
+	}
+	heartbeat := &raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term}
+	extras{timeout: t.cfg.HeartbeatTimeout}.addTo(heartbeat)
+	// A member's id is its address. After an error, the append goes ahead without the warning.
+	_ = t.exchangeAnnounced(peer, raft.ServerAddress(peer), heartbeat, new(raft.AppendEntriesResponse))
 }
 
 // NotePause records that this process has not run for some time.

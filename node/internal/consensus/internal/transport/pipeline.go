@@ -86,6 +86,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 		return nil, err
 	}
 	args.Entries = entries
+	p.t.warnOfLargeAppend(p.id, args)
 	p.t.announce(p.id, args)
 	rest := *args // raft must find all entries in args afterwards
 	for {

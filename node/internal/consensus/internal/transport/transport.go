@@ -181,9 +181,15 @@ func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 	return req.PrevLogEntry == 0 && len(req.Entries) == 0 && req.LeaderCommitIndex == 0
 }
 
-// exchange sends an append or a heartbeat once, and records the result.
+// exchange sends an append or a heartbeat once, with the present leader timeout, and records the result.
 func (t *Transport) exchange(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	t.warnOfLargeAppend(id, args)
 	t.announce(id, args)
+	return t.exchangeAnnounced(id, addr, args, resp)
+}
+
+// exchangeAnnounced is exchange for a request that has its leader timeout already.
+func (t *Transport) exchangeAnnounced(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	sent := clock.Now()
 	err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
