@@ -49,7 +49,7 @@ func TestFailoverOnThePage(t *testing.T) {
 		b.waitFor(`(window.clicked = window.shown = 0) === 0`)
 		b.do(chromedp.Click(fmt.Sprintf(`[aria-label="%s %s"]`, button, leader)))
 		next := b.leaderAfter(leader)
-		b.waitFor(`/` + next + ` took over from ` + leader + `, .*\. No request failed/.test(document.querySelector("#failover-text").textContent)`)
+		b.waitFor(`/` + next + ` took over from ` + leader + ` .*\. No request failed/.test(document.querySelector("#failover-text").textContent)`)
 		seen, err := chromedp.Run(b.ctx, chromedp.Evaluate[int](`window.shown - window.clicked`))
 		if err != nil {
 			t.Fatal(err)
@@ -176,7 +176,7 @@ func TestPageOfDatabases(t *testing.T) {
 	connect()
 	b.waitFor(`document.querySelector("#subline").textContent.endsWith("1 connection waits for the next one.")`)
 	primary.Store(2)
-	b.waitFor(`/^Without a primary while pg2 took over from pg1, .* No new connection failed, 1 waited\.$/.test(document.querySelector("#failover-text").textContent)`)
+	b.waitFor(`/^pg2 took over from pg1 .*\. There was no primary for .* No new connection failed, 1 waited\.$/.test(document.querySelector("#failover-text").textContent)`)
 	b.shoot("databases")
 	text := b.text("body")
 	for _, word := range []string{"undefined", "lead", "request", "node", "term "} {

@@ -140,7 +140,7 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 		case one.ID == m.Leader.ID:
 			role = "leader"
 		case one.Voter:
-			role = "voter"
+			role = "follower"
 		}
 		caughtUp := "no"
 		switch {

@@ -126,9 +126,9 @@ function showFailover() {
   const failed = sum("errors") ? `${many(sum("errors"), unit, `${unit}s`)} failed` : `No ${unit} failed`;
   const waited = sum("held") ? `, ${number.format(sum("held"))} waited` : "";
   const again = sum("replays") ? `, writes were sent again ${many(sum("replays"), "time", "times")}` : "";
-  const what = !tcp && during.some(s => s.writes) ? "The slowest write" : `Without a ${leader()}`;
+  const what = !tcp && during.some(s => s.writes) ? "The slowest write took" : `There was no ${leader()} for`;
   say(find("failover-figure"), span(slowest));
-  say(find("failover-text"), `${what} while ${e.node} took over from ${e.from}, ${ago}. ${during.length ? failed + waited + again + "." : ""}`);
+  say(find("failover-text"), `${e.node} took over from ${e.from} ${ago}. ${what} ${span(slowest)}. ${during.length ? failed + waited + again + "." : ""}`);
 }
 
 // The nodes. Their elements are used again, so that a button keeps the focus.
