@@ -127,8 +127,8 @@ func lacks(all []series, expr, text string) error {
 
 // panel is the part of a panel in deploy/dashboard.json that the tests read.
 type panel struct {
-	Title   string
-	Targets []struct{ Expr, LegendFormat string }
+	Title, Description string
+	Targets            []struct{ Expr, LegendFormat string }
 }
 
 func readPanels(t *testing.T) []panel {
@@ -178,6 +178,24 @@ func TestDashboardAndAlertsNameWhatIsThere(t *testing.T) {
 	} {
 		if err := lacks(all, wrong, ""); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v, want %q", wrong, err, says)
+		}
+	}
+}
+
+// For each alert, the dashboard has a panel that names the alert, and shows one of its metrics.
+func TestEachAlertHasAPanel(t *testing.T) {
+	t.Parallel()
+	metric := regexp.MustCompile(`\b(?:dengine_\w+|up)\b`)
+	panels := readPanels(t)
+	for _, rule := range readAlerts(t).Groups[0].Rules {
+		i := slices.IndexFunc(panels, func(p panel) bool { return strings.Contains(p.Description, "Alert: "+rule.Alert+".") })
+		if i < 0 {
+			t.Errorf("no panel names the alert %s in its description", rule.Alert)
+			continue
+		}
+		shown := metric.FindString(panels[i].Targets[0].Expr)
+		if !slices.Contains(metric.FindAllString(rule.Expr, -1), shown) {
+			t.Errorf("panel %q shows %s, which the alert %s does not use", panels[i].Title, shown, rule.Alert)
 		}
 	}
 }
