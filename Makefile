@@ -5,7 +5,7 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test race sim fuzz lint failover hostile restart steady soak chaos compare bench dist
+.PHONY: help build up down test race sim fuzz reference lint failover hostile restart steady soak chaos compare bench dist
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
@@ -65,6 +65,9 @@ fuzz: ## run every fuzz target for FUZZTIME (10s), and the model of membership
 	@GO=$(GO) .ci/fuzz $(FUZZTIME) $(if $(FUZZ),'$(FUZZ)')
 	$(if $(FUZZ),,$(GO) test -count=1 ./node/internal/consensus/internal/membership -runs 100000)
 
+reference: ## write the generated pages of docs/reference: commands, settings and metrics
+	@$(GOTEST) -run=TestReferenceOf ./test/e2e -update
+
 lint: ## check formatting, code, and the build for macOS
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "run gofmt -w on: $$unformatted"; exit 1; }
 	$(GO) vet ./...
@@ -106,7 +109,7 @@ soak: ## check that a client writes at full speed while leaders are killed (15 m
 	@$(BIN)/soak $(call option,MINUTES,--rounds) $(if $(PYTHON),--python) $(if $(DIRECT),--direct)
 
 # ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
-# JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/chaos.md.
+# JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/internals/chaos.md.
 # BROKEN=1 instead checks that each workload finds nodes that are broken on purpose (4 minutes).
 chaos: ## check the histories of clusters under faults with porcupine (45 minutes)
 ifdef BROKEN

@@ -29,7 +29,7 @@
 // The package shares its module with the servers. Your program links none of their dependencies, but
 // their versions take part in the version selection of your module.
 //
-// docs/api.md describes the HTTP API behind this package.
+// docs/reference/api.md describes the HTTP API behind this package.
 package client
 
 import (

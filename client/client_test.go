@@ -105,7 +105,7 @@ func TestPythonTypes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	recipes, err := os.ReadFile("../docs/recipes.md")
+	recipes, err := os.ReadFile("../docs/guides/recipes.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -32,7 +32,7 @@ var errTooOld = errors.New("the position of the watch is too old")
 // Error is a server's refusal of a request. [errors.As] finds an *Error in the errors of this package.
 type Error struct {
 	Status  int               // of HTTP
-	Code    string            // as in docs/api.md, such as "forbidden"; empty if the server is not dengine
+	Code    string            // as in docs/reference/errors.md, such as "forbidden"; empty if the server is not dengine
 	Message string            // for people
 	Failed  []FailedCondition // with ErrConditionFailed: the conditions that do not hold
 }

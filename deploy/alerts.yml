@@ -1,4 +1,4 @@
-# Alerts for dengine clusters. For each alert, docs/operations.md has a section that says what to do.
+# Alerts for dengine clusters. For each alert, docs/operating/troubleshooting.md has a section that says what to do.
 # Each runbook is the address of that section on a host with the package. If you serve the documents
 # on a website, replace file:///usr/share/doc/dengine with its address.
 # alerts_test.yml tests the alerts with metrics that were recorded from clusters with these faults.
@@ -12,7 +12,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Cluster {{ $labels.cluster }} has no leader: all writes fail."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginenoleader
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginenoleader
 
       - alert: DengineTwoClusters
         expr: count by (cluster) (count by (cluster, cluster_id) (dengine_node_cluster_info and on (cluster, instance) dengine_node_primary == 1)) > 1
@@ -20,7 +20,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} clusters have a leader among the nodes of {{ $labels.cluster }}: clients may write to either."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginetwoclusters
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginetwoclusters
 
       - alert: DengineNoBackend
         expr: max by (cluster, instance) (dengine_lb_backend_up) == 0
@@ -28,7 +28,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Balancer {{ $labels.instance }} of cluster {{ $labels.cluster }} reaches no node: all requests fail."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginenobackend
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginenobackend
 
       - alert: DengineRequestsFail
         expr: |
@@ -38,7 +38,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to cluster {{ $labels.cluster }} fail."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginerequestsfail
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginerequestsfail
 
       - alert: DengineDown
         expr: up{job=~"dengine-node|dengine-lb"} == 0
@@ -46,7 +46,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }} of cluster {{ $labels.cluster }}."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginedown
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginedown
 
       - alert: DengineFollowerLags
         expr: dengine_node_peer_lag_entries > 1000 or dengine_node_peer_last_contact_seconds > 10
@@ -54,7 +54,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.peer }} of cluster {{ $labels.cluster }} does not keep up with the leader: treat it as a failed node."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginefollowerlags
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginefollowerlags
 
       - alert: DengineMemberGone
         # After scaling down, Prometheus no longer looks for the node, so DengineDown is silent.
@@ -62,7 +62,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.peer }} of cluster {{ $labels.cluster }} is gone, but is still a member: start it, or run dengine-node remove {{ $labels.peer }}."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginemembergone
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginemembergone
 
       - alert: DengineDiskSlow
         expr: histogram_quantile(0.5, sum by (cluster, instance, le) (rate(dengine_node_fsync_duration_seconds_bucket[2m]))) > 0.05
@@ -70,7 +70,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A write to the log of {{ $labels.instance }} in cluster {{ $labels.cluster }} takes {{ $value | humanizeDuration }}."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginediskslow
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginediskslow
 
       - alert: DengineDiskNearlyFull
         expr: dengine_node_disk_free_bytes < 10 * 2^30 and dengine_node_disk_free_bytes / dengine_node_disk_size_bytes < 0.1
@@ -78,7 +78,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.instance }} in cluster {{ $labels.cluster }} has only {{ $value | humanize1024 }}B free."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginedisknearlyfull
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginedisknearlyfull
 
       - alert: DengineQuotaNearlyFull
         expr: max by (cluster) (dengine_node_data_bytes / (dengine_node_data_quota_bytes > 0)) >= 0.8
@@ -86,7 +86,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The data of cluster {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of its quota."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginequotanearlyfull
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginequotanearlyfull
 
       - alert: DengineTableNearlyFull
         expr: max by (cluster, table) (dengine_node_table_fill_ratio) >= 0.6
@@ -94,7 +94,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The table {{ $labels.table }} of cluster {{ $labels.cluster }} is {{ $value | humanizePercentage }} full: writes may soon be refused."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginetablenearlyfull
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginetablenearlyfull
 
       - alert: DengineCertificateExpires
         # Renewal is due when less than a third of the lifetime is left, whether the certificate is valid for a day or for a year.
@@ -103,7 +103,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.file }} of {{ $labels.instance }} in cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}: connections fail after that time."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginecertificateexpires
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginecertificateexpires
 
       - alert: DengineSecurityWarning
         expr: dengine_security_warnings > 0
@@ -111,4 +111,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} in cluster {{ $labels.cluster }} cannot use its certificates or tokens, or has an unprotected port: see the warnings in its /status."
-          runbook: file:///usr/share/doc/dengine/docs/operations.md#denginesecuritywarning
+          runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginesecuritywarning

@@ -1,4 +1,4 @@
-# A Prometheus configuration for three nodes and a balancer, with the addresses in docs/operations.md.
+# A Prometheus configuration for three nodes and a balancer, with the addresses in docs/operating/install.md.
 # The alerts and the dashboard need these job names and the label "cluster".
 global:
   scrape_interval: 15s

@@ -14,5 +14,5 @@
 // client of a [Node.HandleTx] route gets an error, and each request is executed once. A write to an
 // ordinary [Node.Handle] route can end with an unknown outcome instead.
 //
-// docs/embedding.md is the guide, and package nodetest runs a cluster in a test.
+// docs/guides/go-service.md is the guide, and package nodetest runs a cluster in a test.
 package node

@@ -162,7 +162,7 @@ func describeResponse(in *bufio.Reader, method string, hasLength bool) string {
 }
 
 // The same handlers run under net/http and in a node. Handler and client see the same under both.
-// docs/embedding.md lists the differences that remain.
+// docs/guides/go-service.md lists the differences that remain.
 func TestRoutesAreServedAsByNetHTTP(t *testing.T) {
 	t.Parallel()
 	handlers := comparedHandlers()
@@ -292,7 +292,7 @@ func TestLengthOfTransactionalResponses(t *testing.T) {
 	}
 }
 
-// The limit on the body of an ordinary route is the one that docs/embedding.md names.
+// The limit on the body of an ordinary route is the one that docs/guides/go-service.md names.
 func TestLimitOfAnOrdinaryBody(t *testing.T) {
 	t.Parallel()
 	_, url := alone(t, node.Config{}, func(n *node.Node) {

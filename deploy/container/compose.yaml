@@ -1,5 +1,5 @@
 # Three nodes and a balancer on one machine: docker compose --file deploy/container/compose.yaml up
-# docs/operations.md explains how to run one node on each of three hosts.
+# docs/operating/install.md explains how to run one node on each of three hosts.
 # The health checks need Docker, or a podman-compose such as 1.6: version 1.0 runs them in a shell, and the image has none.
 name: dengine
 

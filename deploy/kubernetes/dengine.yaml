@@ -1,6 +1,6 @@
 # Three nodes and two balancers, which clients in the namespace reach at http://dengine:8080.
 # Change both lines "image:" to your image, and run "kubectl apply --filename" with this file.
-# docs/kubernetes.md explains growing, shrinking, backups, TLS, and programs of your own.
+# docs/operating/kubernetes.md explains growing, shrinking, backups, TLS, and programs of your own.
 
 # Settings of nodes (DENGINE_…) and balancers (DENGINE_LB_…). A pod reads them when it starts.
 apiVersion: v1

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the packages. The script builds them twice, in different directories, and compares the bytes. Then it installs the .deb in a
-# new Debian, and runs the commands in docs/operations.md on hosts that are copies of it. Only root can run this script.
+# new Debian, and runs the commands in docs/operating/ on hosts that are copies of it. Only root can run this script.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

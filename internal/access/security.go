@@ -143,12 +143,12 @@ func watch(ctx context.Context, log *zap.Logger, check func() error) {
 
 var (
 	warningsDesc = prometheus.NewDesc("dengine_security_warnings",
-		"number of warnings in /status about unusable files and unprotected ports; expiry has its own metrics",
+		"Warnings in /status about unusable files and unprotected ports. The expiry of certificates has its own metrics.",
 		nil, nil)
 	expiresDesc = prometheus.NewDesc("dengine_tls_expires_timestamp_seconds",
-		"time at which the certificate in a file expires, in seconds since 1970", []string{"file"}, nil)
+		"Time at which the certificate in a file expires, in seconds since 1970.", []string{"file"}, nil)
 	renewDesc = prometheus.NewDesc("dengine_tls_renew_timestamp_seconds",
-		"time from which the certificate in a file should be renewed, in seconds since 1970", []string{"file"}, nil)
+		"Time from which the certificate in a file should be renewed, in seconds since 1970.", []string{"file"}, nil)
 )
 
 // Describe implements prometheus.Collector. It sends nothing, because the metrics depend on the

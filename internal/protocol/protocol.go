@@ -1,5 +1,5 @@
 // Package protocol has all that balancer and nodes agree on: paths, headers, the outcomes of
-// writes, error responses and the frames of a mux. docs/api.md describes them for users. The
+// writes, error responses and the frames of a mux. docs/reference/api.md describes them for users. The
 // reports of the health port are in package healthcheck, because other services use them too.
 package protocol
 

@@ -18,11 +18,12 @@ var (
 	codeBlock  = regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```$")
 	prompt     = regexp.MustCompile(`^(\w*)\$ (.*)$`)
 	titled     = regexp.MustCompile(`^# (/[^\s,]+)`)
-	ports      = regexp.MustCompile(`:(808[0-38]|9081|1000[1-3])\b`)
+	ports      = regexp.MustCompile(`(:|port )(808[0-38]|908[1-3]|1000[1-3])\b`)
 	assignment = regexp.MustCompile(`^(\w+)=\$\(`)
 	foreground = regexp.MustCompile(`^(?:make up|(?:bin/)?dengine-up)( --.*)?$`) // runs until the test ends
+	killJob    = regexp.MustCompile(`^kill (-9 )?%(\d)`)
 	diagnosis  = regexp.MustCompile(`^dengine-node doctor\b`)
-	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|dengine-node (members|doctor|kv list)\b.*|(bin/)?dengine-up status|tail .*)$`)
+	question   = regexp.MustCompile(`^(curl (-s )?[\w.:/]+|curl -i \S*localhost:1000\S+|(bin/)?dengine-node (members|doctor|kv list)\b.*|(bin/)?dengine-up status|tail .*)$`)
 )
 
 // document is a document whose commands the test runs: on this machine with other ports, or on hosts of their own.
@@ -31,16 +32,22 @@ type document struct {
 	text     string
 	dir      string // working directory of the commands
 	programs string
-	offset   int      // offset of all ports
-	vars     []string // variables that earlier commands have set, as NAME=value
+	offset   int                // offset of all ports
+	vars     []string           // variables that earlier commands have set, as NAME=value
+	jobs     []*harness.Process // the commands that ended with "&"
 
 	hosts *hosts // nil: the commands run on this machine
 }
 
-func openDocument(t *testing.T, name string) *document {
-	text, err := os.ReadFile(filepath.Join("../..", name))
-	if err != nil {
-		t.Fatal(err)
+// openDocument returns the files with these paths in the repository as one document.
+func openDocument(t *testing.T, names ...string) *document {
+	var text []byte
+	for _, name := range names {
+		page, err := os.ReadFile(filepath.Join("../..", name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		text = append(text, page...)
 	}
 	p := &document{t: t, text: string(text), dir: t.TempDir(), programs: harness.Programs(t), offset: harness.FreeOffset(t, 10, 8080, 9081, 10001)}
 	if err := os.Symlink(p.programs, filepath.Join(p.dir, "bin")); err != nil {
@@ -71,9 +78,25 @@ func (d *document) here(text string) string {
 		return text
 	}
 	return ports.ReplaceAllStringFunc(text, func(port string) string {
-		n, _ := strconv.Atoi(port[1:])
-		return ":" + strconv.Itoa(n+d.offset)
+		parts := ports.FindStringSubmatch(port)
+		n, _ := strconv.Atoi(parts[2])
+		return parts[1] + strconv.Itoa(n+d.offset)
 	})
+}
+
+// copyFile copies a file of the repository to the working directory, with the ports that the test uses.
+func (d *document) copyFile(name string) {
+	text, err := os.ReadFile(filepath.Join("../..", name))
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	target := filepath.Join(d.dir, name)
+	if err := os.MkdirAll(filepath.Dir(target), 0o700); err != nil {
+		d.t.Fatal(err)
+	}
+	if err := os.WriteFile(target, []byte(d.here(string(text))), 0o600); err != nil {
+		d.t.Fatal(err)
+	}
 }
 
 // console runs the commands of a console block.
@@ -106,6 +129,7 @@ func (d *document) env() []string {
 	return slices.Concat(os.Environ(), d.vars, []string{
 		"PATH=" + d.programs + ":" + os.Getenv("PATH"), "DENGINE_UP_PORT_OFFSET=" + strconv.Itoa(d.offset), "DENGINE_UP_SOCKET=" + filepath.Join(d.dir, "up.sock"), "TMPDIR=" + d.dir, "CURL_HOME=" + d.dir,
 		"DENGINE_URL=" + d.here("localhost:8080"),
+		"DENGINE_LB_LISTEN=" + d.here("127.0.0.1:8080"), "DENGINE_LB_ADMIN=" + d.here("127.0.0.1:8088"),
 	})
 }
 
@@ -148,7 +172,16 @@ func (d *document) enter(host, command string, seen []string) {
 		up := d.stay(host, strings.Fields(foreground.FindStringSubmatch(d.here(command))[1])...)
 		harness.Eventually(d.t, command, func() error { return d.shows(up.Log(), seen) })
 	case strings.HasSuffix(command, " &"):
-		harness.Foreign(d.t, d.dir, "/bin/sh", []string{"-c", "exec " + strings.TrimSuffix(command, " &")}, d.env()...)
+		script := "exec " + d.here(strings.TrimSuffix(command, " &"))
+		d.jobs = append(d.jobs, harness.Foreign(d.t, d.dir, "/bin/sh", []string{"-c", script}, d.env()...))
+	case killJob.MatchString(command):
+		parts := killJob.FindStringSubmatch(command)
+		number, _ := strconv.Atoi(parts[2])
+		if parts[1] == "" {
+			d.jobs[number-1].Stop()
+		} else {
+			d.jobs[number-1].Kill()
+		}
 	case question.MatchString(command):
 		harness.Eventually(d.t, "the output of a command", func() error { _, err := run(); return err })
 	default:

@@ -12,10 +12,10 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// Each message in the table of docs/operations.md is in the source of the node.
+// Each message in the table of docs/operating/troubleshooting.md is in the source of the node.
 func TestMessagesOfOperations(t *testing.T) {
 	t.Parallel()
-	doc, err := os.ReadFile("../../docs/operations.md")
+	doc, err := os.ReadFile("../../docs/operating/troubleshooting.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,39 +31,69 @@ func TestMessagesOfOperations(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	messages := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(string(doc), -1)
+	_, table, _ := strings.Cut(string(doc), "\n## Messages\n")
+	messages := regexp.MustCompile("(?m)^\\| `(.*?)` \\|").FindAllStringSubmatch(table, -1)
 	if len(messages) == 0 {
-		t.Fatal("docs/operations.md has no table of messages")
+		t.Fatal("docs/operating/troubleshooting.md has no table of messages")
 	}
 	for _, m := range messages {
 		if !strings.Contains(source.String(), m[1]) {
-			t.Errorf("%q is in docs/operations.md, but not in the source of the node", m[1])
+			t.Errorf("%q is in docs/operating/troubleshooting.md, but not in the source of the node", m[1])
 		}
 	}
 }
 
-// The commands of README.md work as shown, from the first to the last.
+// The commands of README.md work as shown, from the first to the last, and so does its Python program.
 func TestREADME(t *testing.T) {
 	t.Parallel()
 	p := openDocument(t, "README.md")
 	p.follow()
 
-	// The settings of dengine-lb name one node, which may be a follower. dengine-lb finds the leader through it.
-	balancer := regexp.MustCompile("`bin/dengine-up (--lb none)`.*`bin/dengine-lb (.*?)`").FindStringSubmatch(p.text)
-	if balancer == nil {
-		t.Fatal("README.md does not show how to start dengine-lb alone")
+	if _, err := harness.Find("python3"); err != nil {
+		harness.Skip(t, err)
 	}
-	p.stay("", strings.Fields(balancer[1])...)
-	args := strings.Fields(p.here(balancer[2] + " --listen 127.0.0.1:8080 --admin 127.0.0.1:8088"))
-	harness.Foreign(t, p.dir, filepath.Join(p.programs, "dengine-lb"), args, p.env()...)
-	p.enter("", "curl localhost:8080/kv/nothing", []string{`{"error":"key_not_found",…}`})
-	p.enter("", "curl -X PUT localhost:8080/kv/colour -d blue", []string{"{}"})
+	module, err := filepath.Abs("../../client/python")
+	if err != nil {
+		t.Fatal(err)
+	}
+	program := regexp.MustCompile("(?s)```python\n(.*?)```").FindStringSubmatch(p.text)[1]
+	p.vars = []string{"PYTHONPATH=" + module, "PYTHONDONTWRITEBYTECODE=1", "PROGRAM=" + program}
+	p.enter("", `python3 -c "$PROGRAM"`, []string{"visitor 1"})
 }
 
-// The commands of docs/operations.md work as shown, on separate hosts.
+// The commands of the tutorial work as shown, with the files that it names.
+func TestTutorial(t *testing.T) {
+	t.Parallel()
+	haproxy, err := harness.Find("haproxy")
+	if err != nil {
+		harness.Skip(t, err)
+	}
+	p := openDocument(t, "docs/tutorial.md")
+	p.text = strings.ReplaceAll(p.text, "$ haproxy ", "$ "+haproxy+" ")
+	for _, name := range []string{"testdata/n1.toml", "testdata/n2.toml", "testdata/n3.toml", "examples/three-nodes-embedded/haproxy.cfg"} {
+		p.copyFile(name)
+	}
+	p.vars = []string{"DENGINE_HEARTBEAT_TIMEOUT=10s", "DENGINE_DISK_TIMEOUT=10s"} // the leader changes only where the tutorial says so
+	p.follow()
+}
+
+// The commands of the guide to balancers work as shown.
+func TestGuideToBalancers(t *testing.T) {
+	t.Parallel()
+	openDocument(t, "docs/guides/balancers.md").follow()
+}
+
+// The commands of the guide to dengine-up work as shown.
+func TestGuideToLocalClusters(t *testing.T) {
+	t.Parallel()
+	openDocument(t, "docs/guides/local-cluster.md").follow()
+}
+
+// The commands of the pages for operators work as shown, one page after the other, on separate hosts.
 func TestOperations(t *testing.T) {
 	t.Parallel()
-	p := openDocument(t, "docs/operations.md")
+	p := openDocument(t, "docs/operating/install.md", "docs/operating/security.md", "docs/operating/monitoring.md",
+		"docs/operating/maintenance.md", "docs/operating/recovery.md")
 	p.hosts = openHosts(t, p.programs)
 	p.hosts.run("n3", "mkdir -p /var/lib/dengine && mount --bind /var/lib/dengine /var/lib/dengine # as a disk for the data would be")
 	p.follow()
@@ -92,7 +122,7 @@ func checkFirewall(t *testing.T, h *hosts) {
 	}
 }
 
-// apiAt has, for each section of docs/api.md that lists paths, the address that serves them.
+// apiAt has, for each section of the reference that lists paths, the address that serves them.
 var apiAt = map[string]string{
 	"Keys":                  "localhost:8081",
 	"Health port":           "localhost:10001",
@@ -106,13 +136,21 @@ var (
 	operand = regexp.MustCompile(`\{\w+\}`)
 )
 
-// The commands of docs/api.md have the responses that are shown, and each path allows the methods that are listed.
+// The commands in the reference of the APIs have the responses that are shown, and each path allows the methods that are listed.
 func TestAPI(t *testing.T) {
 	t.Parallel()
-	p := openDocument(t, "docs/api.md")
+	for _, page := range []string{"api.md", "admin-api.md"} {
+		t.Run(page, func(t *testing.T) {
+			t.Parallel()
+			checkAPI(t, openDocument(t, "docs/reference/"+page))
+		})
+	}
+}
+
+func checkAPI(t *testing.T, p *document) {
 	for _, curl := range regexp.MustCompile(`(?m)^\$ curl .*\n.*$`).FindAllString(p.text, -1) {
 		if !strings.Contains(curl, "\nHTTP/1.1 ") && !strings.Contains(curl, " -o ") {
-			t.Errorf("docs/api.md shows no response to: %s", curl)
+			t.Errorf("the page shows no response to: %s", curl)
 		}
 	}
 	p.follow()
@@ -133,7 +171,7 @@ func TestAPI(t *testing.T) {
 			slices.Sort(allowed)
 			slices.Sort(listed)
 			if err != nil || !slices.Equal(allowed, listed) {
-				t.Errorf("%s allows %q, and docs/api.md lists %q (%v)", r[1], allowed, listed, err)
+				t.Errorf("%s allows %q, and the page lists %q (%v)", r[1], allowed, listed, err)
 			}
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// The Go files of docs/embedding.md compile in a module of their own, and their test passes.
+// The Go files of docs/guides/go-service.md compile in a module of their own, and their test passes.
 func TestEmbedding(t *testing.T) {
 	t.Parallel()
 	root, err := filepath.Abs("../..")
@@ -31,7 +31,7 @@ func TestEmbedding(t *testing.T) {
 		"go.mod": requirements + fmt.Sprintf("require %s v0.0.0\nreplace %[1]s => %q\n", module, root),
 		"go.sum": read("go.sum"),
 	}
-	for _, block := range regexp.MustCompile("(?s)```go\n(// (\\S+)\n.*?)```").FindAllStringSubmatch(read("docs/embedding.md"), -1) {
+	for _, block := range regexp.MustCompile("(?s)```go\n(// (\\S+)\n.*?)```").FindAllStringSubmatch(read("docs/guides/go-service.md"), -1) {
 		files[block[2]] = block[1]
 	}
 	dir := t.TempDir()

@@ -11,7 +11,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// A running cluster changes from plain connections to TLS, and back, as docs/operations.md describes it: the nodes one after the
+// A running cluster changes from plain connections to TLS, and back, as docs/operating/security.md describes it: the nodes one after the
 // other, then the balancer, and between the two steps the clients. No write fails, and none is lost.
 func TestEncryptionRollout(t *testing.T) {
 	t.Parallel()

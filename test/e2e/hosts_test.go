@@ -20,7 +20,7 @@ import (
 
 var setting = regexp.MustCompile(`(?m)^(\w+)=(.*)$`)
 
-// hosts are the hosts of docs/operations.md, each with its own network address and files. The files of the package are
+// hosts are the hosts of docs/operating/install.md, each with its own network address and files. The files of the package are
 // installed on them.
 type hosts struct {
 	t     *testing.T
@@ -96,7 +96,7 @@ func (h *hosts) file(path, text string) {
 func (h *hosts) apt(host, command string) {
 	want := "apt install ./dengine_" + buildinfo.Version() + "_amd64.deb"
 	if command != want {
-		h.t.Errorf("docs/operations.md has %q, want %q", command, want)
+		h.t.Errorf("docs/operating/install.md has %q, want %q", command, want)
 	}
 	if os.Getenv("DENGINE_ROOT") == "" {
 		return

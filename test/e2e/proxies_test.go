@@ -37,7 +37,7 @@ const (
 	testdata   = repository + "/testdata"
 )
 
-// TestProxies checks what docs/operations.md promises about other proxies, with our sample configurations.
+// TestProxies checks what docs/guides/balancers.md promises about other proxies, with our sample configurations.
 func TestProxies(t *testing.T) {
 	t.Parallel()
 	for _, s := range samples {

@@ -17,11 +17,11 @@ var (
 	killedNode = regexp.MustCompile(`(n\d).* was killed`)
 )
 
-// The recipes of docs/recipes.md work as printed, all at once. The nodes are the recipe in Go. The
+// The recipes of docs/guides/recipes.md work as printed, all at once. The nodes are the recipe in Go. The
 // leader is killed before the last command of each recipe, while the other recipes go on.
 func TestRecipes(t *testing.T) {
 	t.Parallel()
-	doc := openDocument(t, "docs/recipes.md")
+	doc := openDocument(t, "docs/guides/recipes.md")
 	doc.text = strings.ReplaceAll(doc.text, "8000", strconv.Itoa(8087+doc.offset)) // the port of shop.py
 	module, err := filepath.Abs("../../client/python")
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// The web application of docs/recipes.md, and the example of package client, follow their settings,
+// The web application of docs/guides/recipes.md, and the example of package client, follow their settings,
 // count, respect a lock, and end cleanly at SIGTERM.
 func TestShops(t *testing.T) {
 	t.Parallel()
@@ -102,11 +102,11 @@ func pythonShop(t *testing.T, port string) *exec.Cmd {
 	if err != nil {
 		harness.Skip(t, err)
 	}
-	for _, block := range codeBlock.FindAllStringSubmatch(openDocument(t, "docs/recipes.md").text, -1) {
+	for _, block := range codeBlock.FindAllStringSubmatch(openDocument(t, "docs/guides/recipes.md").text, -1) {
 		if strings.HasPrefix(block[2], "# shop.py\n") {
 			return exec.CommandContext(t.Context(), python, "-B", "-c", strings.ReplaceAll(block[2], "8000", port))
 		}
 	}
-	t.Fatal("docs/recipes.md has no shop.py")
+	t.Fatal("docs/guides/recipes.md has no shop.py")
 	return nil
 }

@@ -86,7 +86,7 @@ func killLeaderWithoutDNS(c *cluster) {
 
 func deleteAllNodes(c *cluster) { c.kubectl("delete", "pods", "--selector", "component=node") }
 
-// restore follows docs/kubernetes.md.
+// restore follows docs/operating/kubernetes.md.
 func restore(c *cluster) {
 	kv := func(args ...string) (string, error) {
 		return c.node("", append([]string{"kv", "--url", "dengine:8080"}, args...)...)

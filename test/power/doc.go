@@ -2,5 +2,5 @@
 // tests run the real programs on disks of package powerdisk, and cut at chosen file operations.
 //
 // "make test" plays each scene once. The flag -cuts repeats them with random choices: see
-// docs/chaos.md.
+// docs/internals/chaos.md.
 package power

@@ -1,4 +1,4 @@
-// Command restart measures what clients see while the balancer is upgraded as docs/operations.md
+// Command restart measures what clients see while the balancer is upgraded as docs/operating/maintenance.md
 // describes, and the same for a reload of HAProxy. Each upgrade happens under load, with a WebSocket,
 // a waiting read and a slow upload open. "make restart" runs it. The harness plays the part of
 // systemd, so the time that systemd itself takes to start a program is not included.

@@ -13,12 +13,13 @@ import (
 	"testing"
 )
 
-// docs/api.md lists every path and every error code in the source of dengine-node and dengine-lb, and no other error codes.
+// docs/reference lists every path and every error code in the source of dengine-node and dengine-lb, and no other error codes.
 // Those that only balancers see are in the notes on the design of the API instead.
 func TestCodesAndPathsAreDocumented(t *testing.T) {
 	t.Parallel()
 	doc := ""
-	for _, file := range []string{"../../docs/api.md", "../../node/internal/httpapi/DESIGN.md"} {
+	for _, file := range []string{"../../docs/reference/api.md", "../../docs/reference/admin-api.md", "../../docs/reference/errors.md",
+		"../../node/internal/httpapi/DESIGN.md"} {
 		text, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -46,7 +47,7 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 	codes, paths := codesAndPaths(files)
 	for code := range codes {
 		if !strings.Contains(doc, "`"+code+"`") {
-			t.Errorf("docs/api.md lacks the error code %s", code)
+			t.Errorf("docs/reference lacks the error code %s", code)
 		}
 	}
 	for path := range paths {
@@ -54,17 +55,17 @@ func TestCodesAndPathsAreDocumented(t *testing.T) {
 			path += "`"
 		}
 		if !strings.Contains(doc, "`"+path) {
-			t.Errorf("docs/api.md lacks the path %s", path)
+			t.Errorf("docs/reference lacks the path %s", path)
 		}
 	}
 	rows := regexp.MustCompile("(?m)^\\| (?:\\d{3} )?\\| `(\\w+)` \\|").FindAllStringSubmatch(doc, -1)
 	for _, row := range rows {
 		if !codes[row[1]] {
-			t.Errorf("docs/api.md lists the error code %s, which no program returns", row[1])
+			t.Errorf("docs/reference lists the error code %s, which no program returns", row[1])
 		}
 	}
 	if len(rows) == 0 || len(paths) == 0 {
-		t.Errorf("found %d error codes in docs/api.md and %d paths in the source", len(rows), len(paths))
+		t.Errorf("found %d error codes in docs/reference and %d paths in the source", len(rows), len(paths))
 	}
 }
 

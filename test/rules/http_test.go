@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// httpRules forbid code in the programs. docs/upstream.md describes the behaviour of fasthttp.
+// httpRules forbid code in the programs. docs/internals/upstream.md describes the behaviour of fasthttp.
 var httpRules = []struct {
 	forbidden *regexp.Regexp
 	example   string // of what the expression finds

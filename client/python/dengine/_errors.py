@@ -6,7 +6,7 @@ from typing import NamedTuple, Sequence
 
 
 class Error(Exception):
-    """A request has failed. For a server's refusal, status and code are those in docs/api.md."""
+    """A request has failed. For a server's refusal, status and code are those in docs/reference/api.md."""
 
     def __init__(self, message: str, status: int = 0, code: str = ""):
         super().__init__(message)

@@ -185,7 +185,7 @@ func (c cluster) remedy(mayReturn bool) string {
 		steps = "Start the members that do not answer, with their old data directories: then nothing is lost. Only if these directories are lost for good, take the next steps. "
 	}
 	return steps + fmt.Sprintf("Stop all nodes, and run \"dengine-node recover\" on %s, which has the newest data of the members that answer "+
-		"(its last entry is of term %d, at index %d). docs/operations.md has all steps, under \"The majority is lost\".", c.newest.ID, c.newest.Log.LastTerm, c.newest.Log.Last)
+		"(its last entry is of term %d, at index %d). docs/operating/recovery.md has all steps, under \"The majority is lost\".", c.newest.ID, c.newest.Log.LastTerm, c.newest.Log.Last)
 }
 
 // checkReady looks for members that answer but do not serve.
@@ -205,7 +205,7 @@ func (c cluster) checkReady(out *Check) {
 			}
 			out.addFinding(fmt.Sprintf("%s does not serve: %s", m.ID, cmp.Or(s.Reason, string(s.Role))),
 				consequence,
-				"See the table of messages in docs/operations.md.")
+				"See the table of messages in docs/operating/troubleshooting.md.")
 		case s.Notice != "":
 			out.addFinding(m.ID+": "+s.Notice,
 				"It serves now, but may fail to after other nodes are lost.",

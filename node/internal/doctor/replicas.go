@@ -187,7 +187,7 @@ func (c cluster) checkReplicas() Check {
 		return out
 	}
 	const consequence = "Reads and backups may return wrong data. The usual cause is faulty memory, or a data directory that was restored from a copy."
-	const manual = `docs/operations.md has all steps, under "A replica differs".`
+	const manual = `docs/operating/recovery.md has all steps, under "A replica differs".`
 	var groups []string
 	for hash, agreeing := range byHash {
 		if len(agreeing) > len(compared)/2 {

@@ -19,7 +19,7 @@ import (
 
 // streamer is the http.ResponseWriter of an ordinary route. fasthttp sends a response after its
 // handler has returned, so the program's handler has a goroutine of its own. It collects a short
-// response, and passes any other one through a pipe. docs/embedding.md lists how it differs from
+// response, and passes any other one through a pipe. docs/guides/go-service.md lists how it differs from
 // package net/http.
 type streamer struct {
 	recorder  *recorder

@@ -119,7 +119,7 @@ func simulateUnstarted(t *testing.T, s setup, scenario func(*cluster)) {
 var bubbleName = regexp.MustCompile(`synctest bubble \d+\]`)
 
 // waitsOnlyForRaft reports whether goroutines of a bubble are left, and all wait for a future of raft.
-// raft never completes the futures that are queued at its shutdown (docs/upstream.md). Any other
+// raft never completes the futures that are queued at its shutdown (docs/internals/upstream.md). Any other
 // goroutine that outlasts its node is a fault, and synctest panics.
 func waitsOnlyForRaft(bubble string) bool {
 	stacks := make([]byte, 64<<20)

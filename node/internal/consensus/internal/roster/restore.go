@@ -19,7 +19,7 @@ import (
 )
 
 // ErrHasData means that a restore would replace a cluster.
-var ErrHasData = errors.New("this node or another one belongs to a cluster, and a restore replaces no data: see Restoring in docs/operations.md")
+var ErrHasData = errors.New("this node or another one belongs to a cluster, and a restore replaces no data: see Restoring in docs/operating/recovery.md")
 
 // restoreTimeout is how long Restore waits for the other initial members. DNS may cache their old
 // addresses for 30 s.
