@@ -274,6 +274,10 @@ func (g *Group) Context() context.Context { return g.ctx }
 // IsStopping reports whether the node refuses writes, because it drains, has failed or is closed.
 func (g *Group) IsStopping() bool { return g.isReadOnly.Load() || g.ctx.Err() != nil }
 
+// ErrCrashed is the cause with which a test calls Fail. The process then lives on and may open the
+// data directory again, so Close gives Raft as much time to release it as in an orderly stop.
+var ErrCrashed = errors.New("a test has crashed the node")
+
 // Time limits for the stop of Raft. A node that has failed ends sooner, so that the others can
 // elect a leader.
 const (
@@ -327,7 +331,8 @@ func (g *Group) Close() error {
 		g.starting.Lock()
 		defer g.starting.Unlock()
 		limit := closeTimeout
-		if !errors.Is(context.Cause(g.ctx), ErrClosed) {
+		cause := context.Cause(g.ctx)
+		if !errors.Is(cause, ErrClosed) && !errors.Is(cause, ErrCrashed) {
 			limit = failTimeout
 		}
 		var errs []error
