@@ -13,6 +13,10 @@ import (
 // maxSilence is how long after its last data a client counts as present without a look at its socket.
 const maxSilence = 50 * time.Millisecond
 
+// maxUnstalledBytes is the longest body that arrives completely while the server does not read. It is
+// half of the first receive window of Linux.
+const maxUnstalledBytes = 32 << 10
+
 // ErrClientLeft is the response to a write that is dropped because its client has left.
 var ErrClientLeft = closingProblem(fasthttp.StatusServiceUnavailable, "client_left",
 	"the client closed the connection, or its sending side, while the request waited: "+
@@ -55,14 +59,14 @@ func (x *Exchange) isWrite() bool {
 	return true
 }
 
-// isAbandoned reports whether the request is a write that has waited, and whose client has left. The
-// server asks after the head and after the body. A wait of the head still counts then, because the
-// rest of a long body arrives only when the server reads, even from a client that has left.
+// isAbandoned reports whether the request is a write that may have waited, and whose client has left.
+// The server asks after the head and after the body. A long body can wait unseen in the socket of a
+// client that has left: its rest arrives when the server reads, and so looks new.
 func (b *bodyReader) isAbandoned() bool {
 	x := b.exchange
 	if !x.isWrite() {
 		return false
 	}
-	b.hasWaited = b.hasWaited || x.conn.isSilent()
+	b.hasWaited = b.hasWaited || b.total > maxUnstalledBytes || x.conn.isSilent()
 	return b.hasWaited && x.conn.HasLeft()
 }

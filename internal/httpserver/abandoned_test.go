@@ -100,3 +100,31 @@ func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
 		return strings.HasSuffix(string(got), "error <nil>")
 	})
 }
+
+// A long body waits in the client's socket while the server does not read. Its last data then arrive
+// without a delay, although the client has left long ago.
+func TestAbandonedWriteWithAStalledBody(t *testing.T) {
+	t.Parallel()
+	const longBytes = 256 << 10 // fits into the client's socket, but not into the server's
+	hasHead, hasLeft := make(chan struct{}), make(chan struct{})
+	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) {
+			close(hasHead)
+			<-hasLeft
+			respond(x, fmt.Sprint("error ", x.BufferAll()))
+		}
+	})
+	c := s.dial(t)
+	if err := c.SetWriteBuffer(2 * longBytes); err != nil {
+		t.Fatal(err)
+	}
+	c.send(putHead + strconv.Itoa(longBytes) + "\r\n\r\n")
+	<-hasHead
+	c.send(repeat("a", longBytes))
+	_ = c.CloseWrite() // a failure shows in the response
+	<-time.After(longWait)
+	close(hasLeft)
+	if got, _ := io.ReadAll(c.in); !strings.Contains(string(got), httpserver.ErrClientLeft.Message) {
+		t.Errorf("got %.200q, want client_left", got)
+	}
+}
