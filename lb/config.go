@@ -140,6 +140,8 @@ type tuning struct {
 	proxy.Settings
 	Discover bool // add and remove backends as the leader lists the members
 	LookUp   func(ctx context.Context, network, host string) ([]netip.Addr, error)
+	// SessionCloseTimeout limits the closing of the session at the end. The next balancer waits for it.
+	SessionCloseTimeout time.Duration
 }
 
 // Control has the control socket of the launcher that runs the nodes, and the token that a browser
@@ -169,8 +171,9 @@ func DefaultConfig() Config {
 		AccessLog:      AccessLogOff,
 		Version:        "unknown",
 		tuning: tuning{
-			Discover: true,
-			LookUp:   net.DefaultResolver.LookupNetIP,
+			Discover:            true,
+			LookUp:              net.DefaultResolver.LookupNetIP,
+			SessionCloseTimeout: 500 * time.Millisecond,
 			Settings: proxy.Settings{
 				Limits:             l,
 				NumberWrites:       true,

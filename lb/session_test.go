@@ -2,6 +2,7 @@ package lb_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -63,7 +64,9 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	t.Parallel()
 	k := startKeepers(t)
 	k.locked(func() { k.timeout = 90 })
-	p := k.start(t, config(k.nodes...))
+	cfg := config(k.nodes...)
+	lb.Tune(&cfg).SessionCloseTimeout = deadline // the default may pass before the request is sent
+	p := k.start(t, cfg)
 	do(t, client(t), "PUT", p.url("/kv/a"), "x")
 	eventually(t, "renewals", func() (done bool) {
 		k.locked(func() { done = k.renewed[k.opened[len(k.opened)-1]] >= 3 })
@@ -71,12 +74,8 @@ func TestIdleSessionIsRenewedAndClosed(t *testing.T) {
 	})
 	p.stop()
 	p.ended(t)
-	eventually(t, "the session to be closed", func() (done bool) { // the balancer does not wait long for the response
-		k.locked(func() { done = len(k.closed) == 1 })
-		return done
-	})
 	k.locked(func() {
-		if len(k.opened) != 1 || k.closed[0] != k.opened[0] {
+		if len(k.opened) != 1 || !slices.Equal(k.closed, k.opened) {
 			t.Errorf("opened sessions %v and closed %v, want the same one", k.opened, k.closed)
 		}
 	})

@@ -24,8 +24,7 @@ const (
 	requestTimeout = 20 * time.Second
 	// retryWait is how long writes go on waiting for a session after a request for one has failed.
 	// Then they are sent without a number.
-	retryWait    = time.Second
-	closeTimeout = 500 * time.Millisecond
+	retryWait = time.Second
 	// The pause after a failed request, and after the opening of a session. It doubles each time.
 	minRetryPause = 10 * time.Millisecond
 	maxRetryPause = time.Second
@@ -203,7 +202,8 @@ func (k *Keeper) drop(why State, isVoid bool) {
 }
 
 // Run keeps a session open until ctx ends. Then it closes it, and no write may use it any more.
-func (k *Keeper) Run(ctx context.Context) {
+// A session that is not closed within closeTimeout is left to expire.
+func (k *Keeper) Run(ctx context.Context, closeTimeout time.Duration) {
 	for ctx.Err() == nil {
 		view := k.registry.View()
 		pause := k.step(ctx, view)
@@ -215,7 +215,7 @@ func (k *Keeper) Run(ctx context.Context) {
 		}
 	}
 	k.setState(Off)
-	k.close()
+	k.close(closeTimeout)
 }
 
 // Report returns the state, the number of open sessions, and how many sequence numbers are in use.
@@ -332,14 +332,14 @@ func (k *Keeper) renew(ctx context.Context, view *routing.View, s *session) {
 }
 
 // close closes the session, so that the cluster need not keep it until it expires.
-func (k *Keeper) close() {
+func (k *Keeper) close(timeout time.Duration) {
 	s := k.current.Swap(nil)
 	view := k.registry.View()
 	if s == nil || !view.Deduplicates(view.Leader()) {
 		return
 	}
 	s.end()
-	reply, err := k.ask(context.Background(), view, fasthttp.MethodDelete, s.id, closeTimeout)
+	reply, err := k.ask(context.Background(), view, fasthttp.MethodDelete, s.id, timeout)
 	if err != nil || reply.Status != fasthttp.StatusOK {
 		k.log.Debug("the session is left to expire", zap.Int("status", reply.Status), zap.Error(err))
 	}
