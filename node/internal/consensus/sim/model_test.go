@@ -26,6 +26,7 @@ const (
 	growingRevisions invariant = "each write has a higher revision than all before"
 	expiresInTime    invariant = "a key lasts for its TTL, and then expires"
 	freshRead        invariant = "a read sees all writes that its consistency promises"
+	confirmedRead    invariant = "another node confirms a linearizable read after it has begun"
 	truthfulRead     invariant = "a read returns the state at its index"
 )
 

@@ -61,6 +61,12 @@ func (n *network) set(c conditions) {
 	n.conditions = c
 }
 
+func (n *network) presentRoundTrip() time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.roundTrip
+}
+
 // cut drops the packets from one host to others.
 func (n *network) cut(from int, to ...int) {
 	n.mu.Lock()

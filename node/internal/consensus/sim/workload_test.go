@@ -402,11 +402,26 @@ func (c *client) readInBackground() {
 	case 2:
 		o.Level = engine.Lease
 	}
-	read := []func(*engine.Node, engine.ReadOptions, query) (string, uint64, error){c.get, c.view, c.readOnlyUpdate}[c.random.IntN(3)]
+	reads := []func(*engine.Node, engine.ReadOptions, query) (string, uint64, error){c.get, c.view}
+	if o == linearizable {
+		reads = append(reads, c.readOnlyUpdate)
+	}
+	read := reads[c.random.IntN(len(reads))]
 	q := c.query()
 	c.background.Go(func() {
-		if got, index, err := read(n, o, q); err == nil {
-			c.model.checkRead(fmt.Sprintf("a read at %s with %+v", name(host), o), oldest, index, got, q.inModel)
+		began := time.Now()
+		roundTrip := c.cluster.presentRoundTrip()
+		got, index, err := read(n, o, q)
+		if err != nil {
+			return
+		}
+		what := fmt.Sprintf("a read at %s with %+v", name(host), o)
+		c.model.checkRead(what, oldest, index, got, q.inModel)
+		// A schedule always has several voters.
+		if took := time.Since(began); o.Level != engine.Eventual && took < min(roundTrip, c.cluster.presentRoundTrip()) {
+			c.model.locked(func() {
+				c.model.invariants.broken(confirmedRead, "%s took %v, and a round trip takes %v", what, took, roundTrip)
+			})
 		}
 	})
 }
