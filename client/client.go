@@ -5,8 +5,8 @@
 //
 //	db, err := client.New(client.Config{URLs: []string{"lb1:8080", "lb2:8080"}})
 //
-// Keys and values are strings, and may have any bytes. The example of the package is a whole service
-// with live settings, a lock and a counter.
+// Keys and values are strings, and may have any bytes. The example of the package, in
+// example_service_test.go, is a whole service with live settings, a lock and a counter.
 //
 // # Failures and timeouts
 //

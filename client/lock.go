@@ -181,5 +181,6 @@ func (l *Lock) Expiry() time.Time { return l.lease.timeAt(100) }
 
 // Release ends the renewals and deletes the key, within 5 s or the client's timeout. It returns
 // [ErrLockLost] if the lock was lost before. After any other error, the lock was renewed in time, and
-// its key will expire. Further calls return the same result.
+// its key will expire. No error undoes a write that has succeeded with [Lock.Check]. Further calls
+// return the same result.
 func (l *Lock) Release() error { return l.release() }

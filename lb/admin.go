@@ -244,6 +244,9 @@ func (b *Balancer) serveDrain(ctx *fasthttp.RequestCtx) {
 		exists := b.registry.Drain(name, ctx.IsPost())
 		if !exists {
 			message := fmt.Sprintf("there is no backend %.100q: want ?backend= with an id or http address from /status", name)
+			if !ctx.IsPost() && name == "" {
+				message += "; only a restart ends the drain of the balancer itself"
+			}
 			protocol.NewProblem(fasthttp.StatusNotFound, "not_found", message).Write(ctx)
 			return
 		}

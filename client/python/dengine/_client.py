@@ -111,7 +111,8 @@ class Client:
         A write is {"put": key, "value": v, "ttl": 60}, {"delete": key}, {"delete_prefix": prefix} or
         {"add": key, "by": 1}. A check is {"key": key, "etag": 7} or {"key": key, "exists": False}, and
         needs the right to read the key. Each write has a result: "etag" for put and add, "value" with
-        the sum of add, and "deleted" with the number of keys of delete_prefix.
+        the sum of add, and "deleted" with the number of keys of delete_prefix. The field "by" is required.
+        A type checker cannot check these dicts: the cluster refuses a wrong field when the call runs.
 
         Raises ConditionFailed, whose field failed lists the checks that do not hold. After
         OutcomeUnknown, the writes may have been executed. After any other Error, nothing was written.
