@@ -209,3 +209,28 @@ func TestPausingLeaderCausesFewElections(t *testing.T) {
 		}
 	})
 }
+
+// A voter supports an election, and then acknowledges a heartbeat of the old leader before it is asked for its
+// vote. The next leader must not be primary while that heartbeat counts.
+func TestHeartbeatBetweenSupportAndVote(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: lan}, func(c *cluster) {
+		old := c.leader()
+		candidate := c.rankedFollowers()[0]
+		voter := c.rankedFollowers()[1]
+		c.slowDisks(400*ms, candidate) // its request for the vote waits for the write of its term
+		c.separate(old, candidate)
+		c.pause(old, 450*ms)
+		c.awaitCandidate(450*ms, candidate)
+		c.slowDisks(0, candidate)
+		time.Sleep(330 * ms)
+		if !c.node(old).Group.Report().Primary {
+			c.t.Fatal("the old leader has not become primary again")
+		}
+		c.separate(old, voter)
+		c.within(2*heartbeatTimeout, "the next primary", func() bool { return c.node(candidate).Group.Report().Primary })
+		if c.node(old).Group.Report().Primary {
+			c.t.Error("the old leader is still primary too")
+		}
+	})
+}

@@ -67,6 +67,8 @@ type Transport interface {
 	HasMissedRequest(askedInTerm uint64, before time.Time) bool
 	// NoteAbility tells MayWin whether a voter whose vote is outstanding can vote at present.
 	NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration)
+	// NoteSupport records that this node supports an election, so that its vote ends no later lease early.
+	NoteSupport()
 	// NotePause records that this process has not run for some time, which raises its leader timeout.
 	NotePause(time.Duration)
 	// IsUnreachable reports whether the last replication to a member failed.

@@ -63,6 +63,9 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	if other := e.awaitedCandidate(); other != "" && other != from.ID {
 		resp.Supports = false
 	}
+	if resp.Supports {
+		e.cfg.Transport.NoteSupport()
+	}
 	return resp, nil
 }
 

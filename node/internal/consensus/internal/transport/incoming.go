@@ -39,7 +39,7 @@ func (t *Transport) handle(rpc raft.RPC) {
 	case *raft.RequestVoteRequest:
 		t.askedInTerm.Store(max(t.askedInTerm.Load(), req.Term))
 		t.voteByLogAlone(&req.RPCHeader)
-		t.deliver(rpc)
+		t.deliver(t.delayVote(rpc))
 	}
 }
 

@@ -37,6 +37,7 @@ type Transport struct {
 	hints        chan commitHint // has the newest hint that dispatch has not read yet
 	tally        tally
 	askedInTerm  atomic.Uint64            // see AskedInTerm; only dispatch changes it
+	support      atomic.Pointer[support]  // nil if there was none
 	handover     atomic.Pointer[handover] // the last one, unless it has failed
 	lastLeader   atomic.Value             // the leadership that noteLeader has recorded last
 	failures     sync.Map                 // by peer id: the last failure of replication, until one succeeds
