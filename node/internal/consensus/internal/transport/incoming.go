@@ -53,13 +53,14 @@ func (t *Transport) handleAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 	if req.Term == t.hint.term {
 		req.LeaderCommitIndex = max(req.LeaderCommitIndex, t.hint.index)
 	}
-	t.dropKnownEntries(req)
 	commit := boundCommit(req)
+	last := lastIndexOf(req)
+	t.dropKnownEntries(req)
 	if !t.deliver(rpc) {
 		return
 	}
 	t.cfg.PeerProgress.noteReceived(req.Term, commit, clock.Now())
-	t.lastAppended = appended{req.Term, lastIndexOf(req)}
+	t.lastAppended = appended{req.Term, last}
 	if len(req.Entries) > 0 {
 		select {
 		case <-t.ReceivedIndex: // an older index that was not read

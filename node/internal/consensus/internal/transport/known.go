@@ -1,10 +1,6 @@
 package transport
 
-import (
-	"slices"
-
-	"github.com/hashicorp/raft"
-)
+import "github.com/hashicorp/raft"
 
 // A leader that gets no response to an append sends it again, although the follower may have its
 // entries already. If the follower's log starts after an installed snapshot, raft v1.7.3 handles
@@ -14,6 +10,8 @@ import (
 //     searches the entry only in the log.
 //   - The leader then sends its snapshot, and raft restores the state and the members of that
 //     snapshot, however old it is. This repeats until the leader has a newer snapshot.
+//
+// The same happens if a new leader replaces the entries that follow the snapshot.
 //
 // So this file removes known entries from an append, and responds to appends and snapshots that
 // contain nothing new.
@@ -46,23 +44,23 @@ func (t *Transport) respondIfKnown(rpc raft.RPC) bool {
 	return false
 }
 
-// dropKnownEntries removes the entries that this node's log has from the start of an append. If two
-// logs have an entry with the same index and term, they are equal up to that entry (Raft, figure 3:
-// Log Matching).
+// dropKnownEntries removes the applied entries from an append whose previous entry is applied, but not
+// in the log. The append then names no previous entry, so raft searches none. Each later leader has
+// all entries that are committed here (Raft, figure 3: Leader Completeness), and raft rejects the
+// append of an earlier one.
 func (t *Transport) dropKnownEntries(a *raft.AppendEntriesRequest) {
 	r := t.cfg.Raft()
-	if r == nil || !t.missingBeforeEnd(r, a.PrevLogEntry) {
+	if r == nil {
 		return
 	}
-	for i, e := range slices.Backward(a.Entries) {
-		var here raft.Log
-		if t.cfg.Log.GetLog(e.Index, &here) == nil && here.Term == e.Term {
-			a.PrevLogEntry = e.Index
-			a.PrevLogTerm = e.Term
-			a.Entries = a.Entries[i+1:]
-			return
-		}
+	applied := r.AppliedIndex()
+	if a.PrevLogEntry > applied || !t.missingBeforeEnd(r, a.PrevLogEntry) {
+		return
 	}
+	known := min(applied, lastIndexOf(a)) - a.PrevLogEntry
+	a.Entries = a.Entries[known:]
+	a.PrevLogEntry = 0
+	a.PrevLogTerm = 0
 }
 
 // missingBeforeEnd reports whether this node's log lacks an entry but has later ones.

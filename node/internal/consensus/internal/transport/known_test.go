@@ -110,3 +110,32 @@ func TestWhatFollowsASnapshotComesAgain(t *testing.T) {
 		t.Errorf("raft has applied entries up to %d, want 13", at)
 	}
 }
+
+// The follower has installed a snapshot, and then received entries that were never committed. The next
+// leader has other entries after that snapshot, and the follower takes them.
+func TestWhatFollowsASnapshotIsReplaced(t *testing.T) {
+	t.Parallel()
+	for name, entries := range map[string][]*raft.Log{
+		"from the end of the snapshot": {entry(11, 3, "kept")},
+		"from within the snapshot":     {entry(9, 2, "nine"), entry(10, 2, "ten"), entry(11, 3, "kept")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := startFollower(t)
+			f.install(10, "nine", "ten")
+			f.send(10, 2, 10, entry(11, 2, "replaced"), entry(12, 2, "dropped"))
+			req := &raft.AppendEntriesRequest{
+				RPCHeader: f.header(), Term: 3, PrevLogEntry: entries[0].Index - 1, PrevLogTerm: 2, Entries: entries, LeaderCommitIndex: 12,
+			}
+			var resp raft.AppendEntriesResponse
+			if err := f.from.AppendEntries("a", f.addr, req, &resp); err != nil || !resp.Success {
+				t.Fatalf("got response %+v and error %v, want success", resp, err)
+			}
+			f.executes(11)
+			f.has(map[string]bool{"nine": true, "ten": true, "kept": true, "replaced": false, "dropped": false})
+			if last := f.raft.LastIndex(); last != 11 {
+				t.Errorf("the log ends with entry %d, want 11", last)
+			}
+		})
+	}
+}
