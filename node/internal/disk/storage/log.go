@@ -184,6 +184,9 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	if err != nil {
 		return fmt.Errorf("read the log's last index: %w", err)
 	}
+	if last == 0 { // raft compacts an empty log from index 0, at which the loop below would not end
+		return nil
+	}
 	hi = s.prepareDelete(lo, hi, last)
 	chunk := uint64(deleteChunk)
 	if s.logDisk.IsMonotonic() { // raft-wal removes any number of entries with one fsync

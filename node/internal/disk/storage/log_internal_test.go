@@ -245,3 +245,39 @@ func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 		}
 	})
 }
+
+// After raft has installed a snapshot and emptied the log, a late append may bring the first entries of
+// the log. If the log took them, the entries after the snapshot would leave a gap.
+func TestEmptiedLogRefusesCoveredEntries(t *testing.T) {
+	t.Parallel()
+	for _, kind := range kinds {
+		s := openIn(t, t.TempDir(), kind)
+		s.Snapshots.newest.Store(&snapshotInfo{index: 10, term: 1})
+		if err := s.StoreLogs(entries(1, 3)); err == nil {
+			t.Errorf("%s: the log has taken entries that end before the snapshot", kind)
+		}
+		if err := s.StoreLogs(entries(11, 12)); err != nil {
+			t.Errorf("%s: %v", kind, err)
+		}
+	}
+}
+
+// raft compacts from index 0 if a snapshot of its own ends after it has emptied the log.
+func TestEmptiedLogIsCompacted(t *testing.T) {
+	t.Parallel()
+	for _, kind := range kinds {
+		writes := 0
+		s := openIn(t, t.TempDir(), kind, func(c *Config) {
+			c.BeforeWrite = func() error {
+				writes++
+				if writes > 10 {
+					return errors.New("the removal does not end")
+				}
+				return nil
+			}
+		})
+		if err := s.DeleteRange(0, 5); err != nil {
+			t.Errorf("%s: %v", kind, err)
+		}
+	}
+}

@@ -123,7 +123,7 @@ func countVoters(c raft.Configuration) (voters int) {
 }
 
 // checkGap returns an error if storing logs would leave a gap in the log that the newest snapshot
-// does not cover.
+// does not cover, or if an empty log would then end before that snapshot.
 func (s *Store) checkGap(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
@@ -134,10 +134,14 @@ func (s *Store) checkGap(logs []*raft.Log) error {
 		return fmt.Errorf("%d entries from %d to %d are not consecutive", len(logs), from, to)
 	}
 	last, err := s.LastIndex()
-	if err != nil || last == 0 || from <= last+1 {
+	if err != nil {
 		return nil // if the log cannot be read, the append will fail and stop the node
 	}
-	if covered := s.Snapshots.last().index; from > covered+1 {
+	covered := s.Snapshots.last().index
+	if last == 0 && to < covered { // the entries after the snapshot could not follow
+		return fmt.Errorf("the log would end with entry %d, but the newest snapshot ends with entry %d", to, covered)
+	}
+	if last > 0 && from > max(last, covered)+1 {
 		return fmt.Errorf("gap in the log: entry %d would follow entry %d, and the newest snapshot ends with entry %d",
 			from, last, covered)
 	}
