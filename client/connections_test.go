@@ -148,6 +148,13 @@ func watchAtAHungServer(s *stage) {
 	c.wantSoon("next", "@a=1")
 }
 
+// A caller waits again and again, each time for less than a poll takes.
+func shortWaits(s *stage) {
+	s.do(s.put("@a", "1"))
+	c := s.connect(s.proxy(func(*http.Request, string) fate { return hang }), s.url)
+	harness.Until(s.t, "a wait to see the key", func() bool { return c.run(s.key("wait-for @a 0 1")) == "1" })
+}
+
 func watchBehindAProxy(s *stage) {
 	fates := []fate{forward, http.StatusTooManyRequests, http.StatusBadGateway, http.StatusInternalServerError, http.StatusRequestTimeout, 522}
 	c := s.connect(s.proxy(func(*http.Request, string) fate {

@@ -110,6 +110,10 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 	case "wait":
 		it, err := d.db.Wait(ctx, key, uint64(number(value)))
 		return escape(it.Value), err
+	case "wait-for":
+		ctx, cancel := context.WithTimeout(ctx, seconds(third))
+		defer cancel()
+		return d.run(ctx, "wait", key, value, "")
 	case "last-error":
 		return d.lastErr.Error(), nil
 	case "failed-checks":

@@ -68,6 +68,9 @@ func refusal(resp response) *Error {
 	_ = json.Unmarshal(resp.body, &problem) // the errors of a proxy are not JSON
 	e := &Error{Status: resp.status, Code: problem.Error}
 	e.Message = cmp.Or(problem.Message, fmt.Sprintf("%d %s", resp.status, http.StatusText(resp.status)))
+	if resp.isWithdrawn && e.Code == "client_left" { // the server's message would blame the caller
+		e.Message = "the server could not execute the write in time, and has dropped it: the cluster may have no leader"
+	}
 	for i, w := range problem.Failed {
 		it := w.item()
 		e.Failed = append(e.Failed, FailedCondition{Key: it.Key, ETag: it.ETag})

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Item is a key with its value.
@@ -112,6 +113,13 @@ func (c *Client) read(ctx context.Context, r request, level Consistency, keys ..
 // error is [ErrNotFound] if the key was deleted or has expired. With the ETag 0, Wait blocks until the
 // key exists. It outlasts outages, and returns the context's error when ctx ends.
 func (c *Client) Wait(ctx context.Context, key string, etag uint64) (Item, error) {
+	// A poll that the deadline ends cannot tell a hung server from a key that stays the same, but a read can.
+	if end, ok := ctx.Deadline(); ok && time.Until(end) < maxWait+2*endlessSilence {
+		it, err := c.get(ctx, request{deadline: end}, Linearizable, key)
+		if err == nil && it.ETag != etag {
+			return found(it, nil)
+		}
+	}
 	for {
 		it, err := c.waitOnce(ctx, request{isEndless: true}, key, etag)
 		if err != nil || it.ETag != etag {

@@ -18,6 +18,7 @@ const (
 	minSilence      = 100 * time.Millisecond // the least time without a byte after which an attempt fails
 	maxSilence      = 5 * time.Second        // the most time for that, in a first attempt
 	endlessSilence  = 3 * time.Second        // that time for an endless request, after its wait
+	suspectSilence  = time.Second            // an attempt that its caller ends after this time counts as failed
 	maxWriteRetry   = 5 * time.Minute        // half of the default idempotency-window
 	firstPause      = 10 * time.Millisecond
 	pausesPerLimit  = 10              // the longest pause between attempts is this part of the limit for silence
@@ -37,10 +38,11 @@ type request struct {
 }
 
 type response struct {
-	status int  // 0 if no complete response has arrived
-	isSent bool // the request may have left this process
-	header http.Header
-	body   []byte
+	status      int  // 0 if no complete response has arrived
+	isSent      bool // the request may have left this process
+	isWithdrawn bool // the response has arrived after a withdrawal
+	header      http.Header
+	body        []byte
 }
 
 // call sends a request, and decodes the JSON of its response into result.
@@ -79,12 +81,14 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 	began := time.Now()
 	r = c.withLimits(ctx, r, began)
 	maxPause := r.silence / pausesPerLimit
+	minTime := maxPause // of a further attempt
 	warned := began
 	untrusted := 0 // attempts in a row that have met a bad certificate
 	hasAskedAgain := false
 	var history failures
 	for pause := firstPause; ctx.Err() == nil; pause = min(2*pause, maxPause) {
 		i := c.current.Load()
+		sent := time.Now()
 		resp, err := c.attempt(ctx, c.urls[i], r)
 		if err == nil {
 			return resp, nil
@@ -105,17 +109,20 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 			}
 			hasAskedAgain = true
 		}
-		if !errors.Is(ctx.Err(), context.Canceled) { // after a deadline, the server may hang
+		if !isCutShort(ctx, r, time.Since(sent)) {
 			c.leave(i, resp)
 		}
-		if errors.Is(err, errSilent) {
+		if errors.Is(err, errSilent) || resp.isWithdrawn {
 			r.silence *= 2 // the cluster may only be slow
+		}
+		if resp.isWithdrawn {
+			minTime = max(minTime, 2*minWithdrawLead) // the next attempt may have to be withdrawn too
 		}
 		if r.isEndless {
 			r.silence = min(r.silence, 2*maxSilence)
 			warn(ctx, &warned, err)
 		}
-		if !pauseBeforeRetry(ctx, r, pause, maxPause) {
+		if !pauseBeforeRetry(ctx, r, pause, minTime) {
 			break
 		}
 		// The wall clock goes on while the host sleeps.
@@ -127,6 +134,15 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 		return response{}, ctx.Err()
 	}
 	return response{}, history.unavailable(ctx)
+}
+
+// isCutShort reports whether the caller has ended an attempt that has lasted for some time, before its
+// server was late. After a deadline, or a cancellation that took a while, the server may hang.
+func isCutShort(ctx context.Context, r request, lasted time.Duration) bool {
+	if r.wait > 0 {
+		return ctx.Err() != nil && lasted < r.wait+suspectSilence
+	}
+	return errors.Is(ctx.Err(), context.Canceled) && lasted < suspectSilence
 }
 
 // leave moves the client from the server at a position to the next one, after a failed attempt.

@@ -26,6 +26,9 @@ var scenarios = map[string]func(*stage){
 	"lost responses":           lostResponses,
 	"many writes":              manyWrites,
 	"quota after a loss":       quotaAfterALoss,
+	"write that is held":       writeThatIsHeld,
+	"response that is cut":     responseThatIsCut,
+	"short waits":              shortWaits,
 	"refusal after a loss":     refusalAfterALoss,
 	"lost responses of a lock": lostResponsesOfALock,
 	"lock that is held":        lockThatIsHeld,
@@ -175,18 +178,25 @@ func lostResponses(s *stage) {
 // still on its way can find room.
 func refusalAfterALoss(s *stage) {
 	for _, refusal := range []fate{http.StatusUnauthorized, http.StatusBadRequest, http.StatusInsufficientStorage} {
-		next := loseResponse
-		c := s.connect(s.proxy(func(*http.Request, string) fate {
-			now := next
-			next = refusal
-			return now
-		}))
+		c := s.connect(s.proxy(firstThen(loseResponse, refusal)))
 		c.want("put @a 1", "outcome unknown")
 		if message := c.run("last-error"); strings.Contains(message, proxyRefusal) {
 			s.t.Errorf("the error %q says both that the outcome is unknown and that the write was not applied", message)
 		}
 		c.want("put @a 2", "refused ")
 	}
+}
+
+// A server without a leader holds a write for longer than an attempt waits. That leaves no doubt, so a
+// later refusal decides the write.
+func writeThatIsHeld(s *stage) {
+	url := s.proxy(firstThen(holdWrite, http.StatusUnauthorized))
+	s.connectWith(client.Config{URLs: []string{url}, Timeout: 12 * time.Second}).want("put @a 1", "refused ")
+}
+
+// The beginning of a response is no response.
+func responseThatIsCut(s *stage) {
+	s.connect(s.proxy(firstThen(cutResponse, forward))).want("add @n 1", "1")
 }
 
 func lostResponsesOfALock(s *stage) {

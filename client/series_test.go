@@ -91,12 +91,7 @@ func quotaAfterALoss(s *stage) {
 		return isFull && sentWrite{series + ":1", body}.sendTo(s.t, s.url) == http.StatusUnprocessableEntity
 	})
 	for _, loss := range []fate{loseRequest, loseResponse} {
-		next := loss
-		s.connect(s.proxy(func(*http.Request, string) fate {
-			now := next
-			next = forward
-			return now
-		})).want("put @b 1", "refused quota_exceeded")
+		s.connect(s.proxy(firstThen(loss, forward))).want("put @b 1", "refused quota_exceeded")
 	}
 }
 

@@ -121,7 +121,18 @@ const (
 	loseResponse      // forward the request, and close the connection
 	hang              // never respond
 	holdResponse      // forward the request, and never respond
+	cutResponse       // forward the request, and close the connection within the headers of the response
+	holdWrite         // refuse the request once the client has closed its sending half
 )
+
+// firstThen returns the decisions of a proxy that treats only its first request differently.
+func firstThen(first, rest fate) func(*http.Request, string) fate {
+	return func(*http.Request, string) fate {
+		now := first
+		first = rest
+		return now
+	}
+}
 
 // proxyRefusal is the message of the statuses that a proxy responds with.
 const proxyRefusal = "the write was not applied"
@@ -148,9 +159,19 @@ func (s *stage) proxy(decide func(r *http.Request, body string) fate) string {
 		case holdResponse:
 			cluster.ServeHTTP(httptest.NewRecorder(), r)
 			<-r.Context().Done()
+		case cutResponse:
+			cluster.ServeHTTP(httptest.NewRecorder(), r)
+			conn, _, _ := http.NewResponseController(w).Hijack()
+			_, _ = io.WriteString(conn, "HTTP/1.1 200 OK\r\nContent-Ty")
+			conn.Close()
+			return
 		case hang:
 			<-r.Context().Done()
 		case loseRequest:
+		case holdWrite:
+			<-r.Context().Done()
+			decided = http.StatusServiceUnavailable
+			fallthrough
 		default:
 			w.Header().Set("Dengine-Outcome", "not-applied")
 			w.WriteHeader(int(decided))

@@ -181,6 +181,49 @@ func TestWatchLeavesAHungServer(t *testing.T) {
 	})
 }
 
+// A service passes on the contexts of its requests, which are canceled before an attempt would fail.
+func TestCanceledCallsLeaveAHungServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
+			if r.URL.Host == "a:1" {
+				return hangForever(r)
+			}
+			return respond(http.StatusOK, written)
+		})
+		for _, want := range []error{context.Canceled, nil} {
+			ctx, cancel := context.WithCancel(t.Context())
+			timer := time.AfterFunc(2*time.Second, cancel)
+			if err := db.Delete(ctx, "a"); !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+			timer.Stop()
+			cancel()
+		}
+	})
+}
+
+// The next address may be dead, so a wait that finds no change must not move the client there.
+func TestEndOfAWaitKeepsTheServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
+			if r.URL.Host != "a:1" {
+				t.Errorf("the client has moved to %s", r.URL.Host)
+			}
+			if r.URL.Query().Has("wait") {
+				return hangForever(r)
+			}
+			return respond(http.StatusOK, `{"items":[{"key":"a","etag":"1"}]}`)
+		})
+		for range 2 {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+			if _, err := db.Wait(ctx, "a", 1); !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("got %v, want the end of the context", err)
+			}
+			cancel()
+		}
+	})
+}
+
 // Each attempt takes a while to be refused. The timeout must not cut off the last one.
 func TestRefusedWriteHasAKnownOutcome(t *testing.T) {
 	for timeout := time.Second; timeout < 3*time.Second; timeout += 7 * time.Millisecond {

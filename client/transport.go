@@ -100,20 +100,23 @@ func dialFirst(ctx context.Context, network string, addresses []string) (net.Con
 func (c *Client) attempt(ctx context.Context, server string, r request) (response, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watchdog := time.AfterFunc(r.limit(r.wait+r.silence), func() { cancel(errSilent) })
+	limit := r.limit(r.wait + r.silence)
+	watchdog := time.AfterFunc(limit, func() { cancel(errSilent) })
 	defer watchdog.Stop()
+	w := newWithdrawal(ctx, limit)
 	var isConnecting atomic.Bool // stays false with a transport that reports nothing
-	traced := httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+	traced := httptrace.WithClientTrace(context.WithValue(ctx, withdrawalKey{}, w), &httptrace.ClientTrace{
 		GetConn: func(string) { isConnecting.Store(true) },
 		GotConn: func(httptrace.GotConnInfo) { isConnecting.Store(false) },
 	})
 	resp, err := c.exchange(traced, server, r, func() { watchdog.Reset(r.limit(r.silence)) })
 	if err != nil {
-		if context.Cause(ctx) == errSilent {
+		if context.Cause(ctx) == errSilent || w.isDone {
 			err = errSilent
 		}
 		return response{isSent: !isConnecting.Load()}, err
 	}
+	resp.isWithdrawn = w.isDone
 	if resp.status == http.StatusOK || resp.status == http.StatusNotModified {
 		return resp, nil
 	}

@@ -25,9 +25,9 @@ const (
 	watchDelay = 10 * time.Millisecond
 )
 
-// writePool is the default transport. It sends a short write with an idempotency key, and reads its response in the caller's
-// goroutine, and passes all other requests to an http.Transport. That hands each request through two
-// more goroutines, which adds about half to the CPU time of a write.
+// writePool is the default transport. It sends a short write with an idempotency key, and reads its
+// response, in the caller's goroutine. It passes all other requests to an http.Transport. That hands each
+// request through two more goroutines, which adds about half to the CPU time of a write.
 type writePool struct {
 	other *http.Transport // also has the settings for TLS and for idle connections
 
@@ -58,15 +58,16 @@ func (p *writePool) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	trace.GotConn(httptrace.GotConnInfo{})
+	trace.GotConn(httptrace.GotConnInfo{Conn: c.Conn}) // the caller's trace gets it too
+	w := ctx.Value(withdrawalKey{}).(*withdrawal)
 	stop := context.AfterFunc(ctx, c.abort)
-	resp, err := c.exchange(req)
+	resp, err := c.exchange(req, w)
 	if err != nil {
 		stop()
 		c.abort()
 		return nil, cmp.Or(ctx.Err(), err)
 	}
-	resp.Body = &pooledBody{from: resp.Body, conn: c, stopAbort: stop, mustClose: resp.Close}
+	resp.Body = &pooledBody{from: resp.Body, conn: c, stopAbort: stop, mustClose: resp.Close || w.isDone}
 	return resp, nil
 }
 
@@ -143,11 +144,14 @@ func (p *writePool) CloseIdleConnections() {
 }
 
 // exchange sends a request, and reads the head of its response.
-func (c *pooledConn) exchange(req *http.Request) (*http.Response, error) {
+func (c *pooledConn) exchange(req *http.Request, w *withdrawal) (*http.Response, error) {
 	if err := req.Write(c.out); err != nil {
 		return nil, err
 	}
 	if err := c.out.Flush(); err != nil {
+		return nil, err
+	}
+	if err := w.await(c); err != nil {
 		return nil, err
 	}
 	for {
@@ -190,12 +194,14 @@ func (c *pooledConn) stopWatching() bool {
 func (c *pooledConn) interrupt() { _ = c.SetReadDeadline(time.Unix(1, 0)) } // fails only if c is closed
 
 // abort closes the socket. Closing TLS could block, because it sends a message first.
-func (c *pooledConn) abort() {
-	conn := c.Conn
-	if secured, ok := conn.(*tls.Conn); ok {
-		conn = secured.NetConn()
+func (c *pooledConn) abort() { c.socket().Close() }
+
+// socket returns the connection without TLS.
+func (c *pooledConn) socket() net.Conn {
+	if secured, ok := c.Conn.(*tls.Conn); ok {
+		return secured.NetConn()
 	}
-	conn.Close()
+	return c.Conn
 }
 
 // pooledBody is the body of a response. Close returns its connection to the pool.
@@ -203,7 +209,7 @@ type pooledBody struct {
 	from      io.Reader
 	conn      *pooledConn
 	stopAbort func() bool // reports whether the request's context has left the connection open
-	mustClose bool        // the server has announced the end of the connection
+	mustClose bool        // the server has announced the end of the connection, or the write was withdrawn
 	isRead    bool
 }
 

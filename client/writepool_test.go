@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/http/httptrace"
 	"runtime/pprof"
 	"strings"
 	"testing"
@@ -36,9 +37,14 @@ func TestConnectionsOfWrites(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+		if info.Conn == nil {
+			t.Error("a trace of the caller has got no connection")
+		}
+	}})
 	put := func() {
 		t.Helper()
-		if etag, err := db.Put(t.Context(), "a", "1", 0); etag != 7 || err != nil {
+		if etag, err := db.Put(ctx, "a", "1", 0); etag != 7 || err != nil {
 			t.Fatalf("Put = %d, %v, want 7 and nil", etag, err)
 		}
 	}

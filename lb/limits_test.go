@@ -198,6 +198,28 @@ func TestSharesBehindAProxy(t *testing.T) {
 	}
 }
 
+// A client that withdraws its write gets the leader's reason for the wait.
+func TestWithdrawnWriteToAnOverloadedLeader(t *testing.T) {
+	t.Parallel()
+	n := startNode(t, "n1")
+	n.lead(1)
+	n.answer(func(ctx *fasthttp.RequestCtx) { problem(ctx, 503, "table_full", "not-applied") })
+	cfg := config(n)
+	cfg.HoldTimeout = deadline
+	p := start(t, cfg)
+	p.settled(t, 1, "n1")
+	c := dial(t, p.Addr())
+	write(t, c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
+	eventually(t, "a long pause between attempts", func() bool { return n.writes.Load() >= 10 && p.Status().Held.Now == 1 })
+	if err := c.(*net.TCPConn).CloseWrite(); err != nil {
+		t.Fatal(err)
+	}
+	r := readResponse(t, bufio.NewReader(c), "PUT")
+	if r.code() != "table_full" || r.header.Get("Dengine-Outcome") != "not-applied" {
+		t.Errorf("got %+v, want table_full with the outcome not-applied", r)
+	}
+}
+
 // If the leader rejects a write because of overload, the pauses between attempts grow, and the
 // client gets the leader's message.
 func TestOverloadedLeader(t *testing.T) {

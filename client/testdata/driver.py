@@ -61,6 +61,11 @@ def run(verb, key="", value="", third=""):
     if verb == "wait":
         item = db.wait(key, int(value))
         return escape(item.value) if item else "absent"
+    if verb == "wait-for":
+        try:
+            return escape(db.wait(key, int(value), float(third)).value)
+        except TimeoutError:
+            return "error"
     if verb == "last-error":
         return str(last_error)
     if verb == "failed-checks":

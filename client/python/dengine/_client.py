@@ -11,7 +11,7 @@ import time
 from typing import Any, Iterable, Iterator, Literal, Mapping
 from urllib.parse import urlencode
 
-from ._cluster import DEFAULT_TIMEOUT, Cluster, Limits, log
+from ._cluster import DEFAULT_TIMEOUT, ENDLESS_SILENCE, MAX_WAIT, Cluster, Limits, log
 from ._connection import Server
 from ._errors import Unavailable
 from ._lease import Lease
@@ -144,9 +144,15 @@ class Client:
         if not name:
             raise ValueError("the key is empty: a key has at least one byte")
         limits = Limits(is_endless=True, stop=Stop(time.monotonic() + seconds))
+        etag = to_int(etag, "etag")
         try:
-            return self._cluster.await_change(name, to_int(etag, "etag"), limits)
-        except Stopped:
+            # A poll that the timeout ends cannot tell a hung server from a key that stays the same, but a read can.
+            if seconds < MAX_WAIT + 2 * ENDLESS_SILENCE:
+                item = self._cluster.read([name], Limits(deadline=limits.stop.at)).get(name)
+                if (item.etag if item else 0) != etag:
+                    return item
+            return self._cluster.await_change(name, etag, limits)
+        except (Stopped, Unavailable):
             raise TimeoutError(f"no change of {name!r} was seen within {seconds} s") from None
 
     def watch(self, prefix: Data) -> Watch[dict[str, Item]]:

@@ -10,7 +10,7 @@ import time
 from typing import Any, Iterable, Mapping, NamedTuple, Sequence
 from urllib.parse import quote
 
-from ._connection import Attempt, Server, Silent, Watchdog
+from ._connection import MIN_WITHDRAW_LEAD, Attempt, Server, Silent, Watchdog
 from ._errors import ConditionFailed, Error, FailedCheck, OutcomeUnknown, Unavailable
 from ._stop import NEVER, Stop
 from ._values import Data, Item, parse_etag, parse_object, to_base64, to_bytes, to_element, to_item
@@ -113,6 +113,7 @@ class Cluster:
         deadline, silence = self._first_limits(limits)
         pause = 0.01
         max_pause = silence / 10
+        min_time = max_pause  # of a further attempt
         outage = OutageLog()
         doubt: Error | None = None  # of the last attempt that may have executed the write
         untrusted = 0  # attempts in a row that have met a bad certificate
@@ -135,14 +136,16 @@ class Cluster:
                     break
                 has_asked_again = True
             self._leave(position, attempt)
-            if isinstance(attempt.failure, Silent):
+            if isinstance(attempt.failure, Silent) or attempt.is_withdrawn:
                 silence *= 2  # the cluster may only be slow
+            if attempt.is_withdrawn:
+                min_time = max(min_time, 2 * MIN_WITHDRAW_LEAD)  # the next attempt may have to be withdrawn too
             if limits.is_endless:
                 silence = min(silence, 2 * MAX_SILENCE)
                 outage.warn(error)
             # An attempt that is cut off at once would only turn a refused write into one with an unknown outcome.
             remaining = deadline - time.monotonic()
-            is_last = remaining < pause + max_pause
+            is_last = remaining < pause + min_time
             limits.stop.sleep(remaining if is_last else pause)
             limits.stop.check()
             pause = min(2 * pause, max_pause)
@@ -214,6 +217,8 @@ def _to_error(url: str, attempt: Attempt) -> Error:
     fields = parse_object(attempt.body)
     message = f"{url}: {fields.get('message') or f'status {attempt.status}'}"
     code = fields.get("error")
+    if attempt.is_withdrawn and code == "client_left":  # the server's message would blame the caller
+        message = f"{url}: the server could not execute the write in time, and has dropped it: the cluster may have no leader"
     if code != "precondition_failed":
         return Error(message, attempt.status, code if isinstance(code, str) else "")
     failed = [FailedCheck(item.key, item.etag) for item in map(to_item, fields.get("failed", []))]

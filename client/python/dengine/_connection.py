@@ -6,6 +6,7 @@ import collections
 import contextlib
 import http.client
 import io
+import math
 import os
 import queue
 import selectors
@@ -23,11 +24,19 @@ _MAX_IDLE = 30.0  # of a connection
 _ADDRESS_DELAY = 0.25  # the head start of one address of a name over the next (RFC 8305, section 5)
 _STOP_CHECK = 0.25  # how often a blocked attempt looks at its Stop
 
+# A write is withdrawn when a quarter of its attempt's time is left, but within these limits.
+MIN_WITHDRAW_LEAD = 0.15
+_MAX_WITHDRAW_LEAD = 1.0
+
 _T = TypeVar("_T")
 
 
 class Silent(OSError):
     """An attempt has run out of time."""
+
+
+class _Due(Exception):
+    """An operation has not succeeded by the time that its caller has named."""
 
 
 class Watchdog:
@@ -43,6 +52,13 @@ class Watchdog:
         """Notes progress, and allows extra seconds until the next."""
         self._end = min(time.monotonic() + self._silence + extra, self._deadline)
 
+    def withdrawal_time(self) -> float:
+        """Returns when a write that was just sent is withdrawn: never, if it would have no time."""
+        left = self._end - time.monotonic()
+        if left < 1.5 * MIN_WITHDRAW_LEAD:
+            return math.inf
+        return self._end - min(max(left / 4, MIN_WITHDRAW_LEAD), _MAX_WITHDRAW_LEAD)
+
     def next_timeout(self) -> float:
         """Returns how long the next system call may block. Raises Silent or Stopped if the attempt must end."""
         now = time.monotonic()
@@ -52,10 +68,13 @@ class Watchdog:
             raise Silent("no response in time")
         return min(self._end - now, until_stop, _STOP_CHECK)
 
-    def run(self, sock: socket.socket, operation: Callable[..., _T], *args: Any) -> _T:
-        """Calls an operation of a socket until it succeeds."""
+    def run(self, sock: socket.socket, operation: Callable[..., _T], *args: Any, until: float = math.inf) -> _T:
+        """Calls an operation of a socket until it succeeds. Raises _Due at the time until."""
         while True:
-            sock.settimeout(self.next_timeout())
+            left = until - time.monotonic()
+            if left <= 0:
+                raise _Due
+            sock.settimeout(min(self.next_timeout(), left))
             with contextlib.suppress(socket.timeout):
                 result = operation(*args)
                 self.reset()
@@ -68,6 +87,7 @@ class Attempt(NamedTuple):
     status: int = 0
     headers: http.client.HTTPMessage = http.client.HTTPMessage()
     body: bytes = b""
+    is_withdrawn: bool = False  # the response has arrived after a withdrawal
 
 
 class Server:
@@ -106,15 +126,14 @@ class Server:
                 while unsent:
                     unsent = unsent[watchdog.run(sock, sock.send, unsent):]
                 watchdog.reset(wait)
-                with http.client.HTTPResponse(cast(socket.socket, _Reader(sock, watchdog))) as response:
-                    response.begin()
-                    text = response.read()
+                reader = _Reader(sock, watchdog, watchdog.withdrawal_time() if "Idempotency-Key" in headers else math.inf)
+                response, text = reader.read_response()
             except (OSError, http.client.HTTPException) as error:
                 return Attempt(is_sent, error)
-            if not response.will_close:
+            if not response.will_close and not reader.is_withdrawn:
                 on_failure.pop_all()
                 self._idle.append(_Idle(sock, os.getpid(), time.monotonic()))
-        return Attempt(True, None, response.status, response.headers, text)
+        return Attempt(True, None, response.status, response.headers, text, reader.is_withdrawn)
 
     def close_idle(self) -> None:
         _close_all(self._idle)
@@ -158,11 +177,32 @@ class _Idle(NamedTuple):
 
 
 class _Reader(io.RawIOBase):
-    """Reads one response under a watchdog. http.client.HTTPResponse takes it in place of a socket."""
+    """Reads one response under a watchdog. http.client.HTTPResponse takes it in place of a socket.
 
-    def __init__(self, sock: socket.socket, watchdog: Watchdog):
+    If the response has not begun by withdraw_at, the reader closes the sending half of the connection. A
+    node or a balancer that still holds the write then drops it, and says so. If the client only left,
+    the outcome would be unknown.
+    """
+
+    def __init__(self, sock: socket.socket, watchdog: Watchdog, withdraw_at: float):
+        self.is_withdrawn = False
         self._sock = sock
         self._watchdog = watchdog
+        self._withdraw_at = withdraw_at
+        self._has_ended = False
+
+    def read_response(self) -> tuple[http.client.HTTPResponse, bytes]:
+        """Returns the response and its body."""
+        try:
+            with http.client.HTTPResponse(cast(socket.socket, self)) as response:
+                response.begin()
+                if self._has_ended:  # http.client takes the end of the connection for the end of the headers
+                    raise ConnectionError("the connection has ended within the headers of the response")
+                return response, response.read()
+        except (OSError, http.client.HTTPException) as error:
+            if self.is_withdrawn:  # a proxy may respond to that by closing the connection
+                raise Silent("no response in time") from error
+            raise
 
     def makefile(self, mode: str) -> io.BufferedReader:
         return io.BufferedReader(self)
@@ -171,7 +211,15 @@ class _Reader(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
-        return self._watchdog.run(self._sock, self._sock.recv_into, buffer)
+        try:
+            count = self._watchdog.run(self._sock, self._sock.recv_into, buffer, until=self._withdraw_at)
+        except _Due:
+            self.is_withdrawn = True
+            socket.socket.shutdown(self._sock, socket.SHUT_WR)  # the method of an SSLSocket would end TLS
+            count = self._watchdog.run(self._sock, self._sock.recv_into, buffer)
+        self._withdraw_at = math.inf
+        self._has_ended = count == 0
+        return count
 
 
 def _close_all(idle: collections.deque[_Idle]) -> None:

@@ -178,7 +178,7 @@ func breakCause(err error) string {
 func (x *exchange) waitFailure(waited waitResult) (code, message string) {
 	settings := x.settings
 	switch {
-	case waited == waitClientLeft:
+	case waited == waitClientLeft && x.attempt.overload == nil: // a client that withdraws a write needs the leader's reason
 		return "client_left", "the client closed the connection, or its sending side, while the request waited for a backend: " +
 			"nothing was changed; keep the connection open until the response arrives"
 	case waited == waitFull:
