@@ -234,3 +234,20 @@ func TestHeartbeatBetweenSupportAndVote(t *testing.T) {
 		}
 	})
 }
+
+// A leader that cannot connect to its followers still responds to their polls. If the leader timeout has grown to
+// the heartbeat timeout, it supports them at once, and has the longest log. They must not wait for its election.
+func TestLeaderThatCannotSendDelaysNoElection(t *testing.T) {
+	t.Parallel()
+	const timeout = heartbeatTimeout + ms // is never shortened
+	tune := func(cfg *engine.Config) { cfg.HeartbeatTimeout = timeout }
+	for _, nodes := range []int{3, 5} {
+		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes, slow: lan, tune: tune}, func(c *cluster) {
+			leader := c.leader()
+			for _, i := range c.followers() {
+				c.block(leader, i)
+			}
+			c.mustWrite(timeout+300*ms, "without the leader")
+		})
+	}
+}

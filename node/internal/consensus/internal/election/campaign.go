@@ -85,6 +85,7 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	voters := len(others) + 1
 	own := e.rank()
 	supporters := e.poll(ctx, s.Since, others, needed, SupportRequest{Rank: own})
+	supporters = withoutLeader(supporters, needed)
 	rivals := supporters
 	if e.hasWaitedEnough(own, supporters, needed) {
 		supporters, rivals = passOver(own, supporters)
@@ -114,6 +115,16 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	}
 	e.recordElection(s, len(supporters)+1, voters)
 	return outcome{pause: electionWait}
+}
+
+// withoutLeader leaves out a supporter that still leads, if the others are enough. A leader usually has the
+// longest log, but calls no election, so waiting for it would only prolong the stall.
+func withoutLeader(supporters []Rank, needed int) []Rank {
+	others := slices.DeleteFunc(slices.Clone(supporters), func(r Rank) bool { return r.IsLeader })
+	if len(others) < needed {
+		return supporters
+	}
+	return others
 }
 
 // hasWaitedEnough reports whether the polls of this node have found a majority, but also a better rank, for

@@ -8,6 +8,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/hashicorp/raft"
 )
 
 // suspicionWait is how long a voter that is asked for support waits for a suspicion of its own. The
@@ -99,6 +100,8 @@ type Rank struct {
 	// HasMajority means that the voter's last poll has found enough support for an election. It does
 	// not affect the order either.
 	HasMajority bool `json:"has_majority,omitempty"`
+	// IsLeader means that the voter's raft has not stepped down yet: see withoutLeader.
+	IsLeader bool `json:"is_leader,omitempty"`
 }
 
 // precedes reports whether r should call the election rather than other. The longest log comes
@@ -134,6 +137,7 @@ func (e *Elections) rank() Rank {
 		Unready:     e.raft.LastContact().IsZero() || e.cfg.Closing(),
 		MayWin:      e.mayStillWin(),
 		HasMajority: e.hasMajority.Load(),
+		IsLeader:    e.raft.State() == raft.Leader,
 	}
 	// Right after a snapshot was installed, the log ends before it.
 	if index := number("last_snapshot_index"); index > r.Index {
