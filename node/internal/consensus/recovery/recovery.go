@@ -231,6 +231,9 @@ func (s *Survivor) read() error {
 	if err := store.Load(state.Restore, func(*raft.Log) {}); err != nil {
 		return err
 	}
+	if err := store.RemoveReplacedLog(); err != nil {
+		return err
+	}
 	last, err := store.LastIndex()
 	for index := s.Index + 1; err == nil && failed == nil && index <= last; index++ {
 		var entry raft.Log

@@ -68,10 +68,10 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 	return nil
 }
 
-// removeReplacedLog empties a log that ends before the newest snapshot, or has another entry at its
+// RemoveReplacedLog empties a log that ends before the newest snapshot, or has another entry at its
 // end (Raft, figure 13). raft empties the log after it has installed a snapshot, but the node may have
 // been killed in between.
-func (s *Store) removeReplacedLog() error {
+func (s *Store) RemoveReplacedLog() error {
 	index, term := s.SnapshotEnd()
 	first, err1 := s.FirstIndex()
 	last, err2 := s.LastIndex()

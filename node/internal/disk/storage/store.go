@@ -149,7 +149,7 @@ func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	if err := s.Snapshots.removeAllBut(s.Snapshots.last().id); err != nil {
 		return fmt.Errorf("remove old snapshots: %w", err)
 	}
-	if err := s.removeReplacedLog(); err != nil {
+	if err := s.RemoveReplacedLog(); err != nil {
 		return err
 	}
 	if err := s.compact(); err != nil {

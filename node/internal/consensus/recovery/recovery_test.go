@@ -1,0 +1,50 @@
+package recovery
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
+)
+
+// A node was killed after it had installed a snapshot, and before it had emptied its log. The entries
+// after the snapshot's index are of a history that was never committed, so recover must not replay them.
+func TestReplacedLogIsNotRecovered(t *testing.T) {
+	t.Parallel()
+	const staleTerm, lastStaleIndex = 1, 5
+	const snapshotTerm, snapshotIndex = 2, 3
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir, err := datadir.Lock(t.TempDir())
+	check(err)
+	defer dir.Close()
+	check(dir.Identify("n1", ""))
+	store, err := replica.OpenStopped(dir, zap.NewNop(), func(err error) { t.Error(err) })
+	check(err)
+	check(store.SetTerm(snapshotTerm))
+	for index := uint64(1); index <= lastStaleIndex; index++ {
+		check(store.StoreLog(&raft.Log{Index: index, Term: staleTerm, Type: raft.LogNoop}))
+	}
+	state := new(kv.Machine)
+	state.Advance(snapshotIndex, snapshotTerm)
+	members := raft.Configuration{Servers: []raft.Server{{ID: "a", Address: "a"}}}
+	_, transport := raft.NewInmemTransport("")
+	sink, err := store.Snapshots.Create(raft.SnapshotVersionMax, snapshotIndex, snapshotTerm, members, 1, transport)
+	check(err)
+	_, err = state.View().WriteTo(sink)
+	check(errors.Join(err, sink.Close(), store.Close()))
+
+	s := &Survivor{dir: dir, log: zap.NewNop()}
+	check(s.read())
+	if s.Index != snapshotIndex || s.Term != snapshotTerm {
+		t.Errorf("the last entry has index %d and term %d, want the snapshot's %d and %d", s.Index, s.Term, snapshotIndex, snapshotTerm)
+	}
+}
