@@ -19,9 +19,12 @@ const (
 	// lastErrors replaces lastResponses while new connections wait for a successor. It is enough for
 	// the errors of the requests that wait for a backend.
 	lastErrors = 25 * time.Millisecond
-	// shortRequest is the longest time for which a balancer lets new connections wait for its
-	// successor, so that its own last requests can end.
+	// shortRequest is the time for which a balancer lets new connections wait for its successor, so
+	// that its own last requests can end.
 	shortRequest = time.Second
+	// slowWrite replaces shortRequest while a backend works on one of the last writes. A new connection
+	// only waits meanwhile, but a write that is cut off has an unknown outcome.
+	slowWrite = 3 * time.Second
 )
 
 // Linger prepares the end of a balancer whose clients need some time to learn of it. It makes
@@ -63,7 +66,7 @@ func (b *Balancer) drain() error {
 }
 
 // handOver accepts connections until only short requests are in progress, or ctx ends. Then it
-// closes the ports, and waits for the short requests. DESIGN.md has the reasons.
+// closes the ports, and waits for the short requests and the last writes. DESIGN.md has the reasons.
 func (b *Balancer) handOver(ctx context.Context) {
 	began := time.Now()
 	b.awaitConns(ctx, func(opened time.Time) bool {
@@ -73,9 +76,13 @@ func (b *Balancer) handOver(ctx context.Context) {
 	})
 	recently := time.Now().Add(-shortRequest)
 	b.closePorts() // first accepts the connections that have arrived
-	ctx, cancel := context.WithTimeout(context.Background(), shortRequest)
+	closed := time.Now()
+	ctx, cancel := context.WithTimeout(context.Background(), slowWrite)
 	defer cancel()
-	b.awaitConns(ctx, recently.Before)
+	b.awaitConns(ctx, func(opened time.Time) bool {
+		isShort := opened.After(recently) && time.Since(closed) < shortRequest
+		return isShort || b.proxy.LastWrites.Load() > 0
+	})
 }
 
 // anyTime selects all connections for awaitConns.

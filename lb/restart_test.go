@@ -100,3 +100,25 @@ func TestHandOverServesNewTCPConnections(t *testing.T) {
 	_ = old.Close()
 	p.ended(t)
 }
+
+// A complete write that arrives just before the ports close gets its response, although it takes longer
+// than a short request. Cutting it off would leave its outcome unknown.
+func TestHandOverFinishesASlowWrite(t *testing.T) {
+	t.Parallel()
+	const backendTime = 1500 * time.Millisecond
+	slow := func(c net.Conn, r *bufio.Reader) {
+		if _, _, err := readRequest(r); err == nil {
+			<-time.After(backendTime)
+			_, _ = io.WriteString(c, okResponse)
+		}
+	}
+	p := startBefore(t, rawBackend(t, slow), func(cfg *lb.Config) { cfg.DrainTimeout = 10 * time.Millisecond })
+	do(t, client(t), "POST", "http://"+p.AdminAddr()+"/drain", "") // the drain has begun, and the ports are still open
+	c := dial(t, p.Addr())
+	write(t, c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\na")
+	eventually(t, "the write", func() bool { return p.Status().Requests.InFlight == 1 })
+	p.stopForSuccessor(t)
+	if r := readResponse(t, bufio.NewReader(c), "POST"); r.status != 200 {
+		t.Errorf("write: got %+v, want 200", r)
+	}
+}
