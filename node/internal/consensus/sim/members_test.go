@@ -207,8 +207,11 @@ func TestLearnerThatStaysOne(t *testing.T) {
 			r := c.node(learner).Group.Report()
 			return r.Role != healthcheck.RoleLearner || !r.Replica || !r.Ready
 		})
-		if dials, _ := c.traffic(); dials > 0 || questions.Load() > 0 {
-			c.t.Errorf("an idle cluster had %d new connections and %d questions, want none", dials, questions.Load())
+		// The leader opens a second connection to a peer when raft's heartbeat first overlaps with that of
+		// the transport, and keeps it.
+		const peers = 2
+		if dials, _ := c.traffic(); dials > peers || questions.Load() > 0 {
+			c.t.Errorf("an idle cluster had %d new connections and %d questions, want at most %d and none", dials, questions.Load(), peers)
 		}
 		c.wantError(c.node(leader).Group.TransferLeadership(c.changeContext(), name(learner)), election.ErrCannotLead)
 	})
