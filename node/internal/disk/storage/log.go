@@ -66,6 +66,10 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 		return nil
 	}
 	err := s.logDisk.GetLog(index, log)
+	if errors.Is(err, raft.ErrLogNotFound) && s.isReplacedBySnapshot(index) {
+		*log = raft.Log{Index: index, Type: logReplaced}
+		return nil
+	}
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}
@@ -76,6 +80,19 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	s.cfg.OnFailure(s.files.Damaged(index, err))
 	runtime.Goexit()
 	return err
+}
+
+// logReplaced is the type of the entry that GetLog returns if isReplacedBySnapshot. The entry has term 0,
+// so it conflicts with the leader's. Neither raft nor a peer would apply an entry of this type.
+const logReplaced raft.LogType = 255
+
+// isReplacedBySnapshot reports whether a missing entry is the first one after the snapshot, and raft
+// still counts it as part of the log. When raft installs a snapshot, it empties the log, but keeps the
+// old last index. It would then reject each append, because it cannot compare the entries. A conflict
+// makes raft store the leader's entries, and correct its last index.
+func (s *Store) isReplacedBySnapshot(index uint64) bool {
+	r := s.raft()
+	return r != nil && index == s.Snapshots.last().index+1 && index <= r.LastIndex()
 }
 
 // exceedsBacklog reports whether GetLog must wait until the state machine is closer to an index. raft

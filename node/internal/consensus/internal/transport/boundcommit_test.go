@@ -3,6 +3,7 @@ package transport
 import (
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -28,14 +29,22 @@ type follower struct {
 	trans *Transport
 	addr  raft.ServerAddress
 	from  *raft.NetworkTransport
+	disk  *sync.Mutex // writes wait while it is locked
 }
 
 // startFollower starts node a of a cluster with a and b. Its log has the initial configuration and
 // then these entries.
 func startFollower(t *testing.T, logs ...*raft.Log) *follower {
 	t.Helper()
+	return startFollowerWithStore(t, raftlog.Bolt, logs...)
+}
+
+// startFollowerWithStore is startFollower with a choice of the log store.
+func startFollowerWithStore(t *testing.T, kind string, logs ...*raft.Log) *follower {
+	t.Helper()
 	var running atomic.Pointer[raft.Raft]
-	store := openStore(t, running.Load)
+	disk := new(sync.Mutex)
+	store := openStore(t, kind, disk, running.Load)
 	inner, sender := tcp(t), tcp(t)
 	trans := New(inner, Config{Raft: running.Load, Self: "a", MemberName: idOnly, PeerProgress: NewPeerProgress(), Log: store, Gate: store.Disk, MaxBytes: 1 << 20, Logger: zap.NewNop()})
 	cfg := raft.DefaultConfig()
@@ -61,7 +70,7 @@ func startFollower(t *testing.T, logs ...*raft.Log) *follower {
 			t.Error(err)
 		}
 	})
-	return &follower{t, f, store, r, trans, inner.LocalAddr(), sender}
+	return &follower{t, f, store, r, trans, inner.LocalAddr(), sender, disk}
 }
 
 // tcp returns raft's transport on a free port.
@@ -76,14 +85,19 @@ func tcp(t *testing.T) *raft.NetworkTransport {
 }
 
 // openStore opens a store in a new directory.
-func openStore(t *testing.T, running func() *raft.Raft) *storage.Store {
+func openStore(t *testing.T, kind string, disk *sync.Mutex, running func() *raft.Raft) *storage.Store {
 	t.Helper()
-	dir, err := datadir.Open(t.TempDir(), "n1", raftlog.Bolt)
+	dir, err := datadir.Open(t.TempDir(), "n1", kind)
 	if err != nil {
 		t.Fatal(err)
 	}
 	s, err := storage.Open(storage.Config{
 		Raft: running, Dir: dir, Logger: hclog.NewNullLogger(), OnFailure: func(err error) { t.Error(err) }, DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
+		BeforeWrite: func() error {
+			disk.Lock()
+			defer disk.Unlock()
+			return nil
+		},
 	})
 	if err != nil {
 		t.Fatal(err)

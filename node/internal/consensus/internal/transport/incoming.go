@@ -26,14 +26,14 @@ func (t *Transport) dispatch() {
 
 // handle responds to an RPC itself, or passes it to raft.
 func (t *Transport) handle(rpc raft.RPC) {
-	if !t.accepts(rpc) || t.respondIfKnown(rpc) {
+	if !t.accepts(rpc) {
 		return
 	}
 	switch req := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
 		t.handleAppend(rpc, req)
 	case *raft.InstallSnapshotRequest:
-		t.install(rpc, req)
+		t.handleSnapshot(rpc, req)
 	case *raft.TimeoutNowRequest:
 		rpc.Respond(&raft.TimeoutNowResponse{}, t.takeOver(req))
 	case *raft.RequestVoteRequest:
@@ -100,20 +100,29 @@ func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 // diskCheckInterval is the time between two checks of the disk while an RPC waits for raft.
 const diskCheckInterval = 20 * time.Millisecond
 
-// deliver waits until raft accepts an RPC, and reports whether it did. While the disk hangs,
-// deliver responds to the RPC with an error. Otherwise, the requests of callers that have timed out
-// would accumulate here, each with a connection. Once the disk has failed, raft gets no RPC.
+// deliver waits until raft accepts an RPC, and reports whether it did. If raft did not, deliver
+// responds with the error of send.
 func (t *Transport) deliver(rpc raft.RPC) bool {
+	if err := t.send(rpc); err != nil {
+		refuse(rpc, err)
+		return false
+	}
+	return true
+}
+
+// send blocks until raft accepts an RPC. It returns an error once the transport is closed, and while
+// the disk hangs: otherwise, the requests of callers that have timed out would accumulate here, each
+// with a connection. Once the disk has failed, raft gets no RPC.
+func (t *Transport) send(rpc raft.RPC) error {
 	for err := t.cfg.Gate.Failure(); ; err = t.cfg.Gate.Check() {
 		if err != nil {
-			refuse(rpc, err)
-			return false
+			return err
 		}
 		select {
 		case t.RPCs <- rpc:
-			return true
+			return nil
 		case <-t.ctx.Done():
-			return false
+			return raft.ErrTransportShutdown
 		case <-time.After(diskCheckInterval):
 		}
 	}

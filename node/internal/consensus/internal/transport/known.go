@@ -2,46 +2,41 @@ package transport
 
 import "github.com/hashicorp/raft"
 
-// A leader that gets no response to an append sends it again, although the follower may have its
-// entries already. If the follower's log starts after an installed snapshot, raft v1.7.3 handles
-// such a repetition wrongly:
+// raft v1.7.3 handles messages wrongly that overlap with what a follower has:
 //
-//   - raft rejects an append whose previous entry is the last one of the snapshot, because it
-//     searches the entry only in the log.
-//   - The leader then sends its snapshot, and raft restores the state and the members of that
-//     snapshot, however old it is. This repeats until the leader has a newer snapshot.
+//   - It rejects an append whose previous entry is covered by the snapshot, because it searches the
+//     entry only in the log. The leader then sends its snapshot again.
+//   - It installs every snapshot. It goes back to an older state, and removes entries after the
+//     snapshot that it may have acknowledged.
+//   - After it has installed a snapshot, it still takes the last entry of the old log for its last
+//     entry, and compares the next append with it (https://github.com/hashicorp/raft/issues/697).
 //
-// The same happens if a new leader replaces the entries that follow the snapshot.
-//
-// So this file removes known entries from an append, and responds to appends and snapshots that
-// contain nothing new.
+// So raft gets only what is new: this file responds to snapshots whose entries the follower has, and
+// removes applied entries from an append. storage.Store.GetLog has the rest of the last remedy.
 
-// respondIfKnown responds to an RPC that has nothing but committed entries, and reports whether it
-// did. raft does not see the RPC.
-func (t *Transport) respondIfKnown(rpc raft.RPC) bool {
+// handleSnapshot passes a snapshot to raft, unless this follower has the snapshot's last entry. Then
+// it has all earlier ones too, and keeps its log (Raft, figure 13, step 6).
+func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
+	if err := t.awaitIdleRaft(); err != nil { // the previous message may bring that entry
+		refuse(rpc, err)
+		return
+	}
 	r := t.cfg.Raft()
-	if r == nil || r.State() != raft.Follower {
-		return false
+	followsSender := r.State() == raft.Follower && r.CurrentTerm() == req.Term
+	end := entryID{req.LastLogIndex, req.LastLogTerm}
+	isKnown := end.index <= r.AppliedIndex() || findEntry(t.cfg.Log, end) != nil
+	if followsSender && isKnown {
+		respondAfterBody(rpc, &raft.InstallSnapshotResponse{RPCHeader: localHeader, Term: req.Term, Success: true}, nil)
+		return
 	}
-	term := r.CurrentTerm()
-	applied := r.AppliedIndex()
-	switch req := rpc.Command.(type) {
-	case *raft.InstallSnapshotRequest:
-		if req.Term != term || req.LastLogIndex > applied {
-			return false
-		}
-		respondAfterBody(rpc, &raft.InstallSnapshotResponse{RPCHeader: localHeader, Term: term, Success: true}, nil)
-		return true
-	case *raft.AppendEntriesRequest:
-		if req.Term != term || !t.missingBeforeEnd(r, req.PrevLogEntry) || lastIndexOf(req) > applied {
-			return false
-		}
-		// Each later leader has all entries that are committed here (Raft, figure 3: Leader
-		// Completeness).
-		rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: localHeader, Term: term, LastLog: r.LastIndex(), Success: true}, nil)
-		return true
-	}
-	return false
+	t.install(rpc, req)
+}
+
+// awaitIdleRaft blocks until raft has handled all earlier messages. It returns the errors of send.
+// raft takes one message at a time, so it is enough that raft takes an append of term 0, which it ignores.
+func (t *Transport) awaitIdleRaft() error {
+	ignored := &raft.AppendEntriesRequest{RPCHeader: localHeader}
+	return t.send(raft.RPC{Command: ignored, RespChan: make(chan raft.RPCResponse, 1)})
 }
 
 // dropKnownEntries removes the applied entries from an append whose previous entry is applied, but not
@@ -54,16 +49,14 @@ func (t *Transport) dropKnownEntries(a *raft.AppendEntriesRequest) {
 		return
 	}
 	applied := r.AppliedIndex()
-	if a.PrevLogEntry > applied || !t.missingBeforeEnd(r, a.PrevLogEntry) {
+	if a.PrevLogEntry == 0 || a.PrevLogEntry > applied {
+		return
+	}
+	if findEntry(t.cfg.Log, entryID{a.PrevLogEntry, a.PrevLogTerm}) != nil {
 		return
 	}
 	known := min(applied, lastIndexOf(a)) - a.PrevLogEntry
 	a.Entries = a.Entries[known:]
 	a.PrevLogEntry = 0
 	a.PrevLogTerm = 0
-}
-
-// missingBeforeEnd reports whether this node's log lacks an entry but has later ones.
-func (t *Transport) missingBeforeEnd(r *raft.Raft, index uint64) bool {
-	return index > 0 && index < r.LastIndex() && t.cfg.Log.GetLog(index, new(raft.Log)) != nil
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
+	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
@@ -138,4 +139,56 @@ func TestWhatFollowsASnapshotIsReplaced(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A follower has entries that were never committed, up to the end of the leader's snapshot or beyond.
+// After it has installed the snapshot, it takes the leader's next entries.
+func TestSnapshotReplacesALongerLog(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{raftlog.Bolt, raftlog.WAL} {
+		for _, last := range []uint64{9, 10, 11, 12, 20} {
+			t.Run(fmt.Sprintf("%s up to %d", kind, last), func(t *testing.T) {
+				t.Parallel()
+				var uncommitted []*raft.Log
+				for index := uint64(2); index <= last; index++ {
+					uncommitted = append(uncommitted, entry(index, 1, "uncommitted"))
+				}
+				f := startFollowerWithStore(t, kind, uncommitted...)
+				f.install(8, "eight")
+				f.install(10, "nine", "ten")
+				f.send(10, 2, 10)
+				f.send(10, 2, 11, entry(11, 2, "eleven"))
+				f.send(11, 2, 12, entry(12, 2, "twelve"))
+				f.executes(12)
+				f.has(map[string]bool{"ten": true, "eleven": true, "twelve": true, "uncommitted": false})
+				if got := f.raft.LastIndex(); got != 12 {
+					t.Errorf("the log ends with entry %d, want 12", got)
+				}
+			})
+		}
+	}
+}
+
+// A follower has acknowledged entries, and does not know yet that they are committed. It keeps them if
+// a snapshot of the first ones arrives, even while it is still writing them.
+func TestSnapshotKeepsAMatchingLog(t *testing.T) {
+	t.Parallel()
+	f := startFollower(t)
+	f.send(1, 1, 1)
+	f.disk.Lock()
+	acknowledged := make(chan struct{})
+	go func() {
+		defer close(acknowledged)
+		f.send(1, 1, 1, entry(2, 2, "two"), entry(3, 2, "three"), entry(4, 2, "four"))
+	}()
+	<-f.trans.ReceivedIndex
+	time.AfterFunc(5*diskCheckInterval, f.disk.Unlock) // a disk that is slower than the snapshot
+	f.install(3, "two", "three")
+	<-acknowledged
+	if err := f.store.GetLog(4, new(raft.Log)); err != nil || f.store.Bytes() == 0 {
+		t.Fatalf("the log has %d bytes, and reading entry 4 gives the error %v, want the acknowledged entries", f.store.Bytes(), err)
+	}
+	f.send(4, 2, 4)
+	f.executes(4)
+	f.has(map[string]bool{"two": true, "three": true, "four": true})
 }

@@ -175,7 +175,7 @@ func checkSnapshot(req *raft.InstallSnapshotRequest) error {
 }
 
 // checkSnapshotAge returns an error if raft would go back to an old state. Once this node follows the
-// sender, respondIfKnown responds to such a snapshot.
+// sender, handleSnapshot responds to such a snapshot.
 func (p localState) checkSnapshotAge(req *raft.InstallSnapshotRequest) error {
 	isFromLeader := req.Term == p.term && p.leader == raft.ServerID(req.ID)
 	if req.LastLogIndex <= p.commit && !isFromLeader {
