@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/client"
-	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/internal/program/buildinfo"
 	"github.com/dengine/dengine/test/harness"
 )
 

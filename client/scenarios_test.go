@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/client"
-	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/nodetest"
 	"github.com/dengine/dengine/test/harness"

@@ -16,7 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/dial"
+	"github.com/dengine/dengine/internal/network/dial"
 	"github.com/dengine/dengine/internal/protocol"
 )
 

@@ -10,7 +10,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/internal/load/noretry"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/report"
 )

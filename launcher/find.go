@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/filelock"
+	"github.com/dengine/dengine/internal/files/filelock"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"

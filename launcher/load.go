@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/internal/load/noretry"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/report"
 )

@@ -16,7 +16,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/launcher/internal/cluster"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/datadir"

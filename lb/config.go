@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/dengine/dengine/lb/internal/proxy"
 	"github.com/dengine/dengine/lb/internal/routing"

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/lb"
 	"github.com/valyala/fasthttp"
 	"go.uber.org/zap"

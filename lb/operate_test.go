@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/prometheus/common/expfmt"

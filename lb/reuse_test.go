@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/lb"
 	"go.uber.org/zap"
 )

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/dengine/dengine/lb/internal/session"
 )

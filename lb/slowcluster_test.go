@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"

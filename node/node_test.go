@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/nodetest"
 	"github.com/dengine/dengine/test/harness"

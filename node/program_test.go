@@ -13,9 +13,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/internal/program/buildinfo"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/test/harness"
 )

@@ -20,7 +20,7 @@ jobs:
           go-version: "1.26"
           cache: false
       - name: Check that the tag names the version of the programs
-        run: test "$GITHUB_REF_NAME" = "v$(cat internal/buildinfo/VERSION)"
+        run: test "$GITHUB_REF_NAME" = "v$(cat internal/program/buildinfo/VERSION)"
       - run: make dist
       - name: Run the tests as root, in a copy
         run: |

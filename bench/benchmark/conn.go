@@ -12,7 +12,7 @@ import (
 	"time"
 	"unsafe"
 
-	"github.com/dengine/dengine/internal/sock"
+	"github.com/dengine/dengine/internal/network/sock"
 )
 
 // conn is the client's side of an HTTP connection. Go's runtime does not know the socket, because

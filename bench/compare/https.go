@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/valyala/fasthttp"
 )

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/internal/program/settings"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
 )

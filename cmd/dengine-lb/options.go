@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dengine/dengine/internal/buildinfo"
-	"github.com/dengine/dengine/internal/hostlist"
+	"github.com/dengine/dengine/internal/network/hostlist"
 	"github.com/dengine/dengine/internal/program"
-	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/internal/program/buildinfo"
+	"github.com/dengine/dengine/internal/program/settings"
 	"github.com/dengine/dengine/lb"
 )
 

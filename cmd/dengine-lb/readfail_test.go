@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/test/harness"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/buildinfo"
 	"github.com/dengine/dengine/internal/program"
+	"github.com/dengine/dengine/internal/program/buildinfo"
 	"github.com/dengine/dengine/launcher"
 	"github.com/urfave/cli/v2"
 )

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/internal/program/settings"
 )
 
 func TestHoist(t *testing.T) {

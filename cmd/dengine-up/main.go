@@ -11,7 +11,7 @@ import (
 	"os"
 
 	"github.com/dengine/dengine/internal/program"
-	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/internal/program/settings"
 	"github.com/dengine/dengine/launcher"
 	"github.com/urfave/cli/v2"
 	"go.uber.org/zap"

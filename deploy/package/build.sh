@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 go=${GO:-go}
-version=$(cat internal/buildinfo/VERSION)
+version=$(cat internal/program/buildinfo/VERSION)
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 # The programs contain the commit (-buildvcs), and no paths of this machine (-trimpath).
 [ -d .git ] || { echo "Go cannot record the commit in a linked worktree or a submodule: run this script in a clone" >&2; exit 1; }

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/internal/load/noretry"
 )
 
 func TestJudge(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/internal/load/noretry"
 )
 
 const (

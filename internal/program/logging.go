@@ -6,8 +6,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/dengine/dengine/internal/logs"
-	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/internal/program/logs"
+	"github.com/dengine/dengine/internal/program/settings"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )

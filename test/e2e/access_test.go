@@ -23,8 +23,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/test/harness"
 )
 

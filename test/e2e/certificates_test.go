@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/test/harness"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/test/harness"
 )
 

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/internal/program/buildinfo"
 	"github.com/dengine/dengine/test/harness"
 )
 

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/internal/load/noretry"
 	"github.com/dengine/dengine/test/harness"
 )
 

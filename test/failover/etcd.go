@@ -11,7 +11,7 @@ import (
 	"syscall"
 
 	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/internal/load/noretry"
 	"github.com/dengine/dengine/test/harness"
 )
 

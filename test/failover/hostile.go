@@ -18,7 +18,7 @@ import (
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/sock"
+	"github.com/dengine/dengine/internal/network/sock"
 	"github.com/dengine/dengine/test/harness"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/load"
-	"github.com/dengine/dengine/internal/noretry"
+	"github.com/dengine/dengine/internal/load/noretry"
 	"github.com/dengine/dengine/test/harness"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/internal/program/settings"
 )
 
 // Program is a program whose settings are fuzzed. Fresh returns all settings with their defaults, and a function that

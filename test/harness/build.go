@@ -12,7 +12,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/dengine/dengine/internal/filelock"
+	"github.com/dengine/dengine/internal/files/filelock"
 )
 
 // module is the module with the programs, in cmd and test/bank.

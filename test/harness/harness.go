@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/internal/network/relay"
+	"github.com/dengine/dengine/internal/security/certs"
 )
 
 // Patience is the time limit for conditions that must become true. It is long, so that a busy machine does not reach

@@ -21,7 +21,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"

@@ -12,7 +12,7 @@ var unsynced = regexp.MustCompile(`\b(os|ioutil|unix|syscall)\.(Rename\w*|WriteF
 
 // unsyncedPlaces lists the files of the programs that may have one such call, and says why.
 var unsyncedPlaces = map[string]string{
-	"internal/durable/durable.go":            "it syncs the directories",
+	"internal/files/durable/durable.go":      "it syncs the directories",
 	"node/internal/disk/raftlog/walfiler.go": "if a power failure undoes the removal of a segment, the next start repeats it",
 }
 
@@ -34,7 +34,7 @@ func TestFilesAreDurable(t *testing.T) {
 		for _, call := range unsynced.FindAll(text, -1) {
 			calls[file]++
 			if unsyncedPlaces[file] == "" || calls[file] > 1 {
-				t.Errorf("%s has %s…), which a power failure can undo: use package internal/durable", file, call)
+				t.Errorf("%s has %s…), which a power failure can undo: use package internal/files/durable", file, call)
 			}
 		}
 	})

@@ -14,9 +14,9 @@ var httpRules = []struct {
 	except    string // the only directory where the code may be
 	why       string
 }{
-	{regexp.MustCompile(`\b(fast)?http\.Server\{|\bAccept4\(`), "fasthttp.Server{}", "internal/httpserver",
+	{regexp.MustCompile(`\b(fast)?http\.Server\{|\bAccept4\(`), "fasthttp.Server{}", "internal/http/httpserver",
 		"package httpserver makes the HTTP servers, with limits and strict validation"},
-	{regexp.MustCompile(`http\.ReadRequest|Request\.(Header\.)?Read\(`), "http.ReadRequest(r)", "internal/httpserver",
+	{regexp.MustCompile(`http\.ReadRequest|Request\.(Header\.)?Read\(`), "http.ReadRequest(r)", "internal/http/httpserver",
 		"package httpserver validates each request that it reads"},
 	{regexp.MustCompile(`(?i)\.(epoll(create|wait|ctl)|kqueue|kevent)`), "unix.EpollWait(fd, events, -1)", "",
 		"connections wait in Go's poller, each in a goroutine"},

@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/launcher/internal/datadir"
 	"github.com/dengine/dengine/launcher/internal/monitor"
 	"github.com/dengine/dengine/launcher/internal/plan"

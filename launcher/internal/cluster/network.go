@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/report"

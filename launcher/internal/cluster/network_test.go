@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/internal/network/relay"
 )
 
 // A node that is cut off reaches only the nodes on its side. Each round trip to a slow node takes

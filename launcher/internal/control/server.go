@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/network/connlimit"
 	"github.com/dengine/dengine/launcher/internal/report"
 	"go.uber.org/zap"
 )

@@ -24,7 +24,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/dengine/dengine/internal/filelock"
+	"github.com/dengine/dengine/internal/files/filelock"
 	"github.com/dengine/dengine/launcher/internal/process"
 )
 

@@ -12,8 +12,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/internal/durable"
-	"github.com/dengine/dengine/internal/filelock"
+	"github.com/dengine/dengine/internal/files/durable"
+	"github.com/dengine/dengine/internal/files/filelock"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"go.uber.org/zap"

@@ -6,7 +6,7 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/dengine/dengine/internal/filelock"
+	"github.com/dengine/dengine/internal/files/filelock"
 )
 
 // LockFile opens the file at path with these flags of os.OpenFile, and locks it without waiting.

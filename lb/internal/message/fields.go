@@ -7,7 +7,7 @@ import (
 	"bytes"
 	"slices"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
 )
 

@@ -6,7 +6,7 @@ import (
 	"net"
 	"strconv"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
 )

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/valyala/fasthttp"
 )

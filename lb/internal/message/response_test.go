@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/valyala/fasthttp"
 )
 

@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/network/connlimit"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/dengine/dengine/lb/internal/proxy"
 	"github.com/dengine/dengine/lb/internal/routing"

@@ -4,7 +4,7 @@ import (
 	"bufio"
 	"net/netip"
 
-	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/network/connlimit"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/traffic"
 	"github.com/valyala/fasthttp"

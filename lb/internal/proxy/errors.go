@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/message"
 	"github.com/dengine/dengine/lb/internal/policy"

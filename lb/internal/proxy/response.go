@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/message"
 	"github.com/valyala/fasthttp"

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/lb/internal/message"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/valyala/fasthttp"

@@ -3,7 +3,7 @@ package proxy
 import (
 	"time"
 
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/lb/internal/policy"
 )
 

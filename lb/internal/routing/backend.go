@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/dial"
+	"github.com/dengine/dengine/internal/network/dial"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"github.com/valyala/fasthttp"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/lb/internal/pool"
 	"go.uber.org/zap"
 )

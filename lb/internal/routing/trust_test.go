@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/sock"
+	"github.com/dengine/dengine/internal/network/sock"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"golang.org/x/sys/unix"
 )

@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/dial"
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/network/dial"
 	"github.com/dengine/dengine/lb/internal/routing"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/logs"
+	"github.com/dengine/dengine/internal/program/logs"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/http1"
+	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/prometheus/client_golang/prometheus"

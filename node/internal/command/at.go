@@ -12,8 +12,8 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/internal/program/settings"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/urfave/cli/v2"
 	"go.uber.org/zap"
 )

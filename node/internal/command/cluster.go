@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/hostlist"
+	"github.com/dengine/dengine/internal/network/hostlist"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"

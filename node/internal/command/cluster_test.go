@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/hostlist"
+	"github.com/dengine/dengine/internal/network/hostlist"
 )
 
 // The setting cluster yields the other settings, or an error that says what to change.

@@ -3,7 +3,7 @@
 package command
 
 import (
-	"github.com/dengine/dengine/internal/settings"
+	"github.com/dengine/dengine/internal/program/settings"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/dengine/dengine/internal/durable"
+	"github.com/dengine/dengine/internal/files/durable"
 	"golang.org/x/sys/unix"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/internal/program/buildinfo"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 

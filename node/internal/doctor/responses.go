@@ -15,7 +15,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/internal/program/buildinfo"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 

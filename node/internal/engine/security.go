@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/internal/security/certs"
 )
 
 // Security returns the certificates of the node, and the tokens of its clients.

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/engine"

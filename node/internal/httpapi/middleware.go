@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"sync/atomic"
 
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"go.uber.org/zap"

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"net/http"
 
-	"github.com/dengine/dengine/internal/http1"
-	"github.com/dengine/dengine/internal/httpserver"
-	"github.com/dengine/dengine/internal/mux"
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/http/mux"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"

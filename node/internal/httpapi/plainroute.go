@@ -12,8 +12,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/dengine/dengine/internal/http1"
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 )
 

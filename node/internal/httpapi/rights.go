@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"net/http"
 
-	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/http1"
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/internal/security/certs"
 )
 
 var errKVClosed = protocol.NewProblem(http.StatusForbidden, "kv_closed",

@@ -3,7 +3,7 @@ package httpapi
 import (
 	"net/http"
 
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 

@@ -1,9 +1,9 @@
 package httpapi
 
 import (
-	"github.com/dengine/dengine/internal/access"
 	"github.com/dengine/dengine/internal/admin"
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/memlimit"
 	"go.uber.org/zap"
 )

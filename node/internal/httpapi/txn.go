@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"

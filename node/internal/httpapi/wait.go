@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/access"
-	"github.com/dengine/dengine/internal/httpserver"
+	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"

@@ -7,7 +7,7 @@ import (
 	"net"
 	"regexp"
 
-	"github.com/dengine/dengine/internal/access"
+	"github.com/dengine/dengine/internal/security/access"
 	"go.uber.org/zap"
 )
 

@@ -1,6 +1,6 @@
 package memlimit
 
-import "github.com/dengine/dengine/internal/connlimit"
+import "github.com/dengine/dengine/internal/network/connlimit"
 
 // connBytes is the memory of a connection that is idle or waits, with its socket in the kernel. TLS
 // doubles it. Long requests and responses have a share of their own.

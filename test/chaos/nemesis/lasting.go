@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/internal/network/relay"
 )
 
 // Most faults end by themselves, and the cluster only has to recover afterwards. The faults in this file make all

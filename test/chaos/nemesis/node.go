@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/relay"
+	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/test/harness"
 )
 

@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"

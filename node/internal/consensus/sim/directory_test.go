@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/internal/durable"
+	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/recovery"

@@ -14,7 +14,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/dengine/dengine/internal/buildinfo"
+	"github.com/dengine/dengine/internal/program/buildinfo"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"

@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/dengine/dengine/internal/durable"
+	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/hashicorp/go-hclog"

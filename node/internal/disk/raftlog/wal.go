@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/dengine/dengine/internal/durable"
+	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"

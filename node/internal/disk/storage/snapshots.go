@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/durable"
+	"github.com/dengine/dengine/internal/files/durable"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/hashicorp/raft"
 )

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )

@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
+	"github.com/dengine/dengine/internal/security/certs"
 	"go.uber.org/zap"
 )
 

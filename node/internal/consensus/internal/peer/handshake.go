@@ -10,7 +10,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/network/connlimit"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/kv"
 	"go.uber.org/zap"

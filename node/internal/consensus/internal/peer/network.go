@@ -4,8 +4,8 @@ import (
 	"context"
 	"net"
 
-	"github.com/dengine/dengine/internal/connlimit"
-	"github.com/dengine/dengine/internal/dial"
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/network/dial"
 )
 
 // Network opens all sockets between nodes. Addresses are host:port. The simulator has a Network in

@@ -14,8 +14,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/internal/certs"
-	"github.com/dengine/dengine/internal/connlimit"
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/memlimit"

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/internal/sock"
+	"github.com/dengine/dengine/internal/network/sock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/logs"
+	"github.com/dengine/dengine/internal/program/logs"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"

@@ -1,0 +1,80 @@
+package durable_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/files/durable"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantContents(t *testing.T, path, want string) {
+	t.Helper()
+	if got, err := os.ReadFile(path); string(got) != want || err != nil {
+		t.Errorf("%s has %q (%v), want %q", path, got, err, want)
+	}
+}
+
+func TestFailedWriteKeepsTheOldFile(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := filepath.Join(dir, "file")
+	must(t, durable.WriteFile(path, []byte("old"), 0o600))
+	failure := errors.New("the source has failed")
+	err := durable.Write(path, 0o600, func(f *os.File) error {
+		_, err := f.WriteString("half")
+		return errors.Join(err, failure)
+	})
+	if !errors.Is(err, failure) {
+		t.Errorf("error = %v, want %v", err, failure)
+	}
+	wantContents(t, path, "old")
+	if entries, _ := os.ReadDir(dir); len(entries) != 1 {
+		t.Errorf("the directory has %v, want only the file", entries)
+	}
+}
+
+// What an interrupted call has left gives the new file neither its mode nor its place.
+func TestWriteIgnoresWhatWasLeft(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := filepath.Join(dir, "key")
+	other := filepath.Join(dir, "other")
+	must(t, os.WriteFile(other, []byte("other"), 0o644))
+	must(t, os.Symlink(other, path+".part"))
+	must(t, durable.WriteFile(path, []byte("secret"), 0o600))
+	wantContents(t, path, "secret")
+	wantContents(t, other, "other")
+	info, err := os.Lstat(path)
+	must(t, err)
+	if info.Mode() != 0o600 {
+		t.Errorf("mode = %v, want a regular file with mode 0600", info.Mode())
+	}
+}
+
+// A backup may be started while the one before still runs. Neither may get the other's contents.
+func TestOverlappingWriteIsRefused(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "file")
+	must(t, durable.Write(path, 0o600, func(f *os.File) error {
+		err := durable.WriteFile(path, []byte("second"), 0o600)
+		if err == nil || !strings.Contains(err.Error(), "another process") {
+			t.Errorf("the second call returned %v, want a refusal", err)
+		}
+		_, err = f.WriteString("first")
+		return err
+	}))
+	wantContents(t, path, "first")
+	must(t, os.WriteFile(path+".part", []byte("left by a crash"), 0o600))
+	must(t, durable.WriteFile(path, []byte("third"), 0o600))
+	wantContents(t, path, "third")
+}

@@ -1,0 +1,40 @@
+package filelock_test
+
+import (
+	"errors"
+	"os"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/internal/files/filelock"
+)
+
+func TestCloseReleasesALockThatAChildHasInherited(t *testing.T) {
+	dir := t.TempDir()
+	open := func() *os.File {
+		f, err := os.Open(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return f
+	}
+	first, second := open(), open()
+	defer second.Close()
+	if err := filelock.Wait(first); err != nil {
+		t.Fatal(err)
+	}
+	inherited, err := syscall.Dup(int(first.Fd())) // a fork copies a descriptor in the same way
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Close(inherited)
+	if err := filelock.Try(second); !errors.Is(err, filelock.ErrLocked) {
+		t.Fatalf("while the lock is held, Try gives %v, want ErrLocked", err)
+	}
+	if err := filelock.Close(first); err != nil {
+		t.Fatal(err)
+	}
+	if err := filelock.Try(second); err != nil {
+		t.Errorf("after Close, Try gives %v", err)
+	}
+}

@@ -1,0 +1,102 @@
+package http1_test
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"io"
+	"net/http/httputil"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/http/http1"
+)
+
+// stutter returns one byte at a time, and a timeout before each.
+type stutter struct {
+	*strings.Reader
+	isReady bool
+}
+
+func (s *stutter) Read(p []byte) (int, error) {
+	s.isReady = !s.isReady
+	if s.isReady {
+		return 0, os.ErrDeadlineExceeded
+	}
+	return s.Reader.Read(p[:1])
+}
+
+// decode returns the body at the beginning of in, and what follows it.
+func decode(in string) (body, rest string, err error) {
+	from := &stutter{Reader: strings.NewReader(in)}
+	chunks := http1.ChunkReader{From: bufio.NewReader(from)}
+	var out bytes.Buffer
+	err = os.ErrDeadlineExceeded
+	for err == os.ErrDeadlineExceeded {
+		_, err = out.ReadFrom(&chunks)
+	}
+	return out.String(), in[len(in)-from.Len():], err
+}
+
+var validChunks = []string{
+	"2\r\nab\r\n0\r\n\r\n",
+	"1\r\na\r\n1\r\nb\r\n000\r\n\r\n",
+	"0000000000000002\r\nab\r\n0\r\n\r\n",
+	"00000000000000000000000000000002\r\nab\r\n0\r\n\r\n",
+	"2 \t; a = \"b;\\\"\" ;c\r\nab\r\n0;d\r\n\r\n",
+	"2  \r\nab\r\n0\r\n\r\n",
+	"2\r\nab\r\n0\r\nContent-Type: a\r\nB:\r\n\r\n",
+}
+
+func TestChunkReader(t *testing.T) {
+	for _, in := range validChunks {
+		if body, rest, err := decode(in + "next"); body != "ab" || rest != "next" || err != nil {
+			t.Errorf("%q: got %q before %q, %v, want ab before next", in, body, rest, err)
+		}
+		for n := range len(in) {
+			if _, _, err := decode(in[:n]); err != io.ErrUnexpectedEOF {
+				t.Errorf("%q: error = %v, want io.ErrUnexpectedEOF", in[:n], err)
+			}
+		}
+	}
+	many := strings.Repeat("0000000000000001;a=b\r\nx\r\n", 5000) + "0\r\n\r\n"
+	if body, _, err := decode(many); len(body) != 5000 || err != nil {
+		t.Errorf("5000 short chunks: got %d bytes, %v", len(body), err)
+	}
+	for _, in := range []string{
+		"\r\n", " 1\r\n", "+1\r\n", "-1\r\n", "0x1\r\n", "1 1\r\n", "1\n", "1\rx", "1;a\nb\r\n", "1;\x00\r\n",
+		"8000000000000000\r\n", "10000000000000001\r\n", "1\r\nab\r\n", "1\r\na\n",
+		"0\r\n\n", "0\r\nA: b\n\r\n", "0\r\nA: b\r\n c\r\n", "0\r\nA : b\r\n", "0\r\n: b\r\n", "0\r\nGET / HTTP/1.1\r\n",
+		strings.Repeat("0", 20_000),
+		"0\r\n" + strings.Repeat("A: b\r\n", 5000),
+		strings.Repeat("1;"+strings.Repeat("a", 1000)+"\r\nx\r\n", 20),
+	} {
+		if _, _, err := decode(in); !errors.Is(err, http1.ErrBadChunks) {
+			t.Errorf("%.40q: error = %v, want ErrBadChunks", in, err)
+		}
+	}
+}
+
+// If both ChunkReader and the standard library accept a body, they read the same one. ChunkReader
+// also reads what ChunkWriter writes.
+func FuzzChunks(f *testing.F) {
+	for _, in := range validChunks {
+		f.Add(in)
+	}
+	f.Fuzz(func(t *testing.T, in string) {
+		got, _, err := decode(in)
+		want, errWant := io.ReadAll(httputil.NewChunkedReader(strings.NewReader(in)))
+		if err == nil && errWant == nil && got != string(want) {
+			t.Errorf("%q: body = %q, want %q", in, got, want)
+		}
+		var encoded strings.Builder
+		chunks := http1.ChunkWriter{To: &encoded}
+		_, _ = io.WriteString(&chunks, in[:len(in)/2])
+		_, _ = io.WriteString(&chunks, in[len(in)/2:])
+		_ = chunks.Close()
+		if got, rest, err := decode(encoded.String()); got != in || rest != "" || err != nil {
+			t.Errorf("%q: got %q before %q, %v", encoded.String(), got, rest, err)
+		}
+	})
+}

@@ -1,0 +1,131 @@
+package http1_test
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/valyala/fasthttp"
+)
+
+const limit = 4 << 10
+
+// read lets fasthttp parse a head, and checks it. closes reports whether the connection ends after
+// it.
+func read(in string) (h http1.Head, closes bool, p *protocol.Problem) {
+	if p := http1.CheckProtocol([]byte(in)); p != nil {
+		return h, true, p
+	}
+	var parsed fasthttp.RequestHeader
+	parsed.DisableNormalizing()
+	if err := parsed.Read(bufio.NewReaderSize(strings.NewReader(in), limit)); err != nil {
+		return h, true, protocol.BadRequest(err.Error())
+	}
+	p = h.Check(&parsed)
+	return h, parsed.ConnectionClose(), p
+}
+
+// The golden cases: what Check makes of a head, or the status of its Problem. Most invalid heads
+// are in package httpserver, whose tests send them to real ports.
+func TestCheck(t *testing.T) {
+	t.Parallel()
+	const get = "GET /a HTTP/1.1\r\nHost: x\r\n"
+	for in, want := range map[string]string{
+		get + "\r\n":                                                    "GET /a x, length -2",
+		get + "Content-Length: 0\r\n\r\n":                               "GET /a x, length 0",
+		get + "content-length:\t3 \r\n\r\nabc":                          "GET /a x, length 3",
+		get + "Transfer-Encoding: Chunked\r\n\r\n":                      "GET /a x, length -1",
+		get + "Connection: close\r\n\r\n":                               "GET /a x, length -2, closes",
+		get + "Connection: keep-alive, Close, a\r\n\r\n":                "GET /a x, length -2, closes",
+		get + "Connection: close\r\nConnection: keep-alive\r\n\r\n":     "GET /a x, length -2, closes",
+		get + "Connection: upgrade\r\nUpgrade: b\r\n\r\n":               "GET /a x, length -2, upgrade b",
+		"PUT /a HTTP/1.0\r\nContent-Length: 1\r\n\r\n":                  "PUT /a , length 1, HTTP/1.0, closes",
+		"GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n":             "GET /a , length -2, HTTP/1.0",
+		"PATCH /\xc3\xa4?b=%20'<>\" HTTP/1.1\r\nhost: [::1]:80\r\n\r\n": "PATCH /\xc3\xa4?b=%20'<>\" [::1]:80, length -2",
+		"OPTIONS * HTTP/1.1\r\nHost: a-b.c_d\r\n\r\n":                   "OPTIONS * a-b.c_d, length -2",
+		get + strings.Repeat("A:\r\n", 250) + "\r\n":                    "431",
+		"GET /a HTTP/1.1\nHost: x\n\n":                                  "400",
+		get + "A: b\nC: d\r\n\r\n":                                      "400",
+		get + "A: b\r\n c\r\n\r\n":                                      "400",
+		get + "A b: c\r\n\r\n":                                          "400",
+		"GET  /a HTTP/1.1\r\nHost: x\r\n\r\n":                           "400",
+		"GET /a b HTTP/1.1\r\nHost: x\r\n\r\n":                          "400",
+		"GET /a\r\nHost: x\r\n\r\n":                                     "400",
+		"GET\r\n\r\n":                                                   "400",
+		"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n":                              "505 HTTP/2",
+		"\x16\x03\x01\x02\x00":                                          "400 TLS",
+		"get / HTTP/1.1\r\nHost: x\r\n\r\n":                             "501",
+	} {
+		h, closes, p := read(in)
+		got := ""
+		switch {
+		case p != nil:
+			warning, _, _ := strings.Cut(strings.TrimPrefix(p.Warning, "a client speaks "), ",")
+			got = strings.TrimSpace(fmt.Sprint(p.Status, " ", warning))
+		default:
+			got = fmt.Sprintf("%s %s %s, length %d", h.Method, h.Target, h.Host, h.Length)
+			if h.IsHTTP10 {
+				got += ", HTTP/1.0"
+			}
+			if closes {
+				got += ", closes"
+			}
+			if h.Upgrade != nil {
+				got += ", upgrade " + string(h.Upgrade)
+			}
+			if body := in[h.Size:]; !strings.HasSuffix(in[:h.Size], "\r\n\r\n") || strings.Contains(body, "\r\n") {
+				t.Errorf("%q: the head ends before %q", in, body)
+			}
+		}
+		if got != want {
+			t.Errorf("%q: got %q, want %q", in, got, want)
+		}
+	}
+}
+
+func TestHost(t *testing.T) {
+	t.Parallel()
+	for host, valid := range map[string]bool{
+		"shop": true, "shop.example:8080": true, "my_shop": true, "127.0.0.1:8080": true, "[::1]:8080": true, "[fe80::1]": true, "xn--caf-dma.fr": true, "a:": true,
+		"": false, ":80": false, "<script>": false, `a"b`: false, "user@shop": false, `a\b`: false, "a|b": false, "a^b": false, "{a}": false, "a'b": false, "a b": false,
+		"a/b": false, "a,b": false, "a:b": false, "::1": false, "[::1": false, "[a]": false, "[::1]80": false, "[fe80::1%25eth0]": false, "a:1:2": false, "a%41": false,
+	} {
+		_, _, p := read("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n")
+		if (p == nil) != valid {
+			t.Errorf("%q: %+v, want valid %v", host, p, valid)
+		}
+	}
+}
+
+// Whatever Check accepts, the parser of the standard library reads as the same request.
+func FuzzRead(f *testing.F) {
+	for _, in := range []string{
+		"GET /a?b#c HTTP/1.1\r\nHost: x\r\n\r\n", "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\nConnection: close\r\n\r\nabc", "\r\nGET http://x/a HTTP/1.1\r\nHost: x\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: [::1]:1\r\nTransfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n0\r\n\r\n", "GET / HTTP/1.0\r\nA : b\r\n c\r\n\r\n",
+	} {
+		f.Add([]byte(in))
+	}
+	f.Fuzz(func(t *testing.T, in []byte) {
+		h, _, p := read(string(in))
+		if p != nil {
+			return
+		}
+		if h.Length > 0 { // the other reader wants the body as well
+			in = append(bytes.Clone(in), make([]byte, min(h.Length, limit))...)
+		}
+		want, err := fuzzing.ReadRequest(bufio.NewReader(bytes.NewReader(bytes.TrimLeft(in, "\r\n"))))
+		if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, fuzzing.ErrMalformed) && h.Length == http1.Chunked {
+			err = nil // the body
+		}
+		if err != nil || string(h.Method) != want.Method || string(h.Target) != want.Target || want.Host != "" && !strings.EqualFold(string(h.Host), want.Host) {
+			t.Errorf("%q is read as %q %q %q, and the standard library reads %+v, %v", in, h.Method, h.Target, h.Host, want, err)
+		}
+	})
+}

@@ -1,0 +1,365 @@
+package httpserver_test
+
+import (
+	"bufio"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/test/fuzzing"
+)
+
+// count reads the body as a stream, and responds with its length.
+func count(x *httpserver.Exchange) {
+	n, err := io.Copy(io.Discard, x.Stream())
+	respond(x, fmt.Sprintf("%d bytes, trailers %v, error %v", n, x.HasTrailers(), err))
+}
+
+func TestBodyStreams(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	s := start(t, l, func(s *testServer) { s.serve = count })
+	chunked := "PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+	for _, c := range []struct{ request, want string }{
+		{"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "0 bytes, trailers false, error <nil>"},
+		{putAbc, "3 bytes, trailers false, error <nil>"},
+		{putHead + "200000\r\n\r\n" + repeat("x", 200000), "200000 bytes, trailers false, error <nil>"},
+		{chunked + "3;a=b\r\nabc\r\n0\r\n\r\n", "3 bytes, trailers false, error <nil>"},
+		{chunked + "3\r\nabc\r\n0\r\nA: b\r\n\r\n", "3 bytes, trailers true, error <nil>"},
+		{chunked + "00000000000000000003 ;a\r\nabc\r\n0000000000000000\r\n\r\n", "3 bytes, trailers false, error <nil>"},
+	} {
+		k := s.dial(t)
+		for range 2 {
+			k.send(c.request)
+			k.want(c.want)
+		}
+		k.send(c.request + c.request)
+		k.want(c.want, c.want)
+	}
+	// A body that is cut off or invalid does not end with io.EOF.
+	for _, request := range []string{chunked + "3\r\nabcdef", chunked + "3\r\nabc\r\n0\r\n", chunked + "0\r\nA b\r\n\r\n", chunked + "0\r\nA: b\n", putHead + "5\r\n\r\nabc"} {
+		k := s.dial(t)
+		k.send("GET" + strings.TrimPrefix(request, "PUT")) // a write that has to wait would be dropped
+		_ = k.CloseWrite()
+		if got := k.read(); strings.HasSuffix(got, "error <nil>") {
+			t.Errorf("%q: %s, want an error", request, got)
+		}
+		k.wantEnd()
+	}
+}
+
+// Some parsers end trailers at a bare LF, and others take what follows for more trailers. So that
+// must not be served as a request.
+func TestNoRequestHidesInTrailers(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	const chunked = "PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n"
+	const last = "Host: x\r\nConnection: close\r\n"
+	for _, hidden := range []string{
+		"\nGET /hidden HTTP/1.1\r\n" + last + "\r\n",
+		"A: b\n\nGET /hidden HTTP/1.1\r\n" + last + "\r\n",
+		"\nPUT /hidden HTTP/1.1\r\n" + last + "Content-Length: 1\r\n\r\n\x00a",
+	} {
+		if got := exchange(t, s.addr, chunked+hidden); strings.Contains(got, "/hidden") || !strings.Contains(got, "HTTP/1.1 400") {
+			t.Errorf("%q: got %q, want status 400 for the hidden request", hidden, got)
+		}
+	}
+}
+
+// A client that waits for "100 Continue" gets it only if the body is wanted, whatever the case of
+// the header's name is.
+func TestExpectContinue(t *testing.T) {
+	t.Parallel()
+	const request = "PUT %s HTTP/1.1\r\nHost: x\r\n%s: 100-continue\r\nContent-Length: 3\r\n\r\n"
+	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+		s.serve = count
+		s.wantsBody = func(x *httpserver.Exchange) bool {
+			isWanted := string(x.Head.Target) == "/accept"
+			if !isWanted {
+				respond(x, "no")
+			}
+			return isWanted
+		}
+	})
+	for _, name := range []string{"Expect", "expect", "EXPECT"} {
+		c := s.dial(t)
+		c.send(fmt.Sprintf(request, "/accept", name))
+		const interim = "HTTP/1.1 100 Continue\r\n\r\n"
+		got := make([]byte, len(interim))
+		if _, err := io.ReadFull(c.in, got); err != nil || string(got) != interim {
+			t.Fatalf("%s: got %q, %v, want %q", name, got, err, interim)
+		}
+		c.send("abc" + fmt.Sprintf(request, "/refuse", name))
+		c.want("3 bytes, trailers false, error <nil>", "no")
+		c.wantEnd() // the client may or may not send the body
+	}
+}
+
+// The handler gets a request before its body begins, and a short body that it leaves unread
+// does not cost the connection.
+func TestHandlerDoesNotWaitForTheBody(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	c := s.dial(t)
+	c.send("PUT /quick HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n")
+	c.want("quick")
+	c.send("abc" + quickGet)
+	c.want("quick")
+}
+
+// The time for a head does not run on while the client pauses before the body.
+func TestBodyHasItsOwnTimeout(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.HeaderTimeout = time.Second
+	s := start(t, l)
+	c := s.dial(t)
+	c.send(putHead + "3\r\n\r\n")
+	slow := s.dial(t)
+	slow.send("GET")
+	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != 408 { // so the time is over
+		t.Fatalf("a part of a head got %+v, %v, want status 408", a, err)
+	}
+	c.send("abc")
+	c.want("served /put abc")
+}
+
+// Each part of a long response reaches the client at once, and an incomplete one does not look
+// complete, whatever its framing is. fasthttp would keep parts of a body with a length in its
+// buffer, and send chunks to a client that speaks HTTP/1.0.
+func TestSend(t *testing.T) {
+	t.Parallel()
+	for _, version := range []string{"1.1", "1.0"} {
+		for _, length := range []int{4, -1} {
+			for _, failure := range []error{nil, io.ErrUnexpectedEOF} {
+				hasFirstPart := make(chan struct{})
+				isDone := make(chan struct{})
+				s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+					s.serve = func(x *httpserver.Exchange) {
+						x.Send(length, func(w io.Writer) error {
+							_, _ = io.WriteString(w, "ab")
+							select {
+							case <-hasFirstPart:
+							case <-t.Context().Done():
+							}
+							if failure != nil {
+								return failure
+							}
+							_, err := io.WriteString(w, "cd")
+							return err
+						}, func() { close(isDone) })
+					}
+				})
+				c := s.dial(t)
+				c.send("GET / HTTP/" + version + "\r\nHost: x\r\n\r\n")
+				resp, err := http.ReadResponse(c.in, nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				first := make([]byte, 2)
+				_, _ = io.ReadFull(resp.Body, first)
+				close(hasFirstPart)
+				rest, err := io.ReadAll(resp.Body)
+				isComplete := err == nil && string(first)+string(rest) == "abcd"
+				hasChunks := len(resp.TransferEncoding) > 0
+				if isComplete != (failure == nil) || (failure != nil && err == nil) || (hasChunks && version == "1.0") {
+					t.Errorf("HTTP/%s, length %d, failure %v: got %q%q, %v, chunks %v, want a complete response exactly without a failure, and no chunks for HTTP/1.0", version, length, failure, first, rest, err, hasChunks)
+				}
+				<-isDone
+			}
+		}
+	}
+}
+
+// Whatever the source of a body writes, the client gets no byte that the head has not announced.
+// After too few bytes, the connection ends, so that no other response can fill the gap.
+func TestSendKeepsTheAnnouncedLength(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		request        string
+		status, length int
+		want           string // what follows the head
+		wantErr        error  // of the second write
+	}{
+		{"GET / HTTP/1.1", 200, 2, "ab", http.ErrContentLength},
+		{"GET / HTTP/1.1", 200, 3, "ab", http.ErrContentLength},
+		{"GET / HTTP/1.1", 200, 0, "", http.ErrContentLength},
+		{"GET / HTTP/1.1", 200, 5, "abcd", nil},
+		{"GET / HTTP/1.0", 200, 2, "ab", http.ErrContentLength},
+		{"HEAD / HTTP/1.0", 200, -1, "", nil},
+		{"GET / HTTP/1.0", 204, -1, "", nil},
+		{"GET / HTTP/1.0", 304, -1, "", nil},
+	} {
+		result := make(chan error, 1)
+		s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+			s.serve = func(x *httpserver.Exchange) {
+				var err error
+				x.Response.SetStatusCode(c.status)
+				x.Send(c.length, func(w io.Writer) error {
+					_, _ = io.WriteString(w, "ab")
+					_, err = io.WriteString(w, "cd")
+					return err
+				}, func() { result <- err })
+			}
+		})
+		k := s.dial(t)
+		k.send(c.request + "\r\nHost: x\r\n\r\n")
+		_ = k.CloseWrite()
+		all, _ := io.ReadAll(k.in)
+		_, got, _ := strings.Cut(string(all), "\r\n\r\n")
+		if err := <-result; got != c.want || err != c.wantErr {
+			t.Errorf("%+v: the head is followed by %q, and the error is %v", c, got, err)
+		}
+	}
+}
+
+// A response reaches a client that is still sending, also if that client has asked for the end of
+// the connection. A reset would destroy the response.
+func TestRefusalArrivesBeforeTheEnd(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	for _, head := range []string{"PUT /quick HTTP/1.1\r\nConnection: close", "PUT /quick HTTP/1.0"} {
+		c := s.dial(t)
+		c.send(head + "\r\nHost: x\r\nContent-Length: 4\r\n\r\na")
+		c.want("quick")
+		c.wantEnd()
+		c.sendPieces("b", "c", "d") // fails after a reset
+	}
+}
+
+// An empty line behind a body does not start the time for a head.
+func TestEmptyLineBeginsNoRequest(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.HeaderTimeout = time.Second
+	s := start(t, l)
+	together := s.dial(t)
+	together.send(putAbc + "\r\n")
+	together.want("served /put abc")
+	later := s.dial(t)
+	later.send(putAbc)
+	later.want("served /put abc")
+	later.send("\r\n")
+	slow := s.dial(t)
+	slow.sendPieces("", "GET")
+	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != 408 { // so the time is over
+		t.Fatalf("a part of a head got %+v, %v, want status 408", a, err)
+	}
+	for _, c := range []*client{together, later} {
+		c.send(quickGet)
+		c.want("quick")
+	}
+}
+
+// At the end of a long response, the balancer logs the request. It must not see that of another
+// client.
+func TestHeadIsValidUntilDone(t *testing.T) {
+	t.Parallel()
+	targets := make(chan string, 1)
+	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) {
+			write := func(io.Writer) error { return io.ErrUnexpectedEOF }
+			x.Response.Header.Set("Mark", "mine") // has the same life as Head, and its end can be seen
+			x.Send(1, write, func() { targets <- string(x.Head.Target) + " " + string(x.Response.Header.Peek("Mark")) })
+		}
+	})
+	s.dial(t).send("GET /long HTTP/1.1\r\nHost: x\r\n\r\n")
+	if got := <-targets; got != "/long mine" {
+		t.Errorf("done saw %q: fasthttp has released the request before", got)
+	}
+}
+
+// A response that is sent before an upload has ended reaches the client, which sends everything
+// before it reads.
+func TestEarlyResponseReachesTheClient(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.BodyBytes = 1 << 20
+	s := start(t, l, func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) { respond(x, "no") }
+	})
+	chunk := "10000\r\n" + repeat("x", 1<<16) + "\r\n"
+	for request, want := range map[string]string{
+		putHead + "20000000\r\n\r\n" + repeat("x", 20_000_000):                                          "HTTP/1.1 413",
+		putHead + "1000000\r\n\r\n" + repeat("x", 1_000_000):                                            "HTTP/1.1 200",
+		"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + repeat(chunk, 50) + "0\r\n": "HTTP/1.1 200",
+	} {
+		for range 3 {
+			c := s.dial(t)
+			c.send(request)
+			if got, err := io.ReadAll(c.in); err != nil || !strings.HasPrefix(string(got), want) || !strings.Contains(string(got), "Connection: close") {
+				t.Errorf("%.60q: got %.80q, %v, want %q with Connection: close", request, got, err, want)
+			}
+		}
+	}
+}
+
+// echo makes the connection a tunnel that sends back what it receives.
+func echo(x *httpserver.Exchange) {
+	x.Response.SetStatusCode(101)
+	x.Tunnel(func(c *httpserver.Tunnel) {
+		_, _ = io.Copy(c, c)
+		_ = c.CloseWrite()
+	}, nil)
+}
+
+// readSwitch reads a response with status 101.
+func readSwitch(t *testing.T, in *bufio.Reader) {
+	t.Helper()
+	if resp, err := http.ReadResponse(in, nil); err != nil || resp.StatusCode != 101 {
+		t.Fatalf("got %+v, %v, want status 101", resp, err)
+	}
+}
+
+// A tunnel gets the data that arrived with its request. Shutdown does not wait for it, and Close
+// ends it.
+func TestTunnel(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits(), func(s *testServer) { s.serve = echo })
+	c := s.dial(t)
+	c.send(slowGet + "early ")
+	readSwitch(t, c.in)
+	other := s.dial(t)
+	other.send(slowGet)
+	readSwitch(t, other.in)
+	if err := s.shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	c.sendPieces("data", " and more")
+	_ = c.CloseWrite()
+	if got, err := io.ReadAll(c.in); err != nil || string(got) != "early data and more" {
+		t.Errorf("read from the tunnel: got %q, %v, want \"early data and more\"", got, err)
+	}
+	_ = s.Close()
+	other.wantEnd()
+}
+
+// Requests in frames are checked like those on connections.
+func TestFrames(t *testing.T) {
+	t.Parallel()
+	s := start(t, small())
+	c := s.dial(t)
+	c.send(quickGet)
+	c.want("quick") // the server has its handler now
+	s.ServeFrames(func(f *httpserver.Frames) {
+		for request, want := range map[string]string{
+			putAbc:                    "HTTP/1.1 200",
+			slowGet:                   "HTTP/1.1 200",
+			slowGet + slowGet:         "HTTP/1.1 400",
+			putHead + "4\r\n\r\nabc":  "HTTP/1.1 400",
+			putHead + "2\r\n\r\nabc":  "HTTP/1.1 400",
+			"PUT":                     "HTTP/1.1 400",
+			"GET / HTTP/1.1\r\n\r\n":  "HTTP/1.1 400",
+			putHead + "2000\r\n\r\na": "HTTP/1.1 413",
+		} {
+			f.Read([]byte(request))
+			if got := string(f.TakeResponse(nil)); !strings.HasPrefix(got, want) {
+				t.Errorf("%q: got %q, want %s", request, got, want)
+			}
+		}
+	})
+}

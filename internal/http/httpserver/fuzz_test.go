@@ -1,0 +1,71 @@
+package httpserver_test
+
+import (
+	"bytes"
+	"io"
+	"net/http"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/test/fuzzing"
+)
+
+// Whatever bytes arrive, the server responds or closes the connection. A request that it accepts is
+// the one that the parser of the standard library reads at the same place.
+func FuzzServer(f *testing.F) {
+	for _, in := range []string{
+		"GET /kv/a?b=c HTTP/1.1\r\nHost: x\r\n\r\n",
+		"HEAD / HTTP/1.0\r\n\r\nGET /next HTTP/1.0\r\n\r\n",
+		"PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabcGET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3;a=b\r\nabc\r\n0\r\n\r\nGET /b HTTP/1.1\r\nHost: x\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nTrailer: A\r\n\r\n0\r\nA: b\r\n\r\n",
+		"PUT / HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\na",
+		"GET / HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\nbody",
+		"GET http://x/a?b HTTP/1.1\r\nHost: x\r\n\r\n",
+		"OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n",
+		"\r\nGET / HTTP/1.1\r\nHost: x\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
+		"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: multipart/form-data; boundary=b\r\nContent-Length: 5\r\n\r\n--b--",
+	} {
+		f.Add([]byte(in))
+	}
+	var mu sync.Mutex
+	var got []fuzzing.Request
+	s := start(f, small(), func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) {
+			if _, err := x.Buffer(1 << 20); err != nil {
+				x.Refuse(httpserver.ReadProblem(err, new(small())))
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			got = append(got, fuzzing.Request{Method: string(x.Head.Method), Target: string(x.Head.Target), Host: string(x.Head.Host), Body: bytes.Clone(x.Body)})
+			respond(x, "fine")
+		}
+	})
+	f.Fuzz(func(t *testing.T, in []byte) {
+		if bytes.Contains(in, []byte(" /quick")) || bytes.Contains(in, []byte(" /wait")) || bytes.Contains(in, []byte(" /big")) {
+			return // the test server answers these in other ways
+		}
+		mu.Lock()
+		got = nil
+		mu.Unlock()
+		c := s.dial(t)
+		_, _ = c.Write(in) // fails if the server has responded and closed the connection
+		_ = c.CloseWrite()
+		out, _ := io.ReadAll(c)
+		_ = c.Close()
+		mu.Lock()
+		defer mu.Unlock()
+		fuzzing.Understood(t, in, got)
+		for i, a := range fuzzing.Answers(t, in, out) {
+			switch {
+			case i < len(got) && (a.Status != http.StatusOK || a.To.Method != http.MethodHead && string(a.Body) != "fine"):
+				t.Errorf("%q: request %d was accepted and answered with %+v", in, i, a)
+			case i >= len(got) && (a.Status < 400 || a.To.Method != http.MethodHead && !bytes.Contains(a.Body, []byte(`"error"`))):
+				t.Errorf("%q: request %d was refused with %+v, want an error status and a JSON error", in, i, a)
+			}
+		}
+	})
+}

@@ -1,0 +1,129 @@
+package httpserver
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/tls"
+	"errors"
+	"net"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/pires/go-proxyproto"
+	"github.com/valyala/fasthttp"
+	"go.uber.org/zap"
+)
+
+// greet handles what precedes the first request: a PROXY header, and a TLS handshake. It reports
+// whether requests may follow.
+func (c *Conn) greet() bool {
+	s := c.server
+	limits := s.limits.Load()
+	r := bufio.NewReaderSize(c.socket, 1<<10)
+	_ = c.socket.SetReadDeadline(c.since.Add(limits.IdleTimeout)) // if this fails, so does Peek
+	if _, err := r.Peek(1); err != nil {
+		return false
+	}
+	_ = c.socket.SetDeadline(time.Now().Add(limits.HeaderTimeout))
+	if limits.Trusts(c.Client()) && !c.readProxyHeader(r) {
+		return false
+	}
+	start, _ := r.Peek(r.Buffered()) // cannot fail
+	c.socket.Unread(start)
+	if s.config.TLS != nil {
+		if start[0] == http1.TLSRecord {
+			return c.handshake()
+		}
+		s.plain.Add(1)
+	}
+	problem := http1.CheckProtocol(start)
+	if problem != nil {
+		c.reject(problem)
+	}
+	return problem == nil
+}
+
+// readProxyHeader reads the PROXY header with which a trusted proxy may name its client. From then
+// on, the connection has the address of this client. If it returns true, r has data that follow.
+func (c *Conn) readProxyHeader(r *bufio.Reader) bool {
+	awaitLine(r)
+	header, err := proxyproto.Read(r)
+	if errors.Is(err, proxyproto.ErrNoProxyProtocol) {
+		return true
+	}
+	if err != nil {
+		c.reject(http1.BadProxyHeader())
+		return false
+	}
+	client, isTCP := header.SourceAddr.(*net.TCPAddr)
+	if isTCP && header.Command.IsProxy() { // otherwise, the proxy itself is the client
+		c.setPeer(client)
+		if !c.server.ln.Attribute(&c.client, c.Client()) {
+			c.server.refused.Add(1)
+			c.reject(errTooManyConns)
+			return false
+		}
+	}
+	_ = c.socket.SetReadDeadline(time.Now().Add(c.server.limits.Load().IdleTimeout))
+	_, err = r.Peek(1)
+	return err == nil
+}
+
+// awaitLine waits for the end of a PROXY header of version 1, which proxyproto must find complete.
+func awaitLine(r *bufio.Reader) {
+	const signature = "PROXY "
+	for size := 1; ; size++ {
+		start, err := r.Peek(size)
+		mayBeHeader := bytes.HasPrefix([]byte(signature), start[:min(len(start), len(signature))])
+		if err != nil || !mayBeHeader || start[size-1] == '\n' {
+			return
+		}
+	}
+}
+
+func (c *Conn) handshake() bool {
+	_ = c.socket.SetDeadline(time.Now().Add(c.server.limits.Load().HeaderTimeout))
+	stream, err := certs.Accept(c.socket, c.server.config.TLS, certs.On)
+	if err != nil {
+		c.server.log.Debug("TLS handshake failed", zap.Stringer("client", c.RemoteAddr()), zap.Error(err))
+		return false
+	}
+	c.stream = stream
+	c.tls = stream.(*tls.Conn)
+	return true
+}
+
+// reject sends an error response over a connection that fasthttp does not get.
+func (c *Conn) reject(problem *protocol.Problem) {
+	x := &c.exchange
+	x.Response = new(fasthttp.Response)
+	x.refuse(problem, false)
+	if problem.Status == fasthttp.StatusServiceUnavailable {
+		x.Response.Header.Set(fasthttp.HeaderRetryAfter, "1")
+	}
+	_, _ = x.Response.WriteTo(c) // fails if the client has left
+}
+
+// maxRefusing is how many refused connections may linger, in addition to the limit on connections.
+const maxRefusing = 16
+
+// rejectOverLimit refuses a connection because there are too many. It does not block.
+func (c *Conn) rejectOverLimit() {
+	s := c.server
+	s.refused.Add(1)
+	c.reject(errTooManyConns) // the buffer of a new socket has room for it
+	if s.refusing.Load() >= maxRefusing {
+		c.mustLinger = false
+		_ = c.Close()
+		return
+	}
+	s.refusing.Add(1)
+	go func() {
+		defer s.refusing.Add(-1)
+		timeout := time.AfterFunc(time.Second, c.CloseSoon)
+		defer timeout.Stop()
+		_ = c.Close()
+	}()
+}

@@ -1,0 +1,219 @@
+package httpserver_test
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest"
+)
+
+const (
+	quickGet = "GET /quick HTTP/1.1\r\nHost: x\r\n\r\n"
+	bigGet   = "GET /big HTTP/1.1\r\nHost: x\r\n\r\n"  // gets more than the kernel accepts at once
+	slowGet  = "GET /slow HTTP/1.1\r\nHost: x\r\n\r\n" // gets its target back
+	waitGet  = "GET /wait HTTP/1.1\r\nHost: x\r\n\r\n" // gets its response when testServer.let says so
+	putHead  = "PUT /put HTTP/1.1\r\nHost: x\r\nContent-Length: "
+	putAbc   = putHead + "3\r\n\r\nabc"
+	bigBytes = 1 << 20
+)
+
+var big = bytes.Repeat([]byte("b"), bigBytes)
+
+// testServer is a Server with a Handler for the requests above.
+type testServer struct {
+	*httpserver.Server
+	t     testing.TB
+	addr  string
+	ended chan error // result of Serve
+
+	waits chan struct{} // has an element when a request waits for let
+	let   chan string   // response for it; nil: all get "at once"
+	serve func(*httpserver.Exchange)
+
+	wantsBody func(*httpserver.Exchange) bool
+	tls       *tls.Config
+	tlsOnly   bool
+}
+
+// smallBuffer makes the kernel buffer less than bigBytes of a response. Accepted connections
+// inherit the option.
+func smallBuffer(_, _ string, c syscall.RawConn) error {
+	var set error
+	err := c.Control(func(fd uintptr) { set = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_SNDBUF, 64<<10) })
+	return errors.Join(err, set)
+}
+
+func start(t testing.TB, l httpserver.Limits, change ...func(*testServer)) *testServer {
+	t.Helper()
+	ln, err := (&net.ListenConfig{Control: smallBuffer}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &testServer{t: t, addr: ln.Addr().String(), ended: make(chan error, 1), waits: make(chan struct{}), let: make(chan string)}
+	for _, f := range change {
+		f(s)
+	}
+	s.Server = httpserver.New(ln, httpserver.Config{Limits: l, WantsBody: s.wantsBody, TLS: s.tls, TLSOnly: s.tlsOnly}, testLog(t))
+	go func() { s.ended <- s.Serve((*handler)(s)) }()
+	t.Cleanup(func() {
+		if err := s.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return s
+}
+
+type handler testServer
+
+func (s *handler) Serve(x *httpserver.Exchange) {
+	switch target := string(x.Head.Target); {
+	case target == "/quick":
+		respond(x, "quick")
+	case target == "/big":
+		x.Response.SetBodyRaw(big)
+	case target == "/wait" && s.let == nil:
+		respond(x, "at once")
+	case target == "/wait":
+		s.waits <- struct{}{}
+		respond(x, <-s.let)
+	case s.serve != nil:
+		s.serve(x)
+	case target == "/panic":
+		panic("as asked")
+	default:
+		if p, failed := errors.AsType[*protocol.Problem](x.BufferAll()); failed {
+			x.Refuse(p)
+			s.AddErrorHeaders(x, false)
+			return
+		}
+		respond(x, "served "+target+" "+string(x.Body))
+	}
+}
+
+func respond(x *httpserver.Exchange, body string) { x.Response.SetBodyString(body) }
+
+func (s *handler) AddErrorHeaders(x *httpserver.Exchange, wasServed bool) {
+	x.Response.Header.Set("Executed", fmt.Sprint(wasServed))
+}
+
+// client is a connection to a testServer.
+type client struct {
+	t testing.TB
+	*net.TCPConn
+	in *bufio.Reader
+}
+
+func (s *testServer) dial(t testing.TB) *client {
+	t.Helper()
+	return s.dialFrom(t, 1)
+}
+
+// dialFrom connects from the address 127.0.0.host.
+func (s *testServer) dialFrom(t testing.TB, host byte) *client {
+	t.Helper()
+	var dialer net.Dialer
+	// The first address is the default. A bound socket cannot reuse a port in TIME_WAIT, so the
+	// fuzzer would run out of ports.
+	if host != 1 {
+		dialer.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}
+	}
+	c, err := dialer.Dial("tcp", s.addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+		t.Fatal(err)
+	}
+	return &client{t, c.(*net.TCPConn), bufio.NewReader(c)}
+}
+
+func (c *client) send(s string) {
+	c.t.Helper()
+	if _, err := io.WriteString(c.TCPConn, s); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// sendPieces sends pieces with pauses, so that they arrive separately.
+func (c *client) sendPieces(pieces ...string) {
+	c.t.Helper()
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for i, piece := range pieces {
+		if i > 0 {
+			<-tick.C
+		}
+		c.send(piece)
+	}
+}
+
+// read reads a response, and returns its body.
+func (c *client) read() string {
+	c.t.Helper()
+	a, err := fuzzing.ReadAnswer(c.in, "GET")
+	if err != nil || a.Status != 200 {
+		c.t.Fatalf("read a response: got status %d and body %.40q, %v, want 200", a.Status, a.Body, err)
+	}
+	if _, err := time.Parse(time.RFC1123, a.Header.Get("Date")); err != nil {
+		c.t.Fatal(err)
+	}
+	return string(a.Body)
+}
+
+// want reads responses with these bodies.
+func (c *client) want(bodies ...string) {
+	c.t.Helper()
+	for i, body := range bodies {
+		if got := c.read(); got != body {
+			c.t.Fatalf("response %d: got %.40q, want %.40q", i, got, body)
+		}
+	}
+}
+
+// wantEnd checks that the server closes the connection.
+func (c *client) wantEnd() {
+	c.t.Helper()
+	if b, err := c.in.ReadByte(); err != io.EOF {
+		c.t.Fatalf("got %q, %v, want the end of the connection", b, err)
+	}
+}
+
+func (s *testServer) shutdown() error {
+	ctx, cancel := context.WithTimeout(context.Background(), harness.Patience)
+	defer cancel()
+	return s.Shutdown(ctx)
+}
+
+// answer lets the next request that waits get a response.
+func (s *testServer) answer(body string) {
+	s.t.Helper()
+	select {
+	case <-s.waits:
+		s.let <- body
+	case <-time.After(harness.Patience):
+		s.t.Fatal("no request waits")
+	}
+}
+
+func repeat(s string, n int) string { return strings.Repeat(s, n) }
+
+// testLog returns a logger for errors of the server, which are bugs, unless the test causes them.
+func testLog(t testing.TB) *zap.Logger {
+	return zaptest.NewLogger(t, zaptest.Level(zap.ErrorLevel))
+}

@@ -1,0 +1,273 @@
+package httpserver_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
+	"github.com/valyala/fasthttp"
+	"golang.org/x/sys/unix"
+)
+
+// If all connections are in use, the one that has been idle for longest is closed for a new one.
+// That includes connections that never send a complete request.
+func TestIdleConnectionsMakeRoom(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.Conns = 5 // one address may have 4
+	s := start(t, l)
+	used, silent, idle, slow := s.dial(t), s.dial(t), s.dial(t), s.dial(t)
+	idle.send(quickGet)
+	idle.want("quick")
+	slow.send("GET /slow HTTP/1.1\r\nHost: ")
+	for i := range 20 {
+		_, _ = io.WriteString(slow.TCPConn, "x") // the connection may be closed
+		used.send(quickGet)
+		used.want("quick")
+		another := s.dialFrom(t, byte(2+i))
+		another.send(slowGet)
+		another.want("served /slow ")
+	}
+	for name, c := range map[string]*client{"silent": silent, "idle": idle, "slow": slow} {
+		if _, err := io.Copy(io.Discard, c.in); err != nil && !errors.Is(err, unix.ECONNRESET) {
+			t.Errorf("%s: got %v, want a closed connection", name, err)
+		}
+	}
+	s.wantOpen(l.Conns)
+}
+
+func (s *testServer) wantOpen(n int) {
+	s.t.Helper()
+	harness.Eventually(s.t, fmt.Sprintf("%d connections", n), func() error {
+		if got := s.Stats().Open; got != n {
+			return fmt.Errorf("%d are open", got)
+		}
+		return nil
+	})
+}
+
+// A connection whose request waits for its response is not closed. A new connection is refused
+// instead.
+func TestBusyConnectionsStay(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.Conns = 2
+	s := start(t, l)
+	one, other := s.dial(t), s.dial(t)
+	one.send(waitGet)
+	<-s.waits
+	other.send(waitGet)
+	<-s.waits
+	more := s.dial(t)
+	if got, err := io.ReadAll(more); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 503") || !strings.Contains(string(got), `"too_many_connections"`) {
+		t.Errorf("a third connection got %q, %v, want 503 with too_many_connections", got, err)
+	}
+	s.let <- "at last"
+	s.let <- "at last"
+	one.want("at last")
+	other.want("at last")
+}
+
+// Each connection counts until it has ended, also if its client leaves while a response is pending.
+func TestConnectionsAreCounted(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.Conns = 3
+	s := start(t, l)
+	for range 5 {
+		var all []*client
+		for _, request := range []string{waitGet, waitGet, slowGet} {
+			c := s.dial(t)
+			c.send(request)
+			all = append(all, c)
+		}
+		all[2].want("served /slow ")
+		<-s.waits
+		<-s.waits
+		s.wantOpen(3)
+		for _, c := range all {
+			_ = c.Close()
+		}
+		s.let <- "too late"
+		s.let <- "too late"
+		s.wantOpen(0)
+	}
+}
+
+// An active connection stays open, an idle one is closed, and a part of a request has the time for
+// headers.
+func TestTimeouts(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.IdleTimeout, l.HeaderTimeout = 6*time.Second, 3*time.Second
+	s := start(t, l)
+	used, unused, slow, rests := s.dial(t), s.dial(t), s.dial(t), s.dial(t)
+	slow.send(quickGet[:5])
+	tick := time.NewTicker(l.IdleTimeout / 6)
+	defer tick.Stop()
+	for i := range 7 { // seven seconds, longer than the idle timeout
+		used.send(quickGet)
+		used.want("quick")
+		if i%4 == 0 {
+			rests.send(quickGet)
+			rests.want("quick")
+		}
+		<-tick.C
+	}
+	unused.wantEnd()
+	if a, err := fuzzing.ReadAnswer(slow.in, "GET"); err != nil || a.Status != fasthttp.StatusRequestTimeout {
+		t.Errorf("a part of a request got %+v, %v, want 408", a, err)
+	}
+	used.send(quickGet)
+	used.want("quick")
+}
+
+// A client that does not read its response in time is disconnected, whatever else it sends.
+func TestClientThatReadsNothing(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.WriteTimeout = 300 * time.Millisecond
+	s := start(t, l, func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) { respond(x, string(big)) }
+	})
+	for _, request := range []string{bigGet, slowGet} {
+		c := s.dial(t)
+		c.send(request)
+		tick := time.NewTicker(20 * time.Millisecond)
+		defer tick.Stop()
+		closed := false
+		for i := 0; i < 500 && !closed; i++ {
+			<-tick.C
+			_, err := io.WriteString(c.TCPConn, "G")
+			closed = err != nil
+		}
+		if !closed {
+			t.Errorf("%q: the connection is still open", request)
+		}
+	}
+}
+
+// A client that sends many requests does not delay others.
+func TestBusyClientDelaysNoOther(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	loud, quiet := s.dial(t), s.dial(t)
+	var all sync.WaitGroup
+	all.Go(func() {
+		for much := []byte(repeat(quickGet, 4000)); ; {
+			if _, err := loud.Write(much); err != nil {
+				return // the server has closed the connection
+			}
+		}
+	})
+	all.Go(func() { _, _ = io.Copy(io.Discard, loud.in) })
+	for range 50 {
+		quiet.send(quickGet)
+		quiet.want("quick")
+	}
+	if err := s.Close(); err != nil {
+		t.Error(err)
+	}
+	all.Wait()
+}
+
+// Long request bodies and responses of all clients together have one limit, and short requests are
+// still served.
+func TestMemoryIsLimited(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.MemoryBytes = 4 << 20 // one client may use 3 MiB
+	l.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	s := start(t, l)
+	body := repeat("x", 1<<20)
+	put := fmt.Sprintf("%s%d\r\n\r\n%s", putHead, len(body), body)
+	var slow []*client
+	for range 3 {
+		c := s.dial(t)
+		c.send(put[:len(put)-1])
+		slow = append(slow, c)
+	}
+	harness.Eventually(t, "the memory to be in use", func() error {
+		if n := s.Stats().Memory; n < 3*(1<<20-64<<10) {
+			return fmt.Errorf("%d bytes are reserved", n)
+		}
+		return nil
+	})
+	c := s.dial(t)
+	c.send(put)
+	if a, err := fuzzing.ReadAnswer(c.in, "PUT"); err != nil || a.Status != fasthttp.StatusServiceUnavailable || !strings.Contains(string(a.Body), `"overloaded"`) {
+		t.Errorf("another long body got %+v, %v, want 503 with overloaded", a, err)
+	}
+	c = s.dial(t)
+	c.send(putAbc)
+	c.want("served /put abc")
+	c = s.dial(t)
+	c.send(strings.Replace(put, "Host", "X-Forwarded-For: 10.0.0.2\r\nHost", 1)) // another client has its own share
+	c.want("served /put " + body)
+	for _, c := range slow {
+		c.send("x")
+		c.want("served /put " + body)
+	}
+	harness.Eventually(t, "the memory to be free", func() error {
+		if n := s.Stats().Memory; n != 0 {
+			return fmt.Errorf("%d bytes are reserved", n)
+		}
+		return nil
+	})
+}
+
+// Many connections whose clients neither finish a short request nor read their responses do not
+// take all memory.
+func TestWaitingConnectionsAreLimited(t *testing.T) {
+	t.Parallel()
+	l := httpserver.DefaultLimits()
+	l.MemoryBytes = 3 * bigBytes
+	l.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	s := start(t, l)
+	for range 10 {
+		s.dial(t).send(bigGet)
+	}
+	harness.Eventually(t, "connections to be closed", func() error {
+		if st := s.Stats(); st.Open == 10 || st.Memory > int64(l.MemoryBytes) {
+			return fmt.Errorf("%+v", st)
+		}
+		return nil
+	})
+	refused := make(chan int, 400)
+	for range cap(refused) {
+		c := s.dial(t)
+		c.send(putHead + "60000\r\n\r\n" + repeat("x", 59999))
+		go func() {
+			if a, err := fuzzing.ReadAnswer(c.in, "PUT"); err == nil {
+				refused <- a.Status
+			}
+		}()
+	}
+	if status := <-refused; status != fasthttp.StatusServiceUnavailable {
+		t.Errorf("a short request got status %d, want 503", status)
+	}
+	other := s.dial(t)
+	other.send(strings.Replace(putHead, "Host", "X-Forwarded-For: 10.0.0.2\r\nHost", 1) + "60000\r\n\r\n" + repeat("x", 59999))
+	for range 20 { // until the server has counted the incomplete request
+		c := s.dial(t)
+		c.send(quickGet)
+		c.want("quick")
+	}
+	other.send("x")
+	other.want("served /put " + repeat("x", 60000))
+	_ = s.Close()
+	harness.Eventually(t, "no reserved memory", func() error {
+		if st := s.Stats(); st.Open+int(st.Memory) > 0 {
+			return fmt.Errorf("%+v", st)
+		}
+		return nil
+	})
+}

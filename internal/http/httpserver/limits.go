@@ -1,0 +1,124 @@
+package httpserver
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/valyala/fasthttp"
+)
+
+// Limits limit what clients can cost. All numbers must be positive.
+type Limits struct {
+	HeaderBytes int // request line and headers, in bytes
+	BodyBytes   int // request body, in bytes
+	// MemoryBytes is for the long request bodies and responses of all clients together.
+	MemoryBytes   int
+	HeaderTimeout time.Duration // from the first byte of a request to the end of its headers
+	BodyTimeout   time.Duration // without any data, while a request body arrives
+	IdleTimeout   time.Duration // without a request on an open connection
+	WriteTimeout  time.Duration // until the client has received a response, or a part of a long one
+	Conns         int           // connections at the same time
+	Hosts         http1.Hosts   // names that are accepted in the Host header; empty for all
+	// TrustedProxies are the addresses that may name their own client in a PROXY header.
+	TrustedProxies []netip.Prefix
+}
+
+// Trusts reports whether an address is that of a trusted proxy.
+func (l *Limits) Trusts(client netip.Addr) bool {
+	return slices.ContainsFunc(l.TrustedProxies, func(p netip.Prefix) bool { return p.Contains(client) })
+}
+
+// DefaultLimits returns limits for a port that clients reach directly.
+func DefaultLimits() Limits {
+	return Limits{
+		HeaderBytes:   16 << 10,
+		BodyBytes:     8 << 20,
+		MemoryBytes:   256 << 20,
+		HeaderTimeout: 10 * time.Second,
+		BodyTimeout:   30 * time.Second,
+		IdleTimeout:   75 * time.Second,
+		WriteTimeout:  30 * time.Second,
+		Conns:         16384, // idle, they take 300 MiB, or 600 MiB with TLS
+	}
+}
+
+var (
+	// ErrNoMemory is returned by Exchange.Buffer if a long body exceeds the client's share of
+	// Limits.MemoryBytes.
+	ErrNoMemory = errors.New("no memory for another long request body")
+	errEvicted  = errors.New("the connection is being closed to make room for others")
+)
+
+// check makes head the view of a parsed request, and returns an error if it must be rejected.
+func (l *Limits) check(head *http1.Head, parsed *fasthttp.RequestHeader) *protocol.Problem {
+	if problem := head.Check(parsed); problem != nil {
+		return problem
+	}
+	if head.Size > l.HeaderBytes {
+		return headerTooLarge(l.HeaderBytes)
+	}
+	if head.Length > l.BodyBytes {
+		return BodyTooLarge(l.BodyBytes)
+	}
+	return l.Hosts.Check(head.Host)
+}
+
+// ReadProblem returns the response to a request that could not be read because of err. It names the
+// limit that was exceeded, like the settings.
+func ReadProblem(err error, l *Limits) *protocol.Problem {
+	switch {
+	case errors.As(err, new(*fasthttp.ErrSmallBuffer)):
+		return headerTooLarge(l.HeaderBytes)
+	case errors.Is(err, fasthttp.ErrBodyTooLarge):
+		return BodyTooLarge(l.BodyBytes)
+	case errors.Is(err, ErrNoMemory):
+		return closingProblem(fasthttp.StatusServiceUnavailable, protocol.CodeOverloaded,
+			fmt.Sprintf("there is no memory for another long request body or response of this client; "+
+				"the limit for all clients is %d bytes: send the request again later", l.MemoryBytes))
+	case errors.Is(err, ErrClientLeft):
+		return ErrClientLeft
+	case errors.Is(err, errEvicted):
+		return closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
+			"this connection is closed to make room for others: send the request again")
+	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, fasthttp.ErrTimeout):
+		return closingProblem(fasthttp.StatusRequestTimeout, "request_timeout",
+			fmt.Sprintf("the request did not arrive in time: its headers within %v (header timeout), "+
+				"then its body without a pause of %v (body timeout)", l.HeaderTimeout, l.BodyTimeout))
+	}
+	return protocol.BadRequest("the request is not valid HTTP/1.1: check the request line, the headers " +
+		"(one Host, at most one Content-Length) and the framing of the body; lines must end in CR LF")
+}
+
+// BodyTooLarge returns the error for a body of more than limit bytes.
+func BodyTooLarge(limit int) *protocol.Problem {
+	return closingProblem(fasthttp.StatusRequestEntityTooLarge, "body_too_large",
+		fmt.Sprintf("the request body must not exceed %d bytes (max body bytes)", limit))
+}
+
+func headerTooLarge(limit int) *protocol.Problem {
+	return closingProblem(fasthttp.StatusRequestHeaderFieldsTooLarge, "header_too_large",
+		fmt.Sprintf("request line and headers must fit in %d bytes (max header bytes)", limit))
+}
+
+const codeTooManyConns = "too_many_connections"
+
+var errTooManyConns = closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
+	"all connections are in use: close some, or try again later")
+
+// closingProblem returns an error response after which the server closes the connection.
+func closingProblem(status int, code, message string) *protocol.Problem {
+	return &protocol.Problem{Status: status, Code: code, Message: message, Close: true}
+}
+
+// httpsOnly returns the error for a plain request to a port that requires TLS. host may be empty.
+func httpsOnly(host []byte) *protocol.Problem {
+	return protocol.NewProblem(fasthttp.StatusBadRequest, protocol.CodeHTTPSOnly,
+		"this port accepts only HTTPS: use https://"+cmp.Or(string(host), " instead of http://"))
+}

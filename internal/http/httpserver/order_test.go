@@ -1,0 +1,172 @@
+package httpserver_test
+
+import (
+	"io"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+)
+
+// Pipelined requests get their responses in order, whichever way each of them is answered, and
+// however the data is cut.
+func TestResponsesAreInOrder(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	requests := []string{quickGet, slowGet, waitGet, putAbc, bigGet}
+	bodies := map[string]string{quickGet: "quick", slowGet: "served /slow ", waitGet: "waited", putAbc: "served /put abc", bigGet: string(big)}
+	for _, first := range requests {
+		for _, second := range requests {
+			all := first + second + quickGet
+			for _, cut := range []int{0, len(first) - 1, len(first), len(first) + 9} {
+				c := s.dial(t)
+				done := make(chan struct{})
+				go func() {
+					defer close(done)
+					for _, r := range []string{first, second} {
+						if r == waitGet {
+							s.answer(bodies[r])
+						}
+					}
+				}()
+				c.sendPieces(all[:cut], all[cut:])
+				c.want(bodies[first], bodies[second], "quick")
+				<-done
+				_ = c.Close()
+			}
+		}
+	}
+}
+
+// All data is read, also if it is more than one read returns, and if the end of the stream comes
+// with it.
+func TestManyPipelinedRequests(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	const many = 10000
+	for first, want := range map[string]string{quickGet: "quick", putAbc: "served /put abc"} {
+		c := s.dial(t)
+		mayClose := make(chan struct{}) // not before the first response: a write that waits would be dropped
+		go func() {
+			_, _ = io.WriteString(c.TCPConn, first+repeat(quickGet, many))
+			<-mayClose
+			_ = c.CloseWrite()
+		}()
+		c.want(want)
+		close(mayClose)
+		for range many {
+			c.want("quick")
+		}
+		c.wantEnd()
+	}
+}
+
+// Data in a body is not a request, wherever the body begins, and whatever its length.
+func TestBodiesAreNotRequests(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	for _, n := range []int{1, 100, 10_000} {
+		body := repeat(quickGet, n)
+		head := putHead + strconv.Itoa(len(body)) + "\r\n\r\n"
+		chunked := "PUT /put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + strconv.FormatInt(int64(len(body)), 16) + "\r\n"
+		for _, sent := range [][]string{
+			{head, body}, {head[:20], head[20:], body}, {head + body[:5], body[5:]}, {head + body},
+			{chunked, body + "\r\n0\r\n\r\n"}, {chunked + body[:5], body[5:] + "\r\n0\r", "\n\r\n"}, {chunked + body + "\r\n0\r\n\r\n"},
+		} {
+			c := s.dial(t)
+			c.sendPieces(sent...)
+			c.want("served /put " + body)
+			c.send(quickGet + quickGet)
+			c.want("quick", "quick")
+		}
+	}
+}
+
+// No request is lost or answered twice if requests arrive at any time while others get their
+// responses.
+func TestNoRequestIsLostInAHurry(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits(), func(s *testServer) { s.let = nil })
+	const many = 4000
+	var all sync.WaitGroup
+	for ahead := range 4 {
+		c := s.dial(t)
+		sent := make(chan struct{}, 1+ahead)
+		all.Go(func() {
+			defer close(sent)
+			for range many {
+				sent <- struct{}{}
+				if _, err := io.WriteString(c.TCPConn, waitGet); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+		all.Go(func() {
+			for range sent {
+				c.want("at once")
+			}
+			c.send(slowGet)
+			c.want("served /slow ")
+		})
+	}
+	all.Wait()
+}
+
+// A client that has closed its sending half still gets its responses.
+func TestHalfClosedClientGetsItsResponse(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	for request, body := range map[string]string{waitGet: "at last", slowGet: "served /slow ", quickGet: "quick"} {
+		for range 20 {
+			c := s.dial(t)
+			c.send(request)
+			if err := c.CloseWrite(); err != nil {
+				t.Fatal(err)
+			}
+			if body == "at last" {
+				s.answer(body)
+			}
+			c.want(body)
+			c.wantEnd()
+		}
+	}
+}
+
+// fasthttp would keep a response in its buffer until the next pipelined request has one too.
+func TestResponseDoesNotWaitForASlowOne(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	c := s.dial(t)
+	c.send(quickGet + quickGet + waitGet + quickGet)
+	defer c.want("at last", "quick")
+	defer s.answer("at last") // also if the test fails, so that the handler ends
+	c.want("quick", "quick")
+}
+
+// A panic, which fasthttp does not recover from, harms only its own connection.
+func TestPanics(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) {
+			if string(x.Head.Target) == "/tunnel" {
+				x.Tunnel(func(*httpserver.Tunnel) { panic("as asked") }, nil)
+				return
+			}
+			panic("as asked")
+		}
+	})
+	got := exchange(t, s.addr, slowGet)
+	if !strings.HasPrefix(got, "HTTP/1.1 500") || !strings.Contains(got, "Executed: true") {
+		t.Errorf("got %q, want status 500 with the stamp of a request that was served", got)
+	}
+	exchange(t, s.addr, "GET /tunnel HTTP/1.1\r\nHost: x\r\n\r\n")
+	if s.ServeFrames(func(*httpserver.Frames) { panic("as asked") }) {
+		t.Error("ServeFrames reports success after a panic")
+	}
+	c := s.dial(t)
+	c.send(quickGet)
+	c.want("quick")
+}

@@ -1,0 +1,175 @@
+package httpserver_test
+
+import (
+	"bufio"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
+)
+
+const (
+	header1  = "PROXY TCP4 192.0.2.1 10.0.0.1 40000 80\r\n"
+	version2 = "\r\n\r\n\x00\r\nQUIT\n"
+	// This header has an empty extension.
+	header2      = version2 + "\x21\x11\x00\x0f" + "\xc0\x00\x02\x01\x0a\x00\x00\x01\x9c\x40\x00\x50" + "\x04\x00\x00"
+	named        = "192.0.2.1:40000"
+	addressBytes = 36 // of IPv6
+)
+
+// startBehindProxy starts a server that trusts the proxies on this host, and responds with the
+// address of the client.
+func startBehindProxy(t *testing.T, change ...func(*testServer)) *testServer {
+	t.Helper()
+	l := httpserver.DefaultLimits()
+	l.TrustedProxies = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	return start(t, l, append(change, func(s *testServer) {
+		s.serve = func(x *httpserver.Exchange) { respond(x, x.Conn().RemoteAddr().String()) }
+	})...)
+}
+
+// The client that a PROXY header names takes the place of the proxy, however the header arrives,
+// and with and without TLS.
+func TestProxyHeader(t *testing.T) {
+	t.Parallel()
+	cert, pool := certificate(t)
+	s := startBehindProxy(t, func(s *testServer) { s.tls = &tls.Config{Certificates: []tls.Certificate{cert}} })
+	for name, c := range map[string]struct{ header, client string }{
+		"none":               {"", ""},
+		"version 1, IPv4":    {header1, named},
+		"version 1, IPv6":    {"PROXY TCP6 2001:db8::1 ::1 40000 80\r\n", "[2001:db8::1]:40000"},
+		"version 1, unknown": {"PROXY UNKNOWN\r\n", ""},
+		"version 2, IPv4":    {header2, named},
+		"version 2, IPv6":    {version2 + "\x21\x21\x00\x24" + "\x20\x01\x0d\xb8" + strings.Repeat("\x00", 11) + "\x01" + strings.Repeat("\x00", addressBytes-20) + "\x9c\x40\x00\x50", "[2001:db8::1]:40000"},
+		"version 2, mapped":  {version2 + "\x21\x21\x00\x24" + strings.Repeat("\x00", 10) + "\xff\xff\xc0\x00\x02\x01" + strings.Repeat("\x00", addressBytes-20) + "\x9c\x40\x00\x50", named},
+		"version 2, local":   {version2 + "\x20\x00\x00\x00", ""},
+	} {
+		for _, size := range []int{1000, 3} {
+			for _, encrypted := range []bool{false, true} {
+				t.Run(fmt.Sprintf("%s, pieces of %d bytes, TLS %t", name, size, encrypted), func(t *testing.T) {
+					t.Parallel()
+					proxy := s.dial(t)
+					var pieces []string
+					for rest := c.header; len(rest) > 0; rest = rest[min(size, len(rest)):] {
+						pieces = append(pieces, rest[:min(size, len(rest))])
+					}
+					proxy.sendPieces(pieces...)
+					var conn io.ReadWriter = proxy.TCPConn
+					if encrypted {
+						conn = tls.Client(proxy.TCPConn, &tls.Config{RootCAs: pool, ServerName: "x"})
+					}
+					want := c.client
+					if want == "" {
+						want = proxy.LocalAddr().String()
+					}
+					in := bufio.NewReader(conn)
+					for range 2 {
+						if _, err := io.WriteString(conn, slowGet); err != nil {
+							t.Fatal(err)
+						}
+						if a, err := fuzzing.ReadAnswer(in, "GET"); err != nil || string(a.Body) != want {
+							t.Fatalf("got status %d and client %q, %v, want %q", a.Status, a.Body, err, want)
+						}
+					}
+				})
+			}
+		}
+	}
+	together := s.dial(t)
+	together.send(header1 + slowGet + slowGet)
+	together.want(named, named)
+}
+
+// A PROXY header is refused if it is invalid, if it is the second one, and if the proxy is not
+// trusted.
+func TestInvalidProxyHeader(t *testing.T) {
+	t.Parallel()
+	trusting, other := startBehindProxy(t), start(t, small())
+	for name, c := range map[string]struct {
+		*testServer
+		header string
+	}{
+		"version 1 from another address":  {other, header1},
+		"version 2 from another address":  {other, header2},
+		"unknown from another address":    {other, "PROXY UNKNOWN\r\n"},
+		"before TLS from another address": {other, header1 + "\x16\x03\x01"},
+		"no address":                      {trusting, "PROXY TCP4 x 10.0.0.1 40000 80\r\n"},
+		"endless":                         {trusting, "PROXY " + strings.Repeat("a", 200)},
+		"long":                            {trusting, version2 + "\x21\x11\xff\xff"},
+		"second header":                   {trusting, header1 + header1},
+		"second header after unknown":     {trusting, "PROXY UNKNOWN\r\n|" + header1},
+		"second header after local":       {trusting, version2 + "\x20\x11\x00\x01a|" + header2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			client := c.dial(t)
+			client.sendPieces(strings.Split(c.header, "|")...)
+			got, err := io.ReadAll(client.in)
+			if err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 400") || !strings.Contains(string(got), "PROXY header") {
+				t.Errorf("invalid PROXY header: got %q, %v, want 400 that names the header", got, err)
+			}
+		})
+	}
+}
+
+func TestHAProxySendsProxyHeader(t *testing.T) {
+	t.Parallel()
+	program, err := harness.Find("haproxy")
+	if err != nil {
+		harness.Skip(t, err)
+	}
+	s := startBehindProxy(t)
+	dir, ports := t.TempDir(), harness.FreePorts(t, 2)
+	config := "defaults\n mode tcp\n timeout connect 1m\n timeout client 1m\n timeout server 1m\n"
+	for i, option := range []string{"send-proxy", "send-proxy-v2"} {
+		config += fmt.Sprintf("listen %s\n bind %s\n server s %s %s\n", option, ports[i], s.addr, option)
+	}
+	file := filepath.Join(dir, "haproxy.cfg")
+	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	harness.Foreign(t, dir, program, []string{"-f", file})
+	for _, port := range ports {
+		harness.AwaitPort(t, "HAProxy", port)
+		c := (&testServer{addr: port}).dial(t)
+		c.send(slowGet)
+		c.want(c.LocalAddr().String())
+	}
+}
+
+// Behind a trusted proxy, the connections of each client count for its own share.
+func TestShareBehindProxy(t *testing.T) {
+	t.Parallel()
+	s := startBehindProxy(t)
+	l := httpserver.DefaultLimits()
+	// One address may have 6 connections.
+	l.Conns, l.TrustedProxies = 8, []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
+	s.SetLimits(l)
+	from := func(host int, request string) *client {
+		c := s.dial(t)
+		c.send(fmt.Sprintf("PROXY TCP4 192.0.2.%d 10.0.0.1 40000 80\r\n%s", host, request))
+		return c
+	}
+	for range 6 { // they are not idle, so none of them can be closed for another one
+		from(1, waitGet)
+	}
+	for range 6 {
+		<-s.waits
+	}
+	for host, want := range map[int]int{1: 503, 2: 200} {
+		if a, err := fuzzing.ReadAnswer(from(host, slowGet).in, "GET"); err != nil || a.Status != want {
+			t.Errorf("another connection from host %d: status %d, %v, want %d", host, a.Status, err, want)
+		}
+	}
+	for range 6 {
+		s.let <- "done"
+	}
+}

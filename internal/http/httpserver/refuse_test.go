@@ -1,0 +1,180 @@
+package httpserver_test
+
+import (
+	"io"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/valyala/fasthttp"
+	"go.uber.org/zap"
+)
+
+// small has low limits.
+func small() httpserver.Limits {
+	l := httpserver.DefaultLimits()
+	l.HeaderBytes, l.BodyBytes = 4096, 1024
+	// With less, complete requests would be too slow on a busy machine.
+	l.HeaderTimeout, l.BodyTimeout = 2*time.Second, 2*time.Second
+	return l
+}
+
+// startForOperators starts a server of NewForOperators, and returns its address.
+func startForOperators(t *testing.T, l httpserver.Limits) string {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := httpserver.NewForOperators(ln, httpserver.OperatorConfig{Conns: l.Conns}, zap.NewNop())
+	srv.SetLimits(l)
+	done := make(chan error, 1)
+	go func() {
+		done <- srv.Serve(httpserver.OperatorHandler(func(ctx *fasthttp.RequestCtx) {
+			ctx.SetBodyString("served " + string(ctx.Path()) + " " + string(ctx.PostBody()))
+		}))
+	}()
+	t.Cleanup(func() {
+		_ = srv.Close()
+		<-done
+	})
+	return ln.Addr().String()
+}
+
+// exchange sends a request in the pieces between "\x00", with pauses, and returns all that comes
+// back.
+func exchange(t *testing.T, addr, raw string) string {
+	t.Helper()
+	c, err := net.Dial("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.SetDeadline(time.Now().Add(time.Minute)); err != nil {
+		t.Fatal(err)
+	}
+	tick := time.NewTicker(50 * time.Millisecond)
+	defer tick.Stop()
+	for i, piece := range strings.Split(raw, "\x00") {
+		if i > 0 {
+			<-tick.C
+		}
+		if _, err := io.WriteString(c, piece); err != nil {
+			break // the response is there already
+		}
+	}
+	got, _ := io.ReadAll(c) // the port for operators may reset the connection after the response
+	return string(got)
+}
+
+// Requests that two readers could understand differently, and those that exceed a limit, get an
+// error response at once.
+func TestInvalidRequests(t *testing.T) {
+	t.Parallel()
+	addrs := map[string]string{"clients": start(t, small()).addr, "operators": startForOperators(t, small())}
+	host := "Host: x\r\n"
+	for name, c := range map[string]struct{ raw, status, says string }{
+		"two lengths":         {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1\r\nContent-Length: 1\r\n\r\na", "400", ""},
+		"length and chunked":  {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", "together with"},
+		"chunked and length":  {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n0\r\n\r\n", "400", "together with"},
+		"chunked twice":       {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", ""},
+		"negative length":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: -1\r\n\r\n", "400", ""},
+		"signed length":       {"POST / HTTP/1.1\r\n" + host + "Content-Length: +1\r\n\r\na", "400", ""},
+		"list of lengths":     {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1, 1\r\n\r\na", "400", ""},
+		"no length":           {"POST / HTTP/1.1\r\n" + host + "Content-Length:\r\n\r\n", "400", ""},
+		"other encoding":      {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: gzip\r\n\r\n", "400", "framing"},
+		"identity encoding":   {"POST / HTTP/1.1\r\n" + host + "Transfer-Encoding: identity\r\n\r\n", "400", "chunked and nothing else"},
+		"foreign scheme":      {"GET ftp://x/ HTTP/1.1\r\n" + host + "\r\n", "400", "neither a path"},
+		"chunked in 1.0":      {"POST / HTTP/1.0\r\n" + host + "Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "400", "framing"},
+		"obs-fold":            {"GET / HTTP/1.1\r\n" + host + "A: b\r\n c\r\n\r\n", "400", ""},
+		"LF in a header":      {"GET / HTTP/1.1\r\n" + host + "A: b\nC: d\r\n\r\n", "400", ""},
+		"only LF":             {"GET / HTTP/1.1\nHost: x\n\n", "400", "CR LF"},
+		"TLS":                 {"\x16\x03\x01\x02", "400", "not valid"},
+		"CR in a header":      {"GET / HTTP/1.1\r\n" + host + "A: b\rC: d\r\n\r\n", "400", ""},
+		"HTTP/1.2":            {"GET / HTTP/1.2\r\n" + host + "\r\n", "505", "HTTP/1.1"},
+		"HTTP/2.0":            {"GET / HTTP/2.0\r\n" + host + "\r\n", "505", "HTTP/1.1"},
+		"no host":             {"GET / HTTP/1.1\r\n\r\n", "400", "not valid"},
+		"two hosts":           {"GET / HTTP/1.1\r\n" + host + host + "\r\n", "400", ""},
+		"empty host":          {"GET / HTTP/1.1\r\nHost:\r\n\r\n", "400", "Host"},
+		"odd host":            {"GET / HTTP/1.1\r\nHost: <script>\r\n\r\n", "400", "Host"},
+		"garbage":             {"\x16\x03\x01\x02\r\n\r\n", "400", "not valid"},
+		"space in a name":     {"GET / HTTP/1.1\r\n" + host + "Content-Length : 1\r\n\r\n", "400", "not valid"},
+		"control character":   {"GET / HTTP/1.1\r\n" + host + "A: \x01\r\n\r\n", "400", "not valid"},
+		"connect":             {"CONNECT x:443 HTTP/1.1\r\n" + host + "\r\n", "405", "CONNECT"},
+		"trace":               {"TRACE / HTTP/1.1\r\n" + host + "\r\n", "405", "TRACE"},
+		"lower-case method":   {"get / HTTP/1.1\r\n" + host + "\r\n", "501", "upper-case"},
+		"other authority":     {"GET http://evil/ HTTP/1.1\r\n" + host + "\r\n", "400", "neither a path"},
+		"fragment":            {"GET /a#b HTTP/1.1\r\n" + host + "\r\n", "400", "fragment"},
+		"unknown expectation": {"POST / HTTP/1.1\r\n" + host + "Expect: cake\r\nContent-Length: 0\r\n\r\n", "417", "100-continue"},
+		"long header":         {"GET / HTTP/1.1\r\n" + host + "A: " + strings.Repeat("a", 5000) + "\r\n\r\n", "431", "4096 bytes"},
+		"long body":           {"POST / HTTP/1.1\r\n" + host + "Content-Length: 1025\r\n\r\n", "413", "1024 bytes"},
+		"very long body":      {"POST / HTTP/1.1\r\n" + host + "Content-Length: 99999999999999999999999\r\n\r\n", "4", ""},
+		"slow header":         {"GET / HTTP/1.1\r\n" + strings.Repeat("A\x00", 20), "408", "in time"},
+		"body never comes":    {"POST / HTTP/1.1\r\n" + host + "Content-Length: 5\r\n\r\nab", "408", "in time"},
+	} {
+		for port, addr := range addrs {
+			t.Run(port+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				got := exchange(t, addr, c.raw)
+				head, body, _ := strings.Cut(got, "\r\n\r\n")
+				if !strings.HasPrefix(head, "HTTP/1.1 "+c.status) || port == "clients" && !strings.Contains(body, c.says) || !strings.Contains(body, `"error"`) || !strings.Contains(head, "Connection: close") {
+					t.Errorf("got %q, want status %s and a message with %q", got, c.status, c.says)
+				}
+				if port == "clients" && !strings.Contains(head, "Executed: false") {
+					t.Errorf("response %q was not stamped", got)
+				}
+				if ok := exchange(t, addr, "GET / HTTP/1.1\r\n"+host+"Connection: close\r\n\r\n"); !strings.HasPrefix(ok, "HTTP/1.1 200") {
+					t.Errorf("the next request of another client got %q, want 200", ok)
+				}
+			})
+		}
+	}
+}
+
+func TestValidRequests(t *testing.T) {
+	t.Parallel()
+	addrs := map[string]string{"clients": start(t, small()).addr, "operators": startForOperators(t, small())}
+	const end = "Connection: close\r\n\r\n"
+	for name, c := range map[string]struct{ raw, body string }{
+		"plain":           {"GET /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
+		"HTTP/1.0":        {"GET /a HTTP/1.0\r\n\r\n", "served /a "},
+		"absolute form":   {"GET http://X/a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
+		"chunked":         {"POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n" + end + "3\r\nabc\r\n0\r\n\r\n", "served /a abc"},
+		"other method":    {"PROPFIND /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
+		"empty lines":     {"\r\n\r\nGET /a HTTP/1.1\r\nHost: x\r\n" + end, "served /a "},
+		"IPv6 host":       {"GET /a HTTP/1.1\r\nHost: [::1]:80\r\n" + end, "served /a "},
+		"name with _":     {"GET /a HTTP/1.1\r\nHost: a_b.example:8080\r\n" + end, "served /a "},
+		"expectation":     {"PUT /a HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 3\r\n" + end + "abc", "served /a abc"},
+		"HTTP/1.0 upload": {"POST /a HTTP/1.0\r\nContent-Length: 3\r\n\r\nabc", "served /a abc"},
+		"leading zero":    {"POST /a HTTP/1.1\r\nHost: x\r\nContent-Length: 03\r\n" + end + "abc", "served /a abc"},
+	} {
+		for port, addr := range addrs {
+			t.Run(port+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				if got := exchange(t, addr, c.raw); !strings.Contains(got, "HTTP/1.1 200") || !strings.HasSuffix(got, "\r\n\r\n"+c.body) {
+					t.Errorf("got %q, want the body %q", got, c.body)
+				}
+			})
+		}
+	}
+}
+
+// The first line of a request has the same rule as the others, however it arrives.
+func TestRequestLineEndsInCRLF(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	for _, line := range []string{"GET / HTTP/1.1\n", "\r\nGET / HTTP/1.1\n"} {
+		c := s.dial(t)
+		c.sendPieces("PUT /put HTTP/1.1\r", "\nHost: x\r\nContent-Length: 2\r\n\r\n\n\n")
+		c.want("served /put \n\n")
+		c.send(line + "Host: x\r\n\r\n")
+		if got, _ := c.in.ReadString('\n'); !strings.HasPrefix(got, "HTTP/1.1 400") {
+			t.Errorf("%q: got %q, want status 400", line, got)
+		}
+		if got := exchange(t, s.addr, quickGet+line+"Host: x\r\nConnection: close\r\n\r\n"); !strings.Contains(got, "HTTP/1.1 400") {
+			t.Errorf("%q in a pipeline: got %q, want status 400", line, got)
+		}
+	}
+}

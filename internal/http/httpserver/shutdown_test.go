@@ -1,0 +1,134 @@
+package httpserver_test
+
+import (
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+)
+
+// Shutdown does not wait for idle connections.
+func TestShutdownClosesIdleConnections(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	used, unused := s.dial(t), s.dial(t)
+	used.send(quickGet)
+	used.want("quick")
+	if err := s.shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	used.wantEnd()
+	unused.wantEnd()
+	if err := <-s.ended; err != nil {
+		t.Error(err)
+	}
+}
+
+// Clients that connected before the port is closed get responses, although the server has not
+// accepted their connections yet.
+func TestShutdownServesWaitingConnections(t *testing.T) {
+	t.Parallel()
+	for range 20 {
+		s := start(t, httpserver.DefaultLimits())
+		first := s.dial(t)
+		first.send(quickGet)
+		first.want("quick") // Serve is running
+		all := make([]*client, 20)
+		for i := range all {
+			all[i] = s.dial(t)
+			all[i].send(quickGet)
+		}
+		if err := s.shutdown(); err != nil {
+			t.Fatal(err)
+		}
+		for _, c := range all {
+			c.want("quick")
+			c.wantEnd()
+		}
+	}
+}
+
+// While a server drains, each response tells the client that the connection ends.
+func TestDrainAnnouncesTheEnd(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	requests := []string{quickGet, slowGet, waitGet, putAbc}
+	var all []*client
+	for range requests {
+		c := s.dial(t)
+		c.send(quickGet)
+		c.want("quick")
+		all = append(all, c)
+	}
+	pipelining := s.dial(t)
+	pipelining.send(quickGet)
+	pipelining.want("quick")
+	s.Drain()
+	pipelining.send(quickGet + slowGet + quickGet) // the first response tells the client to send the others again
+	pipelining.want("quick")
+	pipelining.wantEnd()
+	for i, request := range requests {
+		all[i].send(request)
+		if request == waitGet {
+			s.answer("at last")
+		}
+		if got, err := io.ReadAll(all[i].in); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 200") || !strings.Contains(string(got), "Connection: close") {
+			t.Errorf("%q: got %q, %v, want 200 with Connection: close", request, got, err)
+		}
+	}
+}
+
+// Shutdown waits for requests that wait for their responses.
+func TestShutdownWaitsForResponses(t *testing.T) {
+	t.Parallel()
+	for _, request := range []string{waitGet} {
+		s := start(t, httpserver.DefaultLimits())
+		c := s.dial(t)
+		c.send(request)
+		<-s.waits
+		down := make(chan error, 1)
+		go func() { down <- s.shutdown() }()
+		if err := <-s.ended; err != nil { // now the port is closed
+			t.Errorf("end of the server: got %v, want no error", err)
+		}
+		select {
+		case err := <-down:
+			t.Fatalf("Shutdown did not wait: %v", err)
+		case <-time.After(100 * time.Millisecond):
+		}
+		s.let <- "at last"
+		c.want("at last")
+		c.wantEnd()
+		if err := <-down; err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// Close closes connections at once, and waits for handlers.
+func TestCloseDisconnectsClients(t *testing.T) {
+	t.Parallel()
+	s := start(t, httpserver.DefaultLimits())
+	c := s.dial(t)
+	c.send(waitGet)
+	<-s.waits
+	closed := make(chan error, 1)
+	go func() { closed <- s.Close() }()
+	if b, err := c.in.ReadByte(); err == nil {
+		t.Errorf("got %q, want the end of the connection", b)
+	}
+	select {
+	case err := <-closed:
+		t.Fatalf("Close did not wait for the handler: %v", err)
+	case <-time.After(50 * time.Millisecond):
+	}
+	s.let <- "too late"
+	if err := <-closed; err != nil {
+		t.Error(err)
+	}
+	if err := s.shutdown(); err != nil {
+		t.Errorf("Shutdown after Close: got %v, want no error", err)
+	}
+}

@@ -1,0 +1,175 @@
+package httpserver_test
+
+import (
+	"bufio"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"io"
+	mathbig "math/big"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// certificate returns a self-signed certificate for the name "x", and the pool that trusts it.
+func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := &x509.Certificate{SerialNumber: mathbig.NewInt(1), DNSNames: []string{"x"}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	parsed, err := x509.ParseCertificate(der)
+	if err != nil {
+		t.Fatal(err)
+	}
+	pool := x509.NewCertPool()
+	pool.AddCert(parsed)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, pool
+}
+
+// startTLS starts a server that accepts TLS, and returns a function that connects to it.
+func startTLS(t testing.TB, change func(*testServer)) (*testServer, func() *tls.Conn) {
+	t.Helper()
+	cert, pool := certificate(t)
+	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
+		s.tls = &tls.Config{Certificates: []tls.Certificate{cert}}
+		if change != nil {
+			change(s)
+		}
+	})
+	return s, func() *tls.Conn {
+		t.Helper()
+		c, err := tls.Dial("tcp", s.addr, &tls.Config{RootCAs: pool, ServerName: "x"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = c.Close() })
+		if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+			t.Fatal(err)
+		}
+		return c
+	}
+}
+
+// Over TLS, requests get the same responses as over plain connections, in order, whichever way each
+// of them is answered.
+func TestTLS(t *testing.T) {
+	t.Parallel()
+	s, dial := startTLS(t, func(s *testServer) { s.let = nil })
+	long := repeat("l", 300_000)
+	requests := []string{
+		quickGet, slowGet, waitGet, putAbc, bigGet, quickGet, waitGet, waitGet, putHead + "300000\r\n\r\n" + long,
+		"PUT /put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
+	}
+	bodies := []string{"quick", "served /slow ", "at once", "served /put abc", string(big), "quick", "at once", "at once", "served /put " + long, "served /put abc"}
+	var all sync.WaitGroup
+	for _, size := range []int{1 << 30, 10_000, 997} {
+		c := dial()
+		all.Go(func() { // in pieces of different sizes
+			for rest := strings.Join(requests, ""); len(rest) > 0; {
+				n := min(size, len(rest))
+				if _, err := io.WriteString(c, rest[:n]); err != nil {
+					t.Error(err)
+					return
+				}
+				rest = rest[n:]
+			}
+		})
+		all.Go(func() {
+			in := bufio.NewReader(c)
+			for i, want := range bodies {
+				if a, err := fuzzing.ReadAnswer(in, "GET"); err != nil || string(a.Body) != want {
+					t.Errorf("pieces of %d bytes, response %d: got %.60q, %v, want %.60q", size, i, a.Body, err, want)
+					return
+				}
+			}
+		})
+	}
+	all.Wait()
+	plain := s.dial(t)
+	plain.send(quickGet)
+	plain.want("quick")
+}
+
+// One request after the other, as most clients send them.
+func TestTLSKeepsConnections(t *testing.T) {
+	t.Parallel()
+	s, dial := startTLS(t, func(s *testServer) { s.let = nil })
+	c := dial()
+	in := bufio.NewReader(c)
+	for i := range 300 {
+		request, want := quickGet, "quick"
+		if i%3 == 1 {
+			request, want = waitGet, "at once"
+		} else if i%3 == 2 {
+			request, want = putAbc, "served /put abc"
+		}
+		if _, err := io.WriteString(c, request); err != nil {
+			t.Fatal(err)
+		}
+		if a, err := fuzzing.ReadAnswer(in, "GET"); err != nil || string(a.Body) != want {
+			t.Fatalf("request %d: got %.60q, %v, want %.60q", i, a.Body, err, want)
+		}
+	}
+	if err := s.shutdown(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := in.ReadByte(); err != io.EOF { // without an announcement of the end, the error would be another one
+		t.Errorf("after the shutdown: got %v, want EOF", err)
+	}
+}
+
+func TestTLSOnly(t *testing.T) {
+	t.Parallel()
+	s, dial := startTLS(t, func(s *testServer) { s.tlsOnly = true })
+	c := s.dial(t)
+	c.send(quickGet)
+	got, err := io.ReadAll(c)
+	if _ = c.Close(); err != nil || !strings.HasPrefix(string(got), "HTTP/1.1 400") || !strings.Contains(string(got), "https_only") {
+		t.Errorf("got %q, %v, want 400 with https_only", got, err)
+	}
+	encrypted := dial()
+	if _, err := fmt.Fprint(encrypted, quickGet); err != nil {
+		t.Fatal(err)
+	}
+	if a, err := fuzzing.ReadAnswer(bufio.NewReader(encrypted), "GET"); err != nil || string(a.Body) != "quick" {
+		t.Errorf("got %q, %v, want quick", a.Body, err)
+	}
+	for _, hello := range []string{"\x16\x03\x01", "\x16garbage garbage garbage"} { // neither holds up others
+		c := s.dial(t)
+		c.send(hello)
+		_ = c.CloseWrite()
+		_, _ = io.ReadAll(c)
+	}
+	s.wantOpen(1)
+}
+
+// A tunnel is encrypted in both directions.
+func TestTLSTunnel(t *testing.T) {
+	t.Parallel()
+	_, dial := startTLS(t, func(s *testServer) { s.serve = echo })
+	c := dial()
+	if _, err := fmt.Fprint(c, slowGet+"early and late"); err != nil {
+		t.Fatal(err)
+	}
+	_ = c.CloseWrite()
+	in := bufio.NewReader(c)
+	readSwitch(t, in)
+	if got, err := io.ReadAll(in); err != nil || string(got) != "early and late" {
+		t.Errorf("got %q, %v, want early and late", got, err)
+	}
+}

@@ -1,0 +1,277 @@
+package mux_test
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/mux"
+	"github.com/dengine/dengine/internal/protocol"
+)
+
+// node is a Server that sends each message back. It holds a batch with the message "slow" until
+// release is called.
+type node struct {
+	*mux.Server
+	conn    net.Conn      // the balancer's end
+	slow    chan struct{} // receives a value when a slow message has arrived
+	release func()
+	ended   chan struct{} // closed when Run has returned
+}
+
+func startNode(t testing.TB) *node {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	c, err := net.Dial("tcp", ln.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	served, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = c.SetReadDeadline(time.Now().Add(time.Minute))
+	released := make(chan struct{})
+	n := &node{conn: c, slow: make(chan struct{}, protocol.MaxStreams), release: sync.OnceFunc(func() { close(released) }), ended: make(chan struct{})}
+	n.Server = mux.NewServer(served, time.Minute, func(b *mux.Batch) bool {
+		for stream, message := range b.Requests() {
+			if string(message) == "slow" {
+				n.slow <- struct{}{}
+				<-released
+			}
+			b.Respond(stream, message)
+		}
+		return true
+	})
+	go func() {
+		defer close(n.ended)
+		n.Run()
+	}()
+	t.Cleanup(func() {
+		n.release()
+		_ = c.Close()
+		<-n.ended
+	})
+	return n
+}
+
+func (n *node) client() *mux.Client {
+	c := mux.NewClient(n.conn)
+	go c.Run()
+	return c
+}
+
+var errNoStream = errors.New("no stream")
+
+func ask(c *mux.Client, message string, timeout time.Duration) error {
+	var call mux.Call
+	if !c.Start(&call) {
+		return errNoStream
+	}
+	call.Send([]byte(message))
+	call.Await(timeout)
+	got, err := call.Finish()
+	if err == nil && string(got) != message {
+		return fmt.Errorf("response = %q, want %q", got, message)
+	}
+	return err
+}
+
+// askSlow sends a slow message, and returns when the node has it.
+func (n *node) askSlow(c *mux.Client, timeout time.Duration) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- ask(c, "slow", timeout) }()
+	<-n.slow
+	return result
+}
+
+// Each caller gets the response to its own request, also while another one is slow.
+func TestEachCallGetsItsResponse(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	c := n.client()
+	slow := n.askSlow(c, time.Minute)
+	var callers sync.WaitGroup
+	for caller := range 32 {
+		callers.Go(func() {
+			for i := range 200 {
+				if err := ask(c, fmt.Sprint(caller, "/", i), time.Minute); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	callers.Wait()
+	n.release()
+	if err := <-slow; err != nil {
+		t.Error(err)
+	}
+}
+
+// The response to a call that has timed out reaches no other call.
+func TestLateResponse(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	c := n.client()
+	slow := n.askSlow(c, 2*time.Second)
+	for len(slow) == 0 {
+		if err := ask(c, "before", time.Minute); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := <-slow; !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("error = %v, want a timeout", err)
+	}
+	for i := range 100 {
+		if i == 50 {
+			n.release()
+		}
+		if err := ask(c, "after", time.Minute); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// A mux on which nothing has arrived for a whole timeout may be dead, and gets no more calls.
+func TestSilentMuxIsGivenUp(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	c := n.client()
+	<-n.askSlow(c, 100*time.Millisecond)
+	if err := ask(c, "next", time.Minute); err != errNoStream {
+		t.Errorf("error = %v, want %v", err, errNoStream)
+	}
+}
+
+// Close at either end lets the requests that are in progress get their responses first.
+func TestCloseWaitsForResponses(t *testing.T) {
+	t.Parallel()
+	for _, end := range []string{"node", "balancer"} {
+		n := startNode(t)
+		c := n.client()
+		slow := n.askSlow(c, time.Minute)
+		if end == "node" {
+			n.Close()
+		} else {
+			c.Close()
+		}
+		n.release()
+		if err := <-slow; err != nil {
+			t.Errorf("closed by the %s: got %v, want the response in flight", end, err)
+		}
+		<-n.ended
+	}
+}
+
+func frame(stream uint32, message string) []byte {
+	return protocol.AppendFrame(nil, stream, []byte(message))
+}
+
+// An invalid frame, or a second request on a stream that waits for a response, ends the connection.
+func TestInvalidFramesEndTheConnection(t *testing.T) {
+	t.Parallel()
+	for name, frames := range map[string][]byte{
+		"empty":      frame(0, ""),
+		"too long":   binary.BigEndian.AppendUint64(nil, (protocol.MaxMessage+1)<<32),
+		"bad stream": frame(protocol.MaxStreams, "a"),
+		"in use":     append(frame(0, "slow"), frame(0, "a")...),
+	} {
+		n := startNode(t)
+		_, _ = n.conn.Write(frames)
+		if got, err := io.ReadAll(n.conn); len(got) > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("%s: got %q, %v, want the end of the connection", name, got, err)
+		}
+	}
+}
+
+// Short requests can have long responses, which must not pile up for a client that reads slowly.
+func TestResponsesDoNotPileUp(t *testing.T) {
+	t.Parallel()
+	const requests = 64
+	long := make([]byte, protocol.MaxMessage)
+	c, served := net.Pipe() // a Read returns all that the server had collected for one Write
+	s := mux.NewServer(served, time.Minute, func(b *mux.Batch) bool {
+		for stream := range b.Requests() {
+			b.Respond(stream, long)
+		}
+		return true
+	})
+	var running sync.WaitGroup
+	running.Go(s.Run)
+	defer running.Wait()
+	defer c.Close()
+	var frames []byte
+	for stream := range uint32(requests) {
+		frames = append(frames, frame(stream, "a")...)
+	}
+	_ = c.SetDeadline(time.Now().Add(time.Minute))
+	_, _ = c.Write(frames)
+	buf := make([]byte, requests*len(frame(0, string(long))))
+	for total := 0; total < len(buf); {
+		n, err := c.Read(buf)
+		if err != nil || n > 4*len(long) {
+			t.Fatalf("the server had collected %d bytes, %v, want at most %d", n, err, 4*len(long))
+		}
+		total += n
+	}
+}
+
+// Whatever the client sends, the connection responds with valid frames or ends.
+func FuzzServer(f *testing.F) {
+	f.Add(append(frame(0, "a"), frame(1, "b")...))
+	f.Add(append(frame(0, "a"), frame(0, "b")...))
+	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
+	f.Fuzz(func(t *testing.T, in []byte) {
+		n := startNode(t)
+		n.release()
+		_, _ = n.conn.Write(in) // fails if the connection has ended already
+		_ = n.conn.(*net.TCPConn).CloseWrite()
+		r := protocol.NewFrameReader(n.conn)
+		var err error
+		for err == nil {
+			_, _, err = protocol.ReadFrame(r)
+		}
+		if errors.Is(err, protocol.ErrFrame) {
+			t.Errorf("read the server's frames: got %v, want only valid ones", err)
+		}
+		<-n.ended
+	})
+}
+
+// On a thin link, requests wait for seconds until the kernel accepts them. The mux stays open.
+func TestThinLink(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	c := mux.NewClient(thinConn{n.conn})
+	go c.Run()
+	message := strings.Repeat("x", protocol.MaxMessage)
+	var callers sync.WaitGroup
+	for range 6 {
+		callers.Go(func() {
+			if err := ask(c, message, time.Minute); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	callers.Wait()
+}
+
+// thinConn sends 1 Mbit/s.
+type thinConn struct{ net.Conn }
+
+func (c thinConn) Write(p []byte) (int, error) {
+	<-time.After(time.Duration(len(p)) * 8 * time.Microsecond)
+	return c.Conn.Write(p)
+}

@@ -1,0 +1,85 @@
+package noretry
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/network/sock"
+	"github.com/dengine/dengine/test/harness"
+)
+
+func TestOutcomeOf(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		r    Response
+		err  error
+		want Outcome
+	}{
+		{r: Response{Status: 200}, want: Acked},
+		{r: Response{Status: 503, Outcome: "not-applied"}, want: NotApplied},
+		{r: Response{Status: 502, Outcome: "unknown"}, want: Unknown},
+		{r: Response{Status: 503}, want: Unknown},
+		{err: io.EOF, want: Unknown},
+		{err: fmt.Errorf("%w: refused", ErrNotSent), want: NotApplied},
+	} {
+		if got := OutcomeOf(tt.r, tt.err); got != tt.want {
+			t.Errorf("%+v, %v: %d, want %d", tt.r, tt.err, got, tt.want)
+		}
+	}
+}
+
+// Before a request, the client checks whether the server has closed the idle connection. So no
+// request fails because of that.
+func TestClosedIdleConnection(t *testing.T) {
+	t.Parallel()
+	for name, start := range map[string]func(*httptest.Server){"plain": (*httptest.Server).Start, "tls": (*httptest.Server).StartTLS} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			conns := make(chan net.Conn, 1)
+			srv := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+			srv.Config.ConnState = func(c net.Conn, state http.ConnState) {
+				if state == http.StateIdle {
+					conns <- c
+				}
+			}
+			start(srv)
+			defer srv.Close()
+			c := Client{Addr: srv.Listener.Addr().String(), Timeout: time.Minute}
+			defer c.Close()
+			if name == "tls" {
+				c.TLS = srv.Client().Transport.(*http.Transport).TLSClientConfig.Clone()
+				c.TLS.ServerName = "example.com"
+			}
+			for range 20 {
+				if a, err := c.Do(http.MethodPut, "/", nil); err != nil || a.Status != 200 {
+					t.Fatalf("%+v, %v, want status 200", a, err)
+				}
+				if len(c.idle) != 1 {
+					t.Fatalf("%d idle connections, want 1", len(c.idle))
+				}
+				(<-conns).Close()
+				harness.Eventually(t, "the end of the connection", func() error {
+					if !sock.IsClosed(c.idle[0].tcp) {
+						return errors.New("the connection is still open")
+					}
+					return nil
+				})
+			}
+		})
+	}
+}
+
+func TestReasonHasNoAddress(t *testing.T) {
+	t.Parallel()
+	c := Client{Addr: "127.0.0.1:1", Timeout: time.Minute} // a port without a listener
+	_, err := c.Do(http.MethodGet, "/", nil)
+	if !errors.Is(err, ErrNotSent) || Reason(Response{}, err) != "connection refused" {
+		t.Errorf("request to a closed port: got %v with reason %q, want ErrNotSent and connection refused", err, Reason(Response{}, err))
+	}
+}

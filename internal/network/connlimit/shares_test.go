@@ -1,0 +1,33 @@
+package connlimit_test
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/dengine/dengine/internal/network/connlimit"
+)
+
+func TestShares(t *testing.T) {
+	t.Parallel()
+	a, b, c := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fe80::1%eth0"), netip.MustParseAddr("fe80::2")
+	var s connlimit.Shares
+	take := func(client netip.Addr, n int64, want bool) {
+		t.Helper()
+		if got := s.TryAcquire(client, n, 100); got != want {
+			t.Errorf("%v takes %d of %d that are in use: got %v, want %v", client, n, s.Used(), got, want)
+		}
+	}
+	take(a, 75, true)
+	take(a, 1, false) // a uses the most
+	take(b, 20, true)
+	take(c, 6, false) // only 5 are left
+	take(c, 5, true)
+	s.Release(a, 75)
+	take(a, 50, true)
+	take(a, 1, false)
+	s.Release(a, 50)
+	s.Release(b, 25) // c has the same prefix
+	if n := s.Used(); n != 0 {
+		t.Errorf("%d are in use at the end, want 0", n)
+	}
+}

@@ -1,0 +1,66 @@
+package dial_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/internal/network/dial"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// Linux drops each SYN while a listener's queue is full. Eager then makes further attempts, and
+// succeeds when there is room again.
+func TestDialRepeatsAnUnansweredSYN(t *testing.T) {
+	t.Parallel()
+	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	socket, err := ln.SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = socket.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) }) // room for one connection
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, err := net.Dial("tcp", ln.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer first.Close()
+
+	ctx, cancel := context.WithTimeout(t.Context(), 2*harness.Patience)
+	defer cancel()
+	dialed := make(chan error, 1)
+	go func() {
+		conn, err := dial.Eager(ctx, ln.Addr().String())
+		if err == nil {
+			conn.Close()
+		}
+		dialed <- err
+	}()
+	const synSent = "02" // the state, which follows the remote port in /proc/net/tcp
+	unanswered := fmt.Sprintf(":%04X %s ", ln.Addr().(*net.TCPAddr).Port, synSent)
+	harness.Eventually(t, "three attempts at the same time", func() error {
+		sockets, err := os.ReadFile("/proc/net/tcp")
+		if n := strings.Count(string(sockets), unanswered); err == nil && n < 3 {
+			return fmt.Errorf("%d so far", n)
+		}
+		return err
+	})
+	conn, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if err := <-dialed; err != nil {
+		t.Errorf("Dial: got %v, want a connection once the queue has room", err)
+	}
+}

@@ -1,0 +1,96 @@
+package hostlist_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/network/hostlist"
+)
+
+var lists = []struct{ text, hosts, names, err string }{
+	{text: "a, B.example.com ,c.", hosts: "a b.example.com c.", names: "a b c"},
+	{text: "d-{0..2}.nodes", hosts: "d-0.nodes d-1.nodes d-2.nodes", names: "d-0 d-1 d-2"},
+	{text: "n{09..10},m{9..10}", hosts: "n09 n10 m9 m10", names: "n09 n10 m9 m10"},
+	{text: "10.0.0.{1..2}", hosts: "10.0.0.1 10.0.0.2", names: "ip-10-0-0-1 ip-10-0-0-2"},
+	{text: "[FD00:0::1],::1,::ffff:10.0.0.1", hosts: "fd00::1 ::1 10.0.0.1", names: "ip-fd00--1 ip---1 ip-10-0-0-1"},
+	{text: "", err: "empty entry"},
+	{text: "a,,b", err: "empty entry"},
+	{text: "a:8081", err: "without a port"},
+	{text: "[::1]:8081", err: "without a port"},
+	{text: "http://a", err: "want a host name"},
+	{text: "a b", err: "want a host name"},
+	{text: "-a", err: "want a host name"},
+	{text: "fe80::1%eth0", err: "want a host name"},
+	{text: "10.0.0.{255..256}", err: "want a host name"},
+	{text: "n{3..1}", err: "ascending range"},
+	{text: "n{1,2}", err: "ascending range"},
+	{text: "n{a..c}", err: "ascending range"},
+	{text: "n{1..2}{1..2}", err: "ascending range"},
+	{text: "n{0..99999999999999999999}", err: "ascending range"},
+	{text: "n{0..999999}", err: "limit is 256"},
+	{text: "n{1..200},m{1..200}", err: "limit is 256"},
+}
+
+func TestParse(t *testing.T) {
+	t.Parallel()
+	for _, c := range lists {
+		hosts, err := hostlist.Parse(c.text)
+		if (err == nil) != (c.err == "") || (err != nil && !strings.Contains(err.Error(), c.err)) {
+			t.Errorf("Parse(%q): error = %v, want %q", c.text, err, c.err)
+		}
+		var names []string
+		for _, host := range hosts {
+			names = append(names, hostlist.Name(host))
+		}
+		if strings.Join(hosts, " ") != c.hosts || strings.Join(names, " ") != c.names {
+			t.Errorf("Parse(%q) = %q with names %q, want %q and %q", c.text, hosts, names, c.hosts, c.names)
+		}
+	}
+}
+
+func TestExpandKeepsSchemesAndPorts(t *testing.T) {
+	t.Parallel()
+	got, err := hostlist.Expand("https://N{1..2}:8443,[::1]:808{1..2}")
+	want := []string{"https://N1:8443", "https://N2:8443", "[::1]:8081", "[::1]:8082"}
+	if err != nil || !slices.Equal(got, want) {
+		t.Errorf("Expand = %q, %v, want %q", got, err, want)
+	}
+}
+
+func TestOnlyOnePatternOfNamesContinues(t *testing.T) {
+	t.Parallel()
+	got := hostlist.Continued("D-{1..2}.nodes")
+	if want := []string{"d-1.nodes", "d-2.nodes", "d-3.nodes"}; len(got) < 3 || !slices.Equal(got[:3], want) {
+		t.Errorf("Continued = %q, want it to begin with %q", got, want)
+	}
+	for _, text := range []string{"n1,n2", "n{1..2},m", "m,n{1..2}", "10.0.0.{1..3}", "fd00::{1..3}"} {
+		if got := hostlist.Continued(text); got != nil {
+			t.Errorf("Continued(%q) has %d hosts, want none", text, len(got))
+		}
+	}
+}
+
+// What Parse returns is bounded, is read back unchanged, and is the beginning of its continuation.
+func FuzzParse(f *testing.F) {
+	for _, c := range lists {
+		f.Add(c.text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		hosts, err := hostlist.Parse(text)
+		if err != nil {
+			return
+		}
+		if len(hosts) == 0 || len(hosts) > 256 {
+			t.Fatalf("%d hosts, want 1 to 256", len(hosts))
+		}
+		again, err := hostlist.Parse(strings.Join(hosts, ","))
+		if err != nil || !slices.Equal(again, hosts) {
+			t.Fatalf("%q is read back as %q, %v, want the same hosts", hosts, again, err)
+		}
+		continued := hostlist.Continued(text)
+		if continued != nil && !slices.Equal(continued[:len(hosts)], hosts) {
+			t.Fatalf("the continuation %q does not begin with %q", continued, hosts)
+		}
+	})
+}

@@ -1,0 +1,283 @@
+package relay_test
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/network/relay"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// living is for New: no node is being killed.
+func living(string) bool { return false }
+
+// echo returns a client's connection, through a relay for node n, to a server that sends all data
+// back.
+func echo(t *testing.T, n *relay.Network) net.Conn {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+	go func() {
+		for {
+			c, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer c.Close()
+				_, _ = io.Copy(c, c)
+			}()
+		}
+	}()
+	c, _ := through(t, n, ln)
+	return c
+}
+
+// through returns a client's connection, through a relay for node n, to a listener, and the address
+// of the relay.
+func through(t *testing.T, n *relay.Network, ln net.Listener) (c net.Conn, addr string) {
+	t.Helper()
+	addr = harness.FreePorts(t, 1)[0]
+	n.Add("n", relay.Clients, addr, ln.Addr().String())
+	t.Cleanup(n.Close)
+	harness.Eventually(t, "the relay", func() (err error) {
+		c, err = net.Dial("tcp", addr)
+		return err
+	})
+	t.Cleanup(func() { c.Close() })
+	return c, addr
+}
+
+// roundTrip sends a word and returns how long it took to come back.
+func roundTrip(c net.Conn, patience time.Duration) (time.Duration, error) {
+	begin := time.Now()
+	if err := c.SetDeadline(begin.Add(patience)); err != nil {
+		return 0, err
+	}
+	if _, err := c.Write([]byte("word")); err != nil {
+		return 0, err
+	}
+	_, err := io.ReadFull(c, make([]byte, 4))
+	return time.Since(begin), err
+}
+
+func TestSlowLink(t *testing.T) {
+	t.Parallel()
+	n := relay.New(living)
+	c := echo(t, n)
+	if _, err := roundTrip(c, harness.Patience); err != nil {
+		t.Fatal(err)
+	}
+	heal := n.Slow(200*time.Millisecond, relay.Both("n", relay.Clients)...)
+	if took, err := roundTrip(c, harness.Patience); err != nil || took < 300*time.Millisecond {
+		t.Errorf("a round trip over two links with a delay of 150 ms or more took %v (error %v)", took, err)
+	}
+	heal()
+	harness.Eventually(t, "a fast answer", func() error {
+		if took, err := roundTrip(c, harness.Patience); err != nil || took > 100*time.Millisecond {
+			return errors.Join(err, errors.New(took.String()))
+		}
+		return nil
+	})
+}
+
+// Data on a lossy link stalls, and sometimes the connection is reset.
+func TestLossyLink(t *testing.T) {
+	t.Parallel()
+	n := relay.New(living)
+	n.SetRandom(func() float64 { return relay.ResetChance + relay.StallChance/2 })
+	c := echo(t, n)
+	heal := n.Lossy(relay.Link{relay.Clients, "n"})
+	if took, err := roundTrip(c, harness.Patience); err != nil || took < relay.MinStall {
+		t.Errorf("the data stalled for only %v (error %v)", took, err)
+	}
+	heal()
+	other := relay.New(living)
+	other.SetRandom(func() float64 { return relay.ResetChance / 2 })
+	c = echo(t, other)
+	if _, err := roundTrip(c, harness.Patience); err != nil {
+		t.Fatal(err)
+	}
+	other.Lossy(relay.Link{"n", relay.Clients})
+	if _, err := roundTrip(c, harness.Patience); err == nil {
+		t.Error("the connection was not reset")
+	}
+}
+
+// A link that was severed twice is blocked until both calls are healed, in any order.
+func TestSeverTwice(t *testing.T) {
+	t.Parallel()
+	n := relay.New(living)
+	c := echo(t, n)
+	first := n.Sever(n.Around("n")...)
+	second := n.Sever(relay.Link{relay.Clients, "n"})
+	first()
+	if _, err := roundTrip(c, 100*time.Millisecond); err == nil {
+		t.Error("data was forwarded, although one of two cuts is not healed")
+	}
+	second()
+	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadFull(c, make([]byte, 4)); err != nil {
+		t.Errorf("the delayed data did not arrive: %v", err)
+	}
+	n.Heal()
+	second() // has no effect after Heal
+	if _, err := roundTrip(c, harness.Patience); err != nil {
+		t.Error(err)
+	}
+}
+
+// A link from Dialled blocks only the connections that this end has opened.
+func TestDialled(t *testing.T) {
+	t.Parallel()
+	n := relay.New(living)
+	c := echo(t, n)
+	for _, l := range []struct {
+		link    relay.Link
+		blocked bool
+	}{
+		{relay.Link{relay.Dialled(relay.Clients), "n"}, true},
+		{relay.Link{relay.Dialled("n"), relay.Clients}, false},
+	} {
+		heal := n.Sever(l.link)
+		if _, err := roundTrip(c, 100*time.Millisecond); (err != nil) != l.blocked {
+			t.Errorf("%v: got %v, want blocked: %t", l.link, err, l.blocked)
+		}
+		heal()
+		if l.blocked { // the delayed data arrives
+			if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := io.ReadFull(c, make([]byte, 4)); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}
+
+// Data that was sent while a node was isolated never arrives.
+func TestIsolateLosesData(t *testing.T) {
+	t.Parallel()
+	n := relay.New(living)
+	c := echo(t, n)
+	heal := n.Isolate("n")
+	if _, err := roundTrip(c, 100*time.Millisecond); err == nil {
+		t.Error("data was forwarded")
+	}
+	heal()
+	if err := c.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+		t.Fatal(err)
+	}
+	if b, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) || len(b) > 0 {
+		t.Errorf("%q arrived (error %v), want no data and a closed connection", b, err)
+	}
+}
+
+// After Redirect, connections reach the new target, or are refused if there is none. Existing
+// connections are closed.
+func TestRedirect(t *testing.T) {
+	t.Parallel()
+	n := relay.New(living)
+	var ends []net.Listener
+	for _, says := range []string{"a", "b"} {
+		ln, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { ln.Close() })
+		go func() {
+			for c, err := ln.Accept(); err == nil; c, err = ln.Accept() {
+				_, _ = io.WriteString(c, says) // the connection stays open
+			}
+		}()
+		ends = append(ends, ln)
+	}
+	first, addr := through(t, n, ends[0])
+	reach := func(want string) {
+		t.Helper()
+		harness.Eventually(t, "a connection to "+want, func() error {
+			c, err := net.Dial("tcp", addr)
+			if err != nil {
+				if want == "" {
+					return nil
+				}
+				return err
+			}
+			defer c.Close()
+			b := make([]byte, 1)
+			if _, err := io.ReadFull(c, b); err != nil || string(b) != want {
+				return fmt.Errorf("got %q (error %w)", b, err)
+			}
+			return nil
+		})
+	}
+	// Redirect ends only the connections that the relay already forwards.
+	if _, err := io.ReadFull(first, make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	reach("a")
+	heal := n.Redirect(addr, "other", ends[1].Addr().String())
+	reach("b")
+	if err := first.SetDeadline(time.Now().Add(harness.Patience)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadAll(first); errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("a connection to the previous target is still open")
+	}
+	n.Redirect(addr, "other", "")
+	reach("")
+	heal()
+	reach("a")
+}
+
+// On a busy machine, a killed process still accepts connections for some time after its old ones
+// were closed. The relay hides this from callers: when their connection ends, its port refuses new
+// ones.
+func TestSlowDeath(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { ln.Close() })
+	checks := atomic.Int32{}
+	n := relay.New(func(string) bool {
+		if checks.Add(1) == 3 { // the port closes only after three checks
+			ln.Close()
+		}
+		return true
+	})
+	caller, addr := through(t, n, ln)
+	if _, err := caller.Write([]byte("word")); err != nil {
+		t.Fatal(err)
+	}
+	for one := make([]byte, 1); ; { // skip connections that only check whether the port is open: they send nothing
+		c, err := ln.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		n, _ := c.Read(one)
+		c.Close()
+		if n > 0 {
+			break
+		}
+	}
+	if _, err := caller.Read(make([]byte, 1)); err == nil {
+		t.Fatal("got data from a dead node")
+	}
+	if _, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
+		t.Errorf("after %d checks, connecting to the relay gives %v, want a refused connection", checks.Load(), err)
+	}
+}

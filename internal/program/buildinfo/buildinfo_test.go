@@ -1,0 +1,36 @@
+package buildinfo
+
+import (
+	"os"
+	"regexp"
+	"runtime/debug"
+	"testing"
+)
+
+// The first heading of CHANGELOG.md is the version.
+func TestVersionIsInTheChangelog(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile("../../../CHANGELOG.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	newest := regexp.MustCompile(`(?m)^## (\S+)`).FindSubmatch(text)
+	if newest == nil || string(newest[1]) != Version() {
+		t.Errorf("the first heading of CHANGELOG.md is %q, want %s as in VERSION", newest, Version())
+	}
+}
+
+func TestVersionOfAProgram(t *testing.T) {
+	t.Parallel()
+	commit := []debug.BuildSetting{{Key: "vcs.revision", Value: "0123456789abcdef"}}
+	for want, info := range map[string]*debug.BuildInfo{
+		"v1.2.3":       {Path: "example.com/shop", Main: debug.Module{Version: "v1.2.3"}, Settings: commit},
+		"0123456789ab": {Path: "example.com/shop", Main: debug.Module{Version: "(devel)"}, Settings: commit},
+		"unknown":      nil,
+		"":             {Path: "github.com/dengine/dengine/cmd/dengine-node", Settings: commit},
+	} {
+		if got := programOf(info); got != want {
+			t.Errorf("version = %q, want %q", got, want)
+		}
+	}
+}

@@ -1,0 +1,246 @@
+package access_test
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
+	"go.uber.org/zap"
+)
+
+var start = time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
+
+// open opens a tokens file with this text. Each SECRET(x) in the text becomes the hash of x.
+func open(t *testing.T, text string, now func() time.Time) (tokens *access.Tokens, file string, err error) {
+	t.Helper()
+	file = filepath.Join(t.TempDir(), "tokens")
+	write(t, file, text)
+	tokens, err = access.Open(file, now, zap.NewNop())
+	return tokens, file, err
+}
+
+func write(t *testing.T, file, text string) {
+	t.Helper()
+	for before, rest, ok := strings.Cut(text, "SECRET("); ok; before, rest, ok = strings.Cut(text, "SECRET(") {
+		secret, after, _ := strings.Cut(rest, ")")
+		text = fmt.Sprintf("%ssha256:%x%s", before, sha256.Sum256([]byte(secret)), after)
+	}
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+const example = `# name  sha256 of the secret  rights  until
+shop  SECRET(s1)  read:shop/ write:shop/  2027-12-31
+shop  SECRET(s2)  read:shop/ write:shop/
+
+ops   SECRET(o)   read: write: admin
+lb    SECRET(l)   session
+-     -           read:public/            2028-12-31
+`
+
+func TestRights(t *testing.T) {
+	t.Parallel()
+	now := start
+	tokens, _, err := open(t, example, func() time.Time { return now })
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		header string
+		right  access.Right
+		key    string
+		want   string // the token's name, or the error
+	}{
+		{"Bearer s1", access.Read, "shop/a", "shop"},
+		{"bearer  s2 ", access.Write, "shop/", "shop"},
+		// The same goes for the list of all keys with this prefix.
+		{"Bearer s1", access.Read, "shop", `forbidden: the token shop lacks the right read for "shop"`},
+		{"Bearer s1", access.Read, "stock/a", `forbidden: the token shop lacks the right read for "stock/a"`},
+		{"Bearer s1", access.Write, "", `forbidden: the token shop lacks the right write for ""`},
+		{"Bearer s1", access.Admin, "", "forbidden: the token shop lacks the right admin"},
+		{"Bearer o", access.Write, "any", "ops"},
+		{"Bearer o", access.Admin, "", "ops"},
+		{"Bearer o", access.Session, "", "forbidden: the token ops lacks the right session"},
+		{"Bearer l", access.Session, "", "lb"},
+		{"Bearer l", access.Read, "a", "forbidden: the token lb lacks the right read"},
+		{"", access.Read, "public/a", "-"},
+		{"Basic czE6", access.Read, "public/a", "-"},
+		{"", access.Write, "public/a", "unauthorized: the request has no token"},
+		{"Bearer wrong", access.Read, "public/a", "unauthorized: the token is unknown"},
+		{"Bearer ", access.Read, "public/a", "-"},
+		{"Bearer sha256:", access.Read, "a", "unauthorized: the token is unknown"},
+	} {
+		got := ""
+		token, err := tokens.Find([]byte(c.header))
+		if err == nil {
+			err = token.Check(c.right, []byte(c.key))
+		}
+		if err != nil {
+			got = codeOf(err) + ": " + err.Error()
+		} else {
+			got = token.Name
+		}
+		if !strings.HasPrefix(got, c.want) || err == nil && got != c.want {
+			t.Errorf("%q %s %q: %s, want %s", c.header, c.right, c.key, got, c.want)
+		}
+	}
+
+	now = time.Date(2027, 12, 31, 23, 59, 59, 0, time.UTC)
+	if _, err := tokens.Find([]byte("Bearer s1")); err != nil {
+		t.Errorf("on its last day: got %v, want no error", err)
+	}
+	now = now.Add(time.Second)
+	if _, err := tokens.Find([]byte("Bearer s1")); codeOf(err) != "unauthorized" || !strings.Contains(err.Error(), "shop was valid until 2027-12-31") {
+		t.Errorf("after its last day: got %v, want unauthorized, with the last day", err)
+	}
+	now = time.Date(2029, 1, 1, 0, 0, 0, 0, time.UTC)
+	if _, err := tokens.Find(nil); codeOf(err) != "unauthorized" {
+		t.Errorf("without a token, after the last day of the line for such requests: %v", err)
+	}
+	if token, err := tokens.Find([]byte("Bearer s2")); err != nil || token.Name != "shop" {
+		t.Errorf("the new token of the same name: got %v, want token shop", err)
+	}
+}
+
+// Without a file, every client may do everything.
+func TestNoFile(t *testing.T) {
+	t.Parallel()
+	token, err := (*access.Tokens)(nil).Find([]byte("Bearer x"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, right := range []access.Right{access.Read, access.Write, access.Admin, access.Session} {
+		if !token.Allows(right, []byte("a")) {
+			t.Errorf("%s is not allowed", right)
+		}
+	}
+}
+
+// Errors name the line and what to do, and never contain a secret.
+func TestInvalidFiles(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"":                                   "no line has a token",
+		"# nothing\n":                        "no line has a token",
+		"\n\nshop\n":                         "line 3: shop has no hash: want sha256: and 64 hexadecimal digits",
+		"shop sha256:12 read:":               "line 1: shop has no hash",
+		"shop SECRET(a)0 read:":              "line 1: shop has no hash",
+		"shop hunter2 read:":                 "line 1: shop has no hash",
+		"shop SECRET() read:":                "line 1: shop has no hash", // an empty variable in a script
+		"shop - read:":                       "line 1: shop has no hash",
+		"- SECRET(a) read:":                  `line 1: the name "-" is for requests without a token`,
+		"- - read:\n- - write:":              "line 2 has the same hash as line 1",
+		"a SECRET(a) read:\nb SECRET(a)":     "line 2 has the same hash as line 1",
+		"a/b SECRET(a) read:":                `line 1: name "a/b": want 1 to 64`,
+		"a SECRET(a) read":                   `line 1: a has the right "read": want read:PREFIX, write:PREFIX, route:/PATH, admin or session`,
+		"a SECRET(a) admin:x":                `line 1: a has the right "admin:x"`,
+		"a SECRET(a) 2027-01-01 read:":       `line 1: a has the right "2027-01-01": want`,
+		"a SECRET(a) read: 2027-02-30":       `line 1: a has the right "2027-02-30": want`,
+		"a dng_hunter2 read:":                "line 1: the line has a secret",
+		"a SECRET(dng_hunter2) dng_hunter2 ": "line 1: the line has a secret",
+	} {
+		_, _, err := open(t, text, time.Now)
+		if err == nil || !strings.Contains(err.Error(), "tokens: "+want) || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%q: %v, want %q", text, err, want)
+		}
+	}
+}
+
+// A new file replaces the old one, unless it has an error.
+func TestReload(t *testing.T) {
+	t.Parallel()
+	tokens, file, err := open(t, "a SECRET(a) read:", time.Now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	hash := tokens.Hash()
+	write(t, file, "b SECRET(b) raed:")
+	for range 2 {
+		if err := tokens.Reload(); err == nil || tokens.Hash() != hash {
+			t.Errorf("a file with an error is used: %v", err)
+		}
+	}
+	if _, err := tokens.Find([]byte("Bearer a")); err != nil {
+		t.Errorf("the old tokens are not valid any more: %v", err)
+	}
+	write(t, file, "b SECRET(b) read:")
+	if err := tokens.Reload(); err != nil || tokens.Hash() == hash {
+		t.Errorf("a new file is not used: %v", err)
+	}
+	if _, err := tokens.Find([]byte("Bearer a")); err == nil {
+		t.Error("a removed token is still valid")
+	}
+}
+
+// The line that New returns belongs to the secret.
+func TestNew(t *testing.T) {
+	t.Parallel()
+	line, secret, err := access.New("shop", "read:shop/", "2099-12-31")
+	if err != nil || len(secret) != 47 || !strings.HasPrefix(secret, "dng_") || strings.Contains(line, secret) {
+		t.Fatalf("New: got line %q, secret %q, %v, want a secret of 47 bytes that starts with dng_ and is not in the line", line, secret, err)
+	}
+	tokens, _, err := open(t, line, time.Now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if token, err := tokens.Find([]byte("Bearer " + secret)); err != nil || !token.Allows(access.Read, []byte("shop/a")) {
+		t.Errorf("Find with the new secret: got %+v, %v, want a token that may read shop/a", token, err)
+	}
+	for _, bad := range [][]string{{"shop", "raed:"}, {"a b"}, {""}, {"-", "read:"}, {"shop", "read:a b"}, {"shop", "read:a\nops"}, {"#shop"}} {
+		if line, _, err := access.New(bad[0], bad[1:]...); err == nil {
+			t.Errorf("%q: got %s, want an error", bad, line)
+		}
+	}
+}
+
+func TestFindAllocatesNothing(t *testing.T) {
+	tokens, _, err := open(t, example, time.Now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	header, key := []byte("Bearer s1"), []byte("shop/a")
+	if n := testing.AllocsPerRun(1000, func() {
+		if token, err := tokens.Find(header); err != nil || !token.Allows(access.Read, key) {
+			t.Fatalf("Find: got error %v, want a token that may read the key", err)
+		}
+	}); n != 0 {
+		t.Errorf("%v allocations for each request, want 0", n)
+	}
+}
+
+func BenchmarkFind(b *testing.B) {
+	line, secret, err := access.New("shop", "read:shop/", "2099-12-31")
+	if err != nil {
+		b.Fatal(err)
+	}
+	file := filepath.Join(b.TempDir(), "tokens")
+	if err := os.WriteFile(file, []byte(line), 0o600); err != nil {
+		b.Fatal(err)
+	}
+	tokens, err := access.Open(file, time.Now, zap.NewNop())
+	if err != nil {
+		b.Fatal(err)
+	}
+	header := []byte("Bearer " + secret)
+	for b.Loop() {
+		if _, err := tokens.Find(header); err != nil {
+			b.Fatal(err)
+		}
+	}
+}
+
+// codeOf returns the code of the HTTP response to an error, or "" if there is none.
+func codeOf(err error) string {
+	if p := (*protocol.Problem)(nil); errors.As(err, &p) {
+		return p.Code
+	}
+	return ""
+}

@@ -1,0 +1,68 @@
+package access
+
+import (
+	"net"
+	"strings"
+
+	"github.com/dengine/dengine/internal/security/certs"
+)
+
+// Port is a port through which a client can read keys or change something.
+type Port struct {
+	Setting string // that has the address
+	Addr    string // empty if the port is closed
+	// IsGuarded means that a client with TLS still needs a token, or the certificate of a node.
+	IsGuarded bool
+}
+
+// Warnings returns what an operator should change. Each warning has the form "problem: details".
+func (s *Security) Warnings() []string {
+	out := s.Problems()
+	if err := s.Servers.Expiring(); err != nil {
+		out = append(out, strings.Split(err.Error(), "\n")...)
+	}
+	return out
+}
+
+// Problems returns the Warnings, except those that announce an expiry.
+func (s *Security) Problems() (out []string) {
+	if err := *s.unusable.Load(); err != nil {
+		for line := range strings.SplitSeq(err.Error(), "\n") {
+			out = append(out, "a file cannot be used, and its previous content stays in use until it is corrected: "+line)
+		}
+	}
+	var exposed, unguarded []string
+	for _, port := range s.settings.Ports(s) {
+		if s.settings.Insecure || port.Addr == "" || IsLoopback(port.Addr) {
+			continue
+		}
+		exposed = append(exposed, port.Setting)
+		if !port.IsGuarded {
+			unguarded = append(unguarded, port.Setting)
+		}
+	}
+	const orFirewall = ", or let a firewall protect the ports and set insecure"
+	if s.TLS == certs.Off && len(exposed) > 0 {
+		out = append(out, "connections are not encrypted, and other hosts reach "+strings.Join(exposed, " and ")+
+			": create certificates with dengine-node certs"+orFirewall)
+	}
+	if len(unguarded) > 0 {
+		out = append(out, "clients on other hosts need no token at "+strings.Join(unguarded, " and ")+
+			": set tokens on nodes and balancers, "+
+			"with no line that lets requests without a token be admin or write all keys"+orFirewall)
+	}
+	return append(out, s.settings.Others(s)...)
+}
+
+// LogProblems logs the Problems. A program calls it once, when it knows its ports.
+func (s *Security) LogProblems() {
+	for _, problem := range s.Problems() {
+		s.log.Warn(problem)
+	}
+}
+
+// IsLoopback reports whether only this host can connect to a listening address.
+func IsLoopback(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr)
+	return host == "localhost" || net.ParseIP(host).IsLoopback()
+}

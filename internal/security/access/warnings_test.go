@@ -1,0 +1,112 @@
+package access
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/security/certs"
+	"go.uber.org/zap"
+)
+
+// onePort returns the settings of a node with one port, and with a tokens file if there are lines.
+func onePort(t *testing.T, addr string, lines ...string) Settings {
+	t.Helper()
+	set := Settings{
+		Kind: certs.Node, Name: "n1", Others: func(*Security) []string { return nil },
+		Ports: func(s *Security) []Port { return []Port{{"listen", addr, s.Tokens.AreRequired()}} },
+	}
+	if len(lines) > 0 {
+		set.Tokens = filepath.Join(t.TempDir(), "tokens")
+		writeLines(t, set.Tokens, lines...)
+	}
+	return set
+}
+
+func writeLines(t *testing.T, file string, lines ...string) {
+	t.Helper()
+	if err := os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// line returns a line of a tokens file.
+func line(name string) string { return fmt.Sprintf("%s sha256:%064x read:", name, name) }
+
+// Each combination of certificates and tokens protects a port, or has a warning.
+func TestOpenPortsWarn(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		addr, tls       string
+		tokens          []string
+		insecure        bool
+		isPlain, isOpen bool
+	}{
+		{addr: ":1", tls: "on", tokens: []string{line("a"), "- - read: write:public/"}},
+		{addr: ":1", tls: "on", isOpen: true},
+		{addr: ":1", tls: "on", tokens: []string{line("a"), "- - admin"}, isOpen: true},
+		{addr: ":1", tls: "on", tokens: []string{line("a"), "- - write:"}, isOpen: true},
+		{addr: ":1", tls: "off", tokens: []string{line("a")}, isPlain: true},
+		{addr: ":1", tls: "off", isPlain: true, isOpen: true},
+		{addr: ":1", tls: "off", insecure: true},
+		{addr: "127.0.0.1:1", tls: "off"},
+	} {
+		set := onePort(t, c.addr, c.tokens...)
+		set.Certs = filepath.Join(dir, "n1")
+		set.TLS = c.tls
+		set.Insecure = c.insecure
+		warnings, err := Check(set)
+		text := fmt.Sprint(warnings)
+		if err != nil || strings.Contains(text, "not encrypted") != c.isPlain || strings.Contains(text, "need no token") != c.isOpen {
+			t.Errorf("%+v: warnings %q, %v, want one about encryption: %t, one about tokens: %t", c, warnings, err, c.isPlain, c.isOpen)
+		}
+	}
+}
+
+// A file that cannot be used is a problem until it is corrected, also with the setting insecure.
+func TestUnusableFileIsAState(t *testing.T) {
+	t.Parallel()
+	set := onePort(t, ":1", line("a"))
+	set.Insecure = true
+	s, err := OpenSecurity(set, time.Now, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, text := range []string{"typo", "typo", line("b")} {
+		writeLines(t, set.Tokens, text)
+		_ = s.reload()
+		_, err := Check(set)
+		isBroken := text == "typo"
+		if strings.Contains(fmt.Sprint(s.Problems()), set.Tokens) != isBroken || (err != nil) != isBroken {
+			t.Errorf("after reload %d: problems %q, and Check returns %v, want both to report the file: %t", i+1, s.Problems(), err, isBroken)
+		}
+	}
+}
+
+// A balancer's proof is valid at nodes whose file has its first token, and nowhere else.
+func TestProof(t *testing.T) {
+	t.Parallel()
+	open := func(lines ...string) *Tokens {
+		tokens, err := Open(onePort(t, "", lines...).Tokens, time.Now, zap.NewNop())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return tokens
+	}
+	node := open("- - read:", line("a"), line("b"))
+	for _, c := range []struct {
+		balancer *Tokens
+		want     bool
+	}{{node, true}, {open(line("b"), line("c")), true}, {open("- - read:", line("c")), false}, {open("- - read:"), false}, {nil, false}} {
+		if proof := c.balancer.Proof(); node.IsProof([]byte(proof)) != c.want {
+			t.Errorf("IsProof(%q) = %t, want %t", proof, !c.want, c.want)
+		}
+	}
+}

@@ -1,0 +1,397 @@
+package certs_test
+
+import (
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+)
+
+var start = time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
+
+// issue creates certificates for hosts, which are as in certs.ParseHost, and returns their directory.
+func issue(t *testing.T, hosts ...string) string {
+	t.Helper()
+	dir := t.TempDir()
+	again(t, dir, start, false, hosts...)
+	return dir
+}
+
+func again(t *testing.T, dir string, now time.Time, newCA bool, hosts ...string) {
+	t.Helper()
+	var parsed []certs.Host
+	for _, s := range hosts {
+		h, err := certs.ParseHost(s)
+		if err != nil {
+			t.Fatal(err)
+		}
+		parsed = append(parsed, h)
+	}
+	if _, err := certs.Issue(dir, now, newCA, parsed...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func open(t *testing.T, dir string, kind certs.Kind, now func() time.Time) *certs.Store {
+	t.Helper()
+	s, err := certs.Open(dir, kind, now, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func atStart() time.Time { return start }
+
+// connect opens a TLS connection, and returns what client and server see. The error is that of the
+// client.
+func connect(t *testing.T, client, server *tls.Config) (atClient, atServer tls.ConnectionState, err error) {
+	t.Helper()
+	l, err := tls.Listen("tcp", "127.0.0.1:0", server)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	accepted := make(chan tls.ConnectionState, 1)
+	go func() {
+		defer close(accepted)
+		conn, err := l.Accept()
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+		// The write makes the client read: in TLS 1.3, it learns only then that its certificate was
+		// refused.
+		if _, err := conn.Write([]byte("x")); err == nil {
+			accepted <- conn.(*tls.Conn).ConnectionState()
+		}
+	}()
+	raw, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer raw.Close()
+	c := tls.Client(raw, client)
+	if _, err := c.Read(make([]byte, 1)); err != nil {
+		return atClient, atServer, err
+	}
+	return c.ConnectionState(), <-accepted, nil
+}
+
+// Programs accept each other by name, whatever their addresses are.
+func TestConnections(t *testing.T) {
+	t.Parallel()
+	long := strings.Repeat("N", 61) + "_.x"
+	dir := issue(t, "n1=10.0.0.1,n1.example.org", long, "lb:lb=10.0.0.9")
+	other := issue(t, "n1")
+	store := func(dir, host string, kind certs.Kind) *certs.Store {
+		return open(t, filepath.Join(dir, host), kind, atStart)
+	}
+	n1, odd, lb, command, foreign := store(dir, "n1", certs.Node), store(dir, long, certs.Node), store(dir, "lb", certs.Balancer), store(dir, "", certs.Other), store(other, "n1", certs.Node)
+	pair, err := tls.LoadX509KeyPair(filepath.Join(other, "n1", "node.crt"), filepath.Join(other, "n1", "node.key"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	stranger := []tls.Certificate{pair}
+	for _, c := range []struct {
+		what           string
+		client, server *tls.Config
+		kind           certs.Kind // of the client, for the server
+		name           string
+		err            string
+	}{
+		{"a node to another one", odd.Client(certs.Node, "n1"), n1.Server(), certs.Node, long, ""},
+		{"a balancer to any node", lb.Client(certs.Node, ""), odd.Server(), certs.Balancer, "lb", ""},
+		{"the wrong node", n1.Client(certs.Node, "n1"), odd.Server(), "", "", "want n1.node.dengine"},
+		{"a name with other capitals", n1.Client(certs.Node, "N1"), n1.Server(), "", "", "want N1.node.dengine"},
+		{"a node instead of a balancer", n1.Client(certs.Balancer, ""), odd.Server(), "", "", "want *.lb.dengine"},
+		{"a server with another CA", n1.Client(certs.Node, ""), foreign.Server(), "", "", "unknown authority"},
+		{"a client with another CA", foreign.HostClient("localhost"), n1.Server(), "", "", "authority"},
+		{"a command", command.Client(certs.Node, "n1"), n1.Server(), certs.Other, "", ""},
+		{"a browser by name", command.HostClient("n1.example.org"), n1.Server(), certs.Other, "", ""},
+		{"a browser by address", command.HostClient("10.0.0.1"), n1.Server(), certs.Other, "", ""},
+		{"a browser with a wrong address", command.HostClient("10.0.0.2"), n1.Server(), "", "", "valid for 10.0.0.1, 127.0.0.1, ::1, not 10.0.0.2"},
+		{"a client certificate that is not from our CA", &tls.Config{InsecureSkipVerify: true, Certificates: stranger}, n1.Server(), "", "", "authority"},
+		{"the same for clients of the balancer", &tls.Config{InsecureSkipVerify: true, Certificates: stranger}, lb.Public(), certs.Other, "", ""},
+	} {
+		_, seen, err := connect(t, c.client, c.server)
+		if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
+			t.Errorf("%s: %v, want %q", c.what, err, c.err)
+		}
+		if kind, name := certs.Identify(&seen); err == nil && (kind != c.kind || name.String() != c.name) {
+			t.Errorf("%s: the server sees a client %q %q, want %q %q", c.what, kind, name, c.kind, c.name)
+		}
+	}
+}
+
+// A certificate that is replaced is used for new connections. One that does not match its key is not.
+func TestReload(t *testing.T) {
+	t.Parallel()
+	dir := issue(t, "n1", "lb:lb")
+	node, lb := open(t, filepath.Join(dir, "n1"), certs.Node, atStart), open(t, filepath.Join(dir, "lb"), certs.Balancer, atStart)
+	server, public, client := node.Server(), lb.Public(), lb.Client(certs.Node, "n1")
+	serial := func(server *tls.Config) string {
+		t.Helper()
+		seen, _, err := connect(t, client, server)
+		if server == public {
+			seen, _, err = connect(t, lb.HostClient("www.example.org"), server)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		return seen.PeerCertificates[0].SerialNumber.String()
+	}
+	first := serial(server)
+	move := func(from, to string) {
+		t.Helper()
+		if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	move("n1/node.key", "n1/old.key")
+	again(t, dir, start, false, "n1")
+	move("n1/node.key", "n1/new.key")
+	move("n1/old.key", "n1/node.key")
+	for range 2 {
+		if err := node.Reload(); err == nil || !strings.Contains(err.Error(), "private key does not match") {
+			t.Errorf("a certificate with another key: got %v, want an error that the key does not match", err)
+		}
+	}
+	if serial(server) != first {
+		t.Error("a certificate is used without its key")
+	}
+	move("n1/new.key", "n1/node.key")
+	if err := node.Reload(); err != nil || serial(server) == first {
+		t.Errorf("the node still uses the old certificate: %v", err)
+	}
+
+	// The balancer's clients get public.crt once it exists.
+	again(t, dir, start, false, "web=www.example.org")
+	move("web/node.crt", "lb/public.crt")
+	move("web/node.key", "lb/public.key")
+	if err := lb.Reload(); err != nil {
+		t.Fatal(err)
+	}
+	serial(public)
+}
+
+// Each step of the replacement of a CA works with hosts that are still at the step before.
+func TestNewCA(t *testing.T) {
+	t.Parallel()
+	dir := issue(t, "n1", "n2=10.0.0.2")
+	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, atStart)
+	step := func(newCA bool) (n2 *certs.Store) {
+		t.Helper()
+		if hosts, err := certs.Issue(dir, start, newCA); err != nil || len(hosts) != 2 {
+			t.Fatalf("Issue with a new CA: got %v, %v, want 2 hosts", hosts, err)
+		}
+		n2 = open(t, filepath.Join(dir, "n2"), certs.Node, atStart)
+		for _, pair := range [][2]*tls.Config{{n1.Client(certs.Node, "n2"), n2.Server()}, {n2.Client(certs.Node, "n1"), n1.Server()}, {n1.HostClient("10.0.0.2"), n2.Server()}} {
+			if _, _, err := connect(t, pair[0], pair[1]); err != nil {
+				t.Errorf("a host with new files and one with files of the step before: %v", err)
+			}
+		}
+		if err := n1.Reload(); err != nil {
+			t.Fatal(err)
+		}
+		return n2
+	}
+	authority := func(n2 *certs.Store) string {
+		seen, _, err := connect(t, n1.Client(certs.Node, ""), n2.Server())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(seen.PeerCertificates[0].AuthorityKeyId)
+	}
+	renewed, added, replaced := authority(step(false)), authority(step(true)), authority(step(false))
+	if renewed != added || added == replaced {
+		t.Errorf("the new CA signs too early or never: %x %x %x", renewed, added, replaced)
+	}
+}
+
+// An expired certificate refuses connections and never ends the process. New files end the refusal.
+func TestExpiry(t *testing.T) {
+	t.Parallel()
+	dir, now := issue(t, "n1"), start
+	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
+	client, server := n1.Client(certs.Node, "n1"), n1.Server()
+	for _, c := range []struct {
+		days          int
+		warning, fail string
+	}{
+		{-1, "", ""}, // the clock of this host is behind
+		{240, "", ""},
+		{250, "node.crt is valid until 2027-12-24T12:00:00Z", ""},
+		{366, "node.crt is valid until 2027-12-24T12:00:00Z", "certificate has expired"},
+	} {
+		now = start.AddDate(0, 0, c.days)
+		if _, _, err := connect(t, client, server); (err == nil) != (c.fail == "") || err != nil && !strings.Contains(err.Error(), c.fail) {
+			t.Errorf("after %d days: %v, want %q", c.days, err, c.fail)
+		}
+		if err := n1.Expiring(); (err == nil) != (c.warning == "") || err != nil && !strings.Contains(err.Error(), c.warning) {
+			t.Errorf("after %d days: warning %v, want %q", c.days, err, c.warning)
+		}
+	}
+	open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return now })
+	again(t, dir, now, false, "n1")
+	if err := n1.Reload(); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := connect(t, client, server); err != nil {
+		t.Errorf("with a new certificate: got %v, want a connection", err)
+	}
+	registry := prometheus.NewPedanticRegistry()
+	security, err := access.OpenSecurity(access.Settings{
+		Certs: filepath.Join(dir, "n1"), Kind: certs.Node,
+		Ports: func(*access.Security) []access.Port { return nil }, Others: func(*access.Security) []string { return nil },
+	}, func() time.Time { return now }, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	registry.MustRegister(security)
+	metrics, err := registry.Gather()
+	if err != nil || len(metrics) != 3 {
+		t.Fatalf("Gather: got %v, %v, want 3 metrics", metrics, err)
+	}
+	metrics = metrics[1:]                          // without the number of warnings
+	for i, days := range []int{365, 365 - 366/3} { // the expiry, and the time from which the alert fires
+		if leaf := metrics[i].Metric[1]; leaf.Label[0].GetValue() != "node.crt" || leaf.Gauge.GetValue() != float64(now.AddDate(0, 0, days).Unix()) {
+			t.Errorf("%s has %v, want the time in %d days", metrics[i].GetName(), leaf, days)
+		}
+	}
+}
+
+// A node starts although its CA has expired long before the node's certificate.
+func TestExpiredCA(t *testing.T) {
+	t.Parallel()
+	dir := issue(t, "n1")
+	ca, err := tls.LoadX509KeyPair(dir+"/ca.crt", dir+"/ca.key")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ca.Leaf.NotAfter = start.Add(time.Hour)
+	der, err := x509.CreateCertificate(rand.Reader, ca.Leaf, ca.Leaf, ca.Leaf.PublicKey, ca.PrivateKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(dir+"/n1/ca.crt", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n1 := open(t, filepath.Join(dir, "n1"), certs.Node, func() time.Time { return start.AddDate(0, 0, 1) })
+	if err := n1.Expiring(); err == nil || !strings.Contains(err.Error(), "ca.crt is valid until 2026-12-24T13:00:00Z") {
+		t.Errorf("Expiring: got warning %v, want one that names the end of ca.crt", err)
+	}
+}
+
+// A key may have any mode in a volume that Kubernetes writes. The warning says how to change it there.
+func TestKeyInASecret(t *testing.T) {
+	t.Parallel()
+	dir := issue(t, "n1", "lb:lb")
+	for name, kind := range map[string]certs.Kind{"n1": certs.Node, "lb": certs.Balancer} {
+		own := filepath.Join(dir, name)
+		if err := errors.Join(os.Chmod(own+"/"+string(kind)+".key", 0o644), os.Symlink(".", own+"/..data")); err != nil {
+			t.Fatal(err)
+		}
+		core, logs := observer.New(zap.WarnLevel)
+		_, err := certs.Open(own, kind, atStart, zap.New(core))
+		if err != nil || logs.FilterMessageSnippet("defaultMode").Len() != 1 {
+			t.Errorf("%s: got %v and the warnings %v, want no error, and advice that names defaultMode", name, err, logs.All())
+		}
+	}
+}
+
+func TestExplainPermission(t *testing.T) {
+	t.Parallel()
+	if err := certs.ExplainPermission(os.ErrPermission); !strings.Contains(err.Error(), "fsGroup") {
+		t.Errorf("error = %v, want advice that names fsGroup", err)
+	}
+	if err := certs.ExplainPermission(os.ErrNotExist); err != os.ErrNotExist {
+		t.Errorf("error = %v, want it unchanged", err)
+	}
+}
+
+// Errors name the file and what to do.
+func TestUnusableFiles(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		what   string
+		damage func(dir string) error
+		want   string
+	}{
+		{"no certificate", func(dir string) error { return os.Remove(dir + "/n1/node.crt") }, "n1/node.crt: no such file or directory: dengine-node certs creates"},
+		{"a key that others can read", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o644) }, "n1/node.key has mode 0644, and a key must have 0600 or 0640: run chmod 600 "},
+		{"such a key in a Secret", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o444) }, "set defaultMode: 0440"},
+		{"an empty ca.crt", func(dir string) error { return os.Truncate(dir+"/n1/ca.crt", 0) }, "n1/ca.crt: it has no certificate in PEM format"},
+		{"the ca.crt of another CA", func(dir string) error { return os.Rename(issue(t, "n1")+"/ca.crt", dir+"/n1/ca.crt") }, "ca.crt does not accept the certificate"},
+		{"a certificate for a node and a balancer", func(dir string) error {
+			again(t, dir, start, false, "n1=lb.lb.dengine")
+			return nil
+		}, "no name of another kind of program"},
+		{"the certificate of a balancer", func(dir string) error {
+			return errors.Join(os.Rename(dir+"/lb/lb.crt", dir+"/n1/node.crt"), os.Rename(dir+"/lb/lb.key", dir+"/n1/node.key"))
+		}, `DNS names ["lb.lb.dengine" "localhost"]: want NAME.node.dengine or *.node.dengine`},
+	} {
+		dir := issue(t, "n1", "lb:lb")
+		if err := c.damage(dir); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := certs.Open(filepath.Join(dir, "n1"), certs.Node, atStart, zap.NewNop()); err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: %v, want %q", c.what, err, c.want)
+		}
+	}
+}
+
+func TestParseHost(t *testing.T) {
+	t.Parallel()
+	for in, want := range map[string]certs.Host{
+		"n1":                         {Kind: certs.Node, Name: "n1"},
+		"n1=10.0.0.1,n1.example.org": {Kind: certs.Node, Name: "n1", Addresses: []string{"10.0.0.1", "n1.example.org"}},
+		"lb:a_B.c=fd00::1":           {Kind: certs.Balancer, Name: "a_B.c", Addresses: []string{"fd00::1"}},
+		"..=10.0.0.1":                {}, // would write outside of the directory
+		"a/b":                        {},
+		"n1=10.0.0.1:8081":           {},
+		"n1=https://n1":              {},
+		"":                           {},
+	} {
+		h, err := certs.ParseHost(in)
+		if invalid := want.Name == ""; (err != nil) != invalid || !invalid && (h.Kind != want.Kind || h.Name != want.Name || !slices.Equal(h.Addresses, want.Addresses)) {
+			t.Errorf("%q: got %+v, %v, want %+v (an error if that has no name)", in, h, err, want)
+		}
+	}
+}
+
+// Only the owner can read a key, and no host gets the key of the CA.
+func TestKeysArePrivate(t *testing.T) {
+	t.Parallel()
+	keys := 0
+	err := filepath.WalkDir(issue(t, "n1", "lb:lb"), func(path string, d fs.DirEntry, err error) error {
+		if err != nil || filepath.Ext(path) != ".key" {
+			return err
+		}
+		keys++
+		info, err := d.Info()
+		if err == nil && info.Mode().Perm() != 0o600 {
+			t.Errorf("%s has mode %o, want 600", path, info.Mode())
+		}
+		return err
+	})
+	if err != nil || keys != 3 {
+		t.Errorf("the directory: got %d keys, %v, want 3 keys", keys, err)
+	}
+}

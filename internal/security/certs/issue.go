@@ -1,0 +1,243 @@
+package certs
+
+import (
+	"cmp"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dengine/dengine/internal/files/durable"
+)
+
+// Certificates are valid from a day before they are issued, because the clocks of hosts differ.
+const (
+	day          = 24 * time.Hour
+	leafLifetime = 365 * day
+	caLifetime   = 10 * 365 * day
+)
+
+// Host describes the certificate of a node or balancer.
+type Host struct {
+	Kind      Kind
+	Name      string
+	Addresses []string // host names and IP addresses for clients that verify them, such as curl; localhost is added
+}
+
+// hostName matches names of members that can also be the name of a folder.
+var hostName = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,63}$`)
+
+// ParseHost parses NAME=ADDRESS,ADDRESS… for a node, and lb:NAME=ADDRESS,ADDRESS… for a balancer.
+// The addresses are optional.
+func ParseHost(s string) (Host, error) {
+	h := Host{Kind: Node}
+	program, addresses, _ := strings.Cut(s, "=")
+	if name, ok := strings.CutPrefix(program, "lb:"); ok {
+		h.Kind = Balancer
+		program = name
+	}
+	h.Name = program
+	if !hostName.MatchString(h.Name) {
+		return h, fmt.Errorf("%q: want NAME=ADDRESS,… for a node or lb:NAME=ADDRESS,… for a balancer, with a name of 1 to 64 letters, digits, dashes, underscores or dots", s)
+	}
+	for a := range strings.FieldsFuncSeq(addresses, func(r rune) bool { return r == ',' }) {
+		if strings.ContainsAny(a, ":/ ") && net.ParseIP(a) == nil {
+			return h, fmt.Errorf("%q: address %q: want a host name or an IP address, without a port", s, a)
+		}
+		h.Addresses = append(h.Addresses, a)
+	}
+	return h, nil
+}
+
+// Issue writes new certificates and keys for hosts into the folder dir/NAME of each. Without hosts,
+// it renews all certificates in dir. It returns the hosts that have new certificates.
+//
+// The CA is in dir/ca.crt and dir/ca.key, and Issue creates it if there is none. Each folder has a
+// copy of ca.crt, and none of ca.key. With newCA, Issue adds a new CA to each ca.crt, but the old
+// one still signs. The next call signs with the new one. Between the two calls, ca.crt must be
+// copied to all hosts.
+func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error) {
+	if len(hosts) == 0 {
+		var err error
+		if hosts, err = issuedHosts(dir); err != nil {
+			return nil, err
+		}
+	}
+	crtFile := filepath.Join(dir, "ca.crt")
+	keyFile := filepath.Join(dir, "ca.key")
+	var caKey []byte
+	cas, err := os.ReadFile(crtFile)
+	if err == nil {
+		caKey, err = os.ReadFile(keyFile)
+	} else if errors.Is(err, fs.ErrNotExist) {
+		cas, caKey, err = createCA(crtFile, keyFile, now)
+	}
+	if err != nil {
+		return nil, err
+	}
+	signer := findSigner(caKey, cas)
+	if signer == nil {
+		return nil, fmt.Errorf("%s is not the key of any certificate in %s: restore the files, or choose an empty directory for a new CA", keyFile, crtFile)
+	}
+	if newCA {
+		var next []byte
+		if next, caKey, err = sign(caTemplate(now), now, caLifetime, nil); err != nil {
+			return nil, err
+		}
+		cas = append(next, cas...)
+	}
+	for _, h := range hosts {
+		crt, key, err := sign(h.template(), now, leafLifetime, signer)
+		if err != nil {
+			return nil, err
+		}
+		file := filepath.Join(dir, h.Name, string(h.Kind))
+		err = write(
+			pemFile{filepath.Join(dir, h.Name, "ca.crt"), cas},
+			pemFile{file + ".key", key},
+			pemFile{file + ".crt", crt},
+		)
+		if err != nil {
+			return nil, err
+		}
+	}
+	if !newCA {
+		return hosts, nil
+	}
+	// The key is last. If Issue fails, the next call still signs with a CA that all hosts know.
+	return hosts, write(pemFile{crtFile, cas}, pemFile{keyFile, caKey})
+}
+
+// createCA writes the first CA of a directory, and returns its certificate and key. The key is
+// written first, because a directory without the certificate counts as new.
+func createCA(crtFile, keyFile string, now time.Time) (crt, key []byte, err error) {
+	crt, key, err = sign(caTemplate(now), now, caLifetime, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	return crt, key, write(pemFile{keyFile, key}, pemFile{crtFile, crt})
+}
+
+// issuedHosts returns the hosts for which dir has certificates.
+func issuedHosts(dir string) (hosts []Host, err error) {
+	files, err := filepath.Glob(filepath.Join(dir, "*", "*.crt"))
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		chain, parseErr := parse(text)
+		if err := cmp.Or(err, parseErr); err != nil {
+			return nil, fmt.Errorf("%s: %w", file, err)
+		}
+		h := Host{Name: filepath.Base(filepath.Dir(file)), Addresses: chain[0].DNSNames}
+		for _, ip := range chain[0].IPAddresses {
+			h.Addresses = append(h.Addresses, ip.String())
+		}
+		h.Kind, _ = identity(chain[0])
+		if h.Kind != Other { // not a CA
+			hosts = append(hosts, h)
+		}
+	}
+	if len(hosts) == 0 {
+		return nil, fmt.Errorf("%s has no certificates to renew: name the hosts, as in n1=10.0.0.1 lb:lb=10.0.0.9", dir)
+	}
+	return hosts, err
+}
+
+// findSigner returns the certificate in text that belongs to key, or nil.
+func findSigner(key, text []byte) *tls.Certificate {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := tls.X509KeyPair(pem.EncodeToMemory(block), key); err == nil {
+			return &c
+		}
+	}
+	return nil
+}
+
+func caTemplate(now time.Time) *x509.Certificate {
+	return &x509.Certificate{
+		// The time makes the subject different for each CA.
+		Subject:               pkix.Name{CommonName: "dengine CA " + now.UTC().Format(time.DateTime)},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		MaxPathLenZero:        true,
+		KeyUsage:              x509.KeyUsageCertSign,
+	}
+}
+
+func (h Host) template() *x509.Certificate {
+	c := &x509.Certificate{
+		Subject:     pkix.Name{CommonName: h.Name},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}
+	names := append([]string{h.Kind.dnsName(h.Name), "localhost", "127.0.0.1", "::1"}, h.Addresses...)
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		if ip := net.ParseIP(name); ip != nil {
+			c.IPAddresses = append(c.IPAddresses, ip)
+		} else {
+			c.DNSNames = append(c.DNSNames, name)
+		}
+	}
+	return c
+}
+
+// sign returns a new certificate and its key in PEM format. Without a signer, the certificate signs
+// itself.
+func sign(c *x509.Certificate, now time.Time, lifetime time.Duration, signer *tls.Certificate) (crt, key []byte, err error) {
+	own, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, nil, err
+	}
+	c.NotBefore = now.Add(-day)
+	c.NotAfter = now.Add(lifetime)
+	if signer == nil {
+		signer = &tls.Certificate{Leaf: c, PrivateKey: own}
+	} else if ends := signer.Leaf.NotAfter; ends.Before(c.NotAfter) {
+		c.NotAfter = ends
+	}
+	der, err := x509.CreateCertificate(rand.Reader, c, signer.Leaf, own.Public(), signer.PrivateKey)
+	if err != nil {
+		return nil, nil, err
+	}
+	secret, err := x509.MarshalPKCS8PrivateKey(own)
+	crt = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+	key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})
+	return crt, key, err
+}
+
+// pemFile is a file with certificates or a key.
+type pemFile struct {
+	path string
+	text []byte
+}
+
+// write replaces files of one directory, and makes the directory if necessary. Each file is on disk
+// before the next one is written. Only its owner may read a key.
+func write(files ...pemFile) error {
+	if err := durable.MkdirAll(filepath.Dir(files[0].path), 0o755); err != nil {
+		return err
+	}
+	for _, f := range files {
+		mode := fs.FileMode(0o644)
+		if filepath.Ext(f.path) == ".key" {
+			mode = 0o600
+		}
+		if err := durable.WriteFile(f.path, f.text, mode); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,105 @@
+package certs_test
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/security/certs"
+	"go.uber.org/zap"
+)
+
+// Which connections are made between two programs, by the mode of each.
+func TestModes(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	n1, _ := certs.ParseHost("n1")
+	if _, err := certs.Issue(dir, time.Now(), false, n1); err != nil {
+		t.Fatal(err)
+	}
+	store, err := certs.Open(dir+"/n1", certs.Node, time.Now, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		client, server certs.Mode
+		name, want     string // the name that the client expects, and the connection
+	}{
+		{certs.Off, certs.Off, "n1", "plain"}, {certs.Off, certs.Both, "n1", "plain"}, {certs.Both, certs.Off, "n1", "plain"},
+		{certs.Both, certs.Both, "n1", "node n1"}, {certs.Both, certs.On, "n1", "node n1"}, {certs.On, certs.Both, "n1", "node n1"}, {certs.On, certs.On, "n1", "node n1"},
+		{certs.Off, certs.On, "n1", "refused"}, {certs.On, certs.Off, "n1", "refused"},
+		{certs.Both, certs.Both, "n2", "refused"}, // the other side supports TLS, so the connection must not be plain
+	} {
+		t.Run(fmt.Sprintf("%s to %s, %s", c.client, c.server, c.name), func(t *testing.T) {
+			t.Parallel()
+			ln, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer ln.Close()
+			accept, connect := store.Server(), store.Client(certs.Node, c.name)
+			if c.server == certs.Off {
+				accept = nil
+			}
+			if c.client == certs.Off {
+				connect = nil
+			}
+			go func() {
+				for {
+					conn, err := ln.Accept()
+					if err != nil {
+						return
+					}
+					go func() {
+						defer conn.Close()
+						_ = conn.SetDeadline(time.Now().Add(time.Minute))
+						got, err := certs.Accept(conn, accept, c.server)
+						var b [1]byte
+						if err == nil {
+							_, err = io.ReadFull(got, b[:])
+						}
+						if err != nil || b[0] != 'x' {
+							return
+						}
+						what := "plain"
+						if e, ok := got.(encrypted); ok {
+							state := e.ConnectionState()
+							kind, name := certs.Identify(&state)
+							what = string(kind) + " " + name.String()
+						}
+						_, _ = io.WriteString(got, what)
+					}()
+				}
+			}()
+			conn, err := certs.Dial(context.Background(), connect, c.client, func(ctx context.Context) (net.Conn, error) {
+				return new(net.Dialer).DialContext(ctx, "tcp", ln.Addr().String())
+			})
+			got := "refused"
+			if err == nil {
+				defer conn.Close()
+				_, _ = io.WriteString(conn, "x")
+				if b, _ := io.ReadAll(conn); len(b) > 0 {
+					got = string(b)
+				}
+			}
+			if got != c.want {
+				t.Errorf("got %s, %v, want %s", got, err, c.want)
+			}
+		})
+	}
+	for mode, dir := range map[certs.Mode]string{"maybe": "x", certs.On: "", certs.Both: ""} {
+		if _, err := mode.Resolve(dir); err == nil {
+			t.Errorf("mode %q with the directory %q is accepted", mode, dir)
+		}
+	}
+	if m, err := certs.Mode("").Resolve("x"); m != certs.On || err != nil {
+		t.Errorf("with certificates, the mode is %q, %v, want on", m, err)
+	}
+}
+
+// encrypted is a connection with TLS.
+type encrypted interface{ ConnectionState() tls.ConnectionState }

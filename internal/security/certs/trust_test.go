@@ -1,0 +1,251 @@
+package certs_test
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"io"
+	"net"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/security/certs"
+	"go.uber.org/zap"
+)
+
+func readFile(t *testing.T, path string) []byte {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return text
+}
+
+func writeFile(t *testing.T, path string, parts ...[]byte) {
+	t.Helper()
+	if err := os.WriteFile(path, slices.Concat(parts...), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// copyPair copies FROM.crt and FROM.key to TO.crt and TO.key.
+func copyPair(t *testing.T, from, to string) {
+	t.Helper()
+	for _, ending := range []string{".crt", ".key"} {
+		writeFile(t, to+ending, readFile(t, from+ending))
+	}
+}
+
+// link connects with Dial to an echo server that uses Accept. It returns a function that reports
+// whether the connection works.
+func link(t *testing.T, client, server *tls.Config) (works func() bool) {
+	t.Helper()
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	go func() {
+		raw, err := ln.Accept()
+		if err != nil {
+			return
+		}
+		defer raw.Close()
+		if c, err := certs.Accept(raw, server, certs.On); err == nil {
+			_, _ = io.Copy(c, c)
+		}
+	}()
+	c, err := certs.Dial(t.Context(), client, certs.On, func(context.Context) (net.Conn, error) { return net.Dial("tcp", ln.Addr().String()) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	return func() bool {
+		_, _ = c.Write([]byte("x")) // Read fails, too
+		_, err := c.Read(make([]byte, 1))
+		return err == nil
+	}
+}
+
+// When a CA leaves ca.crt, the connections that it vouched for end, and all others stay.
+func TestWithdrawnCA(t *testing.T) {
+	t.Parallel()
+	good, stolen := issue(t, "n1", "n2"), issue(t, "n3")
+	goodCA := readFile(t, good+"/ca.crt")
+	for _, dir := range []string{good + "/n1", stolen + "/n3"} {
+		writeFile(t, dir+"/ca.crt", goodCA, readFile(t, stolen+"/ca.crt"))
+	}
+	n1 := open(t, good+"/n1", certs.Node, atStart)
+	n2 := open(t, good+"/n2", certs.Node, atStart)
+	thief := open(t, stolen+"/n3", certs.Node, atStart)
+	port := n1.Server()
+	resuming := thief.Client(certs.Node, "n1")
+	resuming.GetConfigForClient = nil
+	resuming.ServerName = "n1"
+	resuming.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	if !link(t, resuming, port)() {
+		t.Fatal("the thief gets no session ticket")
+	}
+	cases := []struct {
+		what  string
+		works func() bool
+		stays bool
+	}{
+		{"accepted from the thief", link(t, thief.Client(certs.Node, "n1"), port), false},
+		{"resumed by the thief", link(t, resuming, port), false},
+		{"dialed to the thief", link(t, n1.Client(certs.Node, "n3"), thief.Server()), false},
+		{"dialed to the thief's host", link(t, n1.HostClient("localhost"), thief.Public()), false},
+		{"accepted from a good node", link(t, n2.Client(certs.Node, "n1"), port), true},
+		{"dialed to a good node", link(t, n1.Client(certs.Node, "n2"), n2.Server()), true},
+		{"accepted without a certificate", link(t, n2.HostClient("localhost"), port), true},
+	}
+	for _, c := range cases {
+		if !c.works() {
+			t.Fatalf("%s: the connection does not work at first", c.what)
+		}
+	}
+	runtime.GC() // must not make the Store forget an open connection
+	writeFile(t, good+"/n1/ca.crt", goodCA)
+	if err := n1.Reload(); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range cases {
+		if works := c.works(); works != c.stays {
+			t.Errorf("%s: the connection works = %t, want %t", c.what, works, c.stays)
+		}
+	}
+	if _, _, err := connect(t, resuming, port); err == nil {
+		t.Error("the thief's session ticket is still accepted")
+	}
+}
+
+// Files that cannot work replace nothing, and Reload names them.
+func TestBadFilesReplaceNothing(t *testing.T) {
+	t.Parallel()
+	for want, damage := range map[string]func(dir string){
+		"want n1.node.dengine":   func(dir string) { copyPair(t, dir+"/n2/node", dir+"/n1/node") },
+		"until 2026-12-23":       func(dir string) { again(t, dir, start.AddDate(0, 0, -366), false, "n1") },
+		"valid from 2026-12-25":  func(dir string) { again(t, dir, start.AddDate(0, 0, 2), false, "n1") },
+		"ca.crt does not accept": func(dir string) { writeFile(t, dir+"/n1/ca.crt", readFile(t, issue(t, "n1")+"/ca.crt")) },
+	} {
+		dir := issue(t, "n1", "n2")
+		n1, err := certs.OpenAs(dir+"/n1", certs.Node, "n1", atStart, zap.NewNop())
+		if err != nil {
+			t.Fatal(err)
+		}
+		n2 := open(t, dir+"/n2", certs.Node, atStart)
+		damage(dir)
+		if err := n1.Reload(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("Reload: %v, want %q", err, want)
+		}
+		if _, _, err := connect(t, n2.Client(certs.Node, "n1"), n1.Server()); err != nil {
+			t.Errorf("after the error %q: %v", want, err)
+		}
+	}
+}
+
+// An expired public.crt replaces no valid one, and does not keep the other files from changing.
+func TestExpiredPublicCertificate(t *testing.T) {
+	t.Parallel()
+	dir := issue(t, "lb:lb", "web=www.example.org")
+	copyPair(t, dir+"/web/node", dir+"/lb/public")
+	lb := open(t, dir+"/lb", certs.Balancer, atStart)
+	again(t, dir, start.AddDate(0, 0, -366), false, "web=www.example.org")
+	copyPair(t, dir+"/web/node", dir+"/lb/public")
+	again(t, dir, start, true, "lb:lb")
+	if err := lb.Reload(); err == nil || !strings.Contains(err.Error(), "public.crt: the certificate") {
+		t.Errorf("Reload: got %v, want an error about the certificate in public.crt", err)
+	}
+	if _, _, err := connect(t, lb.HostClient("www.example.org"), lb.Public()); err != nil {
+		t.Error(err)
+	}
+	if !slices.Equal(lb.Authorities(), readFile(t, dir+"/ca.crt")) {
+		t.Error("the new ca.crt is not in use")
+	}
+}
+
+// sign returns a certificate for n1, or a CA, with its PEM text. Without a signer, it signs itself.
+func sign(t *testing.T, name string, days int, signer *tls.Certificate) (*tls.Certificate, []byte) {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, DNSNames: []string{name + ".node.dengine"}, IsCA: name != "n1", BasicConstraintsValid: true,
+		NotBefore: start.AddDate(-1, 0, 0), NotAfter: start.AddDate(0, 0, days),
+	}
+	own := &tls.Certificate{Leaf: template, PrivateKey: key}
+	if signer == nil {
+		signer = own
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, signer.Leaf, key.Public(), signer.PrivateKey)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return own, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+}
+
+// The first expiry in a chain counts, whichever file has that certificate.
+func TestChainExpires(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		first                 string
+		rootDays, issuingDays int
+		isIssuingInCAFile     bool
+	}{{"issuing", 900, 5, false}, {"issuing", 900, 5, true}, {"root", 5, 900, false}} {
+		dir := t.TempDir()
+		_, nextRoot := sign(t, "next root", 2000, nil)
+		root, rootText := sign(t, "root", c.rootDays, nil)
+		issuing, issuingText := sign(t, "issuing", c.issuingDays, root)
+		leaf, leafText := sign(t, "n1", 700, issuing)
+		key, err := x509.MarshalPKCS8PrivateKey(leaf.PrivateKey)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if c.isIssuingInCAFile {
+			rootText = append(rootText, issuingText...)
+		} else {
+			leafText = append(leafText, issuingText...)
+		}
+		writeFile(t, dir+"/ca.crt", nextRoot, rootText)
+		writeFile(t, dir+"/node.crt", leafText)
+		writeFile(t, dir+"/node.key", pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))
+		want := `node.crt is valid until 2026-12-29T12:00:00Z, when the certificate "CN=` + c.first
+		if err := open(t, dir, certs.Node, atStart).Expiring(); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: warning %v, want %q", c, err, want)
+		}
+	}
+}
+
+// Nodes share a certificate with a wildcard or with all names, in the files of a Kubernetes Secret.
+func TestSharedCertificate(t *testing.T) {
+	t.Parallel()
+	for host, includesN3 := range map[string]bool{"all=*.node.dengine": true, "all=n1.node.dengine,n2.node.dengine": false} {
+		dir, secret := issue(t, host), t.TempDir()
+		again(t, dir, start, false) // a renewal keeps the names
+		copyPair(t, dir+"/all/node", secret+"/tls")
+		writeFile(t, secret+"/ca.crt", readFile(t, dir+"/ca.crt"))
+		n1, err := certs.OpenAs(secret, certs.Node, "n1", atStart, zap.NewNop())
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, seen, err := connect(t, n1.Client(certs.Node, "n2"), n1.Server())
+		kind, names := certs.Identify(&seen)
+		if err != nil || kind != certs.Node || !names.Include("n1") || names.Include("n3") != includesN3 {
+			t.Errorf("%s: the server sees %q %q, %v, want a node whose names include n1, and n3: %t", host, kind, names, err, includesN3)
+		}
+		if _, _, err := connect(t, n1.Client(certs.Balancer, "n1"), n1.Server()); err == nil {
+			t.Errorf("%s counts as a balancer", host)
+		}
+	}
+}

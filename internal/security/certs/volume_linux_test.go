@@ -1,0 +1,53 @@
+package certs_test
+
+import (
+	"os"
+	"path/filepath"
+	"runtime"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+)
+
+// A key may have any mode on a volume where the mode cannot be changed.
+func TestReadOnlyVolume(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(issue(t, "n1"), "n1")
+	if err := os.Chmod(dir+"/node.key", 0o644); err != nil {
+		t.Fatal(err)
+	}
+	opened := make(chan error)
+	go func() {
+		runtime.LockOSThread() // the thread ends with this goroutine, and its mounts with the thread
+		if err := mountReadOnly(dir); err != nil {
+			close(opened)
+			return
+		}
+		_, err := certs.Open(dir, certs.Node, atStart, zap.NewNop())
+		opened <- err
+	}()
+	err, isMounted := <-opened
+	if !isMounted {
+		harness.Skip(t, "mounting needs root")
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+// mountReadOnly makes dir read-only for the calling thread.
+func mountReadOnly(dir string) error {
+	if err := syscall.Unshare(syscall.CLONE_NEWNS); err != nil {
+		return err
+	}
+	if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
+		return err
+	}
+	if err := syscall.Mount(dir, dir, "", syscall.MS_BIND, ""); err != nil {
+		return err
+	}
+	return syscall.Mount("", dir, "", syscall.MS_BIND|syscall.MS_REMOUNT|syscall.MS_RDONLY, "")
+}
