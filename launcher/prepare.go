@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/security/certs"
-	"github.com/dengine/dengine/launcher/internal/datadir"
+	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"go.uber.org/zap"
@@ -17,7 +17,7 @@ import (
 
 // prepare plans the cluster, checks that its ports are free, and makes its directories. It also
 // returns the names of the nodes that the cluster in the data directory does not have yet.
-func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, log *zap.Logger) (p plan.Plan, added []string, err error) {
+func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Dir, log *zap.Logger) (p plan.Plan, added []string, err error) {
 	names, added, err := dir.Nodes(cfg.Nodes, cfg.PortOffset)
 	if err != nil {
 		return p, nil, err
@@ -37,7 +37,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 		return p, nil, conflict
 	}
 	for _, name := range added { // a removed node of the same name may have left a directory
-		old, err := datadir.SetAside(p.Node(name).DataDir, time.Now())
+		old, err := clusterdir.SetAside(p.Node(name).DataDir, time.Now())
 		if err != nil {
 			return p, nil, err
 		}
@@ -62,7 +62,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *datadir.Dir, 
 			return p, nil, err
 		}
 	}
-	if !datadir.RunsDengineNodes(p) {
+	if !clusterdir.RunsDengineNodes(p) {
 		added = nil // only dengine nodes need to join a cluster
 	}
 	return p, added, dir.Prepare(p)

@@ -18,8 +18,8 @@ import (
 
 	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/launcher/internal/cluster"
+	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/control"
-	"github.com/dengine/dengine/launcher/internal/datadir"
 	"github.com/dengine/dengine/launcher/internal/process"
 	"github.com/dengine/dengine/launcher/internal/report"
 	"go.uber.org/zap"
@@ -44,7 +44,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		return err
 	}
 
-	dir, err := datadir.Open(cfg.DataDir, cfg.TempDir, log)
+	dir, err := clusterdir.Open(cfg.DataDir, cfg.TempDir, log)
 	if err != nil {
 		return cfg.explain(ctx, err)
 	}

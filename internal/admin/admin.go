@@ -27,9 +27,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"syscall"
-	"time"
 
-	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/protocol"
 )
 
@@ -97,49 +95,28 @@ func isDir(target string) bool {
 	return err == nil && info.IsDir()
 }
 
-// Members returns the members of the cluster.
-func (c *Client) Members(ctx context.Context) (healthcheck.Membership, error) {
-	return c.requestMembers(ctx, http.MethodGet, PathMembers)
-}
+// The following four methods store the node's response, a healthcheck.Membership, in members, unless
+// that is nil.
 
-// leaderTimeout is how long FromLeader waits for a leader, which may hang.
-const leaderTimeout = 2 * time.Second
-
-// FromLeader returns the members according to the leader that m names, from its health port. It
-// returns m itself if the leader does not respond in time.
-func FromLeader(ctx context.Context, m healthcheck.Membership) healthcheck.Membership {
-	if m.Leader.ID == m.Node || m.Leader.Health == "" {
-		return m
-	}
-	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
-	defer cancel()
-	fromLeader, err := At(m.Leader.Health, nil).Members(ctx)
-	if err != nil || fromLeader.Cluster != m.Cluster {
-		return m
-	}
-	return fromLeader
+// Members asks for the members of the cluster.
+func (c *Client) Members(ctx context.Context, members any) error {
+	return c.Ask(ctx, http.MethodGet, PathMembers, members)
 }
 
 // Add allows a node with an empty data directory to join with this name.
-func (c *Client) Add(ctx context.Context, name string) (healthcheck.Membership, error) {
-	return c.requestMembers(ctx, http.MethodPost, PathMembers+"/"+url.PathEscape(name))
+func (c *Client) Add(ctx context.Context, name string, members any) error {
+	return c.Ask(ctx, http.MethodPost, PathMembers+"/"+url.PathEscape(name), members)
 }
 
 // Remove removes the member with this name.
-func (c *Client) Remove(ctx context.Context, name string) (healthcheck.Membership, error) {
-	return c.requestMembers(ctx, http.MethodDelete, PathMembers+"/"+url.PathEscape(name))
+func (c *Client) Remove(ctx context.Context, name string, members any) error {
+	return c.Ask(ctx, http.MethodDelete, PathMembers+"/"+url.PathEscape(name), members)
 }
 
 // Transfer transfers leadership to the member with this name. If the name is empty, the leader
 // chooses the most up-to-date member.
-func (c *Client) Transfer(ctx context.Context, to string) (healthcheck.Membership, error) {
-	return c.requestMembers(ctx, http.MethodPost, PathTransfer+"?to="+url.QueryEscape(to))
-}
-
-// requestMembers sends a request whose response has the members of the cluster.
-func (c *Client) requestMembers(ctx context.Context, method, path string) (m healthcheck.Membership, err error) {
-	err = c.Ask(ctx, method, path, &m)
-	return m, err
+func (c *Client) Transfer(ctx context.Context, to string, members any) error {
+	return c.Ask(ctx, http.MethodPost, PathTransfer+"?to="+url.QueryEscape(to), members)
 }
 
 // Backup returns a backup, which the caller reads and closes. If the backup is incomplete, Read
@@ -155,13 +132,16 @@ func (c *Client) Backup(ctx context.Context) (io.ReadCloser, error) {
 // maxResponseBytes is the maximum size of a response in JSON.
 const maxResponseBytes = 1 << 20
 
-// Ask sends a request, and stores the JSON of the response in result.
+// Ask sends a request, and stores the JSON of the response in result, unless that is nil.
 func (c *Client) Ask(ctx context.Context, method, path string, result any) error {
 	resp, err := c.send(ctx, method, path)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
+	if result == nil {
+		result = new(struct{})
+	}
 	if err := decode(resp, result); err != nil {
 		return fmt.Errorf("%s does not respond like a node: %v", c.target, err)
 	}

@@ -98,7 +98,7 @@ func transfer(c *harness.Cluster, to *harness.Process) {
 		if c.Leader() == to {
 			return nil
 		}
-		_, err := admin.At(to.Dir, nil).Transfer(c.T.(*testing.T).Context(), to.Name)
+		err := admin.At(to.Dir, nil).Transfer(c.T.(*testing.T).Context(), to.Name, nil)
 		return errors.Join(errors.New("leadership was transferred"), err)
 	})
 }
@@ -111,7 +111,7 @@ func addIsRejected(c *harness.Cluster, older []*harness.Process) {
 		names = append(names, p.Name+" runs an older version")
 	}
 	harness.Eventually(c.T, `"add" to be rejected`, func() error {
-		_, err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4")
+		err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)
 		var refused *admin.Error
 		if err == nil || !errors.As(err, &refused) || refused.Code == "old_versions" && !strings.Contains(err.Error(), ": "+strings.Join(names, ", ")+": ") {
 			c.T.Fatalf("older members: %q; add n4: %v", names, err)

@@ -85,8 +85,7 @@ func (c *Cluster) leaders() []*Process { return []*Process{c.Leader()} }
 func (c *Cluster) AddMember(name string, by func() []*Process) {
 	c.T.Helper()
 	c.change("the cluster to add "+name, "is_member", by, func(ctx context.Context, a *admin.Client) error {
-		_, err := a.Add(ctx, name)
-		return err
+		return a.Add(ctx, name, nil)
 	})
 }
 
@@ -94,8 +93,7 @@ func (c *Cluster) AddMember(name string, by func() []*Process) {
 func (c *Cluster) RemoveMember(name string, by func() []*Process) {
 	c.T.Helper()
 	c.change("the cluster to remove "+name, "not_a_member", by, func(ctx context.Context, a *admin.Client) error {
-		_, err := a.Remove(ctx, name)
-		return err
+		return a.Remove(ctx, name, nil)
 	})
 }
 
@@ -103,8 +101,7 @@ func (c *Cluster) RemoveMember(name string, by func() []*Process) {
 func (p *Process) Transfer(to string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), changeTime)
 	defer cancel()
-	_, err := admin.At(p.Dir, nil).Transfer(ctx, to)
-	return err
+	return admin.At(p.Dir, nil).Transfer(ctx, to, nil)
 }
 
 // change calls do for one node after the other, until one makes the change, or rejects it with the code done because it

@@ -259,7 +259,7 @@ func restoreAtNode(c *cluster) {
 			n.StartWith("--initial-cluster-state", "existing")
 		}
 		c.await("the admin socket", func() bool {
-			_, err := admin.At(p.Dir, nil).Members(c.t.Context())
+			err := admin.At(p.Dir, nil).Members(c.t.Context(), nil)
 			return err == nil
 		})
 	}

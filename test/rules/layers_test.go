@@ -10,15 +10,16 @@ import (
 // you therefore need to understand only the packages before it, and can break only those after it.
 var layers = map[string][]string{
 	"node": {
-		"clock", "input", "memlimit", "metric", "procgroup", "kv", "consensus/internal/membership", "disk", // import none of the others
-		"disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
-		"consensus/internal/fsm", "consensus/internal/replica", "consensus/internal/transport", "consensus/internal/peer",
+		"clock", "syncs", "input", "memlimit", "metric", "procgroup", "kv", "consensus/internal/membership", "disk",
+		"consensus/internal/outcome", "consensus/internal/hclogzap", // the packages up to here import none of the others
+		"kvjson", "disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
+		"consensus/internal/offline", "consensus/internal/fsm", "consensus/internal/replica", "consensus/internal/transport", "consensus/internal/peer",
 		"consensus/internal/batch", "consensus/internal/readindex", "consensus/internal/election", "consensus/internal/role",
 		"consensus/internal/roster", "consensus/internal/forward", "consensus",
 		"txn", "tasks", "engine", "httpapi", "consensus/recovery", "doctor", "command", "clustertest", "consensus/sim",
 	},
 	"lb":       {"policy", "message", "pool", "traffic", "routing", "stream", "session", "proxy", "page"},
-	"launcher": {"plan", "process", "report", "datadir", "monitor", "control", "cluster"},
+	"launcher": {"plan", "process", "report", "clusterdir", "monitor", "control", "cluster"},
 }
 
 func TestLayers(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/launcher/internal/datadir"
+	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/monitor"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
@@ -48,7 +48,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	}
 	changesMembers := slices.Contains(memberActions, action)
 	p, _ := c.current()
-	if changesMembers && !datadir.RunsDengineNodes(p) {
+	if changesMembers && !clusterdir.RunsDengineNodes(p) {
 		return "", reject("no_members", "%s needs dengine nodes whose data directory is {dir}, and %q starts none: start the cluster with another number of --nodes",
 			action, p.Command)
 	}

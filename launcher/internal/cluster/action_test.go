@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/launcher/internal/datadir"
+	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/report"
 	"go.uber.org/zap"
@@ -13,7 +13,7 @@ import (
 
 // newCluster returns a cluster of one node that was never started.
 func newCluster(t *testing.T) *Cluster {
-	dir, err := datadir.Open(t.TempDir(), "", zap.NewNop())
+	dir, err := clusterdir.Open(t.TempDir(), "", zap.NewNop())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/network/relay"
-	"github.com/dengine/dengine/launcher/internal/datadir"
+	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/monitor"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
@@ -45,7 +45,7 @@ type Config struct {
 // Cluster is a set of running processes.
 type Cluster struct {
 	cfg     Config
-	dir     *datadir.Dir
+	dir     *clusterdir.Dir
 	log     *zap.Logger
 	began   time.Time
 	spawner *process.Spawner
@@ -80,7 +80,7 @@ func startError(name, what string, log []string) error {
 }
 
 // New returns the cluster of a plan whose directories exist. Start must follow, and in any case Stop.
-func New(cfg Config, p plan.Plan, dir *datadir.Dir, log *zap.Logger) *Cluster {
+func New(cfg Config, p plan.Plan, dir *clusterdir.Dir, log *zap.Logger) *Cluster {
 	c := &Cluster{
 		cfg:     cfg,
 		dir:     dir,
@@ -259,7 +259,7 @@ func (c *Cluster) awaitReady(ctx context.Context) error {
 			missing = err.Error()
 		}
 	}
-	if p, _ := c.current(); p.IsNode && !datadir.RunsDengineNodes(p) {
+	if p, _ := c.current(); p.IsNode && !clusterdir.RunsDengineNodes(p) {
 		missing += "; the program is no dengine node, which demo, --tls, --restore, --node-arg, --lb haproxy, and --faults without {http} need"
 	}
 	if errors.Is(err, errTooSlow) {

@@ -9,10 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/control"
-	"github.com/dengine/dengine/launcher/internal/datadir"
 	"github.com/dengine/dengine/launcher/internal/monitor"
 	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
@@ -106,7 +105,7 @@ func (c *Cluster) replaceNode(cause string, ch *child) (string, error) {
 func (s *steps) startEmpty(ch *child) (string, error) {
 	c := s.cluster
 	p, _ := c.current()
-	old, err := datadir.SetAside(p.Node(s.node).DataDir, time.Now())
+	old, err := clusterdir.SetAside(p.Node(s.node).DataDir, time.Now())
 	if err != nil {
 		return "", err
 	}
@@ -163,7 +162,7 @@ func (c *Cluster) admit(ctx context.Context, name string) error {
 }
 
 // memberChange is a method of admin.Client that adds or removes the named node.
-type memberChange func(*admin.Client, context.Context, string) (healthcheck.Membership, error)
+type memberChange func(client *admin.Client, ctx context.Context, name string, members any) error
 
 // changeMembers sends a change to a node that is ready, until the cluster accepts the change, or
 // rejects it for good. A change that is sent twice has the same effect as one.
@@ -179,7 +178,7 @@ func (c *Cluster) changeMembers(ctx context.Context, change memberChange, name s
 			return errors.New("no node is ready")
 		}
 		client := admin.At(p.Node(nodes[i].Name).DataDir, nil)
-		_, err := change(client, ctx, name)
+		err := change(client, ctx, name, nil)
 		var problem *admin.Error
 		isRejected := errors.As(err, &problem) && problem.Status < http.StatusInternalServerError
 		if isRejected && problem.Code != "change_under_way" {

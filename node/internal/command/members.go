@@ -11,6 +11,7 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/doctor"
 	"github.com/urfave/cli/v2"
 )
 
@@ -59,41 +60,43 @@ func memberCommand(out io.Writer, name, operands string, use purpose, action mem
 				return err
 			}
 			if c.Bool("json") {
-				return printJSON(out, admin.FromLeader(ctx, m))
+				return printJSON(out, doctor.FromLeader(ctx, m))
 			}
 			if message != "" {
 				fmt.Fprintln(out, message)
 			}
-			return printMembers(out, admin.FromLeader(ctx, m))
+			return printMembers(out, doctor.FromLeader(ctx, m))
 		},
 	}
 }
 
 func listMembers(ctx context.Context, node *admin.Client, _ string) (healthcheck.Membership, string, error) {
-	m, err := node.Members(ctx)
-	if err != nil {
+	var m healthcheck.Membership
+	if err := node.Members(ctx, &m); err != nil {
 		return m, "", fmt.Errorf("%w; --at also takes the HOST:PORT of any member's health port", err)
 	}
 	return m, "", nil
 }
 
 func addMember(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
-	m, err := node.Add(ctx, name)
+	var m healthcheck.Membership
+	err := node.Add(ctx, name, &m)
 	return m, name + " may join now: it becomes a member when you start it with an empty data directory. " +
 		"The settings of all other nodes should name it too, so that a node that loses its data directory finds it", err
 }
 
 func removeMember(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
-	m, err := node.Remove(ctx, name)
-	if err != nil {
+	var m healthcheck.Membership
+	if err := node.Remove(ctx, name, &m); err != nil {
 		return m, "", err
 	}
-	m = admin.FromLeader(ctx, m)
+	m = doctor.FromLeader(ctx, m)
 	return m, name + " was removed: stop it. To bring it back, add it and start it with an empty data directory" + redundancyWarning(m), nil
 }
 
 func transferLeadership(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
-	m, err := node.Transfer(ctx, name)
+	var m healthcheck.Membership
+	err := node.Transfer(ctx, name, &m)
 	return m, "", err
 }
 

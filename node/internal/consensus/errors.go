@@ -4,7 +4,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 )
@@ -14,35 +14,35 @@ var (
 	// ErrNotApplied means that this call has not executed the write, and will not. An earlier call
 	// that returned ErrUnknown may still have. The write can be sent again, to any node. A session
 	// stores refusals such as that of the quota, and replays them for the same sequence number.
-	ErrNotApplied = replica.ErrNotApplied
+	ErrNotApplied = outcome.ErrNotApplied
 	// ErrUnknown means that the write may have been executed, or may still be.
-	ErrUnknown = replica.ErrUnknown
+	ErrUnknown = outcome.ErrUnknown
 )
 
 // NotApplied returns an error that wraps ErrNotApplied and why.
-func NotApplied(why error) error { return replica.NotApplied(why) }
+func NotApplied(why error) error { return outcome.NotApplied(why) }
 
 // Unknown returns an error that wraps ErrUnknown and why.
-func Unknown(why error) error { return replica.Unknown(why) }
+func Unknown(why error) error { return outcome.Unknown(why) }
 
 // Reasons why a node rejects a request.
 var (
-	ErrNotLeader  = replica.ErrNotLeader  // only the leader accepts this request: Group.Report names it
-	ErrNoLeader   = replica.ErrNoLeader   // there is no leader, or it reaches no majority: try again shortly
-	ErrOverloaded = replica.ErrOverloaded // too many writes are waiting: try again later
-	ErrKeyShare   = replica.ErrKeyShare   // one client has too many of the idempotency keys
-	ErrClosed     = replica.ErrClosed     // Close or Drain was called: use another node
-	ErrStarting   = replica.ErrStarting   // the node does not serve requests yet
+	ErrNotLeader  = outcome.ErrNotLeader  // only the leader accepts this request: Group.Report names it
+	ErrNoLeader   = outcome.ErrNoLeader   // there is no leader, or it reaches no majority: try again shortly
+	ErrOverloaded = outcome.ErrOverloaded // too many writes are waiting: try again later
+	ErrKeyShare   = outcome.ErrKeyShare   // one client has too many of the idempotency keys
+	ErrClosed     = outcome.ErrClosed     // Close or Drain was called: use another node
+	ErrStarting   = outcome.ErrStarting   // the node does not serve requests yet
 	// ErrBehind means that this node has not applied a log index in time. Try again, or use another
 	// node.
-	ErrBehind = replica.ErrBehind
+	ErrBehind = outcome.ErrBehind
 	// ErrLeaderUnreachable means that this node cannot connect to the leader, and so cannot serve
 	// linearizable reads. Use another node.
-	ErrLeaderUnreachable = replica.ErrLeaderUnreachable
+	ErrLeaderUnreachable = outcome.ErrLeaderUnreachable
 	// ErrOutOfService means that this node must not serve requests, because it was removed from its
 	// cluster, or because another cluster has succeeded its own. Use another node. Report.Reason
 	// tells operators what to do.
-	ErrOutOfService = replica.ErrOutOfService
+	ErrOutOfService = outcome.ErrOutOfService
 	// ErrInterrupted means that the caller of State.AwaitChange has interrupted the wait.
 	ErrInterrupted = fsm.ErrInterrupted
 )

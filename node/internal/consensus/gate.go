@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"go.uber.org/zap"
 )
@@ -64,7 +64,7 @@ func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
 		g.log.Error("this leader can commit nothing: it stops sending heartbeats, so that another node can lead",
 			zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
 	}
-	p.proposer.RejectWaiting(cmp.Or(g.role.OutOfService(), replica.NoLeader(cause)))
+	p.proposer.RejectWaiting(cmp.Or(g.role.OutOfService(), outcome.NoLeader(cause)))
 	return true
 }
 

@@ -12,13 +12,13 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/role"
 	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/disk"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -51,11 +51,11 @@ type Group struct {
 	// ctx ends when the node fails or is drained. Its cause is the failure, or ErrClosed.
 	ctx        context.Context
 	cancel     context.CancelCauseFunc
-	tasks      replica.Tasks // the goroutines of all parts; Close waits for them
-	isDraining atomic.Bool   // Drain has begun, so the node takes no leadership
-	isReadOnly atomic.Bool   // Drain has gone on, and the node refuses writes
-	starting   sync.Mutex    // held by Start, so that Close also closes what Start is opening
-	refuseOnce sync.Once     // see refuse
+	tasks      syncs.WaitGroup // the goroutines of all parts; Close waits for them
+	isDraining atomic.Bool     // Drain has begun, so the node takes no leadership
+	isReadOnly atomic.Bool     // Drain has gone on, and the node refuses writes
+	starting   sync.Mutex      // held by Start, so that Close also closes what Start is opening
+	refuseOnce sync.Once       // see refuse
 	drainOnce  sync.Once
 	closeOnce  sync.Once
 	closeErr   error // what Close returned

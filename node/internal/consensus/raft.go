@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/hclogzap"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
@@ -89,7 +90,7 @@ func (g *Group) raftConfig() (*raft.Config, error) {
 	// have many writes.
 	cfg.MaxAppendEntries = min(64, max(1, 2*maxAppendBytes/max(g.cfg.MaxEntryBytes, g.cfg.MaxValueBytes)))
 	cfg.NoSnapshotRestoreOnStart = true // storage.Store.Load restores the snapshot
-	cfg.Logger = replica.NewRaftLogger(g.log)
+	cfg.Logger = hclogzap.New(g.log)
 	if err := raft.ValidateConfig(cfg); err != nil {
 		return nil, fmt.Errorf("settings: %w", err)
 	}

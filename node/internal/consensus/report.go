@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/hashicorp/raft"
 )
 
@@ -76,7 +76,7 @@ func (p *parts) checkLeader() error {
 		return ErrNoLeader
 	}
 	if err := p.checkFitness(); err != nil {
-		return replica.NoLeader(err)
+		return outcome.NoLeader(err)
 	}
 	return nil
 }

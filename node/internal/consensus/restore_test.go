@@ -13,7 +13,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/offline"
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -33,7 +33,7 @@ func (c *cluster) restoreAt(i int, saved []byte) error {
 	if err := os.WriteFile(filepath.Join(dir, admin.BackupFile), saved, 0o600); err != nil {
 		c.T.Fatal(err)
 	}
-	return admin.At(dir, nil).Ask(c.T.Context(), http.MethodPost, admin.PathRestore, new(any))
+	return admin.At(dir, nil).Ask(c.T.Context(), http.MethodPost, admin.PathRestore, nil)
 }
 
 // A running node restores a backup only if no node has data.
@@ -91,7 +91,7 @@ func TestRestoreAtASingleNode(t *testing.T) {
 	}
 	state, _, err := backup.ReadState(bytes.NewReader(saved))
 	if err == nil {
-		err = replica.WriteFirstState(dir, state, membership.Attributes{Name: "n1", Raft: c.Member(0).Raft}, zap.NewNop())
+		err = offline.WriteFirstState(dir, state, membership.Attributes{Name: "n1", Raft: c.Member(0).Raft}, zap.NewNop())
 	}
 	dir.Close()
 	if err != nil {

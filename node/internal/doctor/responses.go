@@ -45,7 +45,7 @@ type Response struct {
 // status of its node, if that has no health port. Finally, Ask requests hashes of the members' states.
 func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limit time.Duration) Responses {
 	first := m
-	m = admin.FromLeader(ctx, m)
+	m = FromLeader(ctx, m)
 	out := Responses{Taken: time.Now(), By: buildinfo.Version(), Cluster: m.Cluster}
 	portOf := func(one healthcheck.Member) *admin.Client {
 		switch {

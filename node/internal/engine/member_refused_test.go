@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
@@ -19,7 +18,7 @@ func TestAdminPortExplainsRefusals(t *testing.T) {
 	c := startCluster(t, 1)
 	ask := admin.At(c.Configs[0].DataDir, nil)
 	for _, q := range []struct {
-		change         func(context.Context, string) (healthcheck.Membership, error)
+		change         func(context.Context, string, any) error
 		id, code, text string
 	}{
 		{ask.Remove, "n9", "not_a_member", "n9"},
@@ -28,7 +27,7 @@ func TestAdminPortExplainsRefusals(t *testing.T) {
 		{ask.Remove, "n1", "last_voter", "n1: "},
 		{ask.Add, "n1", "is_member", "n1: "},
 	} {
-		_, err := q.change(t.Context(), q.id)
+		err := q.change(t.Context(), q.id, nil)
 		var refused *admin.Error
 		if !errors.As(err, &refused) || refused.Code != q.code || !strings.Contains(refused.Message, q.text) || !strings.Contains(refused.Message, "node n1") {
 			t.Errorf("error = %v, want %s with %q and the node's name", err, q.code, q.text)

@@ -64,7 +64,7 @@ func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
 	for secret, want := range map[string]int{"": 401, secrets[1]: 403, secrets[0]: 0} {
 		c := admin.At(addr, nil)
 		c.Token = secret
-		_, err := c.Members(t.Context())
+		err := c.Members(t.Context(), nil)
 		status := 0
 		if rejected := (*admin.Error)(nil); errors.As(err, &rejected) {
 			status = rejected.Status
@@ -107,7 +107,7 @@ func TestAdminPortWithTLS(t *testing.T) {
 	for mode, code := range map[certs.Mode]string{certs.Both: "", certs.On: "https_only"} {
 		addr := harness.FreePorts(t, 1)[0]
 		c := serving(t, func(c *engine.Config) { c.Certs, c.TLS, c.AdminListen = dir, string(mode), addr })
-		if _, err := admin.At(addr, store.Client(certs.Node, "n1")).Members(t.Context()); err != nil {
+		if err := admin.At(addr, store.Client(certs.Node, "n1")).Members(t.Context(), nil); err != nil {
 			t.Errorf("tls = %s, Members with TLS: got %v, want no error", mode, err)
 		}
 		if a := c.do("GET", "http://"+addr+"/members", ""); a.Code() != code {

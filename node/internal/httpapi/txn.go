@@ -12,6 +12,7 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/kvjson"
 )
 
 // decodeTxn reads the body of POST /kv/txn, and checks the client's rights.
@@ -23,7 +24,7 @@ func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 		return nil, badInput("If-Match, If-None-Match", `a transaction has its conditions in "if"`)
 	}
 	t := new(kv.Txn)
-	err := input.EachField(body, []string{"if", "then"}, func(o *input.Object, name string) error {
+	err := kvjson.EachField(body, []string{"if", "then"}, func(o *kvjson.Object, name string) error {
 		return o.Elements(name, func() (err error) {
 			if len(t.Checks)+len(t.Changes) > 2*kv.MaxTxnKeys {
 				return fmt.Errorf("%s: %w: at most %d elements", name, engine.ErrTooLarge, kv.MaxTxnKeys)
@@ -45,10 +46,10 @@ func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 
 var errCheckForm = badInput("if", `each element needs one "key", and either "etag" or "exists"`)
 
-func (r *request) decodeCheck(o *input.Object, t *kv.Txn) error {
+func (r *request) decodeCheck(o *kvjson.Object, t *kv.Txn) error {
 	var c kv.Check
 	var keys, conditions int
-	err := o.Fields("if", []string{"key", "key_base64", "etag", "exists"}, func(o *input.Object, name string) error {
+	err := o.Fields("if", []string{"key", "key_base64", "etag", "exists"}, func(o *kvjson.Object, name string) error {
 		if name == "exists" {
 			conditions++
 			exists, err := o.Bool(name)
@@ -107,11 +108,11 @@ var changeFields = []string{
 var errChangeForm = badInput("then",
 	`each element is one of {"put","value"}, {"delete"}, {"add","by"}, {"touch","ttl"} and {"delete_prefix"}`)
 
-func (r *request) decodeChange(o *input.Object, t *kv.Txn) error {
+func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	var c kv.Change
 	var forms []changeForm
 	otherFields := make(map[string]int)
-	err := o.Fields("then", changeFields, func(o *input.Object, name string) (err error) {
+	err := o.Fields("then", changeFields, func(o *kvjson.Object, name string) (err error) {
 		baseName := strings.TrimSuffix(name, "_base64")
 		if form, isKey := changeForms[baseName]; isKey {
 			forms = append(forms, form)
@@ -228,7 +229,7 @@ func failedChecks(t *kv.Txn, numbers []int64) []byte {
 		}
 		check := t.Checks[numbers[i]]
 		b = append(b, '{')
-		b = input.AppendField(b, "key", []byte(check.Range.Key))
+		b = kvjson.AppendField(b, "key", []byte(check.Range.Key))
 		if rev := numbers[i+1]; rev != 0 {
 			b = appendNextField(b, "etag", engine.ETag(rev).AppendTo(nil))
 		}

@@ -1,3 +1,4 @@
+// Package input validates what reaches a node from outside: keys, names and addresses.
 package input
 
 import (

@@ -20,6 +20,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/offline"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/disk"
@@ -129,7 +130,7 @@ func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes,
 		if _, err := peer.OpenIncarnations(next.File(peer.IncarnationsFile), datadir.RandomID()); err != nil {
 			return err
 		}
-		return replica.WriteFirstState(next, m, attrs, log)
+		return offline.WriteFirstState(next, m, attrs, log)
 	})
 }
 
@@ -213,7 +214,7 @@ func (s *Survivor) open() error {
 func (s *Survivor) read() error {
 	memlimit.Apply()
 	var failed error
-	store, err := replica.OpenStopped(s.dir, s.log, func(err error) { failed = err })
+	store, err := offline.OpenStore(s.dir, s.log, func(err error) { failed = err })
 	if err != nil {
 		return err
 	}

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/offline"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
@@ -27,7 +27,7 @@ func TestReplacedLogIsNotRecovered(t *testing.T) {
 	check(err)
 	defer dir.Close()
 	check(dir.Identify("n1", ""))
-	store, err := replica.OpenStopped(dir, zap.NewNop(), func(err error) { t.Error(err) })
+	store, err := offline.OpenStore(dir, zap.NewNop(), func(err error) { t.Error(err) })
 	check(err)
 	check(store.SetTerm(snapshotTerm))
 	for index := uint64(1); index <= lastStaleIndex; index++ {

@@ -20,5 +20,5 @@
 // the term and the vote, and the timers of a paused node go on. Tests with real processes cover the rest.
 //
 // Virtual time stands still while a goroutine waits for a sync.Mutex. If a test hangs, the dump of
-// its goroutines names the mutex whose holder waits for a timer. Make that one a clock.Mutex.
+// its goroutines names the mutex whose holder waits for a timer. Make that one a syncs.Mutex.
 package sim

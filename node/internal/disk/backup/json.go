@@ -12,6 +12,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/kvjson"
 )
 
 // jsonHeader is the first line of a backup in JSON. Files that other programs write need no such
@@ -40,9 +41,9 @@ func (b *Reader) WriteJSON(w io.Writer) error {
 // appendItem appends the line of a key. now is the cluster time of the backup.
 func appendItem(b []byte, key string, it kv.Item, now uint64) []byte {
 	b = append(b, '{')
-	b = input.AppendField(b, "key", []byte(key))
+	b = kvjson.AppendField(b, "key", []byte(key))
 	b = append(b, ',')
-	b = input.AppendField(b, "value", it.Value)
+	b = kvjson.AppendField(b, "value", it.Value)
 	b = fmt.Appendf(b, `,"etag":"\"%d\"","writes":%d`, it.Rev, it.Writes)
 	if it.Deadline != 0 {
 		// A key stays for a moment after its deadline, and must then expire after a restore too.
@@ -99,7 +100,7 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 func putJSON(m *kv.Machine, raw []byte) error {
 	fields := make(map[string][]byte, 2)
 	it := kv.Item{Writes: 1}
-	err := input.EachField(raw, itemFields, func(o *input.Object, name string) (err error) {
+	err := kvjson.EachField(raw, itemFields, func(o *kvjson.Object, name string) (err error) {
 		switch name {
 		case "etag":
 			it.Rev, err = readETag(o)
@@ -138,7 +139,7 @@ func putJSON(m *kv.Machine, raw []byte) error {
 const counterBits = 62
 
 // readETag consumes an ETag, and returns its revision.
-func readETag(o *input.Object) (uint64, error) {
+func readETag(o *kvjson.Object) (uint64, error) {
 	text, err := o.Value("etag")
 	if err != nil {
 		return 0, err
@@ -151,7 +152,7 @@ func readETag(o *input.Object) (uint64, error) {
 }
 
 // readWrites consumes the number of writes to a key.
-func readWrites(o *input.Object) (uint64, error) {
+func readWrites(o *kvjson.Object) (uint64, error) {
 	n, err := o.Int("writes")
 	if err != nil {
 		return 0, err
@@ -163,7 +164,7 @@ func readWrites(o *input.Object) (uint64, error) {
 }
 
 // readTTL consumes the time that a key has left, and returns it in nanoseconds.
-func readTTL(o *input.Object) (uint64, error) {
+func readTTL(o *kvjson.Object) (uint64, error) {
 	text, err := o.Value("ttl")
 	if err != nil {
 		return 0, err

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"runtime"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
 
@@ -53,7 +53,7 @@ func (s *Store) write(what string, do func() error) error {
 // goroutine: raft would panic if it got an error for an entry that it must apply.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	if s.exceedsBacklog(index) {
-		clock.Await(context.Background(), func() bool { return !s.exceedsBacklog(index) }, s.cfg.ApplyingChanged)
+		syncs.Await(context.Background(), func() bool { return !s.exceedsBacklog(index) }, s.cfg.ApplyingChanged)
 	}
 	s.mu.RLock()
 	hit := s.cache.get(index)

@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
@@ -211,7 +211,7 @@ func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
 func TestGetLogWaitsForTheStateMachine(t *testing.T) {
 	t.Parallel()
 	var applying atomic.Uint64
-	var changed clock.Signal
+	var changed syncs.Signal
 	s := openIn(t, t.TempDir(), raftlog.WAL, func(c *Config) {
 		c.ApplyingIndex = &applying
 		c.ApplyingChanged = &changed

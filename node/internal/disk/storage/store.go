@@ -22,6 +22,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/disk/raftlog"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 )
@@ -69,7 +70,7 @@ type Config struct {
 	FollowerTimeout time.Duration
 
 	ApplyingIndex   *atomic.Uint64 // the entry that the state machine is applying, or 0; may be nil
-	ApplyingChanged *clock.Signal  // notified at each change of ApplyingIndex
+	ApplyingChanged *syncs.Signal  // notified at each change of ApplyingIndex
 	BacklogBytes    uint64         // how far GetLog may be ahead of that entry
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -34,7 +35,7 @@ type DiskWatch struct {
 	timeout     time.Duration
 	onRecovered func(took time.Duration, write string)
 
-	writing clock.Mutex               // serialises the writes, so that current is the write that hangs
+	writing syncs.Mutex               // serialises the writes, so that current is the write that hangs
 	current atomic.Pointer[diskWrite] // nil if there is none
 	limit   atomic.Int64              // after which a write counts as stuck, in ns
 	stalls  atomic.Uint64

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
@@ -17,7 +17,7 @@ func TestCancelledProposalKeepsNoBytes(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err := p.Propose(ctx, &kv.Command{Op: kv.OpPut, Key: []byte("k"), Value: make([]byte, 1<<20)})
-	if !errors.Is(err, replica.ErrNotApplied) {
+	if !errors.Is(err, outcome.ErrNotApplied) {
 		t.Errorf("got error %v, want ErrNotApplied", err)
 	}
 	if pr := <-p.queue; pr.encoded != nil || p.pending.Load() != 0 {

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
@@ -26,7 +26,7 @@ func TestUnreadableCommandsAreRejected(t *testing.T) {
 	all.Add(&name, 1<<10)
 	_, among := p.ProposeAll(t.Context(), &all)
 	for _, err := range []error{alone, among} {
-		if !errors.Is(err, unreadable) || !errors.Is(err, replica.ErrNotApplied) {
+		if !errors.Is(err, unreadable) || !errors.Is(err, outcome.ErrNotApplied) {
 			t.Errorf("got error %v, want ErrNotApplied because of the format", err)
 		}
 	}

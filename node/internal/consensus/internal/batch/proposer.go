@@ -9,9 +9,10 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -50,7 +51,7 @@ type proposal struct {
 func (pr *proposal) claim() bool { return pr.claimed.CompareAndSwap(false, true) }
 
 // reject tells the caller that a claimed proposal will not enter the log.
-func (pr *proposal) reject(why error) { pr.done <- decision{err: replica.NotApplied(why)} }
+func (pr *proposal) reject(why error) { pr.done <- decision{err: outcome.NotApplied(why)} }
 
 // decision is the outcome of a proposal.
 type decision struct {
@@ -68,7 +69,7 @@ type Proposer struct {
 	pending atomic.Int64  // bytes of the proposals that have no decision yet
 	slots   chan struct{} // has one element for each entry in flight
 	isSlow  atomic.Bool   // the last entry has taken slowCommit or longer
-	decided clock.Signal  // notified when an entry has left its slot
+	decided syncs.Signal  // notified when an entry has left its slot
 	wg      sync.WaitGroup
 	pool    sync.Pool // of proposals
 	clock   termClock
@@ -116,7 +117,7 @@ func New(r *raft.Raft, cfg Config) *Proposer {
 }
 
 // Propose puts a command in the log, and returns its result once this node has applied it. Every
-// error wraps replica.ErrNotApplied or replica.ErrUnknown.
+// error wraps outcome.ErrNotApplied or outcome.ErrUnknown.
 func (p *Proposer) Propose(ctx context.Context, c *kv.Command) (kv.Result, error) {
 	var one Commands
 	one.Add(c, 0)
@@ -140,21 +141,21 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 	pr.Commands, *c = *c, pr.Commands
 	c.Reset()
 	if err := p.cfg.CheckFormat(pr.format); err != nil {
-		return nil, replica.NotApplied(err)
+		return nil, outcome.NotApplied(err)
 	}
 	size := int64(len(pr.encoded))
 	defer p.pending.Add(-size)
 	if p.pending.Add(size) > maxWaitingBytes {
-		return nil, replica.NotApplied(replica.ErrOverloaded)
+		return nil, outcome.NotApplied(outcome.ErrOverloaded)
 	}
 	if p.running.Err() != nil {
-		return nil, replica.NotApplied(replica.ErrClosed)
+		return nil, outcome.NotApplied(outcome.ErrClosed)
 	}
 	select {
 	case p.queue <- pr:
 	default:
 		p.pool.Put(pr)
-		return nil, replica.NotApplied(replica.ErrOverloaded)
+		return nil, outcome.NotApplied(outcome.ErrOverloaded)
 	}
 	// From here on, the claim decides whether giving up is safe.
 	select {
@@ -168,13 +169,13 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 	}
 	if pr.claim() {
 		pr.encoded = nil // pr may stay in the queue for a long time, and its bytes are no longer counted
-		return nil, replica.NotApplied(cmp.Or(context.Cause(ctx), replica.ErrClosed))
+		return nil, outcome.NotApplied(cmp.Or(context.Cause(ctx), outcome.ErrClosed))
 	}
 	select {
 	case d := <-pr.done:
 		return d.results, d.err
 	case <-ctx.Done():
-		return nil, replica.Unknown(context.Cause(ctx))
+		return nil, outcome.Unknown(context.Cause(ctx))
 	}
 }
 
@@ -217,12 +218,12 @@ func (p *Proposer) run() {
 		case p.slots <- struct{}{}:
 		case <-p.running.Done():
 			if held != nil {
-				held.reject(replica.ErrClosed)
+				held.reject(outcome.ErrClosed)
 			}
 			return
 		}
 		if p.isSlow.Load() && held == nil {
-			clock.Await(p.running, func() bool { return len(p.slots) == 1 }, &p.decided)
+			syncs.Await(p.running, func() bool { return len(p.slots) == 1 }, &p.decided)
 		}
 		batch := make([]*proposal, 0, 16)
 		if held != nil {
@@ -257,7 +258,7 @@ func (p *Proposer) awaitRoom() error {
 			return storage.ErrNoRoom
 		}
 		if !clock.Sleep(p.running, roomPoll) {
-			return replica.ErrClosed
+			return outcome.ErrClosed
 		}
 	}
 	return nil

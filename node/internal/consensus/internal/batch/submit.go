@@ -7,7 +7,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -112,9 +112,9 @@ func (t *termClock) elapsed(term uint64, now time.Time) time.Duration {
 func applyError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return replica.NotApplied(replica.ErrNotLeader)
+		return outcome.NotApplied(outcome.ErrNotLeader)
 	case errors.Is(err, raft.ErrEnqueueTimeout):
-		return replica.NotApplied(replica.ErrOverloaded)
+		return outcome.NotApplied(outcome.ErrOverloaded)
 	}
-	return replica.Unknown(err)
+	return outcome.Unknown(err)
 }

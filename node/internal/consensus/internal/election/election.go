@@ -29,6 +29,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -84,7 +85,7 @@ type Config struct {
 	Transport    Transport
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
-	Tasks        *replica.Tasks
+	Tasks        *syncs.WaitGroup
 	CheckFitness func() error // returns an error while the disk hangs or has failed, or the node gives way
 	IsWriting    func() bool  // reports whether the disk is busy with a write that is not stuck
 	Closing      func() bool  // reports whether the node is stopping

@@ -10,6 +10,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -62,7 +63,7 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 		// disk of another voter may still be busy with the vote.
 		term := e.raft.CurrentTerm()
 		state := e.replica.FSM
-		clock.AwaitFor(ctx, commitTimeout, func() bool { return state.Term.Load() >= term }, &state.Advanced)
+		syncs.AwaitFor(ctx, commitTimeout, func() bool { return state.Term.Load() >= term }, &state.Advanced)
 		successor := e.replica.NameOf(e.replica.Leader())
 		log.Info("leadership transferred", zap.String("to", successor), zap.Duration("took", time.Since(start)))
 	case errors.Is(ctx.Err(), context.Canceled):

@@ -12,9 +12,9 @@ import (
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -126,7 +126,7 @@ func pollVoters(t *testing.T, self Rank, others []voter) []Rank {
 	if mustTimeOut {
 		timeout = 200 * time.Millisecond
 	}
-	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil), Tasks: new(replica.Tasks), Transport: new(transport.Transport), PeerProgress: transport.NewPeerProgress()}}
+	e := &Elections{cfg: Config{Port: openPort(t, member{id: self.ID, addrs: addrs}, timeout, nil), Tasks: new(syncs.WaitGroup), Transport: new(transport.Transport), PeerProgress: transport.NewPeerProgress()}}
 	start := time.Now()
 	supporters := e.poll(t.Context(), start, ids, needed, SupportRequest{Rank: self})
 	if time.Since(start) >= harness.Patience {

@@ -10,6 +10,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -179,7 +180,7 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 		e.suspect(e.newSuspicion("", clock.Now(), cause))
 	}
 	hasLeader := func() bool { return e.replica.Leader() != "" }
-	clock.AwaitFor(ctx, abortTimeouts*e.timeouts.Election, hasLeader, &e.replica.Changed)
+	syncs.AwaitFor(ctx, abortTimeouts*e.timeouts.Election, hasLeader, &e.replica.Changed)
 }
 
 // checkTarget returns a liveness connection to a voter, or an error if the voter does not respond or
@@ -226,7 +227,7 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 		return index >= lastIndex && clock.Now().Sub(sent) < e.timeouts.Heartbeat
 	}
 	switch {
-	case clock.Await(ctx, isReady, &e.cfg.PeerProgress.Acknowledged):
+	case syncs.Await(ctx, isReady, &e.cfg.PeerProgress.Acknowledged):
 		return nil
 	case index < lastIndex:
 		return fmt.Errorf("its log lacks %d of %d entries", lastIndex-index, lastIndex)

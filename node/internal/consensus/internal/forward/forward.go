@@ -12,10 +12,12 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
 
@@ -31,7 +33,7 @@ type Config struct {
 	Replica   *replica.Replica
 	Port      *peer.Port
 	Transport *transport.Transport
-	Tasks     *replica.Tasks
+	Tasks     *syncs.WaitGroup
 	Ctx       context.Context // ends with the node
 	// Propose puts a command into the log if this node leads. Unless ctx ends, its outcome is
 	// unknown only if the node has stopped leading.
@@ -48,7 +50,7 @@ type Forwarder struct {
 	cfg      Config
 	locks    lockQueues
 	inFlight atomic.Int64 // calls of Commit
-	emptied  clock.Signal // notified when inFlight becomes 0
+	emptied  syncs.Signal // notified when inFlight becomes 0
 
 	mu          sync.Mutex
 	link        *link                  // to the leader of the newest term; nil before the first one
@@ -66,7 +68,7 @@ func New(cfg Config) *Forwarder {
 
 // Commit has a write executed once, and returns its result after this node has applied it. It waits
 // for a leader until ctx ends. token is the result of AcquireLock, or 0. An error wraps
-// replica.ErrNotApplied or replica.ErrUnknown.
+// outcome.ErrNotApplied or outcome.ErrUnknown.
 func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
 	f.inFlight.Add(1)
 	defer func() {
@@ -84,19 +86,19 @@ func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) 
 			isInDoubt = true
 			token = max(token, 1) // a refusal because of locks would say nothing about that copy
 		case errors.Is(err, fsm.ErrSkipped):
-			return res, replica.Unknown(err)
+			return res, outcome.Unknown(err)
 		case !errors.Is(err, fsm.ErrLost):
 			return res, keepDoubt(err, isInDoubt)
 		}
 		hasNewLeader := func() bool { return f.cfg.Replica.Leader() != leader }
-		clock.AwaitFor(ctx, pause, hasNewLeader, &f.cfg.Replica.Changed)
+		syncs.AwaitFor(ctx, pause, hasNewLeader, &f.cfg.Replica.Changed)
 		if ctx.Err() != nil {
-			err = replica.NoLeader(context.Cause(ctx))
-			return res, keepDoubt(replica.NotApplied(err), isInDoubt)
+			err = outcome.NoLeader(context.Cause(ctx))
+			return res, keepDoubt(outcome.NotApplied(err), isInDoubt)
 		}
 		if check, ok := ctx.Value(retryCheckKey{}).(func() error); ok {
 			if err := check(); err != nil {
-				return res, keepDoubt(replica.NotApplied(err), isInDoubt)
+				return res, keepDoubt(outcome.NotApplied(err), isInDoubt)
 			}
 		}
 	}
@@ -114,7 +116,7 @@ func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 // keepDoubt turns a refusal into an unknown outcome if an earlier attempt may have been executed.
 func keepDoubt(err error, isInDoubt bool) error {
 	if err != nil && isInDoubt {
-		return replica.Unknown(fsm.ErrSkipped)
+		return outcome.Unknown(fsm.ErrSkipped)
 	}
 	return err
 }
@@ -122,7 +124,7 @@ func keepDoubt(err error, isInDoubt bool) error {
 // attempt sends a write to the present leader, and waits until its outcome is certain.
 func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
 	if err := f.cfg.CheckWritable(); err != nil {
-		return kv.Result{}, replica.NotApplied(err)
+		return kv.Result{}, outcome.NotApplied(err)
 	}
 	r := f.cfg.Replica
 	c.Attempt = kv.Attempt{Tag: max(1, rand.Uint64()), Term: r.Raft.CurrentTerm()}
@@ -147,14 +149,14 @@ func (f *Forwarder) attempt(ctx context.Context, c *kv.Command, token LockToken)
 	case o = <-logged:
 	case o = <-refused:
 	case <-ctx.Done():
-		o.Err = replica.Unknown(context.Cause(ctx))
+		o.Err = outcome.Unknown(context.Cause(ctx))
 	case <-f.cfg.Ctx.Done():
-		o.Err = replica.Unknown(replica.ErrClosed)
+		o.Err = outcome.Unknown(outcome.ErrClosed)
 	}
 	switch { // if several cases were ready, the log has the last word
 	case len(logged) > 0:
 		o = <-logged
-	case len(refused) > 0 && errors.Is(o.Err, replica.ErrUnknown):
+	case len(refused) > 0 && errors.Is(o.Err, outcome.ErrUnknown):
 		o = <-refused
 	}
 	return o.Result, o.Err
@@ -189,5 +191,5 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 
 // Drain blocks until no call of Commit is in progress, or limit has passed.
 func (f *Forwarder) Drain(limit time.Duration) {
-	clock.AwaitFor(f.cfg.Ctx, limit, func() bool { return f.inFlight.Load() == 0 }, &f.emptied)
+	syncs.AwaitFor(f.cfg.Ctx, limit, func() bool { return f.inFlight.Load() == 0 }, &f.emptied)
 }

@@ -8,11 +8,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
 
@@ -36,7 +36,7 @@ type Reply struct {
 
 // causes are the reasons for a refusal that callers tell apart. New ones belong at the end.
 var causes = []error{
-	replica.ErrOverloaded, replica.ErrKeyShare, storage.ErrNoRoom, context.Canceled, context.DeadlineExceeded,
+	outcome.ErrOverloaded, outcome.ErrKeyShare, storage.ErrNoRoom, context.Canceled, context.DeadlineExceeded,
 }
 
 // refusal is the error of a leader that has not executed a write.
@@ -48,7 +48,7 @@ type refusal struct {
 func (r refusal) Error() string { return r.message }
 
 func (r refusal) Is(target error) bool {
-	return target == replica.ErrNotApplied || (r.cause >= 0 && r.cause == slices.Index(causes, target))
+	return target == outcome.ErrNotApplied || (r.cause >= 0 && r.cause == slices.Index(causes, target))
 }
 
 // deliver sends the outcome of a write that will never be in the log.
@@ -75,10 +75,10 @@ func (f *Forwarder) propose(ctx context.Context, c *kv.Command, token LockToken)
 	switch {
 	case err == nil && res.Status != kv.StatusLate:
 		return Reply{Index: res.Index}
-	case errors.Is(err, replica.ErrUnknown):
+	case errors.Is(err, outcome.ErrUnknown):
 		return Reply{}
-	case err == nil, errors.Is(err, replica.ErrNotLeader), errors.Is(err, replica.ErrNoLeader),
-		errors.Is(err, replica.ErrClosed), errors.Is(err, replica.ErrOutOfService):
+	case err == nil, errors.Is(err, outcome.ErrNotLeader), errors.Is(err, outcome.ErrNoLeader),
+		errors.Is(err, outcome.ErrClosed), errors.Is(err, outcome.ErrOutOfService):
 		return Reply{IsLost: true}
 	}
 	cause := slices.IndexFunc(causes, func(c error) bool { return errors.Is(err, c) })
@@ -136,11 +136,11 @@ func (s *linkServer) Settle(term uint64, index *uint64) error {
 	isElected := func() bool { return r.Raft.State() == raft.Leader && r.Raft.CurrentTerm() == term }
 	// A new leader is about to commit its first entry. An error would cost the follower a handshake.
 	isDecided := func() bool { return !isElected() || r.FSM.Term.Load() >= term }
-	clock.Await(s.conn.ctx, isDecided, &r.Changed, &r.FSM.Advanced)
+	syncs.Await(s.conn.ctx, isDecided, &r.Changed, &r.FSM.Advanced)
 	*index = r.Raft.CommitIndex()
 	led, isLeading := r.Leading()
 	if !isLeading || led != term || s.f.cfg.CheckWritable() != nil {
-		return replica.ErrNotLeader
+		return outcome.ErrNotLeader
 	}
 	return nil
 }
@@ -149,7 +149,7 @@ func (s *linkServer) Settle(term uint64, index *uint64) error {
 func (s *linkServer) Propose(p *Proposal, r *Reply) error {
 	c, err := kv.DecodeWrite(p.Command)
 	if err != nil {
-		*r = Reply{Refusal: replica.NotApplied(err).Error(), Cause: -1}
+		*r = Reply{Refusal: outcome.NotApplied(err).Error(), Cause: -1}
 		return nil
 	}
 	*r = s.f.propose(s.f.cfg.Ctx, &c, p.Token)

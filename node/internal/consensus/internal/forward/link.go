@@ -5,8 +5,8 @@ import (
 	"errors"
 	"net/rpc"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
 
@@ -18,7 +18,7 @@ type link struct {
 	ctx   context.Context // ends when the link must not be used any more
 	close context.CancelCauseFunc
 
-	sending clock.Mutex // held while a call is written, which takes long on a thin link
+	sending syncs.Mutex // held while a call is written, which takes long on a thin link
 
 	opened  chan struct{} // closed when the following fields are set
 	conn    *peer.Outbound

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/syncs"
 )
 
 // maxLockDuration is how long a transaction can make others wait.
@@ -45,7 +45,7 @@ func (f *Forwarder) requestLock(ctx context.Context, q *LockRequest) LockRespons
 	stop := context.AfterFunc(f.cfg.Ctx, cancel)
 	defer stop()
 	f.cfg.Tasks.Go(func() {
-		clock.Await(ctx, func() bool { return r.Raft.CurrentTerm() != term }, &r.Changed)
+		syncs.Await(ctx, func() bool { return r.Raft.CurrentTerm() != term }, &r.Changed)
 		cancel()
 	})
 	if !isOther {

@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk/storage"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -27,9 +27,9 @@ type FSM struct {
 
 	// ApplyingIndex is the index of the entry that is being applied, or 0 between two batches.
 	ApplyingIndex   atomic.Uint64
-	ApplyingChanged clock.Signal // notified at each change of ApplyingIndex
+	ApplyingChanged syncs.Signal // notified at each change of ApplyingIndex
 	// Advanced is notified when entries have been applied, or a snapshot was installed.
-	Advanced clock.Signal
+	Advanced syncs.Signal
 
 	BeforeApply atomic.Pointer[func()] // tests use it to delay the next entries
 
@@ -178,7 +178,7 @@ func (f *FSM) ReplaceState(m *kv.Machine) {
 // Await blocks until an index is applied. If ctx ends first, Await returns its cause.
 func (f *FSM) Await(ctx context.Context, index uint64) error {
 	isApplied := func() bool { return f.Index.Load() >= index }
-	if !isApplied() && !clock.Await(ctx, isApplied, &f.Advanced) {
+	if !isApplied() && !syncs.Await(ctx, isApplied, &f.Advanced) {
 		return context.Cause(ctx)
 	}
 	return nil

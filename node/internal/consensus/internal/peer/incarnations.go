@@ -12,6 +12,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"go.uber.org/zap"
 )
 
@@ -111,7 +112,7 @@ func (h incarnationHistory) omits(s incarnation) bool {
 type Incarnations struct {
 	path string
 
-	writing clock.Mutex // held while the file is written
+	writing syncs.Mutex // held while the file is written
 
 	mu               sync.Mutex
 	changes, written uint64            // how many changes Stored has had, and how many of them the file has

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/network/sock"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/syncs"
 )
 
 // A ReadIndex request is short, and a node sends one for every few reads, so neither JSON nor
@@ -79,7 +79,7 @@ func (p *Port) serveReadIndex(c *inbound, member string, respond func(member str
 // are made in the meantime, only the newest is sent, since its response is valid for all of them.
 type ReadIndexClient struct {
 	port       *Port
-	tasks      *replica.Tasks
+	tasks      *syncs.WaitGroup
 	timeout    time.Duration // for a connection
 	kind       byte          // StreamTerm or StreamIndex
 	onResponse func(peer string, resp ReadIndexResponse)
@@ -102,7 +102,7 @@ type readIndexLink struct {
 
 // NewReadIndexClient returns a ReadIndexClient for one kind of connection, StreamTerm or
 // StreamIndex. timeout limits the wait for a connection. onResponse is called for each response.
-func NewReadIndexClient(port *Port, tasks *replica.Tasks, timeout time.Duration, kind byte, onResponse func(peer string, resp ReadIndexResponse)) *ReadIndexClient {
+func NewReadIndexClient(port *Port, tasks *syncs.WaitGroup, timeout time.Duration, kind byte, onResponse func(peer string, resp ReadIndexResponse)) *ReadIndexClient {
 	return &ReadIndexClient{
 		port:       port,
 		tasks:      tasks,

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/hashicorp/raft"
 )
 
@@ -34,11 +34,11 @@ const (
 func (f *follower) run(round *Round) {
 	for pause := minRetryPause; ; pause = min(2*pause, maxRetryPause) {
 		round.Err = f.attempt(round)
-		if round.Err == nil || errors.Is(round.Err, replica.ErrLeaderUnreachable) || round.isOverdue() {
+		if round.Err == nil || errors.Is(round.Err, outcome.ErrLeaderUnreachable) || round.isOverdue() {
 			return
 		}
 		if !clock.Sleep(f.reader.Ctx, pause) {
-			round.Err = replica.ErrClosed
+			round.Err = outcome.ErrClosed
 			return
 		}
 	}

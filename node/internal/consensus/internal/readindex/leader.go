@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 )
 
 // resendInterval is the time after which a round repeats its unanswered requests, and checks whether
@@ -51,7 +51,7 @@ func (l *leader) Run(round *Round) {
 		case <-confirmed:
 			return
 		case <-r.Ctx.Done():
-			round.Err = replica.ErrClosed
+			round.Err = outcome.ErrClosed
 			return
 		case <-time.After(resendInterval):
 		}

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/hashicorp/raft"
 )
 
@@ -67,7 +67,7 @@ func (c *reachability) run() {
 type unreachable string
 
 func (u unreachable) Error() string { return string(u) }
-func (unreachable) Unwrap() error   { return replica.ErrLeaderUnreachable }
+func (unreachable) Unwrap() error   { return outcome.ErrLeaderUnreachable }
 
 // LeaderUnreachable returns an error that wraps ErrLeaderUnreachable while this node cannot connect
 // to its leader, although the leader's appends reach this node. Otherwise it returns nil.

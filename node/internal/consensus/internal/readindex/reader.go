@@ -14,9 +14,11 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
 
@@ -42,7 +44,7 @@ type Config struct {
 	Transport      *transport.Transport
 	PeerProgress   *transport.PeerProgress
 	Port           *peer.Port
-	Tasks          *replica.Tasks
+	Tasks          *syncs.WaitGroup
 	Ctx            context.Context // ends with the node
 	Timeout        time.Duration   // how long a read may wait for a state that is new enough
 	RequestTimeout time.Duration   // after this time without a response, the leader counts as unreachable
@@ -89,9 +91,9 @@ func (r *Reader) AwaitIndex(ctx context.Context, index uint64) error {
 	defer stop()
 	if err := r.Replica.FSM.Await(ctx, index); err != nil {
 		if r.Ctx.Err() != nil {
-			return replica.ErrClosed
+			return outcome.ErrClosed
 		}
-		return fmt.Errorf("%w: index %d, applied %d: %w", replica.ErrBehind, index, r.Replica.FSM.Index.Load(), err)
+		return fmt.Errorf("%w: index %d, applied %d: %w", outcome.ErrBehind, index, r.Replica.FSM.Index.Load(), err)
 	}
 	return nil
 }
@@ -181,4 +183,4 @@ func (f *freshness) HasWritesBefore(t time.Time) bool {
 
 // errNotConfirmed means that no leader has confirmed that it leads: no leader is known, the leader
 // has not applied an entry of its own term yet, or too few voters responded in time.
-var errNotConfirmed = replica.NoLeader(errors.New("no leader has confirmed its leadership in time"))
+var errNotConfirmed = outcome.NoLeader(errors.New("no leader has confirmed its leadership in time"))

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 )
 
 // Round is one attempt to learn a read index: a log index that covers all writes acknowledged
@@ -75,7 +75,7 @@ func (r *rounds) Join() *Round {
 	}
 	if !r.isRunning { // the node has closed
 		r.next = nil
-		joined.Err = replica.ErrClosed
+		joined.Err = outcome.ErrClosed
 		close(joined.done)
 	}
 	return joined

@@ -1,15 +1,14 @@
-// Package replica has what all parts of consensus share. It reads the leader, the voters and the
-// members from raft and the state machine. It also has the errors of failed requests, the group of
-// a node's goroutines, and the logger for raft.
+// Package replica reads the leader, the voters and the members from this node's raft and its state
+// machine, for all parts of consensus.
 package replica
 
 import (
 	"cmp"
 	"slices"
 
-	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
 
@@ -20,7 +19,7 @@ type Replica struct {
 	Self raft.ServerID // this node's member id
 
 	// Changed is notified at each change of raft's state or leader, and on a leader of the members.
-	Changed clock.Signal
+	Changed syncs.Signal
 }
 
 // Leading returns the term that this node leads, once it has applied a command of it: only then

@@ -3,7 +3,7 @@ package role
 import (
 	"fmt"
 
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"go.uber.org/zap"
 )
 
@@ -18,8 +18,8 @@ const (
 
 // refusals are the errors that clients get, by Cause.
 var refusals = [...]error{
-	Removed:    fmt.Errorf("%w: it was removed from the cluster", replica.ErrOutOfService),
-	Superseded: fmt.Errorf("%w: another cluster has succeeded its own", replica.ErrOutOfService),
+	Removed:    fmt.Errorf("%w: it was removed from the cluster", outcome.ErrOutOfService),
+	Superseded: fmt.Errorf("%w: another cluster has succeeded its own", outcome.ErrOutOfService),
 }
 
 // SetOutOfService takes the node out of service: from now on every read and every write is refused,

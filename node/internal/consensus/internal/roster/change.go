@@ -10,8 +10,8 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/role"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/hashicorp/raft"
@@ -55,11 +55,11 @@ var changeCodes = []struct {
 	{ErrTooManyNames, "too_many_names"},
 	{ErrNotRestored, "not_restored"},
 	{election.ErrCannotLead, "cannot_lead"},
-	{replica.ErrNotLeader, "no_leader"},
-	{replica.ErrStarting, "starting"},
-	{replica.ErrUnknown, "outcome_unknown"},
-	{replica.ErrClosed, "shutting_down"},
-	{replica.ErrOutOfService, "out_of_service"},
+	{outcome.ErrNotLeader, "no_leader"},
+	{outcome.ErrStarting, "starting"},
+	{outcome.ErrUnknown, "outcome_unknown"},
+	{outcome.ErrClosed, "shutting_down"},
+	{outcome.ErrOutOfService, "out_of_service"},
 }
 
 // ChangeCode returns the code of an error, or "internal" if it has none.
@@ -77,17 +77,17 @@ func ChangeCode(err error) string {
 func (r *Roster) RequestChange(ctx context.Context, req Change) error {
 	for {
 		err := r.askLeader(ctx, req)
-		if !errors.Is(err, replica.ErrNotLeader) || errors.Is(err, replica.ErrUnknown) {
+		if !errors.Is(err, outcome.ErrNotLeader) || errors.Is(err, outcome.ErrUnknown) {
 			return err
 		}
 		if !clock.Sleep(ctx, LeaderRetryPause) {
-			return replica.ErrNotLeader
+			return outcome.ErrNotLeader
 		}
 	}
 }
 
 // askLeader lets the current leader, which may be this node, make a change. If the error is exactly
-// replica.ErrNotLeader, the caller can try again.
+// outcome.ErrNotLeader, the caller can try again.
 func (r *Roster) askLeader(ctx context.Context, req Change) error {
 	leader, isOther := r.Replica.OtherLeader()
 	if !isOther {
@@ -96,9 +96,9 @@ func (r *Roster) askLeader(ctx context.Context, req Change) error {
 	resp, err := changeRPC.Call(ctx, r.Port, string(leader), req)
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return replica.Unknown(err)
+		return outcome.Unknown(err)
 	case err != nil: // changes are idempotent, so the caller can try again
-		return replica.ErrNotLeader
+		return outcome.ErrNotLeader
 	case resp.Code == "":
 		return nil
 	}
@@ -107,8 +107,8 @@ func (r *Roster) askLeader(ctx context.Context, req Change) error {
 			err = c.err
 		}
 	}
-	if err == replica.ErrNotLeader || err == replica.ErrClosed { // the leader is stopping, not this node
-		return replica.ErrNotLeader
+	if err == outcome.ErrNotLeader || err == outcome.ErrClosed { // the leader is stopping, not this node
+		return outcome.ErrNotLeader
 	}
 	return leaderError{err, resp.Message}
 }
@@ -133,13 +133,13 @@ func (r *Roster) handleChange(_ membership.Self, req Change) (changeResponse, er
 	return changeResponse{}, nil
 }
 
-// changeAsLeader makes a change, or returns replica.ErrNotLeader if this node does not lead.
+// changeAsLeader makes a change, or returns outcome.ErrNotLeader if this node does not lead.
 func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 	if err := r.Role.OutOfService(); err != nil {
 		return err
 	}
 	if _, leads := r.Replica.Leading(); !leads {
-		return replica.ErrNotLeader
+		return outcome.ErrNotLeader
 	}
 	switch {
 	case req.Add != "":
@@ -154,7 +154,7 @@ func (r *Roster) changeAsLeader(ctx context.Context, req Change) error {
 		if err := r.transfer(""); err != nil {
 			return err
 		}
-		return replica.ErrNotLeader // the next leader will remove this node
+		return outcome.ErrNotLeader // the next leader will remove this node
 	case req.Remove != "":
 		return r.remove(ctx, req.Remove)
 	}
@@ -231,7 +231,7 @@ func (r *Roster) transfer(to string) error {
 	}
 	err := r.Elections.Transfer(ctx, target)
 	if errors.Is(err, raft.ErrNotLeader) {
-		return replica.ErrNotLeader
+		return outcome.ErrNotLeader
 	}
 	return err
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
-	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
+	"github.com/dengine/dengine/node/internal/consensus/internal/offline"
 	"github.com/dengine/dengine/node/internal/disk/backup"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/disk/storage"
@@ -69,7 +69,7 @@ func (j *Joiner) bootstrapFromBackup() error {
 		return err
 	}
 	after := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
-	if err := replica.WriteFirstState(j.Dir, state, j.Own.Attributes, j.Log); err != nil {
+	if err := offline.WriteFirstState(j.Dir, state, j.Own.Attributes, j.Log); err != nil {
 		return fmt.Errorf("write the state: %w", err)
 	}
 	if err := j.Dir.Change(datadir.SuccessorOf(after)); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/batch"
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
+	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/replica"
 	"github.com/dengine/dengine/node/internal/consensus/internal/role"
@@ -230,7 +231,7 @@ func (r *Roster) isSteady(term uint64) bool {
 func (r *Roster) change(ctx context.Context, decide func(membership.State) (membership.Change, error)) (membership.Change, error) {
 	term, leads := r.Replica.Leading()
 	if !leads {
-		return membership.Change{}, replica.ErrNotLeader
+		return membership.Change{}, outcome.ErrNotLeader
 	}
 	select {
 	case r.changing <- struct{}{}:
@@ -249,7 +250,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 		r.PeerProgress.Forget(raft.ServerID(change.Server.ID))
 	}
 	if termNow, leads := r.Replica.Leading(); !leads || termNow != term {
-		return change, replica.Unknown(errors.New("this node lost its leadership in the meantime"))
+		return change, outcome.Unknown(errors.New("this node lost its leadership in the meantime"))
 	}
 	return change, nil
 }
@@ -277,15 +278,15 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 		case err == nil:
 			return nil
 		case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-			return replica.ErrNotLeader
+			return outcome.ErrNotLeader
 		case errors.Is(err, raft.ErrEnqueueTimeout):
 			return membership.ErrNotSettled
 		}
-		return replica.Unknown(err)
+		return outcome.Unknown(err)
 	case <-ctx.Done():
-		return replica.Unknown(fmt.Errorf("the change was not committed in time: %w", context.Cause(ctx)))
+		return outcome.Unknown(fmt.Errorf("the change was not committed in time: %w", context.Cause(ctx)))
 	case <-r.Joiner.Ctx.Done():
-		return replica.Unknown(replica.ErrClosed)
+		return outcome.Unknown(outcome.ErrClosed)
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
 
@@ -124,7 +124,7 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 		t.Changed.Notify()
 	}()
 	isOver := func() bool { return len(result) > 0 || !t.isLeaderOf(id, term) }
-	isInTime := clock.AwaitFor(context.Background(), t.cfg.HeartbeatTimeout, isOver, &t.Changed)
+	isInTime := syncs.AwaitFor(context.Background(), t.cfg.HeartbeatTimeout, isOver, &t.Changed)
 	if len(result) > 0 {
 		return <-result
 	}

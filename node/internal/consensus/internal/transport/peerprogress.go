@@ -11,13 +11,14 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 )
 
 // PeerProgress records what each peer has acknowledged to this node as leader, and the last append
 // that this node received from a leader. All times are monotonic.
 type PeerProgress struct {
-	Acknowledged clock.Signal // notified at each acknowledgement of a peer
+	Acknowledged syncs.Signal // notified at each acknowledgement of a peer
 
 	mu         sync.Mutex
 	acked      map[raft.ServerID]ack

@@ -14,6 +14,7 @@ import (
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/syncs"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
@@ -30,7 +31,7 @@ type Transport struct {
 	ReceivedIndex chan uint64
 	// Changed must be notified at each observation of raft. The transport also notifies it when a peer
 	// responds that was unreachable.
-	Changed clock.Signal
+	Changed syncs.Signal
 
 	cfg          Config
 	readTimeout  time.Duration   // snapshotReadTimeout, except in tests
@@ -54,7 +55,7 @@ type Transport struct {
 
 	// stateMu is held from a check of raft's state until raft has accepted a message that depends
 	// on that state: see Observe.
-	stateMu clock.Mutex
+	stateMu syncs.Mutex
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -234,7 +235,7 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 		return
 	}
 	isAway := func() bool { return t.IsUnreachable(id) && !t.cfg.PeerProgress.LastAck(id, term).After(last.at) }
-	clock.Await(t.ctx, func() bool { return !isAway() || !t.isLeaderOf(id, term) }, &t.Changed)
+	syncs.Await(t.ctx, func() bool { return !isAway() || !t.isLeaderOf(id, term) }, &t.Changed)
 }
 
 // isLeaderOf reports whether this node leads in the term, and the peer is a member.

@@ -1,6 +1,6 @@
-// Package datadir manages the directory of a local cluster: its lock, the list of the nodes, and
+// Package clusterdir manages the directory of a local cluster: its lock, the list of the nodes, and
 // the directories for data and logs. The nodes manage the files in their own directories.
-package datadir
+package clusterdir
 
 import (
 	"cmp"

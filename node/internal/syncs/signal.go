@@ -1,4 +1,6 @@
-package clock
+// Package syncs has what the goroutines of a node need beyond package sync: waiting for a condition,
+// a mutex that works in virtual time, and a wait group that can be closed.
+package syncs
 
 import (
 	"container/list"

@@ -1,4 +1,5 @@
-package replica
+// Package hclogzap passes the messages of hashicorp/raft, which uses hclog, to a node's zap logger.
+package hclogzap
 
 import (
 	"fmt"
@@ -18,9 +19,9 @@ type sink struct {
 	failures *zap.Logger // for requests to other members that failed
 }
 
-// NewRaftLogger returns a logger for raft that writes to log. Of the requests to other members that
+// New returns a logger for raft that writes to log. Of the requests to other members that
 // failed, one a minute is logged, because the node itself summarises an outage.
-func NewRaftLogger(log *zap.Logger) hclog.Logger {
+func New(log *zap.Logger) hclog.Logger {
 	log = log.Named("raft")
 	// The level does not apply to sinks.
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})

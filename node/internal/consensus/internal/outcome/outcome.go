@@ -1,4 +1,6 @@
-package replica
+// Package outcome has the errors of requests that fail: whether a write was applied, and why a request
+// was refused. All parts of consensus return them, and package consensus exports them.
+package outcome
 
 import (
 	"errors"

@@ -1,4 +1,7 @@
-package input
+// Package kvjson reads and writes the JSON objects for keys and values, in the API and in backups. JSON
+// strings must be UTF-8, so other bytes are encoded as base64, in a field whose name ends in _base64.
+// Errors wrap input.ErrBadInput.
+package kvjson
 
 import (
 	"bytes"
@@ -9,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/dengine/dengine/node/internal/input"
 )
 
 // Object reads the fields of a JSON object one by one. It is stricter than encoding/json: the names
@@ -25,7 +30,7 @@ type Object struct {
 // consume the value with Value or Values. A field whose name is not in known is an error.
 func EachField(data []byte, known []string, read func(o *Object, name string) error) error {
 	if !utf8.Valid(data) {
-		return fmt.Errorf("body: %w: not UTF-8; bytes go in a field whose name ends in _base64", ErrBadInput)
+		return fmt.Errorf("body: %w: not UTF-8; bytes go in a field whose name ends in _base64", input.ErrBadInput)
 	}
 	o := &Object{data: data, rest: data}
 	err := o.Fields("body", known, read)
@@ -51,9 +56,9 @@ func (o *Object) Fields(what string, known []string, read func(o *Object, name s
 		i := slices.Index(known, string(name))
 		switch {
 		case i < 0:
-			return fmt.Errorf("%s: %w: unknown field %q: want %s", what, ErrBadInput, name, strings.Join(known, ", "))
+			return fmt.Errorf("%s: %w: unknown field %q: want %s", what, input.ErrBadInput, name, strings.Join(known, ", "))
 		case seen&(1<<i) != 0:
-			return fmt.Errorf("%s: %w: given twice", name, ErrBadInput)
+			return fmt.Errorf("%s: %w: given twice", name, input.ErrBadInput)
 		}
 		seen |= 1 << i
 		return read(o, known[i])
@@ -101,7 +106,7 @@ func (o *Object) Value(name string) ([]byte, error) {
 	}
 	value, err := base64.StdEncoding.Strict().DecodeString(string(text))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w: not base64: %w", name, ErrBadInput, err)
+		return nil, fmt.Errorf("%s: %w: not base64: %w", name, input.ErrBadInput, err)
 	}
 	return value, nil
 }
@@ -129,7 +134,7 @@ func (o *Object) text(name string) ([]byte, error) {
 	if strings.ContainsRune(text, utf8.RuneError) &&
 		!bytes.ContainsRune(encoded, utf8.RuneError) &&
 		!bytes.Contains(bytes.ToLower(encoded), []byte(`\ufffd`)) {
-		return nil, fmt.Errorf("%s: %w: half of a surrogate pair (RFC 8259, 8.2)", name, ErrBadInput)
+		return nil, fmt.Errorf("%s: %w: half of a surrogate pair (RFC 8259, 8.2)", name, input.ErrBadInput)
 	}
 	return []byte(text), nil
 }
@@ -191,7 +196,7 @@ func (o *Object) unexpected(name, want string) error {
 		want += strings.Join(o.known, ", ")
 	}
 	if err := json.Unmarshal(o.data, new(json.RawMessage)); err != nil {
-		return fmt.Errorf("%s: %w: must be %s: the body is not JSON: %w", name, ErrBadInput, want, err)
+		return fmt.Errorf("%s: %w: must be %s: the body is not JSON: %w", name, input.ErrBadInput, want, err)
 	}
-	return fmt.Errorf("%s: %w: must be %s", name, ErrBadInput, want)
+	return fmt.Errorf("%s: %w: must be %s", name, input.ErrBadInput, want)
 }

@@ -1,4 +1,4 @@
-package input
+package kvjson
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package admin_test
+package doctor_test
 
 import (
 	"encoding/json"
@@ -9,10 +9,11 @@ import (
 
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/doctor"
 )
 
-// member starts the health port of a node, which answers every request with answer.
-func member(t *testing.T, answer func(r *http.Request) (int, any)) (addr string) {
+// healthPort starts the health port of a node, which answers every request with answer.
+func healthPort(t *testing.T, answer func(r *http.Request) (int, any)) (addr string) {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		status, v := answer(r)
@@ -23,26 +24,32 @@ func member(t *testing.T, answer func(r *http.Request) (int, any)) (addr string)
 	return strings.TrimPrefix(s.URL, "http://")
 }
 
+// membersAt asks the node at an address for the members.
+func membersAt(t *testing.T, addr string) (m healthcheck.Membership, err error) {
+	err = admin.At(addr, nil).Members(t.Context(), &m)
+	return m, err
+}
+
 func TestListMembers(t *testing.T) {
 	t.Parallel()
-	leader := member(t, func(*http.Request) (int, any) {
+	leader := healthPort(t, func(*http.Request) (int, any) {
 		return http.StatusOK, healthcheck.Membership{Node: "n1", Leader: healthcheck.Member{ID: "n1"}}
 	})
 	follows := func(health string) string {
-		return member(t, func(*http.Request) (int, any) {
+		return healthPort(t, func(*http.Request) (int, any) {
 			return http.StatusOK, healthcheck.Membership{Node: "n2", Leader: healthcheck.Member{ID: "n1", Health: health}}
 		})
 	}
 	for _, c := range []struct{ name, at, from string }{
 		{"the leader", leader, "n1"}, {"a follower", follows(leader), "n1"}, {"a follower of a dead leader", follows("127.0.0.1:1"), "n2"},
 	} {
-		if m, err := admin.At(c.at, nil).Members(t.Context()); err != nil || admin.FromLeader(t.Context(), m).Node != c.from {
+		if m, err := membersAt(t, c.at); err != nil || doctor.FromLeader(t.Context(), m).Node != c.from {
 			t.Errorf("%s: got %+v and error %v, want the response of %s", c.name, m, err, c.from)
 		}
 	}
-	stranger := member(t, func(*http.Request) (int, any) { return http.StatusOK, "welcome" })
+	stranger := healthPort(t, func(*http.Request) (int, any) { return http.StatusOK, "welcome" })
 	for _, addr := range []string{stranger, "127.0.0.1:1", "no address"} {
-		if _, err := admin.At(addr, nil).Members(t.Context()); err == nil || !strings.Contains(err.Error(), addr) {
+		if _, err := membersAt(t, addr); err == nil || !strings.Contains(err.Error(), addr) {
 			t.Errorf("%s: got error %v, want one that names the address", addr, err)
 		}
 	}
@@ -51,13 +58,13 @@ func TestListMembers(t *testing.T) {
 // FromLeader ignores a node of another cluster that answers at the leader's address.
 func TestMembersOfAnotherCluster(t *testing.T) {
 	t.Parallel()
-	stray := member(t, func(*http.Request) (int, any) {
+	stray := healthPort(t, func(*http.Request) (int, any) {
 		return http.StatusOK, healthcheck.Membership{Node: "n1", Cluster: "y"}
 	})
-	addr := member(t, func(*http.Request) (int, any) {
+	addr := healthPort(t, func(*http.Request) (int, any) {
 		return http.StatusOK, healthcheck.Membership{Node: "n2", Cluster: "x", Leader: healthcheck.Member{ID: "n1", Health: stray}}
 	})
-	if m, err := admin.At(addr, nil).Members(t.Context()); err != nil || admin.FromLeader(t.Context(), m).Node != "n2" {
+	if m, err := membersAt(t, addr); err != nil || doctor.FromLeader(t.Context(), m).Node != "n2" {
 		t.Errorf("got %+v and error %v, want the response of n2", m, err)
 	}
 }

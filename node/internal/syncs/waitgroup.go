@@ -1,18 +1,18 @@
-package replica
+package syncs
 
 import "sync"
 
-// Tasks is a sync.WaitGroup that starts no more goroutines once Wait has been called. Without that
+// WaitGroup is a sync.WaitGroup that starts no more goroutines once Wait has been called. Without that
 // rule, a read or a connection that arrives during Close could start a goroutine after Close
 // returned.
-type Tasks struct {
+type WaitGroup struct {
 	mu     sync.Mutex
 	closed bool
 	wg     sync.WaitGroup
 }
 
 // Go runs f on a new goroutine and reports whether it did so: after a call of Wait, f is not run.
-func (g *Tasks) Go(f func()) (started bool) {
+func (g *WaitGroup) Go(f func()) (started bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.closed {
@@ -22,7 +22,7 @@ func (g *Tasks) Go(f func()) (started bool) {
 }
 
 // Wait prevents new goroutines, and blocks until those that Go has started have returned.
-func (g *Tasks) Wait() {
+func (g *WaitGroup) Wait() {
 	g.mu.Lock()
 	g.closed = true
 	g.mu.Unlock()

@@ -1,9 +1,12 @@
-package replica
+// Package offline reads and writes the Raft state in a data directory while raft does not run, for a
+// recovery or a restore.
+package offline
 
 import (
 	"errors"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/hclogzap"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/disk/storage"
@@ -12,10 +15,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// OpenStopped opens the store in a directory on which raft is not running.
-func OpenStopped(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.Store, error) {
+// OpenStore opens the store in a directory on which raft is not running.
+func OpenStore(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.Store, error) {
 	return storage.Open(storage.Config{
-		Dir: d, Logger: NewRaftLogger(log), OnFailure: failed,
+		Dir: d, Logger: hclogzap.New(log), OnFailure: failed,
 		DiskTimeout: time.Hour, OnRecovered: func(time.Duration, string) {},
 	})
 }
@@ -25,7 +28,7 @@ func OpenStopped(d *datadir.Dir, log *zap.Logger, failed func(error)) (*storage.
 // attributes.
 func WriteFirstState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, log *zap.Logger) (err error) {
 	m.BeginNewCluster(uint64(time.Now().UnixMicro()))
-	s, err := OpenStopped(d, log, func(error) {})
+	s, err := OpenStore(d, log, func(error) {})
 	if err != nil {
 		return err
 	}

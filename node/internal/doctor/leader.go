@@ -1,0 +1,28 @@
+package doctor
+
+import (
+	"context"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/admin"
+)
+
+// leaderTimeout is how long FromLeader waits for a leader, which may hang.
+const leaderTimeout = 2 * time.Second
+
+// FromLeader returns the members according to the leader that m names, from its health port. It
+// returns m itself if the leader does not respond in time.
+func FromLeader(ctx context.Context, m healthcheck.Membership) healthcheck.Membership {
+	if m.Leader.ID == m.Node || m.Leader.Health == "" {
+		return m
+	}
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	defer cancel()
+	var fromLeader healthcheck.Membership
+	err := admin.At(m.Leader.Health, nil).Members(ctx, &fromLeader)
+	if err != nil || fromLeader.Cluster != m.Cluster {
+		return m
+	}
+	return fromLeader
+}
