@@ -98,3 +98,5 @@ func (c *cluster) waitForMember(i int, voter bool) {
 		return nil
 	})
 }
+
+func TestMain(m *testing.M) { os.Exit(harness.Test(m)) }

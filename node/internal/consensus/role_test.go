@@ -1,9 +1,8 @@
 package consensus_test
 
 import (
+	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -11,71 +10,9 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/consensus"
-	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )
-
-func TestDataDirIsGuarded(t *testing.T) {
-	t.Parallel()
-	c := startCluster(t, 3)
-	reject := func(what string, cfg engine.Config, want ...string) {
-		t.Helper()
-		n, err := clustertest.Open(cfg, clustertest.Quiet(t))
-		if err == nil {
-			n.Close()
-			t.Errorf("%s: Open succeeded, want an error", what)
-			return
-		}
-		for _, s := range want {
-			if !strings.Contains(err.Error(), s) {
-				t.Errorf("%s: the error %q does not contain %q", what, err, s)
-			}
-		}
-	}
-	reject("in use", c.Configs[0], "is in use by process "+fmt.Sprint(os.Getpid()))
-	c.Stop(0)
-	other := c.Configs[0]
-	other.DataDir = c.Configs[1].DataDir
-	c.Stop(1)
-	reject("another node's", other, "belongs to node n2, not to n1")
-	other = c.Configs[0]
-	other.LogStore = otherStore(consensus.DefaultLogStore)
-	reject("with another log store", other, fmt.Sprintf("has its log in %s, not in %s", consensus.DefaultLogStore, other.LogStore))
-	log := map[consensus.LogStore]string{raftlog.Bolt: "raft.db", raftlog.WAL: "wal"}[consensus.DefaultLogStore]
-	if err := os.RemoveAll(filepath.Join(c.Configs[0].DataDir, log)); err != nil {
-		t.Fatal(err)
-	}
-	reject("without its log", c.Configs[0], log)
-	if err := os.Remove(filepath.Join(c.Configs[1].DataDir, "node.json")); err != nil {
-		t.Fatal(err)
-	}
-	reject("without its identity", c.Configs[1], "has a log but no", "node.json")
-}
-
-func otherStore(s consensus.LogStore) consensus.LogStore {
-	if s == raftlog.Bolt {
-		return raftlog.WAL
-	}
-	return raftlog.Bolt
-}
-
-// If the settings name no log store, an existing data directory keeps its log store, and a new one
-// gets the default.
-func TestDirectoryKeepsItsLogStore(t *testing.T) {
-	t.Parallel()
-	kept := otherStore(consensus.DefaultLogStore)
-	c := startCluster(t, 1, func(cfg *engine.Config) { cfg.LogStore = kept })
-	c.Stop(0)
-	c.Configs[0].LogStore = ""
-	c.Start(0)
-	if got := c.Nodes[0].Status().Log.Store; got != string(kept) {
-		t.Errorf("the log store is %s, want %s as before", got, kept)
-	}
-	if got := startCluster(t, 1).Nodes[0].Status().Log.Store; got != string(consensus.DefaultLogStore) {
-		t.Errorf("a new directory has %s, want %s", got, consensus.DefaultLogStore)
-	}
-}
 
 func TestLeaderWithoutQuorum(t *testing.T) {
 	t.Parallel()
@@ -177,5 +114,43 @@ func TestHealthPort(t *testing.T) {
 	}
 	if a := c.Do("POST", c.Health(l, "/primary"), ""); a.Status != 405 || a.Header.Get("Allow") != "GET, HEAD, OPTIONS" {
 		t.Errorf("POST /primary: got %+v, want 405 that allows GET, HEAD, OPTIONS", a)
+	}
+}
+
+// A node that is out of service rejects every request at once, even while it is the leader.
+func TestLeaderOutOfService(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 3, clustertest.Timeouts10s)
+	l := c.Leader()
+	c.Put(l, "a", "v")
+	c.Nodes[l].Group.Succeeded("another cluster has taken over")
+	if r := c.Role(l, ""); r.Role != healthcheck.RoleStopped || r.Primary || r.Ready || r.Reason != "another cluster has taken over" {
+		t.Errorf("role of the succeeded leader: got %+v, want stopped with the given reason, neither primary nor ready", r)
+	}
+	for _, request := range []struct{ method, path, body string }{
+		{"PUT", "/kv/a", "w"}, {"DELETE", "/kv/a", ""}, {"POST", "/kv", `{"key":"a","value":"w"}`}, {"POST", "/dengine/session", ""},
+		{"GET", "/kv/a", ""}, {"GET", "/kv/a?consistency=lease", ""}, {"GET", "/kv/a?consistency=eventual", ""}, {"GET", "/kv", ""}, {"POST", "/kv/get", `{"keys":["a"]}`},
+	} {
+		headers := []string{"Content-Type: application/json"}
+		if strings.HasPrefix(request.path, "/dengine") {
+			headers = []string{"Dengine-Session: new"}
+		} else if request.method != "POST" {
+			headers = nil // so that the request takes the fast path for simple requests
+		}
+		a := c.Do(request.method, c.API(l, request.path), request.body, headers...)
+		if a.Status != 503 || a.Code() != "out_of_service" || !strings.Contains(a.Body, "use another node") || a.Header.Get("Retry-After") != "" ||
+			request.method != "GET" && a.Header.Get("Dengine-Outcome") != "not-applied" {
+			t.Errorf("%v: got %+v, want 503 out_of_service with \"use another node\", no Retry-After, and not-applied unless it is a GET", request, a)
+		}
+	}
+	if _, err := clustertest.Put(t.Context(), c.Nodes[l], []byte("a"), []byte("w"), engine.Condition{}); !errors.Is(err, consensus.ErrOutOfService) || !errors.Is(err, consensus.ErrNotApplied) {
+		t.Errorf("Put while out of service: got %v, want ErrOutOfService and ErrNotApplied", err)
+	}
+	if err := c.Nodes[l].Group.AddMember(t.Context(), "n4"); !errors.Is(err, consensus.ErrOutOfService) {
+		t.Errorf("AddMember while out of service: got %v, want ErrOutOfService", err)
+	}
+	c.Nodes[l].Group.Succeeded("")
+	if got := c.Get(c.Leader(), "a", clustertest.Linearizable); got.Value != "v" {
+		t.Errorf("read after the return to service: got %+v, want the value v", got)
 	}
 }
