@@ -70,7 +70,7 @@ func TestTutorial(t *testing.T) {
 	}
 	p := openDocument(t, "docs/tutorial.md")
 	p.text = strings.ReplaceAll(p.text, "$ haproxy ", "$ "+haproxy+" ")
-	for _, name := range []string{"testdata/n1.toml", "testdata/n2.toml", "testdata/n3.toml", "examples/three-nodes-embedded/haproxy.cfg"} {
+	for _, name := range []string{"testdata/n1.toml", "testdata/n2.toml", "testdata/n3.toml", "deploy/proxies/haproxy.cfg"} {
 		p.copyFile(name)
 	}
 	p.vars = []string{"DENGINE_HEARTBEAT_TIMEOUT=10s", "DENGINE_DISK_TIMEOUT=10s"} // the leader changes only where the tutorial says so

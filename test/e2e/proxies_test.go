@@ -27,9 +27,9 @@ type sample struct {
 
 var samples = []sample{
 	{Front: failover.Front{Name: "haproxy-plain", Program: "haproxy", File: "testdata/haproxy.cfg", Run: []string{"-f", "FILE"}}, closesClients: true},
-	{Front: failover.Front{Name: "haproxy-best", Program: "haproxy", File: "examples/three-nodes-embedded/haproxy.cfg", Run: []string{"-f", "FILE"}}, repeatsWrites: true},
-	{Front: failover.Front{Name: "nginx", Program: "nginx", File: "testdata/nginx.conf", Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"}}, isTuned: true},
-	{Front: failover.Front{Name: "caddy", Program: "caddy", File: "testdata/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"}}, isTuned: true},
+	{Front: failover.Front{Name: "haproxy-best", Program: "haproxy", File: "deploy/proxies/haproxy.cfg", Run: []string{"-f", "FILE"}}, repeatsWrites: true},
+	{Front: failover.Front{Name: "nginx", Program: "nginx", File: "deploy/proxies/nginx.conf", Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"}}, isTuned: true},
+	{Front: failover.Front{Name: "caddy", Program: "caddy", File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"}}, isTuned: true},
 }
 
 const (

@@ -165,7 +165,7 @@ type envoyCluster struct {
 // repeats a write that may have reached a node.
 func TestEnvoyFile(t *testing.T) {
 	t.Parallel()
-	raw, err := os.ReadFile(filepath.Join(testdata, "envoy.yaml"))
+	raw, err := os.ReadFile(filepath.Join(repository, "deploy/proxies/envoy.yaml"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -38,7 +38,7 @@ func Fronts() []Front {
 		{
 			Name: "haproxy-best", What: "HAProxy, our best configuration", Label: "HAProxy, best",
 			Program: "haproxy", VersionArgs: []string{"-v"},
-			File: "examples/three-nodes-embedded/haproxy.cfg", Run: []string{"-f", "FILE"},
+			File: "deploy/proxies/haproxy.cfg", Run: []string{"-f", "FILE"},
 		},
 		{
 			Name: "haproxy-plain", What: "HAProxy, plain configuration", Label: "HAProxy, plain",
@@ -48,7 +48,7 @@ func Fronts() []Front {
 		{
 			Name: "caddy", What: "Caddy, lb_try_duration", Label: "Caddy",
 			Program: "caddy", VersionArgs: []string{"version"},
-			File: "testdata/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
+			File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
 		},
 		{Name: "etcd", What: "etcd and its client", Label: "etcd", IsEtcd: true},
 		// By default, both systems suspect a silent leader after a second. These two have a tenth of that.

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// bestHAProxy has the settings of examples/three-nodes-embedded/haproxy.cfg, whose comments explain
+// bestHAProxy has the settings of deploy/proxies/haproxy.cfg, whose comments explain
 // them. HAProxy sends requests to all nodes, and repeats a write with an Idempotency-Key.
 const bestHAProxy = `    tune.bufsize 131072
 

@@ -89,7 +89,7 @@ func TestHAProxyHasTheSettingsOfItsFile(t *testing.T) {
 		return lines
 	}
 	for kind, file := range map[string]string{
-		HAProxy:      "examples/three-nodes-embedded/haproxy.cfg",
+		HAProxy:      "deploy/proxies/haproxy.cfg",
 		PlainHAProxy: "testdata/haproxy.cfg",
 	} {
 		text, err := os.ReadFile("../../../" + file)

@@ -1,6 +1,6 @@
-# Envoy (1.22 or newer) in front of the three nodes of n1.toml, n2.toml and n3.toml:
+# Envoy (1.22 or newer) in front of three nodes on one machine, as in docs/tutorial.md:
 #
-#     envoy -c testdata/envoy.yaml
+#     envoy -c deploy/proxies/envoy.yaml
 #
 # The tests only parse this file, because Debian has no package of Envoy. They run the other files in
 # this directory.
