@@ -10,7 +10,7 @@ import (
 )
 
 // backup refuses a terminal before it asks a node. No node runs here, so every call fails.
-func TestBackupWritesNoBinaryToATerminal(t *testing.T) {
+func TestBackupRefusesATerminal(t *testing.T) {
 	t.Parallel()
 	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
@@ -21,7 +21,7 @@ func TestBackupWritesNoBinaryToATerminal(t *testing.T) {
 		"":                true,
 		"--out /dev/ptmx": true,
 		"--out /dev/null": false,
-		"--format json":   false,
+		"--format json":   true,
 	} {
 		args := append([]string{"dengine-node", "backup", "--at", t.TempDir()}, strings.Fields(flags)...)
 		err := run(t.Context(), args, terminal, io.Discard, nil)

@@ -204,6 +204,6 @@ func (c cluster) checkReplicas() Check {
 	slices.Sort(groups)
 	out.addFinding(fmt.Sprintf("the states differ at index %d, and none has a majority: %s", index, strings.Join(groups, ", ")),
 		consequence,
-		`Run "dengine-node backup --format json" at each member, and compare the files to find the right state. `+manual)
+		`Run "dengine-node backup --format json --out FILE" at each member, and compare the files to find the right state. `+manual)
 	return out
 }
