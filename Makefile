@@ -5,7 +5,7 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test race sim fuzz reference lint failover hostile restart steady soak chaos compare bench dist
+.PHONY: help build up down test race race-short sim fuzz reference lint failover hostile restart steady soak chaos chaos-broken compare upgrade bench patroni redraw dist
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
@@ -23,7 +23,7 @@ down: build ## stop what "make up" started in another terminal
 
 ## Tests
 
-# Libraries with concurrent code: node, and those that import sync. "make race SHORT=1" runs their short tests.
+# Libraries with concurrent code: node, and those that import sync. "make race-short" runs their short tests.
 IMPORTS_SYNC := {{range .Imports}}{{if eq . "sync"}}{{$$.ImportPath}}{{end}}{{end}}
 CONCURRENT = ./node $(shell $(GO) list -f '$(IMPORTS_SYNC)' ./lb/... ./node/... ./internal/... ./healthcheck ./client)
 
@@ -42,15 +42,13 @@ test: ## run every test once (4 to 6 minutes)
 	@$(GOTEST) -benchtime=2000x ./test/... ./...
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
-# The race detector needs cgo, and so a C compiler. As in CI, SHORT=1 runs only one round of chaos, and
-# the short tests of concurrent libraries (3 minutes).
+# The race detector needs cgo, and so a C compiler.
 race: ## run every test, and every program, with the race detector (15 minutes)
-ifdef SHORT
+	$(GO) test -count=1 -race -timeout=30m ./...
+
+race-short: ## run one round of chaos, and the short tests of concurrent libraries, with the race detector (3 minutes)
 	@$(GOTEST) -race -run=TestProgramsHaveNoDataRace ./test/chaos
 	@$(GOTEST) -race -short $(CONCURRENT)
-else
-	$(GO) test -count=1 -race -timeout=30m ./...
-endif
 
 # MINUTES=10 is how long random schedules run. SCHEDULES=2000 runs a number of them instead, and SEED=1 is the seed of the first one.
 # The first failure ends the run. Without SCHEDULES, the scenarios follow, which arrange what random faults seldom do.
@@ -98,7 +96,7 @@ restart: ## measure what clients see while the balancer is upgraded, and while H
 	@$(BIN)/restart $(call option,UPGRADES,--upgrades)
 
 # LOOPS=8 is the number of busy processes. MINUTES=1 is how long they run.
-# LOOPS=0 PAUSE=400ms instead stops each leader for that long, every 10 s.
+# PAUSE=400ms stops each leader for that long, every 10 s.
 steady: ## check that healthy clusters keep their leaders on a busy machine (12 minutes)
 	@$(GO) build -o $(BIN)/ ./test/steady
 	@$(BIN)/steady $(call option,LOOPS,--loops) $(call option,PAUSE,--pause) $(if $(MINUTES),--for $(MINUTES)m)
@@ -110,40 +108,43 @@ soak: ## check that a client writes at full speed while leaders are killed (15 m
 
 # ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
 # JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/internals/chaos.md.
-# BROKEN=1 instead checks that each workload finds nodes that are broken on purpose (4 minutes).
 chaos: ## check the histories of clusters under faults with porcupine (45 minutes)
-ifdef BROKEN
-	DENGINE_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./test/chaos
-else
 	@$(GO) build -o $(BIN)/chaos ./test/chaos/cmd
 	@$(BIN)/chaos --results bench/results/chaos.jsonl $(call option,ROUNDS,--rounds) $(call option,SECONDS,--seconds) \
 		$(call option,SEED,--seed) $(call option,FAULTS,--faults) $(call option,LEVEL,--level) $(call option,STALENESS,--staleness) \
 		$(call option,NODES,--nodes) $(call option,STORE,--store) $(call option,JOBS,--jobs) \
 		$(call option,SUMMARY,--summary) $(if $(RESUME),--resume)
-endif
+
+chaos-broken: ## check that each workload of chaos finds nodes that are broken on purpose (4 minutes)
+	DENGINE_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./test/chaos
 
 # BASE=HEAD~1 is the revision to compare with. SECONDS=150 limits the total time, for a first answer.
-# UPGRADE=1 instead upgrades a cluster from BASE under load, and returns one node in between (2 minutes).
 compare: ## check that dengine is as fast as in the revision BASE (12 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/revisions
-	@$(BIN)/revisions --base '$(BASE)' $(call option,SECONDS,--seconds) $(if $(UPGRADE),--upgrade)
+	@$(BIN)/revisions --base '$(BASE)' $(call option,SECONDS,--seconds)
+
+upgrade: ## upgrade a cluster from the revision BASE under load, and return one node in between (2 minutes)
+	@$(GO) build -o $(BIN)/ ./bench/revisions
+	@$(BIN)/revisions --base '$(BASE)' --upgrade
 
 # SECONDS=1 is the length of a measurement, and RUNS=2 the number of repetitions. ONLY=reads, ONLY=writes, ONLY=clients, ONLY=transactions, ONLY=proxy, ONLY=scale
 # or ONLY=get-16,node-put measures a part. KEYS=1000,1000000 are the numbers of keys for ONLY=scale.
-# REDRAW=1 measures nothing: it writes the tables and charts in bench/results, also those of failover and hostile.
-# PATRONI=1 instead compares failovers of PostgreSQL through the balancer and HAProxy (3 minutes), with SWITCHOVERS=20 switchovers.
-# This needs root, and the Debian packages postgresql, etcd-server, haproxy and python3-venv. Patroni is installed in bin/, from PyPI.
-bench: $(if $(PATRONI),build) ## compare throughput with etcd and other proxies (1 hour)
-ifdef PATRONI
+bench: ## compare throughput with etcd and other proxies (1 hour)
+	@$(GO) -C bench/compare vet ./... && $(GO) -C bench/compare test -timeout=5m ./...
+	@$(GO) -C bench/compare build -o ../../$(BIN)/ .
+	@$(BIN)/compare $(call option,SECONDS,--seconds) $(call option,RUNS,--runs) $(call option,ONLY,--only) $(call option,KEYS,--keys)
+
+# SWITCHOVERS=20 is the number of switchovers. The target needs root, and the Debian packages postgresql, etcd-server,
+# haproxy and python3-venv. It installs Patroni in bin/, from PyPI.
+patroni: build ## compare failovers of PostgreSQL through the balancer and HAProxy (3 minutes)
 	@[ -x $(BIN)/patroni/bin/patroni ] || { /usr/bin/python3 -m venv $(BIN)/patroni && $(BIN)/patroni/bin/pip install -q 'patroni[etcd3]' psycopg2-binary; }
 	@$(GO) -C bench/compare build -o ../../$(BIN)/switchover ./patroni
 	@$(BIN)/switchover --patroni $(BIN)/patroni/bin/patroni $(call option,SWITCHOVERS,--switchovers)
-else
-	$(if $(REDRAW),,@$(GO) -C bench/compare vet ./... && $(GO) -C bench/compare test -timeout=5m ./...)
+
+redraw: ## write the tables and charts in bench/results from the stored results, without measuring
 	@$(GO) -C bench/compare build -o ../../$(BIN)/ .
-	@$(BIN)/compare $(call option,SECONDS,--seconds) $(call option,RUNS,--runs) $(call option,ONLY,--only) $(call option,KEYS,--keys) $(if $(REDRAW),--redraw)
-	$(if $(REDRAW),@$(GO) run ./test/failover/cmd --redraw)
-endif
+	@$(BIN)/compare --redraw
+	@$(GO) run ./test/failover/cmd --redraw
 
 
 ## Releases

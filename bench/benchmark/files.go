@@ -11,11 +11,14 @@ import (
 // of their file.
 type Files map[string]string
 
-// Write writes the files into a directory.
+// generatedMark is the first line of each file. It is a comment in Markdown and in SVG.
+const generatedMark = `<!-- Generated from the stored results by "make redraw". Do not edit. -->` + "\n\n"
+
+// Write writes the files into a directory, and marks them as generated.
 func (f Files) Write(dir string) error {
 	var errs []error
 	for name, text := range f {
-		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
+		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(generatedMark+text), 0o644))
 	}
 	return errors.Join(errs...)
 }
@@ -25,8 +28,8 @@ func (f Files) Check(dir string) error {
 	var errs []error
 	for name, want := range f {
 		got, err := os.ReadFile(filepath.Join(dir, name))
-		if err == nil && string(got) != want {
-			err = fmt.Errorf(`%s differs from the stored results: run "make bench REDRAW=1"`, name)
+		if err == nil && string(got) != generatedMark+want {
+			err = fmt.Errorf(`%s differs from the stored results: run "make redraw"`, name)
 		}
 		errs = append(errs, err)
 	}

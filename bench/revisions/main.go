@@ -1,7 +1,7 @@
 // Command revisions compares the speed of the programs in this directory with that of an earlier
 // revision. It runs the old build twice at the same time as the new one, and measures all three in
 // alternation, so that the noise of the machine is visible next to the difference. "make compare"
-// runs it from the root of the repository. With UPGRADE=1, it checks instead that a running
+// runs it from the root of the repository. For "make upgrade", it checks instead that a running
 // cluster can be upgraded from that revision.
 //
 // The exit code is 1 if a figure is worse than before.

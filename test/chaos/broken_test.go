@@ -43,7 +43,7 @@ func brokenNodes(t *testing.T) []brokenNode {
 }
 
 // brokenTransactions returns the defects for which the workloads of transactions, locks and mirrors exist. To save
-// time, only "make chaos BROKEN=1" tests them.
+// time, only "make chaos-broken" tests them.
 func brokenTransactions(t *testing.T) []brokenNode {
 	t.Helper()
 	return []brokenNode{
@@ -70,10 +70,10 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 	}
 }
 
-// Each workload detects the defect alone. This takes minutes: "make chaos BROKEN=1" runs it.
+// Each workload detects the defect alone. This takes minutes: "make chaos-broken" runs it.
 func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
 	if os.Getenv("DENGINE_CHAOS_BROKEN") == "" {
-		t.Skip(`run by "make chaos BROKEN=1"`)
+		t.Skip(`run by "make chaos-broken"`)
 	}
 	for _, b := range slices.Concat(brokenNodes(t), brokenTransactions(t)) {
 		for _, name := range b.detectedBy {

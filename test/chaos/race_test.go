@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// All workloads run while leaders are killed and cut off. "make race SHORT=1" runs this test, so that CI checks whole
+// All workloads run while leaders are killed and cut off. "make race-short" runs this test, so that CI checks whole
 // programs with the race detector, and not only their libraries.
 func TestProgramsHaveNoDataRace(t *testing.T) {
 	t.Parallel()

@@ -1,6 +1,6 @@
 // Command patroni measures how long clients cannot write to PostgreSQL while Patroni switches over
 // from one server to the other, and when the host of the primary dies: through "dengine-lb --tcp",
-// and through HAProxy with the settings that Patroni documents. "make bench PATRONI=1" runs it.
+// and through HAProxy with the settings that Patroni documents. "make patroni" runs it.
 //
 // The exit code is 1 if a client of dengine-lb was refused or got a read-only transaction, if its
 // wait during switchovers was not shorter than half of HAProxy's, or if it was longer than

@@ -18,7 +18,7 @@ func isolate() error {
 		return nil
 	}
 	if os.Geteuid() != 0 {
-		return fmt.Errorf("only root can create the hosts: run make bench PATRONI=1 as root")
+		return fmt.Errorf("only root can create the hosts: run make patroni as root")
 	}
 	unshare, err := harness.Find("unshare")
 	if err != nil {
