@@ -55,7 +55,8 @@ func (g *Group) applyWholeLog(p *parts) (*kv.View, error) {
 	if err := copied.Restore(encoded); err != nil {
 		return nil, err
 	}
-	for index := view.Index() + 1; index <= p.raft.LastIndex() && failure == nil; index++ {
+	last, _ := p.store.LastEntry()
+	for index := view.Index() + 1; index <= last && failure == nil; index++ {
 		var entry raft.Log
 		err := p.store.GetLog(index, &entry)
 		if errors.Is(err, raft.ErrLogNotFound) && index <= p.raft.AppliedIndex() && g.fsm.Index.Load() == view.Index() {

@@ -10,7 +10,6 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/role"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
-	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
 )
 
@@ -97,9 +96,8 @@ func (g *Group) reportFence(p *parts) {
 
 // hasEntriesAfter reports whether this node's log has entries that a successor lacks, or may lack.
 func (g *Group) hasEntriesAfter(p *parts, s peer.Succession) bool {
-	last := raft.Log{Index: p.raft.LastIndex(), Term: g.fsm.Term.Load()}
-	_ = p.store.GetLog(last.Index, &last) // the log is empty right after a snapshot was installed
-	return last.Index > s.Index || last.Term > s.Term
+	index, term := p.store.LastEntry()
+	return index > s.Index || term > s.Term
 }
 
 // successor returns the cluster that has succeeded this node's cluster, or nil.

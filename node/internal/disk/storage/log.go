@@ -95,6 +95,19 @@ func (s *Store) isReplacedBySnapshot(index uint64) bool {
 	return r != nil && index == s.Snapshots.last().index+1 && index <= r.LastIndex()
 }
 
+// LastEntry returns the last entry that the log or the snapshot has. raft's own last index may be that of
+// a log that a snapshot has replaced. If the entry cannot be read, the term is that of the snapshot.
+func (s *Store) LastEntry() (index, term uint64) {
+	index, term = s.SnapshotEnd()
+	last, _ := s.LastIndex() // 0 if the store is closed
+	if last <= index {
+		return index, term
+	}
+	var entry raft.Log
+	_ = s.GetLog(last, &entry)
+	return last, max(term, entry.Term)
+}
+
 // exceedsBacklog reports whether GetLog must wait until the state machine is closer to an index. raft
 // queues 128 batches of any size for the state machine, so after a start it would hold the whole log
 // in memory. An idle state machine delays nothing, since it may be waiting for this very entry.

@@ -14,7 +14,7 @@ import "github.com/hashicorp/raft"
 // So raft gets only what is new: this file responds to snapshots whose entries the follower has, and
 // removes applied entries from an append. storage.Store.GetLog has the rest of the last remedy.
 
-// handleSnapshot passes a snapshot to raft, unless this follower has the snapshot's last entry. Then
+// handleSnapshot passes a snapshot to raft, unless this node has the snapshot's last entry. Then
 // it has all earlier ones too, and keeps its log (Raft, figure 13, step 6).
 func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 	if err := t.awaitIdleRaft(); err != nil { // the previous message may bring that entry
@@ -22,14 +22,15 @@ func (t *Transport) handleSnapshot(rpc raft.RPC, req *raft.InstallSnapshotReques
 		return
 	}
 	r := t.cfg.Raft()
-	followsSender := r.State() == raft.Follower && r.CurrentTerm() == req.Term
 	end := entryID{req.LastLogIndex, req.LastLogTerm}
 	isKnown := end.index <= r.AppliedIndex() || findEntry(t.cfg.Log, end) != nil
-	if followsSender && isKnown {
-		respondAfterBody(rpc, &raft.InstallSnapshotResponse{RPCHeader: localHeader, Term: req.Term, Success: true}, nil)
+	if !isKnown {
+		t.install(rpc, req)
 		return
 	}
-	t.install(rpc, req)
+	// A leader of a later term tries again, after its heartbeat has raised this node's term.
+	term := r.CurrentTerm()
+	respondAfterBody(rpc, &raft.InstallSnapshotResponse{RPCHeader: localHeader, Term: term, Success: term == req.Term}, nil)
 }
 
 // awaitIdleRaft blocks until raft has handled all earlier messages. It returns the errors of send.

@@ -156,6 +156,9 @@ func TestSnapshotReplacesALongerLog(t *testing.T) {
 				f := startFollowerWithStore(t, kind, uncommitted...)
 				f.install(8, "eight")
 				f.install(10, "nine", "ten")
+				if index, term := f.store.LastEntry(); index != 10 || term != 2 {
+					t.Errorf("the last entry is %d of term %d, want 10 of term 2", index, term)
+				}
 				f.send(10, 2, 10)
 				f.send(10, 2, 11, entry(11, 2, "eleven"))
 				f.send(11, 2, 12, entry(12, 2, "twelve"))
@@ -185,10 +188,34 @@ func TestSnapshotKeepsAMatchingLog(t *testing.T) {
 	time.AfterFunc(5*diskCheckInterval, f.disk.Unlock) // a disk that is slower than the snapshot
 	f.install(3, "two", "three")
 	<-acknowledged
-	if err := f.store.GetLog(4, new(raft.Log)); err != nil || f.store.Bytes() == 0 {
-		t.Fatalf("the log has %d bytes, and reading entry 4 gives the error %v, want the acknowledged entries", f.store.Bytes(), err)
+	if index, _ := f.store.LastEntry(); index != 4 {
+		t.Fatalf("the log ends with entry %d, want 4", index)
 	}
 	f.send(4, 2, 4)
 	f.executes(4)
 	f.has(map[string]bool{"two": true, "three": true, "four": true})
+}
+
+// When raft's own timer expires, a node is a candidate in the same term. It keeps its log too.
+func TestSnapshotKeepsTheLogOfACandidate(t *testing.T) {
+	t.Parallel()
+	f := startFollower(t)
+	f.send(1, 1, 1, entry(2, 2, "two"), entry(3, 2, "three"), entry(4, 2, "four"), entry(5, 2, "five"))
+	timeouts := f.raft.ReloadableConfig()
+	timeouts.HeartbeatTimeout = 500 * time.Millisecond
+	if err := f.raft.ReloadConfig(timeouts); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "a candidate", func() error {
+		if state := f.raft.State(); state != raft.Candidate {
+			return fmt.Errorf("a %v", state)
+		}
+		return nil
+	})
+	f.install(3, "two", "three")
+	if index, _ := f.store.LastEntry(); index != 5 {
+		t.Fatalf("the log ends with entry %d, want 5", index)
+	}
+	f.send(5, 2, 5)
+	f.executes(5)
 }

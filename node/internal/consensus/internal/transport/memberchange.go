@@ -37,9 +37,8 @@ func withhold(to raft.ServerID, entries []*raft.Log, commit uint64) ([]*raft.Log
 // announce its changes.
 const admissionPoll = 5 * time.Millisecond
 
-// awaitAdmission delays the first append to a learner until the entry that admits it is committed. It
-// returns an error if this node stops leading first. A snapshot needs no such delay: raft sends one only
-// after an append was rejected, or if the entry is in the snapshot.
+// awaitAdmission delays the first append to a learner until the entry that admits it is committed, or
+// this node stops leading. It returns an error if the transport closes.
 //
 // The next leader may lack that entry. A node with an empty log then asks to join again, but a node with
 // entries takes itself for a member that was removed. No commit needs a learner, so the wait ends.
@@ -49,21 +48,15 @@ func (t *Transport) awaitAdmission(peer raft.ServerID, term uint64) error {
 		return nil
 	}
 	isLearner := func(s raft.Server) bool { return s.ID == peer && s.Suffrage != raft.Voter }
-	mustWait := slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, isLearner)
-	last := r.LastIndex()
-	for {
-		isAdmitted := !mustWait || r.CommitIndex() >= last
-		// This check comes last, because the next leader replaces the members and the commit index.
-		if r.State() != raft.Leader || r.CurrentTerm() != term {
-			return raft.ErrLeadershipLost
-		}
-		if isAdmitted {
-			return nil
-		}
+	if !slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, isLearner) {
+		return nil
+	}
+	for last := r.LastIndex(); r.CommitIndex() < last && t.checkLeadership(term) == nil; {
 		if !clock.Sleep(t.ctx, admissionPoll) {
 			return raft.ErrTransportShutdown
 		}
 	}
+	return nil
 }
 
 // voteByLogAlone makes raft decide about a vote by the term and the log alone, as in Ongaro's

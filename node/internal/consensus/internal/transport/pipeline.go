@@ -85,6 +85,9 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	if err != nil {
 		return nil, err
 	}
+	if err := p.t.checkLeadership(args.Term); err != nil {
+		return nil, err
+	}
 	args.Entries = entries
 	p.t.warnOfLargeAppend(p.id, args)
 	p.t.announce(p.id, args)

@@ -163,6 +163,9 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 		if err := t.awaitAdmission(id, args.Term); err != nil {
 			return err
 		}
+		if err := t.checkLeadership(args.Term); err != nil {
+			return err
+		}
 		return t.exchange(id, addr, args, resp)
 	}
 	// A heartbeat is repeated here, because raft's own pauses grow up to half its heartbeat
@@ -238,10 +241,21 @@ func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 	syncs.Await(t.ctx, func() bool { return !isAway() || !t.isLeaderOf(id, term) }, &t.Changed)
 }
 
+// checkLeadership returns raft.ErrLeadershipLost unless this node leads in the term. It is the last step
+// before an append or a snapshot is sent. raft's replication runs on for a moment after the node has
+// stepped down, and then reads a log and members that the next leader has changed.
+func (t *Transport) checkLeadership(term uint64) error {
+	r := t.cfg.Raft()
+	if r != nil && (r.State() != raft.Leader || r.CurrentTerm() != term) {
+		return raft.ErrLeadershipLost
+	}
+	return nil
+}
+
 // isLeaderOf reports whether this node leads in the term, and the peer is a member.
 func (t *Transport) isLeaderOf(id raft.ServerID, term uint64) bool {
 	r := t.cfg.Raft()
-	if r == nil || r.State() != raft.Leader || r.CurrentTerm() != term {
+	if r == nil || t.checkLeadership(term) != nil {
 		return false
 	}
 	servers := r.GetConfiguration().Configuration().Servers
@@ -270,6 +284,9 @@ func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, a
 		return err
 	}
 	t.awaitPeer(id, args.Term)
+	if err := t.checkLeadership(args.Term); err != nil {
+		return err
+	}
 	sent := clock.Now()
 	err := t.NetworkTransport.InstallSnapshot(id, addr, args, resp, data)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
