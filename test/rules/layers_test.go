@@ -16,7 +16,7 @@ var layers = map[string][]string{
 		"consensus/internal/offline", "consensus/internal/fsm", "consensus/internal/replica", "consensus/internal/transport", "consensus/internal/peer",
 		"consensus/internal/batch", "consensus/internal/readindex", "consensus/internal/election", "consensus/internal/role",
 		"consensus/internal/roster", "consensus/internal/forward", "consensus",
-		"txn", "tasks", "engine", "httpapi", "consensus/recovery", "doctor", "command", "clustertest", "consensus/sim",
+		"txn", "tasks", "engine", "httpapi", "routes", "server", "consensus/recovery", "doctor", "command", "clustertest", "consensus/sim",
 	},
 	"lb":       {"policy", "message", "pool", "traffic", "routing", "stream", "session", "proxy", "page"},
 	"launcher": {"plan", "process", "report", "clusterdir", "monitor", "control", "cluster"},

@@ -35,7 +35,7 @@ type Security struct {
 	Servers *certs.Store
 	TLS     certs.Mode
 	Tokens  *Tokens // nil: clients need no token
-	API     API     // of a node; package httpapi sets it before the node opens its other ports
+	API     API     // of a node; package server sets it before the node opens its other ports
 
 	settings Settings
 	log      *zap.Logger

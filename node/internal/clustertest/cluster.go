@@ -17,8 +17,8 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/server"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
@@ -29,7 +29,7 @@ type Cluster struct {
 	T       *testing.T
 	Configs []engine.Config
 	Nodes   []*engine.Node // nil if the node is stopped
-	Servers []*httpapi.Server
+	Servers []*server.Server
 	Client  *http.Client
 	Log     *zap.Logger // for nodes that start from now on; nil: errors only
 }
@@ -37,7 +37,7 @@ type Cluster struct {
 // New prepares a cluster of n nodes. start starts a node.
 func New(t *testing.T, n int, tune ...func(*engine.Config)) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Nodes: make([]*engine.Node, n), Servers: make([]*httpapi.Server, n), Client: &http.Client{
+	c := &Cluster{T: t, Nodes: make([]*engine.Node, n), Servers: make([]*server.Server, n), Client: &http.Client{
 		Timeout:   harness.Patience,
 		Transport: &http.Transport{DisableKeepAlives: true},
 	}}
@@ -72,11 +72,11 @@ func New(t *testing.T, n int, tune ...func(*engine.Config)) *Cluster {
 }
 
 // Serve opens a node with its HTTP ports, at the addresses in its settings.
-func Serve(cfg engine.Config, log *zap.Logger) (*httpapi.Server, error) {
-	ports := httpapi.DefaultConfig()
+func Serve(cfg engine.Config, log *zap.Logger) (*server.Server, error) {
+	ports := server.DefaultConfig()
 	own, _ := cfg.Member(cfg.ID)
 	ports.Listen, ports.HealthListen = own.HTTP, own.Health
-	return httpapi.Open(cfg, ports, log)
+	return server.Open(cfg, ports, log)
 }
 
 // Timeouts sets how long followers wait for a leader that is silent.

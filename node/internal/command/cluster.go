@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/httpapi"
+	"github.com/dengine/dengine/node/internal/server"
 )
 
 // standardDataDir is the data directory of the packages.
@@ -27,7 +27,7 @@ const lookupTimeout = 30 * time.Second
 
 // ApplyCluster derives the node's name, the members and the addresses to listen on from text, the
 // setting cluster. isDefault reports whether the user has left out a setting such as "raft-listen".
-func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *httpapi.Config, isDefault func(setting string) bool) error {
+func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *server.Config, isDefault func(setting string) bool) error {
 	listed, err := hostlist.Parse(text)
 	if err != nil {
 		return err

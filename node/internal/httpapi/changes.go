@@ -13,7 +13,7 @@ import (
 const argSince = "since"
 
 // serveChanges reads a page of the keys that have changed after the position in the parameter since.
-func (a *api) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range, opts engine.ReadOptions) response {
+func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range, opts engine.ReadOptions) Response {
 	prefix := string(scan.Prefix)
 	parse := func() (kv.Position, error) {
 		return kv.ParsePosition(string(r.query.value(argSince)), a.node.Group.Cluster(), prefix)
@@ -22,14 +22,14 @@ func (a *api) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 	if since, err := parse(); err == nil {
 		opts.MinIndex = max(opts.MinIndex, since.Index())
 	}
-	read := func(state engine.Reader) (response, kv.Check, bool) {
+	read := func(state engine.Reader) (Response, kv.Check, bool) {
 		since, err := parse()
 		if err != nil {
-			return a.fail(err, false), kv.Check{}, false
+			return a.Fail(err, false), kv.Check{}, false
 		}
 		changes, err := state.Changes(scan, since)
 		if err != nil {
-			return a.fail(err, false), kv.Check{}, false
+			return a.Fail(err, false), kv.Check{}, false
 		}
 		fields := fmt.Appendf(nil, `,"since":%q,"more":%t`, changes.Since.Text(a.node.Group.Cluster(), prefix), changes.More)
 		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
@@ -41,7 +41,7 @@ func (a *api) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 	}
 	state, err := a.node.Reader(context.Background(), opts)
 	if err != nil {
-		return a.fail(err, false)
+		return a.Fail(err, false)
 	}
 	resp, _, _ := read(state)
 	return resp

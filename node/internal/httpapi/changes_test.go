@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"encoding/json"
@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
@@ -42,13 +43,13 @@ func changesOf(t *testing.T, a harness.Answer) (text, since string) {
 
 func TestListOfChanges(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
+	c := clustertest.Serving(t)
 	since := ""
 	expect := func(query, want string) {
 		t.Helper()
 		began := time.Now()
 		var got string
-		got, since = changesOf(t, c.do("GET", "/kv?prefix=p/&limit=2&since="+since+query, ""))
+		got, since = changesOf(t, c.Do("GET", "/kv?prefix=p/&limit=2&since="+since+query, ""))
 		if took := time.Since(began); got != want || took > 20*time.Second {
 			t.Fatalf("changes = %q after %v, want %q at once", got, took, want)
 		}
@@ -56,21 +57,21 @@ func TestListOfChanges(t *testing.T) {
 	expect("&wait=25s", "")
 	since = ""
 	for _, key := range []string{"p/a", "p/b", "p/c", "q"} {
-		c.write(key, "1")
+		c.Write(key, "1")
 	}
 	expect("&wait=25s", "p/a=1 p/b=1 more")
-	c.do("DELETE", "/kv/p/c", "")
+	c.Do("DELETE", "/kv/p/c", "")
 	expect("&wait=25s", "") // the client must learn that its copy is complete
-	c.do("POST", "/kv/txn", `{"then":[{"delete":"p/a"},{"put":"p/c","value":"2"},{"put":"p/d","value":"2"}]}`)
+	c.Do("POST", "/kv/txn", `{"then":[{"delete":"p/a"},{"put":"p/c","value":"2"},{"put":"p/d","value":"2"}]}`)
 	expect("", "-p/a p/c=2 more")
-	c.write("p/b", "3")
+	c.Write("p/b", "3")
 	expect("", "p/d=2 more")
 	expect("&wait=25s", "p/b=3")
 	expect("&wait=10ms", "")
 
-	waiting := c.begin("/kv?prefix=p/&wait=25s&since=" + since)
-	c.write("q", "4")
-	c.do("POST", "/kv/txn", `{"then":[{"touch":"p/b","ttl":"1s"}]}`)
+	waiting := begin(c, "/kv?prefix=p/&wait=25s&since="+since)
+	c.Write("q", "4")
+	c.Do("POST", "/kv/txn", `{"then":[{"touch":"p/b","ttl":"1s"}]}`)
 	if got, _ := changesOf(t, <-waiting); got != "-p/b" {
 		t.Errorf("a wait during a touch and an expiry: changes = %q, want -p/b", got)
 	}
@@ -78,8 +79,8 @@ func TestListOfChanges(t *testing.T) {
 
 func TestRefusedPositions(t *testing.T) {
 	t.Parallel()
-	c := serving(t, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
-	_, since := changesOf(t, c.do("GET", "/kv?prefix=p/&since=", ""))
+	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
+	_, since := changesOf(t, c.Do("GET", "/kv?prefix=p/&since=", ""))
 	var later kv.Machine
 	later.Advance(1<<40, 1)
 	future, _ := later.Items().Changes("p/", kv.Position{}, nil)
@@ -93,7 +94,7 @@ func TestRefusedPositions(t *testing.T) {
 		"prefix=p/&since=&cursor=":                                     "400 bad_request",
 		"prefix=p/&since=&limit=1001":                                  "400 bad_request",
 	} {
-		a := c.do("GET", "/kv?"+query, "")
+		a := c.Do("GET", "/kv?"+query, "")
 		var problem struct{ Error string }
 		_ = json.Unmarshal([]byte(a.Body), &problem) // the comparison notices an error
 		if got := fmt.Sprint(a.Status, " ", problem.Error); got != want {

@@ -99,17 +99,17 @@ var errSessionShare = fmt.Errorf("%w: this client has opened most of the session
 
 // serveOpen opens a session, and returns its id in the body. Clients then send the id in a header,
 // so that no access log has it.
-func (a *api) serveOpen(x *httpserver.Exchange, r *request) response {
+func (a *API) serveOpen(x *httpserver.Exchange, r *request) Response {
 	if string(r.fields[fieldSession]) != protocol.NewSession {
-		return a.refuse(badInput(protocol.HeaderSession,
+		return a.Refuse(badInput(protocol.HeaderSession,
 			"want %s; the node makes up the session's id", protocol.NewSession))
 	}
 	if !a.owners.allows(x.Client(), a.node.Config().MaxSessions) {
-		return a.fail(errSessionShare, true)
+		return a.Fail(errSessionShare, true)
 	}
 	s, err := a.node.OpenSession(context.Background())
 	if err != nil {
-		return a.fail(err, true)
+		return a.Fail(err, true)
 	}
 	a.owners.record(s.ID, x.Client(), s.Timeout)
 	session := protocol.Session{
@@ -121,17 +121,17 @@ func (a *api) serveOpen(x *httpserver.Exchange, r *request) response {
 }
 
 // serveRenew keeps a session from expiring, and frees the responses that its client has received.
-func (a *api) serveRenew(x *httpserver.Exchange, r *request) response {
+func (a *API) serveRenew(x *httpserver.Exchange, r *request) Response {
 	id, err := parseSession(r.fields[fieldSession])
 	if err != nil {
-		return a.refuse(err)
+		return a.Refuse(err)
 	}
 	delivered, err := parseDelivered(r.fields[fieldDelivered])
 	if err != nil {
-		return a.refuse(err)
+		return a.Refuse(err)
 	}
 	if err := a.node.RenewSession(context.Background(), id, delivered...); err != nil {
-		return a.fail(err, true)
+		return a.Fail(err, true)
 	}
 	// Only known sessions are recorded, or a client could fill the memory with invented ids.
 	a.owners.record(id, x.Client(), a.node.Config().SessionTimeout)
@@ -139,14 +139,14 @@ func (a *api) serveRenew(x *httpserver.Exchange, r *request) response {
 }
 
 // serveClose closes a session.
-func (a *api) serveClose(_ *httpserver.Exchange, r *request) response {
+func (a *API) serveClose(_ *httpserver.Exchange, r *request) Response {
 	id, err := parseSession(r.fields[fieldSession])
 	if err != nil {
-		return a.refuse(err)
+		return a.Refuse(err)
 	}
 	a.owners.forget(id)
 	if err := a.node.CloseSession(context.Background(), id); err != nil {
-		return a.fail(err, true)
+		return a.Fail(err, true)
 	}
 	return a.succeed(emptyObject)
 }

@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"fmt"
@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
@@ -17,8 +18,8 @@ import (
 
 func TestBadDedupIDs(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
-	session := c.openSession()
+	c := clustertest.Serving(t)
+	session := openSession(c)
 	const number, some = "Dengine-Sequence: 1", "Dengine-Session: 00112233445566778899aabbccddeeff"
 	for _, s := range []struct {
 		method, path string
@@ -50,7 +51,7 @@ func TestBadDedupIDs(t *testing.T) {
 		{"DELETE", protocol.PathSession, nil, "Dengine-Session"},
 		{"DELETE", protocol.PathSession, []string{session, session}, "Dengine-Session"},
 	} {
-		a := c.do(s.method, s.path, `{"key":"a","value":"v"}`, s.headers...)
+		a := c.Do(s.method, s.path, `{"key":"a","value":"v"}`, s.headers...)
 		if a.Status != 400 || a.Code() != "bad_request" || !strings.Contains(a.Body, s.names) || a.Header.Get("Dengine-Outcome") != "not-applied" || a.Header.Get("Dengine-Sequence") != "" {
 			t.Errorf("%s %s with %q: %+v, want 400 that names %s", s.method, s.path, s.headers, a, s.names)
 		}
@@ -64,13 +65,13 @@ func TestBadDedupIDs(t *testing.T) {
 // response of the first, or its write would be lost.
 func TestClonesShareNoResponse(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
+	c := clustertest.Serving(t)
 	harness.Until(t, "the format with series", func() bool { return c.Node.Group.State().Format.Load() == kv.FormatNewest })
 	for _, step := range []struct {
 		key    string
 		status int
 	}{{"a:1:x", 200}, {"a:1:x", 200}, {"a:1:y", 422}, {"a:2:y", 200}, {"a:1:x", 422}} {
-		a := c.do("PUT", "/kv/a", "v", "Idempotency-Key: dengine-series:"+step.key)
+		a := c.Do("PUT", "/kv/a", "v", "Idempotency-Key: dengine-series:"+step.key)
 		if a.Status != step.status {
 			t.Errorf("key %s: status = %d, want %d", step.key, a.Status, step.status)
 		}
@@ -81,15 +82,15 @@ func TestClonesShareNoResponse(t *testing.T) {
 // responses.
 func TestFullTablesOverHTTP(t *testing.T) {
 	t.Parallel()
-	c := serving(t, func(cfg *engine.Config) { cfg.MaxSessions, cfg.MaxIdempotencyKeys = 1, 1 })
-	session := c.openSession()
-	put := func(headers ...string) harness.Answer { return c.do("PUT", "/kv/a", "v", headers...) }
+	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MaxSessions, cfg.MaxIdempotencyKeys = 1, 1 })
+	session := openSession(c)
+	put := func(headers ...string) harness.Answer { return c.Do("PUT", "/kv/a", "v", headers...) }
 	if a := put("Idempotency-Key: first"); a.Status != 200 {
 		t.Fatalf("%+v, want status 200", a)
 	}
 	const other = "Authorization: Basic other" // the first client has used up its share
 	for what, a := range map[string]harness.Answer{
-		"session": c.do("POST", protocol.PathSession, "", "Dengine-Session: new"),
+		"session": c.Do("POST", protocol.PathSession, "", "Dengine-Session: new"),
 		"key":     put(other, "Idempotency-Key: second"),
 		"both":    put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
 		"repeat":  put(other, "Idempotency-Key: second", session, "Dengine-Sequence: 1"),
@@ -107,7 +108,7 @@ func TestFullTablesOverHTTP(t *testing.T) {
 	if a := put("Idempotency-Key: first"); a.Status != 200 || a.Header.Get("Idempotency-Replayed") != "true" {
 		t.Errorf("retry of the key that is kept: got %+v, want 200, replayed", a)
 	}
-	metrics := c.do("GET", c.health("/metrics"), "").Body
+	metrics := c.Do("GET", c.Health("/metrics"), "").Body
 	for _, line := range []string{
 		"dengine_node_sessions 1", "dengine_node_session_responses 2", "dengine_node_idempotency_keys 1", "dengine_node_idempotency_bytes 277",
 	} {
@@ -123,8 +124,10 @@ func TestFullTablesOverHTTP(t *testing.T) {
 // A client that has opened most of the sessions gets no more, and another one gets its session.
 func TestOneClientCannotTakeAllSessions(t *testing.T) {
 	t.Parallel()
-	c := serving(t, func(cfg *engine.Config) { cfg.MaxSessions = 8 })
-	open := func(c *client) int { return c.do("POST", protocol.PathSession, "", "Dengine-Session: new").Status }
+	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MaxSessions = 8 })
+	open := func(c *clustertest.Client) int {
+		return c.Do("POST", protocol.PathSession, "", "Dengine-Session: new").Status
+	}
 	for i := range 6 {
 		if status := open(c); status != 200 {
 			t.Errorf("session %d: status %d, want status 200", i+1, status)
@@ -134,7 +137,7 @@ func TestOneClientCannotTakeAllSessions(t *testing.T) {
 		t.Errorf("a seventh session of the same client: status %d, want status 503", status)
 	}
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
-	other := &client{c.Server, t, &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}}}
+	other := &clustertest.Client{Server: c.Server, T: t, HTTP: &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true, DialContext: dialer.DialContext}}}
 	if status := open(other); status != 200 {
 		t.Errorf("the first session of another client: status %d, want status 200", status)
 	}
@@ -145,19 +148,19 @@ func TestOneClientCannotTakeAllSessions(t *testing.T) {
 func TestSessionIDsAreSecret(t *testing.T) {
 	t.Parallel()
 	core, logs := observer.New(zap.DebugLevel)
-	c := clientOf(t, logging(t, zap.New(core)))
-	session := c.openSession()
+	c := clustertest.ClientOf(t, clustertest.AloneWithLog(t, zap.New(core)))
+	session := openSession(c)
 	id := strings.TrimPrefix(session, "Dengine-Session: ")
 	seen := map[string]string{
-		"write":   fmt.Sprint(c.do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 1")),
-		"repeat":  fmt.Sprint(c.do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 1")),
-		"error":   fmt.Sprint(c.do("PUT", "/kv/a", "v", session)),
-		"half":    fmt.Sprint(c.do("PUT", "/kv/a", "v", session+"0", "Dengine-Sequence: 1")),
-		"typo":    fmt.Sprint(c.do("PUT", "/kv/a", "v", session[:len(session)-1]+"g", "Dengine-Sequence: 1")),
-		"close":   fmt.Sprint(c.do("DELETE", protocol.PathSession, "", session)),
-		"unknown": fmt.Sprint(c.do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 2")),
-		"status":  c.do("GET", c.health("/status"), "").Body,
-		"metrics": c.do("GET", c.health("/metrics"), "").Body,
+		"write":   fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 1")),
+		"repeat":  fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 1")),
+		"error":   fmt.Sprint(c.Do("PUT", "/kv/a", "v", session)),
+		"half":    fmt.Sprint(c.Do("PUT", "/kv/a", "v", session+"0", "Dengine-Sequence: 1")),
+		"typo":    fmt.Sprint(c.Do("PUT", "/kv/a", "v", session[:len(session)-1]+"g", "Dengine-Sequence: 1")),
+		"close":   fmt.Sprint(c.Do("DELETE", protocol.PathSession, "", session)),
+		"unknown": fmt.Sprint(c.Do("PUT", "/kv/a", "v", session, "Dengine-Sequence: 2")),
+		"status":  c.Do("GET", c.Health("/status"), "").Body,
+		"metrics": c.Do("GET", c.Health("/metrics"), "").Body,
 		"log":     fmt.Sprint(logs.All()),
 	}
 	if len(logs.All()) == 0 {

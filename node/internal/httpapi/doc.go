@@ -1,6 +1,5 @@
-// Package httpapi serves a node over HTTP. One port has the key-value API and the routes of a
-// program that embeds the node. The other is the health port, for balancers and operators. Open
-// serves both.
+// Package httpapi serves the key-value API of a node over HTTP, and the paths that balancers use. It
+// passes all other requests to a Program. Package server opens the ports.
 //
 // The package only translates between HTTP and package engine. DESIGN.md explains its decisions.
 package httpapi

@@ -86,28 +86,28 @@ var nodeErrors = []nodeError{
 // errNoMemory means that the response would exceed the memory for long responses.
 var errNoMemory = errors.New("no memory for a long response")
 
-// refuse returns the response to a request that is the client's mistake. The request has changed
+// Refuse returns the response to a request that is the client's mistake. The request has changed
 // nothing.
-func (a *api) refuse(err error) response {
+func (a *API) Refuse(err error) Response {
 	var problem *protocol.Problem
 	switch {
 	case err == errOtherCluster: // an index of this node's log would mislead the client
-		return response{status: errOtherCluster.Status, problem: errOtherCluster}
+		return Response{Status: errOtherCluster.Status, Problem: errOtherCluster}
 	case errors.As(err, &problem):
 	case errors.Is(err, engine.ErrTooLarge):
 		problem = protocol.NewProblem(http.StatusRequestEntityTooLarge, "too_large", err.Error())
 	default:
 		problem = protocol.NewProblem(http.StatusBadRequest, protocol.CodeBadRequest, err.Error())
 	}
-	return response{status: problem.Status, index: a.node.AppliedIndex(), problem: problem}
+	return Response{Status: problem.Status, Index: a.node.AppliedIndex(), Problem: problem}
 }
 
-// fail returns the response to a request that the node could not serve. isWrite reports whether it
+// Fail returns the response to a request that the node could not serve. isWrite reports whether it
 // was a write.
-func (a *api) fail(err error, isWrite bool) response {
+func (a *API) Fail(err error, isWrite bool) Response {
 	_, isProblem := errors.AsType[*protocol.Problem](err)
 	if isProblem || errors.Is(err, engine.ErrBadInput) || errors.Is(err, engine.ErrTooLarge) {
-		return a.refuse(err)
+		return a.Refuse(err)
 	}
 	known := classify(err)
 	var body struct {
@@ -117,25 +117,25 @@ func (a *api) fail(err error, isWrite bool) response {
 	if known.err == consensus.ErrNotLeader {
 		body.Leader = a.node.Group.Report().Leader
 		if body.Leader.ID == "" || body.Leader.ID == a.id { // the leader has just changed
-			return a.fail(fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.ErrNoLeader), isWrite)
+			return a.Fail(fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.ErrNoLeader), isWrite)
 		}
 	}
 	body.Code = known.code
 	body.Message = a.node.Explain(known.message, err)
-	resp := response{
-		status:    known.status,
-		index:     a.node.AppliedIndex(),
+	resp := Response{
+		Status:    known.status,
+		Index:     a.node.AppliedIndex(),
 		mediaType: jsonType,
-		body:      mustJSON(json.Marshal(body)),
+		Body:      mustJSON(json.Marshal(body)),
 	}
 	// A write may be in the log, and be committed later, unless the engine has ruled that out.
 	if isWrite && !errors.Is(err, consensus.ErrNotApplied) {
-		resp.outcome = protocol.OutcomeUnknown
+		resp.Outcome = protocol.OutcomeUnknown
 	}
 	needsOtherNode := errors.Is(err, consensus.ErrOutOfService) ||
 		errors.Is(err, consensus.ErrNotLeader) ||
 		errors.Is(err, consensus.ErrClosed)
-	resp.canRetry = resp.status == unavailable && !needsOtherNode
+	resp.canRetry = resp.Status == unavailable && !needsOtherNode
 	return resp
 }
 

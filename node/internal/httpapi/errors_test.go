@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
@@ -14,14 +15,14 @@ import (
 // A read that fails because of the network has a code for each cause, and its message has the details.
 func TestCodesOfFailedReads(t *testing.T) {
 	t.Parallel()
-	a := &api{node: alone(t).Node}
+	a := clustertest.Alone(t).API
 	for code, cause := range map[string]error{
 		"leader_unreachable": consensus.ErrLeaderUnreachable,
 		"no_leader":          consensus.ErrNoLeader,
 		"too_stale":          engine.ErrTooStale,
 	} {
-		resp := a.fail(fmt.Errorf("%w: the details", cause), false)
-		got := harness.Answer{Status: resp.status, Body: string(resp.body)}
+		resp := a.Fail(fmt.Errorf("%w: the details", cause), false)
+		got := harness.Answer{Status: resp.Status, Body: string(resp.Body)}
 		if got.Status != http.StatusServiceUnavailable || got.Code() != code || !strings.Contains(got.Body, "the details") {
 			t.Errorf("the response to %q = %+v, want 503 %s with the details", cause, got, code)
 		}

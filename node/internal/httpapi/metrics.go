@@ -27,22 +27,14 @@ var statusClasses = [...]string{1: "1xx", "2xx", "3xx", "4xx", "5xx"}
 // classOf returns the first digit of a status, but at most 5.
 func classOf(status int) int { return min(status/100, 5) }
 
+// StatusClass returns the value of the label "code" for a status, such as "2xx".
+func StatusClass(status int) string { return statusClasses[classOf(status)] }
+
+// Collector returns the counts of the responses, including those of the program.
+func (a *API) Collector() prometheus.Collector { return &a.responseCounts }
+
 var requestsDesc = prometheus.NewDesc("dengine_node_requests_total",
 	"Requests that the HTTP API answered, by class and status.", []string{"class", "code"}, nil)
-
-// collectors returns the metrics of the node and its API.
-func (a *api) collectors() []prometheus.Collector {
-	out := []prometheus.Collector{
-		a.node, a.security, &a.responseCounts, a.routes.durations, a.routes.conflicts, a.tasks.Failures,
-	}
-	if a.server != nil && a.security.Certs != nil {
-		out = append(out, prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "dengine_plain_connections_total",
-			Help: "Connections of clients without TLS.",
-		}, func() float64 { return float64(a.server.Stats().Plain) }))
-	}
-	return out
-}
 
 // Describe implements prometheus.Collector.
 func (r *responseCounts) Describe(out chan<- *prometheus.Desc) { out <- requestsDesc }
@@ -56,10 +48,3 @@ func (r *responseCounts) Collect(out chan<- prometheus.Metric) {
 		}
 	}
 }
-
-// uncheckedCollector is a collector without descriptions, so that a program can register metrics at
-// any time.
-type uncheckedCollector struct{ prometheus.Collector }
-
-// Describe implements prometheus.Collector.
-func (uncheckedCollector) Describe(chan<- *prometheus.Desc) {}

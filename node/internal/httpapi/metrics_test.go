@@ -1,36 +1,38 @@
-package httpapi
+package httpapi_test
 
 import (
 	"net/http"
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/test/harness"
 )
 
 // Each response is counted once, whether it is sent over a mux or over a connection of its own.
 func TestResponsesAreCounted(t *testing.T) {
 	t.Parallel()
-	s := alone(t)
+	s := clustertest.Alone(t)
 	for _, c := range []struct {
 		request, body string
 		header        string
-		of            class
+		of            httpapi.Class
 		status        int
 	}{
-		{"PUT /kv/a", "v", "", classWrite, 200},
-		{"PUT /kv/a", "v", "If-None-Match: *", classWrite, 412},
-		{"GET /kv/a", "", "", classRead, 200},
-		{"GET /kv/a?consistency=eventual", "", "", classRead, 200},
-		{"GET /kv/none", "", "", classRead, 404},
-		{"GET /kv?limit=0", "", "", classRead, 400},
-		{"POST /kv/get", `{"keys":["a"]}`, "Content-Type: application/json", classRead, 200},
-		{"DELETE /kv/a", "", "", classWrite, 200},
-		{"PUT /kv/a", "v", "Dengine-Session: x", classWrite, 400},
-		{"POST /dengine/session", "", "Dengine-Session: new", classOther, 200},
-		{"GET /nothing", "", "", classOther, 404},
+		{"PUT /kv/a", "v", "", httpapi.ClassWrite, 200},
+		{"PUT /kv/a", "v", "If-None-Match: *", httpapi.ClassWrite, 412},
+		{"GET /kv/a", "", "", httpapi.ClassRead, 200},
+		{"GET /kv/a?consistency=eventual", "", "", httpapi.ClassRead, 200},
+		{"GET /kv/none", "", "", httpapi.ClassRead, 404},
+		{"GET /kv?limit=0", "", "", httpapi.ClassRead, 400},
+		{"POST /kv/get", `{"keys":["a"]}`, "Content-Type: application/json", httpapi.ClassRead, 200},
+		{"DELETE /kv/a", "", "", httpapi.ClassWrite, 200},
+		{"PUT /kv/a", "v", "Dengine-Session: x", httpapi.ClassWrite, 400},
+		{"POST /dengine/session", "", "Dengine-Session: new", httpapi.ClassOther, 200},
+		{"GET /nothing", "", "", httpapi.ClassOther, 404},
 	} {
-		before := snapshot(&s.api.responseCounts)
+		before := s.API.ResponseCounts()
 		method, path, _ := strings.Cut(c.request, " ")
 		var headers []string
 		if c.header != "" {
@@ -41,17 +43,8 @@ func TestResponsesAreCounted(t *testing.T) {
 			t.Errorf("%s: %+v, %v, want status %d", c.request, a, err, c.status)
 		}
 		before[c.of][c.status/100]++
-		if now := snapshot(&s.api.responseCounts); now != before {
+		if now := s.API.ResponseCounts(); now != before {
 			t.Errorf("%s %s: counted %v, want %v", c.request, c.header, now, before)
 		}
 	}
-}
-
-func snapshot(a *responseCounts) (out [classWrite + 1][6]uint64) {
-	for of := range a {
-		for i := range a[of] {
-			out[of][i] = a[of][i].Load()
-		}
-	}
-	return out
 }

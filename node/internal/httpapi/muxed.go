@@ -15,11 +15,11 @@ import (
 )
 
 // serveMux makes the connection of a balancer a mux, which carries reads of keys and writes.
-func (a *api) serveMux(x *httpserver.Exchange, _ *request) response {
+func (a *API) serveMux(x *httpserver.Exchange, _ *request) Response {
 	h := &x.Response.Header
 	h.Set("Upgrade", protocol.Mux)
 	if x.Conn() == nil || !http1.EqualFold(x.Head.Upgrade, protocol.Mux) {
-		return a.refuse(protocol.NewProblem(http.StatusUpgradeRequired, "upgrade_required",
+		return a.Refuse(protocol.NewProblem(http.StatusUpgradeRequired, "upgrade_required",
 			"balancers send many requests at once here: GET with Upgrade: "+protocol.Mux))
 	}
 	h.SetStatusCode(http.StatusSwitchingProtocols)
@@ -33,13 +33,13 @@ func (a *api) serveMux(x *httpserver.Exchange, _ *request) response {
 		defer stop()
 		m.Run()
 	}, nil)
-	return response{status: http.StatusSwitchingProtocols} // the head above is sent instead
+	return Response{Status: http.StatusSwitchingProtocols} // the head above is sent instead
 }
 
 // batch serves requests that arrived together on a mux. Its reads share the leader's confirmation
-// (see api.awaitState), and its writes go into the log together.
+// (see API.awaitState), and its writes go into the log together.
 type batch struct {
-	api      *api
+	api      *API
 	requests *mux.Batch
 	frames   *httpserver.Frames
 	writes   *engine.Batch
@@ -58,7 +58,7 @@ type batchedWrite struct {
 var anyWrite = &request{route: &route{class: classWrite}}
 
 // serveBatch responds to all requests of a batch, and reports whether it could.
-func (a *api) serveBatch(requests *mux.Batch) bool {
+func (a *API) serveBatch(requests *mux.Batch) bool {
 	return a.server.ServeFrames(func(frames *httpserver.Frames) {
 		b, isReused := a.batches.Get().(*batch)
 		if !isReused {
@@ -84,16 +84,16 @@ func (b *batch) serve(stream uint32) {
 	x := b.frames.Exchange()
 	r := &stateOf(x).request
 	err := a.parseAndAuthorize(r, &x.Head)
-	var resp response
+	var resp Response
 	switch {
 	case err != nil:
-		resp = a.refuse(err)
+		resp = a.Refuse(err)
 	case r.route.class == classWrite && len(x.Body) > maxMuxedTxn && string(r.key) == "txn":
 		resp = sendAlone
 	case r.route.class == classWrite:
 		w, err := r.parseWrite(x.Body)
 		if err != nil {
-			resp = a.refuse(err)
+			resp = a.Refuse(err)
 			break
 		}
 		err = b.add(stream, w)
@@ -104,7 +104,7 @@ func (b *batch) serve(stream uint32) {
 			resp = sendAlone
 			break
 		}
-		resp = a.fail(err, true)
+		resp = a.Fail(err, true)
 	case r.route.isKeyed && !r.isHead() && r.fields[fieldMinIndex] == nil:
 		resp = a.serveGet(x, r)
 	default: // the request could delay the others
@@ -118,7 +118,7 @@ func (b *batch) serve(stream uint32) {
 const maxMuxedTxn = protocol.MaxMessage / 16
 
 // sendAlone is the response to a request in a frame that needs a connection of its own.
-var sendAlone = response{status: protocol.StatusSendAlone}
+var sendAlone = Response{Status: protocol.StatusSendAlone}
 
 // add adds a write to those that are executed together.
 func (b *batch) add(stream uint32, w engine.Write) error {

@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"bytes"
@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/test/fuzzing"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -16,7 +18,7 @@ func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because o
 	if harness.Race {
 		t.Skip("the race detector allocates")
 	}
-	s := alone(t)
+	s := clustertest.Alone(t)
 	store(t, s)
 	c, err := net.Dial("tcp", s.Addr())
 	if err != nil {
@@ -24,7 +26,7 @@ func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because o
 	}
 	defer c.Close()
 	response := make([]byte, 4096)
-	for _, accept := range []string{"*/*", binaryType} {
+	for _, accept := range []string{"*/*", httpapi.BinaryType} {
 		request := []byte("GET /kv/quoted?consistency=eventual HTTP/1.1\r\nHost: x\r\nUser-Agent: y\r\nAccept: " + accept + "\r\n\r\n")
 		if got := testing.AllocsPerRun(1000, func() {
 			_, _ = c.Write(request)
@@ -41,7 +43,7 @@ func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because o
 // round.
 func TestPipelinedRequests(t *testing.T) {
 	t.Parallel()
-	s := alone(t)
+	s := clustertest.Alone(t)
 	store(t, s)
 	const many = 200
 	var in strings.Builder
@@ -58,13 +60,13 @@ func TestPipelinedRequests(t *testing.T) {
 	}
 	for _, request := range []string{"DELETE /kv/k0", "PUT /kv/k1?ttl=1", "PUT /kv/k1", "GET /kv/k0", "HEAD /kv/k1", "GET /kv/longer", "GET /kv/k1?consistency=eventual", "POST /kv", "PUT /kv/k2"} {
 		add(request, "", map[string]string{
-			"DELETE /kv/k0": "{}", "PUT /kv/k1": "{}", "PUT /kv/k2": "{}", "HEAD /kv/k1": "", "GET /kv/longer": `{"value":"` + strings.Repeat("x", longBody+1) + `"}`, "GET /kv/k1?consistency=eventual": `{"value":""}`,
+			"DELETE /kv/k0": "{}", "PUT /kv/k1": "{}", "PUT /kv/k2": "{}", "HEAD /kv/k1": "", "GET /kv/longer": `{"value":"` + strings.Repeat("x", httpapi.LongBody+1) + `"}`, "GET /kv/k1?consistency=eventual": `{"value":""}`,
 		}[request])
 	}
 	rounds := metric(t, s, "read_rounds_total")
 	in.WriteString("GET /kv/k3 HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 	want = append(want, `{"value":"v3"}`)
-	c := dial(t, s.Addr()) // stays open, because the writes wait behind each other
+	c := clustertest.Dial(t, s.Addr()) // stays open, because the writes wait behind each other
 	if _, err := io.WriteString(c, in.String()); err != nil {
 		t.Fatal(err)
 	}
@@ -89,11 +91,11 @@ func TestPipelinedRequests(t *testing.T) {
 // A client that does not read its long responses does not make the node run out of memory.
 func TestLongResponsesAreLimited(t *testing.T) {
 	t.Parallel()
-	s := alone(t)
+	s := clustertest.Alone(t)
 	store(t, s)
-	limits := s.api.limits
-	limits.MemoryBytes = 2 * longBody
-	s.api.server.SetLimits(limits)
+	limits := s.API.Limits()
+	limits.MemoryBytes = 2 * httpapi.LongBody
+	s.API.Server().SetLimits(limits)
 	for request, status := range map[string]int{
 		"GET /kv/longest": 503, "GET /kv/longer": 200, "HEAD /kv/longest": 200, "GET /kv?prefix=l": 503, "GET /kv?prefix=a": 200,
 	} {
@@ -103,7 +105,7 @@ func TestLongResponsesAreLimited(t *testing.T) {
 		}
 	}
 	harness.Eventually(t, "no reserved memory", func() error {
-		if n := s.api.server.Stats().Memory; n != 0 {
+		if n := s.API.Server().Stats().Memory; n != 0 {
 			return fmt.Errorf("%d bytes", n)
 		}
 		return nil

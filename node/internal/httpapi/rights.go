@@ -21,7 +21,7 @@ var errOtherCluster = protocol.NewProblem(http.StatusServiceUnavailable, protoco
 // checkCluster returns errOtherCluster if a request is meant for a cluster that this node does not
 // belong to, or not yet. It is called before the path and the token are checked, because another
 // cluster may have other routes and tokens.
-func (a *api) checkCluster(h *http1.Head) error {
+func (a *API) checkCluster(h *http1.Head) error {
 	if id := h.Get(protocol.HeaderCluster); id != nil && string(id) != a.node.Group.Cluster() {
 		return errOtherCluster
 	}
@@ -31,7 +31,7 @@ func (a *api) checkCluster(h *http1.Head) error {
 // parseAndAuthorize reads what a request asks for, and finds its token. It checks the right for a
 // key in the path. All other rights are checked when the body is decoded, since it may have the
 // keys.
-func (a *api) parseAndAuthorize(r *request, h *http1.Head) (err error) {
+func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 	errParse := r.parse(h)
 	if err := cmp.Or(a.checkCluster(h), errParse); err != nil {
 		return err
@@ -52,7 +52,7 @@ func (a *api) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 // requireBalancer returns an error unless the client may send writes for other clients: it has the
 // certificate of a balancer or the right session. Without TLS and tokens, every client may. If
 // balancers need no certificate, the proof that a client has the tokens file is enough.
-func (a *api) requireBalancer(x *httpserver.Exchange, r *request) error {
+func (a *API) requireBalancer(x *httpserver.Exchange, r *request) error {
 	if c := x.Conn(); c != nil {
 		if kind, _ := certs.Identify(c.TLS()); kind == certs.Balancer {
 			return nil
@@ -71,9 +71,9 @@ func (a *api) requireBalancer(x *httpserver.Exchange, r *request) error {
 // onlyBalancers returns a function that serves a route for the clients that requireBalancer
 // accepts, and refuses all others.
 func onlyBalancers(serve serveFunc) serveFunc {
-	return func(a *api, x *httpserver.Exchange, r *request) response {
+	return func(a *API, x *httpserver.Exchange, r *request) Response {
 		if err := a.requireBalancer(x, r); err != nil {
-			return a.refuse(err)
+			return a.Refuse(err)
 		}
 		return serve(a, x, r)
 	}

@@ -1,21 +1,18 @@
-package httpapi
+package httpapi_test
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/internal/security/access"
-	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/clustertest"
 )
 
 func TestTxn(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
-	c.write("a", "text")
-	c.write("jobs/1", "")
+	c := clustertest.Serving(t)
+	c.Write("a", "text")
+	c.Write("jobs/1", "")
 	for _, s := range []struct {
 		body   string
 		status int
@@ -43,27 +40,27 @@ func TestTxn(t *testing.T) {
 		{`{}`, 400, "empty"},
 		{fmt.Sprintf(`{"then":[{"put":"a","value":"%s"},{"put":"b","value":"%[1]s"}]}`, strings.Repeat("v", 600_000)), 413, "max-value-bytes"},
 	} {
-		a := c.do("POST", "/kv/txn", s.body, "Content-Type: application/json")
+		a := c.Do("POST", "/kv/txn", s.body, "Content-Type: application/json")
 		if a.Status != s.status || !strings.Contains(a.Body, s.want) {
 			t.Errorf("%.200s: got %d %s, want %d with %s", s.body, a.Status, a.Body, s.status, s.want)
 		}
 	}
-	if got := c.page("").keys(); got != "a hits \xff" {
+	if got := page(c, "").keys(); got != "a hits \xff" {
 		t.Errorf("keys = %q, want only those of the first transaction", got)
 	}
 }
 
 func TestTxnWithDedupID(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
+	c := clustertest.Serving(t)
 	const add = `{"then":[{"add":"n","by":1}]}`
-	for _, id := range [][]string{{"Idempotency-Key: k"}, {c.openSession(), "Dengine-Sequence: 1"}} {
-		first := c.do("POST", "/kv/txn", add, id...)
-		again := c.do("POST", "/kv/txn", add, id...)
+	for _, id := range [][]string{{"Idempotency-Key: k"}, {openSession(c), "Dengine-Sequence: 1"}} {
+		first := c.Do("POST", "/kv/txn", add, id...)
+		again := c.Do("POST", "/kv/txn", add, id...)
 		if first.Status != 200 || again.Body != first.Body || again.Header.Get("Idempotency-Replayed") != "true" {
 			t.Errorf("%s: got %+v, and then %+v, want the same response", id, first, again)
 		}
-		if a := c.do("POST", "/kv/txn", `{"then":[{"add":"n","by":2}]}`, id...); a.Status != 422 {
+		if a := c.Do("POST", "/kv/txn", `{"then":[{"add":"n","by":2}]}`, id...); a.Status != 422 {
 			t.Errorf("%s: another transaction got %+v, want 422", id, a)
 		}
 	}
@@ -72,34 +69,10 @@ func TestTxnWithDedupID(t *testing.T) {
 // A document is stored as it is.
 func TestRawJSON(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
+	c := clustertest.Serving(t)
 	const document = `{"value": 1, "other": []}`
-	c.do("PUT", "/kv/a", document, "Content-Type: application/json")
-	if a := c.do("GET", "/kv/a?raw", ""); a.Body != document {
+	c.Do("PUT", "/kv/a", document, "Content-Type: application/json")
+	if a := c.Do("GET", "/kv/a?raw", ""); a.Body != document {
 		t.Errorf("got %+v, want %s", a, document)
 	}
-}
-
-// A transaction that is accepted is JSON, and its command survives the log.
-func FuzzTxn(f *testing.F) {
-	f.Add([]byte(`{"if":[{"key":"a","etag":"\"1\""},{"key_base64":"/w==","exists":false}],"then":[{"put":"a","value":"x"},{"add":"n","by":-1},{"delete_prefix":""}]}`))
-	f.Fuzz(func(t *testing.T, body []byte) {
-		token, _ := (*access.Tokens)(nil).Find(nil)
-		r := request{token: token}
-		txn, err := r.decodeTxn(body)
-		if err != nil || len(txn.Checks) > kv.MaxTxnKeys || len(txn.Changes) > kv.MaxTxnKeys {
-			return
-		}
-		c, err := kv.DecodeWrite(kv.AppendCommand(nil, &kv.Command{Op: kv.OpTxn, Txn: txn}))
-		if err != nil || !json.Valid(body) {
-			t.Fatalf("%q was accepted, want only valid JSON whose command decodes (error: %v)", body, err)
-		}
-		res := new(kv.Machine).Apply(1, 1, &kv.Entry{Commands: []kv.Command{c}}, nil)[0]
-		if res.Status > kv.StatusPrecondition {
-			return
-		}
-		if _, out := txnResponse(txn, &engine.Result{Failed: res.Status != kv.StatusOK, Response: res.Response}); !json.Valid(out) {
-			t.Errorf("%q: got the response %q, want valid JSON", body, out)
-		}
-	})
 }

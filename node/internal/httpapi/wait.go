@@ -25,7 +25,7 @@ var errTooManyWaits = protocol.NewProblem(http.StatusServiceUnavailable, protoco
 
 // readFunc reads the present state of this node for a waiting read. If the client would learn nothing
 // from the response, isUnchanged is true, and seen is what must change.
-type readFunc func(engine.Reader) (resp response, seen kv.Check, isUnchanged bool)
+type readFunc func(engine.Reader) (resp Response, seen kv.Check, isUnchanged bool)
 
 // waitingRead is what a read with the parameter wait keeps while its request is suspended.
 type waitingRead struct {
@@ -44,15 +44,15 @@ var suspended = sendAlone
 
 // serveWait answers a read with the parameter wait, as soon as its result is new to the client.
 // Until then, it suspends the request, and is called again whenever the result may have changed.
-func (a *api) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOptions, read readFunc) response {
+func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOptions, read readFunc) Response {
 	wait, err := r.waitTime(opts)
 	switch {
 	case err != nil:
-		return a.refuse(err)
+		return a.Refuse(err)
 	case x.IsInFrame():
 		return sendAlone
 	case x.Head.HasBody():
-		return a.refuse(protocol.BadRequest("a read with the parameter wait takes no body"))
+		return a.Refuse(protocol.BadRequest("a read with the parameter wait takes no body"))
 	}
 	w := &stateOf(x).wait
 	if !x.IsResumed() {
@@ -67,7 +67,7 @@ func (a *api) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 		return a.suspend(x, func(ctx context.Context) { a.awaitReadIndex(ctx, w) })
 	}
 	if w.err != nil {
-		return a.fail(w.err, false)
+		return a.Fail(w.err, false)
 	}
 	resp, seen, isUnchanged := read(w.state)
 	if !isUnchanged || w.isLast {
@@ -82,11 +82,11 @@ func (a *api) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 }
 
 // suspend suspends a request until wait returns, unless too many requests of its client wait.
-func (a *api) suspend(x *httpserver.Exchange, wait func(context.Context)) response {
+func (a *API) suspend(x *httpserver.Exchange, wait func(context.Context)) Response {
 	client := x.Client()
 	limit := a.limits.Conns - a.limits.Conns/8 // leaves connections for other requests
 	if !a.waits.TryAcquire(client, 1, int64(limit)) {
-		return a.refuse(errTooManyWaits)
+		return a.Refuse(errTooManyWaits)
 	}
 	x.Suspend(func(ctx context.Context) {
 		defer a.waits.Release(client, 1)
@@ -98,7 +98,7 @@ func (a *api) suspend(x *httpserver.Exchange, wait func(context.Context)) respon
 // awaitReadIndex waits until the leader has confirmed the node's state. A read does this at its
 // beginning, at its end, and whenever the node's role or leader changes. So a node that is cut off
 // fails, instead of staying silent.
-func (a *api) awaitReadIndex(ctx context.Context, w *waitingRead) {
+func (a *API) awaitReadIndex(ctx context.Context, w *waitingRead) {
 	w.isLast = !time.Now().Before(w.deadline)
 	// The channel comes first, so that a change of leaders during the confirmation is not missed.
 	w.roleChanged = a.node.Group.Changed(a.node.Group.Report().Epoch)
@@ -107,7 +107,7 @@ func (a *api) awaitReadIndex(ctx context.Context, w *waitingRead) {
 
 // awaitChange returns nil when the range has changed, or the token has lost its right. It returns
 // consensus.ErrInterrupted if the state must be confirmed.
-func (a *api) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) error {
+func (a *API) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) error {
 	for {
 		remaining := time.Until(w.deadline)
 		if remaining <= 0 {
@@ -162,7 +162,7 @@ type sharedList struct {
 	readers int // sharedLists.mu protects it
 
 	mu       sync.Mutex
-	response response
+	Response Response
 	builtAt  time.Time
 }
 
@@ -188,12 +188,12 @@ func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
 
 // get returns a response with an ETag, or a newer one. It calls build unless another read has made
 // one after the time since: an older one could have outdated TTLs.
-func (l *sharedList) get(tag string, since time.Time, build func() response) response {
+func (l *sharedList) get(tag string, since time.Time, build func() Response) Response {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.response.listETag != tag || !l.builtAt.After(since) {
+	if l.Response.listETag != tag || !l.builtAt.After(since) {
 		l.builtAt = time.Now()
-		l.response = build()
+		l.Response = build()
 	}
-	return l.response
+	return l.Response
 }

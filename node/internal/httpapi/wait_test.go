@@ -1,4 +1,4 @@
-package httpapi
+package httpapi_test
 
 import (
 	"fmt"
@@ -7,30 +7,31 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )
 
 // begin sends a GET in the background, and returns when it waits at the node.
-func (c *client) begin(path string, headers ...string) <-chan harness.Answer {
-	c.t.Helper()
-	before := c.api.waits.Used()
+func begin(c *clustertest.Client, path string, headers ...string) <-chan harness.Answer {
+	c.T.Helper()
+	before := c.API.Waits()
 	answer := make(chan harness.Answer, 1)
 	go func() {
-		a, err := harness.Ask(c.http, "GET", "http://"+c.Addr()+path, "", headers...)
+		a, err := harness.Ask(c.HTTP, "GET", "http://"+c.Addr()+path, "", headers...)
 		if err != nil {
 			a.Body = err.Error()
 		}
 		answer <- a
 	}()
-	c.awaitWaits(before + 1)
+	awaitWaits(c, before+1)
 	return answer
 }
 
-func (c *client) awaitWaits(want int64) {
-	c.t.Helper()
-	harness.Eventually(c.t, "the waiting reads", func() error {
-		if got := c.api.waits.Used(); got != want {
+func awaitWaits(c *clustertest.Client, want int64) {
+	c.T.Helper()
+	harness.Eventually(c.T, "the waiting reads", func() error {
+		if got := c.API.Waits(); got != want {
 			return fmt.Errorf("%d wait, want %d", got, want)
 		}
 		return nil
@@ -38,14 +39,14 @@ func (c *client) awaitWaits(want int64) {
 }
 
 // known returns the header with the present ETag of a path.
-func (c *client) known(path string) string {
-	return "If-None-Match: " + c.do("GET", path, "").Header.Get("Etag")
+func known(c *clustertest.Client, path string) string {
+	return "If-None-Match: " + c.Do("GET", path, "").Header.Get("Etag")
 }
 
 // A read waits through all writes that do not concern it, and ends with the first that does.
 func TestWaitingReads(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
+	c := clustertest.Serving(t)
 	for name, s := range map[string]struct {
 		path         string
 		method, key  string
@@ -59,18 +60,18 @@ func TestWaitingReads(t *testing.T) {
 		"list grows":      {"/kv?prefix=p/&wait=25s", "PUT", "p/d", 200, `"p/d"`, false},
 		"beyond the page": {"/kv?prefix=p/&limit=1&wait=25s", "DELETE", "p/b", 200, `"p/a"`, false},
 	} {
-		c.write("p/b", "old")
-		c.write("p/a", "old")
+		c.Write("p/b", "old")
+		c.Write("p/a", "old")
 		var headers []string
 		if !s.awaitsNewKey {
-			headers = []string{c.known(s.path[:strings.Index(s.path, "wait=")])}
+			headers = []string{known(c, s.path[:strings.Index(s.path, "wait=")])}
 		}
-		first := c.begin(s.path, headers...)
-		second := c.begin(s.path, headers...)
-		c.write("p", "other")
-		c.do("POST", "/kv/txn", `{"then":[{"touch":"p/a","ttl":"1h"}]}`)
-		c.do("POST", "/kv/txn", `{"then":[{"delete_prefix":"p/"},{"add":"p","by":1}]}`) // fails
-		c.do(s.method, "/kv/"+s.key, "new")
+		first := begin(c, s.path, headers...)
+		second := begin(c, s.path, headers...)
+		c.Write("p", "other")
+		c.Do("POST", "/kv/txn", `{"then":[{"touch":"p/a","ttl":"1h"}]}`)
+		c.Do("POST", "/kv/txn", `{"then":[{"delete_prefix":"p/"},{"add":"p","by":1}]}`) // fails
+		c.Do(s.method, "/kv/"+s.key, "new")
 		for _, a := range []harness.Answer{<-first, <-second} {
 			if a.Status != s.status || !strings.Contains(a.Body, s.want) {
 				t.Errorf("%s: got %+v, want %d with %s", name, a, s.status, s.want)
@@ -81,34 +82,34 @@ func TestWaitingReads(t *testing.T) {
 
 func TestEndOfAWait(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
-	c.write("a", "v")
+	c := clustertest.Serving(t)
+	c.Write("a", "v")
 	for _, s := range []struct {
 		path, header string
 		status       int
 	}{
-		{"/kv/a?wait=10ms", c.known("/kv/a"), 304},
-		{"/kv?wait=10ms", c.known("/kv"), 304},
-		{"/kv?limit=1", c.known("/kv"), 304},
+		{"/kv/a?wait=10ms", known(c, "/kv/a"), 304},
+		{"/kv?wait=10ms", known(c, "/kv"), 304},
+		{"/kv?limit=1", known(c, "/kv"), 304},
 		{"/kv?wait=25s", "X: y", 200},
 		{"/kv/none?wait=25s", "Dengine-Waited: 24990", 404},
 		{"/kv/a?wait=0s", "X: y", 400},
 		{"/kv/a?wait=5", "X: y", 400},
 		{"/kv?wait=1s&consistency=eventual", "X: y", 400},
 	} {
-		if a := c.do("GET", s.path, "", s.header); a.Status != s.status {
+		if a := c.Do("GET", s.path, "", s.header); a.Status != s.status {
 			t.Errorf("%s with %s: got %+v, want %d", s.path, s.header, a, s.status)
 		}
 	}
-	if a := c.do("GET", "/kv/a?wait=1s", "body"); a.Status != 400 {
+	if a := c.Do("GET", "/kv/a?wait=1s", "body"); a.Status != 400 {
 		t.Errorf("status of a wait with a body = %d, want 400", a.Status)
 	}
-	gone := dial(t, c.Addr())
+	gone := clustertest.Dial(t, c.Addr())
 	fmt.Fprint(gone, "GET /kv/none?wait=25s HTTP/1.1\r\nHost: x\r\n\r\n")
-	c.awaitWaits(1)
+	awaitWaits(c, 1)
 	gone.Close()
-	c.awaitWaits(0)
-	stopped := c.begin("/kv/none?wait=25s")
+	awaitWaits(c, 0)
+	stopped := begin(c, "/kv/none?wait=25s")
 	c.Node.Group.Drain()
 	if a := <-stopped; a.Status != 503 {
 		t.Errorf("at a node that stops: got %+v, want 503", a)
@@ -118,26 +119,26 @@ func TestEndOfAWait(t *testing.T) {
 // A client learns nothing about keys outside its token's prefix, and its wait ends with its right.
 func TestWaitsWithTokens(t *testing.T) {
 	t.Parallel()
-	file, secrets := tokensFile(t, "shop read:shop/", "all write:")
-	c := serving(t, func(c *engine.Config) { c.Tokens = file })
+	file, secrets := clustertest.TokensFile(t, "shop read:shop/", "all write:")
+	c := clustertest.Serving(t, func(c *engine.Config) { c.Tokens = file })
 	shop := "Authorization: Bearer " + secrets[0]
 	all := "Authorization: Bearer " + secrets[1]
-	c.do("PUT", "/kv/shop/a", "v", all)
-	tag := c.do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag")
-	waiting := c.begin("/kv?prefix=shop/&wait=25s", shop, "If-None-Match: "+tag)
-	c.do("PUT", "/kv/shop", "v", all)
-	c.do("PUT", "/kv/shop0", "v", all)
-	c.do("DELETE", "/kv/shop0", "", all)
-	if got := c.do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag"); got != tag {
+	c.Do("PUT", "/kv/shop/a", "v", all)
+	tag := c.Do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag")
+	waiting := begin(c, "/kv?prefix=shop/&wait=25s", shop, "If-None-Match: "+tag)
+	c.Do("PUT", "/kv/shop", "v", all)
+	c.Do("PUT", "/kv/shop0", "v", all)
+	c.Do("DELETE", "/kv/shop0", "", all)
+	if got := c.Do("GET", "/kv?prefix=shop/", "", shop).Header.Get("Etag"); got != tag {
 		t.Errorf("ETag after changes outside the prefix = %s, want %s", got, tag)
 	}
-	if a := c.do("GET", "/kv?prefix=sho&wait=25s", "", shop); a.Status != 403 {
+	if a := c.Do("GET", "/kv?prefix=sho&wait=25s", "", shop); a.Status != 403 {
 		t.Errorf("status of a wait beyond the prefix = %d, want 403", a.Status)
 	}
 	if err := os.WriteFile(file, []byte("- - read:public/\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.api.security.Tokens.Reload(); err != nil {
+	if err := c.Node.Security().Tokens.Reload(); err != nil {
 		t.Fatal(err)
 	}
 	revoked := time.Now()
@@ -150,24 +151,24 @@ func TestWaitsWithTokens(t *testing.T) {
 // An idle cluster removes a key after its TTL.
 func TestTTL(t *testing.T) {
 	t.Parallel()
-	c := serving(t)
+	c := clustertest.Serving(t)
 	for _, target := range []string{"PUT /kv/a?ttl=999ms", "PUT /kv/a?ttl=8761h", "PUT /kv/a?ttl=10", "DELETE /kv/a?ttl=1s", "PUT /kv/a?wait=1s"} {
 		method, path, _ := strings.Cut(target, " ")
-		if a := c.do(method, path, "v"); a.Status != 400 {
+		if a := c.Do(method, path, "v"); a.Status != 400 {
 			t.Errorf("%s: got %+v, want 400", target, a)
 		}
 	}
-	if a := c.do("POST", "/kv/txn", `{"then":[{"touch":"a","ttl":"1s"}]}`); a.Status != 412 {
+	if a := c.Do("POST", "/kv/txn", `{"then":[{"touch":"a","ttl":"1s"}]}`); a.Status != 412 {
 		t.Errorf("a touch of a missing key got %+v, want 412", a)
 	}
-	c.do("POST", "/kv", `{"key":"long","value":"","ttl":"1h"}`)
-	ttl, _ := time.ParseDuration(c.do("GET", "/kv/long", "").Header.Get("Dengine-TTL"))
-	if list := c.do("GET", "/kv", ""); ttl < time.Hour-harness.Patience || ttl > time.Hour || !strings.Contains(list.Body, `"ttl":"3`) {
+	c.Do("POST", "/kv", `{"key":"long","value":"","ttl":"1h"}`)
+	ttl, _ := time.ParseDuration(c.Do("GET", "/kv/long", "").Header.Get("Dengine-TTL"))
+	if list := c.Do("GET", "/kv", ""); ttl < time.Hour-harness.Patience || ttl > time.Hour || !strings.Contains(list.Body, `"ttl":"3`) {
 		t.Errorf("the TTL is %v, and the list %s, want about an hour", ttl, list.Body)
 	}
 	sent := time.Now()
-	put := c.do("PUT", "/kv/a?ttl=1s", "v")
-	a := c.do("GET", "/kv/a?wait=25s", "", "If-None-Match: "+put.Header.Get("Etag"))
+	put := c.Do("PUT", "/kv/a?ttl=1s", "v")
+	a := c.Do("GET", "/kv/a?wait=25s", "", "If-None-Match: "+put.Header.Get("Etag"))
 	if took := time.Since(sent); a.Status != 404 || took < time.Second {
 		t.Errorf("got %+v after %v, want 404, and not before the TTL", a, took)
 	}

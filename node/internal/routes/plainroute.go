@@ -1,4 +1,4 @@
-package httpapi
+package routes
 
 import (
 	"bufio"
@@ -15,6 +15,7 @@ import (
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/httpapi"
 )
 
 // streamer is the http.ResponseWriter of an ordinary route. fasthttp sends a response after its
@@ -37,7 +38,7 @@ type streamer struct {
 // responseStart is how a response begins.
 type responseStart struct {
 	interim   []byte          // a head with a status 1xx; if it is set, nothing else is
-	message   string          // the head, and the whole body unless rest is set
+	message   httpapi.Message // the head, and the whole body unless rest is set
 	rest      *io.PipeReader  // the rest of the body
 	length    int             // of a body with a rest; negative if it is not known
 	isLast    bool            // the handler has asked for the end of the connection
@@ -46,10 +47,10 @@ type responseStart struct {
 }
 
 // servePlain answers a request to an ordinary route.
-func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) {
-	ctx, cancel := x.Conn().WhileOpen(a.node.Context())
+func (p *program) servePlain(a *httpapi.API, x *httpserver.Exchange, r httpapi.ProgramRequest, req *http.Request) {
+	ctx, cancel := x.Conn().WhileOpen(p.node.Context())
 	req = req.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, x.Conn().LocalAddr()))
-	body := newRequestBody(x, a.limits.BodyBytes)
+	body := newRequestBody(x, a.Limits().BodyBytes)
 	req.Body = http.NoBody
 	if x.Head.HasBody() {
 		req.Body = body
@@ -59,28 +60,28 @@ func (a *api) servePlain(x *httpserver.Exchange, r *request, req *http.Request) 
 		ctx:       ctx,
 		body:      body,
 		started:   make(chan responseStart),
-		abandoned: a.serving.Done(),
+		abandoned: p.serving.Done(),
 	}
 	go func() {
-		a.callHandler(&a.routes.mux, w, req, w.finish)
+		p.callHandler(&p.table.mux, w, req, w.finish)
 	}()
 	start := w.awaitStart(x)
 	if start.rest == nil {
 		body.end()
 	}
 	if start.hijack != nil {
-		x.Hijack(a.serving, start.hijack, func() {
+		x.Hijack(p.serving, start.hijack, func() {
 			close(start.hijack)
 			cancel()
 		})
 		return
 	}
-	resp := messageResponse(start.message, a.node.AppliedIndex())
+	resp := start.message.Response(p.node.AppliedIndex())
 	if start.hasFailed {
-		resp = a.refuse(errPanic)
-		resp.outcome = protocol.OutcomeUnknown
+		resp = a.Refuse(errPanic)
+		resp.Outcome = protocol.OutcomeUnknown
 	}
-	a.respond(x, r, &resp)
+	r.Respond(resp)
 	if start.isLast {
 		x.Response.SetConnectionClose()
 	}
@@ -169,10 +170,10 @@ func (w *streamer) Write(p []byte) (int, error) {
 	if w.pipe != nil {
 		return w.send(p)
 	}
-	kept := min(len(p), longBody-len(w.recorder.body))
+	kept := min(len(p), httpapi.LongBody-len(w.recorder.body))
 	w.recorder.body = append(w.recorder.body, p[:kept]...)
 	switch {
-	case len(w.recorder.body) < longBody:
+	case len(w.recorder.body) < httpapi.LongBody:
 		return kept, nil
 	case w.recorder.isHead: // the rest is only counted; the error ends an endless body
 		return len(p), w.ctx.Err()
@@ -199,7 +200,7 @@ func (w *streamer) startStream() {
 
 func (w *streamer) recordedStart() responseStart {
 	message := w.recorder.message()
-	return responseStart{message: string(message), length: w.recorder.length, isLast: w.recorder.isLast}
+	return responseStart{message: httpapi.Message(message), length: w.recorder.length, isLast: w.recorder.isLast}
 }
 
 // Flush implements http.Flusher. After the first call, each Write is sent at once.

@@ -1,4 +1,4 @@
-package httpapi
+package server_test
 
 import (
 	"bufio"
@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -21,14 +22,14 @@ import (
 func TestConnectionsFitInTheMemory(t *testing.T) {
 	t.Parallel()
 	adminAddr := harness.FreePorts(t, 1)[0]
-	c := serving(t, func(cfg *engine.Config) {
+	c := clustertest.Serving(t, func(cfg *engine.Config) {
 		cfg.MemoryBytes = 16 << 20 // for 64 connections to each port
 		cfg.AdminListen = adminAddr
 	})
 	for port, addr := range map[string]string{"API": c.Addr(), "health": c.HealthAddr(), "admin": adminAddr} {
-		first := dial(t, addr)
+		first := clustertest.Dial(t, addr)
 		for range 64 {
-			dial(t, addr)
+			clustertest.Dial(t, addr)
 		}
 		if _, err := io.Copy(io.Discard, first); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("the oldest of 65 idle connections to the %s port stayed open, want it closed", port)
@@ -39,9 +40,9 @@ func TestConnectionsFitInTheMemory(t *testing.T) {
 // Each backup can cost a copy of the state, so backups run at the same time only if their copies fit.
 func TestBackupsFitInTheMemory(t *testing.T) {
 	t.Parallel()
-	c := serving(t, func(cfg *engine.Config) { cfg.MemoryBytes = 64 << 20 }) // 16 MiB for backups
+	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MemoryBytes = 64 << 20 }) // 16 MiB for backups
 	for i := range 6 {
-		c.write(fmt.Sprint(i), strings.Repeat("x", 1<<20))
+		c.Write(fmt.Sprint(i), strings.Repeat("x", 1<<20))
 	}
 	// begin starts a backup, which stalls because nothing reads its data.
 	begin := func() (conn net.Conn, status int) {

@@ -1,4 +1,4 @@
-package httpapi
+package routes_test
 
 import (
 	"fmt"
@@ -9,9 +9,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/routes"
+	"github.com/dengine/dengine/node/internal/server"
 	"github.com/dengine/dengine/node/internal/txn"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -19,7 +22,7 @@ import (
 // hanging is a node whose route adds 1 to the key n. The header X-Hang names the place at which a
 // request hangs until release.
 type hanging struct {
-	*client
+	*clustertest.Client
 	release  func()
 	returned atomic.Int64 // calls of the middleware
 }
@@ -49,16 +52,16 @@ func startHanging(t *testing.T) *hanging {
 			hangAt("after", r)
 		})
 	}
-	cfg, ports := engine.DefaultConfig(), DefaultConfig()
+	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
 	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
 	ports.Listen, ports.HealthListen = "127.0.0.1:0", ""
-	ports.Setup = func(s *Server) {
-		s.api.txTimeout = time.Second
+	ports.Setup = func(s *server.Server) {
+		s.Routes.SetTxTimeout(time.Second)
 		s.Routes.HandleTx("POST /bare", handler, nil)
 		s.Routes.HandleTx("POST /wrapped", handler, []func(http.Handler) http.Handler{middleware})
 	}
-	s, err := Open(cfg, ports, nil)
+	s, err := server.Open(cfg, ports, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,16 +69,16 @@ func startHanging(t *testing.T) *hanging {
 	if err := s.Node.WaitReady(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	h.client = clientOf(t, s)
+	h.Client = clustertest.ClientOf(t, s)
 	return h
 }
 
 // expect repeats a request until it gets a response, because a busy machine can exceed the short
 // timeout anywhere. want has the status, the outcome, and the code of an error or the body.
 func (h *hanging) expect(want, path string, headers ...string) {
-	h.t.Helper()
-	harness.Eventually(h.t, fmt.Sprint(want, " for ", path, headers), func() error {
-		a := h.do("POST", path, "", headers...)
+	h.T.Helper()
+	harness.Eventually(h.T, fmt.Sprint(want, " for ", path, headers), func() error {
+		a := h.Do("POST", path, "", headers...)
 		got := fmt.Sprint(a.Status, " ", a.Body)
 		if outcome := a.Header.Get("Dengine-Outcome"); outcome != "" {
 			got = fmt.Sprint(a.Status, " ", outcome, " ", a.Code())
@@ -104,13 +107,13 @@ func TestHungMiddlewareIsLimited(t *testing.T) {
 	t.Parallel()
 	h := startHanging(t)
 	var clients sync.WaitGroup
-	for range maxStuck {
+	for range routes.MaxStuck {
 		clients.Go(func() { h.expect("503 not-applied timeout", "/wrapped", "X-Hang: before") })
 	}
 	clients.Wait()
 	h.expect("500 not-applied handler_failed", "/wrapped", "X-Hang: before")
 	h.expect("200 1", "/bare", "Idempotency-Key: a")
 	h.release()
-	harness.Until(t, "the middleware to return", func() bool { return h.returned.Load() == maxStuck })
+	harness.Until(t, "the middleware to return", func() bool { return h.returned.Load() == routes.MaxStuck })
 	h.expect("200 2", "/wrapped", "Idempotency-Key: b")
 }

@@ -1,8 +1,7 @@
-package httpapi
+package routes
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/dengine/dengine/internal/http/http1"
 	"github.com/dengine/dengine/internal/protocol"
-	"github.com/valyala/fasthttp"
 )
 
 // recorder is an http.ResponseWriter that collects a response.
@@ -102,8 +100,7 @@ func (w *recorder) isShort() bool {
 	return !w.isHead && http1.AllowsBody(w.status) && len(w.body) < w.length
 }
 
-// message returns the response as the cluster keeps it: the three digits of the status, the header
-// lines, an empty line, and the body. Only a response to HEAD can have a Content-Length instead.
+// message returns the response in the form of an httpapi.Message.
 func (w *recorder) message() []byte {
 	w.WriteHeader(http.StatusOK)
 	b := make([]byte, 0, len(w.head)+len(w.body)+64)
@@ -137,44 +134,4 @@ func (w *recorder) limitedMessage() ([]byte, error) {
 				w.length, w.written))
 	}
 	return message, nil
-}
-
-// statusOf returns the status of a message.
-func statusOf(message string) int {
-	status, _ := strconv.Atoi(message[:min(3, len(message))])
-	return cmp.Or(status, http.StatusInternalServerError)
-}
-
-// messageResponse returns the response for a message. index is that of the state that it is from.
-func messageResponse(message string, index uint64) response {
-	return response{status: statusOf(message), message: message, index: index}
-}
-
-// fillFromMessage makes a message the response. It leaves out dengine's headers, on which balancers
-// rely.
-func fillFromMessage(out *fasthttp.Response, message string) {
-	out.SetStatusCode(statusOf(message))
-	out.SetBodyString(splitMessage(message, func(name, value string) {
-		earlier := out.Header.ContentEncoding()
-		if len(earlier) > 0 && strings.EqualFold(name, fasthttp.HeaderContentEncoding) {
-			value = string(earlier) + ", " + value // fasthttp keeps only one line
-		}
-		if !http1.HasPrefixFold([]byte(name), protocol.HeaderPrefix) {
-			out.Header.Add(name, value)
-		}
-	}))
-}
-
-// splitMessage calls visit for each header line of a message, and returns the body.
-func splitMessage(message string, visit func(name, value string)) (body string) {
-	rest := message[min(3, len(message)):]
-	for {
-		var line string
-		line, rest, _ = strings.Cut(rest, "\r\n")
-		name, value, isField := strings.Cut(line, ": ")
-		if !isField {
-			return rest
-		}
-		visit(name, value)
-	}
 }

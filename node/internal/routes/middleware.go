@@ -1,4 +1,4 @@
-package httpapi
+package routes
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/httpapi"
 	"go.uber.org/zap"
 )
 
@@ -51,13 +52,13 @@ type chain struct {
 	// isTaken is set by serveNext to begin the transaction, or by serveMiddleware to rule it out.
 	isTaken     atomic.Bool
 	ended       chan struct{} // closed when the transaction has ended, and result is set
-	result      response
+	result      httpapi.Response
 	hasPassedOn atomic.Bool // serveNext has written the result to the middleware
 }
 
 // serveMiddleware passes the request through the middleware, and returns the response for the client.
 // When it returns, the transaction has ended, or can no longer begin.
-func (c *call) serveMiddleware() response {
+func (c *call) serveMiddleware() httpapi.Response {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	ch := &chain{call: c, ctx: ctx, ended: make(chan struct{})}
@@ -81,39 +82,39 @@ func (c *call) serveMiddleware() response {
 	a := c.api
 	result := ch.result
 	// Otherwise, it is certain that this request has written nothing, and the middleware answers it.
-	hasResult := hasBegun && result.problem != errMiddlewareDeadline
+	hasResult := hasBegun && result.Problem != errMiddlewareDeadline
 	switch {
 	case err == errPanic || ch.nextCalls.Load() > 1:
-		resp := a.refuse(errMiddlewareFailed)
+		resp := a.Refuse(errMiddlewareFailed)
 		if hasBegun {
-			resp.outcome = protocol.OutcomeUnknown
-			resp.sequence = c.id.Sequence // without it, a balancer would repeat the failure until its timeout
+			resp.Outcome = protocol.OutcomeUnknown
+			resp.Sequence = c.id.Sequence // without it, a balancer would repeat the failure until its timeout
 		}
 		return resp
-	case hasResult && result.message == "":
+	case hasResult && result.Message == "":
 		return result // balancers must be able to read the node's refusal
 	case hasResult && !hasWaited && !c.isRead:
-		return a.fail(errResponseDropped, true) // a balancer's retry gets the kept response
-	case !hasResult && a.node.Group.IsStopping():
-		return a.fail(errShuttingDown, true) // the middleware may have failed only because of the stop
+		return a.Fail(errResponseDropped, true) // a balancer's retry gets the kept response
+	case !hasResult && c.program.node.Group.IsStopping():
+		return a.Fail(errShuttingDown, true) // the middleware may have failed only because of the stop
 	case err != nil:
-		return a.fail(err, !c.isRead)
+		return a.Fail(err, !c.isRead)
 	case !hasResult:
-		result = response{index: a.node.AppliedIndex()}
+		result = httpapi.Response{Index: c.program.node.AppliedIndex()}
 	}
-	result.status = w.status
-	result.message = string(message)
+	result.Status = w.status
+	result.Message = httpapi.Message(message)
 	// A balancer rejects a success without its number. An error gets the number only from the state
 	// machine: an earlier attempt may have been executed, and the balancer must tell its client so.
-	if result.status < http.StatusBadRequest {
-		result.sequence = c.id.Sequence
+	if result.Status < http.StatusBadRequest {
+		result.Sequence = c.id.Sequence
 	}
 	return result
 }
 
 // logMisuse logs what the middleware has done wrong.
 func (c *call) logMisuse(cause string) {
-	c.api.node.Log().Error("the middleware of a route failed", zap.String("route", c.route.pattern), zap.String("cause", cause))
+	c.program.node.Log().Error("the middleware of a route failed", zap.String("route", c.route.pattern), zap.String("cause", cause))
 }
 
 // serveNext is the handler inside of all middleware. It runs the transaction, and writes its result.
@@ -125,7 +126,7 @@ func serveNext(w http.ResponseWriter, req *http.Request) {
 	}
 	if ch.nextCalls.Add(1) > 1 {
 		ch.call.logMisuse("it has called its next handler twice")
-		writeResponse(w, ch.call.api.refuse(errMiddlewareFailed))
+		writeResponse(w, ch.call.api.Refuse(errMiddlewareFailed))
 		return
 	}
 	body, err := readReplacedBody(req)
@@ -133,7 +134,7 @@ func serveNext(w http.ResponseWriter, req *http.Request) {
 		err = errMiddlewareDeadline
 	}
 	if err != nil {
-		writeResponse(w, ch.call.api.refuse(err))
+		writeResponse(w, ch.call.api.Refuse(err))
 		return
 	}
 	ch.transact(req, body)
@@ -150,9 +151,9 @@ func (ch *chain) transact(req *http.Request, body []byte) {
 	stop := context.AfterFunc(ch.ctx, cancel) // the middleware may have used context.WithoutCancel
 	defer stop()
 	ch.result = c.transact(ctx, req, body)
-	isNotApplied := ch.result.message == "" && ch.result.outcome != protocol.OutcomeUnknown
+	isNotApplied := ch.result.Message == "" && ch.result.Outcome != protocol.OutcomeUnknown
 	if isNotApplied && ctx.Err() != nil && c.ctx.Err() == nil {
-		ch.result = c.api.refuse(errMiddlewareDeadline)
+		ch.result = c.api.Refuse(errMiddlewareDeadline)
 	}
 }
 
@@ -174,26 +175,26 @@ func readReplacedBody(req *http.Request) ([]byte, error) {
 
 // writeResponse writes the result of a transaction to middleware. The handler's headers replace
 // those that the middleware has set, except for the two to which each layer adds.
-func writeResponse(w http.ResponseWriter, resp response) {
+func writeResponse(w http.ResponseWriter, resp httpapi.Response) {
 	header := w.Header()
-	body := string(resp.body)
+	body := string(resp.Body)
 	switch {
-	case resp.message != "":
+	case resp.Message != "":
 		own := make(http.Header)
-		body = splitMessage(resp.message, func(name, value string) { own[name] = append(own[name], value) })
+		body = resp.Message.Split(func(name, value string) { own[name] = append(own[name], value) })
 		for name, values := range own {
 			if name == "Set-Cookie" || name == "Vary" {
 				values = append(header[name], values...)
 			}
 			header[name] = values
 		}
-	case resp.problem != nil:
-		body = string(resp.problem.Body())
+	case resp.Problem != nil:
+		body = string(resp.Problem.Body())
 		fallthrough
 	default:
-		header.Set("Content-Type", jsonType)
+		header.Set("Content-Type", "application/json")
 	}
-	w.WriteHeader(resp.status)
+	w.WriteHeader(resp.Status)
 	if body != "" {
 		_, _ = io.WriteString(w, body) // the recorder notes a response that is too long
 	}

@@ -1,4 +1,4 @@
-package httpapi
+package routes
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/node/internal/txn"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -23,7 +24,9 @@ import (
 // Limits of a route that runs in a transaction.
 const (
 	maxStoredResponse = 64 << 10
-	txTimeout         = 25 * time.Second
+	// maxResponseBytes limits the responses that the cluster does not keep: to reads, and of middleware.
+	maxResponseBytes = 64 << 20
+	txTimeout        = 25 * time.Second
 	// slowTransaction is the duration from which a request is logged.
 	slowTransaction = time.Second
 	// maxStuck is how many goroutines of a route may be abandoned. Each may keep an old state in
@@ -61,13 +64,14 @@ var errShuttingDown = fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.Er
 
 // call is one request to a txRoute.
 type call struct {
-	api   *api
-	route *txRoute
-	conn  *httpserver.Conn // only for CheckClient, because the call may outlive its request
-	ctx   context.Context  // ends after txTimeout, or when the node no longer serves
-	req   *http.Request    // as the client has sent it; the program gets only copies
-	body  []byte
-	token string // the name of the client's dengine token
+	program *program
+	api     *httpapi.API
+	route   *txRoute
+	conn    *httpserver.Conn // only for CheckClient, because the call may outlive its request
+	ctx     context.Context  // ends after txTimeout, or when the node no longer serves
+	req     *http.Request    // as the client has sent it; the program gets only copies
+	body    []byte
+	token   string // the name of the client's dengine token
 
 	isRead  bool
 	options engine.ReadOptions // of a read
@@ -80,34 +84,36 @@ type call struct {
 }
 
 // serveTx answers a request to a txRoute.
-func (a *api) serveTx(x *httpserver.Exchange, r *request, req *http.Request, route *txRoute) response {
-	c := &call{api: a, route: route, conn: x.Conn(), req: req, token: r.token.Name, isRead: r.route.class == classRead}
+func (p *program) serveTx(a *httpapi.API, x *httpserver.Exchange, r httpapi.ProgramRequest, req *http.Request, route *txRoute) httpapi.Response {
+	c := &call{program: p, api: a, route: route, conn: x.Conn(), req: req, token: r.TokenName(), isRead: r.IsRead()}
 	if err := c.readRequest(x, r); err != nil {
-		resp := a.refuse(err)
-		c.record(resp.status, 0)
+		resp := a.Refuse(err)
+		c.record(resp.Status, 0)
 		return resp
 	}
 	began := time.Now()
-	ctx, cancel := context.WithDeadline(a.serving, began.Add(a.txTimeout))
+	ctx, cancel := context.WithDeadline(p.serving, began.Add(p.table.txTimeout))
 	defer cancel()
 	c.ctx = ctx
-	a.routes.mux.ServeHTTP(nil, req) // see txRoute.ServeHTTP
-	var resp response
+	p.table.mux.ServeHTTP(nil, req) // see txRoute.ServeHTTP
+	var resp httpapi.Response
 	if route.middleware == nil {
 		resp = c.transact(ctx, req, c.body)
 	} else {
 		resp = c.serveMiddleware()
 	}
-	c.record(resp.status, time.Since(began))
+	resp.IsProgramFailure = resp.Problem == errSlowHandler
+	c.record(resp.Status, time.Since(began))
 	return resp
 }
 
 // readRequest reads the body, and the options or the deduplication id. An error is the client's
 // mistake.
-func (c *call) readRequest(x *httpserver.Exchange, r *request) error {
+func (c *call) readRequest(x *httpserver.Exchange, r httpapi.ProgramRequest) error {
 	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
 	if err != nil {
-		return httpserver.ReadProblem(err, &c.api.limits)
+		limits := c.api.Limits()
+		return httpserver.ReadProblem(err, &limits)
 	}
 	if !isWhole {
 		_, _ = io.Copy(io.Discard, x.Stream()) // otherwise, a balancer could not tell the outcome
@@ -115,18 +121,18 @@ func (c *call) readRequest(x *httpserver.Exchange, r *request) error {
 	}
 	c.body = bytes.Clone(x.Body) // a handler may outlive its request
 	if c.isRead {
-		c.options, err = r.readOptions()
+		c.options, err = r.ReadOptions()
 	} else {
-		c.id, err = r.dedupID()
+		c.id, err = r.DedupID()
 	}
 	return err
 }
 
 // record adds the request to the metrics of its route, and logs it if it was slow.
 func (c *call) record(status int, took time.Duration) {
-	c.api.routes.durations.WithLabelValues(c.route.pattern, statusClasses[classOf(status)]).Observe(took.Seconds())
+	c.program.table.durations.WithLabelValues(c.route.pattern, httpapi.StatusClass(status)).Observe(took.Seconds())
 	if took > slowTransaction {
-		c.api.node.Log().Warn("slow transaction", zap.String("route", c.route.pattern), zap.Int("status", status),
+		c.program.node.Log().Warn("slow transaction", zap.String("route", c.route.pattern), zap.Int("status", status),
 			zap.Duration("took", took), zap.Duration("in_handler", c.inHandler),
 			zap.Int("runs", c.runs), zap.String("conflict", c.conflict))
 	}
@@ -134,7 +140,7 @@ func (c *call) record(status int, took time.Duration) {
 
 // transact runs the handler in a transaction, or finds the response that the cluster has kept. The
 // handler gets copies of req with ctx and body. transact returns soon after ctx has ended.
-func (c *call) transact(ctx context.Context, req *http.Request, body []byte) response {
+func (c *call) transact(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
 	if c.isRead {
 		return c.view(ctx, req, body)
 	}
@@ -142,26 +148,25 @@ func (c *call) transact(ctx context.Context, req *http.Request, body []byte) res
 }
 
 // view answers a read.
-func (c *call) view(ctx context.Context, req *http.Request, body []byte) response {
+func (c *call) view(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
 	var message []byte
-	tx, err := c.api.node.View(ctx, c.options, func(tx *txn.Tx) (err error) {
+	tx, err := c.program.node.View(ctx, c.options, func(tx *txn.Tx) (err error) {
 		message, err = c.runHandler(tx, copyRequest(ctx, req, body), maxResponseBytes)
 		return err
 	})
 	if err != nil {
-		return c.api.fail(err, false)
+		return c.api.Fail(err, false)
 	}
-	return messageResponse(string(message), tx.Index())
+	return httpapi.Message(message).Response(tx.Index())
 }
 
 // update answers a write.
-func (c *call) update(ctx context.Context, req *http.Request, body []byte) response {
-	a := c.api
+func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
 	id, fingerprint := c.identify(User(ctx))
 	var onCommit []func() // of the last run
 	hasTimedOut := false
 	updateCtx := consensus.WithRetryCheck(ctx, c.conn.CheckClient)
-	result, err := a.node.Update(updateCtx, id, fingerprint, func(tx *txn.Tx) error {
+	result, err := c.program.node.Update(updateCtx, id, fingerprint, func(tx *txn.Tx) error {
 		if err := c.conn.CheckClient(); err != nil { // the request may have waited for a leader or a lock
 			return err
 		}
@@ -170,7 +175,7 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) respo
 			hasTimedOut = err == errSlowHandler
 			return err
 		}
-		switch status := statusOf(string(message[:3])); {
+		switch status := httpapi.Message(message[:3]).Status(); {
 		case status >= http.StatusInternalServerError:
 			return serverError(message)
 		case status >= http.StatusBadRequest:
@@ -183,21 +188,18 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) respo
 	c.route.conflicts.Add(float64(result.Conflicts.Count))
 	c.conflict = result.Conflicts.Prefix()
 	if hasTimedOut { // Update may report only that ctx has ended
-		return a.refuse(errSlowHandler)
+		return c.api.Refuse(errSlowHandler)
 	}
 	if failure, ok := errors.AsType[serverError](err); ok {
-		return messageResponse(string(failure), a.node.AppliedIndex())
+		return httpapi.Message(failure).Response(c.program.node.AppliedIndex())
 	}
-	resp := a.writeResponse(id.Sequence, nil, &result, err)
+	resp := c.api.UpdateResponse(id.Sequence, &result, err)
 	if err != nil {
 		return resp
 	}
 	if len(onCommit) > 0 && !result.Replayed {
 		c.runOnCommit(onCommit)
 	}
-	resp.status = statusOf(result.Response)
-	resp.message = result.Response
-	resp.etag = 0
 	return resp
 }
 
@@ -213,7 +215,7 @@ func (c *call) identify(user string) (id engine.DedupID, fingerprint []byte) {
 	cookies := req.Header.Values("Cookie")
 	if user != "" {
 		// The name replaces the user's credentials, which can change between two copies. The name
-		// of a token has no line break, so no other client has this scope: see request.dedupID.
+		// of a token has no line break, so no other client has this scope: see dedupID in package httpapi.
 		id.Scope = []byte("\n" + c.token + "\n" + user)
 		cookies = nil
 	}
@@ -261,7 +263,7 @@ func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 	ctx := req.Context() // the handler may change req
 	ended := make(chan bool, 1)
 	go func() {
-		c.api.callHandler(h, w, req, func(hasReturned bool) { ended <- hasReturned })
+		c.program.callHandler(h, w, req, func(hasReturned bool) { ended <- hasReturned })
 	}()
 	select {
 	case hasReturned := <-ended:
@@ -272,7 +274,7 @@ func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 	case <-ctx.Done():
 	}
 	c.route.abandon(ended)
-	if c.api.serving.Err() != nil {
+	if c.program.serving.Err() != nil {
 		return errShuttingDown
 	}
 	return errSlowHandler
@@ -282,7 +284,7 @@ func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 func (c *call) runOnCommit(functions []func()) {
 	ended := make(chan bool, 1)
 	go func() {
-		c.api.tasks.RunOnCommit(functions)
+		c.program.tasks.RunOnCommit(functions)
 		ended <- true
 	}()
 	select {

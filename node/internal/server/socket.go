@@ -1,9 +1,10 @@
-package httpapi
+package server
 
 import (
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/node/internal/memlimit"
 	"go.uber.org/zap"
 )
@@ -16,12 +17,10 @@ func (s *Server) openSocket(log *zap.Logger) error {
 	if err != nil {
 		return err
 	}
-	a := newAPI(s.Node, newRoutes(), s.Tasks)
-	a.security = new(access.Security)
-	a.serving = s.api.serving
-	a.limits.Conns = memlimit.AdminConns(s.Node.Config().MemoryBytes)
-	a.server = httpserver.New(ln, httpserver.Config{Limits: a.limits, WantsBody: a.wantsBody}, log)
-	s.socket = a.server
-	s.serve("socket", a.server, a)
+	api := httpapi.New(s.serving, s.Node, httpapi.Config{Security: new(access.Security)})
+	limits := httpapi.DefaultLimits(s.Node.Config())
+	limits.Conns = memlimit.AdminConns(s.Node.Config().MemoryBytes)
+	s.socket = api.NewServer(ln, httpserver.Config{Limits: limits}, log)
+	s.serve("socket", s.socket, api)
 	return nil
 }

@@ -1,4 +1,4 @@
-package httpapi
+package server
 
 import (
 	"cmp"
@@ -19,8 +19,10 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/memlimit"
+	"github.com/dengine/dengine/node/internal/routes"
 	"github.com/dengine/dengine/node/internal/tasks"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -60,16 +62,22 @@ func (c Config) Validate() error {
 
 // Server is a node with its HTTP ports. Open returns one.
 type Server struct {
-	Node   *engine.Node // Server.Close closes it
-	Routes *Routes
-	Tasks  *tasks.Group // of the program
+	Node   *engine.Node  // Server.Close closes it
+	API    *httpapi.API  // nil until Config.Setup has returned
+	Routes *routes.Table // of the program
+	Tasks  *tasks.Group  // of the program
 	// Metrics has the metrics of the node and of the program, but not those of the process.
 	Metrics *prometheus.Registry
 
-	api    *api               // its server has the port of the API
-	socket *httpserver.Server // see openSocket; nil if Open has failed before
-	health *httpserver.Server // nil if there is no health port
-	admin  *adminServer       // nil if Open has failed before
+	apiPort *httpserver.Server // nil if the API has no port
+	socket  *httpserver.Server // see openSocket; nil if Open has failed before
+	health  *httpserver.Server // nil if there is no health port
+	admin   *adminServer       // nil if Open has failed before
+
+	// When serving ends, handlers of the program are abandoned, and each mux ends as soon as its
+	// requests have their responses.
+	serving    context.Context
+	endServing context.CancelFunc
 
 	group    sync.WaitGroup // of the servers
 	once     sync.Once
@@ -85,25 +93,27 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 		return nil, fmt.Errorf("settings: %w", err)
 	}
 	log, flushLog := logs.Summarise(cmp.Or(log, zap.NewNop()))
-	routes := newRoutes()
-	nodeConfig.HasRoutes = routes.areServed
+	table := routes.NewTable()
+	nodeConfig.HasRoutes = table.HasRoutes
 	n, err := engine.New(nodeConfig, log)
 	if err != nil {
 		return nil, err
 	}
 	s := &Server{
 		Node:     n,
-		Routes:   routes,
+		Routes:   table,
 		Tasks:    tasks.NewGroup(n.Context(), n.Log()),
 		Metrics:  prometheus.NewRegistry(),
 		flushLog: flushLog,
 	}
-	s.api = newAPI(n, s.Routes, s.Tasks)
+	s.serving, s.endServing = context.WithCancel(context.Background())
+	apiConfig := httpapi.Config{Security: n.Security()}
 	if cfg.Setup != nil {
-		s.api.isKVClosed = !cfg.KVAPI && n.Security().Tokens == nil
+		apiConfig.IsKVClosed = !cfg.KVAPI && n.Security().Tokens == nil
 		cfg.Setup(s)
 	}
-	s.Routes.isServing.Store(true)
+	apiConfig.Program = s.Routes.Seal(s.serving, n, s.Tasks)
+	s.API = httpapi.New(s.serving, n, apiConfig)
 	err = s.open(cfg, n.Log())
 	if err == nil {
 		s.admin, err = openAdmin(n)
@@ -119,16 +129,16 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 }
 
 func (s *Server) open(cfg Config, log *zap.Logger) error {
-	a := s.api
-	a.security.API = access.API{Listen: cfg.Listen, Hosts: cfg.Hosts}
-	self, _ := s.Node.Config().Member(a.id)
+	security := s.Node.Security()
+	security.API = access.API{Listen: cfg.Listen, Hosts: cfg.Hosts}
+	self, _ := s.Node.Config().Member(s.Node.Config().ID)
 	input.WarnIfUnreachable(log, "http-listen", cfg.Listen, self.HTTP)
 	input.WarnIfUnreachable(log, "health-listen", cfg.HealthListen, self.Health)
 	healthLn, err := listen(cfg.HealthListen, "health")
 	if err != nil {
 		return err
 	}
-	tlsConfig := a.security.Certs.Server()
+	tlsConfig := security.Certs.Server()
 	if healthLn != nil {
 		// The port also accepts plain connections, because Kubernetes and cloud balancers have no
 		// certificates.
@@ -144,31 +154,28 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 		return err
 	}
 	if apiLn != nil {
-		a.limits.Hosts = cfg.Hosts
+		limits := httpapi.DefaultLimits(s.Node.Config())
+		limits.Hosts = cfg.Hosts
 		room := connlimit.ForClients(connlimit.Files())
 		conns := cfg.Connections
 		if conns == 0 {
 			conns = defaultConns(s.Node.Config().MemoryBytes, tlsConfig != nil, log)
 		}
-		a.limits.Conns = connlimit.Fit(conns, room, "max-connections", log)
-		server := httpserver.New(apiLn, httpserver.Config{
-			Limits:    a.limits,
-			WantsBody: a.wantsBody,
+		limits.Conns = connlimit.Fit(conns, room, "max-connections", log)
+		s.apiPort = s.API.NewServer(apiLn, httpserver.Config{
+			Limits:    limits,
 			IdleGrace: idleGrace,
 			TLS:       tlsConfig,
-			TLSOnly:   a.security.TLS == certs.On,
+			TLSOnly:   security.TLS == certs.On,
 		}, log.Named("api"))
-		a.server = server
-		a.security.API.Plain = func() uint64 { return server.Stats().Plain }
-		s.serve("HTTP", server, a)
+		security.API.Plain = func() uint64 { return s.apiPort.Stats().Plain }
+		s.serve("HTTP", s.apiPort, s.API)
 	}
 	if err := s.openSocket(log.Named("socket")); err != nil {
 		return err
 	}
-	for _, c := range a.collectors() {
-		if err := s.Metrics.Register(c); err != nil {
-			return fmt.Errorf("a metric of the program has the name of one of the node's: %w", err)
-		}
+	if err := s.registerMetrics(); err != nil {
+		return err
 	}
 	if s.health != nil {
 		handler := healthHandler(s.Node, log.Named("health"), uncheckedCollector{s.Metrics})
@@ -215,10 +222,10 @@ func (s *Server) serve(port string, server *httpserver.Server, h httpserver.Hand
 
 // Addr returns the address of the API, or "" if it has no port.
 func (s *Server) Addr() string {
-	if s.api.server == nil {
+	if s.apiPort == nil {
 		return ""
 	}
-	return s.api.server.Addr().String()
+	return s.apiPort.Addr().String()
 }
 
 // HealthAddr returns the address of the health port, or "" if there is none.
@@ -239,7 +246,8 @@ const (
 // Close closes the ports and the node. It can be called more than once. First, the program's tasks
 // end, while the node still serves them. Then the node is drained (see consensus.Group.Drain), the API
 // and the admin ports send their last responses and close, the node closes, and the tasks of the last
-// requests end. The health port is last, so that it reports the state until the end.
+// requests end: requests can start tasks until the API port has closed. The health port is last, so
+// that it reports the state until the end.
 func (s *Server) Close() error {
 	s.once.Do(func() { s.closeErr = s.close() })
 	return s.closeErr
@@ -248,8 +256,8 @@ func (s *Server) Close() error {
 // Crash ends the node as the death of its process would: requests in progress get no response, tasks
 // cannot finish their writes, and the leadership is not transferred. The error is that of Close.
 func (s *Server) Crash() error {
-	if s.api.server != nil {
-		s.api.server.Abort()
+	if s.apiPort != nil {
+		s.apiPort.Abort()
 	}
 	s.Node.Group.Fail(consensus.ErrCrashed)
 	return s.Close()
@@ -273,24 +281,23 @@ func (s *Server) close() error {
 			errs = append(errs, err)
 		}
 	}
-	apiPort := s.api.server
-	if apiPort != nil {
-		await(apiPort.Shutdown)
+	if s.apiPort != nil {
+		await(s.apiPort.Shutdown)
 	}
 	if s.socket != nil {
 		await(s.socket.Shutdown)
 		// The node still locks the directory. If this fails, the next start removes the file.
 		_ = os.Remove(filepath.Join(s.Node.Config().DataDir, admin.KVSocket))
 	}
-	s.api.endServing()
+	s.endServing()
 	s.admin.close(timeout)
 	errs = append(errs, s.Node.Close())
 	if s.socket != nil {
 		errs = append(errs, s.socket.Close())
 	}
-	if apiPort != nil {
-		await(apiPort.AwaitTunnels)
-		errs = append(errs, apiPort.Close())
+	if s.apiPort != nil {
+		await(s.apiPort.AwaitTunnels)
+		errs = append(errs, s.apiPort.Close())
 	}
 	if s.Node.Err() == nil {
 		s.Tasks.Finish()

@@ -1,7 +1,6 @@
-package httpapi
+package server
 
 import (
-	"encoding/json"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -9,6 +8,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/httpapi"
 	"github.com/dengine/dengine/node/internal/memlimit"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -50,19 +50,8 @@ func status(n *engine.Node, query url.Values) engine.Status {
 // jsonHandler returns the handler of a path that responds with JSON.
 func jsonHandler(content func(query url.Values) any) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Type", jsonType)
-		body := indentedJSON(content(r.URL.Query()))
+		w.Header().Set("Content-Type", "application/json")
+		body := httpapi.IndentedJSON(content(r.URL.Query()))
 		_, _ = w.Write(body) // fails only if the client has disconnected
 	})
-}
-
-// indentedJSON returns JSON that is easy to read.
-func indentedJSON(v any) []byte { return mustJSON(json.MarshalIndent(v, "", "  ")) }
-
-// mustJSON adds a line break to the results of json.Marshal, which cannot fail for plain fields.
-func mustJSON(body []byte, err error) []byte {
-	if err != nil {
-		panic(err)
-	}
-	return append(body, '\n')
 }

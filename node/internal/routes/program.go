@@ -1,0 +1,99 @@
+package routes
+
+import (
+	"context"
+	"net/http"
+	"net/url"
+
+	"github.com/dengine/dengine/internal/http/http1"
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/httpapi"
+	"github.com/dengine/dengine/node/internal/tasks"
+	"go.uber.org/zap"
+)
+
+// program serves the routes of a Table at a node. It implements httpapi.Program.
+type program struct {
+	table   *Table
+	node    *engine.Node
+	tasks   *tasks.Group
+	serving context.Context // when it ends, the handlers that still run are abandoned
+}
+
+// errHasSequence tells a balancer to send a write again without a number.
+var errHasSequence = protocol.NewProblem(protocol.StatusSendAlone, "not_once",
+	"this route cannot recognise a repeated request: send it without "+protocol.HeaderSequence)
+
+// Serve implements httpapi.Program.
+func (p *program) Serve(a *httpapi.API, x *httpserver.Exchange, r httpapi.ProgramRequest) {
+	req := newRequest(x, r.URL)
+	handler, pattern := p.table.mux.Handler(req)
+	req.Pattern = pattern
+	route, isTx := handler.(*txRoute)
+	switch {
+	case isTx:
+		r.Respond(p.serveTx(a, x, r, req, route))
+	case r.HasSequence():
+		_ = x.BufferAll() // an unread body would cost the balancer its connection
+		r.Respond(a.Refuse(errHasSequence))
+	default:
+		p.servePlain(a, x, r, req)
+	}
+}
+
+// newRequest returns the request of an Exchange, without its body.
+func newRequest(x *httpserver.Exchange, u *url.URL) *http.Request {
+	h := &x.Head
+	req := &http.Request{
+		Method:     string(h.Method),
+		URL:        u,
+		RequestURI: string(h.Target),
+		Host:       string(h.Host),
+		Proto:      "HTTP/1.1",
+		ProtoMajor: 1,
+		ProtoMinor: 1,
+		Header:     make(http.Header, len(h.Fields)),
+		Close:      x.IsLast(),
+		RemoteAddr: x.Conn().RemoteAddr().String(),
+		TLS:        x.Conn().TLS(),
+	}
+	if h.IsHTTP10 {
+		req.Proto = "HTTP/1.0"
+		req.ProtoMinor = 0
+	}
+	if h.HasBody() {
+		req.ContentLength = int64(h.Length)
+	}
+	if h.Length == http1.Chunked {
+		req.TransferEncoding = []string{"chunked"}
+	}
+	for _, f := range h.Fields {
+		isHidden := f.Is("Host") || f.Is("Transfer-Encoding") || f.Is(protocol.HeaderCluster) ||
+			f.Is(protocol.HeaderSession) // a session is a secret
+		if !isHidden {
+			req.Header.Add(string(f.Name), string(f.Value))
+		}
+	}
+	return req
+}
+
+// callHandler passes a request to a handler of the program, and then calls finish. The argument of
+// finish is false if the handler has panicked, or has called runtime.Goexit.
+func (p *program) callHandler(h http.Handler, w http.ResponseWriter, req *http.Request, finish func(hasReturned bool)) {
+	hasReturned := false
+	defer func() {
+		recovered := recover()
+		if !hasReturned && recovered != http.ErrAbortHandler {
+			p.node.Log().Error("a handler of the program panicked", zap.String("method", req.Method),
+				zap.String("pattern", req.Pattern), zap.Any("panic", recovered), zap.Stack("stack"))
+		}
+		finish(hasReturned)
+	}()
+	h.ServeHTTP(w, req)
+	hasReturned = true
+}
+
+var errPanic = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
+	"the handler of this route has panicked; the node's log has the details")

@@ -1,0 +1,91 @@
+package routes
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/httpapi"
+	"github.com/dengine/dengine/node/internal/tasks"
+	"github.com/dengine/dengine/node/internal/txn"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// Table has the HTTP routes of a program. The program adds them before Seal is called.
+type Table struct {
+	mux       http.ServeMux
+	count     int
+	isSealed  atomic.Bool
+	txTimeout time.Duration // the constant; tests shorten it
+
+	durations *prometheus.HistogramVec
+	conflicts *prometheus.CounterVec
+}
+
+// NewTable returns a table without routes.
+func NewTable() *Table {
+	return &Table{
+		txTimeout: txTimeout,
+		durations: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "dengine_node_route_duration_seconds",
+			Help:    "Duration of requests to transactional routes, with their middleware, all runs and the commit.",
+			Buckets: []float64{0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25},
+		}, []string{"route", "code"}),
+		conflicts: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "dengine_node_route_conflicts_total",
+			Help: "Runs of a route's handler that were dropped, because other writes had changed what they read.",
+		}, []string{"route"}),
+	}
+}
+
+// Handle adds an ordinary route. Like http.ServeMux, it panics if the pattern cannot be used.
+func (t *Table) Handle(pattern string, h http.Handler) {
+	if t.isSealed.Load() {
+		panic("node: routes cannot change after the setup function has returned")
+	}
+	if i := strings.IndexByte(pattern, '/'); i >= 0 && httpapi.IsReserved([]byte(pattern[i:])) {
+		panic(fmt.Sprintf("node: the pattern %q is below %s or %s, which belong to dengine: choose another path",
+			pattern, protocol.PathKV, protocol.PathInternal))
+	}
+	t.mux.Handle(pattern, h)
+	t.count++
+}
+
+// HandleTx adds a route whose handler runs in a transaction. The first middleware is the outermost.
+// HandleTx panics as Handle does.
+func (t *Table) HandleTx(pattern string, h func(*txn.Tx, http.ResponseWriter, *http.Request), middleware []func(http.Handler) http.Handler) {
+	route := &txRoute{pattern: pattern, handler: h, conflicts: t.conflicts.WithLabelValues(pattern)}
+	next := http.Handler(http.HandlerFunc(serveNext))
+	for _, wrap := range slices.Backward(middleware) {
+		next = wrap(next)
+		if next == nil { // the route must not run without the middleware
+			panic(fmt.Sprintf("node: a middleware of the pattern %q has returned nil", pattern))
+		}
+		route.middleware = next
+	}
+	t.Handle(pattern, route)
+}
+
+// Seal ends the adding of routes, and returns what serves them at a node, or nil if the table is empty.
+// group runs the OnCommit functions. When serving ends, the handlers that still run are abandoned.
+func (t *Table) Seal(serving context.Context, n *engine.Node, group *tasks.Group) httpapi.Program {
+	t.isSealed.Store(true)
+	if t.count == 0 {
+		return nil
+	}
+	return &program{table: t, node: n, tasks: group, serving: serving}
+}
+
+// HasRoutes reports whether the table is sealed, and has routes. Any goroutine may call it.
+func (t *Table) HasRoutes() bool { return t.isSealed.Load() && t.count > 0 }
+
+// Collectors returns the metrics of the transactional routes.
+func (t *Table) Collectors() []prometheus.Collector {
+	return []prometheus.Collector{t.durations, t.conflicts}
+}

@@ -1,0 +1,89 @@
+package server_test
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/security/certs"
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+)
+
+// The port of admin-listen needs the right admin for every request, because a backup has all data.
+// Clients without it cannot hold more connections than the port's limit.
+func TestAdminPortNeedsTheRightAdmin(t *testing.T) {
+	t.Parallel()
+	file, secrets := clustertest.TokensFile(t, "ops admin", "shop read: write:")
+	addr := harness.FreePorts(t, 1)[0]
+	clustertest.Serving(t, func(c *engine.Config) { c.Tokens, c.AdminListen = file, addr })
+	for secret, want := range map[string]int{"": 401, secrets[1]: 403, secrets[0]: 0} {
+		c := admin.At(addr, nil)
+		c.Token = secret
+		err := c.Members(t.Context(), nil)
+		status := 0
+		if rejected := (*admin.Error)(nil); errors.As(err, &rejected) {
+			status = rejected.Status
+		}
+		if status != want || (err == nil) != (want == 0) {
+			t.Errorf("status %d, %v; want status %d", status, err, want)
+		}
+	}
+	var first net.Conn
+	for i := range connlimit.ForAdmins(connlimit.Files()) + 1 {
+		c := clustertest.Dial(t, addr)
+		if i > 0 {
+			continue
+		}
+		first = c
+		_, _ = io.WriteString(c, "GET /backup HTTP/1.1\r\nHost: localhost\r\n\r\n") // ReadResponse returns the error
+		a, err := http.ReadResponse(bufio.NewReader(c), nil)
+		if err != nil || a.StatusCode != http.StatusUnauthorized || a.Header.Get("WWW-Authenticate") != "Bearer" {
+			t.Fatalf("GET /backup without a token: got %+v, %v, want 401 with WWW-Authenticate: Bearer", a, err)
+		}
+		a.Body.Close()
+	}
+	if _, err := io.Copy(io.Discard, first); errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Error("an idle connection stayed open although there were too many")
+	}
+}
+
+// The port of admin-listen accepts plain connections only if the setting tls allows them.
+func TestAdminPortWithTLS(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: "n1"}); err != nil {
+		t.Fatal(err)
+	}
+	dir = filepath.Join(dir, "n1")
+	store, err := certs.Open(dir, certs.Other, time.Now, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for mode, code := range map[certs.Mode]string{certs.Both: "", certs.On: "https_only"} {
+		addr := harness.FreePorts(t, 1)[0]
+		c := clustertest.Serving(t, func(c *engine.Config) { c.Certs, c.TLS, c.AdminListen = dir, string(mode), addr })
+		if err := admin.At(addr, store.Client(certs.Node, "n1")).Members(t.Context(), nil); err != nil {
+			t.Errorf("tls = %s, Members with TLS: got %v, want no error", mode, err)
+		}
+		if a := c.Do("GET", "http://"+addr+"/members", ""); a.Code() != code {
+			t.Errorf("tls = %s, without TLS: %+v, want the code %q", mode, a, code)
+		}
+		c.Do("GET", "/kv/a", "")
+		if warns := strings.Contains(fmt.Sprint(c.Node.Status().Warnings), "since the start is 1:"); warns != (mode == certs.Both) {
+			t.Errorf("tls = %s: got warnings %q, want the plain request counted in one: %v", mode, c.Node.Status().Warnings, !warns)
+		}
+	}
+}

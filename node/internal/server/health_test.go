@@ -1,0 +1,28 @@
+package server_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node/internal/clustertest"
+)
+
+// However often clients ask for the hash of a changing state, most of them get an earlier one.
+func TestHashesHavePauses(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Serving(t)
+	for i := range 8 {
+		c.Do("PUT", fmt.Sprint("/kv/large", i), strings.Repeat("x", 1<<19))
+	}
+	const requests = 20
+	hashes := make(map[string]bool)
+	for i := range requests {
+		c.Do("PUT", "/kv/a", fmt.Sprint(i))
+		hash, _ := c.Node.StateHash()
+		hashes[hash] = true
+	}
+	if len(hashes) == requests {
+		t.Errorf("each of %d requests caused a new hash, want some to reuse one", requests)
+	}
+}

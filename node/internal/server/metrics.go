@@ -1,0 +1,32 @@
+package server
+
+import (
+	"fmt"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// registerMetrics adds the metrics of the node and its API to those of the program.
+func (s *Server) registerMetrics() error {
+	security := s.Node.Security()
+	collectors := append(s.Routes.Collectors(), s.Node, security, s.API.Collector(), s.Tasks.Failures)
+	if s.apiPort != nil && security.Certs != nil {
+		collectors = append(collectors, prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "dengine_plain_connections_total",
+			Help: "Connections of clients without TLS.",
+		}, func() float64 { return float64(s.apiPort.Stats().Plain) }))
+	}
+	for _, c := range collectors {
+		if err := s.Metrics.Register(c); err != nil {
+			return fmt.Errorf("a metric of the program has the name of one of the node's: %w", err)
+		}
+	}
+	return nil
+}
+
+// uncheckedCollector is a collector without descriptions, so that a program can register metrics at
+// any time.
+type uncheckedCollector struct{ prometheus.Collector }
+
+// Describe implements prometheus.Collector.
+func (uncheckedCollector) Describe(chan<- *prometheus.Desc) {}

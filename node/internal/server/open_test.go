@@ -1,0 +1,118 @@
+package server_test
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/clustertest"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/server"
+	"github.com/dengine/dengine/test/harness"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+)
+
+// If a port is taken, Open returns an error, and releases the data directory and the other ports.
+func TestOpenWithAPortInUse(t *testing.T) {
+	t.Parallel()
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
+	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", filepath.Join(t.TempDir(), "n1"), "127.0.0.1:0"
+	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	ports.Listen, ports.HealthListen = taken.Addr().String(), harness.FreePorts(t, 1)[0]
+	if _, err := server.Open(cfg, ports, nil); err == nil || !strings.Contains(err.Error(), "open the HTTP port") {
+		t.Fatalf("Open with a port in use: got %v, want an error about the HTTP port", err)
+	}
+	ports.Listen = "127.0.0.1:0"
+	s, err := server.Open(cfg, ports, nil)
+	if err != nil {
+		t.Fatalf("Open with a free port after the failure: got %v, want no error", err)
+	}
+	if err := s.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+// With the setting hosts, both ports reject other names in the Host header, which are those of web
+// sites after DNS rebinding.
+func TestForeignHost(t *testing.T) {
+	t.Parallel()
+	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
+	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
+	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
+	ports.Listen, ports.HealthListen, ports.Hosts = "127.0.0.1:0", "127.0.0.1:0", []string{"n1.test"}
+	s, err := server.Open(cfg, ports, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	c := clustertest.ClientOf(t, s)
+	for _, path := range []string{"/kv/a?consistency=eventual", c.Health("/livez")} {
+		for host, rejected := range map[string]bool{"localhost": false, "n1.test": false, "evil.example": true} {
+			if a := c.Do("GET", path, "", "Host: "+host); (a.Status == 403) != rejected {
+				t.Errorf("GET %s with Host %s: got %d %s, want 403: %v", path, host, a.Status, a.Body, rejected)
+			}
+		}
+	}
+}
+
+// A node with a port that other hosts can use without TLS starts, and warns. The warning names both
+// remedies. The health port is open to all hosts in any case. All ports reject the same Host
+// headers.
+func TestOpenPorts(t *testing.T) {
+	t.Parallel()
+	const local, open = "127.0.0.1:0", ":0"
+	admins := harness.FreePorts(t, 1)[0]
+	_, port, _ := net.SplitHostPort(admins) // FreePorts returns valid addresses
+	for _, c := range []struct {
+		raft, admin, api, health string
+		insecure, warns          bool
+	}{
+		{raft: open, api: local, health: local, warns: true},
+		{raft: local, admin: ":" + port, api: local, health: local, warns: true},
+		{raft: local, api: open, health: local, warns: true},
+		{raft: local, admin: admins, api: local, health: open},
+		{raft: open, admin: ":" + port, api: open, health: open, insecure: true},
+	} {
+		core, logs := observer.New(zap.WarnLevel)
+		cfg := engine.DefaultConfig()
+		cfg.ID, cfg.DataDir, cfg.InitialCluster = "n1", t.TempDir(), []consensus.Member{{ID: "n1", Raft: "127.0.0.1:1"}}
+		cfg.RaftListen, cfg.AdminListen, cfg.Insecure = c.raft, c.admin, c.insecure
+		s, err := server.Open(cfg, server.Config{Listen: c.api, HealthListen: c.health, Connections: 1, Hosts: []string{"n1.example"}}, zap.New(core))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for where, text := range map[string]string{"log": fmt.Sprint(logs.All()), "status": fmt.Sprint(s.Node.Status().Warnings)} {
+			if warns := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set insecure"); warns != c.warns {
+				t.Errorf("%+v: the %s has %s, want a warning about open ports: %v", c, where, text, c.warns)
+			}
+		}
+		if c.admin != "" {
+			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+admins+admin.PathBackup, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			req.Host = "evil.example"
+			resp, err := http.DefaultClient.Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if resp.Body.Close(); resp.StatusCode != http.StatusForbidden {
+				t.Errorf("the admin port responds to a foreign Host with %s, want 403", resp.Status)
+			}
+		}
+		if err := s.Close(); err != nil {
+			t.Error(err)
+		}
+	}
+}
