@@ -82,17 +82,17 @@ option = $(if $($1),$2 $($1))
 
 # FAULT=kill-leader,rolling and FRONT=dengine,caddy choose rows of the table. KILLS=5 is the number of attempts for each.
 failover: ## measure what clients see when something breaks (75 minutes)
-	@$(GO) build -o $(BIN)/failover ./test/failover/cmd
+	@$(GO) build -o $(BIN)/ ./bench/failover
 	@$(BIN)/failover $(call option,KILLS,--kills) $(call option,RIVAL_KILLS,--rival-kills) $(call option,LASTS,--lasts) $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
 # FAULT=connections,uploads and FRONT=dengine,haproxy-best choose rows of the table.
 hostile: ## measure what other clients see while one client tries to use up a resource (3 minutes)
-	@$(GO) build -o $(BIN)/failover ./test/failover/cmd
+	@$(GO) build -o $(BIN)/ ./bench/failover
 	@$(BIN)/failover --hostile $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
 # UPGRADES=2 is the number of upgrades.
 restart: ## measure what clients see while the balancer is upgraded, and while HAProxy is (2 minutes)
-	@$(GO) build -o $(BIN)/ ./test/restart
+	@$(GO) build -o $(BIN)/ ./bench/restart
 	@$(BIN)/restart $(call option,UPGRADES,--upgrades)
 
 # LOOPS=8 is the number of busy processes. MINUTES=1 is how long they run.
@@ -144,7 +144,7 @@ patroni: build ## compare failovers of PostgreSQL through the balancer and HAPro
 redraw: ## write the tables and charts in bench/results from the stored results, without measuring
 	@$(GO) -C bench/compare build -o ../../$(BIN)/ .
 	@$(BIN)/compare --redraw
-	@$(GO) run ./test/failover/cmd --redraw
+	@$(GO) run ./bench/failover --redraw
 
 
 ## Releases

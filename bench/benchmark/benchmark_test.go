@@ -12,23 +12,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/stats"
 )
-
-func TestQuantile(t *testing.T) {
-	t.Parallel()
-	values := []time.Duration{3, 1, 2}
-	for q, want := range map[float64]time.Duration{0: 1, 0.5: 2, 0.99: 3, 1: 3} {
-		if got := benchmark.Quantile(values, q); got != want {
-			t.Errorf("%v: %d, want %d", q, got, want)
-		}
-	}
-	if got := benchmark.Quantile([]float64{4, 3}, 0.5); got != 3 {
-		t.Errorf("the median of 3 and 4 is %v, want the lower one", got)
-	}
-	if got := benchmark.Quantile[float64](nil, 0.5); got != 0 {
-		t.Errorf("without values: %v, want 0", got)
-	}
-}
 
 func TestSampleOfAllWorkers(t *testing.T) {
 	t.Parallel()
@@ -155,7 +141,7 @@ func TestMeasureCountsTheWindow(t *testing.T) {
 	var answered, early atomic.Int64
 	w := benchmark.Window{WarmUp: 100 * time.Millisecond, Length: time.Second}
 	warm := time.Now().Add(w.WarmUp)
-	s, _, err := w.Measure(benchmark.NewMeter(os.Getpid()), benchmark.Clients(4, func(int) func() error {
+	s, _, err := w.Measure(meter.New(os.Getpid()), benchmark.Clients(4, func(int) func() error {
 		return func() error {
 			<-time.After(5 * time.Millisecond)
 			answered.Add(1)
@@ -180,7 +166,7 @@ func TestMeasureFailsWithARequest(t *testing.T) {
 	t.Parallel()
 	boom := errors.New("boom")
 	w := benchmark.Window{Length: time.Hour}
-	_, _, err := w.Measure(benchmark.NewMeter(), benchmark.Clients(2, func(n int) func() error {
+	_, _, err := w.Measure(meter.New(), benchmark.Clients(2, func(n int) func() error {
 		return func() error {
 			if n == 1 {
 				return boom
@@ -223,24 +209,10 @@ func TestSavedIsLoaded(t *testing.T) {
 	var b benchmark.Book
 	b.Record(1, strong, benchmark.Sample{PerSecond: 1000, P999: 3.5, CPUMicros: 17.5})
 	want := benchmark.Result{Command: "make it", Rows: b.Rows(), Absent: []string{"caddy"}}
-	if err := benchmark.Save(file, want); err != nil {
+	if err := stats.Save(file, want); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := benchmark.ReadResult(file); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, %v; want %+v", got, err, want)
-	}
-}
-
-func TestChoose(t *testing.T) {
-	t.Parallel()
-	all := []string{"a", "b", "c"}
-	same := func(s string) string { return s }
-	for list, want := range map[string]string{"": "a b c", "c,a": "a c"} {
-		if got, err := benchmark.Choose(list, all, same); err != nil || strings.Join(got, " ") != want {
-			t.Errorf("%q: got %v, %v, want %s", list, got, err, want)
-		}
-	}
-	if _, err := benchmark.Choose("a,x", all, same); err == nil || !strings.Contains(err.Error(), `unknown name "x": want one of a, b, c`) {
-		t.Errorf("Choose with an unknown name: got %v, want an error that names it and lists a, b, c", err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 const (
@@ -87,7 +88,7 @@ func TestStreamCountsResponses(t *testing.T) {
 		}
 	})
 	w := Window{WarmUp: 50 * time.Millisecond, Length: 200 * time.Millisecond}
-	sample, _, err := w.Measure(NewMeter(), openTestStream(t, addr, []byte(testRequest)).Run)
+	sample, _, err := w.Measure(meter.New(), openTestStream(t, addr, []byte(testRequest)).Run)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +123,7 @@ func TestStreamSendsLongRequests(t *testing.T) {
 		}
 	})
 	w := Window{Length: time.Millisecond}
-	if _, _, err := w.Measure(NewMeter(), openTestStream(t, addr, long).Run); err != nil || complete.Load() < 4 {
+	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, long).Run); err != nil || complete.Load() < 4 {
 		t.Errorf("%d requests arrived complete, want at least one on each connection; %v", complete.Load(), err)
 	}
 }
@@ -137,7 +138,7 @@ func TestStreamFailsWithARequest(t *testing.T) {
 		testResponse + testResponse:                                     "belong to no request",
 	} {
 		w := Window{Length: time.Hour}
-		_, _, err := w.Measure(NewMeter(), openTestStream(t, serve(t, always(response)), []byte(testRequest)).Run)
+		_, _, err := w.Measure(meter.New(), openTestStream(t, serve(t, always(response)), []byte(testRequest)).Run)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.40q: %v, want %q", response, err, want)
 		}
@@ -148,7 +149,7 @@ func TestStreamFailsWithAConnection(t *testing.T) {
 	t.Parallel()
 	w := Window{Length: time.Hour}
 	addr := serve(t, func(conn net.Conn) { conn.Close() })
-	if _, _, err := w.Measure(NewMeter(), openTestStream(t, addr, []byte(testRequest)).Run); err == nil {
+	if _, _, err := w.Measure(meter.New(), openTestStream(t, addr, []byte(testRequest)).Run); err == nil {
 		t.Error("want an error if the server closes its connections")
 	}
 	if err := (Stream{Servers: []string{"127.0.0.1:1"}, Connections: 1}).Once(); err == nil || !strings.Contains(err.Error(), "connect") {

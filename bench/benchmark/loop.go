@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/dengine/dengine/test/meter"
 )
 
 // Load sends requests until the span is over, and returns the latency of each request that counts.
@@ -58,7 +60,7 @@ type Window struct {
 }
 
 // Measure runs a load, and returns its figures, and what the load and the servers used.
-func (w Window) Measure(m Meter, load Load) (Sample, Use, error) {
+func (w Window) Measure(m meter.Meter, load Load) (Sample, meter.Use, error) {
 	s := Span{from: time.Now().Add(w.WarmUp)}
 	s.to = s.from.Add(w.Length)
 	var took []time.Duration

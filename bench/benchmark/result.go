@@ -6,10 +6,11 @@ import (
 	"math"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"time"
+
+	"github.com/dengine/dengine/test/stats"
 )
 
 // Promise is a limit for one figure, or for the ratio of the same figure in two measurements.
@@ -49,12 +50,12 @@ func (b *Book) Judge(promises []Promise) []Verdict {
 		}
 		v := Verdict{
 			What: p.What, Connections: p.Of.Connections, Figure: p.Figure, Ratio: p.To != Key{},
-			Median: Quantile(values, 0.5), Lowest: Quantile(values, 0), Highest: Quantile(values, 1),
+			Median: stats.Quantile(values, 0.5), Lowest: stats.Quantile(values, 0), Highest: stats.Quantile(values, 1),
 			Rounds: len(values), AtLeast: p.AtLeast, AtMost: p.AtMost,
 		}
 		if v.Ratio && p.Figure == PerSecond {
 			p.Figure = PerCPU
-			v.PerCPU = Quantile(b.values(p), 0.5)
+			v.PerCPU = stats.Quantile(b.values(p), 0.5)
 		}
 		v.Met = v.Median >= p.AtLeast && (p.AtMost == 0 || v.Median <= p.AtMost)
 		out = append(out, v)
@@ -125,18 +126,6 @@ func (r Result) Provenance() string {
 		out += fmt.Sprintf("\n**Failed measurements: %d.** The JSON file has the reasons.\n", len(r.Problems))
 	}
 	return out
-}
-
-// Save writes a result as JSON, and creates the directories of the file.
-func Save(file string, result any) error {
-	b, err := json.MarshalIndent(result, "", "  ")
-	if err != nil {
-		return fmt.Errorf("encode the results: %w", err)
-	}
-	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-		return err
-	}
-	return os.WriteFile(file, append(b, '\n'), 0o644)
 }
 
 // Machine describes the machine that ran the measurements. Unknown fields are empty.

@@ -1,15 +1,16 @@
 // Package benchmark has the common parts of the programs in bench. It sends requests in a closed
-// loop, measures the CPU time of the load and of the servers, describes the machine, and turns
-// rounds of measurements into medians, ratios, tables and files. The programs in bench decide what
-// to measure, and which limits the results must meet.
+// loop, describes the machine, and turns rounds of measurements into medians, ratios, tables and
+// charts. The programs in bench decide what to measure, and which limits the results must meet.
 package benchmark
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"slices"
 	"time"
+
+	"github.com/dengine/dengine/test/meter"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // Sample has the figures of one measurement. Figures that were not measured are zero.
@@ -51,12 +52,12 @@ func NewSample(took ...[]time.Duration) Sample {
 		return Sample{}
 	}
 	slices.Sort(all)
-	ms := func(q float64) float64 { return float64(rank(all, q)) / float64(time.Millisecond) }
+	ms := func(q float64) float64 { return float64(stats.QuantileOfSorted(all, q)) / float64(time.Millisecond) }
 	return Sample{Requests: len(all), P50: ms(0.5), P99: ms(0.99), P999: ms(0.999), Max: ms(1)}
 }
 
 // With returns the sample together with the CPU time and the disk writes of the measurement.
-func (s Sample) With(u Use) Sample {
+func (s Sample) With(u meter.Use) Sample {
 	s.LoadCores, s.ServerCores, s.OtherCores, s.Stolen = u.Load, u.Servers, u.Others, u.Stolen
 	s.Written, s.Flushes = u.Written, u.Flushes
 	return s
@@ -132,25 +133,11 @@ func median(samples []Sample) (out Sample) {
 			values[i] = append(values[i], *v)
 		}
 	}
-	out.Requests = Quantile(requests, 0.5)
+	out.Requests = stats.Quantile(requests, 0.5)
 	for i, v := range out.floats() {
-		*v = Quantile(values[i], 0.5)
+		*v = stats.Quantile(values[i], 0.5)
 	}
 	return out
-}
-
-// Quantile returns a quantile of the values by the nearest-rank method. q is from 0 to 1: 0.5 is
-// the median, and 1 the maximum. The median of two values is the lower one. Without values, the
-// result is zero.
-func Quantile[V cmp.Ordered](values []V, q float64) V {
-	if len(values) == 0 {
-		return *new(V)
-	}
-	return rank(slices.Sorted(slices.Values(values)), q)
-}
-
-func rank[V any](sorted []V, q float64) V {
-	return sorted[max(int(math.Ceil(q*float64(len(sorted))))-1, 0)]
 }
 
 // Key identifies a measurement that is repeated in each round.

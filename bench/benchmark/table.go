@@ -7,18 +7,6 @@ import (
 	"unicode/utf8"
 )
 
-// Table returns a Markdown table. Rows may have fewer cells than the head.
-func Table(head []string, rows [][]string) string {
-	var b strings.Builder
-	line := func(cells []string) { fmt.Fprintf(&b, "| %s |\n", strings.Join(cells, " | ")) }
-	line(head)
-	b.WriteString(strings.Repeat("|---", len(head)) + "|\n")
-	for _, r := range rows {
-		line(r)
-	}
-	return b.String()
-}
-
 // AlignedTable returns a Markdown table that is also legible as text, or "" if there are no rows.
 // Each row has as many cells as the head.
 func AlignedTable(head []string, rows [][]string) string {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 // bench has the results of a part.
@@ -59,7 +60,7 @@ func (b *bench) inTurn(t harness.T, n int, ways ...way) {
 func (b *bench) measure(t harness.T, c cluster, r request) {
 	t.Helper()
 	defer r.close()
-	sample, _, err := b.window.Measure(benchmark.NewMeter(c.pids()...), r.Load)
+	sample, _, err := b.window.Measure(meter.New(c.pids()...), r.Load)
 	if err := errors.Join(err, c.steady(t)); err != nil {
 		b.fail(t, r.Key, err)
 		return

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -57,7 +58,7 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
 	f.StringVar(&o.out, "out", filepath.Join("bench", "results"), "directory for the results")
 	f.StringVar(&o.keys, "keys", scaleSizes, "numbers of keys for the part scale, separated by commas")
-	if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+	if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 		return o, err
 	}
 	if o.redraw && o.only != "" {
@@ -70,7 +71,7 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 }
 
 func run(args []string, stdout, stderr io.Writer) int {
-	return benchmark.Run("compare", stderr, func() (func(*harness.Program) error, error) {
+	return cmdline.Run("compare", stderr, func() (func(*harness.Program) error, error) {
 		o, err := parse(args, stderr)
 		if err != nil {
 			return nil, err

@@ -11,7 +11,9 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // part is a subject with its own results, tables and chart in bench/results.
@@ -53,7 +55,7 @@ func choose(list string, all []part) ([]part, error) {
 			units = append(units, unit{g.name, i})
 		}
 	}
-	wanted, err := benchmark.Choose(list, units, func(u unit) string { return u.name })
+	wanted, err := cmdline.Choose(list, units, func(u unit) string { return u.name })
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +141,7 @@ func (part part) file(o options) string {
 // report saves and prints a result.
 func (part part) report(o options, r benchmark.Result, stdout io.Writer) error {
 	file := part.file(o)
-	if err := benchmark.Save(file, r); err != nil {
+	if err := stats.Save(file, r); err != nil {
 		return err
 	}
 	fmt.Fprintf(stdout, "%s\nAll figures of every round: %s\n", part.page(r), file)

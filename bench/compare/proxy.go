@@ -8,6 +8,7 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 // The servers behind the proxies.
@@ -175,8 +176,8 @@ func (b *bench) measureProxy(t harness.T, r running, servers []int, w workload, 
 	t.Helper()
 	load := w.open(t, r, n)
 	defer load.close()
-	s, use, err := b.window.Measure(benchmark.NewMeter(slices.Concat(r.pids, servers)...), load.Load)
-	rss, failed := benchmark.Resident(r.pids...) // while all connections are open
+	s, use, err := b.window.Measure(meter.New(slices.Concat(r.pids, servers)...), load.Load)
+	rss, failed := meter.Resident(r.pids...) // while all connections are open
 	if err := errors.Join(err, failed); err != nil {
 		b.fail(t, load.Key, err)
 		return

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"text/template"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 // site has the addresses for the configuration of a proxy.
@@ -139,7 +139,7 @@ func (p proxy) start(t harness.T, path string, s site) running {
 	harness.AwaitPort(t, p.name, s.Listen)
 	r := running{proxy: p, addr: s.Listen, pids: []int{process.PID()}}
 	if p.forks {
-		family, err := benchmark.WithChildren(process.PID())
+		family, err := meter.WithChildren(process.PID())
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 // scaleSizes are the default numbers of keys. 10 million keys need 2 GiB of memory, and some
@@ -187,7 +188,7 @@ func scalePromises(sizes []int) (out []benchmark.Promise) {
 func (s *scaled) write(done func() bool, limit time.Duration) benchmark.Sample {
 	s.T.Helper()
 	var total load.Figures
-	use, err := benchmark.NewMeter(s.pids()...).Over(func() {
+	use, err := meter.New(s.pids()...).Over(func() {
 		l := load.Start(s.leader.HTTP, nil, load.Profile{Writers: 32, Rate: 1600}) // two cores have time left for a snapshot
 		harness.Within(limit, done)
 		l.End()

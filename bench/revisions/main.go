@@ -17,7 +17,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -29,12 +29,12 @@ const (
 )
 
 func run(args []string, stdout, stderr io.Writer) int {
-	return benchmark.Run("revisions", stderr, func() (func(*harness.Program) error, error) {
+	return cmdline.Run("revisions", stderr, func() (func(*harness.Program) error, error) {
 		f := flag.NewFlagSet("revisions", flag.ContinueOnError)
 		base := f.String("base", "", "revision to compare with, such as HEAD~1")
 		seconds := f.Int("seconds", 720, fmt.Sprintf("total time, with building; at least %d rounds are measured", minRounds))
 		upgrades := f.Bool("upgrade", false, "upgrade a running cluster from that revision, instead of measuring")
-		if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
 		if *base == "" {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 const (
@@ -167,7 +168,7 @@ func pids(all []*harness.Process) (out []int) {
 
 // sample measures one kind of request to one build.
 func (f *figures) sample(s stream) {
-	found, use, err := window.Measure(benchmark.NewMeter(append(pids(s.Nodes), s.LB.PID())...), s.Run)
+	found, use, err := window.Measure(meter.New(append(pids(s.Nodes), s.LB.PID())...), s.Run)
 	if err != nil {
 		s.T.Fatalf("%s, %s at %s: %v", s.build, s.what, s.at, err)
 	}
@@ -210,7 +211,7 @@ func (f *figures) idleAt(c cluster, at string, servers ...*harness.Process) {
 	var before int
 	for n := 0; ; n += batch {
 		if n == first || n == most {
-			rss, err := benchmark.Resident(pids(servers)...)
+			rss, err := meter.Resident(pids(servers)...)
 			if err != nil {
 				c.T.Fatal(err)
 			}

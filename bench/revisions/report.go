@@ -6,6 +6,7 @@ import (
 	"strconv"
 
 	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // A figure may be worse than before by this share, or by as much as the two old builds differ if
@@ -96,5 +97,5 @@ func report(lines []line) (table string, worse int) {
 			fmt.Sprintf("%.0f %%", 100*l.allowed), verdict,
 		})
 	}
-	return benchmark.Table([]string{"requests", "to", "figure", "old", "new", "new / old", "old again / old", "allowed", ""}, cells), worse
+	return stats.Table([]string{"requests", "to", "figure", "old", "new", "new / old", "old again / old", "allowed", ""}, cells), worse
 }

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // A process without a leak uses as many resources after an hour as after a minute. So the metrics of each process are
@@ -46,7 +46,7 @@ func (m measure) trend(samples []sample) (text string, grew bool) {
 		values = append(values, l[m.metric])
 	}
 	third := len(values) / 3
-	from, to := benchmark.Quantile(values[third:len(values)-third], 0.5), benchmark.Quantile(values[len(values)-third:], 0.5)
+	from, to := stats.Quantile(values[third:len(values)-third], 0.5), stats.Quantile(values[len(values)-third:], 0.5)
 	return fmt.Sprintf("%.0f to %.0f %s", from/m.unit, to/m.unit, m.name), to-from > max(m.slack, m.share*from)
 }
 

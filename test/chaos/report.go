@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/chaos/history"
 	"github.com/dengine/dengine/test/chaos/nemesis"
 	"github.com/dengine/dengine/test/chaos/workload"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // Passed is the verdict of a round in which all promises were kept.
@@ -102,7 +102,7 @@ func WriteTable(w io.Writer, rows []Row) error {
 		}
 		lines = append(lines, cells(i+1, r.Fault, r.Level, r.Nodes, r.Store, r.Operations, r.PerSecond, r.Healthy, r.Reads, r.Acked, r.Unknown, r.Elections, r.Snapshots, r.Faults, seconds(r.Stall), r.Seed, verdict))
 	}
-	_, err := io.WriteString(w, benchmark.Table(head, lines)+notes.String()+"\n")
+	_, err := io.WriteString(w, stats.Table(head, lines)+notes.String()+"\n")
 	return err
 }
 
@@ -132,7 +132,7 @@ func WriteSummary(w io.Writer, command string, rows []Row) error {
 	}
 	fault := func(r Row) string { return r.Fault }
 	setting := func(r Row) string { return fmt.Sprintf("%s; %d nodes, %s", r.Level, r.Nodes, r.Store) }
-	_, err := fmt.Fprintf(w, "`%s`; before the first fault of a round %.0f operations a second (median).\n%s%s%s%s", command, benchmark.Quantile(healthy, 0.5),
+	_, err := fmt.Fprintf(w, "`%s`; before the first fault of a round %.0f operations a second (median).\n%s%s%s%s", command, stats.Quantile(healthy, 0.5),
 		sums("all", rows, func(Row) string { return "rounds" }), sums("fault", alone, fault), sums("two at once", pairs, fault), sums("reads; cluster", rows, setting))
 	return err
 }
@@ -167,5 +167,5 @@ func sums(what string, rows []Row, name func(Row) string) string {
 		s := byName[n]
 		lines = append(lines, cells(n, s.rounds, s.failed, s.Faults, s.Operations, s.Acked, s.Unknown, s.Elections, s.Snapshots, seconds(s.Stall)))
 	}
-	return "\n" + benchmark.Table([]string{what, "rounds", "failed", "faults", "operations", "acknowledged writes", "unknown outcomes", "elections", "installed snapshots", "longest stall"}, lines)
+	return "\n" + stats.Table([]string{what, "rounds", "failed", "faults", "operations", "acknowledged writes", "unknown outcomes", "elections", "installed snapshots", "longest stall"}, lines)
 }

@@ -12,11 +12,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/chaos/checker"
 	"github.com/dengine/dengine/test/chaos/nemesis"
 	"github.com/dengine/dengine/test/chaos/workload"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // Setup describes a round.
@@ -176,8 +176,8 @@ func (r *round) save(t harness.T, verdict string, f *checker.Finding) string {
 	}
 	file := func(name string) string { return filepath.Join(dir, name) }
 	errs := []error{
-		benchmark.Save(file("round.json"), evidence{verdict, r.Command(), r.faulty.Events()}),
-		benchmark.Save(file("history.json"), r.load.History()),
+		stats.Save(file("round.json"), evidence{verdict, r.Command(), r.faulty.Events()}),
+		stats.Save(file("history.json"), r.load.History()),
 	}
 	if f != nil && f.Register {
 		errs = append(errs, checker.Picture(r.load.History(), f.Key, file("picture.html"), pictureTime))

@@ -15,11 +15,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/internal/network/sock"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // Attack is what a hostile client does to use up a resource of the balancer or of the nodes.
@@ -372,5 +372,5 @@ func AttackTable(results []Attacked) string {
 		}
 		rows[i] = append(rows[i], fmt.Sprintf("%d of %d failed, p99 %s → %s", r.During.Errors, r.During.Requests, FormatMillis(ms(r.Before.P99)), FormatMillis(ms(r.During.P99))))
 	}
-	return benchmark.Table(head, rows)
+	return stats.Table(head, rows)
 }

@@ -1,6 +1,6 @@
 // Package failover measures the interruptions that clients of a cluster see when a part of it fails. A load writes and
 // reads through a front at a fixed rate while faults are caused. Afterwards, every key is compared on every node.
-// Package harness runs the cluster. test/failover/cmd and test/e2e call this package.
+// Package harness runs the cluster. bench/failover and test/e2e call this package.
 package failover
 
 import (
@@ -15,10 +15,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/internal/load/noretry"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 // The measured window starts lead before a fault, and ends Settle after it is removed.
@@ -77,14 +77,14 @@ func Measure(t harness.T, s Setup) Row {
 	AwaitWrites(t, l, max(warmUp, s.Load.Writers)) // readers need a key of each writer
 
 	var attempts []attempt
-	cpu := benchmark.ReadMachineTime()
+	cpu := meter.ReadMachineTime()
 	for i := range s.Attempts {
 		a := attemptOne(t, l, sys, disk, s.Fault, s.Settle)
 		attempts = append(attempts, a)
 		t.Logf("attempt %d of %d: stall %v (longest fdatasync in it %v), recovery %v", i+1, s.Attempts,
 			a.stall.Round(time.Millisecond), a.sync.Round(time.Millisecond), a.back.Round(time.Millisecond))
 	}
-	stolen := benchmark.ReadMachineTime().StolenSince(cpu)
+	stolen := meter.ReadMachineTime().StolenSince(cpu)
 	l.End()
 	row := newRow(s, attempts, l.Total(), sys.check(l))
 	row.Stolen = math.Round(10*stolen) / 10

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // maxExamples limits Row.Examples.
@@ -70,8 +70,8 @@ func newRow(s Setup, attempts []attempt, total load.Figures, violations []load.V
 			r.SyncInMax = ms(a.sync)
 		}
 	}
-	r.StallP50, r.StallP99, r.StallMax = ms(benchmark.Quantile(stalls, 0.5)), ms(benchmark.Quantile(stalls, 0.99)), ms(benchmark.Quantile(stalls, 1))
-	r.BackP50, r.BackMax = ms(benchmark.Quantile(backs, 0.5)), ms(benchmark.Quantile(backs, 1))
+	r.StallP50, r.StallP99, r.StallMax = ms(stats.Quantile(stalls, 0.5)), ms(stats.Quantile(stalls, 0.99)), ms(stats.Quantile(stalls, 1))
+	r.BackP50, r.BackMax = ms(stats.Quantile(backs, 0.5)), ms(stats.Quantile(backs, 1))
 	return r
 }
 
@@ -106,7 +106,7 @@ func WriteTable(w io.Writer, rows []Row) error {
 	for _, r := range rows {
 		cells = append(cells, r.cells())
 	}
-	out := benchmark.Table(head, cells)
+	out := stats.Table(head, cells)
 	for _, r := range rows {
 		for _, note := range r.notes() {
 			out += fmt.Sprintf("\n- %s, %s: %s", r.Fault, r.Front, note)

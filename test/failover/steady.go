@@ -14,9 +14,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 // Busy describes a test of healthy clusters on a busy machine.
@@ -54,7 +54,7 @@ func (b Busy) Measure(t harness.T) []Steady {
 	idle, written := harness.Start(t, o), harness.Start(t, o)
 	out := []Steady{{Cluster: "idle"}, {Cluster: fmt.Sprintf("%d writes/s", b.Writes)}}
 	if b.Calm > 0 {
-		use, err := benchmark.NewMeter(idle.Leader().PID()).Over(func() { time.Sleep(b.Calm) }) // a measurement of fixed length
+		use, err := meter.New(idle.Leader().PID()).Over(func() { time.Sleep(b.Calm) }) // a measurement of fixed length
 		if err != nil {
 			t.Fatal(err)
 		}

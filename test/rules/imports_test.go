@@ -49,6 +49,7 @@ var importRules = []rule{
 	{"node/internal/disk/storage", []string{module + "node/internal/kv", module + "node/internal/consensus/internal/membership", "net"}, "it stores log entries without knowing what they mean (the state machine) or where they come from (the transport)"},
 	{"lb", []string{module + "node", module + "launcher", module + "internal/program/settings", raft, cliLib}, "the balancer knows nodes only as HTTP addresses, so that it works with any service"},
 	{"lb/internal/stream", []string{module + "internal/http/httpserver", module + "lb/internal/proxy"}, "it forwards bytes, whatever their protocol is"},
+	{"test", []string{module + "bench"}, "benchmarks use the harness and the faults of the tests, so what both need belongs in test"},
 	{"test/chaos/history", []string{module, raft, "net", "os"}, "the workload and the checker both use histories, which therefore depend on neither"},
 	{"test/chaos/checker", []string{module + "test/harness", module + "internal/load/noretry", module + "test/chaos/nemesis", module + "test/chaos/workload", "net", "os"}, "the checker is a pure function, so that tests are tables of histories"},
 	{"test/chaos/nemesis", []string{module + "test/chaos/checker", module + "test/chaos/workload"}, "faults do not depend on what clients do"},
@@ -76,6 +77,8 @@ type pkg struct {
 	GoFiles    []string
 	Imports    []string
 	Deps       []string
+
+	TestImports, XTestImports []string
 }
 
 func TestImports(t *testing.T) {
@@ -111,6 +114,21 @@ func TestRaftStaysBehindConsensus(t *testing.T) {
 		for _, imported := range p.Imports {
 			if strings.HasPrefix(imported, raft) {
 				t.Errorf("%s imports %s: use consensus.Group, so that an upgrade of the library stays within consensus and disk", name, imported)
+			}
+		}
+	}
+}
+
+// The import rules do not see test files, of which many packages in test consist.
+func TestTestFilesImportNoBenchmark(t *testing.T) {
+	t.Parallel()
+	for _, p := range list(t) {
+		if strings.HasPrefix(p.ImportPath, module+"bench/") {
+			continue
+		}
+		for _, imported := range slices.Concat(p.TestImports, p.XTestImports) {
+			if strings.HasPrefix(imported, module+"bench/") {
+				t.Errorf("a test of %s imports %s: move what it needs to a package in test", p.ImportPath, imported)
 			}
 		}
 	}
@@ -162,7 +180,7 @@ func TestRulesFindDependencies(t *testing.T) {
 	}
 }
 
-var goList = sync.OnceValues(exec.Command("go", "list", "-json=ImportPath,Name,Dir,GoFiles,Imports,Deps", module+"...").Output)
+var goList = sync.OnceValues(exec.Command("go", "list", "-json=ImportPath,Name,Dir,GoFiles,Imports,Deps,TestImports,XTestImports", module+"...").Output)
 
 // list returns all packages of the module.
 func list(t *testing.T) []pkg {

@@ -19,9 +19,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/meter"
 )
 
 const (
@@ -45,14 +46,14 @@ type options struct {
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
 
 func run(args []string, stdout, stderr io.Writer) int {
-	return benchmark.Run("soak", stderr, func() (func(*harness.Program) error, error) {
+	return cmdline.Run("soak", stderr, func() (func(*harness.Program) error, error) {
 		var o options
 		f := flag.NewFlagSet("soak", flag.ContinueOnError)
 		f.BoolVar(&o.isPython, "python", false, "write with 8 Python processes instead of 64 goroutines")
 		f.BoolVar(&o.isDirect, "direct", false, "write to the nodes instead of the balancer")
 		f.IntVar(&o.rounds, "rounds", 15, "number of rounds; the leader is killed in the middle of each")
 		f.DurationVar(&o.round, "round", time.Minute, "length of a round")
-		if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
 		if o.rounds < 1 || o.round < 2*time.Second {
@@ -125,13 +126,13 @@ func runRound(c *harness.Cluster, w *writers, length time.Duration) (nodePeak, c
 	watchUntil := func(end time.Time) {
 		for ; time.Now().Before(end) && !w.hasEnded(); time.Sleep(250 * time.Millisecond) {
 			for _, p := range c.Nodes {
-				bytes, err := benchmark.Resident(p.PID())
+				bytes, err := meter.Resident(p.PID())
 				if err != nil {
 					c.T.Fatalf("%s has ended: %v", p.Name, err)
 				}
 				nodePeak = max(nodePeak, bytes)
 			}
-			bytes, _ := benchmark.Resident(w.pids()...) // writers that have ended report their own error
+			bytes, _ := meter.Resident(w.pids()...) // writers that have ended report their own error
 			clientPeak = max(clientPeak, bytes)
 		}
 	}

@@ -12,8 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/client"
+	"github.com/dengine/dengine/test/meter"
 )
 
 // writers add to the counter until they are stopped, or until one of them gets an error.
@@ -90,7 +90,7 @@ func startPython(_ *client.Client, urls string) (*writers, error) {
 	}
 	w := &writers{count: count, cancel: func() { stdin.Close() }, ended: make(chan struct{})}
 	w.pids = func() []int {
-		pids, _ := benchmark.WithChildren(cmd.Process.Pid) // fails only after the end
+		pids, _ := meter.WithChildren(cmd.Process.Pid) // fails only after the end
 		return pids
 	}
 	go func() {

@@ -14,9 +14,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // Limits for each cluster.
@@ -32,7 +33,7 @@ func main() {
 }
 
 func run(args []string, stdout, stderr io.Writer) int {
-	return benchmark.Run("steady", stderr, func() (func(*harness.Program) error, error) {
+	return cmdline.Run("steady", stderr, func() (func(*harness.Program) error, error) {
 		var b failover.Busy
 		f := flag.NewFlagSet("steady", flag.ContinueOnError)
 		f.IntVar(&b.Loops, "loops", 30, "number of endless loops")
@@ -44,7 +45,7 @@ func run(args []string, stdout, stderr io.Writer) int {
 			b.NodeArgs = append(b.NodeArgs, arg)
 			return nil
 		})
-		if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
 		if b.Loops < 0 || b.Lasts <= 0 || b.Writes < 1 {
@@ -88,7 +89,7 @@ func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 		}
 	}
 	fmt.Fprintf(w, "%d endless loops ran for %v, at the same time as both clusters.\n\n%s\n%s", b.Loops, b.Lasts,
-		benchmark.Table([]string{"cluster", "elections", "flaps of /primary", "CPU of the idle leader", "longest stall of writes", "failed requests"}, cells),
+		stats.Table([]string{"cluster", "elections", "flaps of /primary", "CPU of the idle leader", "longest stall of writes", "failed requests"}, cells),
 		strings.Join(append(causes, ""), "\n"))
 	if len(bad) > 0 {
 		return fmt.Errorf("over the limit:\n  %s", strings.Join(bad, "\n  "))

@@ -14,18 +14,19 @@ import (
 	"os"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/stats"
 )
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
 
 func run(args []string, stdout, stderr io.Writer) int {
-	return benchmark.Run("patroni", stderr, func() (func(*harness.Program) error, error) {
+	return cmdline.Run("patroni", stderr, func() (func(*harness.Program) error, error) {
 		f := flag.NewFlagSet("patroni", flag.ContinueOnError)
 		switchovers := f.Int("switchovers", 5, "number of switchovers")
 		program := f.String("patroni", "patroni", "path of the program patroni")
-		if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
 		return func(p *harness.Program) error {
@@ -63,7 +64,7 @@ func compare(t harness.T, stdout io.Writer, program string, switchovers int) err
 	}
 	ourSwitchovers, theirSwitchovers := ours.pause, theirs.pause
 	measure("host of "+s[0].name+" dies", func() { s[0].die(t) })
-	fmt.Fprint(stdout, benchmark.Table(
+	fmt.Fprint(stdout, stats.Table(
 		[]string{"event", "through", "longest time without an insert", "refused", "read-only", "starting or shutting down"}, rows))
 	if ours.seen[refused]+ours.seen[readOnly] > 0 || switchovers > 0 && 2*ourSwitchovers >= theirSwitchovers || ours.pause-ourSwitchovers > theirs.pause-theirSwitchovers {
 		return fmt.Errorf("dengine-lb: %d refused, %d read-only, %v without inserts in switchovers and %v after the host's death; HAProxy: %v and %v",

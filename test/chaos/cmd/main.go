@@ -11,9 +11,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/chaos"
 	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -23,7 +23,7 @@ func main() {
 }
 
 func run(args []string, stdout, stderr io.Writer) int {
-	return benchmark.Run("chaos", stderr, func() (func(*harness.Program) error, error) {
+	return cmdline.Run("chaos", stderr, func() (func(*harness.Program) error, error) {
 		o, err := parse(args, stderr)
 		if err != nil {
 			return nil, err

@@ -7,8 +7,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/chaos/nemesis"
+	"github.com/dengine/dengine/test/cmdline"
 )
 
 // options are the options of the command line.
@@ -44,7 +44,7 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	f.StringVar(&o.results, "results", "", "append a line of JSON to this file after each round")
 	f.BoolVar(&o.resume, "resume", false, "skip rounds that have passed according to the file of --results, and include their results in the report")
 	f.Usage = func() { usage(f) }
-	if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+	if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 		return o, err
 	}
 	return o, o.check()

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/chaos"
 	"github.com/dengine/dengine/test/chaos/nemesis"
 	"github.com/dengine/dengine/test/chaos/workload"
+	"github.com/dengine/dengine/test/cmdline"
 )
 
 // levels returns the consistencies of reads: the one in the options, or all.
@@ -93,7 +93,7 @@ func named(list string, all []nemesis.Fault) ([][]nemesis.Fault, error) {
 	var out [][]nemesis.Fault
 	for entry := range strings.SplitSeq(list, ",") {
 		words := strings.Split(entry, "+")
-		chosen, err := benchmark.Choose(strings.Join(words, ","), all, func(f nemesis.Fault) string { return f.Name })
+		chosen, err := cmdline.Choose(strings.Join(words, ","), all, func(f nemesis.Fault) string { return f.Name })
 		if err != nil {
 			return nil, fmt.Errorf("--faults: %w", err)
 		}

@@ -1,4 +1,4 @@
-package benchmark_test
+package meter_test
 
 import (
 	"errors"
@@ -10,14 +10,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/meter"
 )
 
 // The meter sees CPU time both of the load and of the servers. Here, this process is both, and its
 // time is read in two ways. The test does not run in parallel, since child processes of other tests
 // would count as load, but not as servers.
 func TestMeterSeesCPUTime(t *testing.T) {
-	use, err := benchmark.NewMeter(os.Getpid()).Over(func() {
+	use, err := meter.New(os.Getpid()).Over(func() {
 		for end := cpuTime(t) + 200*time.Millisecond; cpuTime(t) < end; { // CPU time, since other processes may be busy
 		}
 	})
@@ -27,7 +27,7 @@ func TestMeterSeesCPUTime(t *testing.T) {
 	if use.Load <= 0 || use.Servers < use.Load/2 || use.Servers > use.Load*2 {
 		t.Errorf("CPU use: got %+v, want some for the load, and half to twice as much for the servers", use)
 	}
-	if _, err := benchmark.NewMeter(1 << 24).Over(func() {}); err == nil {
+	if _, err := meter.New(1 << 24).Over(func() {}); err == nil {
 		t.Error("the meter returns no error for a process that does not exist")
 	}
 }
@@ -47,7 +47,7 @@ func TestMeterSeesChildren(t *testing.T) {
 	t.Parallel()
 	child := exec.Command("sh", "-c", "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done")
 	var err error
-	use, meterErr := benchmark.NewMeter().Over(func() { err = child.Run() })
+	use, meterErr := meter.New().Over(func() { err = child.Run() })
 	if err := errors.Join(err, meterErr); err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func TestWithChildren(t *testing.T) {
 		t.Fatal(err)
 	}
 	self := os.Getpid()
-	processes, err := benchmark.WithChildren(self)
+	processes, err := meter.WithChildren(self)
 	if err != nil || processes[0] != self || !slices.Contains(processes, child.Process.Pid) {
 		t.Errorf("%v, %v; want %d first, and %d", processes, err, self, child.Process.Pid)
 	}
@@ -82,10 +82,10 @@ func TestWithChildren(t *testing.T) {
 	if err := child.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	if processes, err = benchmark.WithChildren(self); err != nil || slices.Contains(processes, child.Process.Pid) {
+	if processes, err = meter.WithChildren(self); err != nil || slices.Contains(processes, child.Process.Pid) {
 		t.Errorf("WithChildren: got %v, %v, want a list without %d, which has ended", processes, err, child.Process.Pid)
 	}
-	if _, err := benchmark.WithChildren(1 << 30); err == nil {
+	if _, err := meter.WithChildren(1 << 30); err == nil {
 		t.Error("no error for a process that does not exist")
 	}
 }
@@ -93,7 +93,7 @@ func TestWithChildren(t *testing.T) {
 // Memory becomes resident when it is written.
 func TestResident(t *testing.T) {
 	const much = 64 << 20
-	before, err := benchmark.Resident(os.Getpid())
+	before, err := meter.Resident(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,15 +101,15 @@ func TestResident(t *testing.T) {
 	for i := 0; i < much; i += 4096 {
 		block[i] = 1
 	}
-	after, err := benchmark.Resident(os.Getpid())
+	after, err := meter.Resident(os.Getpid())
 	if err != nil || after-before < much/2 || after-before > 4*much {
 		t.Errorf("%d B more are resident (error %v) after %d B were written", after-before, err, len(block))
 	}
-	twice, err := benchmark.Resident(os.Getpid(), os.Getpid())
+	twice, err := meter.Resident(os.Getpid(), os.Getpid())
 	if err != nil || twice < after*3/2 {
 		t.Errorf("%d B for the process twice, %d B for once; error %v", twice, after, err)
 	}
-	if _, err := benchmark.Resident(1 << 30); err == nil {
+	if _, err := meter.Resident(1 << 30); err == nil {
 		t.Error("no error for a process that does not exist")
 	}
 }
@@ -118,11 +118,11 @@ func TestResident(t *testing.T) {
 // flush.
 func TestWritten(t *testing.T) {
 	const much = 4 << 20
-	before, err := benchmark.Written(os.Getpid())
+	before, err := meter.Written(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	flushed, err := benchmark.Flushes()
+	flushed, err := meter.Flushes()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -137,17 +137,17 @@ func TestWritten(t *testing.T) {
 	if err := f.Sync(); err != nil {
 		t.Fatal(err)
 	}
-	after, err := benchmark.Written(os.Getpid())
+	after, err := meter.Written(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if n := after - before; n != 0 && (n < much || n > 2*much) { // 0 if the directory is in memory
 		t.Errorf("%d B were counted, want %d", n, much)
 	}
-	if again, err := benchmark.Flushes(); err != nil || again < flushed {
+	if again, err := meter.Flushes(); err != nil || again < flushed {
 		t.Errorf("%d flushes after the sync, %d before; error %v, want no error and no decrease", again, flushed, err)
 	}
-	if _, err := benchmark.Written(1 << 30); err == nil {
+	if _, err := meter.Written(1 << 30); err == nil {
 		t.Error("no error for a process that does not exist")
 	}
 }

@@ -1,4 +1,4 @@
-package benchmark_test
+package cmdline_test
 
 import (
 	"errors"
@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -26,10 +26,10 @@ func TestRun(t *testing.T) {
 		"--help":  {0, "how many"},
 	} {
 		var stderr strings.Builder
-		code := benchmark.Run("counter", &stderr, func() (func(*harness.Program) error, error) {
+		code := cmdline.Run("counter", &stderr, func() (func(*harness.Program) error, error) {
 			f := flag.NewFlagSet("counter", flag.ContinueOnError)
 			n := f.Int("n", 0, "how many")
-			if err := benchmark.ParseFlags(f, strings.Fields(args), &stderr); err != nil {
+			if err := cmdline.ParseFlags(f, strings.Fields(args), &stderr); err != nil {
 				return nil, err
 			}
 			if *n == 3 {
@@ -45,5 +45,19 @@ func TestRun(t *testing.T) {
 		if code != want.code || !strings.Contains(stderr.String(), want.prints) || want.prints == "" && stderr.Len() > 0 {
 			t.Errorf("%s: exit %d, %q; want %+v", args, code, stderr.String(), want)
 		}
+	}
+}
+
+func TestChoose(t *testing.T) {
+	t.Parallel()
+	all := []string{"a", "b", "c"}
+	same := func(s string) string { return s }
+	for list, want := range map[string]string{"": "a b c", "c,a": "a c"} {
+		if got, err := cmdline.Choose(list, all, same); err != nil || strings.Join(got, " ") != want {
+			t.Errorf("%q: got %v, %v, want %s", list, got, err, want)
+		}
+	}
+	if _, err := cmdline.Choose("a,x", all, same); err == nil || !strings.Contains(err.Error(), `unknown name "x": want one of a, b, c`) {
+		t.Errorf("Choose with an unknown name: got %v, want an error that names it and lists a, b, c", err)
 	}
 }

@@ -15,9 +15,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // maxWait is the longest time that a short request through dengine-lb may take.
@@ -29,10 +30,10 @@ const endlessEvery = 10
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
 
 func run(args []string, stdout, stderr io.Writer) int {
-	return benchmark.Run("restart", stderr, func() (func(*harness.Program) error, error) {
+	return cmdline.Run("restart", stderr, func() (func(*harness.Program) error, error) {
 		f := flag.NewFlagSet("restart", flag.ContinueOnError)
 		upgrades := f.Int("upgrades", 20, "number of upgrades of each balancer")
-		if err := benchmark.ParseFlags(f, args, stderr); err != nil {
+		if err := cmdline.ParseFlags(f, args, stderr); err != nil {
 			return nil, err
 		}
 		if *upgrades < 1 {
@@ -104,7 +105,7 @@ func report(w io.Writer, results []result) error {
 			of(r.reads), of(r.uploads), of(r.sockets),
 		})
 	}
-	fmt.Fprint(w, benchmark.Table([]string{
+	fmt.Fprint(w, stats.Table([]string{
 		"balancer", "failed short requests", "longest wait, median", "longest wait, worst",
 		"waiting reads answered", "uploads completed", "WebSockets still open",
 	}, rows))

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/internal/load"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -55,11 +55,11 @@ func parse(args []string, stderr io.Writer) (o options, err error) {
 	f.BoolVar(&o.redraw, "redraw", false, "measure nothing, and write the tables and charts of the stored results")
 	f.StringVar(&o.out, "out", filepath.Join("bench", "results"), "directory for the results")
 	f.StringVar(&o.root, "root", ".", "directory of the repository, for etcd and the configurations of proxies")
-	return o, benchmark.ParseFlags(f, args, stderr)
+	return o, cmdline.ParseFlags(f, args, stderr)
 }
 
 func run(args []string, stdout, stderr io.Writer) int {
-	return benchmark.Run("failover", stderr, func() (func(*harness.Program) error, error) {
+	return cmdline.Run("failover", stderr, func() (func(*harness.Program) error, error) {
 		o, err := parse(args, stderr)
 		if err != nil {
 			return nil, err
@@ -214,11 +214,11 @@ func plan(o options) ([]failover.Setup, error) {
 	if o.kills < 0 || o.rivalKills < 1 {
 		return nil, fmt.Errorf("--kills %d, --rival-kills %d: want at least 0, and at least 1", o.kills, o.rivalKills)
 	}
-	faults, err := benchmark.Choose(o.faults, failover.Faults(), func(f failover.Fault) string { return f.Name })
+	faults, err := cmdline.Choose(o.faults, failover.Faults(), func(f failover.Fault) string { return f.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--fault: %w", err)
 	}
-	fronts, err := benchmark.Choose(o.fronts, failover.Fronts(), func(f failover.Front) string { return f.Name })
+	fronts, err := cmdline.Choose(o.fronts, failover.Fronts(), func(f failover.Front) string { return f.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/dengine/dengine/bench/benchmark"
 	"github.com/dengine/dengine/test/failover"
+	"github.com/dengine/dengine/test/stats"
 )
 
 // The names of the files of results, without their extensions.
@@ -104,7 +105,7 @@ func (r *results[F]) store(newest record[F]) error {
 	} else {
 		r.records = append(r.records, newest)
 	}
-	if err := benchmark.Save(r.file, r.records); err != nil {
+	if err := stats.Save(r.file, r.records); err != nil {
 		return err
 	}
 	return redraw(filepath.Dir(r.file))

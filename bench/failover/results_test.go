@@ -45,7 +45,7 @@ func TestRunsAreMerged(t *testing.T) {
 // The tables and charts in the repository show the stored results.
 func TestFilesShowTheResults(t *testing.T) {
 	t.Parallel()
-	dir := filepath.Join("..", "..", "..", "bench", "results")
+	dir := filepath.Join("..", "results")
 	files, err := generate(dir)
 	if err != nil {
 		t.Fatal(err)

@@ -1,4 +1,6 @@
-package benchmark
+// Package cmdline parses the command lines of the long tests and of the benchmarks, and runs them
+// as programs.
+package cmdline
 
 import (
 	"errors"
@@ -47,9 +49,9 @@ func ParseFlags(f *flag.FlagSet, args []string, stderr io.Writer) error {
 	return nil
 }
 
-// Run runs a program in bench and returns its exit code. The function prepare parses the command
-// line and returns the measurement. The exit code is 2 if prepare fails, 0 after --help, and
-// otherwise that of harness.Main.
+// Run runs a long test or a benchmark as a program, and returns its exit code. The function
+// prepare parses the command line and returns the work. The exit code is 2 if prepare fails, 0 after
+// --help, and otherwise that of harness.Main.
 func Run(name string, stderr io.Writer, prepare func() (work func(*harness.Program) error, err error)) int {
 	work, err := prepare()
 	switch {

@@ -1,4 +1,6 @@
-package benchmark
+// Package meter reads from Linux what processes use: CPU time, memory and disk writes. The long
+// tests and the benchmarks share it.
+package meter
 
 import (
 	"errors"
@@ -21,8 +23,8 @@ type Meter struct {
 	servers []int // process ids
 }
 
-// NewMeter returns a meter whose servers are the processes with these ids.
-func NewMeter(servers ...int) Meter { return Meter{servers: servers} }
+// New returns a meter whose servers are the processes with these ids.
+func New(servers ...int) Meter { return Meter{servers: servers} }
 
 // reading has the counters of the machine and of the processes at one time.
 type reading struct {
@@ -40,7 +42,7 @@ type Use struct {
 	Took    time.Duration // time between the readings
 	Load    float64       // CPU time of the load
 	Servers float64       // CPU time of all servers
-	Each    []float64     // CPU time of each server, in the order of NewMeter
+	Each    []float64     // CPU time of each server, in the order of New
 	Others  float64       // CPU time of all other processes on this machine, which should be near 0
 	Stolen  float64       // CPU time that the host gave to other virtual machines, in percent of all cores
 	Written float64       // bytes per second that the servers wrote to disks

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/dengine/dengine/bench/benchmark"
+	"github.com/dengine/dengine/test/cmdline"
 	"github.com/dengine/dengine/test/failover"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -36,12 +36,12 @@ func newAttackFigures(a failover.Attacked) attackFigures {
 
 // planAttacks returns the measurement of attacks. --fault and --front choose rows of the table.
 func planAttacks(o options, stdout io.Writer) (func(*harness.Program) error, error) {
-	attacks, err := benchmark.Choose(o.faults, failover.Attacks(), func(a failover.Attack) string { return a.Name })
+	attacks, err := cmdline.Choose(o.faults, failover.Attacks(), func(a failover.Attack) string { return a.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--fault: %w", err)
 	}
 	proxies := slices.DeleteFunc(failover.Fronts(), func(f failover.Front) bool { return !f.IsProxy() })
-	fronts, err := benchmark.Choose(cmp.Or(o.fronts, "dengine,haproxy-best"), proxies, func(f failover.Front) string { return f.Name })
+	fronts, err := cmdline.Choose(cmp.Or(o.fronts, "dengine,haproxy-best"), proxies, func(f failover.Front) string { return f.Name })
 	if err != nil {
 		return nil, fmt.Errorf("--front: %w", err)
 	}
