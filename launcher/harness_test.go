@@ -121,11 +121,7 @@ type running struct {
 // config returns a configuration with free ports, and a socket and a temporary directory of its own.
 func config(t *testing.T) launcher.Config {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "up-") // t.TempDir's names are too long for a socket
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
+	dir := harness.ShortTempDir(t)
 	cfg := launcher.DefaultConfig()
 	cfg.Socket = filepath.Join(dir, "s")
 	cfg.TempDir = filepath.Join(dir, "tmp")
@@ -133,6 +129,7 @@ func config(t *testing.T) launcher.Config {
 		t.Fatal(err)
 	}
 	programs := harness.Programs(t)
+	var err error
 	extendPath.Do(func() { err = os.Setenv("PATH", programs+":"+os.Getenv("PATH")) })
 	if err != nil {
 		t.Fatal(err)
@@ -140,14 +137,8 @@ func config(t *testing.T) launcher.Config {
 	cfg.LBBin = filepath.Join(programs, "dengine-lb")
 	cfg.JSON = true
 	cfg.Wait = deadline
-	cfg.PortOffset = freeOffset(t)
+	cfg.PortOffset = harness.LauncherOffset(t)
 	return cfg
-}
-
-// freeOffset returns an offset whose ports are free, and reserved for this test.
-func freeOffset(t *testing.T) int {
-	t.Helper()
-	return harness.FreeOffset(t, 9, 8080, 9080, 10000)
 }
 
 // run starts a cluster, and does not wait until it is ready. The cluster ends with the test.

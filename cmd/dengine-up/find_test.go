@@ -28,7 +28,7 @@ func newUser(t *testing.T) user {
 	if os.Getuid() != 0 {
 		harness.Skip(t, "only root can run programs as another user")
 	}
-	u := user{t: t, uid: 100_000 + freeOffset(t), dir: tempDir(t)}
+	u := user{t: t, uid: 100_000 + harness.LauncherOffset(t), dir: harness.ShortTempDir(t)}
 	sockets := fmt.Sprintf("/tmp/dengine-%d", u.uid)
 	t.Cleanup(func() { os.RemoveAll(sockets) })
 	for _, path := range []string{harness.Programs(t), u.dir} {
@@ -74,7 +74,7 @@ func (u user) fails(words string, args ...string) string {
 func (u user) up(args ...string) string {
 	u.t.Helper()
 	for range 5 { // another test may take a port meanwhile
-		offset := fmt.Sprint(freeOffset(u.t))
+		offset := fmt.Sprint(harness.LauncherOffset(u.t))
 		cmd := u.command(append(args, "--detach", "--port-offset", offset)...)
 		cmd.Env = append(os.Environ(), "TMPDIR="+u.dir, "XDG_RUNTIME_DIR="+u.dir)
 		out, err := cmd.CombinedOutput()
@@ -200,7 +200,7 @@ func TestStartsAtTheSameTime(t *testing.T) {
 	u := newUser(t)
 	ready, taken := 0, true
 	for i := 0; i < 5 && taken && ready == 0; i++ { // another program may take a port meanwhile
-		offset, outs := fmt.Sprint(freeOffset(t)), make(chan string)
+		offset, outs := fmt.Sprint(harness.LauncherOffset(t)), make(chan string)
 		for i := range 4 {
 			go func() {
 				out, _ := u.command("--data-dir", offset+fmt.Sprint(i), "--port-offset", offset, "--detach").CombinedOutput()

@@ -5,19 +5,21 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/dengine/dengine/test/harness"
 )
 
 // Another container calls the cluster by a service name. A website's name is still refused.
 func TestPublicByName(t *testing.T) {
 	t.Parallel()
-	p := up(t, "--public", "--hosts", "Store,kv.test.svc")
+	p := harness.Up(t, "--public", "--hosts", "Store,kv.test.svc")
 	for host, want := range map[string]int{
 		"dengine:8080":       http.StatusOK,
 		"store:8080":         http.StatusOK,
 		"kv.test.svc.":       http.StatusOK,
 		"dengine.example:80": http.StatusForbidden,
 	} {
-		req, err := http.NewRequest(http.MethodPut, fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+p.offset), strings.NewReader("b"))
+		req, err := http.NewRequest(http.MethodPut, fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+p.Offset), strings.NewReader("b"))
 		if err != nil {
 			t.Fatal(err)
 		}

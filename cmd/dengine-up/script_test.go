@@ -19,12 +19,12 @@ import (
 // A script can start a cluster in the background, use it, and end it.
 func TestDetach(t *testing.T) {
 	t.Parallel()
-	p := &program{t: t, dir: tempDir(t)}
+	p := notStarted(t)
 	var out, errs string
 	code := 1
 	for i := 0; i < 5 && code != 0; i++ { // another test may take a port meanwhile
-		p.offset = freeOffset(t)
-		out, errs, code = p.ask("--detach") // returns only when the background process has closed the output
+		p.Offset = harness.LauncherOffset(t)
+		out, errs, code = p.Ask("--detach") // returns only when the background process has closed the output
 		if code != 0 && !strings.Contains(errs, "in use") {
 			break
 		}
@@ -32,45 +32,45 @@ func TestDetach(t *testing.T) {
 	if code != 0 || errs != "" || !strings.Contains(out, "3 nodes are ready after") || strings.Contains(out, "Ctrl-C") {
 		t.Fatalf("--detach: got exit %d, stdout %q, stderr %q, want exit 0, 3 ready nodes, no hint at Ctrl-C and an empty stderr", code, out, errs)
 	}
-	t.Cleanup(func() { p.ask("down") })
-	if out, errs, code := p.ask("wait"); code != 0 || !strings.Contains(out, "leads in term") {
+	t.Cleanup(func() { p.Ask("down") })
+	if out, errs, code := p.Ask("wait"); code != 0 || !strings.Contains(out, "leads in term") {
 		t.Errorf("wait: got exit %d, stdout %q, stderr %q, want exit 0 and the leader", code, out, errs)
 	}
-	raw, _, _ := p.ask("status", "--json")
+	raw, _, _ := p.Ask("status", "--json")
 	var s struct{ Dir string }
 	if err := json.Unmarshal([]byte(raw), &s); err != nil {
 		t.Fatal(err)
 	}
-	pids := p.pids()
-	p.ask("kill", "n2")
+	pids := pidsOf(t, p)
+	p.Ask("kill", "n2")
 	harness.Until(t, "the command in the log", func() bool {
 		log, _ := os.ReadFile(filepath.Join(s.Dir, "logs", "dengine-up.log"))
 		return strings.Contains(string(log), "n2 was killed by `dengine-up kill n2`")
 	})
-	if out, errs, code := p.ask("down"); code != 0 {
+	if out, errs, code := p.Ask("down"); code != 0 {
 		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)
 	}
-	p.empty(pids)
+	wantNothingLeft(t, p, pids)
 }
 
 // The lock of a script ends with the script, although the cluster continues.
 func TestDetachKeepsNoDescriptor(t *testing.T) {
 	t.Parallel()
-	p := &program{t: t, dir: tempDir(t), offset: freeOffset(t)}
+	p := notStarted(t)
 	reader, writer, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	cmd := command(t, p.dir, p.offset, "--detach", "--nodes", "1")
+	cmd := p.Command("--detach", "--nodes", "1")
 	cmd.ExtraFiles = []*os.File{writer, writer, nil, writer}
 	out, err := cmd.CombinedOutput()
 	writer.Close()
 	if err != nil {
 		t.Fatalf("--detach: %v: %s", err, out)
 	}
-	defer p.ask("down")
-	if err := reader.SetReadDeadline(time.Now().Add(deadline)); err != nil {
+	defer p.Ask("down")
+	if err := reader.SetReadDeadline(time.Now().Add(harness.Patience)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadAll(reader); err != nil {
@@ -80,31 +80,31 @@ func TestDetachKeepsNoDescriptor(t *testing.T) {
 
 func TestDetachedStartThatFails(t *testing.T) {
 	t.Parallel()
-	p := &program{t: t, dir: tempDir(t), offset: freeOffset(t)}
-	out, errs, code := p.ask("--detach", "--node-arg=--bogus")
+	p := notStarted(t)
+	out, errs, code := p.Ask("--detach", "--node-arg=--bogus")
 	if code != 1 || out != "" || strings.Count(errs, "dengine-up: ") != 1 {
 		t.Errorf("--detach with an unknown flag for the nodes: got exit %d, stdout %q, stderr %q, want exit 1 and one error, on stderr only", code, out, errs)
 	}
-	p.empty(nil)
+	wantNothingLeft(t, p, nil)
 }
 
 // If the cluster is ended before it is ready, --detach fails, so that a script does not continue.
 func TestDetachedStartThatIsEnded(t *testing.T) {
 	t.Parallel()
-	p := &program{t: t, dir: tempDir(t), offset: freeOffset(t)}
+	p := notStarted(t)
 	starting := make(chan int)
 	go func() {
-		_, _, code := p.ask("--detach", "--node-cmd=sleep 1h")
+		_, _, code := p.Ask("--detach", "--node-cmd=sleep 1h")
 		starting <- code
 	}()
 	harness.Until(t, "a cluster that can be ended", func() bool {
-		_, _, code := p.ask("down")
+		_, _, code := p.Ask("down")
 		return code == 0
 	})
 	if code := <-starting; code != 1 {
 		t.Errorf("detached start that is ended: got exit %d, want exit 1", code)
 	}
-	p.empty(nil)
+	wantNothingLeft(t, p, nil)
 }
 
 // terminal returns a pseudo terminal, and everything that is written to it.
@@ -140,15 +140,15 @@ func terminal(t *testing.T) (tty *os.File, shown *harness.Buffer) {
 // On a terminal, the status has colours, and each one overwrites the previous one.
 func TestTerminal(t *testing.T) {
 	t.Parallel()
-	p := up(t)
-	p.ask("kill", "n2")
+	p := harness.Up(t)
+	p.Ask("kill", "n2")
 	const red, home = "\x1b[31m", "\x1b[H"
 	for _, tt := range []struct {
 		env     string
 		colours bool
 	}{{"NO_COLOR=", true}, {"NO_COLOR=1", false}} {
 		tty, shown := terminal(t)
-		watch := command(t, p.dir, p.offset, "status", "--watch")
+		watch := p.Command("status", "--watch")
 		watch.Env = append(watch.Env, "TERM=xterm", tt.env)
 		watch.Stdout = tty
 		if err := watch.Start(); err != nil {
@@ -167,7 +167,7 @@ func TestTerminal(t *testing.T) {
 			t.Errorf("it does not overwrite the previous status: %q", text)
 		}
 	}
-	if out, _, _ := p.ask("status"); strings.Contains(out, "\x1b") {
+	if out, _, _ := p.Ask("status"); strings.Contains(out, "\x1b") {
 		t.Errorf("without a terminal: got %q, want no escape sequences", out)
 	}
 }
@@ -175,24 +175,24 @@ func TestTerminal(t *testing.T) {
 // Network faults need the names of nodes. TestResultsForScripts covers a cluster without relays.
 func TestNetworkFaults(t *testing.T) {
 	t.Parallel()
-	p := up(t, "--faults")
+	p := harness.Up(t, "--faults")
 	for args, says := range map[string]string{
 		"partition":       "usage: partition NAME…",
 		"partition lb":    "lb is the balancer",
 		"partition n1 n9": `"n9"`,
 		"slow n1 --by 0s": "must be more than 0",
 	} {
-		if out, errs, code := p.ask(strings.Fields(args)...); code != 1 || out != "" || !strings.Contains(errs, says) {
+		if out, errs, code := p.Ask(strings.Fields(args)...); code != 1 || out != "" || !strings.Contains(errs, says) {
 			t.Errorf("%s: got exit %d, stdout %q, stderr %q, want exit 1 and %q on stderr only", args, code, out, errs, says)
 		}
 	}
-	if out, _, code := p.ask("slow", "n1", "n2", "--by", "20ms"); code != 0 || !strings.HasPrefix(out, "each round trip to n1 and n2 takes 20ms longer\n") {
+	if out, _, code := p.Ask("slow", "n1", "n2", "--by", "20ms"); code != 0 || !strings.HasPrefix(out, "each round trip to n1 and n2 takes 20ms longer\n") {
 		t.Errorf("slow: got exit %d, %q, want exit 0 and 20ms more for n1 and n2", code, out)
 	}
-	if out, _, _ := p.ask("status"); !strings.Contains(out, "each round trip to n2 takes 20 ms longer") {
+	if out, _, _ := p.Ask("status"); !strings.Contains(out, "each round trip to n2 takes 20 ms longer") {
 		t.Errorf("status: got %q, want 20 ms more for each round trip to n2", out)
 	}
-	if out, _, code := p.ask("heal"); code != 0 || strings.Contains(fmt.Sprint(p.ask("status")), "longer") {
+	if out, _, code := p.Ask("heal"); code != 0 || strings.Contains(fmt.Sprint(p.Ask("status")), "longer") {
 		t.Errorf("heal: got exit %d, %q, want exit 0 and no delay in the status afterwards", code, out)
 	}
 }

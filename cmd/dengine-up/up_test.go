@@ -26,14 +26,12 @@ import (
 
 func TestKillNineLeavesNoProcess(t *testing.T) {
 	t.Parallel()
-	p := up(t, "--nodes", "5")
-	pids := p.pids()
-	if _, errs, code := p.ask("pause", "n2"); code != 0 { // SIGKILL reaches a paused process as well
+	p := harness.Up(t, "--nodes", "5")
+	pids := pidsOf(t, p)
+	if _, errs, code := p.Ask("pause", "n2"); code != 0 { // SIGKILL reaches a paused process as well
 		t.Fatalf("pause n2: got exit %d, %q, want exit 0", code, errs)
 	}
-	if err := p.cmd.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
+	p.Signal(syscall.SIGKILL)
 	harness.Until(t, "every process has ended", func() bool {
 		for _, pid := range pids {
 			if harness.Lives(pid) {
@@ -42,25 +40,18 @@ func TestKillNineLeavesNoProcess(t *testing.T) {
 		}
 		return true
 	})
-	p.wait()
-	if _, errs, code := p.ask("status"); code != 1 || !strings.Contains(errs, "no dengine-up is running") {
+	p.Wait()
+	if _, errs, code := p.Ask("status"); code != 1 || !strings.Contains(errs, "no dengine-up is running") {
 		t.Errorf("status afterwards: got exit %d, %q, want exit 1 because no dengine-up is running", code, errs)
 	}
 
 	// The next run can use the same ports, and removes the temporary directory.
-	left, _ := filepath.Glob(filepath.Join(p.dir, "dengine-up-*"))
+	left, _ := filepath.Glob(filepath.Join(p.Dir, "dengine-up-*"))
 	if len(left) != 1 {
 		t.Fatalf("temporary directories: got %v, want one", left)
 	}
-	next := &program{t: t, dir: p.dir, offset: p.offset, out: &harness.Buffer{}, errs: &harness.Buffer{}}
-	cmd := command(t, p.dir, p.offset)
-	cmd.Stdout, cmd.Stderr = next.out, next.errs
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer cmd.Wait()
-	defer cmd.Process.Signal(os.Interrupt)
-	harness.Until(t, "the next run is ready", func() bool { return strings.Contains(next.out.String(), "are ready after") })
+	p.Start()
+	p.AwaitReady()
 	if _, err := os.Stat(left[0]); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("%s is left", left[0])
 	}
@@ -74,15 +65,15 @@ func TestSignalsEndEverything(t *testing.T) {
 			if signal.Ignored(sig) {
 				harness.Skip(t, fmt.Sprintf("the tests were started with %v ignored, by nohup perhaps, and so are their children", sig))
 			}
-			p := up(t)
-			pids := p.pids()
-			p.cmd.Process.Signal(sig)
-			if code := p.wait(); code != 0 {
-				t.Errorf("end by a signal: got exit %d, %q, want exit 0", code, p.errs)
+			p := harness.Up(t)
+			pids := pidsOf(t, p)
+			p.Signal(sig)
+			if code := p.Wait(); code != 0 {
+				t.Errorf("end by a signal: got exit %d, %q, want exit 0", code, p.Stderr)
 			}
-			p.empty(pids)
-			if p.errs.String() != "" {
-				t.Errorf("stderr: got %q, want nothing", p.errs)
+			wantNothingLeft(t, p, pids)
+			if p.Stderr.String() != "" {
+				t.Errorf("stderr: got %q, want nothing", p.Stderr)
 			}
 		})
 	}
@@ -90,42 +81,44 @@ func TestSignalsEndEverything(t *testing.T) {
 
 func TestSecondCtrlCKillsAtOnce(t *testing.T) {
 	t.Parallel()
-	p := up(t, "--node-cmd", harness.StubbornNode(t))
-	s := p.status()
-	pids := p.pids()
+	p := harness.Up(t, "--node-cmd", harness.StubbornNode(t))
+	s := statusOf(t, p)
+	pids := pidsOf(t, p)
 	asked := time.Now()
-	p.cmd.Process.Signal(syscall.SIGTERM)
-	harness.Until(t, "it is ending", func() bool { return strings.Contains(p.out.String(), " stopping\n") })
+	p.Signal(syscall.SIGTERM)
+	harness.Until(t, "it is ending", func() bool { return strings.Contains(p.Stdout.String(), " stopping\n") })
 	if time.Since(asked) < 800*time.Millisecond { // it is later on a busy machine only
-		p.cmd.Process.Signal(syscall.SIGTERM) // timeout(1) also sends two signals, which count as one
+		p.Signal(syscall.SIGTERM) // timeout(1) also sends two signals, which count as one
 	}
-	p.cmd.Process.Signal(syscall.SIGHUP) // so does a terminal that closes
+	p.Signal(syscall.SIGHUP) // so does a terminal that closes
 	harness.Until(t, "the balancer has ended", func() bool { return !harness.Lives(s.Balancer.PID) })
 	harness.Until(t, "the time after which a second Ctrl-C counts", func() bool { return time.Since(asked) > 1500*time.Millisecond })
 	if !harness.Lives(s.Nodes[1].PID) {
 		t.Error("it did not wait for the nodes that ignore SIGTERM")
 	}
-	p.cmd.Process.Signal(os.Interrupt)
-	within(t, 8*time.Second, "dengine-up has ended", p.ended) // the grace is 45 s
-	if code := p.wait(); code != 0 {
+	p.Signal(os.Interrupt)
+	if !harness.Within(8*time.Second, func() bool { return !p.Running() }) { // the grace is 45 s
+		t.Fatal("dengine-up has not ended within 8 s of the second Ctrl-C")
+	}
+	if code := p.Wait(); code != 0 {
 		t.Errorf("second Ctrl-C: got exit %d, want exit 0", code)
 	}
-	p.empty(pids)
+	wantNothingLeft(t, p, pids)
 }
 
 func TestDown(t *testing.T) {
 	t.Parallel()
-	p := up(t)
-	pids := p.pids()
-	if out, errs, code := p.ask("down"); code != 0 || out != "everything has ended\n" {
+	p := harness.Up(t)
+	pids := pidsOf(t, p)
+	if out, errs, code := p.Ask("down"); code != 0 || out != "everything has ended\n" {
 		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0 and that everything has ended", code, out, errs)
 	}
-	p.empty(pids)
-	if code := p.wait(); code != 0 {
+	wantNothingLeft(t, p, pids)
+	if code := p.Wait(); code != 0 {
 		t.Errorf("dengine-up after down: got exit %d, want exit 0", code)
 	}
-	_, errs, code := p.ask("down")
-	if want := fmt.Sprintf("dengine-up: no dengine-up is running with --port-offset %d; start one with: %s --port-offset %[1]d\n", p.offset, p.cmd.Path); code != 1 || !strings.HasPrefix(errs, want) {
+	_, errs, code := p.Ask("down")
+	if want := fmt.Sprintf("dengine-up: no dengine-up is running with --port-offset %d; start one with: %s --port-offset %[1]d\n", p.Offset, p.Path); code != 1 || !strings.HasPrefix(errs, want) {
 		t.Errorf("a second down: got exit %d, %q, want exit 1 and %q", code, errs, want)
 	}
 }
@@ -133,37 +126,28 @@ func TestDown(t *testing.T) {
 // The cluster ends when the reader of its output has gone, as in "dengine-up | head".
 func TestClosedOutput(t *testing.T) {
 	t.Parallel()
-	p := &program{t: t, dir: tempDir(t), offset: freeOffset(t)}
-	cmd := command(t, p.dir, p.offset)
+	p := notStarted(t)
+	cmd := p.Command()
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { cmd.Process.Kill() })
+	p.StartCommand(cmd)
 	lines := bufio.NewScanner(out)
 	for lines.Scan() && !strings.Contains(lines.Text(), "(or Ctrl-C here)") {
 	}
-	pids := p.pids()
+	pids := pidsOf(t, p)
 	out.Close()
-	harness.Until(t, "an event", func() bool { _, _, code := p.ask("kill", "leader"); return code == 0 })
-	ended := make(chan struct{})
-	go func() { cmd.Wait(); close(ended) }()
-	select {
-	case <-ended:
-	case <-time.After(deadline):
-		t.Fatal("it does not end")
-	}
-	p.empty(pids)
+	harness.Until(t, "an event", func() bool { _, _, code := p.Ask("kill", "leader"); return code == 0 })
+	p.Wait()
+	wantNothingLeft(t, p, pids)
 }
 
 func TestFailoverIsOneLine(t *testing.T) {
 	t.Parallel()
-	p := up(t)
-	before := len(p.out.String())
-	out, errs, code := p.ask("kill", "leader")
+	p := harness.Up(t)
+	before := len(p.Stdout.String())
+	out, errs, code := p.Ask("kill", "leader")
 	leader, _, named := strings.Cut(out, " (pid ")
 	if code != 0 || !named || strings.Count(out, "\n") != 1 {
 		t.Errorf("kill leader: got exit %d, stdout %q, stderr %q, want exit 0 and one line with the name and the pid", code, out, errs)
@@ -171,22 +155,20 @@ func TestFailoverIsOneLine(t *testing.T) {
 	// A busy machine may elect more than one leader, or need longer than a second, which is an
 	// event of its own.
 	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; (no leader yet\n[0-9:]+ )?n[1-3] leads in term \d+; no leader for .+$`)
-	harness.Until(t, "the event", func() bool { return event.MatchString(p.out.String()[before:]) })
-	if n := strings.Count(p.out.String()[before:], leader+" was killed"); n != 1 {
-		t.Errorf("got %d events about the killed leader, want 1: %s", n, p.out.String()[before:])
+	harness.Until(t, "the event", func() bool { return event.MatchString(p.Stdout.String()[before:]) })
+	if n := strings.Count(p.Stdout.String()[before:], leader+" was killed"); n != 1 {
+		t.Errorf("got %d events about the killed leader, want 1: %s", n, p.Stdout.String()[before:])
 	}
 	// The response has the command that starts the node again.
 	_, back, _ := strings.Cut(strings.TrimSpace(out), "start it again with: ")
-	cmd := exec.Command("sh", "-c", back)
-	cmd.Env = append(os.Environ(), "TMPDIR="+p.dir, "XDG_RUNTIME_DIR=")
-	if out, err := cmd.CombinedOutput(); err != nil || !bytes.HasPrefix(out, []byte(leader+" was started")) {
+	if out, err := p.Shell(back).CombinedOutput(); err != nil || !bytes.HasPrefix(out, []byte(leader+" was started")) {
 		t.Errorf("%s: got %v, %s, want that %s was started", back, err, out, leader)
 	}
 }
 
 func TestPastedCommandsWork(t *testing.T) {
 	t.Parallel()
-	p := up(t)
+	p := harness.Up(t)
 	for _, row := range []struct{ name, want string }{
 		{"write", "200"},
 		{"read", `{"value":"alice"}`},
@@ -194,14 +176,11 @@ func TestPastedCommandsWork(t *testing.T) {
 		{"crash the leader", "was killed"},
 		{"bring it back", "was started"},
 	} {
-		_, line, _ := strings.Cut(p.out.String(), "\n  "+row.name+"  ")
-		line, _, _ = strings.Cut(line, "\n")
+		line := p.Row(row.name)
 		var out []byte
 		var err error
 		works := func() bool {
-			cmd := exec.Command("sh", "-c", line)
-			cmd.Env = append(os.Environ(), "TMPDIR="+p.dir, "XDG_RUNTIME_DIR=")
-			out, err = cmd.Output()
+			out, err = p.Shell(line).Output()
 			return err == nil && strings.Contains(string(out), row.want)
 		}
 		if row.name == "look" { // on a busy machine, the leader may respond too late for a status
@@ -214,13 +193,13 @@ func TestPastedCommandsWork(t *testing.T) {
 
 func TestEventsAsJSON(t *testing.T) {
 	t.Parallel()
-	p := up(t, "--json")
-	p.ask("kill", "leader")
-	harness.Until(t, "a change of leader", func() bool { return p.ended() || strings.Contains(p.out.String(), `"event":"leader"`) })
-	p.ask("down")
-	p.wait()
+	p := harness.Up(t, "--json")
+	p.Ask("kill", "leader")
+	harness.Until(t, "a change of leader", func() bool { return !p.Running() || strings.Contains(p.Stdout.String(), `"event":"leader"`) })
+	p.Ask("down")
+	p.Wait()
 	var kinds []string
-	for line := range strings.Lines(p.out.String()) {
+	for line := range strings.Lines(p.Stdout.String()) {
 		var e struct{ Event string }
 		if err := json.Unmarshal([]byte(line), &e); err != nil {
 			t.Errorf("%q: got %v, want a JSON event", line, err)
@@ -238,15 +217,15 @@ func TestEventsAsJSON(t *testing.T) {
 
 func TestStatusAndLogs(t *testing.T) {
 	t.Parallel()
-	p := up(t)
+	p := harness.Up(t)
 	harness.Until(t, "a status with a leader", func() bool { // a busy machine may have no leader for a moment
-		out, _, code := p.ask("status")
+		out, _, code := p.Ask("status")
 		return code == 0 && strings.HasPrefix(out, "NAME ") && strings.Count(out, "running") == 4 && strings.Contains(out, "3 of 3 voters run")
 	})
-	if out, _, code := p.ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `"node":"n1"`) {
+	if out, _, code := p.Ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `"node":"n1"`) {
 		t.Errorf("logs: got exit %d, want exit 0 and a line of n1:\n%s", code, out)
 	}
-	watch := command(t, p.dir, p.offset, "status", "--watch")
+	watch := p.Command("status", "--watch")
 	seen := &harness.Buffer{}
 	watch.Stdout = seen
 	if err := watch.Start(); err != nil {
@@ -263,86 +242,82 @@ func TestStatusAndLogs(t *testing.T) {
 // status says whether the cluster accepts writes.
 func TestResultsForScripts(t *testing.T) {
 	t.Parallel()
-	p := up(t)
+	p := harness.Up(t)
 	probe := func(port int) int {
-		_, _, code := p.ask("probe", fmt.Sprintf("localhost:%d", port+p.offset))
+		_, _, code := p.Ask("probe", fmt.Sprintf("localhost:%d", port+p.Offset))
 		return code
 	}
 	harness.Until(t, "probes of n3 and the balancer succeed", func() bool { return probe(10003) == 0 && probe(8088) == 0 })
 	for _, name := range []string{"n1", "n2"} {
-		out, errs, code := p.ask("--json", "kill", name)
+		out, errs, code := p.Ask("--json", "kill", name)
 		var done struct{ Message string }
 		if err := json.Unmarshal([]byte(out), &done); err != nil || code != 0 || !strings.HasPrefix(done.Message, name+" (pid ") {
 			t.Errorf("--json kill: got exit %d, stdout %q, stderr %q, want exit 0 and JSON that names %s and its pid", code, out, errs, name)
 		}
 	}
-	out, errs, code := p.ask("--json", "status")
+	out, errs, code := p.Ask("--json", "status")
 	var s status
 	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Quorum.OK || code != 3 || errs != "" {
 		t.Errorf("--json status without a majority: got exit %d, stdout %q, stderr %q, want exit 3 and JSON without a quorum, on stdout only", code, out, errs)
 	}
-	if out, errs, code := p.ask("status"); code != 3 || !strings.Contains(out, "1 of 3 voters run, which is no majority") || errs != "" {
+	if out, errs, code := p.Ask("status"); code != 3 || !strings.Contains(out, "1 of 3 voters run, which is no majority") || errs != "" {
 		t.Errorf("status without a majority: got exit %d, stdout %q, stderr %q, want exit 3 and that 1 of 3 voters run, on stdout only", code, out, errs)
 	}
-	if _, errs, code := p.ask("wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "not ready after 2s (--timeout): ") || !strings.Contains(errs, "1 of 3 voters run") {
+	if _, errs, code := p.Ask("wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "not ready after 2s (--timeout): ") || !strings.Contains(errs, "1 of 3 voters run") {
 		t.Errorf("wait without a majority: got exit %d, %q, want exit 1 after 2s because 1 of 3 voters run", code, errs)
 	}
 	harness.Until(t, "probes of n3 and the balancer fail", func() bool { return probe(10003) == 1 && probe(8088) == 1 })
-	if _, errs, code := p.ask("partition", "n1"); code != 1 || !strings.Contains(errs, "start one with --faults") {
+	if _, errs, code := p.Ask("partition", "n1"); code != 1 || !strings.Contains(errs, "start one with --faults") {
 		t.Errorf("partition without relays: got exit %d, %q, want exit 1 and a hint at --faults", code, errs)
 	}
-	waits := command(t, p.dir, p.offset, "wait", "--timeout", "1m")
+	waits := p.Command("wait", "--timeout", "1m")
 	if err := waits.Start(); err != nil {
 		t.Fatal(err)
 	}
 	var line struct{ Process string }
-	if out, errs, code := p.ask("logs", "-n", "1", "n3", "--json"); json.Unmarshal([]byte(out), &line) != nil || line.Process != "n3" || code != 0 {
+	if out, errs, code := p.Ask("logs", "-n", "1", "n3", "--json"); json.Unmarshal([]byte(out), &line) != nil || line.Process != "n3" || code != 0 {
 		t.Errorf("logs --json: got exit %d, stdout %q, stderr %q, want exit 0 and a JSON line of n3", code, out, errs)
 	}
-	if _, errs, code := p.ask("start", "n1"); code != 0 {
+	if _, errs, code := p.Ask("start", "n1"); code != 0 {
 		t.Errorf("start: got exit %d, %q, want exit 0", code, errs)
 	}
 	if err := waits.Wait(); err != nil {
 		t.Errorf("wait: got %v, want exit 0", err)
 	}
-	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := p.ask("status"); return code == 0 })
+	harness.Until(t, "a status with exit code 0", func() bool { _, _, code := p.Ask("status"); return code == 0 })
 }
 
 // A second start at the same ports fails and names the running cluster. If dengine-up is stopped,
 // commands say how to continue it.
 func TestSecondStartAndStoppedProcess(t *testing.T) {
 	t.Parallel()
-	p := up(t)
-	_, errs, code := p.ask()
+	p := harness.Up(t)
+	_, errs, code := p.Ask()
 	if code != 1 || !regexp.MustCompile(`the ports are in use by another process: end the running cluster with the command down, or start another one with --port-offset \d+, .*\nyour running clusters:\n`).MatchString(errs) {
 		t.Errorf("a second one: got exit %d, %q, want exit 1, advice about the ports in use and the running clusters", code, errs)
 	}
-	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil { // like Ctrl-Z
-		t.Fatal(err)
-	}
-	want := fmt.Sprintf("kill -CONT %d", p.cmd.Process.Pid)
+	p.Signal(syscall.SIGSTOP) // like Ctrl-Z
+	want := fmt.Sprintf("kill -CONT %d", p.PID())
 	harness.Until(t, "the error of a command", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		cmd := command(t, p.dir, p.offset, "status")
+		cmd := p.Command("status")
 		asked := exec.CommandContext(ctx, cmd.Path, cmd.Args[1:]...)
 		asked.Env = cmd.Env
 		out, err := asked.CombinedOutput()
 		return err != nil && strings.Contains(string(out), want)
 	})
-	p.cmd.Process.Signal(syscall.SIGCONT)
-	if _, errs, code := p.ask("down"); code != 0 {
-		t.Errorf("down: got exit %d, %q, want exit 0", code, errs)
-	}
+	p.Signal(syscall.SIGCONT)
+	p.Down()
 }
 
 // Clients that disconnect from the control socket at any moment do not affect the cluster.
 func TestClientsThatDisconnect(t *testing.T) {
 	t.Parallel()
-	socket := filepath.Join(tempDir(t), "socket")
-	p := up(t, "--socket", socket)
-	before := p.pids()
-	follow := command(t, p.dir, p.offset, "logs", "-f")
+	socket := filepath.Join(harness.ShortTempDir(t), "socket")
+	p := harness.Up(t, "--socket", socket)
+	before := pidsOf(t, p)
+	follow := p.Command("logs", "-f")
 	seen := &harness.Buffer{}
 	follow.Stdout = seen
 	if err := follow.Start(); err != nil {
@@ -373,22 +348,20 @@ func TestClientsThatDisconnect(t *testing.T) {
 			c.Close()
 		}
 	}
-	if _, errs, code := p.ask("restart", "n2"); code != 0 { // new lines for the clients that follow the logs
+	if _, errs, code := p.Ask("restart", "n2"); code != 0 { // new lines for the clients that follow the logs
 		t.Errorf("restart: got exit %d, %q, want exit 0", code, errs)
 	}
-	after := p.pids()
+	after := pidsOf(t, p)
 	if slices.Equal(before, after) || before[0] != after[0] || before[1] != after[1] || before[3] != after[3] {
 		t.Errorf("restart n2: got processes %v, then %v, want only the third to change", before, after)
 	}
-	if _, errs, code := p.ask("down"); code != 0 {
-		t.Errorf("down: got exit %d, %q, want exit 0", code, errs)
-	}
-	p.empty(after)
+	p.Down()
+	wantNothingLeft(t, p, after)
 }
 
 func TestInvalidCommandLines(t *testing.T) {
 	t.Parallel()
-	p := &program{t: t, dir: tempDir(t), offset: 1}
+	p := notStarted(t)
 	for _, tc := range []struct {
 		args []string
 		says string
@@ -424,7 +397,7 @@ func TestInvalidCommandLines(t *testing.T) {
 		{[]string{"--lb-bin", "/nowhere/lb"}, "--lb-bin /nowhere/lb"},
 		{[]string{"--socket", "/"}, "--socket /: "},
 	} {
-		out, errs, code := p.ask(tc.args...)
+		out, errs, code := p.Ask(tc.args...)
 		if code != 1 || !strings.HasPrefix(errs, "dengine-up: ") || !strings.Contains(errs, tc.says) || out != "" {
 			t.Errorf("%q: got exit %d, want exit 1 and %q on stderr only\nstdout: %s\nstderr: %s", tc.args, code, tc.says, out, errs)
 		}
@@ -433,12 +406,12 @@ func TestInvalidCommandLines(t *testing.T) {
 
 func TestHelp(t *testing.T) {
 	t.Parallel()
-	p := &program{t: t, dir: tempDir(t), offset: 1}
-	out, errs, code := p.ask("--help")
+	p := notStarted(t)
+	out, errs, code := p.Ask("--help")
 	if code != 0 || errs != "" {
 		t.Errorf("--help: got exit %d, %q, want exit 0 and an empty stderr", code, errs)
 	}
-	if out, errs, code := p.ask("--version"); code != 0 || errs != "" || !strings.HasPrefix(out, "dengine-up version ") || !strings.Contains(out, runtime.Version()) {
+	if out, errs, code := p.Ask("--version"); code != 0 || errs != "" || !strings.HasPrefix(out, "dengine-up version ") || !strings.Contains(out, runtime.Version()) {
 		t.Errorf("--version: got exit %d, stdout %q, stderr %q, want exit 0 and the versions of dengine-up and Go", code, out, errs)
 	}
 	for _, word := range []string{"--nodes", "--data-dir", "--port-offset", "--wait", "--log-level", "--json", "--lb", "--socket", "--node-arg", "status", "kill", "resume", "logs", "down"} {
@@ -450,40 +423,37 @@ func TestHelp(t *testing.T) {
 
 func TestFailedStartExitsWithOne(t *testing.T) {
 	t.Parallel()
-	var p *program
+	var p *harness.Launcher
 	for range 5 { // another test may take a port meanwhile
-		p = start(t, "--node-arg=--bogus")
-		if code := p.wait(); code != 1 {
+		p = notStarted(t)
+		p.Start("--node-arg=--bogus")
+		if code := p.Wait(); code != 1 {
 			t.Errorf("failed start: got exit %d, want exit 1", code)
 		}
-		if !strings.Contains(p.errs.String(), "in use") {
+		if !strings.Contains(p.Stderr.String(), "in use") {
 			break
 		}
 	}
-	if errs := p.errs.String(); !regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; its last lines:\n(.*\n)*.*-bogus`).MatchString(errs) {
+	if errs := p.Stderr.String(); !regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; its last lines:\n(.*\n)*.*-bogus`).MatchString(errs) {
 		t.Errorf("stderr: got %q, want the node that exited and its last lines, with -bogus", errs)
 	}
-	p.empty(nil)
+	wantNothingLeft(t, p, nil)
 }
 
 // With nohup, the cluster keeps running when its terminal closes.
 func TestNohup(t *testing.T) {
 	t.Parallel()
-	p := &program{t: t, dir: tempDir(t), offset: freeOffset(t), out: &harness.Buffer{}, errs: &harness.Buffer{}}
-	plain := command(t, p.dir, p.offset)
+	p := notStarted(t)
+	plain := p.Command()
 	cmd := exec.Command("nohup", plain.Args...)
-	cmd.Env, cmd.Stdout, cmd.Stderr = plain.Env, p.out, p.errs
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer cmd.Wait()
-	defer cmd.Process.Signal(os.Interrupt)
-	harness.Until(t, "ready", func() bool { return strings.Contains(p.out.String(), "are ready after") })
-	cmd.Process.Signal(syscall.SIGHUP)
-	if out, errs, code := p.ask("restart", "n2"); code != 0 {
+	cmd.Env = plain.Env
+	p.StartCommand(cmd)
+	p.AwaitReady()
+	p.Signal(syscall.SIGHUP)
+	if out, errs, code := p.Ask("restart", "n2"); code != 0 {
 		t.Errorf("after a hangup: got exit %d, stdout %q, stderr %q, want exit 0", code, out, errs)
 	}
-	if regexp.MustCompile(`(?m)^[0-9:]+ stopping$`).MatchString(p.out.String()) {
-		t.Errorf("dengine-up is stopping after a hangup, want it to keep running:\n%s", p.out)
+	if regexp.MustCompile(`(?m)^[0-9:]+ stopping$`).MatchString(p.Stdout.String()) {
+		t.Errorf("dengine-up is stopping after a hangup, want it to keep running:\n%s", p.Stdout)
 	}
 }

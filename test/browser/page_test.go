@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -213,29 +212,10 @@ func build(t *testing.T) string {
 // startUp runs dengine-up until the test ends. It returns the printed address of the page, and the address for clients.
 func startUp(t *testing.T) (page, api string) {
 	t.Helper()
-	offset := harness.FreeOffset(t, 9, 8080, 9081, 10001)
-	up := exec.Command(filepath.Join(build(t), "dengine-up"), "--faults", "--port-offset", fmt.Sprint(offset))
-	var out harness.Buffer
-	up.Env, up.Stdout, up.Stderr = append(os.Environ(), "TMPDIR="+t.TempDir(), "XDG_RUNTIME_DIR="), &out, &out
-	if err := up.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = up.Process.Signal(os.Interrupt)
-		_ = up.Wait()
-		if t.Failed() {
-			t.Logf("dengine-up printed:\n%s", out.String())
-		}
-	})
-	printed := regexp.MustCompile(`watch it +(\S+)`)
-	harness.Eventually(t, "the page's address", func() error {
-		if m := printed.FindStringSubmatch(out.String()); m != nil {
-			page = m[1]
-			return nil
-		}
-		return fmt.Errorf("dengine-up printed %q", out.String())
-	})
-	return page, fmt.Sprintf("http://localhost:%d", 8080+offset)
+	up := harness.NewLauncher(t, build(t))
+	up.Start("--faults")
+	up.AwaitReady()
+	return strings.Fields(up.Row("watch it"))[0], fmt.Sprintf("http://localhost:%d", 8080+up.Offset)
 }
 
 // writeOn starts clients that write until the test ends, and returns the number of acknowledged writes. A failed write

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -18,10 +16,9 @@ import (
 // old leader is told that there is no leader.
 func TestUpFaultsUnderLoad(t *testing.T) {
 	t.Parallel()
-	u := startUp(t, append(calm, "--faults")...)
+	u := startUp(t, "--faults")
 	u.pasted("write")
-	load := exec.Command(u.path, "--port-offset", u.offset, "load", "--json", "--rate", "200")
-	load.Env = u.env
+	load := u.Command("load", "--json", "--rate", "200")
 	var seen harness.Buffer
 	load.Stdout, load.Stderr = &seen, &seen
 	if err := load.Start(); err != nil {
@@ -34,7 +31,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	if m == nil {
 		t.Fatalf("partition leader: got %q, want the node that is cut off and an address on its side", out)
 	}
-	u.says(m[1] + ` was cut off by .dengine-up partition leader.; (n\d leads|no leader yet)`)
+	u.AwaitLine(m[1] + ` was cut off by .dengine-up partition leader.; (n\d leads|no leader yet)`)
 	harness.Eventually(t, "a node that is cut off to report that it knows no leader", func() error {
 		if got := u.sh("curl -s -m 5 " + m[2] + "/kv/username || true"); !strings.Contains(got, "no_leader") {
 			return fmt.Errorf("the response is %s", got)
@@ -55,7 +52,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		return nil
 	})
 	u.run("kill leader")
-	u.says(`n\d was killed by .dengine-up kill \w+.; (n\d leads|no leader yet)`)
+	u.AwaitLine(`n\d was killed by .dengine-up kill \w+.; (n\d leads|no leader yet)`)
 	harness.Eventually(t, "the load to report the killed leader", func() error {
 		if !strings.Contains(seen.String(), "killed (SIGKILL)") {
 			return fmt.Errorf("%s", seen.String())
@@ -76,16 +73,13 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	if err := json.Unmarshal([]byte(lines[len(lines)-1]), &total); err != nil || total.Errors > 0 || total.Writes.Acknowledged == 0 || total.Writes.Lost+total.Writes.Doubled > 0 {
 		t.Errorf("total of the load: got %v, %+v, want acknowledged writes, no errors, and none lost or doubled:\n%s", err, total, seen.String())
 	}
-	u.run("down")
+	u.Down()
 }
 
 // TestUpDemo checks the demonstration: behind dengine-lb, no request fails, and no write is lost.
 func TestUpDemo(t *testing.T) {
 	t.Parallel()
-	offset := fmt.Sprint(harness.FreeOffset(t, 9, 8080, 9081, 10001))
-	cmd := exec.Command(filepath.Join(harness.Programs(t), "dengine-up"), "demo", "--kills", "1", "--port-offset", offset)
-	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir(), "XDG_RUNTIME_DIR=")
-	out, err := cmd.CombinedOutput()
+	out, err := harness.NewLauncher(t, harness.Programs(t)).Command("demo", "--kills", "1").CombinedOutput()
 	if err != nil {
 		t.Fatalf("demo: got %v, want exit 0\n%s", err, out)
 	}

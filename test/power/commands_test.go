@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/dengine/dengine/test/harness"
@@ -81,24 +82,20 @@ func TestLauncherSurvivesACut(t *testing.T) {
 	t.Parallel()
 	powerdisk.SkipWithoutFUSE(t)
 	disk := powerdisk.New(t)
-	program := filepath.Join(harness.FaultyPrograms(t), "dengine-up")
-	offset := harness.FreeOffset(t, 9, 8080, 9081, 10001)
-	url := fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+offset)
-	launch := func(more ...string) *harness.Process {
-		args := append([]string{"--data-dir", filepath.Join(disk.Path(), "a", "cluster"), "--port-offset", fmt.Sprint(offset)}, more...)
-		p := harness.Foreign(t, t.TempDir(), program, args, "TMPDIR="+t.TempDir(), "XDG_RUNTIME_DIR=")
-		harness.Within(harness.Patience, func() bool { return !p.Running() || strings.Contains(p.Log(), "end everything") })
-		return p
-	}
-	p := launch("--nodes", "1")
+	dir := filepath.Join(disk.Path(), "a", "cluster")
+	up := harness.NewLauncher(t, harness.FaultyPrograms(t))
+	url := fmt.Sprintf("http://127.0.0.1:%d/kv/a", 8080+up.Offset)
+	up.Start("--data-dir", dir, "--nodes", "1")
+	up.AwaitReady()
 	if a, err := harness.Ask(http.DefaultClient, http.MethodPut, url, "1"); a.Status != http.StatusOK {
 		t.Fatalf("write: got %+v (%v), want 200", a, err)
 	}
 	disk.Freeze()
-	p.Kill()
+	up.Signal(syscall.SIGKILL)
+	up.Wait()
 	for _, port := range []int{8080, 8081} { // the balancer and the node end with dengine-up
 		harness.Eventually(t, "a free port", func() error {
-			l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port+offset))
+			l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port+up.Offset))
 			if err != nil {
 				return err
 			}
@@ -106,9 +103,12 @@ func TestLauncherSurvivesACut(t *testing.T) {
 		})
 	}
 	disk.Cut(powerdisk.Loss{})
-	p = launch()
+	up.Start("--data-dir", dir)
+	up.AwaitReady()
+	up.AwaitLine("end everything") // the last line, after the list of nodes
 	a, err := harness.Ask(http.DefaultClient, http.MethodGet, url, "")
-	if a.Status != http.StatusOK || strings.Contains(p.Log(), " n2 ") {
+	if a.Status != http.StatusOK || strings.Contains(up.Stdout.String(), " n2 ") {
 		t.Errorf("read: got %+v (%v), want 200 from a cluster of one node", a, err)
 	}
+	up.Down()
 }
