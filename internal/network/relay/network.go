@@ -27,6 +27,7 @@ const (
 type Network struct {
 	mu      sync.Mutex
 	faults  []*fault
+	held    map[Link]int   // see Held
 	changed chan struct{}  // closed by the next change of the faults
 	relays  []*relay       // never modified, only replaced
 	random  func() float64 // from 0 to 1, decides what happens on a lossy link
@@ -55,13 +56,26 @@ func Both(a, b string) []Link { return []Link{{a, b}, {b, a}} }
 // New returns a network without relays. The function isDying reports whether the node has been
 // killed since its last start, even if its process has not ended yet.
 func New(isDying func(node string) bool) *Network {
-	return &Network{changed: make(chan struct{}), random: rand.Float64, isDying: isDying}
+	return &Network{held: map[Link]int{}, changed: make(chan struct{}), random: rand.Float64, isDying: isDying}
 }
 
 // Sever blocks links until heal is called. If a link was severed twice, it is blocked until both
 // calls are healed.
 func (n *Network) Sever(links ...Link) (heal func()) {
 	return n.add(&fault{links: links, cut: true})
+}
+
+// Held returns the number of connections whose data waits because the link is severed.
+func (n *Network) Held(l Link) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.held[l]
+}
+
+func (n *Network) addHeld(l Link, delta int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.held[l] += delta
 }
 
 // Isolate severs all links of a node. Before heal restores the links, it resets their connections,
@@ -206,10 +220,12 @@ func (n *Network) pass(ctx context.Context, l Link) error {
 		if !faults.cut {
 			return nil
 		}
+		n.addHeld(l, 1)
 		select {
 		case <-changed:
 		case <-ctx.Done():
 		}
+		n.addHeld(l, -1)
 	}
 	return context.Cause(ctx)
 }

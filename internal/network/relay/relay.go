@@ -23,8 +23,8 @@ const minPause, maxPause = 5 * time.Millisecond, 50 * time.Millisecond
 // them too. Otherwise a dead node would look alive.
 type relay struct {
 	net *Network
-	// caller is Clients or Probers; "" at a Raft port, where the first message of a connection
-	// names the calling node.
+	// caller is the end that opens connections; "" at a Raft port, where the first message of a
+	// connection names the calling node.
 	caller string
 	addr   string // where the relay listens
 
@@ -51,8 +51,8 @@ type destination struct {
 }
 
 // Add adds a relay that listens on addr and forwards connections to target, which is a port of
-// node. caller is Clients or Probers. For a Raft port, caller is empty, since the first message of
-// each connection names the calling node.
+// node. caller names the other end of the links, for example Clients or Probers. For a Raft port,
+// caller may be empty, since the first message of each connection names the calling node.
 func (n *Network) Add(node, caller, addr, target string) {
 	ctx, end := context.WithCancel(context.Background())
 	r := &relay{

@@ -38,38 +38,33 @@ func TestLateAnswerConfirmsNothing(t *testing.T) {
 
 func lateAnswer(t *testing.T, trusting bool) clustertest.Result {
 	c := startCluster(t, 3)
-	relays := c.interpose()
 	for i := range c.Nodes {
 		c.Stop(i)
 		cfg := &c.Configs[i] // long clustertest.Timeouts, because responses are delayed
 		clustertest.Timeouts(cfg, 10*time.Second)
 		cfg.RPCTimeout = 20 * time.Second
 	}
-	for i := range c.Nodes {
-		c.Start(i)
-	}
+	relays := c.interpose()
+	c.startBehind(relays)
 	const a, b, other = 0, 1, 2
 	c.makeLeader(a)
 	c.Put(a, "k", "old")
 	if got := c.Get(a, "k", clustertest.Linearizable); got.Value != "old" {
 		t.Fatalf("read %+v, want the value old", got)
 	}
-	release := relays[a][b].hold()
-	defer release()
+	release := relays.Sever(responses(a, b))
+	defer relays.Heal()
 	// Both the responses to appends and to a heartbeat must be delayed. A later response would name
 	// the new leader, and could arrive first.
 	harness.Eventually(t, "delayed responses on both connections", func() error {
-		if n := relays[a][b].heldResponses(); n < 2 {
+		if n := relays.Held(responses(a, b)); n < 2 {
 			return fmt.Errorf("%d so far", n)
 		}
 		return nil
 	})
-	heal := []func(){relays[a][other].drop(), relays[b][a].drop(), relays[other][a].drop()}
-	defer func() {
-		for _, f := range heal {
-			f()
-		}
-	}()
+	relays.drop(a, other)
+	relays.drop(b, a)
+	relays.drop(other, a)
 	c.elect(b)
 	c.Put(b, "k", "new")
 	if trusting {
@@ -87,9 +82,7 @@ func lateAnswer(t *testing.T, trusting bool) clustertest.Result {
 		return nil
 	})
 	release()
-	for _, f := range heal {
-		f()
-	}
+	relays.Heal()
 	return <-read
 }
 
@@ -168,9 +161,10 @@ func TestFollowerChecksItsTerm(t *testing.T) {
 	c.Put(old, "k", "old")
 	c.SameState()
 	defer c.Nodes[follower].Group.HoldApply()()
-	for _, r := range []*relay{relays[old][next], relays[old][follower], relays[next][old]} {
-		defer r.drop()()
-	}
+	defer relays.Heal()
+	relays.drop(old, next)
+	relays.drop(old, follower)
+	relays.drop(next, old)
 	c.elect(next)
 	c.Put(next, "k", "new")
 	c.Nodes[follower].Group.Follow(c.Nodes[old].Group, c.Nodes[next].Group.Report().Term+1)

@@ -3,136 +3,76 @@ package consensus_test
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net"
-	"sync"
-	"sync/atomic"
 	"testing"
 
+	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/test/harness"
 )
 
-// relay forwards the connections from one node to the Raft port of another one. It can drop their
-// packets, or delay their responses.
-type relay struct {
-	addr string
-	wg   sync.WaitGroup
-	pass sync.RWMutex // locked while all packets are dropped
-	back sync.RWMutex // locked while responses are delayed
-	held atomic.Int32 // number of delayed responses
+// relays has a relay for the connections that each node opens to the Raft port of each other node.
+type relays struct {
+	*relay.Network
+	addrs []string
 }
 
-func newRelay(t *testing.T, target string) *relay {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	r := &relay{addr: ln.Addr().String()}
-	ctx, cancel := context.WithCancel(context.Background())
-	r.wg.Go(func() {
-		for {
-			c, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			r.wg.Go(func() { r.join(ctx, c, target) })
-		}
-	})
-	t.Cleanup(func() {
-		ln.Close()
-		cancel()
-		r.wg.Wait()
-	})
-	return r
+// responses returns the link for the responses on the connections that one node opens to another.
+func responses(from, to int) relay.Link {
+	return relay.Link{From: fmt.Sprint(to), To: fmt.Sprint(from, " calling ", to)}
 }
 
-// drop drops all packets until pass is called.
-func (r *relay) drop() (pass func()) {
-	r.pass.Lock()
-	return sync.OnceFunc(r.pass.Unlock)
+// drop blocks the connections that one node opens to another, in both directions, until Heal is called.
+func (r relays) drop(from, to int) {
+	link := responses(from, to)
+	r.Sever(relay.Both(link.From, link.To)...)
 }
 
-// hold delays all responses until pass is called.
-func (r *relay) hold() (pass func()) {
-	r.back.Lock()
-	return sync.OnceFunc(r.back.Unlock)
-}
-
-// heldResponses returns the number of delayed responses.
-func (r *relay) heldResponses() int { return int(r.held.Load()) }
-
-// join connects a connection to the target, until one side closes it or ctx ends.
-func (r *relay) join(ctx context.Context, from net.Conn, target string) {
-	to, err := net.Dial("tcp", target)
-	if err != nil {
-		from.Close()
-		return
-	}
-	stop := context.AfterFunc(ctx, func() { from.Close() })
-	defer stop()
-	r.wg.Go(func() { r.pump(from, to, r.backward) })
-	r.pump(to, from, r.forward)
-}
-
-// pump copies data until one side closes its connection, and then closes the other one. While
-// packets are dropped, the other side does not notice the end either.
-func (r *relay) pump(to, from net.Conn, pass func(net.Conn, []byte) bool) {
-	buf := make([]byte, 64<<10)
-	for {
-		n, err := from.Read(buf)
-		if !pass(to, buf[:n]) || err != nil {
-			break
-		}
-	}
-	to.Close()
-	from.Close()
-}
-
-func (r *relay) forward(to net.Conn, b []byte) bool {
-	r.pass.RLock()
-	defer r.pass.RUnlock()
-	_, err := to.Write(b)
-	return err == nil
-}
-
-func (r *relay) backward(to net.Conn, b []byte) bool {
-	r.held.Add(1)
-	r.back.RLock()
-	r.held.Add(-1)
-	defer r.back.RUnlock()
-	return r.forward(to, b)
-}
-
-// startWithRelays is startCluster with a relay between each pair of nodes: see interpose.
-func startWithRelays(t *testing.T, n int, tune ...func(*engine.Config)) (*cluster, [][]*relay) {
+// startWithRelays is startCluster with relays between the nodes.
+func startWithRelays(t *testing.T, n int, tune ...func(*engine.Config)) (*cluster, relays) {
 	t.Helper()
 	c := newCluster(t, n, tune...)
-	relays := c.interpose()
-	for i := range n {
-		c.Start(i)
-	}
+	r := c.interpose()
+	c.startBehind(r)
 	c.Settle()
-	return c, relays
+	return c, r
 }
 
-// interpose puts a relay between each pair of nodes from their next start on: relays[i][j] is on the
-// way from i to j.
-func (c *cluster) interpose() [][]*relay {
+// interpose puts relays between the nodes from their next start on.
+func (c *cluster) interpose() relays {
 	c.T.Helper()
-	out := make([][]*relay, len(c.Nodes))
+	r := relays{Network: relay.New(func(string) bool { return false })}
 	for i := range c.Nodes {
-		out[i] = make([]*relay, len(c.Nodes))
 		network := relayedNetwork{relays: make(map[string]string)}
 		for j := range c.Nodes {
-			if j != i {
-				out[i][j] = newRelay(c.T, c.Configs[j].RaftListen)
-				network.relays[c.Configs[j].RaftListen] = out[i][j].addr
+			if j == i {
+				continue
 			}
+			addr := harness.FreePorts(c.T, 1)[0]
+			target := c.Configs[j].RaftListen
+			link := responses(i, j)
+			r.Add(link.From, link.To, addr, target)
+			r.addrs = append(r.addrs, addr)
+			network.relays[target] = addr
 		}
 		c.Configs[i].Network = network
 	}
+	c.T.Cleanup(r.Close)
 	c.T.Cleanup(c.StopAll) // stop the nodes before the relays, or the nodes report crashes
-	return out
+	return r
+}
+
+// startBehind starts all nodes, and waits until their relays have noticed it.
+func (c *cluster) startBehind(r relays) {
+	c.T.Helper()
+	for i := range c.Nodes {
+		c.Start(i)
+	}
+	for _, addr := range r.addrs {
+		harness.AwaitPort(c.T, "a relay", addr)
+	}
 }
 
 // relayedNetwork sends the connections of one node through relays.
