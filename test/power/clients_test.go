@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net/http"
 	"strconv"
@@ -13,27 +12,22 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dengine/dengine/internal/load/noretry"
 	"github.com/dengine/dengine/test/harness"
 )
 
-// outcome is what the client of a write was told.
-type outcome int
-
-const (
-	unknown outcome = iota
-	acknowledged
-	notApplied
-)
-
-// clients write short values, each under a new key, and long values under one key.
+// clients write short values, each under a new key, and long values under one key. The writers of
+// package load cannot replace them: these overwrite a few short counters, so the state would not
+// grow, and no append would span several pages of the disk.
 type clients struct {
+	at      map[node]*noretry.Client
 	stop    context.CancelFunc // nil while no client writes
 	running sync.WaitGroup
 	longKey string // "" if there is no long value
 
 	mu       sync.Mutex
-	last     int             // number of the last write that was sent
-	outcomes map[int]outcome // of the short writes, by number, unless unknown
+	last     int                     // number of the last write that was sent
+	outcomes map[int]noretry.Outcome // of the short writes, by number, unless unknown
 	acks     int
 	lastLong int // number of the last long write that was acknowledged
 }
@@ -51,25 +45,24 @@ func longValue(n int) string {
 	return string(b)
 }
 
-// put sends a write to a node.
-func put(ctx context.Context, p node, key, value string) outcome {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPut, "http://"+p.HTTP+"/kv/"+key, strings.NewReader(value))
-	if err != nil {
-		return unknown
+// writeTimeout is how long a client waits for a response. The outcome is unknown after that.
+const writeTimeout = 20 * time.Second
+
+// connect gives each node a client, until the test ends.
+func (c *cluster) connect() {
+	c.clients.outcomes = map[int]noretry.Outcome{}
+	c.clients.at = map[node]*noretry.Client{}
+	for _, p := range c.Nodes {
+		client := &noretry.Client{Addr: p.HTTP, Timeout: writeTimeout}
+		c.clients.at[p] = client
+		c.t.Cleanup(client.Close)
 	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return unknown
-	}
-	defer resp.Body.Close()
-	_, _ = io.Copy(io.Discard, resp.Body) // lets the next request use the connection
-	switch {
-	case resp.StatusCode == http.StatusOK:
-		return acknowledged
-	case resp.Header.Get("Dengine-Outcome") == "not-applied":
-		return notApplied
-	}
-	return unknown
+	c.t.Cleanup(c.stopWriting)
+}
+
+// put sends a write to a node once.
+func (c *clients) put(p node, key, value string) noretry.Outcome {
+	return noretry.OutcomeOf(c.at[p].Do(http.MethodPut, "/kv/"+key, []byte(value)))
 }
 
 // repeat calls write with new numbers, at most once an interval, until ctx ends or write returns false.
@@ -98,13 +91,13 @@ func (c *cluster) writeShort() context.Context {
 	w.stop = stop
 	for _, p := range c.Nodes {
 		w.repeat(ctx, 5*time.Millisecond, func(n int) bool {
-			result := put(ctx, p, shortKey(n), shortValue(n))
+			result := w.put(p, shortKey(n), shortValue(n))
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			if result != unknown {
+			if result != noretry.Unknown {
 				w.outcomes[n] = result
 			}
-			if result == acknowledged {
+			if result == noretry.Acked {
 				w.acks++
 			}
 			return true
@@ -124,7 +117,7 @@ func (c *cluster) writeLong() {
 	key := fmt.Sprint("long/", c.dice.Uint64())
 	w.longKey = key
 	w.repeat(ctx, 20*time.Millisecond, func(n int) bool {
-		if put(ctx, leader, key, longValue(n)) != acknowledged {
+		if w.put(leader, key, longValue(n)) != noretry.Acked {
 			return false // the write may still overwrite a later one
 		}
 		w.mu.Lock()
@@ -161,10 +154,10 @@ func (c *cluster) check(nodes ...node) {
 		for n, told := range c.clients.outcomes {
 			item, found := items[shortKey(n)]
 			isWhole := item.Value == shortValue(n) && item.Writes == 1
-			if told == acknowledged && !isWhole {
+			if told == noretry.Acked && !isWhole {
 				c.t.Fatalf("write %d was acknowledged, and %s has %+v", n, p.Name, item)
 			}
-			if told == notApplied && found {
+			if told == noretry.NotApplied && found {
 				c.t.Fatalf("write %d was not applied, and %s has it", n, p.Name)
 			}
 		}

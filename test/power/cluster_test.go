@@ -48,8 +48,7 @@ func newCluster(t *testing.T, store string, seed uint64, tally *tally) *cluster 
 		NodeArgs: []string{"--log-store", store, "--snapshot-bytes", "6MiB", "--snapshot-threshold", "100",
 			"--snapshot-interval", "100ms", "--trailing-logs", "20"},
 	})
-	c.clients.outcomes = map[int]outcome{}
-	t.Cleanup(c.stopWriting)
+	c.connect()
 	return c
 }
 

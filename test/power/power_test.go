@@ -78,7 +78,7 @@ func (l life) play(t *testing.T, seed uint64, tally *tally) {
 		play(name, scenes[name])
 	}
 	tally.add("writes that were acknowledged", c.clients.acks)
-	tally.add("writes that were not applied", len(c.clients.outcomes)-c.clients.acks)
+	tally.add("writes that were not sent or not applied", len(c.clients.outcomes)-c.clients.acks)
 }
 
 // After a power cut, every node starts by itself. No acknowledged write and no vote is lost, and no

@@ -1,7 +1,6 @@
 package power
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"sync"
@@ -128,16 +127,13 @@ func conflict(c *cluster) {
 	leader, others := c.roles()
 	diskOf(others[0]).Freeze()
 	diskOf(others[1]).Freeze()
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
 	var writers sync.WaitGroup
 	goal := c.logOf(leader).Last + 2
 	harness.Within(trapTime, func() bool {
-		writers.Go(func() { put(ctx, leader, "uncommitted", "1") })
+		writers.Go(func() { c.clients.put(leader, "uncommitted", "1") })
 		return c.logOf(leader).Last > goal
 	})
 	c.kill(c.Nodes...)
-	cancel()
 	writers.Wait()
 	diskOf(leader).Sync() // log.end names the uncommitted entries
 	c.check(others...)
