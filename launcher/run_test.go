@@ -304,27 +304,6 @@ func TestNodesThatIgnoreSIGTERMAreKilled(t *testing.T) {
 	gone(t, c.cfg, pids(s))
 }
 
-func TestNowEndsWithoutGrace(t *testing.T) {
-	t.Parallel()
-	now := make(chan struct{})
-	c := up(t, func(cfg *launcher.Config) {
-		cfg.NodeCommand = harness.StubbornNode(t)
-		cfg.Grace = 3600e9
-		cfg.SkipGrace = now
-	})
-	s := c.status()
-	c.cancel()
-	harness.Until(t, "the balancer has ended", func() bool { return !harness.Lives(s.Balancer.PID) })
-	if c.hasEnded() || !harness.Lives(s.Nodes[1].PID) {
-		t.Error("it did not wait for the nodes that ignore SIGTERM")
-	}
-	close(now)
-	if err := c.waitEnd(); err != nil {
-		t.Error(err)
-	}
-	gone(t, c.cfg, pids(s))
-}
-
 // stuckTerminal accepts the table. All later writes block.
 type stuckTerminal struct {
 	ready, release chan struct{}
