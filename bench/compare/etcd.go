@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -179,13 +180,14 @@ const memberCommand = "etcd-member"
 // runMember runs a member until SIGTERM. Except for its flags, it has etcd's default settings.
 func runMember(args []string, stderr io.Writer) int {
 	cfg := embed.NewConfig()
-	var client, peer string
+	var client, peer, advertised string
 	f := flag.NewFlagSet(memberCommand, flag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.StringVar(&cfg.Name, "name", "", "name of the member")
 	f.StringVar(&cfg.Dir, "dir", "", "data directory")
 	f.StringVar(&client, "client", "", "HOST:PORT for clients")
 	f.StringVar(&peer, "peer", "", "HOST:PORT for the other members")
+	f.StringVar(&advertised, "advertise-peer", "", "HOST:PORT to which the other members connect; empty: the same as --peer")
 	f.StringVar(&cfg.InitialCluster, "cluster", "", "all members, in the format of etcd's --initial-cluster")
 	f.StringVar(&cfg.LogLevel, "log-level", cfg.LogLevel, "lowest level that is logged")
 	f.UintVar(&cfg.TickMs, "heartbeat-interval", cfg.TickMs, "time between two heartbeats, in milliseconds")
@@ -194,7 +196,8 @@ func runMember(args []string, stderr io.Writer) int {
 		return 2
 	}
 	cfg.ListenClientUrls, cfg.AdvertiseClientUrls = httpURL(client), httpURL(client)
-	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = httpURL(peer), httpURL(peer)
+	cfg.ListenPeerUrls = httpURL(peer)
+	cfg.AdvertisePeerUrls = httpURL(cmp.Or(advertised, peer))
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	if err := serveMember(ctx, cfg); err != nil {

@@ -1,6 +1,8 @@
 package failover
 
 import (
+	"bufio"
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,6 +14,7 @@ import (
 
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/internal/load/noretry"
+	"github.com/dengine/dengine/internal/network/relay"
 	"github.com/dengine/dengine/test/harness"
 )
 
@@ -45,6 +48,7 @@ func buildEtcd(t harness.T, root string) string {
 type etcd struct {
 	t       harness.T
 	members []*harness.Process
+	net     *relay.Network // nil unless the fault needs relays
 }
 
 // startEtcd starts the members and the client. The load's address is that of the client's adapter.
@@ -57,20 +61,27 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 	peerPorts := harness.FreePorts(t, size)
 	var initial []string
 	for i, addr := range peerPorts {
-		initial = append(initial, fmt.Sprintf("etcd%d=http://%s", i+1, addr))
+		initial = append(initial, etcdName(i)+"=http://"+addr)
 	}
 	e := &etcd{t: t}
+	if s.Fault.Needs.Relays {
+		e.net = relay.New(func(string) bool { return false }) // no fault with relays kills a member
+		e.net.ReadCaller = etcdCallers(peerPorts)
+		t.Cleanup(e.net.Close)
+	}
 	for i := range size {
-		name := fmt.Sprintf("etcd%d", i+1)
+		name := etcdName(i)
+		clientListen := e.listenBehind(name, relay.Clients, clientPorts[i])
+		peerListen := e.listenBehind(name, "", peerPorts[i])
 		args := []string{
 			"etcd-member", "--name", name, "--dir", filepath.Join(dir, name),
-			"--client", clientPorts[i], "--peer", peerPorts[i], "--cluster", strings.Join(initial, ","),
+			"--client", clientListen, "--peer", peerListen, "--advertise-peer", peerPorts[i], "--cluster", strings.Join(initial, ","),
 			"--log-level", "error", // otherwise, each slow request costs several lines
 		}
 		p := harness.Foreign(t, dir, program, append(args, s.Front.NodeArgs...))
 		t.Cleanup(p.Kill) // after SIGTERM, the last leader would try for seconds to hand over
 		p.Name = name
-		p.HTTP = clientPorts[i]
+		p.HTTP = clientListen
 		e.members = append(e.members, p)
 	}
 	e.leader()
@@ -79,14 +90,51 @@ func startEtcd(t harness.T, s Setup) (*etcd, target) {
 	return e, target{addr: addr, dir: dir}
 }
 
+func etcdName(i int) string { return fmt.Sprintf("etcd%d", i+1) }
+
+// listenBehind returns the address on which a member listens for connections to addr. With relays, that
+// is another one.
+func (e *etcd) listenBehind(name, caller, addr string) string {
+	if e.net == nil {
+		return addr
+	}
+	own := harness.FreePorts(e.t, 1)[0]
+	e.net.Add(name, caller, addr, own)
+	return own
+}
+
+// etcdCallers returns a relay.Network.ReadCaller for members with these addresses. A member names its own
+// address in the head of each request that carries Raft messages.
+func etcdCallers(peerPorts []string) func(*bufio.Reader) (string, error) {
+	return func(in *bufio.Reader) (string, error) {
+		var head []byte
+		for !bytes.Contains(head, []byte("\r\n\r\n")) {
+			var err error
+			head, err = in.Peek(max(len(head)+1, in.Buffered()))
+			if err != nil {
+				return "", err
+			}
+		}
+		for i, addr := range peerPorts {
+			if bytes.Contains(head, []byte("X-Peerurls: http://"+addr+"\r\n")) {
+				return etcdName(i), nil
+			}
+		}
+		return relay.Probers, nil
+	}
+}
+
 // prepare implements system. The victim is the leader.
 func (e *etcd) prepare(f Fault) (strike, heal func()) {
 	victim := e.leader()
-	strike = func() { f.Strike(&harness.Cluster{T: e.t, Nodes: e.members}, victim) }
+	strike = func() { f.Strike(&harness.Cluster{T: e.t, Nodes: e.members, Net: e.net}, victim) }
 	heal = func() {
-		if victim.Running() {
+		switch {
+		case e.net != nil:
+			e.net.Heal()
+		case victim.Running():
 			victim.Signal(syscall.SIGCONT)
-		} else {
+		default:
 			victim.Start()
 		}
 		harness.Eventually(e.t, victim.Name+" to catch up", func() error {

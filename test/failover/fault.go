@@ -35,7 +35,7 @@ type Scope int
 const (
 	OwnBalancer Scope = iota // only dengine-lb
 	AllProxies               // also with TLS, and through the proxies of other projects
-	// AllFronts is for faults whose Strike needs only the process of the leader, so that it works with etcd.
+	// AllFronts is for faults whose Strike needs only the process or the links of the leader, so that it works with etcd.
 	AllFronts
 )
 
@@ -113,7 +113,7 @@ func Faults() []Fault {
 			Strike: func(*harness.Cluster, *harness.Process) {}, Heal: resize(1, 3, 5, 7, 3),
 		},
 		{
-			Name: "cut-leader", What: "leader cut off from followers and clients for 5 s", Attempts: 10, Scope: AllProxies, Lasts: 5 * time.Second,
+			Name: "cut-leader", What: "leader cut off from followers and clients for 5 s", Attempts: 10, Scope: AllFronts, Lasts: 5 * time.Second,
 			Limit: silenceLimit, Needs: harness.Options{Relays: true},
 			Victim: (*harness.Cluster).Leader, Strike: cutOff, Heal: reconnect,
 		},

@@ -7,6 +7,7 @@
 package relay
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -25,6 +26,10 @@ const (
 // bytes, but connections stay open, and new ones can be opened. When the link is healed, the
 // delayed bytes arrive.
 type Network struct {
+	// ReadCaller returns the name of the node that has opened a connection to a Raft port. It must only
+	// peek at the first message. New sets it for dengine's nodes; replace it before the first Add.
+	ReadCaller func(*bufio.Reader) (name string, err error)
+
 	mu      sync.Mutex
 	faults  []*fault
 	held    map[Link]int   // see Held
@@ -56,7 +61,13 @@ func Both(a, b string) []Link { return []Link{{a, b}, {b, a}} }
 // New returns a network without relays. The function isDying reports whether the node has been
 // killed since its last start, even if its process has not ended yet.
 func New(isDying func(node string) bool) *Network {
-	return &Network{held: map[Link]int{}, changed: make(chan struct{}), random: rand.Float64, isDying: isDying}
+	return &Network{
+		ReadCaller: readCaller,
+		held:       map[Link]int{},
+		changed:    make(chan struct{}),
+		random:     rand.Float64,
+		isDying:    isDying,
+	}
 }
 
 // Sever blocks links until heal is called. If a link was severed twice, it is blocked until both

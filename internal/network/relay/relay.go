@@ -188,7 +188,7 @@ func (r *relay) carry(c net.Conn) {
 	in := bufio.NewReaderSize(c, bufferSize)
 	if caller == "" {
 		var err error
-		caller, err = readCaller(in)
+		caller, err = r.net.ReadCaller(in)
 		if err != nil {
 			return
 		}
