@@ -36,14 +36,10 @@ export GORACE ?= atexit_sleep_ms=0
 # The tests that this machine cannot run write their names into this file.
 test: export DENGINE_TEST_SKIPS := $(CURDIR)/$(BIN)/skipped-tests.txt
 
-# The packages that take longest start first, so that none of them runs alone at the end.
-SLOWEST := ./test/e2e ./test/chaos ./node/internal/consensus/sim ./client ./test/power ./lb ./node/internal/consensus ./test/chaos/nemesis \
-	./test/rules ./cmd/... ./node ./node/internal/kv ./node/internal/disk/storage ./internal/http/httpserver
-
-# The tests that count allocations run benchmarks.
+# The packages in test/ take longest, so they start first. The tests that count allocations run benchmarks.
 test: ## run every test once (4 to 6 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
-	@$(GOTEST) -benchtime=2000x $(SLOWEST) ./...
+	@$(GOTEST) -benchtime=2000x ./test/... ./...
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
 # The race detector needs cgo, and so a C compiler.
