@@ -10,7 +10,7 @@ import (
 // extras is what a leader adds to an append. raft's messages have no field for that, and raft frames them
 // itself. So extras use the deprecated field Leader, which raft v1.7.3 reads only if the header has no address.
 type extras struct {
-	timeout  time.Duration // see announce.go; 0 if there is none
+	timeout  time.Duration // see leadertimeout.go; 0 if there is none
 	previous []byte        // the digest of the entry before the append: see conflict.go; may be empty
 }
 

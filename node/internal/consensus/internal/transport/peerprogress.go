@@ -33,7 +33,7 @@ type PeerProgress struct {
 type ack struct {
 	term uint64
 	sent time.Time // the last message to which the peer responded
-	// waitsUntil is the time before which the peer certainly supports no election: see announce.go.
+	// waitsUntil is the time before which the peer certainly supports no election: see leadertimeout.go.
 	waitsUntil time.Time
 	// appended is the last append that the peer accepted. Heartbeats do not count, because a peer
 	// also accepts them while its disk hangs.

@@ -9,7 +9,7 @@ import (
 	"github.com/dengine/dengine/internal/program/settings"
 )
 
-func TestHoist(t *testing.T) {
+func TestFlagsAfterOperands(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{
 		"up":                                   "up",
