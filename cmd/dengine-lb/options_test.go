@@ -15,7 +15,8 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// check runs the program with --check, and returns the printed settings.
+// check runs the program with --check, and returns the printed settings. Its callers must not be parallel
+// tests, because each run writes to the global help flag of package cli.
 func check(t *testing.T, args ...string) (string, error) {
 	var out bytes.Buffer
 	err := run(t.Context(), append([]string{"dengine-lb", "--check"}, args...), &out, io.Discard)
@@ -25,7 +26,6 @@ func check(t *testing.T, args ...string) (string, error) {
 // Each setting has an effect in each mode, or is rejected with its name. Dengine nodes are
 // recognised only after the start, so they have the settings of one of the first two modes.
 func TestEverySettingHasAnEffectOrIsRejected(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	if _, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Balancer, Name: "lb"}); err != nil {
 		t.Fatal(err)
@@ -117,7 +117,6 @@ func TestEverySettingHasAnEffectOrIsRejected(t *testing.T) {
 
 // --check opens the files that the settings name, and creates none: they would belong to its user.
 func TestCheckOpensFiles(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	missing := filepath.Join(dir, "missing", "file")
 	for _, args := range [][]string{

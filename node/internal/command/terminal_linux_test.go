@@ -11,7 +11,6 @@ import (
 
 // backup refuses a terminal before it asks a node. No node runs here, so every call fails.
 func TestBackupRefusesATerminal(t *testing.T) {
-	t.Parallel()
 	terminal, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
 		harness.Skip(t, "this machine has no pseudoterminals:", err)
