@@ -222,7 +222,7 @@ func startWeb(t harness.T, f Front, root string) string {
 	args := []string{"--listen", ports[0], "--admin", ports[1], "--backend-connections", webConns}
 	for _, addr := range ports[2:] {
 		harness.AwaitPort(t, "a web server", addr)
-		c.Nodes = append(c.Nodes, &harness.Process{HTTP: addr, Health: addr, Raft: addr})
+		c.Nodes = append(c.Nodes, &harness.Process{Known: harness.Addresses{HTTP: addr, Health: addr, Raft: addr}})
 		args = append(args, "--backend", addr)
 	}
 	if !f.Rival() {
