@@ -42,7 +42,7 @@ type progress struct {
 	hasMoved  atomic.Bool  // since the last tick
 	hasRead   atomic.Bool  // since the last tick
 	buffered  atomic.Int32 // pieces that were written since the last read
-	isStalled atomic.Bool  // the port has closed the connection because of that
+	isStalled atomic.Bool  // a tick has found that the connection must be closed
 
 	idleTicks, ageTicks int // Port.mu guards them
 }
@@ -56,26 +56,28 @@ func (c *Outbound) EndWait() { c.progress.waits.Add(-1) }
 
 // Read implements net.Conn.
 func (c *Outbound) Read(b []byte) (int, error) {
+	wasStalled := c.progress.isStalled.Load()
 	n, err := c.Conn.Read(b)
 	if n > 0 {
 		c.progress.hasMoved.Store(true)
 		c.progress.buffered.Store(0)
 		c.progress.hasRead.Store(true)
 	}
-	return n, c.explain(err)
+	return n, c.explain(err, wasStalled)
 }
 
 // Write implements net.Conn.
 func (c *Outbound) Write(b []byte) (sent int, err error) {
+	wasStalled := c.progress.isStalled.Load()
 	if len(b) <= pieceBytes {
 		n, err := c.Conn.Write(b)
-		return n, c.explain(err)
+		return n, c.explain(err, wasStalled)
 	}
 	for piece := range slices.Chunk(b, pieceBytes) {
 		n, err := c.Conn.Write(piece)
 		sent += n
 		if err != nil {
-			return sent, c.explain(err)
+			return sent, c.explain(err, wasStalled)
 		}
 		c.progress.hasMoved.Store(true)
 		c.progress.buffered.Add(1)
@@ -85,9 +87,12 @@ func (c *Outbound) Write(b []byte) (sent int, err error) {
 
 var errStalled = errors.New("the connection has stalled: the member does not respond")
 
-// explain returns errStalled if that is the cause of an error.
-func (c *Outbound) explain(err error) error {
-	if err != nil && c.progress.isStalled.Load() {
+// explain returns errStalled if the connection has stalled during the read or write that failed with err.
+//
+// The response may arrive between the tick and the closing, and raft then puts the connection into its
+// pool. Its next user has not waited for the member. It gets net.ErrClosed, and may try another connection.
+func (c *Outbound) explain(err error, wasStalled bool) error {
+	if err != nil && !wasStalled && c.progress.isStalled.Load() {
 		return errStalled
 	}
 	return err
@@ -108,7 +113,6 @@ func (p *Port) closeStalled() {
 			p.testSpares(member)
 		}
 		for _, c := range stalled {
-			c.progress.isStalled.Store(true)
 			c.raw.Close() // its user gets an error, and closes c
 		}
 	}
@@ -140,6 +144,7 @@ func (p *Port) tick() (doubted map[string]bool, stalled []*Outbound) {
 		// stays, and needs no new handshake if the network is back soon.
 		waitsForSilent := silent[c.member] && c.kind != streamRPC && c.progress.idleTicks > 0
 		if waitsForSilent || p.isOverdue(c) {
+			c.progress.isStalled.Store(true)
 			stalled = append(stalled, c)
 		}
 	}

@@ -1,21 +1,13 @@
 package transport
 
 import (
-	"errors"
-	"io"
-	"net"
-	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/hashicorp/raft"
 )
-
-// MaxPool is the number of idle connections to each peer that raft's transport keeps.
-const MaxPool = 3
 
 // RequestVote implements raft.Transport. It fails while the disk hangs, because this node could not
 // lead.
@@ -132,22 +124,4 @@ func (t *Transport) MayWin(voters int, timeout time.Duration) bool {
 // timeouts never raise a term, and only package election calls elections.
 func (t *Transport) RequestPreVote(raft.ServerID, raft.ServerAddress, *raft.RequestPreVoteRequest, *raft.RequestPreVoteResponse) error {
 	return nil
-}
-
-// endsOfConnection are the errors of a connection to a process that has ended. The port closes such a
-// connection itself once it has met the next process.
-var endsOfConnection = []error{io.EOF, syscall.ECONNRESET, syscall.EPIPE, net.ErrClosed}
-
-// retryStaleConn calls ask again if the connection has ended. The connections in raft's pool may
-// belong to an earlier run of the peer, and a lost vote costs an election timeout. A repeated
-// request is harmless, because a peer votes for the same candidate again.
-func retryStaleConn(ask func() error) error {
-	err := ask()
-	for range MaxPool {
-		if !slices.ContainsFunc(endsOfConnection, func(end error) bool { return errors.Is(err, end) }) {
-			return err
-		}
-		err = ask()
-	}
-	return err
 }

@@ -1,0 +1,60 @@
+package transport
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"syscall"
+	"testing"
+
+	"github.com/hashicorp/raft"
+)
+
+// A host that has restarted resets a pooled connection only when the request arrives. The error then comes
+// from raft's decoder, and the request must still be repeated.
+func TestVoteOverAConnectionThatIsReset(t *testing.T) {
+	t.Parallel()
+	host, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer host.Close()
+	requests := make(chan struct{}, 2*MaxPool)
+	go func() {
+		for {
+			c, err := host.Accept()
+			if err != nil {
+				return
+			}
+			_, _ = c.Read(make([]byte, 1))
+			requests <- struct{}{}
+			_ = c.(*net.TCPConn).SetLinger(0)
+			c.Close()
+		}
+	}()
+	addr := raft.ServerAddress(host.Addr().String())
+	err = startFollower(t).trans.RequestVote("b", addr, &raft.RequestVoteRequest{Term: 2}, new(raft.RequestVoteResponse))
+	if want := MaxPool + 1; err == nil || len(requests) != want {
+		t.Errorf("got error %v after %d requests, want an error after %d: the last one has a new connection", err, len(requests), want)
+	}
+}
+
+func TestWhichErrorsEndAConnection(t *testing.T) {
+	t.Parallel()
+	for err, want := range map[error]bool{
+		io.EOF: true,
+		&net.OpError{Op: "write", Err: net.ErrClosed}:                           true,
+		&net.OpError{Op: "write", Err: syscall.ETIMEDOUT}:                       true, // of TCP's keepalive
+		&net.OpError{Op: "read", Err: syscall.EHOSTUNREACH}:                     true,
+		&net.OpError{Op: "read", Err: os.ErrDeadlineExceeded}:                   false, // in a handshake
+		fmt.Errorf("n2: %w", &net.OpError{Op: "dial", Err: syscall.ECONNRESET}): false,
+		errors.New("its raft is busy"):                                          false,
+		nil:                                                                     false,
+	} {
+		if got := isEndOfConnection(err); got != want {
+			t.Errorf("isEndOfConnection(%v) = %t, want %t", err, got, want)
+		}
+	}
+}
