@@ -268,6 +268,28 @@ func TestCandidateGivesUpAVoteThatCannotCome(t *testing.T) {
 	})
 }
 
+// A voter was cut off just as it called an election, and so has voted for itself in the next term. The leader
+// goes on, and falls silent before it has learned of that term. The other follower then loses its first
+// election, and must not wait for the vote of the silent leader.
+func TestLostVoteCostsNoTimeout(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: lan}, func(c *cluster) {
+		leader := c.leader()
+		followers := c.rankedFollowers()
+		spent := followers[0]
+		c.slowDisks(5*ms, spent)
+		c.separate(leader, followers...)
+		c.within(time.Second, "the call", func() bool { return c.node(spent).Group.Report().Role == "candidate" })
+		c.heal()
+		c.separate(spent, leader, followers[1])
+		time.Sleep(3300 * ms)
+		c.put(leader, "a", nil)
+		c.heal()
+		c.separate(leader, followers...)
+		c.t.Log(c.mustWrite(heartbeatTimeout+afterReturn, "after the leader was cut off"))
+	})
+}
+
 // A voter must end an old candidacy before it calls its election, and that takes a write to its slow disk.
 // raft's timeouts pass at the other voters meanwhile, but they begin no election of their own, behind
 // whose writes this one would wait.
@@ -314,15 +336,17 @@ func TestLastVoterWinsOnASlowDisk(t *testing.T) {
 			}
 			c.kill(c.leader())
 			c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
-			if now := c.term(); now != term+1 {
-				c.t.Errorf("term = %d, want %d", now, term+1)
+			// raft's timeout may pass just before the election, and the end of that candidacy takes a term.
+			// A second election would take two more.
+			if now := c.term(); now > term+2 {
+				c.t.Errorf("term = %d, want at most %d", now, term+2)
 			}
 		})
 	}
 }
 
 // The two voters that rank first cannot reach each other, so each finds a majority in which it is the first.
-// Their votes may be split once. Each then waits until its request to the other one has stalled.
+// Their votes may be split once, and then only the better one calls another election.
 func TestRivalsThatCannotReachEachOther(t *testing.T) {
 	t.Parallel()
 	for seed, fsync := range []time.Duration{0, 5 * ms, 300 * ms, 900 * ms} {
@@ -332,9 +356,8 @@ func TestRivalsThatCannotReachEachOther(t *testing.T) {
 				rivals := c.rankedFollowers()[:2]
 				c.separate(rivals[0], rivals[1])
 				c.slowDisks(fsync, c.followers()...)
-				stall := c.node(rivals[0]).Config().RPCTimeout * 5 / 4
 				c.kill(c.leader())
-				c.t.Log(c.mustWrite(stall+afterReturn+16*(fsync+roundTrip), "after the kill"))
+				c.t.Log(c.mustWrite(heartbeatTimeout+16*(fsync+roundTrip), "after the kill"))
 			})
 		}
 	}

@@ -110,7 +110,7 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	if other := e.awaitedCandidate(); other != "" {
 		return outcome{obstacle: e.replica.NameOf(raft.ServerID(other)) + " may still win its election", pause: electionWait}
 	}
-	if !e.Campaign(s) {
+	if !e.Campaign(s, absentVoters(others, supporters)...) {
 		return outcome{pause: minRetryPause}
 	}
 	e.recordElection(s, len(supporters)+1, voters)
@@ -176,20 +176,38 @@ func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf fu
 	return outcome{}
 }
 
-// Campaign makes raft call an election at once. It returns false if the suspicion no longer holds,
-// or if raft is busy for too long. The transport checks the suspicion at the last moment, so that
-// a follower does not depose a leader that it has heard from during the poll. A candidate may
-// depose such a leader, because EndCandidacy raises the term before that check. That costs one more
-// election, but no write. Campaign is exported for tests.
-func (e *Elections) Campaign(s Suspicion) bool {
+// Campaign makes raft call an election at once. It returns false if the suspicion no longer holds, if
+// raft is busy for too long, or if it has only ended a lost election. The transport checks the
+// suspicion at the last moment, so that a follower does not depose a leader that it has heard from
+// during the poll. A candidate may depose such a leader, because EndCandidacy raises the term before
+// that check. That costs one more election, but no write.
+//
+// absent has the voters that have not supported the election. Campaign is exported for tests.
+func (e *Elections) Campaign(s Suspicion, absent ...raft.ServerID) bool {
 	e.isCalling.Store(true)
 	defer e.isCalling.Store(false)
+	hasLost := e.electionTerm.Load() == e.raft.CurrentTerm()
 	// A raft that is a candidate would ignore the call, and wait for its election timeout.
 	if e.cfg.Transport.EndCandidacy(raftBusyTimeout) {
 		// raft has forgotten the suspected leader, and counts the end of its candidacy as contact.
 		s = e.newSuspicion("", clock.Now(), s.cause)
+		if hasLost { // a rival may have won that election, which only the next poll shows
+			e.suspect(s)
+			return false
+		}
 	}
-	return e.cfg.Transport.CallElection(raftBusyTimeout, func() bool { return e.stillHolds(&s) })
+	e.electionTerm.Store(e.raft.CurrentTerm() + 1)
+	return e.cfg.Transport.CallElection(raftBusyTimeout, func() bool { return e.stillHolds(&s) }, absent...)
+}
+
+// absentVoters returns the voters that are not among the supporters.
+func absentVoters(voters []string, supporters []Rank) (absent []raft.ServerID) {
+	for _, id := range voters {
+		if !slices.ContainsFunc(supporters, func(r Rank) bool { return r.ID == id }) {
+			absent = append(absent, raft.ServerID(id))
+		}
+	}
+	return absent
 }
 
 // mayStillWin reports whether this node is a candidate whose election is not lost yet. raft's state

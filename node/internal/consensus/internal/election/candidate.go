@@ -7,39 +7,77 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// otherCandidate is another voter that has reported that it may still win. A second election would
-// discard the votes that are on their way, so this node neither calls one nor supports one meanwhile. That
-// also holds back the voters that cannot reach the candidate themselves. The zero value awaits none.
-type otherCandidate struct {
-	mu         sync.Mutex
-	id         string
-	reportedAt time.Time
+// otherCandidates is what other voters have reported of their elections. The zero value has no report.
+type otherCandidates struct {
+	mu sync.Mutex
+	// awaited is the id of a candidate that may still win, or "". A second election would discard the votes
+	// that are on their way, so this node neither calls one nor supports one meanwhile. That also holds
+	// back the voters that cannot reach the candidate themselves.
+	awaited    string
+	reportedAt time.Time // by awaited
+	// best ranks first among the candidates, even if it has lost. Two candidates that cannot reach each
+	// other would otherwise call their elections together, and split the votes, again and again.
+	best Rank
 }
 
 // noteCandidate records whether a voter may still win, as its poll or its response has reported.
-func (e *Elections) noteCandidate(voter string, mayWin bool) {
-	awaited := e.awaitedCandidate()
-	c := &e.awaited
-	c.mu.Lock()
+func (e *Elections) noteCandidate(voter Rank) {
+	c := e.lockCandidates()
 	defer c.mu.Unlock()
-	switch {
-	case mayWin && (awaited == "" || awaited == voter):
-		c.id = voter
+	if !voter.MayWin {
+		if c.awaited == voter.ID {
+			c.awaited = ""
+		}
+		return
+	}
+	if c.awaited == "" || c.awaited == voter.ID {
+		c.awaited = voter.ID
 		c.reportedAt = clock.Now()
-	case !mayWin && c.id == voter:
-		c.id = ""
+	}
+	if c.best.ID == "" || voter.precedes(c.best) {
+		c.best = voter
 	}
 }
 
-// awaitedCandidate returns the id of the candidate that this node waits for, or "". A report counts for an
-// election timeout, or until the next append of a leader.
-func (e *Elections) awaitedCandidate() string {
-	lastAppend := e.cfg.PeerProgress.LastAppend().At
-	c := &e.awaited
-	c.mu.Lock()
+// forgetCandidate records that a voter's process has ended.
+func (e *Elections) forgetCandidate(id string) {
+	c := e.lockCandidates()
 	defer c.mu.Unlock()
-	if time.Since(c.reportedAt) >= e.timeouts.Election || c.reportedAt.Before(lastAppend) {
-		return ""
+	if c.awaited == id {
+		c.awaited = ""
 	}
-	return c.id
+	if c.best.ID == id {
+		c.best = Rank{}
+	}
+}
+
+// awaitedCandidate returns the id of the candidate that this node waits for, or "".
+func (e *Elections) awaitedCandidate() string {
+	c := e.lockCandidates()
+	defer c.mu.Unlock()
+	return c.awaited
+}
+
+// prefersOtherCandidate reports whether another candidate than this voter may still win, or goes first
+// after a lost election.
+func (e *Elections) prefersOtherCandidate(voter Rank) bool {
+	c := e.lockCandidates()
+	defer c.mu.Unlock()
+	if c.awaited != "" {
+		return c.awaited != voter.ID
+	}
+	return c.best.ID != "" && c.best.ID != voter.ID && c.best.precedes(voter)
+}
+
+// lockCandidates returns the reports that still count, with their mutex locked. They count for an election
+// timeout after the last one of the awaited candidate, or until the next append of a leader.
+func (e *Elections) lockCandidates() *otherCandidates {
+	lastAppend := e.cfg.PeerProgress.LastAppend().At
+	c := &e.candidates
+	c.mu.Lock()
+	if time.Since(c.reportedAt) >= e.timeouts.Election || c.reportedAt.Before(lastAppend) {
+		c.awaited = ""
+		c.best = Rank{}
+	}
+	return c
 }

@@ -54,7 +54,7 @@ func (t Timeouts) RaftTimeout(timeout time.Duration) time.Duration {
 type Transport interface {
 	// CallElection sends a TimeoutNow to this node's own raft, if isJustified returns true at the
 	// last moment. raft then skips pre-vote, and the voters vote even if they know a leader.
-	CallElection(timeout time.Duration, isJustified func() bool) bool
+	CallElection(timeout time.Duration, isJustified func() bool, absent ...raft.ServerID) bool
 	// EndCandidacy makes this node a follower if it is a candidate, and reports whether it did. It
 	// sends this node's own raft an append that names no leader and raises the term by one. After
 	// CallElection, raft stays a candidate despite appends of its own term, even the winner's.
@@ -117,8 +117,9 @@ type Elections struct {
 	hasMajority    atomic.Bool               // see Rank.HasMajority
 	outrankedSince atomic.Pointer[time.Time] // see hasWaitedEnough; nil unless the last poll has found a better rank
 	isCalling      atomic.Bool               // Campaign runs
+	electionTerm   atomic.Uint64             // of the last election that Campaign has tried to call
 	campaigning    sync.Mutex                // held while this node calls an election
-	awaited        otherCandidate
+	candidates     otherCandidates
 	questions      questions
 
 	mu            sync.Mutex

@@ -61,19 +61,20 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 	e.cfg.Tasks.Go(func() {
 		sentAt := clock.Now()
 		resp, err := SupportRPC.Call(ctx, e.cfg.Port, voter, req)
+		resp.Rank.ID = voter
 		if err != nil { // a disk that is only slow also fails the polls, for a part of its first write
 			e.cfg.Transport.NoteAbility(raft.ServerID(voter), false, e.cfg.Port.Timeout)
 		} else {
 			e.cfg.Transport.NoteAbility(raft.ServerID(voter), e.canVote(resp, sentAt), 0)
+			e.noteCandidate(resp.Rank)
 		}
-		if err == nil || errors.Is(err, syscall.ECONNREFUSED) { // a candidate that has crashed cannot win
-			e.noteCandidate(voter, resp.Rank.MayWin)
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			e.forgetCandidate(voter)
 		}
 		if err != nil || !resp.Supports {
 			e.questions.answer(q, nil)
 			return
 		}
-		resp.Rank.ID = voter
 		e.questions.answer(q, &resp.Rank)
 	})
 }

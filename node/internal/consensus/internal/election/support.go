@@ -27,7 +27,7 @@ type SupportRequest struct {
 
 type supportResponse struct {
 	Rank     Rank `json:"rank"`     // of the responding voter
-	Supports bool `json:"supports"` // the voter has no living leader, and awaits no other candidate
+	Supports bool `json:"supports"` // the voter has no living leader, and prefers no other candidate
 
 	// These show a candidate whether its request for a vote is lost: see canVote.
 	AskedInTerm uint64 `json:"asked_in_term,omitempty"`
@@ -60,8 +60,9 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	resp.Rank = e.rank() // only now does it include the last appends of a crashed leader
 	resp.IsWriting = e.cfg.IsWriting()
 	resp.AskedInTerm = e.cfg.Transport.AskedInTerm()
-	e.noteCandidate(from.ID, req.Rank.MayWin)
-	if other := e.awaitedCandidate(); other != "" && other != from.ID {
+	req.Rank.ID = from.ID
+	e.noteCandidate(req.Rank)
+	if e.prefersOtherCandidate(req.Rank) {
 		resp.Supports = false
 	}
 	if resp.Supports {

@@ -221,10 +221,43 @@ func TestAwaitedCandidate(t *testing.T) {
 			{0, "b", false, ""},
 		} {
 			time.Sleep(step.after)
-			e.noteCandidate(step.voter, step.mayWin)
+			e.noteCandidate(Rank{ID: step.voter, MayWin: step.mayWin})
 			if got := e.awaitedCandidate(); got != step.want {
 				t.Errorf("step %d: the awaited candidate = %q, want %q", i, got, step.want)
 			}
 		}
 	})
+}
+
+// Two candidates that cannot reach each other have split the votes. Only the better one gets support for the
+// next election, whichever has reported or lost first. A voter with a longer log need not wait for it.
+func TestBetterCandidateGoesFirstAfterASplit(t *testing.T) {
+	t.Parallel()
+	better, worse, longest := Rank{ID: "a"}, Rank{ID: "b"}, Rank{ID: "c", Index: 1}
+	for _, order := range [][]Rank{{better, worse}, {worse, better}} {
+		synctest.Test(t, func(t *testing.T) {
+			e := &Elections{cfg: Config{PeerProgress: transport.NewPeerProgress()}, timeouts: Timeouts{Election: time.Second}}
+			split := func() {
+				for _, mayWin := range []bool{true, false} {
+					for _, candidate := range order {
+						e.noteCandidate(Rank{ID: candidate.ID, MayWin: mayWin})
+					}
+				}
+			}
+			check := func(when string, voter Rank, want bool) {
+				if got := !e.prefersOtherCandidate(voter); got != want {
+					t.Errorf("%s first, %s: support for %s = %t, want %t", order[0].ID, when, voter.ID, got, want)
+				}
+			}
+			split()
+			check("after the split", better, true)
+			check("after the split", worse, false)
+			check("after the split", longest, true)
+			time.Sleep(time.Second)
+			check("without another election", worse, true)
+			split()
+			e.forgetCandidate(better.ID)
+			check("after a crash", worse, true)
+		})
+	}
 }

@@ -17,7 +17,7 @@ import (
 // An election ends a suspicion against a known leader, because raft then forgets that leader. A
 // suspicion without a leader outlasts the first election that this node calls. If this node loses
 // that one and calls another, the suspicion ends, because raft counts EndCandidacy as contact with
-// a leader (see Campaign). watchSilence or HandleSupport then stores the next suspicion.
+// a leader. Campaign then stores the next suspicion.
 type Suspicion struct {
 	// Leader is the suspected leader. Its Member is empty if raft knows no leader. Its Incarnation
 	// is set only after a crash.

@@ -26,12 +26,14 @@ const (
 // raft's state and leader do not change between the call of isJustified and the election.
 // CallElection returns false if isJustified does, or if raft is busy for longer than timeout. A
 // raft that is a candidate already ignores the call: see EndCandidacy.
-func (t *Transport) CallElection(timeout time.Duration, isJustified func() bool) bool {
+//
+// The absent voters are asked too, but MayWin counts on one only after NoteAbility has found it able.
+func (t *Transport) CallElection(timeout time.Duration, isJustified func() bool, absent ...raft.ServerID) bool {
 	return t.sendToRaft(timeout, func() any {
 		if !isJustified() {
 			return nil
 		}
-		t.tally.noteCall()
+		t.tally.noteCall(absent)
 		return &raft.TimeoutNowRequest{RPCHeader: localHeader}
 	})
 }

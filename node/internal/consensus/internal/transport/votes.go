@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -29,16 +30,18 @@ type tally struct {
 	term        uint64
 	pending     map[raft.ServerID]bool      // the voters whose requests have no result; false while one cannot vote
 	unableSince map[raft.ServerID]time.Time // see NoteAbility
+	absent      []raft.ServerID             // see CallElection
 	lost        int
 	askedAt     time.Time // of the last request
 	changedAt   time.Time // of the call, or of the last request or result
 }
 
 // noteCall begins the next election, in which raft has asked no peer yet.
-func (c *tally) noteCall() {
+func (c *tally) noteCall(absent []raft.ServerID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.term = 0
+	c.absent = absent
 	c.pending = nil
 	c.lost = 0
 	c.changedAt = clock.Now()
@@ -54,7 +57,7 @@ func (c *tally) noteRequest(voter raft.ServerID, term uint64) {
 		c.lost = 0
 	}
 	if term == c.term {
-		c.pending[voter] = true
+		c.pending[voter] = !slices.Contains(c.absent, voter)
 		c.askedAt = clock.Now()
 		c.changedAt = c.askedAt
 	}
@@ -92,7 +95,8 @@ func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Du
 	c := &t.tally
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, isPending := c.pending[voter]; !isPending {
+	wasAble, isPending := c.pending[voter]
+	if !isPending {
 		return
 	}
 	if canVote {
@@ -100,7 +104,7 @@ func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Du
 	} else if c.unableSince[voter].IsZero() {
 		c.unableSince[voter] = clock.Now()
 	}
-	c.pending[voter] = canVote || clock.Now().Sub(c.unableSince[voter]) < grace
+	c.pending[voter] = canVote || (wasAble && clock.Now().Sub(c.unableSince[voter]) < grace)
 }
 
 // MayWin reports whether a majority of the voters may still vote for this node in its last
