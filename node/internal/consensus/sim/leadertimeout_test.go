@@ -119,8 +119,9 @@ func TestOnePrimaryWhileTheLeaderTimeoutChanges(t *testing.T) {
 			leader := c.leader()
 			c.slowDisks(600*ms, leader) // a write raises the timeout only while it lasts
 			c.put(leader, "k", nil)
-			if got := c.leaderTimeoutOf(c.followers()[0]); got < 3*leaderTimeout {
-				c.t.Errorf("the leader timeout is %v after a slow write, want at least %v", got, 3*leaderTimeout)
+			// A heartbeat after 240 ms of the write announces 720 ms, and the next one is due only at its end.
+			if got, want := c.leaderTimeoutOf(c.followers()[0]), 700*ms; got < want {
+				c.t.Errorf("the leader timeout is %v after a slow write, want at least %v", got, want)
 			}
 			cutOff(c)
 		})
