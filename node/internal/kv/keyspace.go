@@ -147,21 +147,3 @@ func (s *keyspace) firstDue() (key string, deadline uint64) {
 	})
 	return key, deadline
 }
-
-// expireItems removes at most budget keys whose deadline has come.
-func (m *Machine) expireItems(budget int) {
-	for range budget {
-		key, deadline := m.keys.firstDue()
-		if deadline == 0 || deadline > m.clock.now+expiresEarly() {
-			return
-		}
-		m.keys.remove([]byte(key))
-	}
-}
-
-// NextExpiry returns the nanoseconds from the last entry until the next key expires. It returns
-// false if no key has a TTL.
-func (m *Machine) NextExpiry() (uint64, bool) {
-	_, deadline := m.keys.firstDue()
-	return deadline - min(deadline, m.clock.now), deadline != 0
-}
