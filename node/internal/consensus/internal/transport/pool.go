@@ -26,7 +26,7 @@ func retryStaleConn(ask func() error) error {
 
 // isEndOfConnection reports whether err comes from an open connection, whatever has ended it: the peer,
 // its host, a firewall, TCP's keepalive or the port. It returns false for the peer's own errors, for a
-// failed dial, and for a request that has stalled, because another attempt would end in the same way.
+// connection that cannot be opened, and after a timeout, because another attempt would end in the same way.
 func isEndOfConnection(err error) bool {
 	var decoding interface{ Cause() error } // the errors of raft's decoder have no Unwrap
 	if errors.As(err, &decoding) {
