@@ -196,8 +196,14 @@ func (e *Elections) Campaign(s Suspicion, absent ...raft.ServerID) bool {
 			return false
 		}
 	}
-	e.electionTerm.Store(e.raft.CurrentTerm() + 1)
-	return e.cfg.Transport.CallElection(raftBusyTimeout, func() bool { return e.stillHolds(&s) }, absent...)
+	term := e.raft.CurrentTerm() + 1
+	// raft is still a candidate if it was too busy for EndCandidacy.
+	isJustified := func() bool { return e.raft.State() != raft.Candidate && e.stillHolds(&s) }
+	if !e.cfg.Transport.CallElection(raftBusyTimeout, isJustified, absent...) {
+		return false
+	}
+	e.electionTerm.Store(term)
+	return true
 }
 
 // absentVoters returns the voters that are not among the supporters.

@@ -24,6 +24,9 @@ type otherCandidates struct {
 func (e *Elections) noteCandidate(voter Rank) {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
+	if c.best.ID == voter.ID { // it ranks lower once it is stopping
+		c.best = voter
+	}
 	if !voter.MayWin {
 		if c.awaited == voter.ID {
 			c.awaited = ""

@@ -117,7 +117,7 @@ type Elections struct {
 	hasMajority    atomic.Bool               // see Rank.HasMajority
 	outrankedSince atomic.Pointer[time.Time] // see hasWaitedEnough; nil unless the last poll has found a better rank
 	isCalling      atomic.Bool               // Campaign runs
-	electionTerm   atomic.Uint64             // of the last election that Campaign has tried to call
+	electionTerm   atomic.Uint64             // of the last election that Campaign has called
 	campaigning    sync.Mutex                // held while this node calls an election
 	candidates     otherCandidates
 	questions      questions

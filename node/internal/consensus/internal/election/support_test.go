@@ -258,6 +258,9 @@ func TestBetterCandidateGoesFirstAfterASplit(t *testing.T) {
 			split()
 			e.forgetCandidate(better.ID)
 			check("after a crash", worse, true)
+			split()
+			e.noteCandidate(Rank{ID: better.ID, Unready: true})
+			check("while the better one stops", worse, true)
 		})
 	}
 }
