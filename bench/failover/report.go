@@ -50,7 +50,7 @@ func failoverPage(r *results[failover.Row]) string {
 // leaderFaults are the faults of the overview and of the chart.
 var leaderFaults = []struct{ name, title string }{
 	{"kill-leader", "The leader is killed"},
-	{"term-leader", "The leader is stopped"},
+	{"term-leader", "The leader shuts down"},
 	{"stop-leader", "The leader hangs"},
 	{"dead-host", "The leader's host dies"},
 }

@@ -51,7 +51,7 @@ func Fronts() []Front {
 			File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"},
 		},
 		{Name: "etcd", What: "etcd and its client", Label: "etcd", IsEtcd: true},
-		// By default, both systems suspect a silent leader after a second. These two have a tenth of that.
+		// By default, both systems wait for a silent leader for up to a second. These two have a tenth of that.
 		{
 			Name: "etcd-100ms", What: "etcd and its client, election timeout of 100 ms", Label: "etcd, timeout 100 ms", IsEtcd: true,
 			NodeArgs: []string{"--heartbeat-interval", "10", "--election-timeout", "100"},

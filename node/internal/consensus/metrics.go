@@ -38,7 +38,7 @@ func (g *Group) Collect(out metric.Sink) {
 		p.store.Snapshots.LastDuration().Seconds())
 	out.Gauge("timers_late_seconds", "Longest delay of a timer in the last minute. Long delays mean that the process was stopped or not scheduled.",
 		p.elections.TimerDelay().Seconds())
-	out.Gauge("leader_timeout_seconds", "Silence after which the followers replace the leader. The leader announces it, and raises it after delays.",
+	out.Gauge("leader_timeout_seconds", "Silence after which the followers replace the leader. The leader announces it, and raises it for one to two minutes after a delay.",
 		p.transport.LeaderTimeout().Seconds())
 	out.Gauge("liveness_connected", "1 while this node is connected to its leader for crash detection.",
 		metric.OneIf(p.elections.HasLivenessConn.Load()))
