@@ -139,6 +139,31 @@ func TestBusyLeaderWithSlowFollowersTransfers(t *testing.T) {
 	}
 }
 
+// raft asks the target only once the writes in progress are on the disks. A transfer that waits for them costs
+// no election of the old leader. Otherwise, a removal that is tried again and again would starve the writes.
+func TestTransferWaitsForASlowWrite(t *testing.T) {
+	t.Parallel()
+	patientDisks := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
+	for fsync, elections := range map[time.Duration]uint64{1500 * ms: 1, 2200 * ms: 0} { // raft gives up after 2 s
+		run(t, fmt.Sprint("fsync=", fsync), setup{slow: lan, tune: patientDisks}, func(c *cluster) {
+			leader := c.node(c.leader())
+			target := c.followers()[0]
+			term := c.term()
+			c.slowDisks(fsync, c.leader())
+			written := inBackground(func() error {
+				_, err := leader.Do(context.Background(), engine.Write{Key: []byte("a")})
+				return err
+			})
+			time.Sleep(10 * ms)
+			err := leader.Group.TransferLeadership(context.Background(), name(target))
+			c.check(<-written)
+			if got := c.term() - term; got != elections || (err == nil) != (elections == 1) {
+				c.t.Errorf("the transfer ended with %v after %d elections, want %d", err, got, elections)
+			}
+		})
+	}
+}
+
 // A leader does not transfer its leadership to a node that is stopping too.
 func TestStoppingNodeTakesNoLeadership(t *testing.T) {
 	t.Parallel()

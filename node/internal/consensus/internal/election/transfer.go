@@ -121,8 +121,8 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 	changed := make(chan struct{}, 1)
 	unsubscribe := e.replica.Changed.Subscribe(changed)
 	defer unsubscribe()
-	// Transport.TimeoutNow alone may take a heartbeat timeout.
-	deadline := time.NewTimer(e.timeouts.Heartbeat * 5 / 4)
+	limit := e.timeouts.Heartbeat * 5 / 4 // Transport.TimeoutNow alone may take a heartbeat timeout
+	deadline := time.NewTimer(limit)
 	defer deadline.Stop()
 	failure := errors.New("it has won no election in time")
 	needsAbort := true // until raft gives the transfer up by itself, and accepts writes again
@@ -149,9 +149,19 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-deadline.C:
+			isHandingOver := e.cfg.Transport.IsHandingOver(e.raft.CurrentTerm())
+			// If slow writes hold the TimeoutNow back, an election would take longer than raft's timeout.
+			awaitsWrites := needsAbort && targetEnded != nil && !isHandingOver && e.raft.State() == raft.Leader
+			if awaitsWrites && time.Since(start) < 2*limit {
+				deadline.Reset(limit)
+				continue
+			}
 			// A TimeoutNow that has failed may still arrive, and only a later term makes it invalid.
-			if needsAbort || e.cfg.Transport.IsHandingOver(e.raft.CurrentTerm()) {
+			if needsAbort || isHandingOver {
 				e.abortTransfer(ctx, failure)
+			}
+			if leader, _ := e.replica.OtherLeader(); leader == target { // slow disks have only delayed the news
+				return nil
 			}
 			return failure
 		}
