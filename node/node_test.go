@@ -86,9 +86,10 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 	kept := ask(t, "POST", c.URL+"/count", "Idempotency-Key: k")
 	var responses sync.Map
 	var total atomic.Int64
+	var answered [4]atomic.Bool // by client
 	var wg sync.WaitGroup
 	running, stop := context.WithCancel(t.Context())
-	for range 4 {
+	for client := range answered {
 		wg.Go(func() {
 			for running.Err() == nil && !t.Failed() {
 				a := ask(t, "POST", c.URL+"/count")
@@ -96,12 +97,22 @@ func TestRoutesSurviveTheLeader(t *testing.T) {
 					t.Errorf("got %+v, want a new number", a)
 				}
 				total.Add(1)
+				answered[client].Store(true)
 			}
 		})
 	}
-	for range 2 {
-		c.RestartLeader()
-		c.CrashLeader()
+	for _, replaceLeader := range []func(){c.RestartLeader, c.CrashLeader, c.RestartLeader, c.CrashLeader} {
+		replaceLeader()
+		// The balancer gives up a request that two nodes have lost, because its handler may have crashed them.
+		for client := range answered {
+			answered[client].Store(false)
+			harness.Eventually(t, "the end of the client's request", func() error {
+				if !answered[client].Load() && !t.Failed() {
+					return errors.New("it has no response yet")
+				}
+				return nil
+			})
+		}
 	}
 	stop()
 	wg.Wait()
