@@ -123,7 +123,8 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		IsDraining:           g.isDraining.Load,
 		DiskTimeout:          g.cfg.DiskTimeout,
 		OnSlowerThanMajority: p.store.Disk.NoteFasterMajority,
-		GiveWayFor:           6 * g.cfg.HeartbeatTimeout, // the lease takes two of them
+		GiveWayFor:           6 * g.cfg.HeartbeatTimeout,                                // the lease takes two of them
+		OnCandidate:          func(id raft.ServerID) { p.elections.AwaitCandidate(id) }, // set before peers can connect
 		OnConflict:           g.refuse,
 		Logger:               g.log,
 	})

@@ -268,6 +268,22 @@ func TestCandidateGivesUpAVoteThatCannotCome(t *testing.T) {
 	})
 }
 
+// A busy machine stops the candidate right after it has asked for the votes, and before its next poll. The
+// others are a majority without a leader, but do not discard their votes.
+func TestVotersAwaitTheirCandidate(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5, slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
+		term := c.term()
+		candidate := c.rankedFollowers()[0]
+		c.kill(c.leader())
+		c.within(afterReturn, "the election", func() bool { return c.term() > term })
+		synctest.Wait() // the requests are on their way
+		c.pause(candidate, 600*ms)
+		c.mustWrite(600*ms+afterReturn, "after the candidate's pause")
+		c.checkLeader(candidate, term+1)
+	})
+}
+
 // A voter was cut off just as it called an election, and so has voted for itself in the next term. The leader
 // goes on, and falls silent before it has learned of that term. The other follower then loses its first
 // election, and must not wait for the vote of the silent leader.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node/internal/clock"
+	"github.com/hashicorp/raft"
 )
 
 // otherCandidates is what other voters have reported of their elections. The zero value has no report.
@@ -40,6 +41,15 @@ func (e *Elections) noteCandidate(voter Rank) {
 	if c.best.ID == "" || voter.precedes(c.best) {
 		c.best = voter
 	}
+}
+
+// AwaitCandidate records that a candidate has asked for this node's vote, which is its first report. Otherwise
+// those that have just voted for it could agree on another election before they hear of its victory.
+func (e *Elections) AwaitCandidate(id raft.ServerID) {
+	c := e.lockCandidates()
+	defer c.mu.Unlock()
+	c.awaited = string(id)
+	c.reportedAt = clock.Now()
 }
 
 // forgetCandidate records that a voter's process has ended.

@@ -37,7 +37,7 @@ func (t *Transport) handle(rpc raft.RPC) {
 	case *raft.TimeoutNowRequest:
 		rpc.Respond(&raft.TimeoutNowResponse{}, t.takeOver(req))
 	case *raft.RequestVoteRequest:
-		t.askedInTerm.Store(max(t.askedInTerm.Load(), req.Term))
+		t.noteAsked(req)
 		t.voteByLogAlone(&req.RPCHeader)
 		t.deliver(t.delayVote(rpc))
 	}

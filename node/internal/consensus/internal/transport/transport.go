@@ -84,6 +84,8 @@ type Config struct {
 	// GiveWayFor is how long the others have to replace a leader that gives way. A leader also tries
 	// for that long to get its entries to a peer that responds.
 	GiveWayFor time.Duration
+	// OnCandidate is called when the first candidate of a later term asks for this node's vote. It may be nil.
+	OnCandidate func(raft.ServerID)
 	// OnConflict is called with an error that wraps ErrConflict. The node must then stop.
 	OnConflict func(error)
 	Logger     *zap.Logger

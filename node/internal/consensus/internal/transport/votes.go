@@ -76,6 +76,17 @@ func (c *tally) noteResult(voter raft.ServerID, term uint64, isGranted bool) {
 	}
 }
 
+// noteAsked records a request for this node's vote, and reports the first one of a later term.
+func (t *Transport) noteAsked(req *raft.RequestVoteRequest) {
+	if req.Term <= t.askedInTerm.Load() {
+		return
+	}
+	t.askedInTerm.Store(req.Term)
+	if t.cfg.OnCandidate != nil && req.Term > t.cfg.Raft().CurrentTerm() {
+		t.cfg.OnCandidate(raft.ServerID(req.ID))
+	}
+}
+
 // AskedInTerm returns the highest term in which a request for this node's vote has arrived.
 func (t *Transport) AskedInTerm() uint64 { return t.askedInTerm.Load() }
 
