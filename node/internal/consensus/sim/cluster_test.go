@@ -141,7 +141,7 @@ func waitsOnlyForRaft(bubble string) bool {
 func run(t *testing.T, name string, s setup, scenario func(*cluster)) {
 	t.Run(name, func(t *testing.T) {
 		t.Parallel()
-		s.seed += *firstSeed
+		s.seed += *firstSeed * uint64(len(consensus.LogStores())) // the remainder chooses the log store
 		simulate(t, s, scenario)
 	})
 }

@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 0, "the seed of the first random schedule; it is also added to the seeds of all scenarios")
+	firstSeed = flag.Uint64("seed", 0, "the seed of the first random schedule; it also changes the seeds of all scenarios")
 	schedules = flag.Int("schedules", 8, "the number of random schedules")
 	minutes   = flag.Float64("minutes", 0, "run random schedules for this many minutes of real time, instead of a fixed number")
 	logLevel  = zap.LevelFlag("log", zapcore.InfoLevel, "the level of the logs that a failed test prints; with debug, all tests print theirs")
