@@ -89,12 +89,26 @@ type schedule struct {
 	*cluster
 	covered    *coverage
 	members    []int
+	slow       conditions
 	ctx        context.Context // ends with the clients
 	background sync.WaitGroup
 	client     *client // the others are its forks
 
 	leaving []int       // the member whose removal was requested amid faults, if any
 	hasLeft atomic.Bool // that removal has succeeded
+}
+
+// maxWork is the longest time that the processor may take for a message. All nodes share it, and their
+// connections grow with the square of their number.
+func (s *schedule) maxWork() time.Duration {
+	return 40 * ms / time.Duration(len(s.members)*len(s.members))
+}
+
+// writeLimit is how long a write may take after the faults. A member that is added later can bring the
+// processor beyond maxWork. All work then takes longer by that factor.
+func (s *schedule) writeLimit() time.Duration {
+	overload := max(1, float64(s.slow.work)/float64(s.maxWork()))
+	return time.Duration(overload * float64(slowLimit))
 }
 
 func TestRandomSchedules(t *testing.T) {
@@ -148,7 +162,7 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 
 		s.causeFaults()
 		for range 3 {
-			covered.noteWait(s.mustWrite(slowLimit, "after the faults, while it stays slow"))
+			covered.noteWait(s.mustWrite(s.writeLimit(), "after the faults, while it stays slow"))
 		}
 		s.repairAll()
 		endClients()
@@ -265,9 +279,10 @@ func (s *schedule) becomeSlow() {
 		slow.mbit = 1 + 9*s.random.Float64()
 	}
 	if isSlow("processor") {
-		slow.work = s.between(0, 40*ms/time.Duration(len(s.members)*len(s.members)))
+		slow.work = s.between(0, s.maxWork())
 	}
 	s.set(slow)
+	s.slow = slow
 	s.note("the network and the processor: %+v", slow)
 	longest := 3 * ms
 	if isSlow("disks") {
