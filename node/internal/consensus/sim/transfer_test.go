@@ -66,6 +66,29 @@ func TestTransferTargetDies(t *testing.T) {
 	})
 }
 
+// The target of a leader that stops crashes after it has asked for the votes. The last voter needs the vote
+// of the old leader, which must not await the target any longer.
+func TestTargetOfAStoppingLeaderDies(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
+		followers := c.followers()
+		term := c.term()
+		leader := c.node(c.leader())
+		stopped := inBackground(leader.Close)
+		c.within(time.Second, "the request for a vote", func() bool { return leader.Group.Report().Term > term })
+		for _, host := range followers {
+			if c.node(host).Group.Report().Role == healthcheck.RoleCandidate {
+				c.kill(host)
+			}
+		}
+		began := time.Now()
+		c.check(<-stopped)
+		if took, limit := time.Since(began), 700*ms; took > limit {
+			c.t.Errorf("the stop took %v after the crash, want at most %v", took, limit)
+		}
+	})
+}
+
 // The target crashes, and its response to TimeoutNow is lost. The old leader is elected again, and takes
 // writes without waiting for that response.
 func TestTransferTargetNeverResponds(t *testing.T) {
@@ -162,6 +185,29 @@ func TestTransferWaitsForASlowWrite(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A transfer that raft gives up can leave its request to the target's replication in a queue of length one. A
+// second transfer would block there, and raft would reject writes for good if the term ended meanwhile.
+func TestSecondTransferDoesNotWaitBehindASlowWrite(t *testing.T) {
+	t.Parallel()
+	patientDisks := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
+	simulate(t, setup{slow: lan, tune: patientDisks}, func(c *cluster) {
+		leader := c.leader()
+		term := c.term()
+		target := name(c.followers()[0])
+		c.slowDisks(3*time.Second, leader)
+		written := c.writeInBackground(leader)
+		time.Sleep(10 * ms)
+		c.slowDisks(0, leader) // only the write in progress is slow
+		transfer := func() error { return c.node(leader).Group.TransferLeadership(context.Background(), target) }
+		for _, result := range []<-chan error{inBackground(transfer), inBackground(transfer)} {
+			c.wantError(<-result, election.ErrCannotLead)
+		}
+		<-written
+		c.mustWrite(afterCrash, "after the slow write")
+		c.checkLeader(leader, term)
+	})
 }
 
 // A leader does not transfer its leadership to a node that is stopping too.

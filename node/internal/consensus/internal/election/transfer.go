@@ -17,7 +17,7 @@ import (
 
 // raft rejects writes from the start of a transfer until the target leads, or until its election
 // timeout has passed. Everything in this file keeps that time short: the target is checked before
-// the transfer and watched during it, and a failed transfer is ended at once.
+// the transfer and watched during it, and a transfer whose target fails is ended early.
 
 const (
 	// transferPause is the pause between two searches for a target, and two requests to raft.
@@ -114,6 +114,8 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepar
 // events reset the deadline. A nil result from raft only means that this node no longer leads, so
 // the wait goes on.
 func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // requestTransfer must not start a transfer that nobody watches
 	start := time.Now()
 	raftResult := make(chan error, 1)
 	// The goroutine has no owner, because raft may never respond if it shuts down.
@@ -145,7 +147,8 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 		case <-targetEnded:
 			failure = errors.New("its process ended")
 			targetEnded = nil
-			deadline.Reset(transferPause) // raft may notice the end by itself
+			e.forgetCandidate(string(target)) // a node that is stopping sends no poll that would show this
+			deadline.Reset(transferPause)     // raft may notice the end by itself
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-deadline.C:
@@ -169,11 +172,20 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 }
 
 // requestTransfer makes raft transfer leadership. It returns nil when this node no longer leads.
+//
+// While another transfer runs, it checks the target's log before each further request. If replication to the
+// target is held up, raft would queue this transfer behind the other one, and might never end it.
 func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) error {
 	for {
 		err := e.raft.LeadershipTransferToServer(target, raft.ServerAddress(target)).Error()
 		isBusy := errors.Is(err, raft.ErrLeadershipTransferInProgress) || errors.Is(err, raft.ErrEnqueueTimeout)
 		if !isBusy || !clock.Sleep(ctx, transferPause) {
+			return err
+		}
+		if e.raft.State() != raft.Leader { // the other transfer has gone ahead
+			return raft.ErrNotLeader
+		}
+		if err := e.awaitLog(ctx, target); err != nil {
 			return err
 		}
 	}
