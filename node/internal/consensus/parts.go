@@ -103,6 +103,7 @@ func (g *Group) createParts(p *parts) {
 		PeerProgress: g.peerProgress,
 		CheckFitness: raftGate{g, p}.Check,
 		IsWriting:    p.store.Disk.IsWriting,
+		DiskStall:    p.store.Disk.LongestStall,
 	})
 	p.roster = roster.New(roster.Config{
 		Replica:      p.replica,

@@ -267,6 +267,23 @@ func TestLeaderGivesWayAlthoughItsWritesEnd(t *testing.T) {
 	}
 }
 
+// The follower that comes first by its id has a slow disk. Its election would take seconds, and it would then
+// give way. Among five voters, two such nodes could succeed each other for as long as their disks are slow.
+func TestFollowerWithASlowDiskComesLast(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 5}, func(c *cluster) {
+		leader := c.leader()
+		term := c.term()
+		followers := c.rankedFollowers()
+		c.slowDisks(1900*ms, followers[0])
+		c.put(leader, "a", nil)
+		time.Sleep(5 * time.Second) // all logs become equal
+		c.kill(leader)
+		c.mustWrite(afterCrash, "after the leader's crash")
+		c.checkLeader(followers[1], term+1)
+	})
+}
+
 // An election would cost more than one slow write, or than writes that stay below the disk timeout.
 func TestLeaderStaysAfterRareOrShortDelays(t *testing.T) {
 	t.Parallel()

@@ -79,15 +79,26 @@ func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write 
 func (w *DiskWatch) NoteFasterMajority() error {
 	w.limit.Store(int64(w.timeout))
 	var stalled time.Duration
-	for _, took := range w.recent.sorted(maxLimit * w.timeout) {
-		if took >= w.timeout {
-			stalled += took
-		}
+	for _, took := range w.recentStalls() {
+		stalled += took
 	}
 	if stalled >= 2*w.timeout {
 		return fmt.Errorf("%w as fast as those of a majority", ErrDiskStuck)
 	}
 	return nil
+}
+
+// LongestStall returns the duration of the slowest of the last 128 writes that has ended within the last
+// maxLimit disk timeouts. It returns 0 if that is less than the disk timeout.
+func (w *DiskWatch) LongestStall() time.Duration {
+	return slices.Max(append(w.recentStalls(), 0))
+}
+
+// recentStalls returns the durations of the recent writes that took at least the disk timeout, and have
+// ended within the last maxLimit disk timeouts.
+func (w *DiskWatch) recentStalls() []time.Duration {
+	isFast := func(took time.Duration) bool { return took < w.timeout }
+	return slices.DeleteFunc(w.recent.sorted(maxLimit*w.timeout), isFast)
 }
 
 // Slowness returns by how much slow writes have raised the limit. It is 0 while the disk is fast.

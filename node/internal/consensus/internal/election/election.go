@@ -90,6 +90,9 @@ type Config struct {
 	IsWriting    func() bool  // reports whether the disk is busy with a write that is not stuck
 	Closing      func() bool  // reports whether the node is stopping
 	Log          *zap.Logger
+
+	// DiskStall returns the longest recent write to the disk that exceeded the disk timeout, or 0.
+	DiskStall func() time.Duration
 }
 
 // Elections replaces leaders that crash, hang or stop. Two goroutines store suspicions

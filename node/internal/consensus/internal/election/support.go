@@ -95,6 +95,8 @@ type Rank struct {
 	// Unready means that the voter is stopping, or has had no contact since it started: it has
 	// neither heard from a leader, nor granted a vote, nor lost its own leadership.
 	Unready bool `json:"unready,omitempty"`
+	// DiskStall is the result of Config.DiskStall, in ns.
+	DiskStall time.Duration `json:"disk_stall,omitempty"`
 	// MayWin means that the voter is a candidate whose votes are on their way. It does not affect
 	// the order.
 	MayWin bool `json:"may_win,omitempty"`
@@ -108,12 +110,16 @@ type Rank struct {
 // precedes reports whether r should call the election rather than other. The longest log comes
 // first, because its owner would refuse its vote to the others (Raft, section 5.4.1). Among equal
 // logs, a voter that has just started or is stopping comes last, because it serves no clients.
+// Then the faster disk comes first, because a leader with a slow one would give way again.
 func (r Rank) precedes(other Rank) bool {
 	if byLog := r.compareLogs(other); byLog != 0 {
 		return byLog > 0
 	}
 	if r.Unready != other.Unready {
 		return other.Unready
+	}
+	if r.DiskStall != other.DiskStall {
+		return r.DiskStall < other.DiskStall
 	}
 	return r.ID < other.ID
 }
@@ -136,6 +142,7 @@ func (e *Elections) rank() Rank {
 		Term:        number("last_log_term"),
 		Index:       number("last_log_index"),
 		Unready:     e.raft.LastContact().IsZero() || e.cfg.Closing(),
+		DiskStall:   e.cfg.DiskStall(),
 		MayWin:      e.mayStillWin(),
 		HasMajority: e.hasMajority.Load(),
 		IsLeader:    e.raft.State() == raft.Leader,

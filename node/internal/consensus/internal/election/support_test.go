@@ -35,6 +35,10 @@ func TestRankOrder(t *testing.T) {
 		{Rank{ID: "b", Term: 2, Index: 5}, Rank{ID: "a", Term: 2, Index: 5, Unready: true}, true},
 		{Rank{ID: "a", Term: 2, Index: 5, Unready: true}, Rank{ID: "b", Term: 2, Index: 5}, false},
 		{Rank{ID: "a", Term: 2, Index: 6, Unready: true}, Rank{ID: "b", Term: 2, Index: 5}, true},
+		{Rank{ID: "b", DiskStall: time.Second}, Rank{ID: "a", DiskStall: 2 * time.Second}, true},
+		{Rank{ID: "a", DiskStall: time.Second}, Rank{ID: "b"}, false},
+		{Rank{ID: "b", DiskStall: time.Second}, Rank{ID: "a", Unready: true}, true},
+		{Rank{ID: "b", Index: 1, DiskStall: time.Second}, Rank{ID: "a"}, true},
 	} {
 		if got := c.a.precedes(c.b); got != c.want {
 			t.Errorf("%v precedes %v = %v, want %v", c.a, c.b, got, c.want)
