@@ -202,6 +202,38 @@ func TestCandidateWithAHungDiskStops(t *testing.T) {
 	})
 }
 
+// A leader's request for an election waits for a new connection, and its heartbeats overtake it. The follower
+// then acts on the request, so its responses to those heartbeats no longer count.
+func TestLeaderWhoseRequestIsLateIsNotPrimary(t *testing.T) {
+	t.Parallel()
+	for _, away := range []time.Duration{1550 * ms, 1650 * ms, 1750 * ms} {
+		run(t, fmt.Sprint("away=", away), setup{slow: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
+			old := c.leader()
+			follower := c.followers()[0]
+			absent := c.followers()[1]
+			c.separate(absent, old, follower)
+			c.separate(old, follower)
+			c.refuse(old, follower)
+			c.resetFrom(old, follower)
+			time.Sleep(away)
+			c.heal()
+			c.separate(absent, old, follower)
+			var hasAsked atomic.Bool
+			c.listen(func(way route, data []byte) {
+				if way == (route{old, follower}) && bytes.Contains(data, []byte(`"election"`)) {
+					hasAsked.Store(true)
+				}
+			})
+			for range 100 {
+				time.Sleep(10 * ms) // less than a round trip
+				if hasAsked.Swap(false) && c.node(old).Group.Report().Primary {
+					c.t.Fatal("the leader is primary, although it has just asked for an election")
+				}
+			}
+		})
+	}
+}
+
 // A leader without a majority asks its last follower for an election, in which that follower takes part.
 // Then a voter responds that knows nothing of it. The follower's earlier response no longer counts.
 func TestLeaderThatAskedForAnElectionIsNoSecondPrimary(t *testing.T) {

@@ -47,7 +47,8 @@ func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, 
 	return granted
 }
 
-// AskedAt returns when this node last asked the voters for an election, or the zero time.
+// AskedAt returns when this node last asked the voters for an election, or the zero time. If a leader's
+// request has waited for a connection, the time of sending counts, because heartbeats may have overtaken it.
 func (e *Elections) AskedAt() time.Time { return *e.askedAt.Load() }
 
 // ask sends a voter's next response to a channel that has room for it. The polls that wait for a
@@ -60,7 +61,11 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 	}
 	e.cfg.Tasks.Go(func() {
 		sentAt := clock.Now()
-		resp, err := SupportRPC.Call(ctx, e.cfg.Port, voter, req)
+		resp, err := SupportRPC.CallAfter(ctx, e.cfg.Port, voter, req, func() {
+			if req.Rank.IsLeader {
+				e.askedAt.Store(new(clock.Now()))
+			}
+		})
 		resp.Rank.ID = voter
 		if err != nil { // a disk that is only slow also fails the polls, for a part of its first write
 			e.cfg.Transport.NoteAbility(raft.ServerID(voter), false, e.cfg.Port.Timeout)

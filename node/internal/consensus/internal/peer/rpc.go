@@ -47,11 +47,17 @@ func (r RPC[Req, Resp]) HandledBy(handle func(from membership.Self, req Req) (Re
 // Call sends a request to a member and returns the response. If the member's handler failed, the
 // error has the text of the handler's error. If ctx ends first, the connection waits for the
 // response in the background, and is then used again.
-func (r RPC[Req, Resp]) Call(ctx context.Context, p *Port, to string, req Req) (result Resp, err error) {
+func (r RPC[Req, Resp]) Call(ctx context.Context, p *Port, to string, req Req) (Resp, error) {
+	return r.CallAfter(ctx, p, to, req, func() {})
+}
+
+// CallAfter is like Call, but calls beforeSend once it has a connection, just before it sends the request.
+func (r RPC[Req, Resp]) CallAfter(ctx context.Context, p *Port, to string, req Req, beforeSend func()) (result Resp, err error) {
 	c, err := p.awaitSpare(ctx, to)
 	if err != nil {
 		return result, err
 	}
+	beforeSend()
 	var response frame
 	done := make(chan error, 1)
 	go func() { // ends with the connection, which the port closes if it stalls
