@@ -19,8 +19,14 @@ type boltLog struct{ *raftboltdb.BoltStore }
 
 func (boltLog) IsMonotonic() bool     { return false }
 func (boltLog) IsFreeingSpace() bool  { return false }
-func (boltLog) ReserveBytes() uint64  { return 0 }
 func (boltLog) Files() []datadir.File { return []datadir.File{{InPlace: true}} }
+
+// boltLeafEntries is how many entries of any size bbolt keeps in one leaf before it splits the leaf.
+const boltLeafEntries = 4
+
+// ReserveBytes implements backend. bbolt writes a new copy of each leaf that it changes. An append
+// copies the last leaf, and the compaction after it the leaf at which the log then begins.
+func (boltLog) ReserveBytes(maxEntryBytes uint64) uint64 { return 2 * boltLeafEntries * maxEntryBytes }
 
 func openBolt(path string, joined bool, _ hclog.Logger) (backend, error) {
 	if _, err := os.Stat(path); err == nil {

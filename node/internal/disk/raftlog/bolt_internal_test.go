@@ -52,6 +52,37 @@ func TestBoltFileIsCompactedOnAFullDisk(t *testing.T) {
 	}
 }
 
+// An append and the compaction after it fit into the reserve, wherever the leaves of the file end.
+func TestBoltReserveIsEnough(t *testing.T) {
+	const entry = 64 << 10
+	disks := harness.NewSmallDisks(t)
+	dir := t.TempDir()
+	disks.Mount(dir, 8<<10)
+	path := filepath.Join(dir, "raft.db")
+	for last := uint64(2); last <= 12; last++ {
+		for removed := uint64(1); removed < last; removed++ {
+			disks.Leave(dir, 8<<10)
+			b, err := openBolt(path, false, hclog.NewNullLogger())
+			must(t, err)
+			store := func(index uint64) error {
+				return b.StoreLogs([]*raft.Log{{Index: index, Data: make([]byte, entry)}})
+			}
+			for index := uint64(1); index < last; index++ {
+				must(t, store(index))
+			}
+			disks.Leave(dir, int(2*entry+b.ReserveBytes(entry))>>10) // as storage.Store does
+			if err := store(last); err != nil {
+				t.Fatalf("append entry %d: %v", last, err)
+			}
+			if err := b.DeleteRange(1, removed); err != nil {
+				t.Fatalf("remove %d of %d entries: %v", removed, last, err)
+			}
+			must(t, b.Close())
+			must(t, os.Remove(path))
+		}
+	}
+}
+
 // A power failure can tear raft.db while the first start creates it. For a member, the same file is
 // damage.
 func TestTornFirstBoltFile(t *testing.T) {

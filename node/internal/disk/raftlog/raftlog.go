@@ -50,8 +50,8 @@ type backend interface {
 	// IsFreeingSpace reports whether the disk space of removed entries is still being freed.
 	IsFreeingSpace() bool
 	// ReserveBytes returns how much disk space the log may need at once, in addition to that of its
-	// entries.
-	ReserveBytes() uint64
+	// entries, of which the largest has maxEntryBytes.
+	ReserveBytes(maxEntryBytes uint64) uint64
 	// Files returns the files that must exist now. Their names are relative to the log's path, and ""
 	// is that path itself.
 	Files() []datadir.File

@@ -71,7 +71,7 @@ func (d walLog) IsFreeingSpace() bool { return d.filer.remover.pending.Load() > 
 
 // ReserveBytes implements backend. A full segment needs a successor. Removing conflicting entries
 // from the end of the log creates another segment before old ones are deleted.
-func (d walLog) ReserveBytes() uint64 { return 2 * uint64(d.filer.maxSegmentBytes) }
+func (d walLog) ReserveBytes(uint64) uint64 { return 2 * uint64(d.filer.maxSegmentBytes) }
 
 // Files implements backend.
 func (d walLog) Files() []datadir.File {

@@ -147,7 +147,6 @@ func (s *Store) MustHoldWrites() bool {
 // off. applied returns the index of the last entry that the state machine has applied.
 func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 	lastAtStart, _ := s.LastIndex() // 0 if the store is closed already
-	s.isOverdue.Store(s.snapshotDue(0))
 	// The interval is randomised, so that the nodes take their snapshots at different times.
 	interval := func() <-chan time.Time {
 		return time.After(s.cfg.SnapshotInterval + rand.N(s.cfg.SnapshotInterval))

@@ -113,7 +113,7 @@ func Open(cfg Config) (*Store, error) {
 		Disk:     NewDiskWatch(cfg.DiskTimeout, cfg.OnRecovered),
 		cfg:      cfg,
 		files:    files,
-		reserve:  2*cfg.MaxEntryBytes + files.ReserveBytes(),
+		reserve:  2*cfg.MaxEntryBytes + files.ReserveBytes(cfg.MaxEntryBytes),
 		mayBeDue: make(chan struct{}, 1),
 		cache:    logCache{max: cfg.CacheBytes},
 	}
@@ -156,6 +156,7 @@ func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	if err := s.compact(); err != nil {
 		return err
 	}
+	s.isOverdue.Store(s.snapshotDue(0)) // before raft can accept a write
 	for {
 		// The order matters: once the removal has ended, the check sees all the space that it has
 		// freed.
