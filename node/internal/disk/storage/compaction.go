@@ -173,9 +173,8 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 			continue
 		}
 		index := applied()
-		isReplaying := index < lastAtStart && s.isOverdue.Load()
 		isSaved := index <= s.Snapshots.last().index && !s.isSnapshotDamaged()
-		if isReplaying || isSaved {
+		if s.isReplaying(index, lastAtStart) || isSaved {
 			timer = time.After(applyPoll) // the state machine has not applied enough entries yet
 			continue
 		}
@@ -183,6 +182,13 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 		s.Snapshot(ctx, func() error { return s.raft().Snapshot().Error() })
 		s.isOverdue.Store(false)
 	}
+}
+
+// isReplaying reports whether an overdue snapshot must wait, because the log of the earlier run has
+// not been applied yet. A leader may have replaced the end of that log by fewer entries.
+func (s *Store) isReplaying(applied, lastAtStart uint64) bool {
+	last, _ := s.LastIndex() // 0 if the store is closed already
+	return s.isOverdue.Load() && applied < min(lastAtStart, last)
 }
 
 // Snapshot calls take, which must take a snapshot, and blocks until take returns or ctx ends.

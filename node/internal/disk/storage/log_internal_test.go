@@ -281,3 +281,24 @@ func TestEmptiedLogIsCompacted(t *testing.T) {
 		}
 	}
 }
+
+// On a full disk, writes wait for an overdue snapshot. So the snapshot must not wait for an index that only
+// further writes would reach.
+func TestOverdueSnapshotDoesNotWaitForRemovedEntries(t *testing.T) {
+	t.Parallel()
+	const lastAtStart = 10
+	s := openIn(t, t.TempDir(), kinds[0])
+	if err := s.StoreLogs(entries(1, lastAtStart)); err != nil {
+		t.Fatal(err)
+	}
+	s.isOverdue.Store(true)
+	if !s.isReplaying(6, lastAtStart) {
+		t.Error("the snapshot does not wait for the entries 7 to 10")
+	}
+	if err := s.DeleteRange(7, lastAtStart); err != nil {
+		t.Fatal(err)
+	}
+	if s.isReplaying(6, lastAtStart) {
+		t.Error("the snapshot waits, although the whole log is applied")
+	}
+}
