@@ -99,6 +99,7 @@ func (g *Group) createParts(p *parts) {
 		Port:         g.port,
 		Tasks:        &g.tasks,
 		Closing:      g.isDraining.Load,
+		OnAsk:        g.wakeMonitor,
 		Log:          g.log,
 		PeerProgress: g.peerProgress,
 		CheckFitness: raftGate{g, p}.Check,

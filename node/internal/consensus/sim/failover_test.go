@@ -224,9 +224,22 @@ func TestLeaderWhoseRequestIsLateIsNotPrimary(t *testing.T) {
 					hasAsked.Store(true)
 				}
 			})
-			for range 100 {
-				time.Sleep(10 * ms) // less than a round trip
-				if hasAsked.Swap(false) && c.node(old).Group.Report().Primary {
+			for range 1000 {
+				group := c.node(old).Group
+				before := group.Report()
+				changed := group.Changed(before.Epoch)
+				time.Sleep(ms) // less than a round trip, and than the interval of reports
+				if !hasAsked.Swap(false) {
+					continue
+				}
+				if before.Primary {
+					select {
+					case <-changed:
+					case <-time.After(time.Microsecond):
+						c.t.Fatal("leader tasks and waiting health checks are not told that the role has ended")
+					}
+				}
+				if group.Report().Primary {
 					c.t.Fatal("the leader is primary, although it has just asked for an election")
 				}
 			}

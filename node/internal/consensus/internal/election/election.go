@@ -89,6 +89,7 @@ type Config struct {
 	CheckFitness func() error // returns an error while the disk hangs or has failed, or the node gives way
 	IsWriting    func() bool  // reports whether the disk is busy with a write that is not stuck
 	Closing      func() bool  // reports whether the node is stopping
+	OnAsk        func()       // called when a leader sends a request for an election, which ends its lease
 	Log          *zap.Logger
 
 	// DiskStall returns the longest recent write to the disk that exceeded the disk timeout, or 0.

@@ -64,6 +64,7 @@ func (e *Elections) ask(ctx context.Context, q question, req SupportRequest, res
 		resp, err := SupportRPC.CallAfter(ctx, e.cfg.Port, voter, req, func() {
 			if req.Rank.IsLeader {
 				e.askedAt.Store(new(clock.Now()))
+				e.cfg.OnAsk()
 			}
 		})
 		resp.Rank.ID = voter
