@@ -34,6 +34,9 @@ func TestPlan(t *testing.T) {
 		"kill-bank/haproxy-best dead-host/dengine-node dead-host/haproxy-best dead-host/etcd"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
+	if got, want := names("--fault", "dead-host,cut-leader", "--front", "dengine-tls"), "dead-host/dengine-tls"; got != want {
+		t.Errorf("with TLS: got %s, want %s", got, want)
+	}
 	if got := names("--fault", "mute-leader"); got != "mute-leader/dengine" {
 		t.Errorf("by name: got %s, want mute-leader/dengine", got)
 	}

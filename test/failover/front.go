@@ -72,6 +72,8 @@ func (f Front) IsProxy() bool { return !f.IsDirect && !f.IsEtcd && f.NodeArgs ==
 // Measures reports whether a fault is measured through the front.
 func (f Front) Measures(fault Fault) bool {
 	switch {
+	case f.TLS && fault.Needs.Relays: // see harness.Options.Relays
+		return false
 	case !f.IsProxy():
 		return fault.Scope >= AllFronts
 	case f.Rival() || f.TLS:

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/test/harness"
@@ -40,6 +41,7 @@ type dengine struct {
 	cluster *harness.Cluster
 	bank    *bank            // nil: the load uses /kv
 	entry   *harness.Process // the node to which the clients connect; nil behind a proxy
+	settle  time.Duration    // see Setup.Settle
 }
 
 func startDengine(t harness.T, s Setup) (*dengine, target) {
@@ -49,7 +51,7 @@ func startDengine(t harness.T, s Setup) (*dengine, target) {
 	o.TLS = s.Front.TLS
 	o.NodeArgs = slices.Concat(o.NodeArgs, s.Front.NodeArgs)
 	c := harness.Start(t, o)
-	d := &dengine{cluster: c}
+	d := &dengine{cluster: c, settle: s.Settle}
 	to := target{tls: c.TLS, dir: filepath.Dir(c.Nodes[0].Dir)}
 	if s.Front.IsDirect {
 		d.entry = follower(c)
@@ -78,8 +80,13 @@ func (d *dengine) prepare(f Fault) (strike, heal func()) {
 }
 
 // spareEntry moves leadership away from the clients' node, so that this node survives the next fault.
+// The new leader then gets as much time to settle as one that follows a fault. In its first second,
+// followers would wait longer for it.
 func (d *dengine) spareEntry() {
 	c := d.cluster
+	if c.Leader() != d.entry {
+		return
+	}
 	harness.Eventually(c.T, "another leader than "+d.entry.Name, func() error {
 		if c.Leader() != d.entry {
 			return nil
@@ -87,6 +94,7 @@ func (d *dengine) spareEntry() {
 		return d.entry.Transfer(follower(c).Name)
 	})
 	c.WaitReady()
+	time.Sleep(d.settle)
 }
 
 // check implements system.

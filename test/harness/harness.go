@@ -39,6 +39,7 @@ type Options struct {
 	TLS bool
 	// Relays routes all connections to nodes, also those of the balancer, through a relay.Network, which can cut and
 	// delay them.
+	// It does not work with TLS, because a relay reads the name of the calling node from each connection.
 	Relays bool
 	// Guests names additional node processes that are not members. Each has ports of its own. With Relays, its
 	// addresses lead nowhere until Network.Redirect is called. Process.Settings configures a guest.
@@ -187,6 +188,9 @@ func (c *Cluster) assignAddresses(t T, o Options) {
 			p.Known = Addresses{p.Name, p.Raft, p.HTTP, p.Health}
 		}
 		return
+	}
+	if o.TLS {
+		t.Fatal("Options.Relays does not work with Options.TLS: a relay cannot read which node calls")
 	}
 	ports := FreePorts(t, 3*len(all))
 	c.Net = relay.New(func(node string) bool {
