@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
@@ -17,38 +18,35 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// earlierFile returns a file that revision d1119236 has written. Never write these files again.
+// earlierFile returns a file that revision 11d1590e wrote. Never regenerate these files.
 func earlierFile(t *testing.T, name string) []byte {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join("testdata", "d1119236", name))
+	b, err := os.ReadFile(filepath.Join("testdata", "11d1590e", name))
 	if err != nil {
 		t.Fatal(err)
 	}
 	return b
 }
 
-// A backup of an earlier build is restored with its keys and the responses that it keeps for
-// idempotency keys.
+// A development build's JSON backup restores with the same keys, values, ETags and TTLs.
 func TestBackupOfAnEarlierBuild(t *testing.T) {
 	t.Parallel()
-	c := restored(t, 1, earlierFile(t, "backup"))
+	c := restored(t, 1, earlierFile(t, "backup.json"))
 	c.startAll()
 	l := c.Leader()
-	for _, w := range []struct {
-		key, value string
-		dedupID    []string
+	for _, want := range []struct {
+		key, body, etag string
+		ttl             time.Duration
 	}{
-		{"plain", "one", nil},
-		{"keyed", "two", []string{"Idempotency-Key: once"}},
+		{"plain", `{"value":"one"}`, `"2"`, 0},
+		{"lock", `{"value":"holder"}`, `"3"`, time.Hour},
+		{"binary", `{"value_base64":"/wA="}`, `"4"`, 0},
 	} {
-		url := c.API(l, "/kv/"+w.key)
-		if r := c.Do("GET", url, ""); strings.TrimSpace(r.Body) != fmt.Sprintf(`{"value":%q}`, w.value) {
-			t.Errorf("GET %s = %s, want %s", w.key, r.Body, w.value)
-		}
-		r := c.Do("PUT", url, w.value, w.dedupID...)
-		isReplayed := r.Header.Get("Idempotency-Replayed") == "true"
-		if r.Status != 200 || isReplayed != (w.dedupID != nil) {
-			t.Errorf("PUT %s = %d, replayed %v, want 200, replayed only with a deduplication id", w.key, r.Status, isReplayed)
+		r := c.Do("GET", c.API(l, "/kv/"+want.key), "")
+		body, etag := strings.TrimSpace(r.Body), r.Header.Get("ETag")
+		ttl, _ := time.ParseDuration(r.Header.Get("Dengine-TTL")) // 0 without the header
+		if body != want.body || etag != want.etag || ttl.Round(5*time.Minute) != want.ttl {
+			t.Errorf("GET %s = %s, ETag %s, TTL %v; want %+v", want.key, body, etag, ttl, want)
 		}
 	}
 }
@@ -75,9 +73,9 @@ func TestDirectoryOfAnEarlierBuild(t *testing.T) {
 		}
 		_, openErr := clustertest.Open(cfg, nil)
 		_, recoverErr := recovery.OpenSurvivor(cfg, nil)
-		_, restoreErr := recovery.Restore(cfg, bytes.NewReader(earlierFile(t, "backup")), nil)
+		_, restoreErr := recovery.Restore(cfg, bytes.NewReader(earlierFile(t, "backup.json")), nil)
 		for _, err := range []error{openErr, recoverErr, restoreErr} {
-			if text := fmt.Sprint(err); !strings.Contains(text, "dengine-node backup") || !strings.Contains(text, "dengine-node restore") {
+			if text := fmt.Sprint(err); !strings.Contains(text, "dengine-node backup --format json") || !strings.Contains(text, "dengine-node restore") {
 				t.Errorf("%s: error = %v, want one that names backup and restore", name, err)
 			}
 		}

@@ -65,11 +65,7 @@ func (n *Node) RenewSession(ctx context.Context, id SessionID, delivered ...uint
 	if len(delivered) > kv.Slots {
 		return consensus.NotApplied(fmt.Errorf("delivered: %w: %d numbers, at most %d", ErrTooLarge, len(delivered), kv.Slots))
 	}
-	// Until all members can read OpDelivered, responses stay for the timeout of sessions.
-	if len(delivered) > 0 && n.state.Format.Load() >= kv.OpDelivered.Introduced() {
-		return n.changeSession(ctx, id, kv.Command{Op: kv.OpDelivered, Delivered: delivered})
-	}
-	return n.changeSession(ctx, id, kv.Command{Op: kv.OpRenewSession})
+	return n.changeSession(ctx, id, kv.Command{Op: kv.OpRenewSession, Delivered: delivered})
 }
 
 // CloseSession closes a session. The cluster rejects all later writes in this session. Closing an

@@ -10,7 +10,6 @@ import (
 	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/clustertest"
 	"github.com/dengine/dengine/node/internal/engine"
-	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -66,7 +65,6 @@ func TestBadDedupIDs(t *testing.T) {
 func TestClonesShareNoResponse(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Serving(t)
-	harness.Until(t, "the format with series", func() bool { return c.Node.Group.State().Format.Load() == kv.FormatNewest })
 	for _, step := range []struct {
 		key    string
 		status int

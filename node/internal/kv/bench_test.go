@@ -17,7 +17,7 @@ func BenchmarkApply(b *testing.B) {
 	run := func(name string, identify func(c *kv.Command, i int)) {
 		b.Run(name, func(b *testing.B) {
 			m := new(kv.Machine)
-			apply(m, kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest}, kv.Command{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{session}}})
+			apply(m, kv.Command{Op: kv.OpOpenSession, ID: kv.DedupID{Session: kv.SessionID{session}}})
 			e, dst := kv.Entry{Term: 1, Commands: make([]kv.Command, 1)}, make([]kv.Result, 0, 1)
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {

@@ -30,9 +30,7 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 	write(3, 1, 900, 7)
 	write(3, 902, 949, 1)
 	s.m.View() // what shares with it is copied from here on
-	if format > s.m.Format() {
-		s.do(kv.Command{Op: kv.OpFormat, Format: format})
-	}
+	s.do(kv.Command{Op: kv.OpFormat, Format: format})
 	s.do(kv.Command{Op: kv.OpMemberName, Key: []byte("n4"), Allowed: true})
 	s.do(kv.Command{Op: kv.OpMemberName, Key: []byte("n2")})
 	write(3, 950, 1000, 2)
@@ -50,10 +48,8 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 		s.do(under(in(put(key, "v"+key[:i%3]), 2, uint64(i+4)), key))
 	}
 	s.do(in(optimistic("kept", kv.Change{Key: []byte("t"), Value: []byte("v"), TTL: 1e9}), 2, 20))
-	if format >= 7 {
-		s.mark(func(l *kv.Limits) { l.MaxKeys++ })
-		s.want(inSeries(put("s", "1"), "a", 300), kv.StatusOK, false)
-	}
+	s.mark(func(l *kv.Limits) { l.MaxKeys++ })
+	s.want(inSeries(put("s", "1"), "a", 300), kv.StatusOK, false)
 	s.term, s.elapsed = 4, 0
 	s.pass(timeout / 2)
 	s.do(del("k1"))
@@ -67,7 +63,7 @@ func sampleState(t *testing.T, format uint64) *kv.Machine {
 // the encoding must change, add a format, and a file for it in testdata.
 func TestSnapshotOfEarlierVersions(t *testing.T) {
 	t.Parallel()
-	for format := uint64(5); format <= kv.FormatNewest; format++ {
+	for format := uint64(7); format <= kv.FormatNewest; format++ {
 		t.Run(fmt.Sprint("format ", format), func(t *testing.T) { sameSnapshot(t, format) })
 	}
 }
@@ -91,21 +87,4 @@ func sameSnapshot(t *testing.T, format uint64) {
 	if back.Usage() != m.Usage() {
 		t.Errorf("restored: %+v, want %+v", back.Usage(), m.Usage())
 	}
-}
-
-// The state in a backup of an earlier build can be read. Its sessions are dropped, so that none
-// of their writes is executed again.
-func TestSnapshotOfAnOldBackup(t *testing.T) {
-	t.Parallel()
-	data, err := os.ReadFile("testdata/format4.snapshot")
-	if err != nil {
-		t.Fatal(err)
-	}
-	m, err := kv.ReadSnapshot(bytes.NewReader(data))
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := &story{t: t, m: restored(t, m), term: m.Term()}
-	s.want(in(put("a", "value"), 3, 945), kv.StatusSessionUnknown, false)
-	s.holds("a", "value")
 }

@@ -3,6 +3,7 @@ package kv
 import (
 	"bytes"
 	"errors"
+	"strings"
 	"testing"
 )
 
@@ -13,6 +14,16 @@ func TestOperationsStateTheirFormat(t *testing.T) {
 		if f := op.Introduced(); f < formatFirst || f > FormatNewest {
 			t.Errorf("operation %d states format %d, want %d to %d", op, f, formatFirst, FormatNewest)
 		}
+	}
+}
+
+// A binary backup in a development build's format is rejected with instructions.
+func TestDevelopmentFormatsAreRejected(t *testing.T) {
+	t.Parallel()
+	snapshot := append([]byte(snapshotMagic), formatFirst-1)
+	_, err := ReadSnapshot(bytes.NewReader(snapshot))
+	if err == nil || !strings.Contains(err.Error(), "backup --format json") {
+		t.Errorf("error = %v, want one that suggests a JSON backup", err)
 	}
 }
 

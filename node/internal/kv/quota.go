@@ -76,15 +76,7 @@ func (m *Machine) fitsQuota(before, after, shortLived int64) bool {
 		return true
 	}
 	fitsReserve := uint64(after)-limit <= m.excess+reserveBytes
-	return m.format() >= formatReserve && fitsReserve && fits(after-shortLived)
-}
-
-// resetExcess puts the reserve on top of the present data, because a new quota may be far below it.
-// Afterwards, Apply lowers the excess whenever the data has shrunk.
-func (m *Machine) resetExcess() {
-	if m.format() >= formatReserve {
-		m.excess = m.bytesOverQuota()
-	}
+	return fitsReserve && fits(after-shortLived)
 }
 
 // bytesOverQuota returns by how much the data exceeds the quota, or 0.

@@ -73,8 +73,6 @@ func TestReserveForKeysWithAShortTTL(t *testing.T) {
 	s.do(put("job", "v"))
 	s.do(quota(s.m.DataBytes()))
 	lock := withTTL(put("lock", "v"), 5*time.Minute)
-	s.want(lock, kv.StatusOverQuota, false) // a log of format 5 must replay to the same state
-	s.do(kv.Command{Op: kv.OpFormat, Format: 6})
 	s.want(lock, kv.StatusOK, false)
 	s.want(withTTL(put("long", "v"), 5*time.Minute+1), kv.StatusOverQuota, false)
 	s.want(put("permanent", "v"), kv.StatusOverQuota, false)
@@ -94,7 +92,6 @@ func TestReserveForKeysWithAShortTTL(t *testing.T) {
 // A queue can also drain after the quota was lowered, but the room that it frees is not used again.
 func TestReserveAboveALoweredQuota(t *testing.T) {
 	s := newStory(t)
-	s.do(kv.Command{Op: kv.OpFormat, Format: 6})
 	job := strings.Repeat("v", 2*reserve)
 	s.do(put("job/1", job))
 	s.do(put("job/2", job))

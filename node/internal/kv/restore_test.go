@@ -21,7 +21,7 @@ func TestRestoreRefusesForgedAnswers(t *testing.T) {
 		apply(m, in(put("k", "v"), id, first+1), in(put("k", "v"), id, first+2))
 	}
 	data := snapshot(t, m)
-	end := len(data) - 3 // the number of member names and the quota follow
+	end := len(data) - 4 // the number of member names, the quota and the excess follow
 	head, tail := data[:end-4*each], data[end-4*each:end]
 	for _, c := range []struct {
 		what   string

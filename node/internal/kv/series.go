@@ -36,16 +36,9 @@ type place struct {
 
 // placeOf returns the place for the record of a write with an idempotency key.
 func (m *Machine) placeOf(id *DedupID) place {
-	p := place{key: id.Key}
-	// Also in a series, the whole key comes first: a copy of the write may precede formatSeries.
-	p.last, p.isUsed = m.liveRecord(&id.Scope, p.key)
-	if p.isUsed || m.format() < formatSeries {
-		return p
-	}
+	var p place
 	p.key, p.number = ParseSeries(id.Key)
-	if p.number != 0 {
-		p.last, p.isUsed = m.liveRecord(&id.Scope, p.key)
-	}
+	p.last, p.isUsed = m.liveRecord(&id.Scope, p.key)
 	return p
 }
 

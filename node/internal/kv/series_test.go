@@ -13,12 +13,6 @@ func inSeries(c kv.Command, id string, number int) kv.Command {
 	return under(c, fmt.Sprintf("%s%s:%d:text", kv.SeriesPrefix, id, number))
 }
 
-func newStoryWithSeries(t *testing.T) *story {
-	s := newStory(t)
-	s.do(kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest})
-	return s
-}
-
 func (s *story) wantRecords(want int) {
 	s.t.Helper()
 	if got := s.m.Usage().Keys; got != want {
@@ -27,7 +21,7 @@ func (s *story) wantRecords(want int) {
 }
 
 func TestSeriesTakesOneRecord(t *testing.T) {
-	s := newStoryWithSeries(t)
+	s := newStory(t)
 	for n := 1; n <= 25*maxKeys; n++ {
 		w := inSeries(put("k", fmt.Sprint(n)), "a", n)
 		s.want(w, kv.StatusOK, false)
@@ -37,7 +31,7 @@ func TestSeriesTakesOneRecord(t *testing.T) {
 }
 
 func TestLateCopyInASeries(t *testing.T) {
-	s := newStoryWithSeries(t)
+	s := newStory(t)
 	s.open(1)
 	executed := inSeries(put("k", "executed"), "a", 8)
 	abandoned := inSeries(put("k", "abandoned"), "a", 9)
@@ -63,7 +57,7 @@ func TestLateCopyInASeries(t *testing.T) {
 }
 
 func TestSeriesGoesOnInAFullTable(t *testing.T) {
-	s := newStoryWithSeries(t)
+	s := newStory(t)
 	s.want(inSeries(put("k", "1"), "a", 1), kv.StatusOK, false)
 	for i := range maxKeys - 1 {
 		s.want(under(put("k", "v"), fmt.Sprint(i)), kv.StatusOK, false)
@@ -81,7 +75,7 @@ func TestSeriesGoesOnInAFullTable(t *testing.T) {
 }
 
 func TestSeriesStoresARefusalByTheQuota(t *testing.T) {
-	s := newStoryWithSeries(t)
+	s := newStory(t)
 	s.want(under(put("other", "v"), "before"), kv.StatusOK, false)
 	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 1}})
 	w := inSeries(put("k", "v"), "a", 1)
@@ -93,26 +87,8 @@ func TestSeriesStoresARefusalByTheQuota(t *testing.T) {
 	s.wantRecords(2)
 }
 
-// Logs of earlier formats replay to the same state, and a retry may cross the change of the format.
-func TestSeriesBeginWithTheirFormat(t *testing.T) {
-	s := newStory(t)
-	s.do(kv.Command{Op: kv.OpFormat, Format: 6})
-	first := inSeries(put("k", "1"), "a", 1)
-	second := inSeries(put("k", "2"), "a", 2)
-	s.want(second, kv.StatusOK, false)
-	s.want(first, kv.StatusOK, false)
-	s.wantRecords(2)
-	s.do(kv.Command{Op: kv.OpFormat, Format: 7})
-	s.want(second, kv.StatusOK, true)
-	s.want(inSeries(put("k", "3"), "a", 3), kv.StatusOK, false)
-	s.want(inSeries(put("k", "4"), "a", 4), kv.StatusOK, false)
-	s.want(first, kv.StatusOK, true)
-	s.holds("k", "4")
-	s.wantRecords(3)
-}
-
 func TestSeriesContinuesAfterARestore(t *testing.T) {
-	s := newStoryWithSeries(t)
+	s := newStory(t)
 	inBackup := inSeries(put("k", "1"), "a", 1)
 	s.want(inBackup, kv.StatusOK, false)
 	s.m = restored(t, s.m)

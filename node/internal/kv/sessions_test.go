@@ -167,7 +167,7 @@ func TestDeliveredResponsesAreFreed(t *testing.T) {
 	s.open(1)
 	long := func(number uint64) kv.Command { return in(optimistic(strings.Repeat("r", 1000)), 1, number) }
 	deliver := func(numbers ...uint64) {
-		s.do(kv.Command{Op: kv.OpDelivered, ID: kv.DedupID{Session: kv.SessionID{1}}, Delivered: numbers})
+		s.do(kv.Command{Op: kv.OpRenewSession, ID: kv.DedupID{Session: kv.SessionID{1}}, Delivered: numbers})
 	}
 	s.want(long(1), kv.StatusOK, false)
 	s.want(long(2+kv.Slots), kv.StatusOK, false)

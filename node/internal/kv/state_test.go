@@ -39,7 +39,7 @@ func (w *writer) command() kv.Command {
 		return kv.Command{Op: kv.OpCloseSession, ID: id}
 	case 5:
 		if w.rnd.IntN(2) == 0 {
-			return kv.Command{Op: kv.OpDelivered, ID: id, Delivered: []uint64{1 + w.rnd.Uint64N(3)}}
+			return kv.Command{Op: kv.OpRenewSession, ID: id, Delivered: []uint64{1 + w.rnd.Uint64N(3)}}
 		}
 		return kv.Command{Op: kv.OpRenewSession, ID: id}
 	case 6, 7, 8, 9, 10, 11, 12, 13:

@@ -30,7 +30,7 @@ func TestTxnIsAtomic(t *testing.T) {
 	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: s.m.DataBytes() + 300}})
 	all := kv.Range{IsPrefix: true}
 	before := s.m.Summarize(all)
-	first := kv.Change{Key: []byte("first"), Value: []byte("v"), TTL: 5}
+	first := kv.Change{Key: []byte("first"), Value: []byte("v"), TTL: kv.MaxTTL} // too long for the quota's reserve
 	for _, c := range []struct {
 		last kv.Change
 		want kv.Status
@@ -183,7 +183,7 @@ func TestExpiry(t *testing.T) {
 func TestQuotaWithTTL(t *testing.T) {
 	s := newStory(t)
 	c := put("a", "")
-	c.TTL = 10
+	c.TTL = kv.MaxTTL // too long for the quota's reserve
 	s.do(kv.Command{Op: kv.OpQuota, Quota: kv.Quota{MaxDataBytes: 200}})
 	s.want(c, kv.StatusOverQuota, false)
 	s.do(kv.Command{Op: kv.OpQuota})

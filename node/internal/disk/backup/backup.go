@@ -33,7 +33,7 @@ var ErrBad = errors.New("not a complete backup")
 type Info struct {
 	Cluster string    `json:"cluster"` // whose data it holds
 	Index   uint64    `json:"index"`   // log index of the state
-	Term    uint64    `json:"term"`    // of the entry at Index; 0 in backups of earlier builds
+	Term    uint64    `json:"term"`    // of the entry at Index
 	Keys    int       `json:"keys"`
 	Time    time.Time `json:"time"`
 	Version string    `json:"version"` // of the node that wrote it

@@ -7,9 +7,8 @@ import (
 	"path/filepath"
 )
 
-// identityFormat is the format of the whole directory. Builds before the first release wrote the
-// formats 1 to 3.
-const identityFormat = 4
+// identityFormat is the format of the whole directory. Development builds wrote formats 1 to 4.
+const identityFormat = 5
 
 // checkFormat returns an error that names the way out if a data directory has another format. It
 // only reads, so the build that wrote the directory can still use it.
@@ -21,8 +20,9 @@ func checkFormat(dir string) error {
 			return fmt.Errorf("data directory %s has format %d, and this version reads format %d: install the newer version",
 				dir, format, identityFormat)
 		case format > 0 && format < identityFormat:
-			return fmt.Errorf("data directory %s was written by an earlier build, and is left unchanged: start the cluster with that build, "+
-				`run its "dengine-node backup", and run "dengine-node restore" of this build with an empty data directory`, dir)
+			return fmt.Errorf("data directory %s was written by a development build and has been left unchanged; to keep its data, "+
+				`start the cluster with that build and run its "dengine-node backup --format json --out FILE", `+
+				`then move all data directories aside and run "dengine-node restore FILE" with this version`, dir)
 		}
 	}
 	return nil
