@@ -1,9 +1,8 @@
-# Envoy (1.22 or newer) in front of three nodes on one machine, as in docs/tutorial.md:
+# Envoy (tested with 1.40) in front of three nodes on one machine, as in docs/tutorial.md:
 #
 #     envoy -c deploy/proxies/envoy.yaml
 #
-# The tests only parse this file, because Debian has no package of Envoy. They run the other files in
-# this directory.
+# Envoy cannot hold a write while there is no leader: the client gets 503 with Retry-After.
 
 static_resources:
   listeners:
@@ -18,6 +17,10 @@ static_resources:
                 stat_prefix: kv
                 codec_type: HTTP1
                 request_headers_timeout: 10s
+                use_remote_address: true # adds the client to X-Forwarded-For
+                # Apache HttpClient offers a TLS upgrade with every GET, which Envoy would reject.
+                http_protocol_options:
+                  ignore_http_11_upgrade: [{ prefix: TLS/ }]
                 # Keys are percent-encoded in paths, so paths must stay unchanged.
                 normalize_path: false
                 merge_slashes: false
@@ -26,6 +29,42 @@ static_resources:
                   - name: envoy.filters.http.router
                     typed_config:
                       "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router
+                # Envoy's own errors must state the outcome of a write. The first match applies.
+                local_reply_config:
+                  mappers:
+                    - filter:
+                        and_filter:
+                          filters:
+                            - &is_write
+                              header_filter:
+                                header:
+                                  name: ":method"
+                                  string_match: &read_methods
+                                    safe_regex: { regex: "GET|HEAD|OPTIONS" }
+                                  invert_match: true
+                            # No node passed its check, or the connection failed: nothing was sent.
+                            - response_flag_filter: { flags: [UH, UF] }
+                      status_code: 503
+                      headers_to_add:
+                        - header: { key: Dengine-Outcome, value: not-applied }
+                        - header: { key: Retry-After, value: "1" }
+                      body_format_override:
+                        json_format:
+                          error: no_leader
+                          message: "no node is the leader at the moment: try again shortly"
+                    - filter:
+                        and_filter:
+                          filters:
+                            - *is_write
+                            - status_code_filter:
+                                comparison: { op: GE, value: { default_value: 500, runtime_key: unused } }
+                      status_code: 502
+                      headers_to_add:
+                        - header: { key: Dengine-Outcome, value: unknown }
+                      body_format_override:
+                        json_format:
+                          error: outcome_unknown
+                          message: "the connection to the leader broke before the response: read the key before you write again"
                 route_config:
                   name: kv
                   virtual_hosts:
@@ -35,10 +74,7 @@ static_resources:
                         - name: reads
                           match:
                             prefix: /
-                            headers:
-                              - name: ":method"
-                                string_match:
-                                  safe_regex: { regex: "GET|HEAD|OPTIONS" }
+                            headers: [{ name: ":method", string_match: *read_methods }]
                           route:
                             cluster: all_nodes
                             timeout: 10s
@@ -82,7 +118,8 @@ static_resources:
           no_traffic_interval: 0.1s # the default waits 60 s for the first request
           healthy_threshold: 1
           unhealthy_threshold: 1
-          http_health_check: { path: /primary }
+          # By default, Host would be the cluster's name, which the nodes may reject.
+          http_health_check: { path: /primary, host: localhost }
       load_assignment:
         cluster_name: leader
         endpoints:
@@ -111,7 +148,7 @@ static_resources:
           no_traffic_interval: 0.1s
           healthy_threshold: 1
           unhealthy_threshold: 2
-          http_health_check: { path: /readyz }
+          http_health_check: { path: /readyz, host: localhost }
       load_assignment:
         cluster_name: all_nodes
         endpoints:

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -30,6 +31,15 @@ var samples = []sample{
 	{Front: failover.Front{Name: "haproxy-best", Program: "haproxy", File: "deploy/proxies/haproxy.cfg", Run: []string{"-f", "FILE"}}, repeatsWrites: true},
 	{Front: failover.Front{Name: "nginx", Program: "nginx", File: "deploy/proxies/nginx.conf", Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"}}, isTuned: true},
 	{Front: failover.Front{Name: "caddy", Program: "caddy", File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"}}, isTuned: true},
+	{Front: failover.Front{Name: "envoy", Program: "envoy", File: "deploy/proxies/envoy.yaml", Run: []string{"-c", "FILE", "--disable-hot-restart", "--concurrency", "1"}}, isTuned: true},
+}
+
+// skipIfMissing skips the test unless the proxy is installed.
+func (s sample) skipIfMissing(t *testing.T) {
+	t.Helper()
+	if _, err := harness.Find(s.Program); err != nil {
+		harness.Skip(t, s.Program, "is not in PATH; .ci/install installs every proxy except Envoy")
+	}
 }
 
 const (
@@ -43,19 +53,20 @@ func TestProxies(t *testing.T) {
 	for _, s := range samples {
 		t.Run(s.Name, func(t *testing.T) {
 			t.Parallel()
-			if _, err := harness.Find(s.Program); err != nil {
-				harness.Skip(t, err)
-			}
+			s.skipIfMissing(t)
 			if s.repeatsWrites {
 				t.Run("writes are repeated only with a key", func(t *testing.T) { repeatsWritesSafely(t, s) })
 			} else {
 				t.Run("writes are sent once", func(t *testing.T) { sendsWritesOnce(t, s) })
 			}
-			c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: patient}) // the leader changes only in failsOver
+			// The leader changes only in failsOver, and the nodes check Host as they do under dengine-up.
+			args := slices.Concat(patient, []string{"--hosts", "localhost"})
+			c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: args})
 			front := s.Start(t, c, repository)
 			writeAndRead(c, front)
 			everyNodeReads(c, front)
 			passesUnchanged(c, front)
+			ignoresTLSUpgrade(c, front)
 			if s.isTuned {
 				otherMethodsGoToLeader(c, front)
 			}
@@ -177,6 +188,15 @@ func passesUnchanged(c *harness.Cluster, front string) {
 			}
 			return err
 		})
+	}
+}
+
+// ignoresTLSUpgrade checks that the proxy serves a read with the headers of Apache HttpClient 5.4.
+func ignoresTLSUpgrade(c *harness.Cluster, front string) {
+	c.T.Helper()
+	a := c.Do(http.MethodGet, "http://"+front+"/kv/nothing", "", "Connection: Upgrade", "Upgrade: TLS/1.2")
+	if a.Status != http.StatusNotFound {
+		c.T.Errorf("a read that offers a TLS upgrade: status = %d, want 404", a.Status)
 	}
 }
 
