@@ -71,22 +71,38 @@ static_resources:
                     - name: kv
                       domains: ["*"]
                       routes:
+                        # A read with "wait" gets no response for up to 25 s.
+                        - name: long_polls
+                          match:
+                            prefix: /
+                            headers: [{ name: ":method", string_match: *read_methods }]
+                            query_parameters: [{ name: wait, present_match: true }]
+                          route:
+                            cluster: all_nodes
+                            timeout: 0s # only each attempt has a timeout
+                            # Reads change nothing, so Envoy retries them on another node after every
+                            # failure.
+                            retry_policy:
+                              per_try_timeout: 30s
+                              retry_on: connect-failure,reset,gateway-error
+                              num_retries: 3
+                              retry_host_predicate: &other_node
+                                - name: envoy.retry_host_predicates.previous_hosts
+                                  typed_config:
+                                    "@type": type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+                              host_selection_retry_max_attempts: 3
                         - name: reads
                           match:
                             prefix: /
                             headers: [{ name: ":method", string_match: *read_methods }]
                           route:
                             cluster: all_nodes
-                            timeout: 10s
-                            # Reads change nothing, so Envoy retries them on another node after every
-                            # failure.
+                            timeout: 15s
                             retry_policy:
+                              per_try_timeout: 5s
                               retry_on: connect-failure,reset,gateway-error
                               num_retries: 3
-                              retry_host_predicate:
-                                - name: envoy.retry_host_predicates.previous_hosts
-                                  typed_config:
-                                    "@type": type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate
+                              retry_host_predicate: *other_node
                               host_selection_retry_max_attempts: 3
                         # All other methods are writes. Envoy retries a write only if it could not
                         # connect. A write that was sent may have been executed.

@@ -1,0 +1,92 @@
+package e2e
+
+import (
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// slowRead is a read whose first attempt gets no response for as long as the longest long poll.
+type slowRead struct {
+	target     string
+	aborts     bool // the node then closes the connection instead of responding with 304
+	wantStatus int  // 200 means that the proxy retried the read
+}
+
+// TestProxiesWaitOnlyForLongPolls checks that a proxy gives a long poll its full time, without
+// giving up its retries or waiting as long for other reads. It takes 25 s but is idle, so all
+// proxies run side by side, regardless of -parallel.
+func TestProxiesWaitOnlyForLongPolls(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("waits for the longest long poll")
+	}
+	var proxies sync.WaitGroup
+	for _, s := range samples {
+		proxies.Go(func() { t.Run(s.Name, func(t *testing.T) { waitsOnlyForLongPolls(t, s) }) })
+	}
+	proxies.Wait()
+}
+
+func waitsOnlyForLongPolls(t *testing.T, s sample) {
+	s.skipIfMissing(t)
+	wait := "wait=" + protocol.MaxWait.String()
+	reads := []slowRead{
+		{target: "/kv/unchanged?" + wait, wantStatus: http.StatusNotModified},
+		{target: "/kv?prefix=a&" + wait + "&limit=1", wantStatus: http.StatusNotModified},
+	}
+	if s.isTuned || s.repeatsWrites {
+		reads = append(reads,
+			slowRead{target: "/kv/node-dies?" + wait, aborts: true, wantStatus: http.StatusOK},
+			slowRead{target: "/kv/node-hangs", wantStatus: http.StatusOK},
+		)
+	}
+	c := harness.Prepare(t, harness.Options{NoLB: true}) // for the ports
+	startSlowNodes(t, c, reads)
+	front := "http://" + s.Start(t, c, repository)
+	becomes(c, http.MethodGet, front+"/ready", "", http.StatusOK, "")
+
+	// Without keep-alive, the client never retries a request itself.
+	client := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}
+	var requests sync.WaitGroup
+	for _, read := range reads {
+		requests.Go(func() {
+			status, _, err := request(client, http.MethodGet, front+read.target)
+			if err != nil || status != read.wantStatus {
+				t.Errorf("GET %s: status = %d (%v), want %d", read.target, status, err, read.wantStatus)
+			}
+		})
+	}
+	requests.Wait()
+}
+
+// startSlowNodes replaces c's nodes with servers that delay the first attempt of each of the reads,
+// and respond to all other requests immediately with 200.
+func startSlowNodes(t *testing.T, c *harness.Cluster, reads []slowRead) {
+	t.Helper()
+	var pending sync.Map
+	for _, read := range reads {
+		pending.Store(read.target, read)
+	}
+	for _, p := range c.Nodes {
+		serve(t, p.Health, func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Dengine-Node", p.Name) })
+		serve(t, p.HTTP, func(w http.ResponseWriter, r *http.Request) {
+			read, isFirst := pending.LoadAndDelete(r.RequestURI)
+			if !isFirst {
+				return
+			}
+			select {
+			case <-time.After(protocol.MaxWait):
+			case <-r.Context().Done():
+			}
+			if read.(slowRead).aborts {
+				panic(http.ErrAbortHandler)
+			}
+			w.WriteHeader(http.StatusNotModified)
+		})
+	}
+}
