@@ -180,6 +180,9 @@ func (c *Client) send(ctx context.Context, method, path string) (*http.Response,
 	if resp.StatusCode == http.StatusMethodNotAllowed || rejection.Code == "not_found" {
 		return nil, fmt.Errorf("%s is not the admin port of a node: %s", c.target, targetHint)
 	}
+	if rejection.Code == protocol.CodeHTTPSOnly { // the node's message repeats our placeholder host
+		rejection.Message = c.target + " requires TLS; add --certs with the directory that contains ca.crt"
+	}
 	return nil, rejection
 }
 

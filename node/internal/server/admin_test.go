@@ -85,5 +85,9 @@ func TestAdminPortWithTLS(t *testing.T) {
 		if warns := strings.Contains(fmt.Sprint(c.Node.Status().Warnings), "since the start is 1:"); warns != (mode == certs.Both) {
 			t.Errorf("tls = %s: got warnings %q, want the plain request counted in one: %v", mode, c.Node.Status().Warnings, !warns)
 		}
+		err := admin.At(addr, nil).Members(t.Context(), nil)
+		if want := addr + " requires TLS; add --certs"; mode == certs.On && !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("Members without TLS = %v, want %q", err, want)
+		}
 	}
 }
