@@ -301,6 +301,10 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 	if err := n.Update(t.Context(), put("k", "")); !errors.Is(err, node.ErrNotApplied) || errors.Is(err, node.ErrInvalid) {
 		t.Errorf("a closed node: got %v, want only ErrNotApplied", err)
 	}
+	err = n.Watch(t.Context(), func(*node.Tx) error { return nil })
+	if !errors.Is(err, node.ErrNotApplied) || strings.Contains(err.Error(), "write") {
+		t.Errorf("Watch on a closed node = %v, want ErrNotApplied with a message that mentions no write", err)
+	}
 }
 
 // A route that always conflicts is in the metrics and in the log. Its visitor learns no key.

@@ -224,11 +224,17 @@ func (n *Node) View(ctx context.Context, o ReadOptions, f func(*txn.Tx) error) (
 	return n.view(f)
 }
 
+// readError is the error of a read-only transaction. Like the error of any transaction that wrote
+// nothing, it matches consensus.ErrNotApplied, but its message does not mention a write.
+type readError struct{ error }
+
+func (e readError) Unwrap() []error { return []error{consensus.ErrNotApplied, e.error} }
+
 // ViewLocal runs f on the present state of this node, once the node has caught up, and as long as it
 // is in service. Unlike View, it ignores Config.WeakerReads, and also works after Close.
 func (n *Node) ViewLocal(f func(*txn.Tx) error) error {
 	if err := n.Group.Check(consensus.CaughtUp); err != nil {
-		return consensus.NotApplied(err)
+		return readError{err}
 	}
 	_, err := n.view(f)
 	return err
@@ -240,7 +246,7 @@ func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
 	err := f(tx)
 	hasEnded := err == nil || errors.Is(err, ErrNotYet) // otherwise, a goroutine may still use tx
 	if hasEnded && tx.Err() != nil {
-		err = consensus.NotApplied(tx.Err())
+		err = readError{tx.Err()}
 	}
 	return tx, err
 }
@@ -257,7 +263,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 			continue
 		}
 		if err != nil {
-			return consensus.NotApplied(cmp.Or(context.Cause(ctx), err))
+			return readError{cmp.Or(context.Cause(ctx), err)}
 		}
 		tx, err := n.view(f)
 		shouldWait := errors.Is(err, ErrNotYet) || (err == nil && !isOnce)
@@ -265,7 +271,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 			return err
 		}
 		if err := n.awaitNextRun(ctx, tx.Checks(), err); err != nil {
-			return consensus.NotApplied(err)
+			return readError{err}
 		}
 	}
 }
