@@ -77,10 +77,10 @@ type Conflicts struct {
 	lastKey string
 }
 
-// Prefix returns the key of the last conflict for a log, or "" if there was none. It leaves out the
-// part after the last slash, which may be a secret.
+// Prefix returns the key of the last conflict up to its last slash, for logging. The rest may be a
+// secret, so the result is "" for a key without a slash.
 func (c Conflicts) Prefix() string {
-	prefix := cmp.Or(c.lastKey[:strings.LastIndexByte(c.lastKey, '/')+1], c.lastKey)
+	prefix := c.lastKey[:strings.LastIndexByte(c.lastKey, '/')+1]
 	return prefix[:min(len(prefix), 100)]
 }
 
