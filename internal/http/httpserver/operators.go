@@ -37,6 +37,7 @@ func NewForOperators(ln net.Listener, c OperatorConfig, log *zap.Logger) *Server
 		PlainPaths: probes,
 		IdleGrace:  c.IdleGrace,
 	}, log)
+	s.ln.Setting = ""                            // max-connections applies only to the port for clients
 	s.fast.DisableHeaderNamesNormalizing = false // the handlers look up headers by their usual names
 	return s
 }

@@ -89,6 +89,7 @@ func New(ln net.Listener, c Config, log *zap.Logger) *Server {
 		resumeSlots: make(chan struct{}, maxResuming),
 		conns:       make(map[*Conn]struct{}),
 	}
+	s.ln.Setting = "max-connections"
 	s.limits.Store(&c.Limits)
 	s.fast = fasthttp.Server{
 		Handler:        s.handle,

@@ -45,6 +45,9 @@ const (
 // and Admit. The other methods are safe for concurrent use.
 type Listener struct {
 	net.Listener
+	// Setting is the name of the setting that raises the limit, if there is one. Warnings mention it.
+	Setting string
+
 	log       *zap.Logger
 	loggedAt  time.Time // when warn last logged something
 	waitStart time.Time // see mayWait
@@ -129,7 +132,11 @@ const tooManyWarning = "too many connections: closing those that have been idle 
 func (l *Listener) warn(event string, err error) {
 	if now := time.Now(); now.Sub(l.loggedAt) >= logInterval {
 		l.loggedAt = now
-		remedy := raiseFileLimit + ", raise max-connections if it is lower, or let clients keep fewer idle connections"
+		remedy := raiseFileLimit
+		if l.Setting != "" {
+			remedy += ", raise " + l.Setting + " if it is lower"
+		}
+		remedy += ", or let clients keep fewer idle connections"
 		l.log.Warn(event, zap.Error(err), zap.Int("open", l.Open()), zap.Uint64("closed", l.Evicted()),
 			zap.Int("files", Files()), zap.String("remedy", remedy))
 	}

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -101,6 +102,21 @@ func TestTemporaryErrors(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestWarningAdvisesOnlyThePortsOwnSetting(t *testing.T) {
+	t.Parallel()
+	for _, setting := range []string{"", "max-connections"} {
+		l, logs := open(Unbounded, syscall.EMFILE)
+		l.Setting = setting
+		if _, err := l.Accept(); err != nil {
+			t.Fatal(err)
+		}
+		remedy := fmt.Sprint(logs.All()[0].ContextMap()["remedy"])
+		if got, want := strings.Contains(remedy, "max-connections"), setting != ""; got != want {
+			t.Errorf("Setting %q: remedy %q mentions max-connections = %t, want %t", setting, remedy, got, want)
+		}
 	}
 }
 
