@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -104,6 +105,31 @@ func TestHAProxyHasTheSettingsOfItsFile(t *testing.T) {
 		}
 		if got, want := settings(p.Balancer.Config), settings(string(text)); !slices.Equal(got, want) {
 			t.Errorf("--lb %s has\n%s\n\nwant the settings of %s:\n%s", kind, strings.Join(got, "\n"), file, strings.Join(want, "\n"))
+		}
+	}
+}
+
+// Users export DENGINE_CERTS for their clients, but a node would read it as its own setting.
+func TestNodesDoNotInheritTheCertsOfClients(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		command string
+		tls     bool
+	}{{"", false}, {"bin/shop", false}, {"bin/shop", true}} {
+		o := options()
+		o.Command = c.command
+		o.TLS = c.tls
+		p, err := New(o, GrowNames(nil, 1))
+		if err != nil {
+			t.Fatal(err)
+		}
+		want := "DENGINE_CERTS="
+		if c.tls {
+			want += p.CertsDir() + "/n1"
+		}
+		cmd := exec.Cmd{Env: append([]string{"DENGINE_CERTS=/clients"}, p.Nodes[0].Env...)}
+		if got := cmd.Environ(); !slices.Contains(got, want) {
+			t.Errorf("%+v: environment = %q, want %q in it", c, got, want)
 		}
 	}
 }
