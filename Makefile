@@ -17,7 +17,7 @@ help: ## list the targets
 up: build ## run three nodes and the balancer until Ctrl-C
 	@$(BIN)/dengine-up
 
-down: build ## stop what "make up" started in another terminal
+down: build ## stop your running cluster, from whichever checkout it was started
 	@$(BIN)/dengine-up down
 
 
