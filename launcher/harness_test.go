@@ -42,8 +42,8 @@ func runService() {
 	})
 }
 
-// With the arguments "web PORT", the test program is a web application. It answers 404 and its
-// process id to every request.
+// With the arguments "web PORT", the test program is a web application. It answers every request with
+// its process id, and with 404 except at /leads, where n2 claims to be the leader.
 func TestMain(m *testing.M) {
 	if os.Getenv(serviceEnv) != "" {
 		runService()

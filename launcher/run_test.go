@@ -222,7 +222,7 @@ func TestClusterThatIsNotReadyInTime(t *testing.T) {
 	cfg.Wait = 2e9
 	cfg.NodeCommand = "sh -c 'echo {id} is slow; exec sleep 1h'"
 	err := run(t, cfg).waitEnd()
-	if err == nil || !regexp.MustCompile(`not ready after 2s \(--wait\): the health port of n1 (.*\n)+.* n2 .*\n  n2 is slow\n.* n3 .*\n  n3 is slow$`).MatchString(err.Error()) {
+	if err == nil || !regexp.MustCompile(`not ready after 2s \(--wait\): n1 fails its health check: (.*\n)+n2 .*\n  n2 is slow\nn3 .*\n  n3 is slow$`).MatchString(err.Error()) {
 		t.Errorf("Run gives %v, want not ready after 2s, with the last lines of each node", err)
 	}
 	gone(t, cfg, nil)

@@ -84,7 +84,6 @@ func TestResponsesAreNeverMixedUp(t *testing.T) {
 		addr := unruly(t, uint64(i))
 		cfg.Backends = append(cfg.Backends, lb.Backend{HTTP: addr, Health: alwaysPrimary(t)})
 	}
-	cfg.Checks.PrimaryPath = "/primary"
 	p := start(t, cfg)
 	eventually(t, "three readers", func() bool {
 		n := 0

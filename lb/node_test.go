@@ -49,7 +49,7 @@ func (n *node) Changed(epoch string) <-chan struct{} {
 	return n.changed
 }
 
-// set changes the report, and ends the long polls on /role.
+// set changes the report, and ends the long polls on /primary.
 func (n *node) set(change func(*healthcheck.Report)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

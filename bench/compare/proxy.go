@@ -36,7 +36,6 @@ func workloads() []workload {
 	return []workload{
 		{group: "get-16", what: "GET 16 B", servers: plainServers, method: http.MethodGet, path: plainPath, minBody: 16},
 		{group: "https", what: "GET 16 B over HTTPS", servers: plainServers, method: http.MethodGet, path: plainPath, minBody: 16, tls: true},
-		{group: "post-256", what: "POST 256 B", servers: plainServers, method: http.MethodPost, path: plainPath, body: benchmark.Value, minBody: 16},
 		{group: "node-get", what: "GET a key", servers: threeNodes, method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value)},
 		{group: "node-put", what: "PUT 256 B", servers: threeNodes, method: http.MethodPut, path: "/kv/" + benchmark.Keys[0], body: benchmark.Value},
 		{group: "node-get-tls", what: "GET a key, TLS on both sides", servers: threeNodes, method: http.MethodGet, path: "/kv/" + benchmark.Keys[0], minBody: len(benchmark.Value), tls: true},

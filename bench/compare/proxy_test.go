@@ -111,7 +111,7 @@ func TestProxyTables(t *testing.T) {
 				t.Errorf("%q is missing in\n%s", want, out)
 			}
 		}
-		for _, never := range []string{"post-256", "Caddy", "16 clients"} {
+		for _, never := range []string{"node-put", "Caddy", "16 clients"} {
 			if strings.Contains(out, never) {
 				t.Errorf("%q was not measured, but is in\n%s", never, out)
 			}

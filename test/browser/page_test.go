@@ -87,8 +87,8 @@ func TestFailoverOnThePage(t *testing.T) {
 	}
 }
 
-// The page of a balancer in front of a web application mentions no leader, and long values in requests do not break the layout on
-// a phone.
+// The page of a balancer in front of a web application mentions no terms or nodes, and long values in requests do not break
+// the layout on a phone.
 func TestPageOfAnyService(t *testing.T) {
 	t.Parallel()
 	chromium, err := harness.Find("chromium")
@@ -119,15 +119,15 @@ func TestPageOfAnyService(t *testing.T) {
 	b.waitFor(`document.querySelector("#slow").textContent.includes("longlong")`)
 	b.waitFor(`document.querySelector("#slow").scrollWidth <= document.querySelector("#slow").clientWidth && document.querySelector("#slow").textContent.length < 1000`)
 	text := b.text("body")
-	for _, word := range []string{"undefined", "lead", "term", "failover", "node"} {
+	for _, word := range []string{"undefined", "term", "node"} {
 		if strings.Contains(strings.ToLower(text), word) {
 			t.Errorf("the page shows %q, want it absent:\n%s", word, text)
 		}
 	}
 	b.shoot("application")
-	b.waitFor(`document.querySelector("h1").textContent === "The backend serves" && !document.body.classList.contains("trouble")`)
+	b.waitFor(`document.querySelector("h1").textContent.endsWith(" leads") && !document.body.classList.contains("trouble")`)
 	service.Close()
-	b.waitFor(`document.querySelector("h1").textContent === "No backend serves" && document.body.classList.contains("trouble")`)
+	b.waitFor(`document.querySelector("h1").textContent === "No leader" && document.body.classList.contains("trouble")`)
 }
 
 // The page of a balancer in front of databases shows connections instead of requests, and how many of them waited for the next

@@ -26,8 +26,8 @@ func TestMissing(t *testing.T) {
 	}{
 		"all agree":                  {func([]Node) {}, ""},
 		"a node is not running":      {func(n []Node) { n[1].running = false }, "n2 is not running"},
-		"a node has not responded":   {func(n []Node) { n[0].Up = false }, "the health port of n1 has not responded yet"},
-		"a node refuses connections": {func(n []Node) { n[0].Up, n[0].Err = false, errors.New("connection refused") }, "the health port of n1 does not respond: connection refused"},
+		"a node has not responded":   {func(n []Node) { n[0].Up = false }, "n1 has not responded to a health check yet"},
+		"a node refuses connections": {func(n []Node) { n[0].Up, n[0].Err = false, errors.New("connection refused") }, "n1 fails its health check: connection refused"},
 		"a node is not ready":        {func(n []Node) { n[2].Report.Ready, n[2].Report.Reason = false, "disk" }, "n3 is not ready (follower in term 3): disk"},
 		"a node knows no leader":     {func(n []Node) { n[2].Report.Leader.ID = "" }, "n1 follows \"n2\" in term 3, n3 follows \"\" in term 3"},
 		"two leaders":                {func(n []Node) { n[2].Report.Leader.ID = "n3" }, `n1 follows "n2" in term 3, n3 follows "n3" in term 3`},

@@ -82,8 +82,7 @@ func (s Status) API() string {
 		return s.Balancer.HTTP
 	}
 	for _, n := range s.Nodes {
-		needsNoLeader := s.Leader == "" && n.servesAlone()
-		if n.Name == s.Leader || needsNoLeader {
+		if n.Name == s.Leader {
 			return n.HTTP
 		}
 	}
@@ -109,11 +108,9 @@ func (s Status) Processes() []NodeStatus {
 	return append(slices.Clip(s.Nodes), NodeStatus{Status: s.Balancer.Status, HTTP: s.Balancer.HTTP})
 }
 
-// AcceptsWrites reports whether there are a majority and a leader, or a node of a service that has
-// no leader, and whether the balancer, if there is one, is ready.
+// AcceptsWrites reports whether there is a majority with a leader, and the balancer, if any, is ready.
 func (s Status) AcceptsWrites() bool {
-	hasWriter := s.Leader != "" || slices.ContainsFunc(s.Nodes, NodeStatus.servesAlone)
-	return s.Quorum.OK && hasWriter && s.BalancerProblem() == ""
+	return s.Quorum.OK && s.Leader != "" && s.BalancerProblem() == ""
 }
 
 // BalancerProblem says why the balancer cannot serve clients. It returns "" if the balancer is
@@ -124,9 +121,6 @@ func (s Status) BalancerProblem() string {
 	}
 	return "the balancer is not ready: " + s.Balancer.Reason
 }
-
-// servesAlone reports whether the node serves clients without a role, like a web application.
-func (n NodeStatus) servesAlone() bool { return n.Ready && n.Role == "" }
 
 // InTerm returns " in term 7". Services without terms report 0, for which it returns "".
 func InTerm(term uint64) string {

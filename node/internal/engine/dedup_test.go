@@ -132,7 +132,7 @@ func TestSessionOverHTTP(t *testing.T) {
 	c := startCluster(t, 3, clustertest.Timeouts10s)
 	l := c.Leader()
 	if !c.Role(l, "").Deduplicates {
-		t.Error("/role does not report that the node detects repeated writes")
+		t.Error("/primary does not report that the node detects repeated writes")
 	}
 	opened := c.Do("POST", c.API(l, sessionPath), "", "Dengine-Session: new")
 	if opened.Status != 200 || !strings.HasSuffix(opened.Body, `","slots":1024,"timeout_ms":60000}`) || opened.Header.Get("Dengine-Index") == "" {

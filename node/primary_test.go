@@ -1,0 +1,56 @@
+package node_test
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// A balancer discovers the cluster from a follower's API port, even if a catch-all route serves a
+// forged report. The follower's 503s are not counted as errors.
+func TestDiscoveryWithACatchAllRoute(t *testing.T) {
+	t.Parallel()
+	members := make([]node.Member, 3)
+	for i := range members {
+		ports := harness.FreePorts(t, 3)
+		members[i] = node.Member{ID: fmt.Sprint("n", i+1), Raft: ports[0], HTTP: ports[1], Health: ports[2]}
+	}
+	forged := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprint(w, `{"id":"x","role":"leader","primary":true,"epoch":"1"}`)
+	})
+	for _, m := range members {
+		n, err := node.Open(node.Config{ID: m.ID, DataDir: t.TempDir(), InitialCluster: members, KVAPI: true},
+			func(n *node.Node) { n.Handle("/", forged) })
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { n.Close() })
+	}
+	var follower node.Member
+	harness.Until(t, "a follower's report on its API port", func() bool {
+		for _, follower = range members {
+			a := ask(t, "GET", "http://"+follower.HTTP+"/primary")
+			if a.Status == http.StatusServiceUnavailable && strings.Contains(a.Body, `"replica": true`) {
+				return true
+			}
+		}
+		return false
+	})
+	for line := range strings.Lines(ask(t, "GET", "http://"+follower.Health+"/metrics").Body) {
+		if strings.HasPrefix(line, "dengine_node_requests_total") && !strings.HasSuffix(line, " 0\n") {
+			t.Errorf("health checks were counted as requests: %s", line)
+		}
+	}
+
+	front := startBalancer(t, node.Member{HTTP: follower.HTTP})
+	if a := ask(t, "PUT", front+"/kv/a"); a.Status != http.StatusOK {
+		t.Errorf("write through the balancer: got %+v, want status 200", a)
+	}
+	if a := ask(t, "GET", front+"/primary"); a.Status != http.StatusNotFound {
+		t.Errorf("/primary through the balancer: got %+v, want status 404", a)
+	}
+}
