@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
 )
 
 // lan is a network within a data centre.
@@ -58,8 +60,10 @@ func TestStoppedLeaderStallsBriefly(t *testing.T) {
 // process at its port, and so they know that it has crashed.
 func TestLeaderRestartsAtOnce(t *testing.T) {
 	t.Parallel()
+	// A leader timeout of 250 ms could expire before the handshake with the new process is complete.
+	longTimeout := func(cfg *engine.Config) { cfg.HeartbeatTimeout = 2 * time.Second }
 	// The simulator may need 50 ms to end a process. The followers' dials arrive after 75 ms.
-	simulate(t, setup{slow: conditions{roundTrip: 50 * ms}}, func(c *cluster) {
+	simulate(t, setup{slow: conditions{roundTrip: 50 * ms}, tune: longTimeout}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		c.kill(leader)
