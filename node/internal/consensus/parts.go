@@ -105,6 +105,7 @@ func (g *Group) createParts(p *parts) {
 		CheckFitness: raftGate{g, p}.Check,
 		IsWriting:    p.store.Disk.IsWriting,
 		DiskStall:    p.store.Disk.LongestStall,
+		HasCaughtUp:  p.reads.Freshness.HasCaughtUp,
 	})
 	p.roster = roster.New(roster.Config{
 		Replica:      p.replica,

@@ -18,8 +18,8 @@ import (
 //
 //   - A snapshot is due when the log since the last snapshot is as large as that snapshot. It is
 //     due earlier if the disk would otherwise lack the space for the next snapshot.
-//   - Many short entries take longer to replay than their size suggests. So a snapshot is also due
-//     after a number of entries, which grows with the state.
+//   - Many short writes take longer to replay than their size suggests, so a periodic check also
+//     limits the log in proportion to the state, both in entries and in bytes.
 //   - The log that is kept after a snapshot, for followers that lag, is limited in the same way.
 //   - While a snapshot needs the last free space, the log waits: the leader holds writes, and a
 //     follower rejects appends.
@@ -60,6 +60,17 @@ func (s *Store) maxEntries() uint64 {
 		return s.cfg.SnapshotThreshold
 	}
 	return max(minEntries, s.cfg.StateBytes()/stateBytesPerEntry)
+}
+
+// isSlowToReplay reports whether the log since the last snapshot is out of proportion to the state.
+// Counting entries is not enough, because one entry can hold thousands of writes.
+func (s *Store) isSlowToReplay() bool {
+	last, _ := s.LastIndex() // 0 if the store is closed already
+	if last >= s.Snapshots.last().index+s.maxEntries() {
+		return true
+	}
+	since, _ := s.sinceSnapshot()
+	return s.cfg.SnapshotBytes == 0 && since >= max(minGrowth, 2*s.cfg.StateBytes())
 }
 
 // snapshotMayNotFit reports whether the disk may soon lack the space for the next snapshot, given
@@ -160,9 +171,7 @@ func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 			isDue = !s.Snapshots.lacksRoom() && (s.snapshotDue(attemptedAt) || s.needsRepair())
 		case <-timer:
 			timer = interval()
-			last, err := s.LastIndex()
-			hasManyEntries := err == nil && last >= s.Snapshots.last().index+s.maxEntries()
-			isDue = hasManyEntries || s.snapshotDue(0) || s.needsRepair()
+			isDue = s.isSlowToReplay() || s.snapshotDue(0) || s.needsRepair()
 			if !isDue {
 				runUntil(ctx, s.compact) // a follower for which entries were kept may have become unreachable
 			}

@@ -92,6 +92,8 @@ type Config struct {
 	OnAsk        func()       // called when a leader sends a request for an election, which ends its lease
 	Log          *zap.Logger
 
+	// HasCaughtUp reports whether this node has applied all committed entries at some point since it started.
+	HasCaughtUp func() bool
 	// DiskStall returns the longest recent write to the disk that exceeded the disk timeout, or 0.
 	DiskStall func() time.Duration
 }

@@ -92,8 +92,8 @@ type Rank struct {
 	ID    string `json:"id"`
 	Term  uint64 `json:"term"`  // of the last log entry
 	Index uint64 `json:"index"` // of the last log entry
-	// Unready means that the voter is stopping, or has had no contact since it started: it has
-	// neither heard from a leader, nor granted a vote, nor lost its own leadership.
+	// Unready means that the voter is stopping, or has not caught up since it started. As the
+	// leader, it would have to replay its log before it could serve.
 	Unready bool `json:"unready,omitempty"`
 	// DiskStall is the result of Config.DiskStall, in ns.
 	DiskStall time.Duration `json:"disk_stall,omitempty"`
@@ -109,7 +109,7 @@ type Rank struct {
 
 // precedes reports whether r should call the election rather than other. The longest log comes
 // first, because its owner would refuse its vote to the others (Raft, section 5.4.1). Among equal
-// logs, a voter that has just started or is stopping comes last, because it serves no clients.
+// logs, a voter that is still catching up or is stopping comes last, because it serves no clients.
 // Then the faster disk comes first, because a leader with a slow one would give way again.
 func (r Rank) precedes(other Rank) bool {
 	if byLog := r.compareLogs(other); byLog != 0 {
@@ -141,7 +141,7 @@ func (e *Elections) rank() Rank {
 		ID:          string(e.self),
 		Term:        number("last_log_term"),
 		Index:       number("last_log_index"),
-		Unready:     e.raft.LastContact().IsZero() || e.cfg.Closing(),
+		Unready:     !e.cfg.HasCaughtUp() || e.cfg.Closing(),
 		DiskStall:   e.cfg.DiskStall(),
 		MayWin:      e.mayStillWin(),
 		HasMajority: e.hasMajority.Load(),

@@ -205,8 +205,8 @@ func (e *Elections) abortTransfer(ctx context.Context, cause error) {
 	syncs.AwaitFor(ctx, abortTimeouts*e.timeouts.Election, hasLeader, &e.replica.Changed)
 }
 
-// checkTarget returns a liveness connection to a voter, or an error if the voter does not respond or
-// cannot connect to a majority.
+// checkTarget returns a liveness connection to a voter, or an error if the voter does not respond,
+// is still catching up or cannot connect to a majority.
 func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*livenessConn, error) {
 	lastHeard := clock.Later(e.cfg.PeerProgress.LastAck(target, e.raft.CurrentTerm()), e.ElectedAt())
 	silence := clock.Now().Sub(lastHeard)
@@ -258,12 +258,15 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 }
 
 // ConnectedRPC asks whether a voter can connect to a majority of the voters, without which it would
-// win no election. The response is an error if it cannot.
+// win no election. The response is an error if it cannot, or if it has not caught up since it started.
 var ConnectedRPC = peer.RPC[struct{}, struct{}]{Name: "connected", ResponseField: "connected"}
 
 // HandleConnected responds to ConnectedRPC. It opens new connections, because a leader needs more
 // than the spare ones that are open already.
 func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
+	if !e.cfg.HasCaughtUp() {
+		return none, errors.New("it has not caught up since it started")
+	}
 	others, needed := e.replica.OtherVoters()
 	results := make(chan error, len(others))
 	for _, id := range others {

@@ -90,12 +90,33 @@ func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 			return
 		}
 		if t.changesNothing(rpc.Command.(*raft.AppendEntriesRequest).Term) {
-			handle(rpc)
+			t.handleHeartbeat(rpc, handle)
 			return
 		}
 		t.deliver(rpc)
 	})
 }
+
+// handleHeartbeat passes a heartbeat to handle, and adds to the response whether raft's main loop is
+// waiting for the state machine. During a long replay it answers no appends, and the leader would
+// otherwise conclude that the network drops them (losses.go).
+func (t *Transport) handleHeartbeat(rpc raft.RPC, handle func(raft.RPC)) {
+	response := make(chan raft.RPCResponse, 1)
+	handle(raft.RPC{Command: rpc.Command, RespChan: response})
+	if len(response) == 0 { // raft has shut down
+		return
+	}
+	result := <-response
+	if resp, ok := result.Response.(*raft.AppendEntriesResponse); ok {
+		r := t.cfg.Raft()
+		resp.NoRetryBackoff = r.CommitIndex() > r.AppliedIndex()
+	}
+	rpc.RespChan <- result
+}
+
+// isReplaying reports whether handleHeartbeat has marked a response. The mark is a field that raft
+// ignores in the response to a heartbeat.
+func isReplaying(heartbeat *raft.AppendEntriesResponse) bool { return heartbeat.NoRetryBackoff }
 
 // diskCheckInterval is the time between two checks of the disk while an RPC waits for raft.
 const diskCheckInterval = 20 * time.Millisecond

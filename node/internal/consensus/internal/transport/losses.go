@@ -18,7 +18,8 @@ type losses struct {
 	byPeer map[raft.ServerID]loss
 }
 
-// loss is a series of lost appends and snapshots, during which no heartbeat has failed.
+// loss is a series of lost appends and snapshots, during which no heartbeat has failed or found the
+// peer replaying its log.
 type loss struct {
 	term      uint64
 	firstSent time.Time

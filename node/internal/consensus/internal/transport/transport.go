@@ -204,7 +204,7 @@ func (t *Transport) exchangeAnnounced(id raft.ServerID, addr raft.ServerAddress,
 	// raft ignores a later term in the response to a heartbeat, so awaitPeer must let an append pass.
 	if !isHeartbeat(args) || (err == nil && resp.Term > args.Term) {
 		t.noteReplication(id, args.Term, sent, err)
-	} else if err != nil { // the peer is away, which explains the lost appends
+	} else if err != nil || isReplaying(resp) { // either explains the unanswered appends
 		t.losses.forget(id)
 	}
 	if err != nil {

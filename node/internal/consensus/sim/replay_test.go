@@ -1,0 +1,81 @@
+package sim
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/node/internal/engine"
+)
+
+// restartWithSlowReplay restarts some nodes, which then need a minute to apply their logs.
+func (c *cluster) restartWithSlowReplay(hosts ...int) {
+	for _, i := range hosts {
+		c.kill(i)
+		c.start(i)
+		c.hosts[i].process.delayApply(time.Minute)
+	}
+	time.Sleep(catchUpLimit)
+	for _, i := range hosts {
+		if c.node(i).Group.Report().Ready {
+			c.t.Fatalf("%s is ready, want it to be replaying its log", name(i))
+		}
+	}
+}
+
+// Among equal logs, a follower that is still replaying would keep all writes waiting if it became the leader.
+func TestReplayingFollowerComesLast(t *testing.T) {
+	t.Parallel()
+	for title, depose := range map[string]func(c *cluster, leader int){
+		"crash": func(c *cluster, leader int) { c.kill(leader) },
+		"stop":  func(c *cluster, leader int) { c.check(c.stop(leader)) },
+		"transfer": func(c *cluster, leader int) {
+			c.check(c.node(leader).Group.TransferLeadership(c.changeContext(), ""))
+		},
+	} {
+		run(t, title, setup{nodes: 5}, func(c *cluster) {
+			leader := c.leader()
+			term := c.term()
+			followers := c.rankedFollowers()
+			c.restartWithSlowReplay(followers[:3]...)
+			depose(c, leader)
+			c.mustWrite(afterCrash, "after the change of leader")
+			c.checkLeader(followers[3], term+1)
+		})
+	}
+}
+
+// A follower answers no appends while raft waits for its state machine. That is not a fault of the network.
+func TestLeaderOutlastsALongReplay(t *testing.T) {
+	t.Parallel()
+	const raftQueue = 128 // the number of batches that raft queues for the state machine
+	oneEntryPerBatch := func(cfg *engine.Config) { cfg.MaxValueBytes = 8 << 20 }
+	simulate(t, setup{tune: oneEntryPerBatch}, func(c *cluster) {
+		leader := c.leader()
+		term := c.term()
+		c.putKeys(leader, 2*raftQueue)
+		c.restartWithSlowReplay(c.followers()...)
+		c.writeInBackground(leader)
+		time.Sleep(5 * stallTimeout)
+		c.checkLeader(leader, term)
+		c.wantValue(leader, "key0", "v")
+		c.mustWrite(slowLimit, "after the replay")
+		c.checkLeader(leader, term)
+	})
+}
+
+// A few entries can hold so many writes that replaying them takes far longer than loading the state.
+func TestSnapshotLimitsTheReplayOfASmallState(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{nodes: 1}, func(c *cluster) {
+		n := c.node(0)
+		batch := n.NewBatch()
+		for range 20 {
+			for range 1000 {
+				c.check(batch.Add(engine.Write{Key: []byte("k"), Value: make([]byte, 64)}))
+			}
+			c.check(batch.Do(context.Background())[0].Err)
+		}
+		c.awaitSnapshot(0, n.AppliedIndex())
+	})
+}
