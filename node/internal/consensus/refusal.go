@@ -23,6 +23,7 @@ const refusalFile = "refused.json"
 // refusal says why a member must not take part in its cluster.
 type refusal struct {
 	Member      string `json:"member"`
+	Incarnation string `json:"run"`        // of the process that was refused
 	IsOlderCopy bool   `json:"older_copy"` // otherwise, the log conflicts with a leader's
 	Proof       string `json:"proof"`      // for operators
 }
@@ -31,7 +32,7 @@ type refusal struct {
 // transport.ErrConflict. The node ends first, because the disk may be slow. Close waits for the record.
 func (g *Group) refuse(cause error) {
 	g.refuseOnce.Do(func() {
-		r := refusal{Member: g.dir.Identity().Member, IsOlderCopy: errors.Is(cause, peer.ErrOlderCopy)}
+		r := refusal{Member: g.dir.Identity().Member, Incarnation: g.port.Incarnation, IsOlderCopy: errors.Is(cause, peer.ErrOlderCopy)}
 		r.Proof = strings.TrimPrefix(cause.Error(), r.kind().Error()+": ")
 		g.Fail(r.explain(g.dir.Path))
 		if err := datadir.WriteJSON(g.dir.File(refusalFile), r); err != nil {
@@ -41,7 +42,8 @@ func (g *Group) refuse(cause error) {
 }
 
 // checkRefusal returns the error with which refuse has ended an earlier run, or nil. A refusal does not
-// count if the directory has been recovered since, and so belongs to another member.
+// count if the directory has been recovered since, and so belongs to another member. Nor does the refusal
+// of an older copy count once another copy has overwritten it, which leaves only refusalFile behind.
 func (g *Group) checkRefusal() error {
 	var r refusal
 	err := datadir.ReadJSON(g.dir.Path, g.dir.File(refusalFile), &r)
@@ -50,6 +52,9 @@ func (g *Group) checkRefusal() error {
 	}
 	if err != nil || r.Member != g.dir.Identity().Member {
 		return err
+	}
+	if r.IsOlderCopy && !g.port.Incarnations.Includes(r.Incarnation) {
+		return nil
 	}
 	return r.explain(g.dir.Path)
 }
@@ -68,7 +73,8 @@ func (r refusal) explain(dir string) error {
 		"To keep the data of the other members while they have a leader, move this directory away, and start the node with an empty one. " +
 		`Otherwise, stop all nodes, and run "dengine-node recover" on the one whose data you want to keep`
 	if r.IsOlderCopy {
-		advice = "Start the node with the newest copy. If there is none, or it is refused too, keep the directory. " + datadir.AdviceAfterLoss
+		advice = "Move this directory away, put the newest copy in its place and restart the node. " +
+			"If there is no newer copy, or it is refused too, keep the directory. " + datadir.AdviceAfterLoss
 	}
 	return fmt.Errorf("data directory %s: %w: %s. The refusal is recorded in %s, and holds for every later start. %s",
 		dir, r.kind(), r.Proof, refusalFile, advice)

@@ -67,6 +67,15 @@ func TestRefusalLasts(t *testing.T) {
 		c.start(other, copied)
 		c.awaitRefusal(copied, peer.ErrOlderCopy, c.hosts[copied].config.DataDir, "refused.json")
 	})
+	run(t, "the newest directory is copied over the refused one", setup{}, func(c *cluster) {
+		newest := useOlderCopy(c)
+		c.start(copied)
+		c.awaitRefusal(copied, peer.ErrOlderCopy)
+		c.swapDir(copied, newest)
+		c.check(os.Rename(filepath.Join(newest, "refused.json"), filepath.Join(c.dataDir(copied), "refused.json")))
+		c.start(copied)
+		c.awaitReady(slowLimit, copied)
+	})
 	run(t, "a misled member has accepted the copy", setup{}, func(c *cluster) {
 		c.kill(other)
 		useOlderCopy(c)

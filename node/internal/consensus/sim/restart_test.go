@@ -110,7 +110,7 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 		const victim = 2
 		wantRefusal := func() {
 			c.t.Helper()
-			c.wantError(c.node(victim).Err(), peer.ErrOlderCopy, c.dataDir(victim), "Start the node with the newest copy")
+			c.wantError(c.node(victim).Err(), peer.ErrOlderCopy, c.dataDir(victim), "put the newest copy in its place")
 			c.kill(victim)
 		}
 		c.kill(victim)

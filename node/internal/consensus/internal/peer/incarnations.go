@@ -163,6 +163,13 @@ func (s *Incarnations) history(requested ...uint64) incarnationHistory {
 	return stated
 }
 
+// Includes reports whether this node's directory remembers an incarnation with this id.
+func (s *Incarnations) Includes(id string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Contains(s.Stored.IDs, id)
+}
+
 // lastIDs returns the ids that a node states without being asked.
 func lastIDs(ids []string) []string { return ids[max(0, len(ids)-statedIncarnations):] }
 
