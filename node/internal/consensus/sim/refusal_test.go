@@ -7,10 +7,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/node/internal/consensus/internal/offline"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
 	"github.com/dengine/dengine/node/internal/consensus/internal/transport"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/hashicorp/raft"
+	"go.uber.org/zap"
 )
 
 // manyStarts is more than twice the number of incarnations that a node states without being asked.
@@ -226,6 +229,57 @@ func TestConflictOutlastsARestart(t *testing.T) {
 			c.t.Errorf("the next start: error = %v, want %v", err, transport.ErrConflict)
 		}
 	})
+}
+
+// revertLeader brings about the state after the leader's VM was reverted to a memory snapshot: the
+// followers have an entry that the leader has forgotten, and the leader has reused its index. It returns
+// with the leader cut off, and the followers stopped.
+func (c *cluster) revertLeader() (leader int, followers []int) {
+	c.invariants.waive(completeLeader, matchingLogs, appliedInOrder, equalStates)
+	leader = c.leader()
+	followers = c.followers()
+	forgotten := &raft.Log{Index: c.node(leader).AppliedIndex() + 1, Term: c.term(), Type: raft.LogNoop}
+	c.kill(followers...)
+	c.separate(leader, followers...)
+	for range 3 { // the leader's log becomes the longest
+		c.writeInBackground(leader)
+		time.Sleep(10 * ms)
+	}
+	for _, i := range followers {
+		dir, err := datadir.Open(c.dataDir(i), name(i), "")
+		c.check(err)
+		store, err := offline.OpenStore(dir, zap.NewNop(), c.check)
+		c.check(err)
+		c.check(store.Load(nil, func(*raft.Log) {}))
+		c.check(errors.Join(store.StoreLog(forgotten), store.Close(), dir.Close()))
+		c.invariants.noteExchange(i)
+	}
+	return leader, followers
+}
+
+// A leader that has lost its recent past stops only itself, even if no other node has been elected in the
+// meantime. TestConflictsAreFound covers its messages from an earlier term.
+func TestRevertedLeaderHarmsOnlyItself(t *testing.T) {
+	t.Parallel()
+	for title, meet := range map[string]func(c *cluster, reverted int, healthy []int){
+		"the same term": func(c *cluster, _ int, healthy []int) {
+			c.heal()
+			c.start(healthy...)
+		},
+		"a later term": func(c *cluster, reverted int, healthy []int) {
+			c.kill(reverted)
+			c.heal()
+			c.start(append(healthy, reverted)...)
+		},
+	} {
+		run(t, title, setup{}, func(c *cluster) {
+			reverted, healthy := c.revertLeader()
+			meet(c, reverted, healthy)
+			c.awaitRefusal(reverted, transport.ErrConflict)
+			c.mustWrite(afterCrash, "without the reverted node")
+			c.settle(catchUpLimit)
+		})
+	}
 }
 
 // A deposed leader has entries that were never committed, gets a snapshot, and leads again. A follower

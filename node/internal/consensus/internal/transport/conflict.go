@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"strings"
 
 	"github.com/hashicorp/raft"
 )
@@ -23,9 +24,22 @@ import (
 //
 // Log entries that the snapshot covers do not count as committed. While raft installs a snapshot, the
 // log still has entries that never were.
+//
+// A conflict does not show which side is wrong. A leader whose VM was reverted to a memory snapshot
+// reuses indexes, so it conflicts with every healthy follower. A node therefore stops only if the leader
+// has committed the conflicting entry, which puts a majority on the leader's side. Otherwise the node
+// rejects that leader for the rest of its term, and the healthy nodes elect another one.
 
 // ErrConflict means that this node and a leader have logs of different histories.
 var ErrConflict = errors.New("the log conflicts with the leader's")
+
+// errStaleLeader replaces ErrConflict while the leader has not committed the conflicting entry.
+var errStaleLeader = errors.New("ignoring this leader until a majority accepts its history")
+
+// isIgnored reports whether a peer has responded with errStaleLeader.
+func isIgnored(err error) bool {
+	return err != nil && strings.HasPrefix(err.Error(), refusalPrefix+errStaleLeader.Error())
+}
 
 // entryID identifies a log entry within one history.
 type entryID struct{ index, term uint64 }
@@ -61,32 +75,49 @@ func (p localState) findConflict(leaderTerm uint64, theirs entryID) error {
 		ErrConflict, ours.index, ours.term, leaderTerm, theirs.index, theirs.term)
 }
 
-// findAppendConflict returns an error that wraps ErrConflict if an append belongs to another history.
-func (p localState) findAppendConflict(req *raft.AppendEntriesRequest) error {
+// checkHistory returns an error that wraps ErrConflict or errStaleLeader if an append belongs to
+// another history.
+func (p localState) checkHistory(req *raft.AppendEntriesRequest) error {
+	if req.Term < p.term { // raft rejects the append, and its response deposes the sender
+		return nil
+	}
+	index, err := p.findAppendConflict(req)
+	switch {
+	case err != nil && index > req.LeaderCommitIndex:
+		return fmt.Errorf("%w: %s", errStaleLeader, err.Error()) // must not wrap ErrConflict
+	case err == nil && p.staleLeader == (leadership{raft.ServerID(req.ID), req.Term}):
+		return errStaleLeader
+	}
+	return err
+}
+
+// findAppendConflict returns the index of the first entry that an append has from another history, and an
+// error that wraps ErrConflict. The error is nil if there is no such entry.
+func (p localState) findAppendConflict(req *raft.AppendEntriesRequest) (uint64, error) {
 	previous := entryID{req.PrevLogEntry, req.PrevLogTerm}
 	if err := p.findConflict(req.Term, previous); err != nil {
-		return err
+		return previous.index, err
 	}
 	if theirs := extrasOf(req).previous; len(theirs) > 0 {
 		here := findEntry(p.log, previous)
 		if here != nil && !bytes.Equal(digest(here), theirs) {
-			return differentEntries(previous)
+			return previous.index, differentEntries(previous)
 		}
 	}
 	for _, e := range req.Entries {
 		id := entryID{e.Index, e.Term}
 		if err := p.findConflict(req.Term, id); err != nil {
-			return err
+			return e.Index, err
 		}
 		if e.Index > p.last {
 			break
 		}
 		here := findEntry(p.log, id)
 		if here != nil && (here.Type != e.Type || !bytes.Equal(here.Data, e.Data)) {
-			return differentEntries(id)
+			return e.Index, differentEntries(id)
 		}
 	}
-	return nil
+	return 0, nil
 }
 
 func differentEntries(id entryID) error {

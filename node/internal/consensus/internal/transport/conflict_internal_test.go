@@ -14,6 +14,7 @@ func TestConflictsAreFound(t *testing.T) {
 	t.Parallel()
 	appends := func(term uint64, previous *raft.Log, entries ...*raft.Log) any {
 		req := &raft.AppendEntriesRequest{RPCHeader: head("b"), Term: term, PrevLogEntry: previous.Index, PrevLogTerm: previous.Term, Entries: entries}
+		req.LeaderCommitIndex = lastIndexOf(req)
 		extras{previous: digest(previous)}.addTo(req)
 		return req
 	}
@@ -40,6 +41,7 @@ func TestConflictsAreFound(t *testing.T) {
 		"the same entries":                    {usual, appends(5, entry(4, 2, "k"), entry(5, 5, "k"), entry(6, 5, "k")), false},
 		"a later term after the snapshot":     {usual, appends(6, entry(6, 5, "k"), entry(7, 6, "other")), false},
 		"a deposed leader":                    {usual, appends(4, entry(5, 3, "other"), entry(6, 4, "other")), false},
+		"a deposed leader of another history": {usual, appends(4, entry(3, 2, "other"), entry(4, 2, "other")), false},
 		"a later snapshot":                    {usual, snapshot(6, entryID{30, 6}), false},
 		"entries in place of outdated ones":   {installed, appends(5, entry(3, 3, "other"), entry(4, 4, "other")), false},
 		"the end of a snapshot without a log": {installed, appends(6, entry(20, 5, "other"), entry(21, 6, "k")), false},

@@ -26,6 +26,9 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 	if errors.Is(err, ErrConflict) {
 		t.cfg.OnConflict(fmt.Errorf("%w (the leader is %s, and this node is in term %d)", err, from, p.term))
 	}
+	if req, isAppend := rpc.Command.(*raft.AppendEntriesRequest); isAppend && errors.Is(err, errStaleLeader) {
+		t.staleLeader.Store(leadership{raft.ServerID(req.ID), req.Term})
+	}
 	t.cfg.Logger.Warn("message rejected", zap.String("from", from), zap.Uint64("term", p.term), zap.Error(err))
 	t.cfg.PeerProgress.noteRejected(err)
 	refuse(rpc, err)
@@ -35,6 +38,7 @@ func (t *Transport) accepts(rpc raft.RPC) bool {
 // localState returns the present state of this node, for checks.
 func (t *Transport) localState() localState {
 	p := localState{self: t.cfg.Self, log: t.cfg.Log, entry: &t.entry}
+	p.staleLeader, _ = t.staleLeader.Load().(leadership)
 	if r := t.cfg.Raft(); r != nil {
 		// The term comes after what is committed, so that no leader of that term can lack any of it.
 		p.commit = r.CommitIndex()

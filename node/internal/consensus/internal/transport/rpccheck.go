@@ -47,6 +47,8 @@ type localState struct {
 	last     uint64        // the last entry of the log or of the snapshot
 	log      entryReader
 	entry    *kv.Entry // buffer for decoding
+
+	staleLeader leadership // the last one that was rejected with errStaleLeader
 }
 
 // check returns an error if no correct peer would send the message in this position.
@@ -63,7 +65,7 @@ func (p localState) check(message any) error {
 		if err := errors.Join(p.checkLeader(req.ID, req.Term), p.checkAppend(req)); err != nil {
 			return err
 		}
-		return p.findAppendConflict(req)
+		return p.checkHistory(req)
 	case *raft.InstallSnapshotRequest:
 		if err := errors.Join(p.checkLeader(req.ID, req.Term), checkSnapshot(req)); err != nil {
 			return err

@@ -41,6 +41,7 @@ type Transport struct {
 	support      atomic.Pointer[support]  // nil if there was none
 	handover     atomic.Pointer[handover] // the last one, unless it has failed
 	lastLeader   atomic.Value             // the leadership that noteLeader has recorded last
+	staleLeader  atomic.Value             // see localState.staleLeader
 	failures     sync.Map                 // by peer id: the last failure of replication, until one succeeds
 	fasterAt     sync.Map                 // by peer id: when this leader last found the peer's disk to be faster
 	delays       delays
@@ -201,6 +202,10 @@ func (t *Transport) exchangeAnnounced(id raft.ServerID, addr raft.ServerAddress,
 	err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
 	err = t.checkResponse(id, args.Term, resp.Term, err)
 	t.delays.noteResult(id, args, sent, err)
+	if isIgnored(err) { // the peer accepts no heartbeat, but needs appends to learn the commit index
+		t.noteReplication(id, args.Term, sent, nil)
+		return err
+	}
 	// raft ignores a later term in the response to a heartbeat, so awaitPeer must let an append pass.
 	if !isHeartbeat(args) || (err == nil && resp.Term > args.Term) {
 		t.noteReplication(id, args.Term, sent, err)
