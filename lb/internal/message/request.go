@@ -141,8 +141,12 @@ func (r *Request) AddNumber(name string, n uint64) {
 var forwardingHeaders = namesOf("Forwarded", "Proxy", "True-Client-IP", "X-Client-IP",
 	"X-Original-URL", "X-Real-IP", "X-Rewrite-URL")
 
-// claimsForwarding reports whether a header describes the client of a proxy, or could be mistaken
-// for such a header: WSGI and CGI applications do not distinguish underscores from hyphens.
+// claimsForwarding reports whether a header describes the client of a proxy, or imitates a header
+// that proxies control: WSGI and CGI applications do not distinguish underscores from hyphens.
 func claimsForwarding(name []byte) bool {
-	return forwardingHeaders.has(name) || http1.HasPrefixFold(name, "X-Forwarded-") || bytes.IndexByte(name, '_') >= 0
+	if bytes.IndexByte(name, '_') >= 0 {
+		name = bytes.ReplaceAll(name, []byte("_"), []byte("-"))
+		return claimsForwarding(name) || replacedInRequests.has(name) || http1.HasPrefixFold(name, "Dengine-")
+	}
+	return forwardingHeaders.has(name) || http1.HasPrefixFold(name, "X-Forwarded-")
 }

@@ -26,6 +26,9 @@ func TestBuild(t *testing.T) {
 		"GET /a HTTP/1.1\r\nHost: x\r\nX-Request-Id: 1\r\nX-Forwarded-For: 9.9.9.9\r\nForwarded: a\r\nX-Real-IP: 1\r\nDengine-Session: 1\r\n\r\n": "GET /a HTTP/1.1\r\nHost: x\r\n" + end,
 		"GET /a HTTP/1.1\r\nHost: x\r\nX-Request-Id: 1\r\nConnection: Upgrade\r\nUpgrade: h2c\r\nHTTP2-Settings: a\r\n\r\n":                       "GET /a HTTP/1.1\r\nHost: x\r\n" + end,
 		"GET /a HTTP/1.1\r\ncookie: a=b;c\r\nHost: x\r\nX-Request-Id: 1\r\ncontent-TYPE: t\r\nCookie: d\r\n\r\n":                                  "GET /a HTTP/1.1\r\nHost: x\r\ncookie: a=b;c\r\ncontent-TYPE: t\r\nCookie: d\r\n" + end,
+
+		"GET /a HTTP/1.1\r\nHost: x\r\nX-Request-Id: 1\r\napi_key: k\r\nX_Forwarded-For: 9\r\nx_real_ip: 9\r\nX_Request_Id: 9\r\nDengine_Node: 9\r\n\r\n": "GET /a HTTP/1.1\r\nHost: x\r\napi_key: k\r\n" + end,
+
 		"GET /a HTTP/1.0\r\nX-Request-Id: 1\r\n\r\n": "GET /a HTTP/1.1\r\nHost: 10.0.0.2:80\r\nX-Forwarded-For: 10.0.0.1\r\nX-Forwarded-Proto: http\r\nX-Request-Id: 1\r\n\r\n",
 	} {
 		var parsed fasthttp.RequestHeader
