@@ -50,6 +50,7 @@ func (b *Balancer) ExpectSuccessor() { b.hasSuccessor.Store(true) }
 func (b *Balancer) drain() error {
 	b.server.Drain()
 	b.admin.Drain()
+	b.proxy.IsStopping.Store(true)
 	hasSuccessor := b.hasSuccessor.Load()
 	b.log.Info("draining", zap.Int64("in_flight", b.traffic.InFlight.Load()),
 		zap.Int64("held", b.proxy.Queue.Requests.Used()), zap.Bool("accepting", hasSuccessor))

@@ -39,10 +39,10 @@ func (x *exchange) waitedMillis() uint64 {
 	return uint64(x.attempt.began.Sub(x.record.Start).Milliseconds())
 }
 
-// checkDrain returns errDraining once, if the balancer drains during a long poll. While the port is
+// checkDrain returns errDraining once, if the balancer stops during a long poll. While the port is
 // open, a poll may first wait for pollCheckInterval, because its client sends the next one at once.
 func (x *exchange) checkDrain(now time.Time) error {
-	if x.pollTime == 0 || x.mustEndPoll || !x.client.IsDraining() {
+	if x.pollTime == 0 || x.mustEndPoll || !x.proxy.IsStopping.Load() {
 		return nil
 	}
 	if !x.client.IsClosing() && now.Sub(x.record.Start) < pollCheckInterval {

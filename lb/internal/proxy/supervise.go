@@ -49,7 +49,7 @@ func (x *exchange) NextTimeout(silence time.Duration) (time.Duration, error) {
 
 // nextCheck returns the time until a request that waits for its backend is checked again.
 func (x *exchange) nextCheck(now time.Time) time.Duration {
-	if x.pollTime > 0 && !x.client.IsDraining() { // the next balancer may wait for the end of the poll
+	if x.pollTime > 0 && !x.proxy.IsStopping.Load() { // the next balancer may wait for the end of the poll
 		return pollCheckInterval
 	}
 	interval := max(now.Sub(x.attempt.began)/8, minCheckInterval) // old attempts are checked less often
