@@ -97,7 +97,7 @@ func (call *Call) Cancel() {
 // Send sends a request of at most protocol.MaxMessage bytes.
 func (call *Call) Send(request []byte) {
 	call.client.out.add(call.stream, request)
-	call.client.out.flush()
+	call.client.out.flush(maxCallerRounds)
 }
 
 // Await blocks until the call has ended or the timeout is over, and reports whether the call has

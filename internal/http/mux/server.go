@@ -2,6 +2,7 @@ package mux
 
 import (
 	"iter"
+	"math"
 	"net"
 	"sync"
 	"time"
@@ -120,7 +121,7 @@ func (s *Server) start(b *Batch) {
 	s.serving.Go(func() {
 		isServed := s.serve(b)
 		batchPool.Put(b)
-		s.out.flush()
+		s.out.flush(math.MaxInt) // no handover, because the connection may be closed below
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.batches--

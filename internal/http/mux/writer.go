@@ -4,6 +4,7 @@
 package mux
 
 import (
+	"math"
 	"net"
 	"runtime"
 	"slices"
@@ -20,6 +21,9 @@ const (
 	maxKeptBuffer = 256 << 10
 	// maxWrite is how many bytes share one timeout. So the deadline moves while bytes flow.
 	maxWrite = 128 << 10
+	// maxCallerRounds is how often a request empties the queue before it hands that work over. On a
+	// busy mux, the queue may never stay empty, and the request has its own response to return.
+	maxCallerRounds = 8
 )
 
 // writer sends the frames of several goroutines over one connection. If that fails, it closes the
@@ -49,7 +53,7 @@ func (w *writer) makeRoom() {
 		if w.isSending {
 			w.taken.Wait()
 		} else {
-			w.sendAll()
+			w.sendAll(math.MaxInt)
 		}
 	}
 }
@@ -62,24 +66,27 @@ func (w *writer) add(stream uint32, message []byte) {
 }
 
 // flush sends all frames. If another goroutine is sending, flush returns at once, and that
-// goroutine sends them.
-func (w *writer) flush() {
+// goroutine sends them. After maxRounds, flush leaves the rest to a new goroutine.
+func (w *writer) flush(maxRounds int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if !w.isSending {
-		w.sendAll()
+		w.sendAll(maxRounds)
 	}
 }
 
-// sendAll sends frames until none waits. The caller holds the lock, which sendAll releases during
-// each write.
-func (w *writer) sendAll() {
+// sendAll is flush for a caller that holds the lock, which sendAll releases during each write.
+func (w *writer) sendAll(maxRounds int) {
 	w.isSending = true
 	w.mu.Unlock()
 	// Goroutines that are ready to run can add their frames to the same system call.
 	runtime.Gosched()
 	w.mu.Lock()
-	for len(w.waiting) > 0 {
+	for round := 0; len(w.waiting) > 0; round++ {
+		if round == maxRounds {
+			go w.flush(math.MaxInt) // exits when the queue is empty; a failed write empties it too
+			break
+		}
 		frames := w.waiting
 		w.waiting = w.spare[:0]
 		w.spare = nil

@@ -1,0 +1,46 @@
+package mux
+
+import (
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// busyConn is a connection on which each write takes a second, during which another frame is added.
+type busyConn struct {
+	net.Conn
+	out  *writer
+	left int // frames still to be added
+}
+
+func (c *busyConn) SetWriteDeadline(time.Time) error { return nil }
+
+func (c *busyConn) Write(p []byte) (int, error) {
+	time.Sleep(time.Second)
+	if c.left > 0 {
+		c.left--
+		c.out.add(1, []byte("another request"))
+	}
+	return len(p), nil
+}
+
+func TestSendReturnsWhileFramesKeepArriving(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		conn := &busyConn{left: 100}
+		conn.out = newWriter(conn, time.Minute)
+		call := &Call{client: &Client{out: conn.out}}
+		start := time.Now()
+		call.Send([]byte("request"))
+		if took, limit := time.Since(start), maxCallerRounds*time.Second; took > limit {
+			t.Errorf("Send took %v, want at most %v", took, limit)
+		}
+		time.Sleep(time.Hour)
+		conn.out.mu.Lock()
+		defer conn.out.mu.Unlock()
+		if conn.left > 0 || len(conn.out.waiting) > 0 {
+			t.Errorf("%d writes and %d bytes are left, want all frames sent", conn.left, len(conn.out.waiting))
+		}
+	})
+}
