@@ -31,7 +31,7 @@ const (
 // /readyz fail and closes each connection after its next response, but leaves the port open, and
 // blocks for the duration d. It returns at once if only this host can connect to the port.
 func (b *Balancer) Linger(d time.Duration) {
-	if b.server.Addr().(*net.TCPAddr).IP.IsLoopback() {
+	if addr, isTCP := b.server.Addr().(*net.TCPAddr); !isTCP || addr.IP.IsLoopback() {
 		return
 	}
 	b.server.Drain()
