@@ -60,11 +60,13 @@ func (g *Registry) followNames() {
 	ctx, stop := context.WithCancel(g.ctx)
 	g.stopLookups = stop
 	cfg := g.cfg
+	isFollowed := make(map[string]bool)
 	for _, a := range cfg.Backends {
 		host := a.hostName()
-		if host == "" {
+		if host == "" || isFollowed[host] {
 			continue
 		}
+		isFollowed[host] = true
 		g.wg.Go(func() {
 			for {
 				ips, err := cfg.LookUp(ctx, "ip", host)
