@@ -1,6 +1,6 @@
 // Package stream forwards TCP connections to the primary or to the replicas of a service, for
 // example PostgreSQL. While no backend can take a connection, the connection waits. The package
-// knows no protocol: it relies on the health checks of package routing.
+// relies on package routing's health checks, and parses only PostgreSQL's startup message.
 package stream
 
 import (
