@@ -18,6 +18,7 @@ import (
 // the lock guards, and pass ETag to other systems.
 type Lock struct {
 	// ETag is that of the lock's key. It grows with each holder, so it is a fencing token.
+	// Systems that store it need all 64 bits.
 	ETag uint64
 	// Context ends with Release, or when the lock is lost: its cause is then ErrLockLost. A lock is
 	// lost if its key has changed, or was not renewed for 80 % of the TTL.

@@ -19,6 +19,7 @@ class Lock:
 
     A process that is paused can go on after it has lost its lock. So pass check to each txn that the
     lock guards, and pass etag, which grows with each holder, to other systems as a fencing token.
+    They need 64 bits to store it.
     """
 
     def __init__(self, lease: Lease):

@@ -136,7 +136,7 @@ func appendEntries(b *testing.B, cfg engine.Config, entries, writesPerEntry int)
 	for batch := range slices.Chunk(make([]*raft.Log, entries), 4096) {
 		for i := range batch {
 			last++
-			data := kv.AppendEntry(nil, term, last, writesPerEntry)
+			data := kv.AppendEntry(nil, term, last, 0, writesPerEntry)
 			for w := range uint64(writesPerEntry) {
 				key := fmt.Appendf(nil, "key%05d", (last*31+w*997)%10000)
 				data = kv.AppendCommand(data, &kv.Command{Op: kv.OpPut, Key: key, Value: []byte("12345678")})

@@ -113,7 +113,7 @@ func TestEntryOfNewerVersion(t *testing.T) {
 	c.Put(l, "a", "1")
 	c.SameState()
 	term, last := c.Nodes[l].Group.Report().Term, c.Nodes[f].Group.LastIndex()
-	entry := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 1), &kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest + 1})
+	entry := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 0, 1), &kv.Command{Op: kv.OpFormat, Format: kv.FormatNewest + 1})
 	harness.Eventually(t, "the follower to report that its version is too old", func() error {
 		err := c.Nodes[l].Group.Send(c.Configs[f].ID, &raft.AppendEntriesRequest{
 			RPCHeader: c.Nodes[l].Group.RPCHeader(), Term: term, PrevLogEntry: last, PrevLogTerm: term,

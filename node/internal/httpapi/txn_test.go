@@ -2,6 +2,7 @@ package httpapi_test
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -13,16 +14,22 @@ func TestTxn(t *testing.T) {
 	c := clustertest.Serving(t)
 	c.Write("a", "text")
 	c.Write("jobs/1", "")
+	first, err := strconv.ParseUint(strings.Trim(c.Do("GET", "/kv/a", "").Header.Get("ETag"), `"`), 10, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	// #n stands for the revision of the nth write.
+	revisions := strings.NewReplacer("#1", fmt.Sprint(first), "#3", fmt.Sprint(first+2), "#5", fmt.Sprint(first+4), "#7", fmt.Sprint(first+6))
 	for _, s := range []struct {
 		body   string
 		status int
 		want   string // part of the response
 	}{
-		{`{"if":[{"key":"a","etag":"\"1\""},{"key":"b","exists":false},{"key":"a","exists":true}],
+		{`{"if":[{"key":"a","etag":"\"#1\""},{"key":"b","exists":false},{"key":"a","exists":true}],
 		  "then":[{"put":"a","value":"x"},{"delete":"b"},{"add":"hits","by":-7},{"delete_prefix":"jobs/"},{"put_base64":"/w==","value_base64":"/w=="}]}`,
-			200, `{"results":[{"etag":"\"3\""},{},{"etag":"\"5\"","value":"-7"},{"deleted":1},{"etag":"\"7\""}]}`},
-		{`{"if":[{"key":"a","etag":"1"},{"key":"hits","exists":true},{"key":"b","exists":true}],"then":[{"delete":"a"}]}`,
-			412, `"failed":[{"key":"a","etag":"\"3\""},{"key":"b"}]}`},
+			200, `{"results":[{"etag":"\"#3\""},{},{"etag":"\"#5\"","value":"-7"},{"deleted":1},{"etag":"\"#7\""}]}`},
+		{`{"if":[{"key":"a","etag":"#1"},{"key":"hits","exists":true},{"key":"b","exists":true}],"then":[{"delete":"a"}]}`,
+			412, `"failed":[{"key":"a","etag":"\"#3\""},{"key":"b"}]}`},
 		{`{"if":[{"key":"a","exists":true}]}`, 200, `{"results":[]}`},
 		{`{"then":[{"delete":"hits"},{"add":"a","by":1}]}`, 409, `"not_a_number"`},
 		{`{"then":[{"delete":"a"},{"put":"a","value":""}]}`, 400, "written twice"},
@@ -40,8 +47,8 @@ func TestTxn(t *testing.T) {
 		{`{}`, 400, "empty"},
 		{fmt.Sprintf(`{"then":[{"put":"a","value":"%s"},{"put":"b","value":"%[1]s"}]}`, strings.Repeat("v", 600_000)), 413, "max-value-bytes"},
 	} {
-		a := c.Do("POST", "/kv/txn", s.body, "Content-Type: application/json")
-		if a.Status != s.status || !strings.Contains(a.Body, s.want) {
+		a := c.Do("POST", "/kv/txn", revisions.Replace(s.body), "Content-Type: application/json")
+		if a.Status != s.status || !strings.Contains(a.Body, revisions.Replace(s.want)) {
 			t.Errorf("%.200s: got %d %s, want %d with %s", s.body, a.Status, a.Body, s.status, s.want)
 		}
 	}

@@ -30,8 +30,8 @@ func TestDevelopmentFormatsAreRejected(t *testing.T) {
 // Data of a newer version is recognised. The error does not say that the data is damaged.
 func TestNewerVersionsAreRecognised(t *testing.T) {
 	t.Parallel()
-	raise := AppendCommand(AppendEntry(nil, 1, 0, 1), &Command{Op: OpFormat, Format: FormatNewest + 1})
-	unknown := append(AppendEntry(nil, 1, 0, 1), byte(opEnd), 1, 2, 3)
+	raise := AppendCommand(AppendEntry(nil, 1, 0, 0, 1), &Command{Op: OpFormat, Format: FormatNewest + 1})
+	unknown := append(AppendEntry(nil, 1, 0, 0, 1), byte(opEnd), 1, 2, 3)
 	for _, data := range [][]byte{raise, unknown} {
 		if err := DecodeEntry(data, new(Entry)); !errors.Is(err, ErrNewerVersion) {
 			t.Errorf("%x: error = %v, want ErrNewerVersion", data, err)

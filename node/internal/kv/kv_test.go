@@ -31,7 +31,7 @@ func apply(m *kv.Machine, cmds ...kv.Command) []kv.Result {
 
 // encode returns the encoding of an entry.
 func encode(e *kv.Entry) []byte {
-	b := kv.AppendEntry(nil, e.Term, e.Elapsed, len(e.Commands))
+	b := kv.AppendEntry(nil, e.Term, e.Elapsed, e.WallTime, len(e.Commands))
 	for i := range e.Commands {
 		b = kv.AppendCommand(b, &e.Commands[i])
 	}
@@ -134,10 +134,10 @@ func TestDecodeRefusesDamage(t *testing.T) {
 		}
 		refused(what+" and a byte", append(bytes.Clone(good), 0))
 	}
-	refused("an overlong number", []byte{5, 0x81, 0x00, 0, 0})
+	refused("an overlong number", []byte{5, 0x81, 0x00, 0, 0, 0})
 	refused("an entry of a development build", []byte{4, 1, 0, 0})
-	refused("an unknown condition", []byte{5, 1, 0, 1, byte(kv.OpDelete), 5, 0, 1, 'k'})
-	refused("an unknown deduplication id", []byte{5, 1, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
+	refused("an unknown condition", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 5, 0, 1, 'k'})
+	refused("an unknown deduplication id", []byte{5, 1, 0, 0, 1, byte(kv.OpDelete), 0, 4, 1, 'k'})
 	c.ID.Key = bytes.Repeat([]byte("k"), kv.MaxIDKeyBytes+1)
 	refused("a long idempotency key", encode(&kv.Entry{Commands: []kv.Command{c}}))
 }

@@ -1,29 +1,36 @@
 package kv
 
-// The least distance between the counters of a new cluster and those of the state that it begins
-// with.
 const (
-	counterStep = 1 << 32 // for revisions and log indexes
-	termStep    = 1 << 20
+	counterStep = 1 << 32 // how far revisions and log indexes jump if the clock is behind them
+	termStep    = 1 << 20 // how far the term jumps
 )
 
-// BeginNewCluster turns the state of another cluster into the first state of a new cluster. A client
-// may compare a revision, a log index or a term with one that it got from the old cluster, so none of
-// them may occur twice. The old cluster may have gone on after the state was taken, or the state may
-// have been restored before. Therefore the counters continue from the current time, in microseconds
-// since 1970: no cluster counts faster than that. If the clock of this machine is wrong, they are
-// still counterStep ahead of the state.
+// BeginNewCluster turns the state of another cluster into the first state of a new cluster.
+//
+// Clients may still hold revisions and log indexes from an earlier cluster, which can be well past
+// this state. To avoid reusing any, the counters continue from the current time in microseconds since
+// 1970, because no cluster counts faster than that. Apply does the same for the revisions of a
+// cluster that starts empty.
 //
 // Everything else continues as if the old cluster had been stopped when the state was taken. Values
 // keep their revisions, and the cluster clock continues from its value. Sessions and idempotency keys
 // keep their results, so a retry is executed only if the state does not contain the write. Only the
 // decisions about member names and the quota are dropped, since they belong to the old members.
 func (m *Machine) BeginNewCluster(microseconds uint64) {
-	m.index = max(m.index+counterStep, microseconds)
-	m.rev = max(m.rev+counterStep, microseconds)
+	m.index = continueCounter(m.index, microseconds)
+	m.rev = continueCounter(m.rev, microseconds)
 	m.term += termStep
 	m.names = nil
 	m.quota = Quota{}
+}
+
+// continueCounter returns the value from which a new cluster continues a counter. It only runs ahead
+// of the clock if the clock is evidently wrong, since the next cluster would otherwise start below it.
+func continueCounter(counter, microseconds uint64) uint64 {
+	if microseconds > counter {
+		return microseconds
+	}
+	return counter + counterStep
 }
 
 // Import adds a key of another cluster to the first state of a new cluster. If the item has no

@@ -55,7 +55,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		}
 		next, err := c.node(survivor).Do(ctx, write)
 		c.check(err)
-		if next.ETag < 10*last.ETag { // the old cluster may have used some more
+		if next.ETag < last.ETag+1000 { // the old cluster may have used some more
 			c.t.Errorf("ETag = %d, want one far beyond %d", next.ETag, last.ETag)
 		}
 

@@ -73,11 +73,11 @@ func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, began time
 	}
 }
 
-// appendHeader appends the beginning of an entry with n commands, which contains the time since the
-// term began.
+// appendHeader appends the beginning of an entry with n commands.
 func (p *Proposer) appendHeader(b []byte, n int) []byte {
 	term := p.raft.CurrentTerm()
-	return kv.AppendEntry(b, term, uint64(p.clock.elapsed(term, clock.Now())), n)
+	now := clock.Now()
+	return kv.AppendEntry(b, term, uint64(p.clock.elapsed(term, now)), uint64(now.UnixMicro()), n)
 }
 
 // ProposeTermStart puts the first command of a leader's term into the log. It sets the limits that

@@ -108,7 +108,7 @@ func openStore(t *testing.T, kind string, disk *sync.Mutex, running func() *raft
 
 // entry returns a log entry that puts a key.
 func entry(index, term uint64, key string) *raft.Log {
-	data := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte(key)})
+	data := kv.AppendCommand(kv.AppendEntry(nil, term, 0, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte(key)})
 	return &raft.Log{Index: index, Term: term, Type: raft.LogCommand, Data: data}
 }
 

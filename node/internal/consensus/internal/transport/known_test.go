@@ -68,7 +68,7 @@ func TestLeaderHangsInTheMiddleOfASnapshot(t *testing.T) {
 		}, new(raft.InstallSnapshotResponse), state)
 	}()
 	long := entry(10, 2, "long")
-	long.Data = kv.AppendCommand(kv.AppendEntry(nil, 2, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte("long"), Value: make([]byte, 2<<20)})
+	long.Data = kv.AppendCommand(kv.AppendEntry(nil, 2, 0, 0, 1), &kv.Command{Op: kv.OpPut, Key: []byte("long"), Value: make([]byte, 2<<20)})
 	m := fsm.New(func(err error) { t.Error(err) })
 	m.Apply(long)
 	var whole bytes.Buffer
