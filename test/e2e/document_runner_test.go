@@ -142,6 +142,15 @@ func (d *document) stay(host string, args ...string) *harness.Process {
 	return harness.Foreign(d.t, d.dir, filepath.Join(d.programs, "dengine-up"), args, d.env()...)
 }
 
+// background starts a command as a job.
+func (d *document) background(host, command string) *harness.Process {
+	script := "exec " + d.here(command)
+	if d.hosts != nil {
+		return d.hosts.named(host).Run(d.t, "root", []string{"env", "--chdir=/root", "sh", "-c", script})
+	}
+	return harness.Foreign(d.t, d.dir, "/bin/sh", []string{"-c", script}, d.env()...)
+}
+
 // enter runs a command and compares its output. A command that only reads is repeated until the output is as shown.
 func (d *document) enter(host, command string, seen []string) {
 	d.t.Logf("%s$ %s", host, command)
@@ -172,8 +181,7 @@ func (d *document) enter(host, command string, seen []string) {
 		up := d.stay(host, strings.Fields(foreground.FindStringSubmatch(d.here(command))[1])...)
 		harness.Eventually(d.t, command, func() error { return d.shows(up.Log(), seen) })
 	case strings.HasSuffix(command, " &"):
-		script := "exec " + d.here(strings.TrimSuffix(command, " &"))
-		d.jobs = append(d.jobs, harness.Foreign(d.t, d.dir, "/bin/sh", []string{"-c", script}, d.env()...))
+		d.jobs = append(d.jobs, d.background(host, strings.TrimSuffix(command, " &")))
 	case killJob.MatchString(command):
 		parts := killJob.FindStringSubmatch(command)
 		number, _ := strconv.Atoi(parts[2])

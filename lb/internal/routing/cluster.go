@@ -34,12 +34,14 @@ func (r nodeReport) lists(be Address) bool {
 
 // clusterState is what all nodes of a cluster report together.
 type clusterState struct {
-	id        string
-	hasLeader bool
-	after     []string // the clusters whose data it began with, the latest first
-	successor string   // the cluster that has proven to a node of this one that it succeeds it
-	nodes     []string // Raft addresses of the nodes that report
-	members   []string // Raft addresses of the members that these nodes list
+	id         string
+	hasLeader  bool
+	origin     string   // see healthcheck.Report.Origin
+	generation uint64   // see healthcheck.Report.Generation
+	after      []string // the clusters whose data it began with, the latest first
+	successor  string   // the cluster that has proven to a node of this one that it succeeds it
+	nodes      []string // Raft addresses of the nodes that report
+	members    []string // Raft addresses of the members that these nodes list
 }
 
 // clustersOf returns the clusters that the reports name, in the order of the reports.
@@ -51,14 +53,11 @@ func clustersOf(seen []nodeReport) (all []clusterState) {
 		}
 		c := findCluster(all, r.Cluster)
 		if c == nil {
-			all = append(all, clusterState{id: r.Cluster})
+			all = append(all, clusterState{id: r.Cluster, origin: r.Origin(), generation: r.Generation, after: r.After})
 			c = &all[len(all)-1]
 		}
 		c.hasLeader = c.hasLeader || s.hasLeader()
 		c.successor = cmp.Or(c.successor, r.SucceededBy)
-		if len(r.After) > len(c.after) {
-			c.after = r.After
-		}
 		for _, m := range r.Members {
 			c.members = append(c.members, m.Raft)
 			if m.ID == r.ID {
@@ -79,15 +78,16 @@ func findCluster(all []clusterState, id string) *clusterState {
 	return nil
 }
 
-// succeeds reports whether c is the successor of old: it began with old's data, and a node of it
-// has the address of a member of old. By the same rule, the nodes of old stand down once they find
-// that node.
+// succeeds reports whether c is the successor of old: it is a later generation with the same
+// origin, and one of its nodes has the address of a member of old. By the same rule, the nodes of old
+// fence themselves once they find that node.
 func (c clusterState) succeeds(old clusterState) bool {
 	isProven := c.id != "" && c.id == old.successor
 	sharesAddress := slices.ContainsFunc(c.nodes, func(addr string) bool {
 		return slices.Contains(old.members, addr)
 	})
-	return isProven || (slices.Contains(c.after, old.id) && sharesAddress)
+	isLater := c.origin == old.origin && c.generation > old.generation
+	return isProven || (isLater && sharesAddress)
 }
 
 // isCopyOf reports whether c began with the data of old at other addresses, for example to try a

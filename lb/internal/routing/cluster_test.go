@@ -3,6 +3,7 @@ package routing
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -14,6 +15,7 @@ import (
 // time ago. A report is "ADDRESS=CLUSTER", followed by
 //
 //	<X,Y   the cluster began with the data of X, and X with those of Y
+//	@N     the generation; defaults to the number of clusters after "<"
 //	>Z     Z has proven to the node that it succeeds the cluster
 //	!a,b   the cluster has a leader, and these members
 //	?a,b   the cluster has no leader, and these members
@@ -50,6 +52,13 @@ func TestChoice(t *testing.T) {
 		"restored, the new node first":    {"a b c", []string{"a=Z<X!a -> ", "late: a=Z<X!a -> Z", "late: b=X! c=X! -> Z", "late: a=Z<X!a b=X! c=X! -> Z"}},
 		"the successor is not in sight":   {"b c", []string{"b=X>Z c=X>Z -> X", "late: a=Z<X!a b=X>Z c=X>Z -> Z"}},
 		"moved, and proven to an old one": {"a b c d", []string{"late: a=X>Z b=X>Z c= d=Z<X!d -> Z"}},
+
+		"restored twice":                   {"a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: -> Y", "late: a=Z<X@2!a -> Z"}},
+		"restored twice, leftovers return": {"a b c", []string{"b=Y<X@1! c=Y<X@1! -> Y", "a=Z<X@2!a b=Y<X@1! c=Y<X@1! -> Z", "late: b=Y<X@1! c=Y<X@1! -> Z"}},
+		"an older backup is restored":      {"a b c", []string{"a=W<Y,X@2! b=W<Y,X@2! -> W", "late: a=Z<X@3!a -> Z"}},
+		"the first restore's disk returns": {"a b c", []string{"a=Z<X@2! b=Z<X@2! -> Z", "late: a=Y<X@1!a b=Z<X@2! c=Z<X@2! -> Z"}},
+		"a trial after the restore":        {"d a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: d=D<X@2!d a=Y<X@1! -> Y", "late: d=D<X@2!d -> Y"}},
+		"a trial before the restore":       {"d a b c", []string{"a=Y<X@2! b=Y<X@2! c=Y<X@2! -> Y", "late: d=D<X@1!d a=Y<X@2! -> Y"}},
 
 		"a copy beside the cluster":           {"d a b c", []string{"a=X! b=X! c=X! -> X", "late: d=D<X!d a=X! b=X! c=X! -> X", "late: d=D<X!d a=X? -> X", "late: d=D<X!d -> X"}},
 		"a copy, then the balancer starts":    {"d a", []string{"d=D<X!d a=X! -> X"}},
@@ -113,9 +122,14 @@ func reportOf(text string) nodeReport {
 	leads := strings.Contains(text, "!")
 	text, _, _ = strings.Cut(strings.Replace(text, "?", "!", 1), "!")
 	text, successor, _ := strings.Cut(text, ">")
+	text, generation, hasGeneration := strings.Cut(text, "@")
 	cluster, after, _ := strings.Cut(text, "<")
 	r := healthcheck.Report{ID: where, Cluster: cluster, SucceededBy: successor, Following: leads}
 	r.After = slices.DeleteFunc(strings.Split(after, ","), func(s string) bool { return s == "" })
+	r.Generation = uint64(len(r.After))
+	if hasGeneration {
+		r.Generation, _ = strconv.ParseUint(generation, 10, 64)
+	}
 	for m := range strings.SplitSeq(members, ",") {
 		r.Members = append(r.Members, healthcheck.Member{ID: m, HTTP: m, Health: m + "h", Raft: fmt.Sprint(m, ":9081")})
 	}

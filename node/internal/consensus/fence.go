@@ -81,10 +81,10 @@ func (g *Group) reportFence(p *parts) {
 	if f == nil {
 		return
 	}
-	reason := fmt.Sprintf("%v: the node at %s knows of cluster %s, which was recovered or restored from cluster %s. ",
+	reason := fmt.Sprintf("%v: the node at %s knows of cluster %s, which was recovered or restored to replace cluster %s. ",
 		errSuperseded, f.Witness, f.Successor.Cluster, f.Cluster)
 	if g.hasEntriesAfter(p, f.Successor) {
-		reason += "This node's log goes on after that point, so it may have acknowledged writes that the new cluster lacks: " +
+		reason += "This node may have acknowledged writes that the new cluster lacks: " +
 			"save them first, with the command backup at this node. "
 	}
 	reason += fmt.Sprintf("To have this node join the new cluster, stop it, empty its data directory %s and start it. "+

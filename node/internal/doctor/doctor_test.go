@@ -163,6 +163,7 @@ func TestFindings(t *testing.T) {
 			removed(&m[1], m[:1])
 			removed(&m[2], m[:1])
 			m[0].Status.Cluster, m[0].Status.After = "d", []string{"c"}
+			m[0].Status.Generation = 1
 			m[1].Status.Role, m[1].Status.Primary = healthcheck.RoleLeader, true
 		}, 1},
 		{"a successor that does not answer", 3, func(m []doctor.Response) {

@@ -26,21 +26,26 @@ type cluster struct {
 	running    int            // voters that answer and have their data
 }
 
+// isSuccessor reports whether r's cluster was recovered or restored to replace old's.
+func isSuccessor(r, old healthcheck.Report) bool {
+	return r.Origin() == old.Origin() && r.Generation > old.Generation
+}
+
 // clusterOf finds the members of the cluster that was asked for. If that cluster was restored or
 // recovered into another one, clusterOf finds the members of the latter.
 func clusterOf(a Responses) cluster {
 	answered := a.withStatus()
-	var c cluster
-	if slices.ContainsFunc(answered, func(m Response) bool { return m.Status.Cluster == a.Cluster }) {
-		c.id = a.Cluster
+	var latest healthcheck.Report
+	if i := slices.IndexFunc(answered, func(m Response) bool { return m.Status.Cluster == a.Cluster }); i >= 0 {
+		latest = answered[i].Status.Report
 	}
-	for range answered { // each pass follows at least one step from a cluster to its successor
-		for _, m := range answered {
-			if s := m.Status; s.Cluster != "" && (c.id == "" || slices.Contains(s.After, c.id)) {
-				c.id = s.Cluster
-			}
+	for _, m := range answered {
+		s := m.Status
+		if latest.Cluster == "" || isSuccessor(s.Report, latest) {
+			latest = s.Report
 		}
 	}
+	c := cluster{id: latest.Cluster}
 	for _, m := range answered {
 		s := m.Status
 		if c.id == "" || s.Cluster != c.id || s.Role == healthcheck.RoleStarting {
@@ -256,8 +261,8 @@ func (c cluster) reportOtherCluster(out *Check, id string, nodes []Response) {
 	}
 	remedy := "Decide which cluster to keep. Stop the nodes of the other one, move their data directories aside, and start them with empty ones. " +
 		"To keep both, make sure that no initial_cluster names nodes of both."
-	if slices.ContainsFunc(own, func(m Response) bool { return slices.Contains(m.Status.After, id) }) {
-		consequence = "The first one was restored or recovered from the other one. " + consequence
+	if slices.ContainsFunc(own, func(m Response) bool { return isSuccessor(m.Status.Report, nodes[0].Status.Report) }) {
+		consequence = "The first one was restored or recovered to replace the other one. " + consequence
 		remedy = fmt.Sprintf("To save writes that the first cluster lacks, run \"dengine-node backup\" at %s. "+
 			"Then stop each old node, move its data directory aside, and start it with an empty one: it receives the data of the first cluster.", others)
 	}

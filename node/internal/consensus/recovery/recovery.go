@@ -70,56 +70,83 @@ func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 	return b.Info, b.Finish(err)
 }
 
-// Restore bootstraps a new cluster of one member from a backup, in a directory that has no data, and
-// returns the cluster's id. It uses the node's name and addresses in cfg, and the settings of the
-// directory. Other nodes join with empty directories.
+// Restored describes the cluster that Restore created.
+type Restored struct {
+	Cluster string
+	// Replaced names the other initial members, which must not start with their old data. It is empty
+	// if their cluster is still running, since the restore is then only a trial.
+	Replaced []string
+}
+
+// Restore bootstraps a new cluster of one member from a backup, in a directory that has no data. It
+// uses the node's name and addresses in cfg, and the settings of the directory. Other nodes join with
+// empty directories.
 //
-// The new cluster succeeds the one of which the backup was taken. Once the new member answers at an
-// address of an old member, the old members accept no more writes. Restore therefore returns
-// ErrMemberAnswers while a node runs that has this member in its settings or its log. To try a
-// backup beside the running cluster, use a name and an address that no member has.
-func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (cluster string, err error) {
+// The new cluster succeeds the one that the backup was taken from, and any earlier restore or
+// recovery of it. Once the new member answers at an old member's address, the old members stop
+// accepting writes. Restore therefore returns ErrMemberAnswers while a running node has this member
+// in its settings or its log. To try a backup next to the running cluster, use a name and an address
+// that no member has.
+func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, error) {
 	if err := input.CheckName(cfg.ID); err != nil {
-		return "", err
+		return Restored{}, err
 	}
 	attrs := attributesOf(cfg)
 	if attrs.Raft == "" {
-		return "", fmt.Errorf("initial cluster does not name this node, %s, so the other nodes could not find it", cfg.ID)
+		return Restored{}, fmt.Errorf("initial cluster does not name this node, %s, so the other nodes could not find it", cfg.ID)
 	}
 	if from == nil {
-		return "", errNilReader
+		return Restored{}, errNilReader
 	}
 	d, err := datadir.Lock(cfg.DataDir)
 	if err != nil {
-		return "", err
+		return Restored{}, err
 	}
 	defer d.Close()
 	if d.HasNode() {
-		return "", fmt.Errorf("data directory %s is in use by a node already: use another directory, or empty this one", d.Path)
+		return Restored{}, fmt.Errorf("data directory %s is in use by a node already: use another directory, or empty this one", d.Path)
 	}
 	other, err := d.ForeignEntry()
 	if err != nil {
-		return "", err
+		return Restored{}, err
 	}
 	if other != "" { // for example the directory of dengine-up, which has a subdirectory for each node
-		return "", fmt.Errorf("data directory %s is not empty: %s is in it, which no node created: use another directory", d.Path, other)
+		return Restored{}, fmt.Errorf("data directory %s is not empty: %s is in it, which no node created: use another directory", d.Path, other)
 	}
 	memlimit.Apply()
 	m, info, err := backup.ReadState(from)
 	if err != nil {
-		return "", err
+		return Restored{}, err
 	}
-	knowsThisNode := func(i peer.DiscoveryResponse) bool {
-		return slices.Contains(slices.AppendSeq(i.Names, maps.Values(i.Members)), cfg.ID)
-	}
-	err = checkStopped(context.Background(), cfg, cfg.FutureMembers, knowsThisNode)
-	if errors.Is(err, ErrMemberAnswers) {
-		return "", fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; to try the backup beside them, use another name and address", err, cfg.ID)
-	}
+	replaced, err := replacedNodes(cfg)
 	if err != nil {
-		return "", err
+		return Restored{}, err
 	}
-	return beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
+	cluster, err := beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
+	return Restored{Cluster: cluster, Replaced: replaced}, err
+}
+
+// replacedNodes returns Restored.Replaced, or an error if the restore would replace a running cluster.
+func replacedNodes(cfg engine.Config) (names []string, err error) {
+	running, err := runningNodes(context.Background(), cfg, cfg.FutureMembers)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range running {
+		if slices.Contains(slices.AppendSeq(n.Names, maps.Values(n.Members)), cfg.ID) {
+			return nil, fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; "+
+				"to try the backup next to them, use another name and address", n.asError(), cfg.ID)
+		}
+	}
+	if len(running) > 0 {
+		return nil, nil
+	}
+	for _, m := range cfg.InitialCluster {
+		if m.ID != cfg.ID {
+			names = append(names, m.ID)
+		}
+	}
+	return names, nil
 }
 
 // beginNewCluster makes a directory that of the only member of a new cluster. The cluster has the
@@ -265,12 +292,26 @@ func (s *Survivor) Reachable(ctx context.Context) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
 	}
-	return checkStopped(ctx, s.cfg, s.GivenUp, func(peer.DiscoveryResponse) bool { return true })
+	running, err := runningNodes(ctx, s.cfg, s.GivenUp)
+	for _, n := range running {
+		err = errors.Join(err, n.asError())
+	}
+	return err
 }
 
-// checkStopped asks the nodes of the initial cluster, and the others, which member they are. It
-// returns an error that names those that have data and for which matches returns true.
-func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Member, matches func(peer.DiscoveryResponse) bool) error {
+// runningNode is a node with data that answered at addr.
+type runningNode struct {
+	peer.DiscoveryResponse
+	addr string
+}
+
+func (n runningNode) asError() error {
+	return fmt.Errorf("%w: %s answers at %s, with data of cluster %s", ErrMemberAnswers, n.Name, n.addr, n.Cluster)
+}
+
+// runningNodes asks the nodes of the initial cluster, and the others, which member they are. It
+// returns those that have data.
+func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Member) ([]runningNode, error) {
 	// A member on a busy host may answer late. To miss it would cost its cluster's data.
 	limit := max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout))
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -280,7 +321,7 @@ func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Mem
 		var err error
 		store, err = certs.Open(cfg.Certs, certs.Node, time.Now, zap.NewNop())
 		if err != nil {
-			return err
+			return nil, err
 		}
 	}
 	addrs := make(map[string]bool)
@@ -289,7 +330,7 @@ func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Mem
 	}
 	delete(addrs, "") // the address of some members is unknown
 	var mu sync.Mutex
-	var found []error
+	var found []runningNode
 	var wg sync.WaitGroup
 	for addr := range addrs {
 		wg.Go(func() {
@@ -300,15 +341,15 @@ func checkStopped(ctx context.Context, cfg engine.Config, others []consensus.Mem
 				return
 			}
 			i, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{}, limit)
-			if err == nil && i.Cluster != "" && matches(i) {
+			if err == nil && i.Cluster != "" {
 				mu.Lock()
 				defer mu.Unlock()
-				found = append(found, fmt.Errorf("%w: %s answers at %s, with data of cluster %s", ErrMemberAnswers, i.Name, addr, i.Cluster))
+				found = append(found, runningNode{i, addr})
 			}
 		})
 	}
 	wg.Wait()
-	return errors.Join(found...)
+	return found, nil
 }
 
 // ErrMemberAnswers means that a node with data is running at the address of an old member, so a new

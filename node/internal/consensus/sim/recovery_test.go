@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/consensus/recovery"
@@ -148,6 +149,73 @@ func TestInterruptedRecovery(t *testing.T) {
 	})
 }
 
+// restore replaces the data of a stopped host with a backup.
+func (c *cluster) restore(host int, saved []byte) recovery.Restored {
+	c.note("restore a backup on %s", name(host))
+	c.empty(host)
+	restored, err := recovery.Restore(c.configOf(host), bytes.NewReader(saved), nil)
+	c.check(err)
+	return restored
+}
+
+// regrow starts the new cluster on the first host, and has the other two join it.
+func (c *cluster) regrow() {
+	c.wipe(1, 2)
+	c.start(0, 1, 2)
+	c.awaitVoter(joinLimit, 1)
+	c.awaitVoter(joinLimit, 2)
+}
+
+// A restore fences the leftover nodes of an earlier restore or recovery, although its backup predates
+// their cluster.
+func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
+	t.Parallel()
+	for title, replace := range map[string]func(c *cluster, saved []byte){
+		"restored":  func(c *cluster, saved []byte) { c.restore(0, saved) },
+		"recovered": func(c *cluster, _ []byte) { c.recover(0) },
+	} {
+		run(t, title, setup{}, func(c *cluster) {
+			c.put(0, "a", []byte("saved"))
+			saved := c.backup(0)
+			c.kill(0, 1, 2)
+			replace(c, saved)
+			c.regrow()
+			c.put(1, "a", []byte("later"))
+			c.kill(0, 1, 2)
+
+			restored := c.restore(0, saved)
+			if want := []string{"n2", "n3"}; !slices.Equal(restored.Replaced, want) {
+				c.t.Errorf("nodes to empty = %q, want %q", restored.Replaced, want)
+			}
+			c.start(0, 1, 2)
+			for _, i := range []int{1, 2} {
+				c.awaitReason(askPause, i, "was succeeded by another one", restored.Cluster, "may have acknowledged writes")
+			}
+			c.wantValue(0, "a", "saved")
+		})
+	}
+}
+
+// The directory of an earlier restore that reappears at a member's address does not fence the cluster.
+func TestEarlierRestoreFencesNobody(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{}, func(c *cluster) {
+		saved := c.backup(c.leader())
+		c.kill(0, 1, 2)
+		c.restore(0, saved)
+		earlier := c.copyDir(0)
+		time.Sleep(time.Second)
+		c.restore(0, saved)
+		c.regrow()
+
+		c.wipe(0)
+		c.check(os.CopyFS(c.dataDir(0), os.DirFS(earlier)))
+		c.start(0)
+		c.mustNotHappen("a member is fenced", func() bool { return c.isFenced(1) || c.isFenced(2) })
+		c.put(1, "a", []byte("v"))
+	})
+}
+
 // A backup is restored for a trial, on a node whose settings list the members of the running cluster. This
 // does not affect the cluster, even if its nodes restart meanwhile.
 func TestBackupTriedBesideTheCluster(t *testing.T) {
@@ -164,8 +232,11 @@ func TestBackupTriedBesideTheCluster(t *testing.T) {
 		cfg := &c.hosts[trial].config
 		cfg.ID = "trial"
 		cfg.InitialCluster = append([]consensus.Member{{ID: cfg.ID, Raft: addressOf(trial, raftPort)}}, c.hosts[0].config.InitialCluster...)
-		_, err = recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
+		restored, err := recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
 		c.check(err)
+		if len(restored.Replaced) > 0 {
+			c.t.Errorf("the trial asks the operator to empty %q, want no node", restored.Replaced)
+		}
 		c.start(trial)
 		for _, i := range c.initialMembers() {
 			c.check(c.stop(i))

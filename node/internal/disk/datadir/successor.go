@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/dengine/dengine/internal/files/durable"
 )
@@ -66,9 +67,14 @@ func EndedAt(lineage []Predecessor, index, term uint64) []Predecessor {
 // SuccessorOf returns the change of an identity that bootstraps a cluster with the data of the
 // clusters in after.
 func SuccessorOf(after []Predecessor) func(*Identity) {
+	generation := uint64(time.Now().UnixMicro())
+	if len(after) > 0 { // a cluster succeeds its own predecessors even if the clock is wrong
+		generation = max(generation, after[0].Generation+1)
+	}
 	return func(i *Identity) {
 		i.Cluster = RandomID()
 		i.Key = NewKey()
+		i.Generation = generation
 		i.Predecessors = after
 		i.Joined = true
 	}

@@ -29,7 +29,8 @@ import (
 // challenge is the acceptor's response to a Hello.
 type challenge struct {
 	Nonce string `json:"nonce,omitempty"`
-	// Proof shows that the acceptor knows the key of the cluster that the hello names.
+	// Proof shows that the acceptor knows the key of the cluster that the hello names. With a
+	// Successor, it uses the key of that cluster's origin instead.
 	Proof string `json:"proof,omitempty"`
 	// NeedsKey asks for the key, because the acceptor's data directory belongs to no cluster yet.
 	NeedsKey bool `json:"needs_key,omitempty"`
@@ -40,11 +41,11 @@ type challenge struct {
 	Error     string      `json:"error,omitempty"` // why the acceptor ends the handshake
 }
 
-// Succession says that a cluster was recovered or restored from another one.
+// Succession says that a recovered or restored cluster has replaced another one.
 type Succession struct {
 	Cluster string `json:"cluster"` // the id of the successor
 	// Index and Term are those of the last entry that the successor has of the old cluster's log. They
-	// are 0 if an earlier version has made the successor.
+	// are 0 if the successor does not descend from the old cluster, but only shares its origin.
 	Index uint64 `json:"index,omitempty"`
 	Term  uint64 `json:"term,omitempty"`
 	// Member is the id of the old member at whose address the successor was met. It is empty if the
@@ -115,7 +116,7 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	own := p.Node.Identity()
 	key := own.KeyOf(h.Cluster)
 	_, refusal := membership.Receive(p.Node.Self(), h.membership())
-	c.Successor = p.successorOf(h.Cluster, own)
+	c.Successor = p.successorOf(h, own)
 	if c.Successor != nil && refusal == nil {
 		refusal = fmt.Errorf("%w has succeeded cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
 	}
@@ -124,7 +125,7 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	}
 	switch {
 	case c.Successor != nil:
-		c.Proof = prove(key, c.Successor.proofKind(), string(kind), string(raw), c.Nonce)
+		c.Proof = prove(own.Origin().Key, c.Successor.proofKind(), string(kind), string(raw), c.Nonce)
 	case refusal != nil:
 	case key == "":
 		c.NeedsKey = true
@@ -135,28 +136,35 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	return c, refusal
 }
 
-// successorOf returns the successor of a cluster, or nil if this node knows none. It is this node's
-// cluster if the other one is a predecessor. Old members also tell each other.
-func (p *Port) successorOf(cluster string, own datadir.Identity) *Succession {
-	for _, before := range own.Predecessors {
-		if before.Cluster == cluster && before.Key != "" {
-			return &Succession{Cluster: own.Cluster, Index: before.Index, Term: before.Term}
-		}
-	}
-	if cluster == own.Cluster && p.Successor != nil {
+// successorOf returns the successor of the caller's cluster, or nil if this node knows of none. That
+// is this node's own cluster if it is a later generation with the same origin. Members of a replaced
+// cluster also tell each other.
+func (p *Port) successorOf(h Hello, own datadir.Identity) *Succession {
+	if h.Cluster == own.Cluster && p.Successor != nil {
 		return p.Successor()
 	}
-	return nil
+	if h.Origin != own.Origin().Cluster || h.Generation >= own.Generation {
+		return nil
+	}
+	s := &Succession{Cluster: own.Cluster}
+	for _, before := range own.Predecessors {
+		if before.Cluster == h.Cluster {
+			s.Index = before.Index
+			s.Term = before.Term
+		}
+	}
+	return s
 }
 
 // credentialsFor returns the caller's credentials for a challenge, or an error if the handshake
 // cannot succeed.
 func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw []byte) (credentials, error) {
-	key := p.Node.Identity().KeyOf(h.Cluster)
+	own := p.Node.Identity()
+	key := own.KeyOf(h.Cluster)
 	transcript := []string{string(kind), string(raw), c.Nonce}
 	creds := credentials{Proof: prove(key, byCaller, transcript...), ProcessToken: p.processTokenFor(h.To)}
 	switch {
-	case c.Successor != nil && proves(c.Proof, key, c.Successor.proofKind(), transcript...):
+	case c.Successor != nil && proves(c.Proof, own.Origin().Key, c.Successor.proofKind(), transcript...):
 		p.OnSuccessor(*c.Successor, h.To, addr)
 		return creds, fmt.Errorf("%w, which succeeds this node's cluster %s: %s",
 			membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
@@ -165,7 +173,7 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 	case c.NeedsKey && p.Incarnations.knows(h.To):
 		return creds, fmt.Errorf("%w: member %s had the key before, and another process answers at its address", ErrNoKey, h.To)
 	case c.NeedsKey:
-		creds.Lineage = p.Node.Identity().Lineage()
+		creds.Lineage = own.Lineage()
 		creds.Others = p.incarnationsFor(h.To)
 		creds.Others[h.Member] = h.incarnationHistory // the acceptor cannot verify the hello yet, and stores nothing
 	case !proves(c.Proof, key, byAcceptor, transcript...):

@@ -15,7 +15,9 @@ import (
 // The handshake succeeds or fails depending on the clusters and keys of both sides.
 func TestHandshake(t *testing.T) {
 	t.Parallel()
-	cluster := func(id, key string) datadir.Predecessor { return datadir.Predecessor{Cluster: id, Key: key} }
+	cluster := func(id, key string) datadir.Predecessor { // generations follow the alphabet
+		return datadir.Predecessor{Cluster: id, Key: key, Generation: uint64(id[0] - 'a')}
+	}
 	for name, c := range map[string]struct {
 		caller, acceptor []datadir.Predecessor
 		refused          string // part of the caller's error; "" if the connection is accepted
@@ -28,6 +30,9 @@ func TestHandshake(t *testing.T) {
 		"a member of another cluster":       {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("d", "m")), refused: "another cluster"},
 		"a member of the successor":         {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("d", "m"), cluster("c", "k")), refused: "which succeeds", successor: "d"},
 		"the successor's successor":         {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("e", "n"), cluster("d", "m"), cluster("c", "k")), refused: "which succeeds", successor: "e"},
+		"a later restore":                   {caller: lineage(cluster("d", "m"), cluster("c", "k")), acceptor: lineage(cluster("e", "n"), cluster("c", "k")), refused: "which succeeds", successor: "e"},
+		"an earlier restore":                {caller: lineage(cluster("e", "n"), cluster("c", "k")), acceptor: lineage(cluster("d", "m"), cluster("c", "k")), refused: "another cluster"},
+		"a later restore with a wrong key":  {caller: lineage(cluster("d", "m"), cluster("c", "k")), acceptor: lineage(cluster("e", "n"), cluster("c", "guess")), refused: "another cluster"},
 		"a successor with a wrong key":      {caller: lineage(cluster("c", "k")), acceptor: lineage(cluster("d", "m"), cluster("c", "guess")), refused: "another cluster"},
 		"the successor calls an old member": {caller: lineage(cluster("d", "m"), cluster("c", "k")), acceptor: lineage(cluster("c", "k")), refused: "another cluster"},
 	} {

@@ -164,8 +164,11 @@ func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outb
 
 // greet makes the handshake with the member to over a new connection to its address.
 func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string) (reply HelloReply, err error) {
+	own := p.Node.Identity()
 	hello := p.self
-	hello.Cluster = p.Node.Identity().Cluster
+	hello.Cluster = own.Cluster
+	hello.Origin = own.Origin().Cluster
+	hello.Generation = own.Generation
 	hello.To = to
 	hello.Nonce = newNonce()
 	hello.Request = p.Incarnations.request(to)

@@ -45,6 +45,10 @@ type Hello struct {
 	To          string `json:"to"`          // id of the member that the caller wants to reach
 	Incarnation string `json:"incarnation"` // random id of this start of the caller's process
 	Nonce       string `json:"nonce"`
+	// Origin and Generation are those of Cluster (see datadir.Identity), and let the acceptor tell
+	// whether its own cluster is a successor.
+	Origin     string `json:"origin"`
+	Generation uint64 `json:"generation,omitempty"`
 	// Request has the numbers of the acceptor's incarnations whose ids the caller wants to know.
 	Request []uint64 `json:"request,omitempty"`
 

@@ -75,7 +75,8 @@ func (f *fakeNode) Identity() datadir.Identity {
 	if len(f.lineage) == 0 {
 		return datadir.Identity{}
 	}
-	return datadir.Identity{Cluster: f.lineage[0].Cluster, Key: f.lineage[0].Key, Predecessors: f.lineage[1:]}
+	own := f.lineage[0]
+	return datadir.Identity{Cluster: own.Cluster, Key: own.Key, Generation: own.Generation, Predecessors: f.lineage[1:]}
 }
 
 func (f *fakeNode) AddressesOf(member string) []string { return f.at[member] }

@@ -153,6 +153,7 @@ func (f *Reporter) observe(now time.Time) healthcheck.Report {
 		Member:      own.Member,
 		Cluster:     own.Cluster,
 		After:       own.PredecessorIDs(),
+		Generation:  own.Generation,
 		SucceededBy: f.Successor(),
 		TLS:         f.TLS,
 		Tokens:      f.NeedsToken(),

@@ -321,6 +321,7 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 		err := j.Dir.Change(func(id *datadir.Identity) {
 			id.Cluster = adopt
 			id.Key = lineage[0].Key
+			id.Generation = lineage[0].Generation
 			id.Predecessors = lineage[1:]
 		})
 		if err != nil {
