@@ -120,9 +120,9 @@ func (c *Client) Transfer(ctx context.Context, to string, members any) error {
 }
 
 // Backup returns a backup, which the caller reads and closes. If the backup is incomplete, Read
-// returns an error.
-func (c *Client) Backup(ctx context.Context) (io.ReadCloser, error) {
-	resp, err := c.send(ctx, http.MethodGet, PathBackup)
+// returns an error. A stale backup needs no quorum, but may lack acknowledged writes.
+func (c *Client) Backup(ctx context.Context, isStale bool) (io.ReadCloser, error) {
+	resp, err := c.send(ctx, http.MethodGet, fmt.Sprintf("%s?stale=%t", PathBackup, isStale))
 	if err != nil {
 		return nil, err
 	}

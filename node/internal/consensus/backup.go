@@ -20,15 +20,11 @@ type Backup struct {
 }
 
 // Backup returns a state with every write that was acknowledged before the call. Errors are those of
-// Check(InService) and AwaitReadIndex.
-//
-// A node whose cluster has a successor has no leader that could confirm its state, or tell it which
-// entries are committed. So it applies its whole log to a copy of its state, as a recovery does. That
-// state may also have writes whose outcome was unknown.
+// Check(InService) and AwaitReadIndex. A fenced node will never have a leader to confirm its state, so
+// it returns its StaleBackup.
 func (g *Group) Backup(ctx context.Context) (Backup, error) {
-	if p := g.running.Load(); p != nil && g.fence.Load() != nil {
-		state, err := g.applyWholeLog(p)
-		return Backup{state, g.dir.Identity().Lineage()}, err
+	if g.fence.Load() != nil {
+		return g.StaleBackup()
 	}
 	if err := g.Check(InService); err != nil {
 		return Backup{}, err
@@ -37,6 +33,19 @@ func (g *Group) Backup(ctx context.Context) (Backup, error) {
 		return Backup{}, err
 	}
 	return Backup{g.fsm.View(), g.dir.Identity().Lineage()}, nil
+}
+
+// StaleBackup returns this node's data without asking the other members, so it needs no quorum.
+// Without a leader to say which entries are committed, it applies the whole log to a copy of the
+// state, as a recovery does. The result may lack acknowledged writes, and may contain writes whose
+// outcome was unknown.
+func (g *Group) StaleBackup() (Backup, error) {
+	p := g.running.Load()
+	if p == nil {
+		return Backup{}, g.startingError()
+	}
+	state, err := g.applyWholeLog(p)
+	return Backup{state, g.dir.Identity().Lineage()}, err
 }
 
 // ViewAt returns this node's state at a present or future log index, or nil: see fsm.FSM.ViewAt.

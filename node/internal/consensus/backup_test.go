@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clustertest"
@@ -141,6 +142,34 @@ func numberIn(t *testing.T, form, key string, writer int) int {
 	return n
 }
 
+// Without a quorum, a node is backed up only on request. The backup covers its whole log, although
+// after a restart the node does not know which entries are committed.
+func TestStaleBackupNeedsNoQuorum(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 2, clustertest.Timeouts300ms, func(cfg *engine.Config) { cfg.ReadTimeout = time.Second })
+	c.Put(c.Leader(), "a", "survives")
+	c.Stop(0)
+	c.Stop(1)
+	c.Start(0)
+	node := admin.At(c.Configs[0].DataDir, nil)
+	if _, err := node.Backup(t.Context(), false); err == nil || !strings.Contains(err.Error(), "--stale") {
+		t.Errorf("ordinary backup: error = %v, want one that suggests --stale", err)
+	}
+	var text bytes.Buffer
+	harness.Eventually(t, "a stale backup", func() error {
+		from, err := node.Backup(t.Context(), true)
+		if err != nil {
+			return err
+		}
+		defer from.Close()
+		_, err = recovery.CopyBackup(&text, from, true)
+		return err
+	})
+	if !strings.Contains(text.String(), `{"key":"a","value":"survives"`) {
+		t.Errorf("stale backup = %s, want it to contain the key", &text)
+	}
+}
+
 // After a restore, clients can still compare: a value keeps its ETag, and a retried write gets its
 // old response. No ETag, index or term is used a second time, even if a backup is restored twice.
 // The ETags of new writes keep growing, so fencing tokens stay valid.
@@ -238,7 +267,7 @@ func TestInterruptedBackup(t *testing.T) {
 	for k := range 32 { // more than the socket buffers hold
 		c.Put(0, fmt.Sprint("k", k), strings.Repeat("v", 1<<20))
 	}
-	from, err := admin.At(c.Configs[0].DataDir, nil).Backup(t.Context())
+	from, err := admin.At(c.Configs[0].DataDir, nil).Backup(t.Context(), false)
 	if err != nil {
 		t.Fatal(err)
 	}

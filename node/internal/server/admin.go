@@ -153,9 +153,8 @@ func (a *adminServer) awaitLeader(ctx context.Context) {
 	}
 }
 
-// serveBackup streams a backup with every write that was acknowledged before the request. Writes
-// continue meanwhile. If the backup fails, serveBackup closes the connection, so that the client
-// notices that the backup is incomplete.
+// serveBackup streams a backup while writes continue. If the backup fails, serveBackup closes the
+// connection, so that the client notices that the backup is incomplete.
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 	release, hasRoom := a.reserveForBackup()
 	if !hasRoom {
@@ -166,12 +165,9 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer release()
-	b, err := a.node.Group.Backup(context.Background())
+	b, err := a.takeBackup(r.URL.Query().Get("stale") == "true")
 	if err != nil {
-		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
-			Code:    "not_ready",
-			Message: a.node.Explain("this node cannot take a backup now", err),
-		})
+		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{Code: "not_ready", Message: err.Error()})
 		return
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -182,6 +178,21 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	}
 	a.node.Log().Info("a backup was taken", zap.Uint64("index", b.State.Index()), zap.Int("keys", b.State.Len()))
+}
+
+// takeBackup returns a state with every acknowledged write or, if isStale, whatever this node has.
+func (a *adminServer) takeBackup(isStale bool) (b consensus.Backup, err error) {
+	var hint string
+	if isStale {
+		b, err = a.node.Group.StaleBackup()
+	} else {
+		b, err = a.node.Group.Backup(context.Background())
+		hint = `; if the cluster has lost its quorum, "backup --stale" saves this node's own data`
+	}
+	if err != nil {
+		return b, errors.New(a.node.Explain("this node cannot take a backup now", err) + hint)
+	}
+	return b, nil
 }
 
 // backupBufferBytes is the memory that a backup needs for itself.
