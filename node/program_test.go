@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 			os.Exit(0)
 		})
 	}
-	os.Exit(m.Run())
+	os.Exit(harness.Test(m))
 }
 
 // runProgram runs the test binary as a program, and returns its output.

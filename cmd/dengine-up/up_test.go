@@ -11,7 +11,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -62,9 +61,7 @@ func TestSignalsEndEverything(t *testing.T) {
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
 		t.Run(sig.String(), func(t *testing.T) {
 			t.Parallel()
-			if signal.Ignored(sig) {
-				harness.Skip(t, fmt.Sprintf("the tests were started with %v ignored, by nohup perhaps, and so are their children", sig))
-			}
+			harness.DefaultSignals(t)
 			p := harness.Up(t)
 			pids := pidsOf(t, p)
 			p.Signal(sig)

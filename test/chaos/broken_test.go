@@ -72,7 +72,7 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 
 // Each workload detects the defect alone. This takes minutes: "make chaos-broken" runs it.
 func TestEveryWorkloadCatchesBrokenNodes(t *testing.T) {
-	if os.Getenv("DENGINE_CHAOS_BROKEN") == "" {
+	if os.Getenv("DENGINE_TEST_CHAOS_BROKEN") == "" {
 		t.Skip(`run by "make chaos-broken"`)
 	}
 	for _, b := range slices.Concat(brokenNodes(t), brokenTransactions(t)) {

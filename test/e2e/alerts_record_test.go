@@ -84,7 +84,7 @@ const (
 // TestRecordAlerts writes deploy/alerts_test.yml. Run it after a change of an alert, or of a metric that
 // an alert uses. If only some of its subtests run, the other recordings remain.
 func TestRecordAlerts(t *testing.T) {
-	if os.Getenv("DENGINE_RECORD_ALERTS") == "" {
+	if os.Getenv("DENGINE_TEST_RECORD_ALERTS") == "" {
 		t.Skip("this test takes six minutes and writes a file: CONTRIBUTING.md has its command")
 	}
 	parts := make([]string, len(incidents))

@@ -34,24 +34,24 @@ type unit struct {
 	manager *net.UnixConn // receives the messages of the program for systemd (sd_notify)
 }
 
-// openHosts creates the hosts with the files of this machine and of the package. If DENGINE_ROOT names the root
+// openHosts creates the hosts with the files of this machine and of the package. If DENGINE_TEST_ROOT names the root
 // directory of another system with the package installed, the hosts have its files, and run its systemd.
 func openHosts(t *testing.T, programs string) *hosts {
 	if _, err := harness.Find("nft"); err != nil {
 		harness.Skip(t, err)
 	}
-	h := &hosts{t: t, units: make(map[string]*unit), all: harness.Hosts(t, os.Getenv("DENGINE_ROOT"), map[string]string{
+	h := &hosts{t: t, units: make(map[string]*unit), all: harness.Hosts(t, os.Getenv("DENGINE_TEST_ROOT"), map[string]string{
 		"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3", "n4": "10.0.0.4", "lb": "10.0.0.9", "desk": "10.0.0.99",
 	})}
 	installed := filepath.Join(t.TempDir(), "installed")
-	if os.Getenv("DENGINE_ROOT") == "" {
+	if os.Getenv("DENGINE_TEST_ROOT") == "" {
 		if out, err := exec.Command("../../deploy/package/layout.sh", installed, programs).CombinedOutput(); err != nil {
 			t.Fatalf("layout.sh: %v\n%s", err, out)
 		}
 	}
 	for _, host := range h.all {
 		h.write(host, "/root/.curlrc", "no-progress-meter") // on a terminal, curl shows no progress for short responses
-		if os.Getenv("DENGINE_ROOT") != "" {
+		if os.Getenv("DENGINE_TEST_ROOT") != "" {
 			continue
 		}
 		if out, err := exec.Command("cp", "-R", installed+"/.", host.Path("/")).CombinedOutput(); err != nil {
@@ -98,7 +98,7 @@ func (h *hosts) apt(host, command string) {
 	if command != want {
 		h.t.Errorf("docs/operating/install.md has %q, want %q", command, want)
 	}
-	if os.Getenv("DENGINE_ROOT") == "" {
+	if os.Getenv("DENGINE_TEST_ROOT") == "" {
 		return
 	}
 	h.run(host, command)
@@ -113,7 +113,7 @@ func (h *hosts) run(host, command string) {
 
 // systemctl runs a command of systemctl, or does the same without systemd.
 func (h *hosts) systemctl(host string, words []string) {
-	if os.Getenv("DENGINE_ROOT") != "" {
+	if os.Getenv("DENGINE_TEST_ROOT") != "" {
 		h.run(host, "systemctl "+strings.Join(words, " "))
 		return
 	}

@@ -227,14 +227,14 @@ func restoreBackup(t *testing.T, c *harness.Cluster) {
 }
 
 // Watchers of both clients see only states that the cluster has had, and end with its last one. With
-// DENGINE_WATCHERS=100, there are that many watchers, and a leader is killed for each ten of them.
+// DENGINE_TEST_WATCHERS=100, there are that many watchers, and a leader is killed for each ten of them.
 func TestWatchersSeeOnlyRealStates(t *testing.T) {
 	t.Parallel()
 	python, err := harness.Find("python3")
 	if err != nil {
 		harness.Skip(t, err)
 	}
-	count, _ := strconv.Atoi(os.Getenv("DENGINE_WATCHERS"))
+	count, _ := strconv.Atoi(os.Getenv("DENGINE_TEST_WATCHERS"))
 	count = max(10, count)
 	c := harness.Start(t, harness.Options{Faults: true, NodeArgs: []string{
 		"--log-store", "bolt", // the store wal still finds compacted entries in its newest file, and would send no snapshot

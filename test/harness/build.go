@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -93,7 +92,9 @@ func (b *builder) compile() (string, error) {
 	}
 	// Without debug information, linking takes half as long.
 	args := append([]string{"build", "-o", built + "/", "-ldflags=-w", "-tags", strings.Join(b.tags, ",")}, flags...)
-	if out, err := exec.Command("go", append(args, module+"/cmd/...", module+"/test/bank")...).CombinedOutput(); err != nil {
+	build := exec.Command("go", append(args, module+"/cmd/...", module+"/test/bank")...)
+	build.Env = userEnv
+	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the programs: %w\n%s", err, out)
 	}
 	dir, err := os.MkdirTemp(tempDir, "dengine-bin-")
@@ -106,14 +107,6 @@ func (b *builder) compile() (string, error) {
 		return "", errors.Join(fmt.Errorf("copy the programs: %w\n%s", err, out), os.RemoveAll(dir))
 	}
 	return dir, nil
-}
-
-// Test runs the tests of a package that starts programs or mounts disks, deletes the built copies, and returns the
-// exit code. TestMain calls Test.
-func Test(m interface{ Run() int }) int {
-	EnterNamespace()
-	defer Cleanup()
-	return m.Run()
 }
 
 // tempDir holds the copies. It is read at the start, because a test may set TMPDIR to a directory of its own.
@@ -153,14 +146,6 @@ func Version(program string, args ...string) (string, error) {
 		return "", fmt.Errorf("%s %s prints nothing: %v", path, strings.Join(args, " "), err) // err may be nil
 	}
 	return line, nil
-}
-
-// QuietEnv returns this process's environment without settings of dengine, and with dir as the home directory.
-func QuietEnv(dir string) []string {
-	env := slices.DeleteFunc(os.Environ(), func(s string) bool {
-		return strings.HasPrefix(s, "DENGINE_") || strings.HasPrefix(s, "KUBERNETES_")
-	})
-	return append(env, "HOME="+dir, "XDG_DATA_HOME="+dir, "XDG_CONFIG_HOME="+dir)
 }
 
 // Foreign runs any program in dir until the test ends. Its environment is QuietEnv and env, whose elements are

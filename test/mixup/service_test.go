@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/node"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // TestMain lets the test binary be the program of the nodes, which so have the race detector too.
@@ -20,7 +21,7 @@ func TestMain(m *testing.M) {
 		node.Main(setup)
 		return
 	}
-	os.Exit(m.Run())
+	os.Exit(harness.Test(m))
 }
 
 // longTags is how many tags a long body has. It is streamed by the node and by the balancer.

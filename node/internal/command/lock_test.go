@@ -2,7 +2,6 @@ package command_test
 
 import (
 	"os"
-	ossignal "os/signal"
 	"path/filepath"
 	"strconv"
 	"sync/atomic"
@@ -47,10 +46,8 @@ func testLockTakenAway(t *testing.T, c *nodetest.Cluster) {
 // Neither the command nor its children outlive lock. Unless lock is killed, the command gets a signal
 // that it can handle, even if it is stopped, and the lock is released.
 func testLockSignals(t *testing.T, c *nodetest.Cluster) {
+	harness.DefaultSignals(t)
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGKILL} {
-		if signal == syscall.SIGHUP && ossignal.Ignored(signal) { // under nohup, lock ignores it too
-			signal = syscall.SIGTERM
-		}
 		holder := start(t, c.URL, "lock", "--ttl", "1h", signal.String(), "--", "sh", "-c",
 			"trap 'echo cleaned; exit 9' TERM; sh -c 'echo $$; exec sleep 100' & wait")
 		child, _ := strconv.Atoi(holder.line())
