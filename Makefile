@@ -5,7 +5,7 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test race race-short sim fuzz reference lint failover hostile restart steady soak chaos chaos-broken compare upgrade bench patroni redraw dist
+.PHONY: help build up down test test-slow test-all race race-short sim fuzz reference lint failover hostile restart steady soak chaos chaos-broken compare upgrade bench patroni redraw dist
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
@@ -33,14 +33,35 @@ GOTEST := $(GO) test -count=1 -vet=off -timeout=30m -p=4 -parallel=4 -exec="'$(C
 # By default, every process with the race detector sleeps for a second before it exits.
 export GORACE ?= atexit_sleep_ms=0
 
-# The tests that this machine cannot run write their names into this file.
-test: export DENGINE_TEST_SKIPS := $(CURDIR)/$(BIN)/skipped-tests.txt
+# "make test" leaves these packages to "make test-slow", except for the essential tests below.
+SLOW := ./test/... ./node/internal/consensus/sim ./launcher ./examples/... ./bench/...
+QUICK = $(filter-out $(shell $(GO) list $(SLOW)),$(shell $(GO) list ./...))
 
-# The packages in test/ take longest, so they start first. The tests that count allocations run benchmarks.
-test: ## run every test once (4 to 6 minutes)
+# The README's walk-through, the checks that keep the docs current, and the main simulator scenarios.
+ESSENTIAL_PACKAGES := ./test/e2e ./test/rules ./node/internal/consensus/sim
+ESSENTIAL := TestREADME TestReferenceOfSettings TestReferenceOfCommands TestReferenceOfMetrics \
+	TestImports TestLayers TestLinks TestDocumentsNameWhatExists \
+	TestKilledLeaderStallsBriefly TestSilentLeaderStallsBriefly TestStoppedLeaderStallsBriefly TestMajorityElectsAtOnce \
+	TestRepeatedWriteGetsItsResult TestForwardingAcrossLeaders TestLinearizableReads TestLeaderWithHungDiskIsDeposed \
+	TestRestartKeepsIdentityAndData TestEmptiedNodeComesBack TestRecoverFromLostMajority TestFenceOutlastsARestart
+ESSENTIAL_PATTERN := '^($(subst $() ,|,$(ESSENTIAL)))$$'
+
+# Tests that cannot run on this machine append a NOT TESTED line to this file.
+test test-slow: export DENGINE_TEST_SKIPS = $(CURDIR)/$(BIN)/skipped-$@.txt
+
+# -benchtime bounds the benchmarks that the allocation tests run.
+test: ## run the unit tests, the main simulator scenarios and the README's commands (3 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
-	@$(GOTEST) -benchtime=2000x ./test/... ./...
+	@$(GOTEST) -run=$(ESSENTIAL_PATTERN) $(ESSENTIAL_PACKAGES)
+	@$(GOTEST) -benchtime=2000x $(QUICK)
 	@sort -u "$$DENGINE_TEST_SKIPS"
+
+test-slow: ## run the tests that "make test" leaves out (4 minutes)
+	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
+	@$(GOTEST) -skip=$(ESSENTIAL_PATTERN) $(SLOW)
+	@sort -u "$$DENGINE_TEST_SKIPS"
+
+test-all: test test-slow ## run every test once (7 minutes)
 
 # The race detector needs cgo, and so a C compiler.
 race: ## run every test, and every program, with the race detector (15 minutes)
@@ -116,7 +137,7 @@ chaos: ## check the histories of clusters under faults with porcupine (45 minute
 		$(call option,SUMMARY,--summary) $(if $(RESUME),--resume)
 
 chaos-broken: ## check that each workload of chaos finds nodes that are broken on purpose (4 minutes)
-	DENGINE_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./test/chaos
+	DENGINE_TEST_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./test/chaos
 
 # BASE=HEAD~1 is the revision to compare with. SECONDS=150 limits the total time, for a first answer.
 compare: ## check that dengine is as fast as in the revision BASE (12 minutes)

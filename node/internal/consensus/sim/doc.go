@@ -11,7 +11,7 @@
 //
 // Scenarios state one promise each. Random schedules (schedule_test.go) mix the faults (faults_test.go)
 // with requests of all kinds (workload_test.go), and a model checks each response (model_test.go).
-// "make sim MINUTES=10" runs more of them than "make test" does. DESIGN.md explains the checks.
+// "make sim MINUTES=10" runs more of them than "make test-all" does. DESIGN.md explains the checks.
 //
 // It is virtual time, not determinism: a seed repeats the faults, but not the order of goroutines.
 // So a test that fails prints its faults, and the logs of the nodes.
