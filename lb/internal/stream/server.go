@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net"
 	"net/netip"
@@ -257,6 +258,7 @@ func (s *Server) reserve(view *routing.View, toReplica bool) (best *routing.Back
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
+	maps.DeleteFunc(s.resting, func(_ *routing.Backend, until time.Time) bool { return now.After(until) })
 	settings := s.settings.Load()
 	isBetter := func(a, b *routing.Backend) bool {
 		return a.Streams.Load() < b.Streams.Load() && !a.FailsMoreThan(b)
