@@ -27,7 +27,8 @@ func TestDoctor(t *testing.T) {
 					return fmt.Errorf("no %q in\n%s", s, out)
 				}
 			}
-			if found := strings.Contains(string(out), " ! "); found != (err != nil) {
+			found := strings.Contains(string(out), " ! ") || strings.Contains(string(out), `"findings"`)
+			if found != (err != nil) {
 				return fmt.Errorf("the command ends with %v, and prints\n%s", err, out)
 			}
 			return nil
@@ -39,10 +40,14 @@ func TestDoctor(t *testing.T) {
 	eventually([]string{"--at", followers[0].Dir}, "members 3 of 3 serve, and "+leader.Name+" leads", "addresses all answer", "settings the same on all")
 
 	followers[1].Stop()
-	followers[1].StartWith("--max-value-bytes", "2MiB")
+	tokens := filepath.Join(t.TempDir(), "tokens")
+	if err := os.WriteFile(tokens, []byte("- - read: write:\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	followers[1].StartWith("--max-value-bytes", "2MiB", "--tokens", tokens)
 	followers[0].Fault("slow 70ms")
 	followers[0].Fault("clock 1h")
-	eventually(append(ask, "--save", file), "! max_value_bytes differs: ", "2097152 at "+followers[1].Name,
+	eventually(append(ask, "--save", file), "! max_value_bytes differs: ", "2097152 at "+followers[1].Name, "! tokens differs: ", "none at ",
 		"! the disk of "+followers[0].Name+" is slow: it takes ", "! the clock of "+followers[0].Name+" is 1h0m0s ahead of")
 	followers[1].Stop()
 	eventually(ask, "! "+followers[1].Name+" does not answer at "+followers[1].Health+": connection refused", "2 of 3 voters run with their data")
@@ -58,6 +63,7 @@ func TestDoctor(t *testing.T) {
 	eventually(ask, "! there are two clusters: one on ", "and one on "+followers[1].Name+" (")
 
 	eventually([]string{"--from", file}, "! max_value_bytes differs: ", "is slow")
+	eventually([]string{"--from", file, "--json"}, `"name": "settings", "findings": [ { "problem": "max_value_bytes differs: `)
 	text, err := os.ReadFile(file)
 	if err != nil || strings.Contains(string(text), "secret") || strings.Contains(string(text), "confidential") {
 		t.Errorf("read the file of answers: got error %v, want a file without secrets:\n%s", err, text)

@@ -35,9 +35,9 @@ func (m Mode) Resolve(dir string) (Mode, error) {
 	return m, nil
 }
 
-// recordType is the first byte of a TLS connection. It begins neither an HTTP request nor a stream
+// RecordType is the first byte of a TLS connection. It begins neither an HTTP request nor a stream
 // between nodes.
-const recordType = 0x16
+const RecordType = 0x16
 
 // ErrPlain means that a client does not use TLS, although it must.
 var ErrPlain = errors.New("the connection is not encrypted, and this port accepts only TLS")
@@ -54,7 +54,7 @@ func Accept(c net.Conn, config *tls.Config, mode Mode) (net.Conn, error) {
 		return c, err
 	}
 	c = peekedConn{c, io.MultiReader(bytes.NewReader(first[:]), c)}
-	if first[0] != recordType {
+	if first[0] != RecordType {
 		if mode == On {
 			return c, ErrPlain
 		}

@@ -14,13 +14,17 @@ import (
 
 // Check is the result of one kind of check.
 type Check struct {
-	Name     string
-	Summary  string // printed if there are no findings
-	Findings []Finding
+	Name     string    `json:"name"`
+	Summary  string    `json:"summary,omitempty"` // printed if there are no findings
+	Findings []Finding `json:"findings,omitempty"`
 }
 
 // Finding is a problem, its consequence, and what a person should do about it.
-type Finding struct{ Problem, Consequence, Remedy string }
+type Finding struct {
+	Problem     string `json:"problem"`
+	Consequence string `json:"consequence,omitempty"`
+	Remedy      string `json:"remedy"`
+}
 
 // Limits beyond which a value becomes a finding.
 const (
@@ -223,8 +227,15 @@ var consequences = map[string]string{
 	"max-value-bytes":    "One leader accepts a value that the next leader rejects.",
 	"read-consistency":   "The consistency of a read depends on the node that serves it.",
 	"weaker-reads":       "One node serves a read that another node rejects.",
-	"tokens":             "A token is valid on one node and unknown to another. Nodes read a new file within 10 seconds.",
+	"tokens":             "A request that one node rejects may succeed on another. A node without a tokens file requires no token at all.",
+	"tls":                "A node with \"on\" and a node with \"off\" cannot connect to each other. Use \"both\" only while you turn TLS on or off.",
 	"idempotency-window": "The leader's setting applies to the whole cluster, and changes when another node leads.",
+}
+
+// remedies has the remedy for a setting that needs more than the same value and a restart.
+var remedies = map[string]string{
+	"tokens": "Copy the same tokens file to all nodes, which reload it within 10 seconds. Where it is \"none\", also set tokens and restart that node.",
+	"tls":    "Set certs and tls in the same way on all nodes, and restart those that you change, one at a time. Without certs, tls is off.",
 }
 
 // checkSettings compares the settings that should be the same on all members.
@@ -243,7 +254,7 @@ func (a Responses) checkSettings() Check {
 		}
 		c.addFinding(strings.ReplaceAll(name, "-", "_")+" differs: "+values.String(),
 			cmp.Or(consequences[name], "The behaviour that clients see depends on which node answers or leads."),
-			"Use the same value on all nodes, and restart those that you change, one at a time.")
+			cmp.Or(remedies[name], "Use the same value on all nodes, and restart those that you change, one at a time."))
 	}
 	return c
 }

@@ -155,6 +155,24 @@ func TestFindings(t *testing.T) {
 			m[1].NoAPI = "no answer in time"
 			silent(&m[2])
 		}, 3},
+		{"one has no TLS", 2, func(m []doctor.Response) {
+			m[0].Status.Settings["tls"] = "on"
+			m[1].Status.Settings["tls"] = "off"
+			m[0].Status.Unreachable = map[string]string{"n2": "10.0.0.2:9081: EOF"}
+		}, 2},
+		{"a replacement has a certificate from another CA", 3, func(m []doctor.Response) {
+			emptied(&m[1])
+			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: x509: certificate signed by unknown authority"}
+		}, 2},
+		{"a new node has a certificate from another CA", 2, func(m []doctor.Response) {
+			removed(&m[1], m[:1])
+			emptied(&m[1])
+			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: x509: certificate signed by unknown authority"}
+		}, 2},
+		{"one has no tokens file", 2, func(m []doctor.Response) {
+			m[0].Status.Settings["tokens"] = "5eed"
+			m[1].Status.Settings["tokens"] = "none"
+		}, 1},
 		{"a removed node still runs", 3, func(m []doctor.Response) {
 			removed(&m[2], m[:2])
 			m[2].Status.Role, m[2].Status.Ready, m[2].Status.Reason = healthcheck.RoleStopped, false, "it was removed from the cluster"
@@ -222,8 +240,12 @@ func TestFindings(t *testing.T) {
 			t.Fatal(err)
 		}
 		out.WriteString("--- " + c.name + "\n")
-		if n, err := doctor.Print(&out, doctor.Examine(read)); n != c.want || err != nil {
-			t.Errorf("%s: %d findings, want %d; %v", c.name, n, c.want, err)
+		checks := doctor.Examine(read)
+		if err := doctor.Print(&out, checks); err != nil {
+			t.Fatal(err)
+		}
+		if got := doctor.CountFindings(checks); got != c.want {
+			t.Errorf("%s: %d findings, want %d", c.name, got, c.want)
 		}
 	}
 	golden.Compare(t, "testdata/findings.golden", out.String())
@@ -241,7 +263,7 @@ func TestAnswersAreText(t *testing.T) {
 	a := healthy(3)
 	a.Members[0].Status.Members[0].ID, a.Members[1].Status.Version = "\x1b]0;n1\a", "\u009b2J"
 	var out strings.Builder
-	if _, err := doctor.Print(&out, doctor.Examine(a)); err != nil || strings.ContainsAny(out.String(), "\x1b\a\u009b") || !strings.Contains(out.String(), "n1") {
+	if err := doctor.Print(&out, doctor.Examine(a)); err != nil || strings.ContainsAny(out.String(), "\x1b\a\u009b") || !strings.Contains(out.String(), "n1") {
 		t.Errorf("Print: got %q, %v, want text with n1 and without control characters", out.String(), err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
@@ -104,6 +105,9 @@ func (a Response) hasData() bool {
 	return a.Status != nil && (a.Member.Member == "" || a.Member.Member == a.Status.Member)
 }
 
+// isEmpty reports whether the node answers with a data directory that belongs to no cluster yet.
+func (a Response) isEmpty() bool { return a.Status != nil && a.Status.Cluster == "" }
+
 // checkMembers looks for members that do not answer, have lost their data or do not serve, and for
 // nodes that are not members.
 func (c cluster) checkMembers() Check {
@@ -126,7 +130,7 @@ func (c cluster) checkMembers() Check {
 				unreachable++
 			}
 		case m.hasData():
-		case m.Status.Cluster == "":
+		case m.isEmpty():
 			lost = append(lost, fmt.Sprintf("the data directory of %s is empty", m.ID))
 		default:
 			lost = append(lost, fmt.Sprintf("%s belongs to another cluster", m.ID)) // see compare
@@ -279,11 +283,13 @@ func names(nodes []Response) string {
 	return strings.Join(out, " and ")
 }
 
-// checkAddresses looks for running members whose ports cannot be reached from this host or from
-// another member.
+// checkAddresses looks for running members whose ports cannot be reached from this host, from another
+// member or from a node that is waiting to join.
 func (c cluster) checkAddresses() Check {
 	out := Check{Name: "addresses", Summary: "all answer"}
-	for i, m := range c.members {
+	joining := slices.DeleteFunc(slices.Clone(c.nonMembers), func(m Response) bool { return !m.isEmpty() })
+	nodes := slices.Concat(c.members, joining)
+	for i, m := range nodes {
 		if m.Status == nil {
 			out.Summary = "all others answer"
 			continue
@@ -293,21 +299,40 @@ func (c cluster) checkAddresses() Check {
 				"Clients and balancers on this host cannot reach it.",
 				"Compare its http_listen with its address in initial_cluster, and look for a firewall.")
 		}
-		for _, o := range c.members[i+1:] {
+		for _, o := range nodes[i+1:] {
 			var failed []string
 			for _, way := range [][2]Response{{m, o}, {o, m}} {
 				from := way[0]
 				to := way[1]
-				if from.hasData() && to.hasData() && from.Status.Unreachable[to.ID] != "" {
+				canJudge := (from.hasData() || from.isEmpty()) && to.hasData()
+				if canJudge && from.Status.Unreachable[to.ID] != "" {
 					failed = append(failed, fmt.Sprintf("%s cannot connect to %s at %s", from.ID, to.ID, from.Status.Unreachable[to.ID]))
 				}
 			}
 			if len(failed) > 0 {
-				out.addFinding(strings.Join(failed, ", and "),
+				problem := strings.Join(failed, ", and ")
+				out.addFinding(problem,
 					"Members need connections to each other in both directions, for writes, elections and linearizable reads.",
-					"Open these Raft ports in all firewalls between the hosts, and compare raft_listen of each node with its address in initial_cluster.")
+					connectionRemedy(m, o, problem))
 			}
 		}
 	}
 	return out
+}
+
+// connectionRemedy returns what to do about two running nodes that cannot connect to each other.
+func connectionRemedy(a, b Response, problem string) string {
+	const modeMismatch = "TLS is on at %s and off at %s: set certs and tls in the same way on both, and restart the one that you change."
+	modeA := certs.Mode(a.Status.Settings["tls"])
+	modeB := certs.Mode(b.Status.Settings["tls"])
+	switch {
+	case modeA == certs.On && modeB == certs.Off:
+		return fmt.Sprintf(modeMismatch, a.ID, b.ID)
+	case modeA == certs.Off && modeB == certs.On:
+		return fmt.Sprintf(modeMismatch, b.ID, a.ID)
+	case strings.Contains(problem, "certificate"): // as in all errors of crypto/tls and crypto/x509 about one
+		return "A TLS certificate was rejected. Give each node a certificate for its own name from a CA that is in every node's ca.crt, " +
+			"and check the expiry dates and the clocks."
+	}
+	return "Open these Raft ports in all firewalls between the hosts, and compare raft_listen of each node with its address in initial_cluster."
 }

@@ -1,8 +1,10 @@
 package doctor
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -14,15 +16,14 @@ const (
 )
 
 // Print writes one line for each check without findings, and each finding with its consequence and
-// remedy. It returns the number of findings.
-func Print(out io.Writer, checks []Check) (findings int, err error) {
+// remedy.
+func Print(out io.Writer, checks []Check) error {
 	var b strings.Builder
 	for _, c := range checks {
 		if len(c.Findings) == 0 {
 			fmt.Fprintf(&b, "%-*s%s\n", indent, c.Name, c.Summary)
 		}
 		for _, f := range c.Findings {
-			findings++
 			fmt.Fprintf(&b, "%-*s%s\n", indent, c.Name, strings.TrimSpace(wrap("! "+f.Problem)))
 			if f.Consequence != "" {
 				b.WriteString(wrap(f.Consequence))
@@ -30,8 +31,29 @@ func Print(out io.Writer, checks []Check) (findings int, err error) {
 			b.WriteString(wrap("→ " + f.Remedy))
 		}
 	}
-	_, err = io.WriteString(out, strings.Map(dropControl, b.String()))
-	return findings, err
+	_, err := io.WriteString(out, strings.Map(dropControl, b.String()))
+	return err
+}
+
+// PrintJSON is like Print but writes a JSON array.
+func PrintJSON(out io.Writer, checks []Check) error {
+	checks = slices.Clone(checks)
+	for i := range checks {
+		if len(checks[i].Findings) > 0 {
+			checks[i].Summary = ""
+		}
+	}
+	enc := json.NewEncoder(out)
+	enc.SetIndent("", "  ")
+	return enc.Encode(checks)
+}
+
+// CountFindings returns the number of findings in all checks.
+func CountFindings(checks []Check) (count int) {
+	for _, c := range checks {
+		count += len(c.Findings)
+	}
+	return count
 }
 
 // dropControl drops control characters, which a terminal would execute: a file of responses may

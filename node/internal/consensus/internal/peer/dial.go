@@ -119,25 +119,8 @@ func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) 
 	if errors.Is(err, context.Canceled) {
 		return nil, fmt.Errorf("connect to %s: %w", addr, cmp.Or(context.Cause(ctx), err))
 	}
+	p.warnOfTLSMismatch(addr, err)
 	return c, err
-}
-
-// encrypt makes the TLS handshake of an accepted connection. It returns the names of the nodes in
-// the caller's certificate, or nil if the connection is plain. No other program may use this port.
-func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
-	if c.Conn, err = certs.Accept(c.raw, p.Certs.Server(), p.TLS); err != nil {
-		return nil, err
-	}
-	t, ok := c.Conn.(*tls.Conn)
-	if !ok {
-		return nil, nil
-	}
-	state := t.ConnectionState()
-	kind, caller := certs.Identify(&state)
-	if kind != certs.Node {
-		return nil, errors.New("the caller has no certificate of a node")
-	}
-	return caller, nil
 }
 
 // connectTo opens a connection to an address, and makes the handshake with the member to.

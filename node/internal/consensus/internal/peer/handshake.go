@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/kv"
 	"go.uber.org/zap"
@@ -57,6 +58,9 @@ func (p *Port) handshake(c *inbound) (kind byte, from caller, err error) {
 		return 0, from, err
 	}
 	kind = first[0]
+	if kind == certs.RecordType {
+		return 0, from, errTLSOff
+	}
 	if Stranger.Check(string(kind)) == nil {
 		return StreamDiscovery, from, p.serveDiscovery(c)
 	}

@@ -78,6 +78,7 @@ type Port struct {
 	ln     *connlimit.Listener // limits the connections that are not authenticated yet
 	self   Hello               // without Cluster, To, Nonce and Request
 	secret string              // of this process, for its process tokens
+	tlsLog *zap.Logger         // sampled, because any caller can cause its warnings
 
 	isRaftOpen chan struct{} // closed by OpenRaft
 	streams    chan net.Conn
@@ -190,6 +191,7 @@ func Listen(cfg Config) (*Port, error) {
 		dialled:    make(map[*Outbound]bool),
 		remotes:    make(map[string]*remote),
 		secret:     newNonce(),
+		tlsLog:     oncePerMinute(cfg.Log),
 
 		slowHandshakes: make(map[netip.Addr]int),
 	}, nil
@@ -265,6 +267,7 @@ func (p *Port) handle(c *inbound) {
 	switch {
 	case err != nil:
 		p.Log.Debug("connection rejected", zap.Stringer("remote", c.RemoteAddr()), zap.Error(err))
+		p.warnOfTLSMismatch(c.RemoteAddr().String(), err)
 	case kind != StreamDiscovery && p.serve(c, kind, from):
 		return // raft closes the connection
 	}
