@@ -23,11 +23,14 @@ groups:
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginetwoclusters
 
       - alert: DengineNoBackend
-        expr: max by (cluster, instance) (dengine_lb_backend_up) == 0
+        # The second condition catches a balancer that reaches followers, but not the leader.
+        expr: |
+          max by (cluster, instance) (dengine_lb_backend_up) == 0
+            or (max by (cluster, instance) (dengine_lb_backend_leader) == 0 and on (cluster) dengine_node_primary == 1)
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "Balancer {{ $labels.instance }} of cluster {{ $labels.cluster }} reaches no node: all requests fail."
+          summary: "Balancer {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot reach the leader, or any node: requests are failing."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginenobackend
 
       - alert: DengineRequestsFail

@@ -21,6 +21,8 @@ type node struct {
 	health string
 	hits   atomic.Int64
 	writes atomic.Int64
+	// isBlocked makes the HTTP port close connections without responding.
+	isBlocked atomic.Bool
 
 	mu      sync.Mutex
 	report  healthcheck.Report
@@ -87,6 +89,14 @@ func (n *node) answer(h fasthttp.RequestHandler) {
 }
 
 func (n *node) serve(ctx *fasthttp.RequestCtx) {
+	if n.isBlocked.Load() {
+		n.end(ctx)
+		return
+	}
+	isPortCheck := string(ctx.Path()) == healthcheck.PathPrimary && string(ctx.UserAgent()) == "dengine-lb"
+	if isPortCheck {
+		return
+	}
 	if string(ctx.Path()) == "/dengine/mux" && n.mux(ctx) {
 		return
 	}

@@ -201,7 +201,7 @@ func TestEachAlertHasAPanel(t *testing.T) {
 }
 
 // shortLifetime tests the alert for a certificate that is valid for 15 minutes: it fires in the last third of that time.
-// It also tests that a security warning and a silent member fire an alert only if they last.
+// It also tests that an unreachable leader, a security warning and a silent member fire an alert only if they last.
 const shortLifetime = `
 rule_files: [%s/alerts.yml]
 evaluation_interval: 1m
@@ -213,6 +213,14 @@ tests:
     promql_expr_test:
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 9m, exp_samples: [] }
       - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 13m, exp_samples: [{ labels: '{}', value: 1 }] }
+  - interval: 1m
+    input_series:
+      - { series: 'dengine_lb_backend_up{cluster="main",instance="lb"}', values: '1+0x9' }
+      - { series: 'dengine_lb_backend_leader{cluster="main",instance="lb"}', values: '1+0x4 0+0x4' }
+      - { series: 'dengine_node_primary{cluster="main",instance="n1"}', values: '1+0x9' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 4m, exp_samples: [] }
+      - { expr: 'count(ALERTS{alertname="DengineNoBackend",alertstate="firing"})', eval_time: 7m, exp_samples: [{ labels: '{}', value: 1 }] }
   - interval: 1m
     input_series:
       - { series: 'dengine_security_warnings', values: '0 1 0 1+0x10' }

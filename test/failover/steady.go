@@ -3,6 +3,7 @@ package failover
 import (
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"runtime"
@@ -14,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/load"
 	"github.com/dengine/dengine/test/harness"
 	"github.com/dengine/dengine/test/meter"
@@ -35,6 +37,7 @@ type Steady struct {
 	Cluster   string
 	Elections uint64        // number of new terms
 	Flaps     int           // how often a primary lost its lease while it still led, and so failed /primary
+	NotReady  []string      // responses of the balancer's /readyz other than 200
 	Causes    []string      // log lines about elections
 	Cores     float64       // processors that the leader used before the loops, only for the idle cluster
 	Stall     time.Duration // longest time without a successful write
@@ -74,7 +77,12 @@ func (b Busy) Measure(t harness.T) []Steady {
 	began := time.Now()
 	end := b.start(t)
 	t.Logf("%d loops for %v", b.Loops, b.Lasts)
+	var watchers sync.WaitGroup
+	for i, c := range clusters {
+		watchers.Go(func() { out[i].NotReady = watchReadiness(c, began.Add(b.Lasts)) })
+	}
 	b.pauseLeaders(clusters, began.Add(b.Lasts))
+	watchers.Wait()
 	out[1].Stall = l.Second().Stall
 	end()
 	for i, c := range clusters {
@@ -86,6 +94,19 @@ func (b Busy) Measure(t harness.T) []Steady {
 	total := l.Total()
 	out[1].Writes, out[1].Failed = total.Writes, total.Errors
 	return out
+}
+
+// watchReadiness polls the balancer's /readyz until end, and returns the failures.
+func watchReadiness(c *harness.Cluster, end time.Time) (failures []string) {
+	for tick := time.Tick(100 * time.Millisecond); time.Now().Before(end); <-tick {
+		a, err := c.Try(http.MethodGet, "http://"+c.Admin+healthcheck.PathReady, "")
+		if err != nil {
+			failures = append(failures, err.Error())
+		} else if a.Status != http.StatusOK {
+			failures = append(failures, a.Body)
+		}
+	}
+	return failures
 }
 
 // pauseInterval is the time from one pause of the leaders to the next.

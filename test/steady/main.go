@@ -2,8 +2,9 @@
 // loops, in a session of their own, compete for CPU time with two clusters: one is idle, and the
 // other executes writes. "make steady" runs it.
 //
-// The exit code is 1 if a cluster had more than one election, or if an idle leader used too much
-// CPU time. With --pause, each node may cost one election, and no request may fail.
+// The exit code is 1 if a cluster had more than one election, if a balancer failed /readyz, or if an
+// idle leader used too much CPU time. With --pause, each node may cost one election, and no request
+// may fail.
 package main
 
 import (
@@ -66,7 +67,7 @@ func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 		fmt.Fprintf(w, "Each leader was stopped for %v, every 10 s.\n", b.Pause)
 	}
 	for _, r := range results {
-		row := []string{r.Cluster, fmt.Sprint(r.Elections), fmt.Sprint(r.Flaps), "", "", ""}
+		row := []string{r.Cluster, fmt.Sprint(r.Elections), fmt.Sprint(r.Flaps), "", "", "", fmt.Sprint(len(r.NotReady))}
 		if r.Cores > 0 {
 			row[3] = fmt.Sprintf("%.1f %%", 100*r.Cores)
 		}
@@ -84,12 +85,15 @@ func report(w io.Writer, b failover.Busy, results []failover.Steady) error {
 		if b.Pause > 0 && r.Failed > 0 {
 			bad = append(bad, fmt.Sprintf("%s: %d requests failed, limit is 0", r.Cluster, r.Failed))
 		}
+		if len(r.NotReady) > 0 {
+			bad = append(bad, fmt.Sprintf("%s: the balancer failed /readyz %d times, first with %s", r.Cluster, len(r.NotReady), r.NotReady[0]))
+		}
 		if r.Cores > maxIdleCores {
 			bad = append(bad, fmt.Sprintf("%s: the leader used %.1f %% of a core, limit is %.0f %%", r.Cluster, 100*r.Cores, 100*maxIdleCores))
 		}
 	}
 	fmt.Fprintf(w, "%d endless loops ran for %v, at the same time as both clusters.\n\n%s\n%s", b.Loops, b.Lasts,
-		stats.Table([]string{"cluster", "elections", "flaps of /primary", "CPU of the idle leader", "longest stall of writes", "failed requests"}, cells),
+		stats.Table([]string{"cluster", "elections", "flaps of /primary", "CPU of the idle leader", "longest stall of writes", "failed requests", "failures of /readyz"}, cells),
 		strings.Join(append(causes, ""), "\n"))
 	if len(bad) > 0 {
 		return fmt.Errorf("over the limit:\n  %s", strings.Join(bad, "\n  "))

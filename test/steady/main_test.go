@@ -22,6 +22,10 @@ func TestReport(t *testing.T) {
 			t.Errorf("%q lacks %q", out.String(), want)
 		}
 	}
+	unready := failover.Steady{Cluster: "idle", NotReady: []string{"no leader is known"}}
+	if err := report(&out, b, []failover.Steady{unready}); err == nil || !strings.Contains(err.Error(), "no leader is known") {
+		t.Errorf("report: got %v, want an error with the response of /readyz", err)
+	}
 	written.Elections, idle.Cores = 2, 0.05
 	err := report(&out, b, []failover.Steady{idle, written})
 	if err == nil || !strings.Contains(err.Error(), "100 writes/s: 2 elections") || !strings.Contains(err.Error(), "5.0 % of a core") {

@@ -30,15 +30,16 @@ func (x *exchange) reportAttempt(result *policy.Attempt) {
 	}
 	switch result.End {
 	case policy.Unreachable:
+		x.record.Held += time.Since(x.attempt.began) // the attempt only waited for a connection
 		switch {
-		case errors.Is(err, pool.ErrBusy): // the attempt has only waited for a connection
-			x.record.Held += time.Since(x.attempt.began)
+		case isAnyOf(err, pool.ErrBusy, errTooManyLong, pool.ErrClosed, pool.ErrNewLeader):
+			// The balancer itself has ended the attempt, which says nothing about the backend.
 		case isBackendDown(err):
 			registry.Suspect(backend, err)
-		case isAnyOf(err, errTooManyLong, pool.ErrClosed, pool.ErrNewLeader):
-			// The balancer itself has ended the attempt, which says nothing about the backend.
+			registry.CheckPort(backend)
 		default:
 			registry.CheckNow(backend)
+			registry.CheckPort(backend)
 			// A firewall may drop the connections of requests, and let the checks pass.
 			if isAnyOf(err, os.ErrDeadlineExceeded, context.DeadlineExceeded) {
 				backend.Outlier.MarkHung(x.attempt.responses)

@@ -99,6 +99,7 @@ type Backend struct {
 	// isServing means that the HTTP port has responded to the last probe, although the health port
 	// does not respond.
 	isServing bool
+	port      portState
 
 	condition Condition
 	logged    loggedCondition
@@ -145,6 +146,10 @@ func (be *Backend) node(served choice, kind healthcheck.Kind) Node {
 	n.ID = cmp.Or(be.ID, n.ID)
 	if err := cmp.Or(be.observation.Err, be.suspect); err != nil {
 		n.Reason = err.Error()
+	}
+	if n.Up && be.port.err != nil {
+		n.Unreachable = true
+		n.Reason = "the health port responds, but the port for requests does not: " + be.port.err.Error()
 	}
 	return n
 }
@@ -263,8 +268,8 @@ func (g *Registry) Probe(be *Backend, limit time.Duration) {
 	isNode := g.View().Kind == healthcheck.KindDengine
 	g.wg.Go(func() {
 		began := time.Now()
-		status := sendProbe(g.ctx, be, isNode, be.Timeouts.Raise(max(limit, minProbeTimeout)))
-		if status != 0 && status != fasthttp.StatusServiceUnavailable {
+		status, err := sendProbe(g.ctx, be, isNode, protocol.PathProbe, be.Timeouts.Raise(max(limit, minProbeTimeout)))
+		if err == nil && status != fasthttp.StatusServiceUnavailable {
 			if isNode {
 				be.Timeouts.Observe(time.Since(began))
 			}
@@ -273,7 +278,7 @@ func (g *Registry) Probe(be *Backend, limit time.Duration) {
 		be.Outlier.probed.Store(0)
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		isServing := status != 0
+		isServing := err == nil
 		if be.isServing != isServing {
 			be.isServing = isServing
 			g.publish()
@@ -281,31 +286,31 @@ func (g *Registry) Probe(be *Backend, limit time.Duration) {
 	})
 }
 
-// sendProbe sends a probe to the HTTP port of a backend, and returns the status of the response; 0
-// if none comes in time. Other services than nodes only have to accept the connection.
-func sendProbe(ctx context.Context, be *Backend, isNode bool, limit time.Duration) int {
+// sendProbe requests path from a node's HTTP port on a new connection, and returns the status of the
+// response. Other services only have to accept the connection.
+func sendProbe(ctx context.Context, be *Backend, isNode bool, path string, limit time.Duration) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	c, err := certs.Dial(ctx, be.Pool.TLS.Load(), certs.On, func(ctx context.Context) (net.Conn, error) {
 		return dial.Once(ctx, new(net.Dialer), be.Pool.Addr)
 	})
 	if err != nil {
-		return 0
+		return 0, err
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Now()) })()
 	if !isNode {
-		return fasthttp.StatusOK
+		return fasthttp.StatusOK, nil
 	}
-	request := be.Pool.NewRequest(fasthttp.MethodGet, protocol.PathProbe)
+	request := be.Pool.NewRequest(fasthttp.MethodGet, path)
 	request.SetUserAgent("dengine-lb")
 	request.SetConnectionClose()
 	if _, err := request.WriteTo(c); err != nil {
-		return 0
+		return 0, err
 	}
 	var response fasthttp.ResponseHeader
 	if err := response.Read(bufio.NewReader(c)); err != nil {
-		return 0
+		return 0, err
 	}
-	return response.StatusCode()
+	return response.StatusCode(), nil
 }

@@ -16,7 +16,7 @@ type State string
 const (
 	StateUp        State = "up"
 	StateUnchecked State = "unchecked" // no check has ended yet
-	StateDown      State = "down"      // it fails its checks
+	StateDown      State = "down"      // it fails its checks, or its port for requests does not respond
 	StateUnready   State = "unready"   // it reports that it cannot serve requests
 	StateSuspect   State = "suspect"   // it rejected a request since its last check
 	StateDeposed   State = "deposed"   // it claims to lead, but another backend leads in a newer term
@@ -36,7 +36,7 @@ func (v *View) conditionOf(n Node) (State, string) {
 	switch {
 	case !n.Up && n.Reason == "":
 		return StateUnchecked, "no check has ended yet"
-	case !n.Up:
+	case !n.Up, n.Unreachable:
 		return StateDown, n.Reason
 	case n.Suspect:
 		return StateSuspect, n.Reason

@@ -1,0 +1,109 @@
+package routing
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+)
+
+// portCheckTimeout is how long CheckPort waits, unless the backend is known to be slow. It allows for
+// a lost SYN and a TLS handshake on a slow link.
+const portCheckTimeout = 3 * time.Second
+
+// portState tracks whether the port for requests works. Health checks cannot tell if they use a
+// separate port, because a firewall may block only one of the two.
+type portState struct {
+	err        error  // why the last check failed; nil if it passed, or the backend has responded since
+	responses  uint64 // the backend's response count at the last sweep
+	isChecking bool
+}
+
+// CheckPort checks the port for requests in the background, after a request failed to connect to it.
+func (g *Registry) CheckPort(be *Backend) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.checkPort(be)
+}
+
+// sweepPort checks the port for requests unless traffic shows that it works. Other services may count
+// or log connections, so they are only rechecked after a failure. The lock is held.
+func (g *Registry) sweepPort(be *Backend) {
+	responses := be.Outlier.Responses.Load()
+	switch {
+	case responses != be.port.responses:
+		be.port.responses = responses
+		g.setPortError(be, nil)
+	case g.kind == healthcheck.KindDengine, be.port.err != nil:
+		g.checkPort(be)
+	}
+}
+
+// checkPort is like CheckPort, but the lock is held.
+func (g *Registry) checkPort(be *Backend) {
+	if be.port.isChecking || !be.observation.Up || be.health == be.HTTP || g.ctx.Err() != nil {
+		return
+	}
+	be.port.isChecking = true
+	responses := be.Outlier.Responses.Load()
+	isNode := g.kind == healthcheck.KindDengine
+	g.wg.Go(func() {
+		_, err := sendProbe(g.ctx, be, isNode, healthcheck.PathPrimary, be.Timeouts.Raise(portCheckTimeout))
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		be.port.isChecking = false
+		if be.observation.Up && be.Outlier.Responses.Load() == responses && g.ctx.Err() == nil {
+			g.setPortError(be, err)
+		}
+	})
+}
+
+// setPortError records the state of the port for requests, and publishes changes. The lock is held.
+func (g *Registry) setPortError(be *Backend, err error) {
+	if (err == nil) != (be.port.err == nil) {
+		be.port.err = err
+		g.publish()
+	}
+}
+
+// Outage describes a period in which the backends cannot serve both reads and writes.
+type Outage struct {
+	Reason string    // empty if there is no outage
+	Since  time.Time // zero if the backends have never been able to serve
+}
+
+// Outage returns the current outage, if any.
+func (g *Registry) Outage() Outage {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.outage
+}
+
+// updateOutage updates the outage for a newly published View. The lock is held.
+func (g *Registry) updateOutage(old, v *View) {
+	couldServe := old != nil && g.outage.Reason == ""
+	g.outage.Reason = v.outageReason()
+	if couldServe && g.outage.Reason != "" {
+		g.outage.Since = time.Now()
+	}
+}
+
+// outageReason returns why the backends cannot serve both reads and writes, or "" if they can.
+func (v *View) outageReason() string {
+	describe := func(n Node) string {
+		_, reason := v.conditionOf(n)
+		return fmt.Sprintf("%s: %s", n.Name(), reason)
+	}
+	switch {
+	case len(v.Nodes) == 0:
+		return "there are no backends"
+	case !slices.ContainsFunc(v.Readers, func(i int) bool { return !v.Nodes[i].Unreachable }):
+		return "no backend can serve reads (" + describe(v.Nodes[0]) + "); see /status for all backends"
+	case v.LeaderIndex < 0:
+		return "no leader is known"
+	case v.Nodes[v.LeaderIndex].Unreachable:
+		return "the leader cannot serve writes (" + describe(v.Nodes[v.LeaderIndex]) + ")"
+	}
+	return ""
+}

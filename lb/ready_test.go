@@ -1,0 +1,131 @@
+package lb_test
+
+import (
+	"net"
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
+)
+
+func (p *proxy) readyz(t testing.TB) reply {
+	t.Helper()
+	return do(t, client(t), "GET", "http://"+p.AdminAddr()+"/readyz", "")
+}
+
+// awaitNotReady waits until /readyz fails for the given reason.
+func (p *proxy) awaitNotReady(t testing.TB, reason string) {
+	t.Helper()
+	eventually(t, "the problem "+reason, func() bool { return strings.Contains(p.Problem(), reason) })
+	if r := p.readyz(t); r.status != http.StatusServiceUnavailable || r.code() != "not_ready" {
+		t.Errorf("/readyz: got %+v, want 503 not_ready", r)
+	}
+}
+
+// The balancer becomes ready with the first leader. After that, only an outage that outlasts a normal
+// failover fails /readyz.
+func TestReadyDuringAFailover(t *testing.T) {
+	t.Parallel()
+	nodes := cluster(t)
+	p := start(t, config(nodes...))
+	p.settled(t, 3, "")
+	if r := p.readyz(t); r.status != http.StatusServiceUnavailable {
+		t.Errorf("/readyz before the first leader: got %+v, want 503", r)
+	}
+	nodes[0].lead(2)
+	p.settled(t, 3, "n1")
+	lost := time.Now()
+	nodes[0].follow(3)
+	p.awaitNotReady(t, "no leader")
+	if took := time.Since(lost); took < 2*time.Second {
+		t.Errorf("/readyz failed %v after the leader was lost, want at least 2s", took)
+	}
+}
+
+// If only the nodes' HTTP ports are blocked, the balancer notices that and recovers, both without any
+// client traffic.
+func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
+	t.Parallel()
+	for reason, blocked := range map[string]int{"no backend can serve reads": 3, "the leader cannot serve writes": 1} {
+		t.Run(reason, func(t *testing.T) {
+			t.Parallel()
+			nodes := cluster(t)
+			nodes[0].lead(2)
+			cfg := config(nodes...)
+			cfg.HoldTimeout = 100 * time.Millisecond
+			p := start(t, cfg)
+			p.settled(t, 3, "n1")
+			for _, n := range nodes[:blocked] {
+				n.isBlocked.Store(true)
+			}
+			p.awaitNotReady(t, reason)
+			if be := p.backend("n1"); be.State != "down" || !strings.Contains(be.Reason, "port for requests") {
+				t.Errorf("n1 is %s (%s), want down because of its port for requests", be.State, be.Reason)
+			}
+			metrics := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/metrics", "").body
+			if line := regexp.MustCompile(`dengine_lb_backend_(up|leader)\{.*"n1"\} 1`).FindString(metrics); line != "" {
+				t.Errorf("metrics contain %s, want 0", line)
+			}
+			for _, n := range nodes {
+				n.isBlocked.Store(false)
+			}
+			eventually(t, "the balancer to be ready again", func() bool { return p.Problem() == "" })
+		})
+	}
+}
+
+// For other services, a single request or connection that fails to connect starts the checks of the
+// port.
+func TestNotReadyWhileAServiceRefusesConnections(t *testing.T) {
+	t.Parallel()
+	for name, isTCP := range map[string]bool{"http": false, "tcp": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			addr := harness.FreePorts(t, 1)[0]
+			cfg := foreign(t, addr)
+			cfg.TCP = isTCP
+			cfg.HoldTimeout = 100 * time.Millisecond
+			p := start(t, cfg)
+			p.settled(t, 1, addr)
+			raw(t, p.Addr(), "GET / HTTP/1.0\r\n\r\n")
+			p.awaitNotReady(t, "the health port responds, but the port for requests does not")
+			ln, err := net.Listen("tcp", addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer ln.Close()
+			eventually(t, "the balancer to be ready again", func() bool { return p.Problem() == "" })
+		})
+	}
+}
+
+// Attempts to connect count towards the hold timeout, and the error reports the real wait.
+func TestErrorReportsTheRealWait(t *testing.T) {
+	t.Parallel()
+	cfg := config(cluster(t)...)
+	lb.Tune(&cfg).Discover = false
+	cfg.ConnectTimeout = 200 * time.Millisecond
+	cfg.HoldTimeout = 300 * time.Millisecond
+	for i := range cfg.Backends {
+		cfg.Backends[i].HTTP = silentPort(t)
+	}
+	p := start(t, cfg)
+	p.settled(t, 3, "")
+	r := do(t, client(t), "GET", p.url("/kv/a"), "")
+	match := regexp.MustCompile(`within (\S+); the limit is 300ms \(--hold-timeout\)`).FindStringSubmatch(r.body)
+	if match == nil {
+		t.Fatalf("got %+v, want an error with the wait and the hold timeout", r)
+	}
+	if waited, err := time.ParseDuration(match[1]); err != nil || waited < 3*cfg.ConnectTimeout {
+		t.Errorf("the error reports a wait of %s, want at least three connect timeouts", match[1])
+	}
+	for _, be := range p.Status().Backends {
+		if be.Requests != 1 {
+			t.Errorf("%s had %d attempts, want 1", be.ID, be.Requests)
+		}
+	}
+}
