@@ -305,6 +305,7 @@ func TestUpgrade(t *testing.T) {
 
 	for name, header := range map[string]string{
 		"h2c":                "Connection: Upgrade, HTTP2-Settings, close\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQAAP__\r\n",
+		"TLS":                "Connection: Upgrade, close\r\nUpgrade: TLS/1.2\r\n",
 		"not in Connection":  "Connection: close\r\nUpgrade: websocket\r\n",
 		"with a body as GET": "Connection: Upgrade, close\r\nUpgrade: websocket\r\nContent-Length: 1\r\n",
 	} {

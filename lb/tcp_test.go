@@ -226,6 +226,43 @@ func TestTCPReplicas(t *testing.T) {
 	}
 }
 
+// If the replicas pass their checks but drop connections, a connection falls back to the primary. If
+// the primary drops them too, the connection is closed at the hold timeout and frees its slot.
+func TestTCPUnreachableReplicas(t *testing.T) {
+	t.Parallel()
+	for _, want := range []string{"a", ""} {
+		t.Run("answer="+want, func(t *testing.T) {
+			t.Parallel()
+			a, b, c := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200), newDatabase(t, "c", 503, 200)
+			b.addr = silentPort(t)
+			c.addr = silentPort(t)
+			var replicas string
+			p := startTCP(t, func(cfg *lb.Config) {
+				replicas = cfg.ListenReplicas
+				cfg.ConnectTimeout = 200 * time.Millisecond // longer than a backend rests after a failure
+				if want == "" {
+					cfg.Backends[0].HTTP = silentPort(t)
+					cfg.HoldTimeout = 100 * time.Millisecond
+				}
+			}, a, b, c)
+			p.settled(t, 3, "a")
+			s := connect(t, replicas)
+			if got := s.ask(); got != want {
+				t.Errorf("answer = %q, want %q", got, want)
+			}
+			_ = s.Close()
+			eventually(t, "the slot to be freed", func() bool { return p.Status().Clients.Open == 0 })
+			wantAttempts := uint64(2)
+			if want == "" {
+				wantAttempts = 1
+			}
+			if be := p.Status().Backends; be[1].Requests+be[2].Requests != wantAttempts {
+				t.Errorf("the replicas had %d and %d attempts, want %d in total", be[1].Requests, be[2].Requests, wantAttempts)
+			}
+		})
+	}
+}
+
 func TestTCPLimits(t *testing.T) {
 	t.Parallel()
 	a := newDatabase(t, "a", 200, 503)

@@ -62,10 +62,12 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 }
 
 // bypasses reports whether requests in a protocol would bypass the balancer's rules: HTTP/2 without
-// TLS (h2c), and the protocol in which the balancer itself sends requests to nodes.
+// TLS (h2c), HTTP inside TLS (RFC 2817), which Apache HttpClient offers with every GET, and the
+// protocol in which the balancer itself sends requests to nodes.
 func bypasses(upgrade []byte) bool {
 	lower := bytes.ToLower(upgrade)
-	return bytes.Contains(lower, []byte("h2c")) || bytes.Contains(lower, []byte(protocol.Mux))
+	return bytes.Contains(lower, []byte("h2c")) || bytes.HasPrefix(lower, []byte("tls/")) ||
+		bytes.Contains(lower, []byte(protocol.Mux))
 }
 
 // Client is the connection that a request came over.

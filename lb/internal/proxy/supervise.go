@@ -58,10 +58,10 @@ func (x *exchange) nextCheck(now time.Time) time.Duration {
 
 // checkWait returns an error if the request should stop waiting for its backend.
 func (x *exchange) checkWait(now time.Time, isStreaming bool) error {
-	// Only reads of dengine nodes fail over, and not if they have a streamed body or ask for an
-	// upgrade. Any other slow request would be as slow elsewhere.
+	// Only reads of dengine nodes fail over, unless their body was streamed and cannot be resent.
+	// Any other slow request would be as slow elsewhere.
 	isServedByNodes := !x.isAppRequest || x.isRoute
-	if x.isRead && isServedByNodes && x.upload == nil && !x.isUpgrade() && !isStreaming {
+	if x.isRead && isServedByNodes && x.upload == nil && !isStreaming {
 		errBackend := x.checkBackend(now)
 		errDrain := x.checkDrain(now)
 		if err := cmp.Or(errBackend, errDrain); err != nil {

@@ -11,8 +11,10 @@ import (
 	"math"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
@@ -202,9 +204,10 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 	s.waiting.TryAcquire(from, 1, math.MaxInt64)
 	defer s.waiting.Release(from, 1)
 	hasWaited := false
+	var unreachable []*routing.Backend // since the last wait
 	for {
 		view := s.registry.View()
-		backend := s.reserve(view, toReplica)
+		backend := s.reserve(view, toReplica, unreachable)
 		if backend != nil {
 			backend.Requests.Add(1)
 			c, err := dial.Once(s.ctx, &dialer, backend.Pool.Addr)
@@ -229,7 +232,12 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 				s.mu.Lock()
 				s.resting[backend] = time.Now().Add(pause)
 				s.mu.Unlock()
-				continue
+				s.registry.CheckPort(backend)
+				unreachable = append(unreachable, backend)
+				wasRefused := errors.Is(err, syscall.ECONNREFUSED) // which took no time
+				if (wasRefused || time.Now().Before(until)) && !hasLeft(client) {
+					continue
+				}
 			}
 		}
 		left := time.Until(until)
@@ -249,17 +257,21 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 		if hasLeft(client) {
 			return nil, ByClient
 		}
+		unreachable = nil
 	}
 }
 
 // reserve returns the backend for a new connection, and counts the connection there. It returns nil
-// if the connection must wait.
-func (s *Server) reserve(view *routing.View, toReplica bool) (best *routing.Backend) {
+// if the connection must wait. It skips the backends that this connection has just failed to reach.
+func (s *Server) reserve(view *routing.View, toReplica bool, unreachable []*routing.Backend) (best *routing.Backend) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	maps.DeleteFunc(s.resting, func(_ *routing.Backend, until time.Time) bool { return now.After(until) })
 	settings := s.settings.Load()
+	isAvailable := func(be *routing.Backend) bool {
+		return now.After(s.resting[be]) && !slices.Contains(unreachable, be)
+	}
 	isBetter := func(a, b *routing.Backend) bool {
 		return a.Streams.Load() < b.Streams.Load() && !a.FailsMoreThan(b)
 	}
@@ -268,14 +280,14 @@ func (s *Server) reserve(view *routing.View, toReplica bool) (best *routing.Back
 		turn := int(s.registry.RoundRobin.Next(1) % routing.MaxBackends)
 		for i := range view.Readers {
 			node := view.Nodes[view.Readers[(i+turn)%len(view.Readers)]]
-			isCandidate := !node.Primary && now.After(s.resting[node.Backend])
+			isCandidate := !node.Primary && !node.Unreachable && isAvailable(node.Backend)
 			if isCandidate && (best == nil || isBetter(node.Backend, best)) {
 				best = node.Backend
 			}
 		}
 	}
 	// The primary also serves the port of the replicas while there is no replica.
-	if leader := view.Leader(); best == nil && leader != nil && now.After(s.resting[leader]) {
+	if leader := view.Leader(); best == nil && leader != nil && isAvailable(leader) {
 		best = leader
 	}
 	if best == nil || best.Streams.Load() >= int64(settings.BackendConns) {
