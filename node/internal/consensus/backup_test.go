@@ -170,6 +170,19 @@ func TestStaleBackupNeedsNoQuorum(t *testing.T) {
 	}
 }
 
+// An ETag from a cluster that was deleted does not match in the empty one that replaces it.
+func TestEmptyClusterReusesNoETag(t *testing.T) {
+	t.Parallel()
+	var etags [2]string
+	for i := range etags {
+		c := startCluster(t, 1, clustertest.Timeouts10s)
+		etags[i] = c.Do("PUT", c.API(0, "/kv/lock"), "holder").Header.Get("ETag")
+	}
+	if etags[0] == etags[1] {
+		t.Errorf("the first write of both clusters has ETag %s, want different ones", etags[0])
+	}
+}
+
 // After a restore, clients can still compare: a value keeps its ETag, and a retried write gets its
 // old response. No ETag, index or term is used a second time, even if a backup is restored twice.
 // The ETags of new writes keep growing, so fencing tokens stay valid.
