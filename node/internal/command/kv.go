@@ -88,7 +88,7 @@ func runKV(c *cli.Context, out io.Writer) error {
 		if hasValue {
 			return writeKey(c, db, key, client.Put(key, args[2], c.Duration("ttl")))
 		}
-		value, err := io.ReadAll(os.Stdin)
+		value, err := readStdin(c.Context)
 		if err != nil {
 			return err
 		}
@@ -97,6 +97,23 @@ func runKV(c *cli.Context, out io.Writer) error {
 		return writeKey(c, db, key, client.Delete(key))
 	}
 	return usage
+}
+
+// readStdin reads all of standard input, unless ctx is done first.
+func readStdin(ctx context.Context) ([]byte, error) {
+	var value []byte
+	done := make(chan error, 1)
+	go func() { // a read cannot be interrupted, so this may run until the process exits
+		var err error
+		value, err = io.ReadAll(os.Stdin)
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return value, err
+	case <-ctx.Done():
+		return nil, errors.New("interrupted while reading the value from standard input; nothing was written")
+	}
 }
 
 // writeKey executes a write of a key with the conditions in the flags.

@@ -12,10 +12,13 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/dengine/dengine/node"
 	"github.com/dengine/dengine/node/nodetest"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // process is the test binary, running as dengine-node.
@@ -26,10 +29,15 @@ type process struct {
 	stdout *bufio.Reader
 }
 
+// programEnv returns the environment in which the test binary runs as dengine-node.
+func programEnv(url string) []string {
+	return append(os.Environ(), "DENGINE_NODE_TEST_AS_PROGRAM=1", "DENGINE_URL="+url, "GORACE=atexit_sleep_ms=0")
+}
+
 func start(t *testing.T, url string, args ...string) *process {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
-	cmd.Env = append(os.Environ(), "DENGINE_NODE_TEST_AS_PROGRAM=1", "DENGINE_URL="+url, "GORACE=atexit_sleep_ms=0")
+	cmd.Env = programEnv(url)
 	cmd.Stderr = t.Output()
 	stdin, _ := cmd.StdinPipe()
 	stdout, _ := cmd.StdoutPipe()
@@ -81,7 +89,7 @@ func TestKVAndLock(t *testing.T) {
 		"turns": testLockTurns, "cut off": testLockCutOff, "taken away": testLockTakenAway, "signals": testLockSignals,
 		"own group": testLockOwnGroup, "whole group": testLockWholeGroup, "lost unnoticed": testLockLostUnnoticed,
 		"second signal": testLockSecondSignal, "cannot start": testLockCannotStart, "outage": testOutage,
-		"terminal": testLockTerminalSignals,
+		"terminal": testLockTerminalSignals, "descriptors": testLockDescriptors, "interrupted put": testInterruptedPut,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -120,6 +128,25 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 	}
 	etag := start(t, c.URL, "kv", "get", "--etag", "v/n").line()
 	start(t, c.URL, "kv", "delete", "--if-match", etag, "v/n").ends(0, "")
+}
+
+func testInterruptedPut(t *testing.T, c *nodetest.Cluster) {
+	put := start(t, c.URL, "kv", "put", "interrupted")
+	_, _ = put.stdin.Write(make([]byte, 512<<10)) // more than a pipe holds, so put is now reading
+	_ = put.cmd.Process.Signal(syscall.SIGTERM)
+	defer time.AfterFunc(harness.Patience, func() { _ = put.cmd.Process.Kill() }).Stop()
+	put.ends(1, "")
+	start(t, c.URL, "kv", "get", "interrupted").ends(2, "")
+}
+
+// make passes its job server to commands as descriptors 3 and 4.
+func testLockDescriptors(t *testing.T, c *nodetest.Cluster) {
+	const script = `"$0" lock descriptors -- sh -c 'echo three >&3; echo four >&4' 3>&1 4>&1`
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", script, os.Args[0])
+	cmd.Env = programEnv(c.URL)
+	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "three\nfour\n" {
+		t.Errorf("got %q and error %v, want a line from each descriptor", out, err)
+	}
 }
 
 func testWatch(t *testing.T, c *nodetest.Cluster) {

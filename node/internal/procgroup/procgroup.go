@@ -97,12 +97,6 @@ func startGuard(arg string) (guard *exec.Cmd, orders *os.File, err error) {
 	return guard, orders, nil
 }
 
-// The descriptors of the process that becomes the command.
-const (
-	ordersFD = 3 // the guard's input
-	resultFD = 4 // gets the error of execve(2), or ends
-)
-
 // startLeader starts the command, and returns its process id once it runs. The command begins as this
 // program, which tells the guard of the group: see becomeCommand. If this process did that, it could
 // be killed before, and the command's children would outlive it.
@@ -112,11 +106,10 @@ func startLeader(cmd *exec.Cmd, guardArgs []string, orders *os.File) (pid int, e
 		return 0, err
 	}
 	defer result.Close()
-	cmd.Args = slices.Concat(guardArgs, []string{"--", cmd.Path}, cmd.Args)
+	cmd.Args = slices.Insert(cmd.Args, 0, cmd.Path)
 	cmd.Path = guardArgs[0]
-	cmd.ExtraFiles = []*os.File{orders, resultWriter}
 	cmd.SysProcAttr = prepareLeader()
-	err = cmd.Start()
+	err = startWithPipes(cmd, guardArgs, orders, resultWriter)
 	resultWriter.Close()
 	if err != nil {
 		return 0, err
@@ -128,9 +121,27 @@ func startLeader(cmd *exec.Cmd, guardArgs []string, orders *os.File) (pid int, e
 	return cmd.Process.Pid, nil
 }
 
-// becomeCommand tells the guard the id of this process's group, and replaces this program with the
-// one at path. It returns only if that fails, and has then told startLeader why.
-func becomeCommand(path string, args []string) {
+// startWithPipes starts cmd with guardArgs and the pipes' descriptors in front of its arguments.
+// Cmd.ExtraFiles would overwrite descriptors 3 and 4, which the command may have to inherit, for example
+// from make's job server.
+func startWithPipes(cmd *exec.Cmd, guardArgs []string, pipes ...*os.File) error {
+	var fds []string
+	for _, pipe := range pipes {
+		fd, err := syscall.Dup(int(pipe.Fd())) // unlike the original, the copy survives execve(2)
+		if err != nil {
+			return err
+		}
+		defer syscall.Close(fd)
+		fds = append(fds, strconv.Itoa(fd))
+	}
+	cmd.Args = slices.Concat(guardArgs, []string{"--"}, fds, cmd.Args)
+	return cmd.Start()
+}
+
+// becomeCommand writes the id of this process's group to ordersFD, which is the guard's input, and
+// replaces this program with the one at path. It returns only if that fails, after writing the reason
+// to resultFD.
+func becomeCommand(ordersFD, resultFD int, path string, args []string) {
 	runtime.LockOSThread()
 	keepParentDeathSignal()
 	syscall.CloseOnExec(ordersFD)
@@ -144,8 +155,13 @@ func becomeCommand(path string, args []string) {
 // The input ends when the process that has called Start dies. If there are arguments, this process
 // becomes the command instead.
 func Guard(stdin io.Reader, args []string) error {
-	if len(args) > 1 {
-		becomeCommand(args[0], args[1:])
+	if len(args) > 3 {
+		ordersFD, ordersErr := strconv.Atoi(args[0])
+		resultFD, resultErr := strconv.Atoi(args[1])
+		if err := errors.Join(ordersErr, resultErr); err != nil {
+			return err
+		}
+		becomeCommand(ordersFD, resultFD, args[2], args[3:])
 		return nil
 	}
 	signal.Ignore(syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM)
