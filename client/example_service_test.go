@@ -37,20 +37,16 @@ func runShop() error {
 	defer stop()
 
 	s := &shop{db: db}
+	s.settings.Store(&map[string]client.Item{}) // the defaults apply until the first state arrives
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", s.greet)
 	mux.HandleFunc("POST /report", s.report)
 	server := &http.Server{Addr: "127.0.0.1:3000", Handler: mux}
 
 	failed := make(chan error, 2)
-	hasSettings := make(chan struct{})
-	go func() { failed <- s.followSettings(ctx, hasSettings) }()
-	select {
-	case <-hasSettings:
-		go func() { failed <- server.ListenAndServe() }()
-		err = <-failed
-	case err = <-failed:
-	}
+	go func() { failed <- s.followSettings(ctx) }()
+	go func() { failed <- server.ListenAndServe() }()
+	err = <-failed
 	if ctx.Err() == nil {
 		return err
 	}
@@ -58,16 +54,14 @@ func runShop() error {
 	return server.Shutdown(context.Background())
 }
 
-// followSettings keeps the settings up to date until ctx ends. It closes hasSettings after the first state.
-func (s *shop) followSettings(ctx context.Context, hasSettings chan<- struct{}) error {
+// followSettings keeps the settings up to date until ctx ends.
+func (s *shop) followSettings(ctx context.Context) error {
 	for items, err := range s.db.Watch(ctx, "shop/settings/") {
 		if err != nil {
 			return err
 		}
 		settings := maps.Clone(items) // Watch updates items in place
-		if previous := s.settings.Swap(&settings); previous == nil {
-			close(hasSettings)
-		}
+		s.settings.Store(&settings)
 	}
 	return nil
 }
