@@ -173,6 +173,12 @@ func (tx *Tx) Add(key string, n int64) {
 	tx.tx.Change(kv.Change{Kind: kv.ChangeAdd, Key: []byte(key), Delta: n})
 }
 
+// AddWithTTL is like [Tx.Add], but if it creates the key, the key expires after ttl, which is between a
+// second and a year. An existing key keeps its TTL, or stays permanent.
+func (tx *Tx) AddWithTTL(key string, n int64, ttl time.Duration) {
+	tx.tx.ChangeWithTTL(kv.Change{Kind: kv.ChangeAdd, Key: []byte(key), Delta: n}, ttl)
+}
+
 // Delete removes a key, if it exists.
 func (tx *Tx) Delete(key string) { tx.tx.Change(kv.Change{Kind: kv.ChangeDelete, Key: []byte(key)}) }
 

@@ -274,6 +274,7 @@ func TestErrorsSayWhetherARetryCanHelp(t *testing.T) {
 		"long key":         {n.Update, func(tx *node.Tx) { tx.Put(strings.Repeat("k", 5000), "") }},
 		"long value":       {n.Update, func(tx *node.Tx) { tx.Put("k", strings.Repeat("v", 2<<20)) }},
 		"short TTL":        {n.Update, func(tx *node.Tx) { tx.PutWithTTL("k", "", time.Millisecond) }},
+		"short TTL of add": {n.Update, func(tx *node.Tx) { tx.AddWithTTL("n", 1, time.Millisecond) }},
 		"add on text":      {n.Update, func(tx *node.Tx) { tx.Put("k", "x"); tx.Add("k", 1) }},
 		"write in View":    {n.View, func(tx *node.Tx) { tx.Delete("k") }},
 		"write in Watch":   {n.Watch, func(tx *node.Tx) { tx.Delete("k") }},

@@ -96,7 +96,7 @@ var changeForms = map[string]changeForm{
 	"put":           {kv.ChangePut, "value", argTTL},
 	"touch":         {kv.ChangeTouch, argTTL, ""},
 	"delete":        {kv.ChangeDelete, "", ""},
-	"add":           {kv.ChangeAdd, "by", ""},
+	"add":           {kv.ChangeAdd, "by", argTTL},
 	"delete_prefix": {kv.ChangeDeletePrefix, "", ""},
 }
 

@@ -13,7 +13,7 @@ type ChangeKind uint8
 const (
 	ChangePut          ChangeKind = iota // stores Value; the key expires after TTL, unless that is 0
 	ChangeDelete                         // removes the key, if it exists
-	ChangeAdd                            // adds Delta to a decimal value; a missing key counts as 0
+	ChangeAdd                            // adds Delta to a decimal value; a missing key counts as 0, and only it gets the TTL
 	ChangeDeletePrefix                   // removes all keys that begin with Key
 	ChangeTouch                          // gives the key a new TTL, if it exists, and keeps its revision
 	changeEnd
@@ -110,7 +110,9 @@ func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
 			return 0, false
 		}
 		next.Value = strconv.AppendInt(nil, number, 10)
-		next.Deadline = old.Deadline
+		if found {
+			next.Deadline = old.Deadline
+		}
 	}
 	s.store(newRecord(c.Key, next), old.Deadline)
 	s.notify(c.Key)
