@@ -42,8 +42,9 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
-	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -60,7 +61,8 @@ type Config struct {
 	Certs string
 	// Transport sends the requests, if they need another dialer or other settings for TLS. It
 	// excludes Certs. If it has the method CloseIdleConnections, the client calls that after a
-	// connection has failed.
+	// connection has failed. It must not retry requests. Writes sent through it cannot be withdrawn,
+	// so a write that times out while waiting for a leader fails with ErrOutcomeUnknown.
 	Transport http.RoundTripper
 	// Timeout limits a call with all of its retries. The default is 15 s, which outlasts a failover
 	// and a slow cluster. A write is repeated for at most 5 minutes, because the cluster forgets it
@@ -84,14 +86,17 @@ const (
 
 const defaultTimeout = 15 * time.Second
 
-// Client sends requests to one cluster. It is safe for concurrent use, and needs no closing.
+// Client sends requests to one cluster. It is safe for concurrent use. Create one and share it,
+// because each Client has its own connections. There is no Close: connections are closed after 30 s
+// of inactivity, or when the Client is garbage collected.
 type Client struct {
 	urls        []string
 	token       string
 	transport   http.RoundTripper
+	unpooled    http.RoundTripper // is like transport but opens a new connection, if it can
 	timeout     time.Duration
 	consistency Consistency
-	current     atomic.Int64 // position of the URL that gets the next request
+	rotation    rotation
 }
 
 // New returns a client, or an error if a setting is invalid. It makes no connection.
@@ -99,6 +104,7 @@ func New(cfg Config) (*Client, error) {
 	c := &Client{
 		token:       strings.TrimSpace(cmp.Or(cfg.Token, os.Getenv("DENGINE_TOKEN"))),
 		transport:   cfg.Transport,
+		unpooled:    cfg.Transport,
 		timeout:     cmp.Or(cfg.Timeout, defaultTimeout),
 		consistency: cmp.Or(cfg.Consistency, Linearizable),
 	}
@@ -116,14 +122,18 @@ func New(cfg Config) (*Client, error) {
 	if c.transport == nil {
 		transport := newTransport()
 		if dir := cmp.Or(cfg.Certs, os.Getenv("DENGINE_CERTS")); dir != "" {
-			roots, err := readRoots(filepath.Join(dir, "ca.crt"))
+			roots, err := readRoots(dir)
 			if err != nil {
 				return nil, err
 			}
 			transport.TLSClientConfig = &tls.Config{RootCAs: roots}
 			scheme = "https://"
 		}
-		c.transport = &writePool{other: transport, idle: make(map[string][]*pooledConn)}
+		unpooled := transport.Clone()
+		unpooled.DisableKeepAlives = true
+		c.transport = transport
+		c.unpooled = unpooled
+		runtime.AddCleanup(c, (*http.Transport).CloseIdleConnections, transport)
 	}
 	addresses := cfg.URLs
 	if len(addresses) == 0 {
@@ -139,6 +149,7 @@ func New(cfg Config) (*Client, error) {
 		}
 		c.urls = append(c.urls, text)
 	}
+	c.rotation.size = len(c.urls)
 	return c, nil
 }
 
@@ -150,9 +161,13 @@ func isServerURL(text string) bool {
 	return u.Hostname() != "" && (u.Scheme == "http" || u.Scheme == "https")
 }
 
-// readRoots returns the CAs of the system and those in a file.
-func readRoots(file string) (*x509.CertPool, error) {
+// readRoots returns the system's CAs and those in dir/ca.crt.
+func readRoots(dir string) (*x509.CertPool, error) {
+	file := filepath.Join(dir, "ca.crt")
 	text, err := os.ReadFile(file)
+	if errors.Is(err, syscall.ENOTDIR) {
+		return nil, fmt.Errorf("certs: %s is a file; specify the directory that contains ca.crt", dir)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("certs: %w", err)
 	}

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -30,6 +31,7 @@ func TestInvalidSettings(t *testing.T) {
 		{client.Config{Timeout: -time.Second}, "positive"},
 		{client.Config{Consistency: "weak"}, "want linearizable or eventual"},
 		{client.Config{Certs: "missing"}, "missing/ca.crt"},
+		{client.Config{Certs: "client.go"}, "specify the directory"},
 		{client.Config{Certs: ".", Transport: http.DefaultTransport}, "both"},
 	} {
 		if _, err := client.New(c.cfg); err == nil || !strings.Contains(err.Error(), c.want) {
@@ -42,7 +44,9 @@ func TestInvalidSettings(t *testing.T) {
 func TestForeignServer(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{"<html>", "{}"} {
-		db := connect(t, 0, func(*http.Request) (*http.Response, error) { return respond(http.StatusOK, body) })
+		db := connect(t, 0, func(*http.Request) (*http.Response, error) {
+			return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(body))}, nil
+		})
 		errs := map[string]error{}
 		_, errs["Get"] = db.Get(t.Context(), "a")
 		_, errs["Wait"] = db.Wait(t.Context(), "a", 0)

@@ -139,7 +139,7 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		}
 		return show(items), nil
 	case "add":
-		sum, err := d.db.Add(ctx, key, number(value))
+		sum, err := d.db.AddWithTTL(ctx, key, number(value), seconds(third))
 		return fmt.Sprint(sum), err
 	case "delete-prefix":
 		deleted, err := d.db.DeletePrefix(ctx, key)
@@ -152,6 +152,8 @@ func (d *goDriver) run(ctx context.Context, verb, key, value, third string) (str
 		return show(items), err
 	case "put":
 		_, err = d.db.Put(ctx, key, value, 0)
+	case "put-bytes":
+		_, err = d.db.Put(ctx, key, strings.Repeat("x", int(number(value))), 0)
 	case "put-if":
 		_, err = d.db.Do(ctx, client.If(key, uint64(number(third))), client.Put(key, value, 0))
 	case "put-locked":

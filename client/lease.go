@@ -46,7 +46,7 @@ func (l *lease) timeAt(percent time.Duration) time.Time {
 // request returns a request with a deadline, and with limits with which a server that hangs leaves
 // time to renew the key at another.
 func (l *lease) request(deadline time.Time) request {
-	return request{deadline: deadline, silence: min(l.ttl/6, maxSilence)}
+	return request{deadline: deadline, maxSilence: min(l.ttl/6, maxSilence)}
 }
 
 // get reads the key. A missing key has the ETag 0.
@@ -87,7 +87,7 @@ func (l *lease) adopt(ctx context.Context, deadline time.Time, etag uint64) erro
 // attempt, because a response may belong to any of them.
 func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	sent := time.Now()
-	op := newOp("touch", l.key, ttlField(l.ttl))
+	op := Op{name: "touch", key: l.key, ttl: l.ttl}
 	if _, err := l.client.transact(ctx, l.request(deadline), If(l.key, l.etag), op); err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func (l *lease) renew(ctx context.Context) error {
 			return nil
 		case errors.Is(err, ErrConditionFailed):
 			return errReplaced
-		case !sleep(ctx, l.request(deadline).silence/pausesPerLimit):
+		case !sleep(ctx, l.request(deadline).maxSilence/pausesPerLimit):
 			return fmt.Errorf("the key was not renewed in time: %v", err) // a loss is no ErrUnavailable
 		}
 	}

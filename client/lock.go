@@ -21,7 +21,8 @@ type Lock struct {
 	// Systems that store it need all 64 bits.
 	ETag uint64
 	// Context ends with Release, or when the lock is lost: its cause is then ErrLockLost. A lock is
-	// lost if its key has changed, or was not renewed for 80 % of the TTL.
+	// lost if its key has changed, or was not renewed for 80 % of the TTL. Time in which the machine was
+	// suspended may not count, so after a resume the loss may only be noticed at the next renewal.
 	Context context.Context
 
 	lease   *lease

@@ -98,7 +98,9 @@ func (c *Client) read(ctx context.Context, r request, level Consistency, keys ..
 		names[i] = []byte(key)
 	}
 	r.path = "/kv/get?consistency=" + string(level)
-	r.body, _ = json.Marshal(map[string]any{"keys_base64": names}) // bytes always have an encoding
+	body, _ := json.Marshal(map[string]any{"keys_base64": names}) // bytes always have an encoding
+	r.method = http.MethodPost
+	r.body = string(body)
 	var p page
 	if err := c.call(ctx, r, &p); err != nil {
 		return nil, err

@@ -18,7 +18,6 @@ const (
 	minSilence      = 100 * time.Millisecond // the least time without a byte after which an attempt fails
 	maxSilence      = 5 * time.Second        // the most time for that, in a first attempt
 	endlessSilence  = 3 * time.Second        // that time for an endless request, after its wait
-	suspectSilence  = time.Second            // an attempt that its caller ends after this time counts as failed
 	maxWriteRetry   = 5 * time.Minute        // half of the default idempotency-window
 	firstPause      = 10 * time.Millisecond
 	pausesPerLimit  = 10              // the longest pause between attempts is this part of the limit for silence
@@ -26,23 +25,25 @@ const (
 )
 
 type request struct {
+	method         string // defaults to GET
 	path           string // with the query
-	body           []byte // JSON; nil for a GET
+	body           string // JSON for a POST
 	isWrite        bool
-	idempotencyKey string        // the same for all attempts; may be empty
-	ifNoneMatch    uint64        // an ETag, or 0
-	wait           time.Duration // how long the server may wait for a change
-	deadline       time.Time     // of all attempts; zero: after the client's timeout
-	isEndless      bool          // the request has no deadline, and is repeated until its context ends
-	silence        time.Duration // an upper limit for the silence of the first attempt; 0: maxSilence
+	idempotencyKey string            // the same for all attempts; may be empty
+	ifNoneMatch    uint64            // an ETag, or 0
+	wait           time.Duration     // how long the server may wait for a change
+	deadline       time.Time         // of all attempts; zero: after the client's timeout
+	isEndless      bool              // the request has no deadline, and is repeated until its context ends
+	maxSilence     time.Duration     // caps the first attempt's silence; defaults to maxSilence
+	silence        time.Duration     // how long the next attempt may go without progress
+	transport      http.RoundTripper // for the next attempt
 }
 
 type response struct {
-	status      int  // 0 if no complete response has arrived
-	isSent      bool // the request may have left this process
-	isWithdrawn bool // the response has arrived after a withdrawal
-	header      http.Header
-	body        []byte
+	delivery
+	status int // 0 if no complete response has arrived
+	header http.Header
+	body   []byte
 }
 
 // call sends a request, and decodes the JSON of its response into result.
@@ -57,50 +58,59 @@ func (c *Client) call(ctx context.Context, r request, result any) error {
 	return nil
 }
 
-// withLimits returns r with the deadline and the silence that it has if it begins now. The first
-// attempt gets a third of the time, so that a server that hangs leaves time for another one.
-func (c *Client) withLimits(ctx context.Context, r request, now time.Time) request {
+// withLimits returns r with the limits that apply if it starts now. The first attempt gets half
+// of the time: enough for either of the two round trips that a new connection needs, while a server
+// that hangs still leaves time for another one.
+func (c *Client) withLimits(ctx context.Context, r request) request {
 	if r.isEndless {
 		r.silence = endlessSilence
 		return r
 	}
 	if r.deadline.IsZero() {
-		r.deadline = now.Add(c.timeout)
+		r.deadline = time.Now().Add(c.timeout)
 	}
-	available := r.deadline.Sub(now) - r.wait
-	if end, ok := ctx.Deadline(); ok && r.wait == 0 {
-		available = min(available, end.Sub(now))
+	if end, ok := ctx.Deadline(); ok && r.wait == 0 && end.Before(r.deadline) {
+		r.deadline = end
 	}
-	r.silence = max(min(cmp.Or(r.silence, maxSilence), available/3), minSilence)
+	r.maxSilence = cmp.Or(r.maxSilence, maxSilence)
+	r.silence = min(max((time.Until(r.deadline)-r.wait)/2, minSilence), r.maxSilence)
 	return r
 }
 
-// send repeats a request at one server after the other, until one decides it. Each status but 200
+// send tries a request at one server after the other, until one decides it. Each status but 200
 // and 304 is an error.
 func (c *Client) send(ctx context.Context, r request) (response, error) {
 	began := time.Now()
-	r = c.withLimits(ctx, r, began)
+	r = c.withLimits(ctx, r)
 	maxPause := r.silence / pausesPerLimit
 	minTime := maxPause // of a further attempt
 	warned := began
 	untrusted := 0 // attempts in a row that have met a bad certificate
 	hasAskedAgain := false
-	var history failures
+	var last, doubt error // of the last attempt, and of the last one that may have executed the write
+	r.transport = c.transport
+	i := c.rotation.first()
 	for pause := firstPause; ctx.Err() == nil; pause = min(2*pause, maxPause) {
-		i := c.current.Load()
-		sent := time.Now()
 		resp, err := c.attempt(ctx, c.urls[i], r)
+		if !isRetried(resp.status) {
+			c.rotation.served(i, last != nil)
+		}
 		if err == nil {
 			return resp, nil
 		}
 		err = fmt.Errorf("%s: %w", c.urls[i], err)
-		history.add(r, resp, err)
-		untrusted++
-		if !errors.As(err, new(*tls.CertificateVerificationError)) {
+		if errors.As(err, new(*tls.CertificateVerificationError)) {
+			err = fmt.Errorf("%w; for a private CA, set DENGINE_CERTS to the directory that contains its ca.crt", err)
+			untrusted++
+		} else {
 			untrusted = 0
 		}
+		last = err
+		if r.isWrite && mayHaveExecuted(resp) {
+			doubt = err
+		}
 		if !isRetried(resp.status) || untrusted == len(c.urls) {
-			if history.doubt == nil || settlesWrite(resp) {
+			if doubt == nil || settlesWrite(resp) {
 				return resp, err
 			}
 			// A series stores the refusal by the quota, and one more attempt shows whether it has.
@@ -109,10 +119,18 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 			}
 			hasAskedAgain = true
 		}
-		if !isCutShort(ctx, r, time.Since(sent)) {
-			c.leave(i, resp)
+		// Running out of time may be the caller's fault, so on its own it only moves this call.
+		ranOutOfTime := errors.Is(err, errSilent) || resp.isWithdrawn || ctx.Err() != nil
+		hasMoved := c.rotation.failed(i, ranOutOfTime, resp.silentSince)
+		i = (i + 1) % len(c.urls)
+		// What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
+		r.transport = c.transport
+		if pool, ok := c.transport.(interface{ CloseIdleConnections() }); ok && hasMoved && resp.status == 0 {
+			pool.CloseIdleConnections()
+		} else if resp.status == 0 {
+			r.transport = c.unpooled
 		}
-		if errors.Is(err, errSilent) || resp.isWithdrawn {
+		if ranOutOfTime {
 			r.silence *= 2 // the cluster may only be slow
 		}
 		if resp.isWithdrawn {
@@ -133,71 +151,38 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 	if r.isEndless {
 		return response{}, ctx.Err()
 	}
-	return response{}, history.unavailable(ctx)
-}
-
-// isCutShort reports whether the caller has ended an attempt that has lasted for some time, before its
-// server was late. After a deadline, or a cancellation that took a while, the server may hang.
-func isCutShort(ctx context.Context, r request, lasted time.Duration) bool {
-	if r.wait > 0 {
-		return ctx.Err() != nil && lasted < r.wait+suspectSilence
-	}
-	return errors.Is(ctx.Err(), context.Canceled) && lasted < suspectSilence
-}
-
-// leave moves the client from the server at a position to the next one, after a failed attempt.
-func (c *Client) leave(position int64, resp response) {
-	c.current.CompareAndSwap(position, (position+1)%int64(len(c.urls)))
-	// What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
-	if pool, ok := c.transport.(interface{ CloseIdleConnections() }); ok && resp.status == 0 {
-		pool.CloseIdleConnections()
-	}
+	return response{}, unavailable(ctx, last, doubt)
 }
 
 // pauseBeforeRetry pauses, and reports whether another attempt would have at least minTime. If not, it
-// waits for the end of the request. An attempt that is cut off at once would only turn a write that was
+// waits for the deadline. An attempt that is cut off immediately would only turn a write that was
 // refused into one with an unknown outcome.
 func pauseBeforeRetry(ctx context.Context, r request, pause, minTime time.Duration) bool {
 	if r.isEndless {
 		return sleep(ctx, pause)
 	}
-	end, hasEnd := ctx.Deadline()
-	endsFirst := hasEnd && !end.After(r.deadline)
-	switch {
-	case endsFirst && time.Until(end) < pause+minTime:
+	sleep(ctx, min(pause, time.Until(r.deadline)))
+	if time.Until(r.deadline) >= minTime { // checked afterwards, because a busy machine oversleeps
+		return ctx.Err() == nil
+	}
+	if end, ok := ctx.Deadline(); ok && !end.After(r.deadline) {
 		<-ctx.Done()
-		return false
-	case time.Until(r.deadline) < pause+minTime:
-		sleep(ctx, time.Until(r.deadline))
-		return false
 	}
-	return sleep(ctx, pause)
-}
-
-// failures remembers the failed attempts of a request.
-type failures struct {
-	last  error
-	doubt error // of the last attempt that may have executed the write; nil if none may have
-}
-
-func (f *failures) add(r request, resp response, err error) {
-	f.last = err
-	if r.isWrite && mayHaveExecuted(resp) {
-		f.doubt = err
-	}
+	sleep(ctx, time.Until(r.deadline))
+	return false
 }
 
 // unavailable returns the error of a request that no server has decided.
-func (f *failures) unavailable(ctx context.Context) error {
-	cause := cmp.Or(f.doubt, f.last, ctx.Err())
+func unavailable(ctx context.Context, last, doubt error) error {
+	cause := cmp.Or(doubt, last, ctx.Err())
 	// The message of a later refusal would say that the write was not executed, so only its code is shown.
-	if later, ok := errors.AsType[*Error](f.last); ok && f.doubt != nil && f.doubt != f.last {
+	if later, ok := errors.AsType[*Error](last); ok && doubt != nil && doubt != last {
 		cause = fmt.Errorf("%w; a retry got status %d %s", cause, later.Status, later.Code)
 	}
 	if ctx.Err() != nil && !errors.Is(cause, ctx.Err()) {
 		cause = fmt.Errorf("%w, after %w", ctx.Err(), cause)
 	}
-	if f.doubt != nil {
+	if doubt != nil {
 		return fmt.Errorf("%w, and %w: %w", ErrUnavailable, ErrOutcomeUnknown, cause)
 	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
@@ -218,7 +203,7 @@ func isRetried(status int) bool {
 // mayHaveExecuted reports whether an attempt that has failed may have executed its write.
 func mayHaveExecuted(resp response) bool {
 	if resp.status == 0 {
-		return resp.isSent
+		return !resp.isUnsent
 	}
 	if outcome := resp.header.Get("Dengine-Outcome"); outcome != "" {
 		return outcome != "not-applied"

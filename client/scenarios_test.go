@@ -1,9 +1,12 @@
 package client_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -20,34 +23,43 @@ import (
 
 // scenarios is what both clients must do alike.
 var scenarios = map[string]func(*stage){
-	"keys":                     keys,
-	"keys that are no text":    keysThatAreNoText,
-	"dead first address":       deadFirstAddress,
-	"lost responses":           lostResponses,
-	"many writes":              manyWrites,
-	"quota after a loss":       quotaAfterALoss,
-	"write that is held":       writeThatIsHeld,
-	"response that is cut":     responseThatIsCut,
-	"short waits":              shortWaits,
-	"refusal after a loss":     refusalAfterALoss,
-	"lost responses of a lock": lostResponsesOfALock,
-	"lock that is held":        lockThatIsHeld,
-	"lock that is taken away":  lockThatIsTakenAway,
-	"lock that is cut off":     lockThatIsCutOff,
-	"registration":             registration,
-	"long outage":              longOutage,
-	"pages":                    pages,
-	"too_old":                  tooOld,
-	"wait for a key":           waitForAKey,
-	"lock of threads":          lockOfThreads,
-	"consistency":              consistency,
-	"dead idle connections":    deadIdleConnections,
-	"hung TLS handshake":       hungHandshake,
-	"watch at a hung server":   watchAtAHungServer,
-	"watch behind a proxy":     watchBehindAProxy,
-	"timeout":                  timeout,
-	"end of a watch":           endOfAWatch,
-	"tokens and TLS":           tokensAndTLS,
+	"keys":                            keys,
+	"keys that are no text":           keysThatAreNoText,
+	"dead first address":              deadFirstAddress,
+	"lost responses":                  lostResponses,
+	"many writes":                     manyWrites,
+	"quota after a loss":              quotaAfterALoss,
+	"write that is held":              writeThatIsHeld,
+	"response that is cut":            responseThatIsCut,
+	"short waits":                     shortWaits,
+	"refusal after a loss":            refusalAfterALoss,
+	"lost responses of a lock":        lostResponsesOfALock,
+	"lock that is held":               lockThatIsHeld,
+	"lock that is taken away":         lockThatIsTakenAway,
+	"lock that is cut off":            lockThatIsCutOff,
+	"registration":                    registration,
+	"long outage":                     longOutage,
+	"pages":                           pages,
+	"too_old":                         tooOld,
+	"wait for a key":                  waitForAKey,
+	"lock of threads":                 lockOfThreads,
+	"consistency":                     consistency,
+	"dead idle connections":           deadIdleConnections,
+	"hung TLS handshake":              hungHandshake,
+	"watch at a hung server":          watchAtAHungServer,
+	"watch behind a proxy":            watchBehindAProxy,
+	"timeout":                         timeout,
+	"end of a watch":                  endOfAWatch,
+	"counter that expires":            counterThatExpires,
+	"late caller":                     lateCaller,
+	"short calls at hung server":      shortCallsAtAHungServer,
+	"slow new connection":             slowNewConnection,
+	"slow upload":                     slowUpload,
+	"short call on a dead connection": shortCallOnADeadConnection,
+	"large write that is held":        largeWriteThatIsHeld,
+	"write that is not resent":        writeThatIsNotResent,
+	"value that is too large":         valueThatIsTooLarge,
+	"tokens and TLS":                  tokensAndTLS,
 }
 
 func TestScenarios(t *testing.T) {
@@ -81,6 +93,8 @@ func TestScenarios(t *testing.T) {
 				run(t, newDriver, "lock that is entered again", lockThatIsEnteredAgain)
 				run(t, newDriver, "addresses of a name", addressesOfAName)
 				run(t, newDriver, "types", pythonTypes)
+				run(t, newDriver, "gevent", func(s *stage) { greenThreads(s, "gevent") })
+				run(t, newDriver, "eventlet", func(s *stage) { greenThreads(s, "eventlet") })
 			}
 		})
 	}
@@ -106,6 +120,19 @@ func keys(s *stage) {
 	c.want("delete @a", "ok")
 	c.want("delete-prefix @", "2")
 	c.want("put", "refused bad_request")
+}
+
+// Only the add that creates a counter sets its TTL.
+func counterThatExpires(s *stage) {
+	c := s.connect(s.url)
+	c.want("add @permanent 1", "1")
+	c.want("add @permanent 1 1", "2")
+	c.want("add @long 1 3600", "1")
+	c.want("add @long 1 1", "2")
+	c.want("add @short 1 1", "1")
+	s.awaitValue("@short", "")
+	c.want("list @", "@long=2 @permanent=2")
+	c.want("add @short 1 1", "1")
 }
 
 func keysThatAreNoText(s *stage) {
@@ -152,8 +179,9 @@ func losingProxy(s *stage, look func(r *http.Request, body string)) string {
 	copies := map[string]int{}
 	return s.proxy(func(r *http.Request, body string) fate {
 		look(r, body)
-		copies[body]++
-		if r.URL.Path == "/kv/txn" && copies[body]%2 == 1 {
+		write := r.Method + r.URL.Path + body
+		copies[write]++
+		if isWrite(r) && copies[write]%2 == 1 {
 			return loseResponse
 		}
 		return forward
@@ -163,6 +191,8 @@ func losingProxy(s *stage, look func(r *http.Request, body string)) string {
 // Each result would be another one if the write were executed twice.
 func lostResponses(s *stage) {
 	c := s.connect(losingProxy(s, func(*http.Request, string) {}))
+	c.want("put @a 0", "ok")
+	c.want("delete @a", "ok")
 	c.want("put-if @a 1 0", "ok")
 	c.want("add @n 5", "5")
 	c.want("get @n", "5")
@@ -192,6 +222,32 @@ func refusalAfterALoss(s *stage) {
 func writeThatIsHeld(s *stage) {
 	url := s.proxy(firstThen(holdWrite, http.StatusUnauthorized))
 	s.connectWith(client.Config{URLs: []string{url}, Timeout: 12 * time.Second}).want("put @a 1", "refused ")
+}
+
+func largeWriteThatIsHeld(s *stage) {
+	url := s.proxy(firstThen(holdWrite, http.StatusUnauthorized))
+	s.connectWith(client.Config{URLs: []string{url, url}, Timeout: 6 * time.Second}).want("put-bytes @a 500000", "refused ")
+}
+
+// net/http resends some requests after a reused connection breaks. The refusal of such a copy would hide
+// that the first one was executed.
+func writeThatIsNotResent(s *stage) {
+	for _, write := range []string{"delete @a", "put @a", "put @a 1", "add @n 1"} {
+		decide := firstThen(loseResponse, http.StatusUnauthorized)
+		c := s.connect(s.proxy(func(r *http.Request, body string) fate {
+			if !isWrite(r) {
+				return forward
+			}
+			return decide(r, body)
+		}))
+		c.want("get @missing", "absent")
+		c.want(write, "outcome unknown")
+	}
+}
+
+// The server responds before it has read the body.
+func valueThatIsTooLarge(s *stage) {
+	s.connect(s.url).want("put-bytes @a 2000000", "refused too_large")
 }
 
 // The beginning of a response is no response.
@@ -304,6 +360,8 @@ func pythonTypes(s *stage) {
 		{`db.put("@a", "", ttl="1m")`, "TypeError: ttl is str: want a number of seconds, or a timedelta"},
 		{`db.put("@a", "", etag="7")`, "TypeError: etag is str: want int"},
 		{`db.add("@a", 0.5)`, "TypeError: by is float: want int"},
+		{`db.txn([{"touch": "@a", "ttl": 60}])`, "[{}]"},
+		{`db.txn([], {"key": "@a", "value": "1"})`, "ValueError: a check cannot have the field 'value': want 'key' with either 'etag' or 'exists'"},
 		{`db.get_many("@a")`, "TypeError: keys is str: want a list of keys"},
 		{`db.watch(None)`, "TypeError: prefix is NoneType: want str or bytes"},
 		{`db.lock("@a", wait=True)`, "TypeError: wait is bool: want a number of seconds, or a timedelta"},
@@ -368,17 +426,17 @@ func longOutage(s *stage) {
 		})
 		return s.connectWith(client.Config{URLs: []string{url}, Timeout: 2 * time.Second})
 	}
-	watcher, waiter, service, writer := connect(), connect(), connect(), connect()
+	watcher, waiter, service, reader := connect(), connect(), connect(), connect()
 	watcher.want("watch @flags/", "ok")
 	watcher.want("next", "")
 	isDown.Store(true)
 	changed := watcher.begin("next")
 	locked := waiter.begin("lock @a 3600 3600")
 	service.want("register @web up 3", "ok")
-	writer.want("put @a 1", "unavailable")
-	writer.want("get @a", "unavailable")
-	writer.want("lock @b 3600 0", "unavailable")
-	// The writer's calls have taken three timeouts.
+	s.connectWith(client.Config{URLs: []string{refuseOnce(s.t)}, Timeout: 2 * time.Second}).want("put @a 1", "unavailable")
+	reader.want("get @a", "unavailable")
+	reader.want("lock @b 3600 0", "unavailable")
+	// These calls have taken three timeouts.
 	for _, failures := range all[:3] {
 		harness.Until(s.t, "attempts beyond the timeout", func() bool { return failures.Load() >= 8 })
 	}
@@ -389,6 +447,21 @@ func longOutage(s *stage) {
 	s.awaitValue("@web", "up")
 	waiter.want("release", "ok")
 	service.want("unregister", "ok")
+}
+
+// refuseOnce returns a server that refuses one write and then stops listening. If it kept refusing, the
+// outcome would be unknown whenever the deadline passed during the last attempt.
+func refuseOnce(t *testing.T) string {
+	server := httptest.NewUnstartedServer(nil)
+	server.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		server.Listener.Close()
+		w.Header().Set("Connection", "close")
+		w.Header().Set("Dengine-Outcome", "not-applied")
+		w.WriteHeader(http.StatusServiceUnavailable)
+	})
+	server.Start()
+	t.Cleanup(server.Close)
+	return server.URL
 }
 
 // A list has all pages. A watch shows no state that mixes pages, and later reads only changes.
@@ -481,6 +554,9 @@ func tokensAndTLS(s *stage) {
 	c = s.connectWith(client.Config{URLs: urls, Certs: filepath.Join(dir, "foreign", "n1"), Token: secret})
 	c.want("watch shop/", "ok")
 	c.want("next", "error")
+	if message := c.run("last-error"); !strings.Contains(message, "DENGINE_CERTS") {
+		s.t.Errorf("the error %q does not mention DENGINE_CERTS", message)
+	}
 }
 
 // Servers such as gunicorn fork after the client was made, and their workers end with sys.exit, which
@@ -494,6 +570,28 @@ func fork(s *stage) {
 	c.want("release-after-fork", "ok")
 	c.want("get @web", "up")
 	c.want("release", "ok")
+}
+
+// greenThreads runs testdata/green.py with the system's Python, which has the distribution's packages.
+func greenThreads(s *stage, library string) {
+	const python = "/usr/bin/python3"
+	if err := exec.Command(python, "-c", "import "+library).Run(); err != nil {
+		harness.Skip(s.t, library, "is not installed: run .ci/install as root")
+	}
+	decide := firstThen(holdWrite, forward)
+	url := s.proxy(func(r *http.Request, body string) fate {
+		if !isWrite(r) {
+			return forward
+		}
+		return decide(r, body)
+	})
+	ctx, cancel := context.WithTimeout(s.t.Context(), harness.Patience)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, python, "-B", "-W", "ignore", "testdata/green.py", library, url, s.prefix)
+	cmd.Env = append(harness.QuietEnv(s.t.TempDir()), "PYTHONPATH=python")
+	if out, err := cmd.CombinedOutput(); err != nil || len(out) > 0 {
+		s.t.Errorf("green.py: got error %v, want none and no output:\n%s", err, out)
+	}
 }
 
 // For Go, see TestWriteIsNotRepeatedAfterAPause.

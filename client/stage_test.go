@@ -125,6 +125,11 @@ const (
 	holdWrite         // refuse the request once the client has closed its sending half
 )
 
+// isWrite reports whether a request is one of the clients' writes.
+func isWrite(r *http.Request) bool {
+	return r.URL.Path == "/kv/txn" || r.Method == http.MethodPut || r.Method == http.MethodDelete
+}
+
 // firstThen returns the decisions of a proxy that treats only its first request differently.
 func firstThen(first, rest fate) func(*http.Request, string) fate {
 	return func(*http.Request, string) fate {

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
 	"io"
 	"net/http"
@@ -32,6 +33,8 @@ func connect(t *testing.T, timeout time.Duration, f transport) *client.Client {
 
 func respond(status int, body string) (*http.Response, error) {
 	w := httptest.NewRecorder()
+	w.Header().Set("Dengine-Index", "7")
+	w.Header().Set("ETag", `"7"`)
 	w.WriteHeader(status)
 	_, _ = w.WriteString(body)
 	return w.Result(), nil
@@ -202,6 +205,51 @@ func TestCanceledCallsLeaveAHungServer(t *testing.T) {
 	})
 }
 
+// Calls that are too short to fail over on their own add up to a silence that moves the client.
+func TestShortCallsLeaveAHungServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := connect(t, 50*time.Millisecond, func(r *http.Request) (*http.Response, error) {
+			if r.URL.Host == "a:1" {
+				return hangForever(r)
+			}
+			return respond(http.StatusOK, written)
+		})
+		failures := 0
+		for failures < 100 && db.Delete(t.Context(), "a") != nil {
+			failures++
+		}
+		if failures != 20 {
+			t.Errorf("%d calls of 50ms failed, want 20", failures)
+		}
+	})
+}
+
+// The next address is dead, and the first one takes longer than many concurrent callers allow.
+func TestLateCallersKeepTheServer(t *testing.T) {
+	for _, limit := range []time.Duration{time.Microsecond, 50 * time.Millisecond, 300 * time.Millisecond, 550 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			const latency = 600 * time.Millisecond
+			db := connect(t, 0, func(r *http.Request) (*http.Response, error) {
+				if r.URL.Host == "b:1" {
+					return hangForever(r)
+				}
+				return respondAfter(r, latency, written)
+			})
+			for range 10 {
+				_ = together(func() error {
+					ctx, cancel := context.WithTimeout(t.Context(), limit)
+					defer cancel()
+					return db.Delete(ctx, "a")
+				})
+				began := time.Now()
+				if err := db.Delete(t.Context(), "a"); err != nil || time.Since(began) != latency {
+					t.Fatalf("after calls of %v: got %v after %v, want success after %v", limit, err, time.Since(began), latency)
+				}
+			}
+		})
+	}
+}
+
 // The next address may be dead, so a wait that finds no change must not move the client there.
 func TestEndOfAWaitKeepsTheServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -274,6 +322,8 @@ func (s *lockServer) roundTrip(r *http.Request) (*http.Response, error) {
 		defer s.mu.Unlock()
 		if put := valueField.FindSubmatch(text); put != nil {
 			s.value = string(put[1])
+		} else if r.Method == http.MethodPut {
+			s.value = base64.StdEncoding.EncodeToString(text)
 		} else if strings.Contains(string(text), "touch") {
 			s.renewals = append(s.renewals, time.Since(s.began).Round(time.Second))
 		} else {

@@ -1,15 +1,14 @@
 package client
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptrace"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -22,10 +21,12 @@ const (
 	addressDelay = 250 * time.Millisecond
 )
 
-var errSilent = errors.New("no response in time")
+// smallBody is the size up to which the progress of a request body is not tracked, because wrapping it
+// costs a system call.
+const smallBody = 16 << 10
 
-// newTransport returns the transport behind the default writePool. Its idle connections end by
-// themselves, so a Client needs no Close.
+// newTransport returns the default transport. It speaks only HTTP/1.1, so a connection carries one
+// request at a time, which withdrawing a write depends on.
 func newTransport() *http.Transport {
 	return &http.Transport{
 		DialContext:         dial,
@@ -44,14 +45,25 @@ func dial(ctx context.Context, network, hostPort string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	addresses, err := net.DefaultResolver.LookupHost(ctx, host)
+	ips, err := net.DefaultResolver.LookupIPAddr(ctx, host)
 	if err != nil {
 		return nil, err
 	}
-	for i, ip := range addresses {
-		addresses[i] = net.JoinHostPort(ip, port)
+	var addresses []string
+	for _, ip := range ips {
+		addresses = append(addresses, net.JoinHostPort(ip.String(), port))
 	}
-	return dialFirst(ctx, network, addresses)
+	c, err := dialFirst(ctx, network, addresses)
+	if err != nil {
+		return nil, err
+	}
+	return &conn{TCPConn: c.(*net.TCPConn)}, nil
+}
+
+// conn is a connection of the default transport.
+type conn struct {
+	*net.TCPConn
+	isHalfClosed atomic.Bool // a write was withdrawn on it
 }
 
 // dialFirst dials each address once the previous one has failed or has had addressDelay, and returns
@@ -95,55 +107,38 @@ func dialFirst(ctx context.Context, network string, addresses []string) (net.Con
 	return nil, firstErr
 }
 
-// attempt sends a request once. It fails at the request's deadline, or if no byte arrives for the
-// request's silence.
-func (c *Client) attempt(ctx context.Context, server string, r request) (response, error) {
-	ctx, cancel := context.WithCancelCause(ctx)
+// attempt sends a request once. It fails at the request's deadline, or when it stops making progress.
+func (c *Client) attempt(parent context.Context, server string, r request) (response, error) {
+	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
-	limit := r.limit(r.wait + r.silence)
-	watchdog := time.AfterFunc(limit, func() { cancel(errSilent) })
-	defer watchdog.Stop()
-	w := newWithdrawal(ctx, limit)
-	var isConnecting atomic.Bool // stays false with a transport that reports nothing
-	traced := httptrace.WithClientTrace(context.WithValue(ctx, withdrawalKey{}, w), &httptrace.ClientTrace{
-		GetConn: func(string) { isConnecting.Store(true) },
-		GotConn: func(httptrace.GotConnInfo) { isConnecting.Store(false) },
-	})
-	resp, err := c.exchange(traced, server, r, func() { watchdog.Reset(r.limit(r.silence)) })
-	if err != nil {
-		if context.Cause(ctx) == errSilent || w.isDone {
-			err = errSilent
-		}
-		return response{isSent: !isConnecting.Load()}, err
+	w := &watchdog{cancel: cancel, deadline: r.deadline, silence: r.silence, wait: r.wait, canWithdraw: r.idempotencyKey != ""}
+	if len(c.urls) == 1 {
+		w.silence = max(r.silence, r.maxSilence) // a new connection to the only address leaves nothing else to save time for
 	}
-	resp.isWithdrawn = w.isDone
-	if resp.status == http.StatusOK || resp.status == http.StatusNotModified {
-		return resp, nil
+	resp, err := c.exchange(httptrace.WithClientTrace(ctx, w.start(r.silence)), server, r, w.progress)
+	resp.delivery = w.stop()
+	switch {
+	case resp.gotStale && resp.isUnsent:
+		return c.attempt(parent, server, r) // net/http has now discarded that connection
+	case err != nil && (context.Cause(ctx) == errSilent || resp.isWithdrawn):
+		return resp, errSilent
+	case err != nil, resp.status == http.StatusOK, resp.status == http.StatusNotModified:
+		return resp, err
 	}
 	return resp, refusal(resp)
 }
 
-// limit returns d, or the time until the request's deadline if that is shorter.
-func (r *request) limit(d time.Duration) time.Duration {
-	if r.isEndless {
-		return d
-	}
-	return min(d, time.Until(r.deadline))
-}
-
-// exchange sends a request and reads the response. It calls progress before it waits for more of
-// the body.
+// exchange sends a request and reads the response. It calls progress as the bodies are transferred.
 func (c *Client) exchange(ctx context.Context, server string, r request, progress func()) (response, error) {
-	method := http.MethodGet
-	if r.body != nil {
-		method = http.MethodPost
-	}
-	req, err := http.NewRequestWithContext(ctx, method, server+r.path, bytes.NewReader(r.body))
+	req, err := http.NewRequestWithContext(ctx, r.method, server+r.path, strings.NewReader(r.body))
 	if err != nil {
 		return response{}, err
 	}
-	req.GetBody = nil // otherwise net/http repeats a write, and hides that it was sent
-	if r.body != nil {
+	req.GetBody = nil // otherwise net/http resends a write, and hides that it was sent
+	if len(r.body) > smallBody {
+		req.Body = io.NopCloser(progressReader{req.Body, progress})
+	}
+	if r.method == http.MethodPost {
 		req.Header.Set("Content-Type", "application/json")
 	}
 	if r.idempotencyKey != "" {
@@ -155,13 +150,16 @@ func (c *Client) exchange(ctx context.Context, server string, r request, progres
 	if c.token != "" {
 		req.Header.Set("Authorization", "Bearer "+c.token)
 	}
-	resp, err := c.transport.RoundTrip(req)
+	resp, err := r.transport.RoundTrip(req)
 	if err != nil {
 		return response{}, err
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(progressReader{resp.Body, progress})
-	return response{status: resp.StatusCode, isSent: true, header: resp.Header, body: body}, err
+	if err != nil {
+		return response{}, err
+	}
+	return response{status: resp.StatusCode, header: resp.Header, body: body}, nil
 }
 
 type progressReader struct {

@@ -24,10 +24,7 @@ const restartPause = 100 * time.Millisecond
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[map[string]Item, error] {
 	return func(yield func(map[string]Item, error) bool) {
 		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
-		err := w.follow(ctx, func([]Change) bool { return yield(w.items, nil) })
-		if err != nil {
-			yield(nil, err)
-		}
+		w.follow(ctx, func(_ []Change, err error) bool { return yield(w.items, err) })
 	}
 }
 
@@ -44,10 +41,7 @@ type Change struct {
 func (c *Client) Changes(ctx context.Context, prefix string) iter.Seq2[[]Change, error] {
 	return func(yield func([]Change, error) bool) {
 		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
-		err := w.follow(ctx, func(changed []Change) bool { return yield(changed, nil) })
-		if err != nil {
-			yield(nil, err)
-		}
+		w.follow(ctx, yield)
 	}
 }
 
@@ -59,9 +53,8 @@ type watcher struct {
 	since  string // position of items; empty if all keys must be read
 }
 
-// follow calls show for the first state, and for each one that differs. It returns nil once show
-// has returned false.
-func (w *watcher) follow(ctx context.Context, show func(changed []Change) bool) error {
+// follow yields the changes for the first state and for each one that differs, and finally an error.
+func (w *watcher) follow(ctx context.Context, yield func([]Change, error) bool) {
 	isFirst := true
 	for {
 		updates, err := w.readRound(ctx)
@@ -71,11 +64,13 @@ func (w *watcher) follow(ctx context.Context, show func(changed []Change) bool) 
 			continue
 		}
 		if err != nil {
-			return err
+			w.items = nil
+			yield(nil, err)
+			return
 		}
 		changed := w.apply(updates)
-		if (isFirst || len(changed) > 0) && !show(changed) {
-			return nil
+		if (isFirst || len(changed) > 0) && !yield(changed, nil) {
+			return
 		}
 		isFirst = false
 	}

@@ -1,9 +1,13 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
+	"net/http"
+	"net/url"
+	"path"
 	"strconv"
 	"strings"
 	"time"
@@ -11,31 +15,31 @@ import (
 
 // Op is a condition or a write of a transaction. See [Client.Do].
 type Op struct {
-	key         string
-	isCondition bool
-	element     string // of POST /kv/txn, as JSON
+	name  string // of the key's field in POST /kv/txn: "key" for a condition, or the kind of write
+	key   string
+	value string // of a put
+	ttl   time.Duration
+	rest  string // the JSON of any other field, after a comma
 }
 
-// newOp returns an operation whose element has the key in a field with a name. rest is the JSON of the
-// further fields, each after a comma. Package json would take a tenth of the CPU time of a write.
-func newOp(name, key, rest string) Op {
-	return Op{key: key, element: `{"` + name + `_base64":"` + toBase64(key) + `"` + rest + `}`}
+// element returns the operation as JSON. Package json would take a tenth of the CPU time of a write.
+func (op Op) element() string {
+	fields := op.rest
+	if op.name == "put" {
+		fields = `,"value_base64":"` + toBase64(op.value) + `"`
+	}
+	if op.ttl != 0 {
+		fields += `,"ttl":"` + op.ttl.String() + `"`
+	}
+	return `{"` + op.name + `_base64":"` + toBase64(op.key) + `"` + fields + `}`
 }
 
 func toBase64(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
 
-// ttlField returns the field for a TTL, after a comma, or nothing for 0.
-func ttlField(ttl time.Duration) string {
-	if ttl == 0 {
-		return ""
-	}
-	return `,"ttl":"` + ttl.String() + `"`
-}
-
 // Result is the result of one write of a transaction.
 type Result struct {
 	Key     string // the key or the prefix of the write
-	ETag    uint64 // of Put and Add: the key's new ETag
+	ETag    uint64 // of Put and Add: the key's new ETag; unspecified for other writes
 	Sum     int64  // of Add: the key's new value
 	Deleted int    // of DeletePrefix: the number of keys that were deleted
 }
@@ -43,13 +47,10 @@ type Result struct {
 // If is the condition that a key has an ETag. It needs the right to read the key. With the ETag 0, it
 // is [IfAbsent], so the item from [Client.Get] makes a valid condition also after [ErrNotFound].
 func If(key string, etag uint64) Op {
-	condition := `,"exists":false`
-	if etag != 0 {
-		condition = `,"etag":"` + strconv.FormatUint(etag, 10) + `"`
+	if etag == 0 {
+		return Op{name: "key", key: key, rest: `,"exists":false`}
 	}
-	op := newOp("key", key, condition)
-	op.isCondition = true
-	return op
+	return Op{name: "key", key: key, rest: `,"etag":"` + strconv.FormatUint(etag, 10) + `"`}
 }
 
 // IfAbsent is the condition that a key does not exist. It needs the right to read the key.
@@ -58,32 +59,29 @@ func IfAbsent(key string) Op { return If(key, 0) }
 // Put stores a value. The key expires after ttl, which is at least a second, or never if ttl is 0.
 // The result has the new ETag.
 func Put(key, value string, ttl time.Duration) Op {
-	return newOp("put", key, `,"value_base64":"`+toBase64(value)+`"`+ttlField(ttl))
+	return Op{name: "put", key: key, value: value, ttl: ttl}
 }
 
 // Delete removes a key, if it exists.
-func Delete(key string) Op {
-	return newOp("delete", key, "")
-}
+func Delete(key string) Op { return Op{name: "delete", key: key} }
 
 // DeletePrefix removes all keys with a prefix. The result has their number.
-func DeletePrefix(prefix string) Op {
-	return newOp("delete_prefix", prefix, "")
-}
+func DeletePrefix(prefix string) Op { return Op{name: "delete_prefix", key: prefix} }
 
 // Add adds n to a decimal value. A missing key counts as 0. The result has the sum and the new ETag.
-func Add(key string, n int64) Op {
-	return newOp("add", key, `,"by":`+strconv.FormatInt(n, 10))
+func Add(key string, n int64) Op { return AddWithTTL(key, n, 0) }
+
+// AddWithTTL is like [Add], but if it creates the key, the key expires after ttl, which is at least a
+// second, or never if ttl is 0. An existing key keeps its TTL, or stays permanent.
+func AddWithTTL(key string, n int64, ttl time.Duration) Op {
+	return Op{name: "add", key: key, ttl: ttl, rest: `,"by":` + strconv.FormatInt(n, 10)}
 }
 
 // Put stores a value, and returns its ETag. The key expires after ttl, which is at least a second, or
 // never if ttl is 0. The errors are those of [Client.Do].
 func (c *Client) Put(ctx context.Context, key, value string, ttl time.Duration) (etag uint64, err error) {
-	results, err := c.Do(ctx, Put(key, value, ttl))
-	if err != nil {
-		return 0, err
-	}
-	return results[0].ETag, nil
+	result, err := c.doOne(ctx, Put(key, value, ttl))
+	return result.ETag, err
 }
 
 // Delete removes a key, if it exists. The errors are those of [Client.Do].
@@ -95,21 +93,28 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 // DeletePrefix removes all keys with a prefix in one step, and returns their number. The errors are
 // those of [Client.Do].
 func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted int, err error) {
-	results, err := c.Do(ctx, DeletePrefix(prefix))
-	if err != nil {
-		return 0, err
-	}
-	return results[0].Deleted, nil
+	result, err := c.doOne(ctx, DeletePrefix(prefix))
+	return result.Deleted, err
 }
 
 // Add adds n to the decimal value of a key, and returns the sum. A missing key counts as 0. The errors
 // are those of [Client.Do], with the code "not_a_number" for another value or an overflow.
 func (c *Client) Add(ctx context.Context, key string, n int64) (sum int64, err error) {
-	results, err := c.Do(ctx, Add(key, n))
+	return c.AddWithTTL(ctx, key, n, 0)
+}
+
+// AddWithTTL is like [Client.Add], but if it creates the key, the key expires after ttl. See [AddWithTTL].
+func (c *Client) AddWithTTL(ctx context.Context, key string, n int64, ttl time.Duration) (sum int64, err error) {
+	result, err := c.doOne(ctx, AddWithTTL(key, n, ttl))
+	return result.Sum, err
+}
+
+func (c *Client) doOne(ctx context.Context, write Op) (Result, error) {
+	results, err := c.Do(ctx, write)
 	if err != nil {
-		return 0, err
+		return Result{}, err
 	}
-	return results[0].Sum, nil
+	return results[0], nil
 }
 
 // Do executes writes in their order, as one step and once, if all conditions hold. It returns a
@@ -118,6 +123,9 @@ func (c *Client) Add(ctx context.Context, key string, n int64) (sum int64, err e
 // If a condition does not hold, the error is [ErrConditionFailed], and its [Error] lists the
 // conditions. After [ErrOutcomeUnknown], the writes may have been executed. After another
 // [ErrUnavailable] or [Error], nothing was written.
+//
+// For a bulk import, pass hundreds of writes to each call. That takes far less CPU time per write than
+// calling [Client.Put] for each.
 func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
 	s := idleSeries.take()
 	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey()}, ops...)
@@ -125,24 +133,54 @@ func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
 	return results, err
 }
 
+// isPlain reports whether op can be sent as a plain PUT or DELETE. Proxies rewrite or reject paths that
+// are long or contain escapes, "//" or "..", so such keys need a transaction. So does an empty value.
+func (op Op) isPlain() bool {
+	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789/-_.:@"
+	p := "/kv/" + op.key
+	return (op.value != "" || op.name == "delete") && len(p) <= 1024 && strings.Trim(p, safe) == "" && path.Clean(p) == p
+}
+
+// writePlain sends op as a PUT or DELETE, which costs client and server less than a transaction.
+func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, error) {
+	r.method = strings.ToUpper(op.name)
+	r.path = "/kv/" + op.key
+	r.body = cmp.Or(op.value, "{}") // net/http, also in a proxy, silently resends a write without a body
+	if op.ttl != 0 {
+		r.path += "?ttl=" + url.QueryEscape(op.ttl.String())
+	}
+	resp, err := c.send(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	if resp.header.Get("Dengine-Index") == "" {
+		return nil, unexpected("no Dengine-Index header")
+	}
+	return []Result{{Key: op.key, ETag: parseETag(resp.header.Get("ETag"))}}, nil
+}
+
 // transact sends a transaction with the idempotency key and the limits in r.
 func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, error) {
+	r.isWrite = true
+	if len(ops) == 1 && ops[0].isPlain() {
+		return c.writePlain(ctx, r, ops[0])
+	}
 	var conditions, writes []string
 	var keys []string // of the writes
 	for _, op := range ops {
 		switch {
-		case op.element == "":
+		case op.name == "":
 			return nil, errors.New("an Op is empty: make it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
-		case op.isCondition:
-			conditions = append(conditions, op.element)
+		case op.name == "key":
+			conditions = append(conditions, op.element())
 		default:
-			writes = append(writes, op.element)
+			writes = append(writes, op.element())
 			keys = append(keys, op.key)
 		}
 	}
+	r.method = http.MethodPost
 	r.path = "/kv/txn"
-	r.body = []byte(`{"if":[` + strings.Join(conditions, ",") + `],"then":[` + strings.Join(writes, ",") + `]}`)
-	r.isWrite = true
+	r.body = `{"if":[` + strings.Join(conditions, ",") + `],"then":[` + strings.Join(writes, ",") + `]}`
 	var body struct {
 		Results []struct {
 			ETag    string

@@ -83,7 +83,7 @@ def run(verb, key="", value="", third=""):
     if verb == "list":
         return show(db.list(key))
     if verb == "add":
-        return str(db.add(key, int(value)))
+        return str(db.add(key, int(value), ttl=float(third or 0)))
     if verb == "delete-prefix":
         return str(db.delete_prefix(key))
     if verb == "next":
@@ -116,6 +116,8 @@ def run(verb, key="", value="", third=""):
             return "interrupted"
     elif verb == "put":
         db.put(key, value, ttl=0)
+    elif verb == "put-bytes":
+        db.put(key, "x" * int(value))
     elif verb == "wait-together":
         together(lambda: db.wait(key))
     elif verb == "count-together":
@@ -125,12 +127,12 @@ def run(verb, key="", value="", third=""):
     elif verb == "resolve":  # the name in key has two ports of this machine as its addresses, or its lookup hangs
         look_up = socket.getaddrinfo
 
-        def look_up_name(host, port, flags=0, **options):
+        def look_up_name(host, port, *args, flags=0):
             if host != key or flags:
-                return look_up(host, port, flags=flags, **options)
+                return look_up(host, port, *args, flags=flags)
             if not value:
                 threading.Event().wait()
-            return look_up("127.0.0.1", value, **options) + look_up("127.0.0.1", third, **options)
+            return look_up("127.0.0.1", value, *args) + look_up("127.0.0.1", third, *args)
 
         socket.getaddrinfo = look_up_name
     elif verb == "put-with-pause":  # the host sleeps for 10 minutes during the first attempt

@@ -86,12 +86,13 @@ class Client:
             checks.append({"key": key, "exists": False})
         return self.txn([{"put": key, "value": value, "ttl": ttl}], *checks)[0]["etag"]
 
-    def add(self, key: Data, by: int = 1) -> int:
+    def add(self, key: Data, by: int = 1, ttl: Duration | None = None) -> int:
         """Adds to the decimal value of a key, and returns the sum. A missing key counts as 0.
 
+        If this creates the key, the key expires after ttl. An existing key keeps its TTL, or stays permanent.
         The errors are those of txn, with the code "not_a_number" for another value or an overflow.
         """
-        return self.txn([{"add": key, "by": by}])[0]["value"]
+        return self.txn([{"add": key, "by": by, "ttl": ttl}])[0]["value"]
 
     def delete(self, key: Data, etag: int | None = None) -> None:
         """Removes a key, if it exists. With etag, the key must have that ETag. The errors are those of txn."""
@@ -108,8 +109,11 @@ class Client:
             db.txn([{"put": "users/alice", "value": "Alice"}, {"add": "user-count", "by": 1}],
                    {"key": "users/alice", "exists": False})
 
-        A write is {"put": key, "value": v, "ttl": 60}, {"delete": key}, {"delete_prefix": prefix} or
-        {"add": key, "by": 1}. A check is {"key": key, "etag": 7} or {"key": key, "exists": False}, and
+        A write is {"put": key, "value": v, "ttl": 60}, {"delete": key}, {"delete_prefix": prefix},
+        {"add": key, "by": 1, "ttl": 60} or {"touch": key, "ttl": 60}. Only touch requires "ttl": it sets a new
+        TTL without changing the value or the ETag, and raises ConditionFailed if the key does not exist.
+
+        A check is {"key": key, "etag": 7} or {"key": key, "exists": False}, and
         needs the right to read the key. Each write has a result: "etag" for put and add, "value" with
         the sum of add, and "deleted" with the number of keys of delete_prefix. The field "by" is required.
         A type checker cannot check these dicts: the cluster refuses a wrong field when the call runs.
@@ -199,6 +203,7 @@ class Client:
             lease.acquire(seconds)
             return Lock(lease)
         except BaseException:
+            lease.stop.set()  # the renewal thread may already be running
             lease.abandon(lease.cleanup_deadline())
             raise
 

@@ -13,7 +13,7 @@ from urllib.parse import quote
 from ._connection import MIN_WITHDRAW_LEAD, Attempt, Server, Silent, Watchdog
 from ._errors import ConditionFailed, Error, FailedCheck, OutcomeUnknown, Unavailable
 from ._stop import NEVER, Stop
-from ._values import Data, Item, parse_etag, parse_object, to_base64, to_bytes, to_element, to_item
+from ._values import Data, Item, parse_etag, parse_object, to_base64, to_bytes, to_check, to_element, to_item
 
 log = logging.getLogger("dengine")
 
@@ -23,6 +23,7 @@ MAX_WAIT = 3.0  # of one read that waits for a change
 MAX_SILENCE = 5.0  # the most time without a byte after which a first attempt fails
 ENDLESS_SILENCE = 3.0  # that time for a request without a deadline, after its wait
 _MIN_SILENCE = 0.1
+_SUSPECT_SILENCE = 1.0  # how long calls wait for a server, with none served, before the client gives up on it
 _MAX_WRITE_RETRY = 300.0  # half of the default idempotency-window
 _WARNING_INTERVAL = 5.0  # between the warnings about an outage, and before the first one
 
@@ -51,13 +52,55 @@ class OutageLog:
             log.warning("a request to dengine has failed, trying again: %s", error)
 
 
+class _Rotation:
+    """Tracks the server at which calls start, by its index.
+
+    There is no lock, because one would not survive a fork or gevent's patching. At worst, a race between
+    threads sends a call to the wrong server first.
+    """
+
+    def __init__(self, size: int):
+        self._size = size
+        self.current = 0
+        self._has_served = False  # since it became the current server
+        self._silence = 0.0  # how long calls have waited for it since it last served one
+        self._counted = time.monotonic()  # earlier waits are already accounted for
+
+    def served(self, index: int, has_failed_over: bool) -> None:
+        """Switches to a server that served a call, if the call failed over or the current one has not served any."""
+        if index == self.current or has_failed_over or not self._has_served:
+            self._move_to(index, has_served=True)
+
+    def waited(self, index: int, since: float) -> bool:
+        """Records a call's wait, and reports whether the server now counts as silent. Overlapping waits count once."""
+        if index != self.current:
+            return False
+        now = time.monotonic()
+        wait = now - max(since, self._counted)
+        if wait > 0:
+            self._counted = now
+            self._silence += wait
+        return self._silence >= _SUSPECT_SILENCE
+
+    def leave(self, index: int) -> None:
+        """Moves on from a server, unless another call already has."""
+        if index == self.current:
+            self._move_to((index + 1) % self._size, has_served=False)
+
+    def _move_to(self, index: int, has_served: bool) -> None:
+        self.current = index
+        self._has_served = has_served
+        self._silence = 0
+        self._counted = time.monotonic()
+
+
 class Cluster:
     """The servers of a client."""
 
     def __init__(self, servers: Sequence[Server], token: str, timeout: float):
         self.timeout = timeout
         self._servers = servers
-        self._current = 0  # position of the server that gets the next request
+        self._rotation = _Rotation(len(servers))
         self._headers = {"Authorization": "Bearer " + token} if token else {}
 
     def read(self, keys: Iterable[Data], limits: Limits, consistency: str = "linearizable") -> dict[str, Item]:
@@ -93,7 +136,7 @@ class Cluster:
 
     def transact(self, writes: Iterable[Mapping[str, Any]], checks: Iterable[Mapping[str, Any]],
                  limits: Limits, headers: Mapping[str, str] | None = None) -> list[dict[str, int]]:
-        body = {"if": [to_element(c) for c in checks], "then": [to_element(w) for w in writes]}
+        body = {"if": [to_check(c) for c in checks], "then": [to_element(w) for w in writes]}
         results = self.call("/kv/txn", "results", limits, body, headers)["results"]
         return [{name: int(str(value).strip('"')) for name, value in result.items()} for result in results]
 
@@ -118,10 +161,17 @@ class Cluster:
         doubt: Error | None = None  # of the last attempt that may have executed the write
         untrusted = 0  # attempts in a row that have met a bad certificate
         has_asked_again = False
+        needs_new_connection = False
+        has_failed_over = False
+        index = self._rotation.current
         while True:
-            position = self._current
-            server = self._servers[position]
-            attempt = server.attempt(path, body, headers, limits.wait, Watchdog(silence, deadline, limits.stop))
+            server = self._servers[index]
+            # A new connection to the only server leaves nothing else to save time for.
+            is_only_server = len(self._servers) == 1 and not limits.is_endless
+            watchdog = Watchdog(max(silence, limits.silence) if is_only_server else silence, silence, deadline, limits.stop)
+            attempt = server.attempt(path, body, headers, limits.wait, watchdog, needs_new_connection)
+            if not _is_retried(attempt.status):
+                self._rotation.served(index, has_failed_over)
             if attempt.status in (200, 304):
                 return attempt
             error = _to_error(server.url, attempt)
@@ -135,18 +185,27 @@ class Cluster:
                 if attempt.status != 507 or has_asked_again:
                     break
                 has_asked_again = True
-            self._leave(position, attempt)
-            if isinstance(attempt.failure, Silent) or attempt.is_withdrawn:
+            # Running out of time may be the caller's fault, so on its own it only moves this call.
+            ran_out_of_time = isinstance(attempt.failure, Silent) or attempt.is_withdrawn
+            is_servers_fault = not ran_out_of_time or self._rotation.waited(index, watchdog.silent_since)
+            if is_servers_fault:
+                self._leave(index, attempt)
+            needs_new_connection = not is_servers_fault  # the idle connections are kept, but they may be dead
+            index = (index + 1) % len(self._servers)
+            has_failed_over = True
+            if ran_out_of_time:
                 silence *= 2  # the cluster may only be slow
             if attempt.is_withdrawn:
                 min_time = max(min_time, 2 * MIN_WITHDRAW_LEAD)  # the next attempt may have to be withdrawn too
             if limits.is_endless:
                 silence = min(silence, 2 * MAX_SILENCE)
                 outage.warn(error)
-            # An attempt that is cut off at once would only turn a refused write into one with an unknown outcome.
-            remaining = deadline - time.monotonic()
-            is_last = remaining < pause + min_time
-            limits.stop.sleep(remaining if is_last else pause)
+            limits.stop.sleep(min(pause, deadline - time.monotonic()))
+            # An attempt that is cut off immediately would only turn a refused write into one with an unknown
+            # outcome. This is checked after the pause, because a busy machine oversleeps.
+            is_last = deadline - time.monotonic() < min_time
+            if is_last:
+                limits.stop.sleep(deadline - time.monotonic())
             limits.stop.check()
             pause = min(2 * pause, max_pause)
             may_be_forgotten = is_write and time.time() - began > _MAX_WRITE_RETRY  # as after a pause of this process
@@ -155,20 +214,20 @@ class Cluster:
         raise _unavailable(error, doubt) from attempt.failure
 
     def _first_limits(self, limits: Limits) -> tuple[float, float]:
-        """Returns the deadline and the silence of a request that begins now.
+        """Returns the deadline and the silence limit for a request that starts now.
 
-        The first attempt gets a third of the time, so that a server that hangs leaves time for another one.
+        The first attempt gets half of the time: enough for either of the two round trips that a new connection
+        needs, while a server that hangs still leaves time for another one.
         """
         if limits.is_endless:
             return math.inf, ENDLESS_SILENCE
         now = time.monotonic()
         deadline = now + self.timeout if limits.deadline is None else limits.deadline
-        return deadline, max(min(limits.silence, (deadline - now - limits.wait) / 3), _MIN_SILENCE)
+        return deadline, min(max((deadline - now - limits.wait) / 2, _MIN_SILENCE), limits.silence)
 
-    def _leave(self, position: int, attempt: Attempt) -> None:
-        """Moves the client from the server at a position to the next one, after a failed attempt."""
-        if self._current == position:
-            self._current = (position + 1) % len(self._servers)
+    def _leave(self, index: int, attempt: Attempt) -> None:
+        """Moves the whole client on from a server that has failed."""
+        self._rotation.leave(index)
         # What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
         if attempt.failure is not None:
             for server in self._servers:
@@ -212,6 +271,8 @@ def _unexpected(response: Attempt) -> Error:
 
 
 def _to_error(url: str, attempt: Attempt) -> Error:
+    if isinstance(attempt.failure, ssl.SSLCertVerificationError):
+        return Error(f"{url}: {attempt.failure}; for a private CA, set DENGINE_CERTS to the directory that contains its ca.crt")
     if attempt.failure is not None:
         return Error(f"{url}: {attempt.failure}")
     fields = parse_object(attempt.body)

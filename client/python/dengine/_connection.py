@@ -12,6 +12,7 @@ import queue
 import selectors
 import socket
 import ssl
+import sys
 import threading
 import time
 import weakref
@@ -20,9 +21,14 @@ from urllib.parse import urlsplit
 
 from ._stop import Stop
 
+if sys.platform == "linux":
+    import fcntl
+    import termios
+
 _MAX_IDLE = 30.0  # of a connection
 _ADDRESS_DELAY = 0.25  # the head start of one address of a name over the next (RFC 8305, section 5)
 _STOP_CHECK = 0.25  # how often a blocked attempt looks at its Stop
+_UPLOAD_CHECK = 0.05  # how often it checks on a request that has not been delivered yet
 
 # A write is withdrawn when a quarter of its attempt's time is left, but within these limits.
 MIN_WITHDRAW_LEAD = 0.15
@@ -35,50 +41,93 @@ class Silent(OSError):
     """An attempt has run out of time."""
 
 
-class _Due(Exception):
-    """An operation has not succeeded by the time that its caller has named."""
-
-
 class Watchdog:
-    """Ends an attempt at a deadline, after a time without progress, or when its Stop is set."""
+    """Ends an attempt at a deadline, after a time without progress, or when its Stop is set.
 
-    def __init__(self, silence: float, deadline: float, stop: Stop):
+    Shortly before a write runs out of time, the watchdog withdraws it by closing the sending half of the
+    connection. A node or a balancer that is still holding the write then drops it and says so. If the
+    client simply disconnected, the outcome would be unknown.
+    """
+
+    def __init__(self, silence: float, reused_silence: float, deadline: float, stop: Stop):
+        self.silent_since = time.monotonic()  # in the future while a long poll is waiting
+        self.is_withdrawn = False
         self._silence = silence
+        self._reused_silence = reused_silence
         self._deadline = deadline
         self._stop = stop
-        self.reset()
+        self._pid = os.getpid()
+        self._wait = 0.0
+        self._queued = 0  # unacknowledged bytes at the last check
 
-    def reset(self, extra: float = 0) -> None:
-        """Notes progress, and allows extra seconds until the next."""
-        self._end = min(time.monotonic() + self._silence + extra, self._deadline)
+    def reuse(self) -> None:
+        """Switches to the silence limit for a reused connection."""
+        self._silence = self._reused_silence
 
-    def withdrawal_time(self) -> float:
-        """Returns when a write that was just sent is withdrawn: never, if it would have no time."""
-        left = self._end - time.monotonic()
-        if left < 1.5 * MIN_WITHDRAW_LEAD:
-            return math.inf
-        return self._end - min(max(left / 4, MIN_WITHDRAW_LEAD), _MAX_WITHDRAW_LEAD)
+    def progress(self) -> None:
+        if not self.is_withdrawn:  # the response to a withdrawal does not make up for the wait
+            self.silent_since = time.monotonic() + self._wait
+
+    def _end(self) -> float:
+        return min(self.silent_since + self._silence, self._deadline)
 
     def next_timeout(self) -> float:
         """Returns how long the next system call may block. Raises Silent or Stopped if the attempt must end."""
         now = time.monotonic()
         until_stop = self._stop.at - now
         self._stop.check()
-        if now >= self._end:
+        if now >= self._end():
             raise Silent("no response in time")
-        return min(self._end - now, until_stop, _STOP_CHECK)
+        return min(self._end() - now, until_stop, _STOP_CHECK)
 
-    def run(self, sock: socket.socket, operation: Callable[..., _T], *args: Any, until: float = math.inf) -> _T:
-        """Calls an operation of a socket until it succeeds. Raises _Due at the time until."""
+    def run(self, sock: socket.socket, operation: Callable[..., _T], *args: Any, withdraws: bool = False) -> _T:
+        """Calls an operation of a socket until it succeeds."""
+        limit = _UPLOAD_CHECK
         while True:
-            left = until - time.monotonic()
-            if left <= 0:
-                raise _Due
-            sock.settimeout(min(self.next_timeout(), left))
-            with contextlib.suppress(socket.timeout):
+            sock.settimeout(min(self.next_timeout(), limit))
+            try:
                 result = operation(*args)
-                self.reset()
+                self.progress()
                 return result
+            except socket.timeout:
+                pass
+            finally:
+                if os.getpid() != self._pid:  # under gevent, a call in progress survives a fork
+                    raise ConnectionAbortedError("the connection belongs to the parent process")
+            # The kernel buffers seconds of an upload on a slow link, so sends alone do not show progress.
+            queued = _unacknowledged(sock)
+            if self._queued and queued != self._queued:
+                self.progress()
+            self._queued = queued
+            if queued:
+                limit = _UPLOAD_CHECK
+            elif withdraws:
+                limit = self._withdraw_if_due(sock)
+            else:
+                limit = math.inf
+
+    def await_response(self, sock: socket.socket, buffer: Any, wait: float, withdraws: bool) -> int:
+        """Receives the start of a response, for which the server may take wait seconds more than usual."""
+        self._wait = wait
+        self.progress()
+        count = self.run(sock, sock.recv_into, buffer, withdraws=withdraws)
+        self._wait = 0
+        self.progress()
+        return count
+
+    def _withdraw_if_due(self, sock: socket.socket) -> float:
+        """Withdraws the write if it is time to, and returns the time until the next check."""
+        total = self._end() - self.silent_since
+        if self.is_withdrawn or total < 1.5 * MIN_WITHDRAW_LEAD:
+            return math.inf
+        left = self._end() - min(max(total / 4, MIN_WITHDRAW_LEAD), _MAX_WITHDRAW_LEAD) - time.monotonic()
+        if left > 0:
+            return left
+        self.is_withdrawn = True
+        # SSLSocket.shutdown would also turn off TLS.
+        with socket.fromfd(sock.fileno(), sock.family, socket.SOCK_STREAM) as plain:
+            plain.shutdown(socket.SHUT_WR)
+        return math.inf
 
 
 class Attempt(NamedTuple):
@@ -107,33 +156,34 @@ class Server:
         self._port = parts.port or (443 if parts.scheme == "https" else 80)
         self._authority = parts.netloc
         self._path = parts.path
-        self._tls = ssl.create_default_context() if parts.scheme == "https" else None
-        if self._tls and certs:
-            with open(os.path.join(certs, "ca.crt"), encoding="ascii") as file:
-                self._tls.load_verify_locations(cadata=file.read())
+        self._ca = _read_ca(certs) if certs and parts.scheme == "https" else None
+        self._tls = _new_context(self._ca) if parts.scheme == "https" else None
         self._idle: collections.deque[_Idle] = collections.deque()
         weakref.finalize(self, _close_all, self._idle)
 
-    def attempt(self, path: str, body: bytes | None, headers: Mapping[str, str], wait: float, watchdog: Watchdog) -> Attempt:
+    def attempt(self, path: str, body: bytes | None, headers: Mapping[str, str], wait: float, watchdog: Watchdog,
+                needs_new_connection: bool) -> Attempt:
         """Sends a request once: a GET, or a POST of JSON. The server may take wait seconds more than usual."""
         unsent = memoryview(self._encode(path, body, headers))
         is_sent = False
         with contextlib.ExitStack() as on_failure:
             try:
-                sock = self._take_idle() or self._connect(watchdog)
+                sock = None if needs_new_connection else self._take_idle()
+                if sock:
+                    watchdog.reuse()
+                else:
+                    sock = self._connect(watchdog)
                 on_failure.callback(sock.close)
                 is_sent = True
                 while unsent:
                     unsent = unsent[watchdog.run(sock, sock.send, unsent):]
-                watchdog.reset(wait)
-                reader = _Reader(sock, watchdog, watchdog.withdrawal_time() if "Idempotency-Key" in headers else math.inf)
-                response, text = reader.read_response()
+                response, text = _Reader(sock, watchdog, wait, "Idempotency-Key" in headers).read_response()
             except (OSError, http.client.HTTPException) as error:
                 return Attempt(is_sent, error)
-            if not response.will_close and not reader.is_withdrawn:
+            if not response.will_close and not watchdog.is_withdrawn:
                 on_failure.pop_all()
-                self._idle.append(_Idle(sock, os.getpid(), time.monotonic()))
-        return Attempt(True, None, response.status, response.headers, text, reader.is_withdrawn)
+                self._idle.append(_Idle(sock, os.getpid(), socket.socket, time.monotonic()))
+        return Attempt(True, None, response.status, response.headers, text, watchdog.is_withdrawn)
 
     def close_idle(self) -> None:
         _close_all(self._idle)
@@ -149,19 +199,27 @@ class Server:
     def _take_idle(self) -> socket.socket | None:
         while True:
             try:
-                sock, pid, since = self._idle.pop()
+                sock, pid, kind, since = self._idle.pop()
             except IndexError:
                 return None
             # After a fork, two processes would read each other's responses.
-            if pid == os.getpid() and time.monotonic() - since < _MAX_IDLE and _is_open(sock):
+            # A socket from before gevent patched its class would block all greenlets.
+            is_usable = pid == os.getpid() and kind is socket.socket
+            if is_usable and time.monotonic() - since < _MAX_IDLE and _is_open(sock):
                 return sock
             sock.close()
 
     def _connect(self, watchdog: Watchdog) -> socket.socket:
-        sock = _connect_first(_resolve(self._host, self._port, watchdog), watchdog)
+        addresses = _resolve(self._host, self._port, watchdog)
+        watchdog.progress()
+        sock = _connect_first(addresses, watchdog)
+        watchdog.progress()
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._tls:
+                if not isinstance(self._tls, ssl.SSLContext):  # gevent has patched ssl since
+                    self._tls = _new_context(self._ca)
+                sock.settimeout(_STOP_CHECK)  # eventlet would otherwise keep the socket non-blocking
                 sock = self._tls.wrap_socket(sock, server_hostname=self._host, do_handshake_on_connect=False)
                 watchdog.run(sock, sock.do_handshake)
         except BaseException:
@@ -173,22 +231,19 @@ class Server:
 class _Idle(NamedTuple):
     sock: socket.socket
     pid: int  # of the process that has opened it
+    kind: type  # what socket.socket was at the time
     since: float
 
 
 class _Reader(io.RawIOBase):
-    """Reads one response under a watchdog. http.client.HTTPResponse takes it in place of a socket.
+    """Reads one response under a watchdog. http.client.HTTPResponse takes it in place of a socket."""
 
-    If the response has not begun by withdraw_at, the reader closes the sending half of the connection. A
-    node or a balancer that still holds the write then drops it, and says so. If the client only left,
-    the outcome would be unknown.
-    """
-
-    def __init__(self, sock: socket.socket, watchdog: Watchdog, withdraw_at: float):
-        self.is_withdrawn = False
+    def __init__(self, sock: socket.socket, watchdog: Watchdog, wait: float, withdraws: bool):
         self._sock = sock
         self._watchdog = watchdog
-        self._withdraw_at = withdraw_at
+        self._wait = wait
+        self._withdraws = withdraws
+        self._has_started = False
         self._has_ended = False
 
     def read_response(self) -> tuple[http.client.HTTPResponse, bytes]:
@@ -200,7 +255,7 @@ class _Reader(io.RawIOBase):
                     raise ConnectionError("the connection has ended within the headers of the response")
                 return response, response.read()
         except (OSError, http.client.HTTPException) as error:
-            if self.is_withdrawn:  # a proxy may respond to that by closing the connection
+            if self._watchdog.is_withdrawn:  # a proxy may respond to that by closing the connection
                 raise Silent("no response in time") from error
             raise
 
@@ -211,15 +266,35 @@ class _Reader(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> int:
-        try:
-            count = self._watchdog.run(self._sock, self._sock.recv_into, buffer, until=self._withdraw_at)
-        except _Due:
-            self.is_withdrawn = True
-            socket.socket.shutdown(self._sock, socket.SHUT_WR)  # the method of an SSLSocket would end TLS
+        if self._has_started:
             count = self._watchdog.run(self._sock, self._sock.recv_into, buffer)
-        self._withdraw_at = math.inf
+        else:
+            count = self._watchdog.await_response(self._sock, buffer, self._wait, self._withdraws)
+        self._has_started = True
         self._has_ended = count == 0
         return count
+
+
+def _read_ca(certs: str | os.PathLike[str]) -> str:
+    if os.path.isfile(certs):
+        raise NotADirectoryError(f"certs: {certs} is a file; specify the directory that contains ca.crt")
+    with open(os.path.join(certs, "ca.crt"), encoding="ascii") as file:
+        return file.read()
+
+
+def _new_context(ca: str | None) -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    if ca is not None:
+        context.load_verify_locations(cadata=ca)
+    return context
+
+
+def _unacknowledged(sock: socket.socket) -> int:
+    """Returns how many of the bytes sent the peer has not acknowledged yet, or 0 if that is unknown."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            return int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    return 0
 
 
 def _close_all(idle: collections.deque[_Idle]) -> None:
@@ -243,12 +318,12 @@ def _is_open(sock: socket.socket) -> bool:
 def _resolve(host: str, port: int, watchdog: Watchdog) -> Sequence[Any]:
     """Returns the results of getaddrinfo. That function has no timeout, so a thread calls it for a name."""
     with contextlib.suppress(socket.gaierror):
-        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+        return socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     results: queue.Queue[Sequence[Any] | OSError] = queue.Queue()
 
     def look_up() -> None:
         try:
-            results.put(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+            results.put(socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM))
         except OSError as error:
             results.put(error)
 

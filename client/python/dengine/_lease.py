@@ -10,7 +10,7 @@ from typing import Any, Mapping
 
 from ._cluster import DEFAULT_TIMEOUT, MAX_SILENCE, Cluster, Limits, OutageLog
 from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnknown, Unavailable
-from ._stop import NEVER, Stop, Stopped
+from ._stop import NEVER, ProcessStop, Stop, Stopped
 from ._values import Data, Duration, Item, to_bytes, to_key, to_seconds
 
 # These parts of the TTL count from the moment at which the last renewal was first sent.
@@ -35,8 +35,7 @@ class Lease:
         if not 1 <= self.ttl < math.inf:
             raise ValueError(f"ttl of {self.key!r} is {ttl}: want at least 1 second")
         self.etag = 0  # of the last put that was acknowledged
-        self.stop = Stop()  # ends the renewals
-        self._pid = os.getpid()
+        self.stop = ProcessStop()  # ends the renewals
         self._cluster = cluster
         self._value = to_bytes(value, "value")
         self._is_in_doubt = False  # a later put may have been executed
@@ -44,7 +43,10 @@ class Lease:
 
     def is_in_own_process(self) -> bool:
         """Reports whether this process has made the lease. A forked one must leave the key to its parent."""
-        return self._pid == os.getpid()
+        return self.stop.pid == os.getpid()
+
+    def is_released(self) -> bool:
+        return self.is_in_own_process() and self.stop.is_set()
 
     def time_until(self, part: float) -> float:
         """Returns the time until a part of the TTL has passed."""
@@ -187,6 +189,6 @@ class Lease:
 
     def abandon(self, deadline: float) -> None:
         """Deletes the key if this client may have written it. After an error, the key expires."""
-        if self.etag or self._is_in_doubt:
+        if self.is_in_own_process() and (self.etag or self._is_in_doubt):
             with contextlib.suppress(Error):
                 self.remove(deadline)

@@ -4,11 +4,23 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Any
+from typing import Any, Callable
 
 from ._cluster import DEFAULT_TIMEOUT, log
 from ._errors import Error, LockLost
 from ._lease import LOSE_AT, RENEW_AT, REPLACED, Lease
+
+
+def _start_thread(lease: Lease, name: str, keep: Callable[[], None]) -> threading.Thread:
+    def run() -> None:
+        keep()
+        # Under gevent, the thread survives a fork but threading forgets it, and exiting would print a traceback.
+        if not lease.is_in_own_process():
+            threading.Event().wait()
+
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread.start()
+    return thread
 
 
 class Lock:
@@ -29,8 +41,7 @@ class Lock:
         self._loss = ""  # why the lock was lost
         self._entered = threading.Lock()  # the first with statement takes it for good
         self._released = threading.Lock()  # the first release takes it for good
-        self._thread = threading.Thread(target=self._keep, name="dengine lock", daemon=True)
-        self._thread.start()
+        self._thread = _start_thread(lease, "dengine lock", self._keep)
 
     def _keep(self) -> None:
         reason = self._lease.keep()
@@ -40,7 +51,7 @@ class Lock:
     @property
     def lost(self) -> bool:
         """Whether the key has changed, or was not renewed for 80 % of its TTL. A long job asks now and then."""
-        if not self._loss and not self._lease.stop.is_set() and self._lease.time_until(LOSE_AT) <= 0:
+        if not self._loss and not self._lease.is_released() and self._lease.time_until(LOSE_AT) <= 0:
             self._loss = "the key was not renewed in time"
         return bool(self._loss)
 
@@ -91,8 +102,7 @@ class Registration:
 
     def __init__(self, lease: Lease):
         self._lease = lease
-        self._thread = threading.Thread(target=self._keep, name="dengine registration", daemon=True)
-        self._thread.start()
+        self._thread = _start_thread(lease, "dengine registration", self._keep)
 
     def _keep(self) -> None:
         lease = self._lease
@@ -120,7 +130,7 @@ class Registration:
         self._thread.join(lease.cleanup_deadline() - time.monotonic())
 
     def __enter__(self) -> Registration:
-        if self._lease.stop.is_set():
+        if self._lease.is_released():
             raise RuntimeError(f"the registration of {self._lease.key} was released: call register() again")
         return self
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import threading
 import time
 
@@ -15,17 +16,17 @@ class Stopped(Exception):
 class Stop:
     """A flag that any thread can set, and that sets itself at a time of time.monotonic.
 
-    Unlike threading.Event.set, set never blocks, so a signal handler may call it.
+    Unlike threading.Event.set, set never blocks, so a signal handler may call it. It wakes only the
+    thread that went to sleep last.
     """
 
     def __init__(self, at: float = math.inf):
         self.at = at
         self._gate = threading.Lock()  # set releases it, which wakes the thread that sleeps
-        self._gate.acquire()
 
     def set(self) -> None:
         self.at = -math.inf
-        with contextlib.suppress(RuntimeError):  # it was set before
+        with contextlib.suppress(RuntimeError):  # nobody is sleeping
             self._gate.release()
 
     def is_set(self) -> bool:
@@ -37,8 +38,22 @@ class Stop:
 
     def sleep(self, seconds: float) -> bool:
         """Waits for some time or until the flag is set, and reports whether it is still not set."""
-        self._gate.acquire(timeout=max(min(seconds, self.at - time.monotonic()), 0))
+        gate = threading.Lock()  # a lock from before gevent's patching would block all greenlets
+        gate.acquire()
+        self._gate = gate
+        gate.acquire(timeout=max(min(seconds, self.at - time.monotonic()), 0))
         return not self.is_set()
+
+
+class ProcessStop(Stop):
+    """A Stop that is also set in forked processes. Under gevent, background threads survive a fork."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.pid = os.getpid()
+
+    def is_set(self) -> bool:
+        return self.pid != os.getpid() or super().is_set()
 
 
 NEVER = Stop()

@@ -95,6 +95,15 @@ def to_element(step: Mapping[str, Any]) -> dict[str, Any]:
     return element
 
 
+def to_check(check: Mapping[str, Any]) -> dict[str, Any]:
+    """Is like to_element but rejects fields that a check cannot have, under the names that the caller used."""
+    element = to_element(check)
+    for name in check:
+        if name not in ("key", "etag", "exists"):
+            raise ValueError(f"a check cannot have the field {name!r}: want 'key' with either 'etag' or 'exists'")
+    return element
+
+
 def to_item(fields: Mapping[str, Any]) -> Item:
     """Returns an item or a failed check of a response. A missing key has the ETag 0."""
     return Item(to_key(_field(fields, "key")), _field(fields, "value"), parse_etag(fields.get("etag", "0")))
