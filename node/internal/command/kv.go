@@ -16,28 +16,29 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-const kvOperands = "get KEY | put KEY [VALUE] | delete KEY | list [PREFIX] | watch KEY"
+const kvOperands = "get KEY | put KEY [VALUE] | add KEY [N] | delete KEY | list [PREFIX] | watch KEY"
 
 // kvFlagVerbs has the flags of kv that only some of its verbs take.
 var kvFlagVerbs = map[string][]string{
-	"ttl": {"put"}, "if-absent": {"put"}, "if-match": {"put", "delete"}, "if-locked": {"put", "delete"},
+	"ttl": {"put", "add"}, "if-absent": {"put"}, "if-match": {"put", "delete"}, "if-locked": {"put", "add", "delete"},
 	"etag": {"get"}, "prefix": {"watch"}, "consistency": {"get", "list"},
 }
 
 // kvCommand returns the command that reads and writes keys.
 func kvCommand(stdout io.Writer) *cli.Command {
 	return &cli.Command{
-		Name: "kv", ArgsUsage: kvOperands, Usage: "get, put, delete, list or watch keys", HideHelpCommand: true,
+		Name: "kv", ArgsUsage: kvOperands, Usage: "get, put, increment, delete, list or watch keys", HideHelpCommand: true,
 		Description: "Without VALUE, put reads standard input. Put -- before a key or value that begins with a dash.\n" +
+			"add adds N, which defaults to 1, to a decimal value and prints the sum. A missing key counts as 0.\n" +
 			"list prints a line for each key: the key, a tab, and the value.\n" +
 			"watch prints the value now and after each change, or an empty line if the key does not exist. It outlasts outages.\n" +
 			"The exit status is 2 if the key does not exist, 3 if a condition does not hold, and 4 if the outcome of a write is unknown.",
 		Flags: clientFlags(
 			&cli.StringFlag{Name: "at", Usage: "instead of --url: the data directory of a node that runs on this host; this needs no token, and works while /kv is closed"},
-			&cli.DurationFlag{Name: "ttl", Usage: "put: the key expires after this duration; 0 means never", DefaultText: "never"},
+			&cli.DurationFlag{Name: "ttl", Usage: "put, add: the key expires after this duration; add sets it only on a new key", DefaultText: "never"},
 			&cli.BoolFlag{Name: "if-absent", Usage: "put: only if the key does not exist"},
 			&cli.Uint64Flag{Name: "if-match", Usage: "put, delete: only if the key has this ETag", DefaultText: "any"},
-			&cli.BoolFlag{Name: "if-locked", Usage: "put, delete: only if the lock command that runs this one still holds its lock"},
+			&cli.BoolFlag{Name: "if-locked", Usage: "put, add, delete: only if the lock command that runs this one still holds its lock"},
 			&cli.BoolFlag{Name: "etag", Usage: "get: print the ETag instead of the value"},
 			&cli.StringFlag{Name: "consistency", Usage: "get, list: linearizable, or eventual for a cheaper read that may miss recent writes", Value: string(client.Linearizable)},
 			&cli.BoolFlag{Name: "prefix", Usage: "watch: print the list of all keys that begin with KEY, and an empty line"},
@@ -55,7 +56,7 @@ func runKV(c *cli.Context, out io.Writer) error {
 	if slices.Equal(args, []string{"list"}) {
 		args = append(args, "")
 	}
-	hasValue := len(args) == 3 && args[0] == "put"
+	hasValue := len(args) == 3 && (args[0] == "put" || args[0] == "add")
 	if len(args) != 2 && !hasValue {
 		return usage
 	}
@@ -63,7 +64,7 @@ func runKV(c *cli.Context, out io.Writer) error {
 	key := args[1]
 	for name, verbs := range kvFlagVerbs {
 		if c.IsSet(name) && !slices.Contains(verbs, verb) {
-			return fmt.Errorf("--%s is only for kv %s, not for kv %s", name, strings.Join(verbs, " and "), verb)
+			return fmt.Errorf("--%s does not apply to kv %s, only to kv %s", name, verb, strings.Join(verbs, ", kv "))
 		}
 	}
 	db, err := newClient(c)
@@ -85,22 +86,50 @@ func runKV(c *cli.Context, out io.Writer) error {
 		}
 		return nil
 	case "put":
-		if hasValue {
-			return writeKey(c, db, key, client.Put(key, args[2], c.Duration("ttl")))
-		}
-		value, err := readStdin(c.Context)
-		if err != nil {
-			return err
-		}
-		return writeKey(c, db, key, client.Put(key, string(value), c.Duration("ttl")))
+		return putKey(c, db, key, args[2:])
+	case "add":
+		return addToKey(c, db, out, key, args[2:])
 	case "delete":
-		return writeKey(c, db, key, client.Delete(key))
+		_, err := writeKey(c, db, key, client.Delete(key))
+		return err
 	}
 	return usage
 }
 
+// putKey stores the value in operands, or standard input if there is none.
+func putKey(c *cli.Context, db *client.Client, key string, operands []string) (err error) {
+	var value string
+	if len(operands) > 0 {
+		value = operands[0]
+	} else {
+		value, err = readStdin(c.Context)
+		if err != nil {
+			return err
+		}
+	}
+	_, err = writeKey(c, db, key, client.Put(key, value, c.Duration("ttl")))
+	return err
+}
+
+// addToKey adds the number in operands, or 1 if there is none, and prints the sum.
+func addToKey(c *cli.Context, db *client.Client, out io.Writer, key string, operands []string) (err error) {
+	n := int64(1)
+	if len(operands) > 0 {
+		n, err = strconv.ParseInt(operands[0], 10, 64)
+		if err != nil {
+			return fmt.Errorf("cannot add %q: want a 64-bit integer", operands[0])
+		}
+	}
+	results, err := writeKey(c, db, key, client.AddWithTTL(key, n, c.Duration("ttl")))
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(out, results[0].Sum)
+	return err
+}
+
 // readStdin reads all of standard input, unless ctx is done first.
-func readStdin(ctx context.Context) ([]byte, error) {
+func readStdin(ctx context.Context) (string, error) {
 	var value []byte
 	done := make(chan error, 1)
 	go func() { // a read cannot be interrupted, so this may run until the process exits
@@ -110,14 +139,14 @@ func readStdin(ctx context.Context) ([]byte, error) {
 	}()
 	select {
 	case err := <-done:
-		return value, err
+		return string(value), err
 	case <-ctx.Done():
-		return nil, errors.New("interrupted while reading the value from standard input; nothing was written")
+		return "", errors.New("interrupted while reading the value from standard input; nothing was written")
 	}
 }
 
 // writeKey executes a write of a key with the conditions in the flags.
-func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) error {
+func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) ([]client.Result, error) {
 	ops := []client.Op{write}
 	if c.IsSet("if-match") {
 		ops = append(ops, client.If(key, c.Uint64("if-match")))
@@ -128,18 +157,18 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) er
 	if c.Bool("if-locked") {
 		etag, err := strconv.ParseUint(os.Getenv(envLockToken), 10, 64)
 		if err != nil || etag == 0 || os.Getenv(envLockKey) == "" {
-			return fmt.Errorf(`--if-locked needs %s and %s: run kv under "dengine-node lock"`, envLockKey, envLockToken)
+			return nil, fmt.Errorf(`--if-locked needs %s and %s: run kv under "dengine-node lock"`, envLockKey, envLockToken)
 		}
 		ops = append(ops, client.If(os.Getenv(envLockKey), etag))
 	}
-	_, err := db.Do(c.Context, ops...)
+	results, err := db.Do(c.Context, ops...)
 	if errors.Is(err, client.ErrConditionFailed) {
-		return exitError{exitConditionFailed, fmt.Sprintf("key %q was not changed: %v", key, err)}
+		return nil, exitError{exitConditionFailed, fmt.Sprintf("key %q was not changed: %v", key, err)}
 	}
 	if errors.Is(err, client.ErrOutcomeUnknown) {
-		return exitError{exitOutcomeUnknown, err.Error()}
+		return nil, exitError{exitOutcomeUnknown, err.Error()}
 	}
-	return err
+	return results, err
 }
 
 // printValue prints the value of a key, or its ETag.

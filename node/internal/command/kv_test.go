@@ -123,6 +123,10 @@ func testVerbs(t *testing.T, c *nodetest.Cluster) {
 		{[]string{"delete", odd, "--certs", "missing"}, 1, ""}, // also a setting of the node
 		{[]string{"delete", odd}, 0, ""},
 		{[]string{"get", odd}, 2, ""},
+		{[]string{"add", "counter", "--ttl", "1h"}, 0, "1\n"},
+		{[]string{"add", "counter", "--", "-5"}, 0, "-4\n"},
+		{[]string{"add", "counter", "1.5"}, 1, ""},
+		{[]string{"add", "counter", "--ttl", "1ms"}, 1, ""},
 	} {
 		start(t, c.URL, append([]string{"kv"}, step.args...)...).ends(step.status, step.output)
 	}
