@@ -239,7 +239,7 @@ func TestTCPUnreachableReplicas(t *testing.T) {
 			var replicas string
 			p := startTCP(t, func(cfg *lb.Config) {
 				replicas = cfg.ListenReplicas
-				cfg.ConnectTimeout = 200 * time.Millisecond // longer than a backend rests after a failure
+				cfg.ConnectTimeout = 200 * time.Millisecond
 				if want == "" {
 					cfg.Backends[0].HTTP = silentPort(t)
 					cfg.HoldTimeout = 100 * time.Millisecond

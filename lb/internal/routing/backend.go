@@ -96,10 +96,7 @@ type Backend struct {
 	claim       uint64 // counts the claims to be the primary; 0: the backend reports that it is not
 	suspect     error  // see Registry.Suspect; nil: the last report counts
 	drained     bool   // see Registry.Drain
-	// isServing means that the HTTP port has responded to the last probe, although the health port
-	// does not respond.
-	isServing bool
-	port      portState
+	port        portState
 
 	condition Condition
 	logged    loggedCondition
@@ -276,13 +273,6 @@ func (g *Registry) Probe(be *Backend, limit time.Duration) {
 			be.Outlier.NoteResponse()
 		}
 		be.Outlier.probed.Store(0)
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		isServing := err == nil
-		if be.isServing != isServing {
-			be.isServing = isServing
-			g.publish()
-		}
 	})
 }
 

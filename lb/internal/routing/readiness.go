@@ -35,14 +35,14 @@ func (g *Registry) sweepPort(be *Backend) {
 	case responses != be.port.responses:
 		be.port.responses = responses
 		g.setPortError(be, nil)
-	case g.kind == healthcheck.KindDengine, be.port.err != nil:
+	case g.kind == healthcheck.KindDengine, be.observation.Up && be.port.err != nil:
 		g.checkPort(be)
 	}
 }
 
 // checkPort is like CheckPort, but the lock is held.
 func (g *Registry) checkPort(be *Backend) {
-	if be.port.isChecking || !be.observation.Up || be.health == be.HTTP || g.ctx.Err() != nil {
+	if be.port.isChecking || be.health == be.HTTP || g.ctx.Err() != nil {
 		return
 	}
 	be.port.isChecking = true
@@ -53,7 +53,7 @@ func (g *Registry) checkPort(be *Backend) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		be.port.isChecking = false
-		if be.observation.Up && be.Outlier.Responses.Load() == responses && g.ctx.Err() == nil {
+		if err == nil || be.Outlier.Responses.Load() == responses {
 			g.setPortError(be, err)
 		}
 	})
@@ -61,32 +61,21 @@ func (g *Registry) checkPort(be *Backend) {
 
 // setPortError records the state of the port for requests, and publishes changes. The lock is held.
 func (g *Registry) setPortError(be *Backend, err error) {
-	if (err == nil) != (be.port.err == nil) {
+	if (err == nil) != (be.port.err == nil) && g.ctx.Err() == nil {
 		be.port.err = err
 		g.publish()
 	}
 }
 
-// Outage describes a period in which the backends cannot serve both reads and writes.
-type Outage struct {
-	Reason string    // empty if there is no outage
-	Since  time.Time // zero if the backends have never been able to serve
-}
-
-// Outage returns the current outage, if any.
-func (g *Registry) Outage() Outage {
+// Outage returns why the backends cannot serve both reads and writes, or "" if they can. It ignores
+// an outage that is younger than grace, unless the backends have never been able to serve.
+func (g *Registry) Outage(grace time.Duration) string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.outage
-}
-
-// updateOutage updates the outage for a newly published View. The lock is held.
-func (g *Registry) updateOutage(old, v *View) {
-	couldServe := old != nil && g.outage.Reason == ""
-	g.outage.Reason = v.outageReason()
-	if couldServe && g.outage.Reason != "" {
-		g.outage.Since = time.Now()
+	if time.Since(g.outageStart) < grace {
+		return ""
 	}
+	return g.View().outage
 }
 
 // outageReason returns why the backends cannot serve both reads and writes, or "" if they can.

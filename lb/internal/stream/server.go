@@ -53,7 +53,7 @@ type Server struct {
 	mu      sync.Mutex
 	opened  map[net.Conn]time.Time         // when each open connection of a client was accepted
 	links   map[*link]func() bool          // the functions stop waiting for the end of ctx
-	resting map[*routing.Backend]time.Time // backends that could not be reached: no connection tries them until then
+	resting map[*routing.Backend]time.Time // backends that may be shutting down; no connection tries them until then
 }
 
 // The reasons why connections end.
@@ -225,13 +225,10 @@ func (s *Server) connect(client *net.TCPConn, from netip.Addr, toReplica bool) (
 			}
 			backend.Errors.Add(1)
 			s.registry.CheckNow(backend)
-			// All connections avoid a backend that cannot be reached. If only greet has failed, the
-			// client may be the cause, and only this connection waits.
+			// Try the next backend if this one is unreachable. If only greet has failed, the client
+			// may be the cause, so wait first.
 			if err != nil {
 				backend.Streams.Add(-1)
-				s.mu.Lock()
-				s.resting[backend] = time.Now().Add(pause)
-				s.mu.Unlock()
 				s.registry.CheckPort(backend)
 				unreachable = append(unreachable, backend)
 				wasRefused := errors.Is(err, syscall.ECONNREFUSED) // which took no time
