@@ -85,3 +85,20 @@ func TestETagsContinueAfterThoseOfTheBackup(t *testing.T) {
 		t.Errorf("revision = %d, want more than 4e18", got)
 	}
 }
+
+// An edited backup must keep its first line. Without the lineage in it, the restored cluster would not
+// fence the old nodes, and balancers would not switch to it.
+func TestAdviceForAnEditedBackupKeepsItsLineage(t *testing.T) {
+	t.Parallel()
+	const edited = `{"dengine_backup":1,"keys":2,"lineage":[{"cluster":"c"}]}` + "\n" + `{"key":"a","value":"1"}`
+	const advice = `set "keys" to 1 in that line`
+	_, _, err := backup.ReadState(strings.NewReader(edited))
+	if err == nil || !strings.Contains(err.Error(), advice) {
+		t.Fatalf("error = %v, want one that contains %q", err, advice)
+	}
+	corrected := strings.Replace(edited, `"keys":2`, `"keys":1`, 1)
+	_, info, err := backup.ReadState(strings.NewReader(corrected))
+	if err != nil || len(info.Lineage) != 1 {
+		t.Errorf("lineage = %v, error = %v, want cluster c", info.Lineage, err)
+	}
+}

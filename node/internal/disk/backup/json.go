@@ -85,7 +85,7 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 	}
 	if header.Format != 0 && header.Keys != m.Len() {
 		return nil, Info{}, fmt.Errorf("%w: it has %d keys, and its first line says %d: "+
-			"it is truncated, or was edited; in the second case, remove the first line", ErrBad, m.Len(), header.Keys)
+			`it is truncated or was edited; if you edited it, set "keys" to %d in that line`, ErrBad, m.Len(), header.Keys, m.Len())
 	}
 	if (header.Index|header.Term)>>counterBits != 0 {
 		return nil, Info{}, fmt.Errorf("%w: the index or the term in its first line is too large: remove that line", ErrBad)
