@@ -17,6 +17,7 @@ if library == "gevent":  # after the client was created, as with gunicorn --prel
 
 import os
 import signal
+import socket
 import threading
 import time
 
@@ -34,6 +35,17 @@ ran = []
 threading.Timer(0.05, ran.append, [True]).start()
 dengine._stop.NEVER.sleep(0.3)
 assert ran, "a pause blocked all threads"
+
+# Calls that the library's own timeout interrupts still leave a server that hangs.
+Timeout = sys.modules[library].Timeout
+with socket.create_server(("127.0.0.1", 0)) as hung:
+    two = dengine.Client([f"127.0.0.1:{hung.getsockname()[1]}", url])
+    item = None
+    for _ in range(20):
+        with Timeout(0.4, False):
+            item = two.get(prefix + "n")
+            break
+    assert item, "the client stayed at the server that hangs"
 
 # A forked process does not keep its parent's lock alive.
 parent = os.fork()

@@ -169,7 +169,12 @@ class Cluster:
             # A new connection to the only server leaves nothing else to save time for.
             is_only_server = len(self._servers) == 1 and not limits.is_endless
             watchdog = Watchdog(max(silence, limits.silence) if is_only_server else silence, silence, deadline, limits.stop)
-            attempt = server.attempt(path, body, headers, limits.wait, watchdog, needs_new_connection)
+            try:
+                attempt = server.attempt(path, body, headers, limits.wait, watchdog, needs_new_connection)
+            except BaseException:  # the caller may have a shorter timeout of its own, such as gevent.Timeout
+                if self._rotation.waited(index, watchdog.silent_since):
+                    self._leave(index, has_lost_connection=True)
+                raise
             if not _is_retried(attempt.status):
                 self._rotation.served(index, has_failed_over)
             if attempt.status in (200, 304):
@@ -189,7 +194,7 @@ class Cluster:
             ran_out_of_time = isinstance(attempt.failure, Silent) or attempt.is_withdrawn
             is_servers_fault = not ran_out_of_time or self._rotation.waited(index, watchdog.silent_since)
             if is_servers_fault:
-                self._leave(index, attempt)
+                self._leave(index, has_lost_connection=attempt.failure is not None)
             needs_new_connection = not is_servers_fault  # the idle connections are kept, but they may be dead
             index = (index + 1) % len(self._servers)
             has_failed_over = True
@@ -225,11 +230,11 @@ class Cluster:
         deadline = now + self.timeout if limits.deadline is None else limits.deadline
         return deadline, min(max((deadline - now - limits.wait) / 2, _MIN_SILENCE), limits.silence)
 
-    def _leave(self, index: int, attempt: Attempt) -> None:
+    def _leave(self, index: int, has_lost_connection: bool) -> None:
         """Moves the whole client on from a server that has failed."""
         self._rotation.leave(index)
         # What has broken one connection, such as a NAT that has lost its table, has broken the idle ones too.
-        if attempt.failure is not None:
+        if has_lost_connection:
             for server in self._servers:
                 server.close_idle()
 
