@@ -26,6 +26,10 @@
 //
 // A Client reads ca.crt once, so restart your program after the cluster has got a new CA.
 //
+// A proxy that retries PUT and DELETE, as nginx does by default, can hide that its first attempt was
+// executed. The write is still executed only once, but if the cluster then stays down, the error can lack
+// [ErrOutcomeUnknown]. Turn such retries off; see docs/guides/balancers.md.
+//
 // The package shares its module with the servers. Your program links none of their dependencies, but
 // their versions take part in the version selection of your module.
 //
