@@ -3,6 +3,7 @@ package routing
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
@@ -125,4 +126,20 @@ func (g *Registry) Conditions(v *View) (conditions []Condition) {
 		conditions = append(conditions, n.Backend.condition)
 	}
 	return conditions
+}
+
+// warnSeveralLeaders warns once if several backends of another service claim to lead for longer than a
+// switchover takes. The lock is held.
+func (g *Registry) warnSeveralLeaders() {
+	v := g.View()
+	isRival := func(n Node) bool { return n.Primary && n.Backend != v.Leader() }
+	if v.Kind != healthcheck.KindLeader || !slices.ContainsFunc(v.Nodes, isRival) {
+		g.contestedSweeps = 0
+		return
+	}
+	g.contestedSweeps++
+	if g.contestedSweeps == 3 {
+		g.log.Warn("several backends claim to be the leader: followers must answer the primary path with 503, "+
+			"so check that no catch-all route serves it", zap.String("path", g.cfg.Checks.PrimaryPath))
+	}
 }
