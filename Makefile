@@ -1,6 +1,6 @@
-# What people and CI often do with dengine is a target here. "make help" lists them, and CONTRIBUTING.md has rarer commands.
+# Common tasks for developers and CI. Run "make help" for a list; CONTRIBUTING.md covers less common commands.
 #
-# Some targets take variables, as in "make chaos ROUNDS=5". The comment above such a target names them.
+# Some targets take variables, as in "make chaos ROUNDS=5". These are documented above each target.
 
 BIN := bin
 GO  ?= go
@@ -8,7 +8,7 @@ GO  ?= go
 .PHONY: help build up down test test-slow test-all race race-short sim fuzz reference lint failover hostile restart steady soak chaos chaos-broken compare upgrade bench patroni redraw dist
 
 build: ## build the three programs into bin/
-	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build on a machine takes about a minute."
+	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build takes about a minute."
 	@$(GO) build -o $(BIN)/ ./cmd/...
 
 help: ## list the targets
@@ -17,7 +17,7 @@ help: ## list the targets
 up: build ## run three nodes and the balancer until Ctrl-C
 	@$(BIN)/dengine-up
 
-down: build ## stop your running cluster, from whichever checkout it was started
+down: build ## stop your running cluster, even if it was started from another checkout
 	@$(BIN)/dengine-up down
 
 
@@ -27,10 +27,10 @@ down: build ## stop your running cluster, from whichever checkout it was started
 IMPORTS_SYNC := {{range .Imports}}{{if eq . "sync"}}{{$$.ImportPath}}{{end}}{{end}}
 CONCURRENT = ./node $(shell $(GO) list -f '$(IMPORTS_SYNC)' ./lb/... ./node/... ./internal/... ./healthcheck ./client)
 
-# Most tests wait more than they compute, so more of them run at the same time than there are processors.
+# Most tests spend their time waiting, so run more of them in parallel than there are CPUs.
 GOTEST := $(GO) test -count=1 -vet=off -timeout=30m -p=4 -parallel=4 -exec="'$(CURDIR)/test/tmpfs.sh'"
 
-# By default, every process with the race detector sleeps for a second before it exits.
+# By default, a process built with the race detector sleeps for a second before exiting.
 export GORACE ?= atexit_sleep_ms=0
 
 # "make test" leaves these packages to "make test-slow", except for the essential tests below.
@@ -56,38 +56,38 @@ test: ## run the unit tests, the main simulator scenarios and the README's comma
 	@$(GOTEST) -benchtime=2000x $(QUICK)
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
-test-slow: ## run the tests that "make test" leaves out (4 minutes)
+test-slow: ## run the tests that "make test" skips (4 minutes)
 	@mkdir -p $(BIN) && : >"$$DENGINE_TEST_SKIPS"
 	@$(GOTEST) -skip=$(ESSENTIAL_PATTERN) $(SLOW)
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
 test-all: test test-slow ## run every test once (7 minutes)
 
-# The race detector needs cgo, and so a C compiler.
-race: ## run every test, and every program, with the race detector (15 minutes)
+# The race detector needs cgo, and therefore a C compiler.
+race: ## run all tests and binaries under the race detector (15 minutes)
 	$(GO) test -count=1 -race -timeout=30m ./...
 
-race-short: ## run one round of chaos, and the short tests of concurrent libraries, with the race detector (3 minutes)
+race-short: ## run one chaos round and the short concurrency tests with -race (3 minutes)
 	@$(GOTEST) -race -run=TestProgramsHaveNoDataRace ./test/chaos
 	@$(GOTEST) -race -short $(CONCURRENT)
 
-# MINUTES=10 is how long random schedules run. SCHEDULES=2000 runs a number of them instead, and SEED=1 is the seed of the first one.
-# The first failure ends the run. Without SCHEDULES, the scenarios follow, which arrange what random faults seldom do.
-sim: ## run clusters in virtual time under random faults, and print what was covered (2 minutes)
+# MINUTES=10 sets how long to run random schedules. SCHEDULES=2000 runs a fixed number instead, and SEED=1 sets the first seed.
+# The run stops at the first failure. Unless SCHEDULES is set, it then runs scripted scenarios that random faults rarely produce.
+sim: ## simulate clusters under random faults and report coverage (2 minutes)
 	@$(GOTEST) -timeout=0 -v -run=TestRandomSchedules ./node/internal/consensus/sim -seed $(or $(SEED),$(shell date +%s)) \
 		$(if $(SCHEDULES),-schedules $(SCHEDULES),-minutes $(or $(MINUTES),1)) | awk '/^FAIL/ { failed = 1 } !/^ *(=== |--- PASS)/; END { exit failed }'
 	@$(if $(SCHEDULES),,$(GOTEST) -failfast -skip=TestRandomSchedules ./node/internal/consensus/sim)
 
 # FUZZTIME=10m is the time for each fuzz target. FUZZ=Cursor runs only the targets whose name matches.
 FUZZTIME ?= 10s
-fuzz: ## run every fuzz target for FUZZTIME (10s), and the model of membership
+fuzz: ## run every fuzz target for FUZZTIME (10s), then the membership model
 	@GO=$(GO) .ci/fuzz $(FUZZTIME) $(if $(FUZZ),'$(FUZZ)')
 	$(if $(FUZZ),,$(GO) test -count=1 ./node/internal/consensus/internal/membership -runs 100000)
 
-reference: ## write the generated pages of docs/reference: commands, settings and metrics
+reference: ## regenerate the command, setting and metric pages in docs/reference
 	@$(GOTEST) -run=TestReferenceOf ./test/e2e -update
 
-lint: ## check formatting, code, and the build for macOS
+lint: ## check formatting, run the linters and check the macOS build
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "run gofmt -w on: $$unformatted"; exit 1; }
 	$(GO) vet ./...
 	$(GO) -C bench/compare vet ./...
@@ -102,54 +102,54 @@ lint: ## check formatting, code, and the build for macOS
 option = $(if $($1),$2 $($1))
 
 # FAULT=kill-leader,rolling and FRONT=dengine,caddy choose rows of the table. KILLS=5 is the number of attempts for each.
-failover: ## measure what clients see when something breaks (75 minutes)
+failover: ## measure how faults affect clients (75 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/failover
 	@$(BIN)/failover $(call option,KILLS,--kills) $(call option,RIVAL_KILLS,--rival-kills) $(call option,LASTS,--lasts) $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
 # FAULT=connections,uploads and FRONT=dengine,haproxy-best choose rows of the table.
-hostile: ## measure what other clients see while one client tries to use up a resource (3 minutes)
+hostile: ## measure how one resource-hogging client affects the others (3 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/failover
 	@$(BIN)/failover --hostile $(call option,FAULT,--fault) $(call option,FRONT,--front)
 
 # UPGRADES=2 is the number of upgrades.
-restart: ## measure what clients see while the balancer is upgraded, and while HAProxy is (2 minutes)
+restart: ## measure how upgrading dengine-lb or HAProxy affects clients (2 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/restart
 	@$(BIN)/restart $(call option,UPGRADES,--upgrades)
 
 # LOOPS=8 is the number of busy processes. MINUTES=1 is how long they run.
-# PAUSE=400ms stops each leader for that long, every 10 s.
+# PAUSE=400ms pauses the leader for that long every 10 s.
 steady: ## check that healthy clusters keep their leaders on a busy machine (12 minutes)
 	@$(GO) build -o $(BIN)/ ./test/steady
 	@$(BIN)/steady $(call option,LOOPS,--loops) $(call option,PAUSE,--pause) $(if $(MINUTES),--for $(MINUTES)m)
 
-# PYTHON=1 uses the client for Python. MINUTES=12 is the length. DIRECT=1 writes to the nodes without a balancer.
+# PYTHON=1 uses the Python client. MINUTES=12 sets the duration. DIRECT=1 writes to the nodes without a balancer.
 soak: ## check that a client writes at full speed while leaders are killed (15 minutes)
 	@$(GO) build -o $(BIN)/ ./test/soak
 	@$(BIN)/soak $(call option,MINUTES,--rounds) $(if $(PYTHON),--python) $(if $(DIRECT),--direct)
 
 # ROUNDS=200 SECONDS=60 SEED=1 FAULTS=kill,pause+slow LEVEL=linearizable|eventual STALENESS=500ms NODES=3|5 STORE=bolt|wal
 # JOBS=2 SUMMARY=FILE RESUME=1 are explained by "bin/chaos --help" and docs/internals/chaos.md.
-chaos: ## check the histories of clusters under faults with porcupine (45 minutes)
+chaos: ## inject faults and check the histories with Porcupine (45 minutes)
 	@$(GO) build -o $(BIN)/chaos ./test/chaos/cmd
 	@$(BIN)/chaos --results bench/results/chaos.jsonl $(call option,ROUNDS,--rounds) $(call option,SECONDS,--seconds) \
 		$(call option,SEED,--seed) $(call option,FAULTS,--faults) $(call option,LEVEL,--level) $(call option,STALENESS,--staleness) \
 		$(call option,NODES,--nodes) $(call option,STORE,--store) $(call option,JOBS,--jobs) \
 		$(call option,SUMMARY,--summary) $(if $(RESUME),--resume)
 
-chaos-broken: ## check that each workload of chaos finds nodes that are broken on purpose (4 minutes)
+chaos-broken: ## check that each chaos workload catches deliberately broken nodes (4 minutes)
 	DENGINE_TEST_CHAOS_BROKEN=1 $(GO) test -count=1 -v -timeout=30m -run=TestEveryWorkloadCatchesBrokenNodes ./test/chaos
 
-# BASE=HEAD~1 is the revision to compare with. SECONDS=150 limits the total time, for a first answer.
-compare: ## check that dengine is as fast as in the revision BASE (12 minutes)
+# BASE=HEAD~1 is the revision to compare with. SECONDS=150 limits the total time, for a quick estimate.
+compare: ## check for performance regressions against revision BASE (12 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/revisions
 	@$(BIN)/revisions --base '$(BASE)' $(call option,SECONDS,--seconds)
 
-upgrade: ## upgrade a cluster from the revision BASE under load, and return one node in between (2 minutes)
+upgrade: ## upgrade from revision BASE under load, rolling back one node midway (2 minutes)
 	@$(GO) build -o $(BIN)/ ./bench/revisions
 	@$(BIN)/revisions --base '$(BASE)' --upgrade
 
 # SECONDS=1 is the length of a measurement, and RUNS=2 the number of repetitions. ONLY=reads, ONLY=writes, ONLY=clients, ONLY=transactions, ONLY=proxy, ONLY=scale
-# or ONLY=get-16,node-put measures a part. KEYS=1000,1000000 are the numbers of keys for ONLY=scale.
+# or ONLY=get-16,node-put runs a subset. KEYS=1000,1000000 sets the key counts for ONLY=scale.
 bench: ## compare throughput with etcd and other proxies (1 hour)
 	@$(GO) -C bench/compare vet ./... && $(GO) -C bench/compare test -timeout=5m ./...
 	@$(GO) -C bench/compare build -o ../../$(BIN)/ .
@@ -157,12 +157,12 @@ bench: ## compare throughput with etcd and other proxies (1 hour)
 
 # SWITCHOVERS=20 is the number of switchovers. The target needs root, and the Debian packages postgresql, etcd-server,
 # haproxy and python3-venv. It installs Patroni in bin/, from PyPI.
-patroni: build ## compare failovers of PostgreSQL through the balancer and HAProxy (3 minutes)
+patroni: build ## compare PostgreSQL failovers behind dengine-lb and HAProxy (3 minutes)
 	@[ -x $(BIN)/patroni/bin/patroni ] || { /usr/bin/python3 -m venv $(BIN)/patroni && $(BIN)/patroni/bin/pip install -q 'patroni[etcd3]' psycopg2-binary; }
 	@$(GO) -C bench/compare build -o ../../$(BIN)/switchover ./patroni
 	@$(BIN)/switchover --patroni $(BIN)/patroni/bin/patroni $(call option,SWITCHOVERS,--switchovers)
 
-redraw: ## write the tables and charts in bench/results from the stored results, without measuring
+redraw: ## regenerate the tables and charts in bench/results from stored results
 	@$(GO) -C bench/compare build -o ../../$(BIN)/ .
 	@$(BIN)/compare --redraw
 	@$(GO) run ./bench/failover --redraw
