@@ -126,7 +126,7 @@ func TestCommandsAtADataDirectory(t *testing.T) {
 	}
 	harness.Eventually(t, "doctor to see the leader and the program's version", func() error {
 		out, _ := runProgram(t, nil, "doctor", "--at", dir) // a busy machine may cause other findings
-		if !strings.Contains(out, "for lack of a health port: n2 and n3\naddresses  all") || !strings.Contains(out, " on dengine ") {
+		if !strings.Contains(out, "(no health port): n2 and n3\naddresses  all") || !strings.Contains(out, " on dengine ") {
 			return fmt.Errorf("it prints %q", out)
 		}
 		return nil

@@ -37,7 +37,7 @@ func TestDoctor(t *testing.T) {
 	leader, followers := c.Leader(), c.Followers()
 	ask := []string{"--at", leader.Health}
 	// On a busy machine, doctor may have findings about disks and timers.
-	eventually([]string{"--at", followers[0].Dir}, "members 3 of 3 serve, and "+leader.Name+" leads", "addresses all answer", "settings the same on all")
+	eventually([]string{"--at", followers[0].Dir}, "members 3 of 3 serving; "+leader.Name+" is the leader", "addresses all reachable", "settings consistent across members")
 
 	followers[1].Stop()
 	tokens := filepath.Join(t.TempDir(), "tokens")
@@ -47,10 +47,10 @@ func TestDoctor(t *testing.T) {
 	followers[1].StartWith("--max-value-bytes", "2MiB", "--tokens", tokens)
 	followers[0].Fault("slow 70ms")
 	followers[0].Fault("clock 1h")
-	eventually(append(ask, "--save", file), "! max_value_bytes differs: ", "2097152 at "+followers[1].Name, "! tokens differs: ", "none at ",
-		"! the disk of "+followers[0].Name+" is slow: it takes ", "! the clock of "+followers[0].Name+" is 1h0m0s ahead of")
+	eventually(append(ask, "--save", file), "! max_value_bytes differs: ", "2097152 on "+followers[1].Name, "! tokens differs: ", "none on ",
+		"! "+followers[0].Name+"'s disk is slow: log writes are taking ", "! "+followers[0].Name+"'s clock is 1h0m0s ahead of")
 	followers[1].Stop()
-	eventually(ask, "! "+followers[1].Name+" does not answer at "+followers[1].Health+": connection refused", "2 of 3 voters run with their data")
+	eventually(ask, "! "+followers[1].Name+" is not responding at "+followers[1].Health+": connection refused", "2 of 3 voters are up and have their data")
 
 	// A node of another cluster at a member's address is not taken for the member.
 	ports := harness.FreePorts(t, 2)

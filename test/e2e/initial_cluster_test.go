@@ -41,7 +41,7 @@ func TestOneLineOnEachHost(t *testing.T) {
 	for name := range addrs {
 		start(name)
 	}
-	await("d-3", "doctor", "4 of 4 serve")
+	await("d-3", "doctor", "4 of 4 serving")
 	h.run("d-3", "dengine-node kv put colour blue")
 	h.run("d-0", "dengine-node backup >backup")
 	await("d-0", "restore <backup", "replaces no data")

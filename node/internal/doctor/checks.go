@@ -19,7 +19,7 @@ type Check struct {
 	Findings []Finding `json:"findings,omitempty"`
 }
 
-// Finding is a problem, its consequence, and what a person should do about it.
+// Finding is a problem, its consequence, and how to fix it.
 type Finding struct {
 	Problem     string `json:"problem"`
 	Consequence string `json:"consequence,omitempty"`
@@ -30,10 +30,10 @@ type Finding struct {
 const (
 	maxClockSkew       = 500 * time.Millisecond
 	slowWrite          = 50 * time.Millisecond // median time to write to the log
-	minFreeShare       = 0.1                   // share of the disk that should be free, unless ampleFreeBytes is free
-	ampleFreeBytes     = 10 << 30              // bytes that are enough on any disk
-	maxQuotaShare      = 0.8                   // share of the quota that the data may take
-	maxTimerDelayShare = 0.5                   // of the heartbeat timeout
+	minFreeShare       = 0.1                   // fraction of the disk that should be free, unless ampleFreeBytes is free
+	ampleFreeBytes     = 10 << 30              // enough free space for a disk of any size
+	maxQuotaShare      = 0.8                   // fraction of the quota that may be in use
+	maxTimerDelayShare = 0.5                   // fraction of the heartbeat timeout
 )
 
 // Examine runs all checks on the responses.
@@ -75,12 +75,12 @@ func (a Responses) newestStatus() (newest engine.Status) {
 }
 
 // checkClocks compares the clocks of the members. Each clock was read between the request and the
-// response, so its difference to the asking program's clock is known as a range.
+// response, so its offset from the local clock is only known to lie within a range.
 func (a Responses) checkClocks() Check {
 	c := Check{Name: "clocks"}
 	type clock struct {
 		id          string
-		least, most time.Duration // range of the time by which this clock is ahead of the asking program's
+		least, most time.Duration // bounds on how far this clock is ahead of the local one
 	}
 	byLeast := func(x, y clock) int { return cmp.Compare(x.least, y.least) }
 	byMost := func(x, y clock) int { return cmp.Compare(x.most, y.most) }
@@ -91,7 +91,7 @@ func (a Responses) checkClocks() Check {
 		}
 	}
 	if len(all) == 0 {
-		c.Summary = "no member has sent its time"
+		c.Summary = "no member reported its time"
 		return c
 	}
 	c.Summary = "at most " + formatDuration(slices.MaxFunc(all, byMost).most-slices.MinFunc(all, byLeast).least) + " apart"
@@ -105,15 +105,15 @@ func (a Responses) checkClocks() Check {
 			direction = "behind"
 		}
 		if gap > maxClockSkew {
-			c.addFinding(fmt.Sprintf("the clock of %s is %s %s that of %s", one.id, formatDuration(gap), direction, middle.id),
-				"Reads and writes do not depend on clocks, but the order of events in the logs of several nodes is unclear.",
-				"Synchronise the clock of its host with chrony or systemd-timesyncd.")
+			c.addFinding(fmt.Sprintf("%s's clock is %s %s %s's", one.id, formatDuration(gap), direction, middle.id),
+				"Reads and writes do not depend on clocks, but skew makes it hard to correlate logs across nodes.",
+				"Synchronise the host's clock with chrony or systemd-timesyncd.")
 		}
 	}
 	return c
 }
 
-// checkDisks looks for disks that are slow, hang, or are nearly full.
+// checkDisks looks for disks that are slow, stalled or nearly full.
 func (a Responses) checkDisks() Check {
 	c := Check{Name: "disks"}
 	var slowest time.Duration
@@ -127,17 +127,17 @@ func (a Responses) checkDisks() Check {
 		slowest = max(slowest, median)
 		switch {
 		case d.Stuck:
-			c.addFinding(fmt.Sprintf("the disk of %s hangs: a write has taken %s so far", m.ID, d.StuckFor),
-				"The node sends no heartbeats and no votes meanwhile, and another node leads.",
-				"Look for disk errors in the kernel's log (dmesg), and replace the disk.")
+			c.addFinding(fmt.Sprintf("%s's disk is stalled: a write has been pending for %s", m.ID, d.StuckFor),
+				"Until the write completes, the node does not send heartbeats or vote, which leaves leadership to another node.",
+				"Check the kernel log (dmesg) for disk errors and replace the disk.")
 		case median > slowWrite:
-			c.addFinding(fmt.Sprintf("the disk of %s is slow: it takes %s to write to the log", m.ID, formatDuration(median)),
-				"Each write waits for the disks of a majority. If this node leads or is needed for a majority, all writes take that long.",
-				"Look for other programs that write to this disk (iostat -x 1), and put data_dir on an SSD, best with power-loss protection.")
+			c.addFinding(fmt.Sprintf("%s's disk is slow: log writes are taking %s", m.ID, formatDuration(median)),
+				"Writes must reach disk on a majority of nodes. If this node is the leader or is needed for a majority, every write takes that long.",
+				"Check for other I/O on this disk (iostat -x 1), and put data_dir on an SSD, ideally one with power-loss protection.")
 		case timeout > 0 && worst > timeout/2:
-			c.addFinding(fmt.Sprintf("a write to the log of %s took %s within the last minutes", m.ID, formatDuration(worst)),
-				fmt.Sprintf("After %s (disk_timeout), the node stops sending heartbeats and votes, and another node leads.", formatDuration(timeout)),
-				"Look for other programs that write to this disk (iostat -x 1): backups, logs, virtual machines on the same storage.")
+			c.addFinding(fmt.Sprintf("a log write on %s took %s in the last few minutes", m.ID, formatDuration(worst)),
+				fmt.Sprintf("If a write takes longer than %s (disk_timeout), the node stops sending heartbeats and votes, which leaves leadership to another node.", formatDuration(timeout)),
+				"Check for other I/O on this disk (iostat -x 1), such as backups, logging or VMs that share the storage.")
 		}
 		if d.Size == 0 {
 			continue
@@ -146,14 +146,14 @@ func (a Responses) checkDisks() Check {
 		free := float64(d.Free) / float64(d.Size)
 		least = min(least, free)
 		if free < minFreeShare && d.Free < ampleFreeBytes {
-			c.addFinding(fmt.Sprintf("the disk of %s is nearly full: %.0f %% are free (%d MiB)", m.ID, 100*free, d.Free>>20),
-				"A leader without free space rejects writes (no_room). A node that cannot write its log exits.",
-				"Delete other files on the disk of "+m.Status.DataDir+", or enlarge it. Delete nothing in that directory.")
+			c.addFinding(fmt.Sprintf("%s's disk is nearly full: %.0f%% free (%d MiB)", m.ID, 100*free, d.Free>>20),
+				"A leader that runs out of space rejects writes (no_room). A node that cannot write its log exits.",
+				"Free up space on the disk that holds "+m.Status.DataDir+", or grow it. Do not delete anything in that directory.")
 		}
 	}
-	c.Summary = "unknown: no node uses its disk yet"
+	c.Summary = "unknown: no node is using its disk yet"
 	if isKnown {
-		c.Summary = fmt.Sprintf("at worst, %s for a write to the log and %.0f %% free", formatDuration(slowest), 100*least)
+		c.Summary = fmt.Sprintf("at worst, %s per log write and %.0f%% free", formatDuration(slowest), 100*least)
 	}
 	return c
 }
@@ -163,8 +163,8 @@ func (a Responses) checkQuota() Check {
 	c := Check{Name: "quota", Summary: "unknown"}
 	for _, m := range a.withStatus() {
 		if d := m.Status.Data; max(d.Bytes, d.Quota) > d.MaxQuota {
-			c.addFinding(fmt.Sprintf("%s has memory for only %d MiB of data", m.ID, d.MaxQuota>>20),
-				"The node may run out of memory before writes are refused.",
+			c.addFinding(fmt.Sprintf("%s only has enough memory for %d MiB of data", m.ID, d.MaxQuota>>20),
+				"The node may run out of memory before the quota is reached.",
 				"Give the node more memory, or delete keys and lower max_data_bytes.")
 		}
 	}
@@ -172,16 +172,16 @@ func (a Responses) checkQuota() Check {
 	if d.Quota == 0 {
 		return c
 	}
-	c.Summary = fmt.Sprintf("the data takes %d %% of %d MiB", 100*d.Bytes/d.Quota, d.Quota>>20)
+	c.Summary = fmt.Sprintf("%d%% of %d MiB used", 100*d.Bytes/d.Quota, d.Quota>>20)
 	if float64(d.Bytes) >= maxQuotaShare*float64(d.Quota) {
 		c.addFinding(c.Summary,
-			"At 100 %, writes that add data are refused (quota_exceeded).",
+			"At 100%, writes that add data are rejected (quota_exceeded).",
 			"Delete keys, or give the nodes more memory and raise max_data_bytes.")
 	}
 	return c
 }
 
-// checkTables looks for tables that nearly lack room to recognise the retries of new writes.
+// checkTables looks for deduplication tables that are nearly full.
 func (a Responses) checkTables() Check {
 	c := Check{Name: "tables", Summary: "unknown"}
 	newest := a.newestStatus()
@@ -189,16 +189,16 @@ func (a Responses) checkTables() Check {
 	for _, table := range slices.Sorted(maps.Keys(newest.Tables)) {
 		share := newest.Tables[table]
 		fullest = max(fullest, share)
-		c.Summary = fmt.Sprintf("at most %.0f %% full", 100*fullest)
+		c.Summary = fmt.Sprintf("at most %.0f%% full", 100*fullest)
 		if share >= engine.NearlyFull {
 			consequence, remedy := table.Advice()
-			c.addFinding(fmt.Sprintf("the table %s is %.0f %% full", table, 100*share), consequence, remedy)
+			c.addFinding(fmt.Sprintf("the %s deduplication table is %.0f%% full", table, 100*share), consequence, remedy)
 		}
 	}
 	return c
 }
 
-// checkTimers looks for processes that were not scheduled in time. Its summary has the leader timeout, which
+// checkTimers looks for processes that were not scheduled in time. Its summary includes the leader timeout, which
 // such delays raise.
 func (a Responses) checkTimers() Check {
 	c := Check{Name: "timers"}
@@ -209,9 +209,9 @@ func (a Responses) checkTimers() Check {
 		heartbeat := parseDuration(m.Status.Settings["heartbeat-timeout"])
 		worst = max(worst, late)
 		if heartbeat > 0 && late.Seconds() > maxTimerDelayShare*heartbeat.Seconds() {
-			c.addFinding(fmt.Sprintf("%s did not run for %s within the last minute", m.ID, formatDuration(late)),
-				fmt.Sprintf("If a leader sends nothing for the leader timeout, which is at most %s (heartbeat_timeout), the other nodes elect another one.", formatDuration(heartbeat)),
-				"Look for programs that use the processor of its host (top), for other virtual machines that do (column st of vmstat 1), and whether the host was suspended.")
+			c.addFinding(fmt.Sprintf("%s stalled for %s in the last minute", m.ID, formatDuration(late)),
+				fmt.Sprintf("A leader that stays silent for longer than the leader timeout is replaced. That timeout is at most %s (heartbeat_timeout).", formatDuration(heartbeat)),
+				"Check for processes competing for the CPU (top) and for CPU steal by other VMs (the st column of vmstat 1), and whether the host was suspended.")
 		}
 	}
 	c.Summary = "at most " + formatDuration(worst) + " late in the last minute"
@@ -221,26 +221,26 @@ func (a Responses) checkTimers() Check {
 	return c
 }
 
-// consequences has the consequence of a setting that is not the same on all members.
+// consequences describes what happens when a setting differs between members.
 var consequences = map[string]string{
-	"heartbeat-timeout":  "The member with the shortest timeout starts elections while the others still accept the leader.",
-	"max-value-bytes":    "One leader accepts a value that the next leader rejects.",
-	"read-consistency":   "The consistency of a read depends on the node that serves it.",
-	"weaker-reads":       "One node serves a read that another node rejects.",
-	"tokens":             "A request that one node rejects may succeed on another. A node without a tokens file requires no token at all.",
-	"tls":                "A node with \"on\" and a node with \"off\" cannot connect to each other. Use \"both\" only while you turn TLS on or off.",
-	"idempotency-window": "The leader's setting applies to the whole cluster, and changes when another node leads.",
+	"heartbeat-timeout":  "The member with the shortest timeout starts elections while the others still consider the leader healthy.",
+	"max-value-bytes":    "A value accepted by one leader may be rejected by the next.",
+	"read-consistency":   "Read consistency depends on which node serves the request.",
+	"weaker-reads":       "A read that one node rejects may succeed on another.",
+	"tokens":             "A request that one node rejects may succeed on another. A node without a tokens file does not require a token at all.",
+	"tls":                "A node with \"on\" and a node with \"off\" cannot connect to each other. Use \"both\" only while enabling or disabling TLS.",
+	"idempotency-window": "The leader's setting applies to the whole cluster, so the window changes when the leader does.",
 }
 
-// remedies has the remedy for a setting that needs more than the same value and a restart.
+// remedies holds the fixes for settings that need more than a matching value and a restart.
 var remedies = map[string]string{
-	"tokens": "Copy the same tokens file to all nodes, which reload it within 10 seconds. Where it is \"none\", also set tokens and restart that node.",
-	"tls":    "Set certs and tls in the same way on all nodes, and restart those that you change, one at a time. Without certs, tls is off.",
+	"tokens": "Copy the same tokens file to all nodes; they reload it within 10 seconds. If a node shows \"none\", also set tokens on that node and restart it.",
+	"tls":    "Use the same certs and tls settings on all nodes, then restart the ones you changed, one at a time. TLS is off unless certs is set.",
 }
 
 // checkSettings compares the settings that should be the same on all members.
 func (a Responses) checkSettings() Check {
-	c := Check{Name: "settings", Summary: "the same on all"}
+	c := Check{Name: "settings", Summary: "consistent across members"}
 	names := make(map[string]bool)
 	for _, m := range a.withStatus() {
 		for name := range m.Status.Settings {
@@ -253,13 +253,13 @@ func (a Responses) checkSettings() Check {
 			continue
 		}
 		c.addFinding(strings.ReplaceAll(name, "-", "_")+" differs: "+values.String(),
-			cmp.Or(consequences[name], "The behaviour that clients see depends on which node answers or leads."),
-			cmp.Or(remedies[name], "Use the same value on all nodes, and restart those that you change, one at a time."))
+			cmp.Or(consequences[name], "Clients see different behaviour depending on which node responds or is the leader."),
+			cmp.Or(remedies[name], "Use the same value on all nodes, then restart the ones you changed, one at a time."))
 	}
 	return c
 }
 
-// checkSecurity has the members' own warnings about their ports and certificates.
+// checkSecurity reports the members' own warnings about their ports and certificates.
 func (a Responses) checkSecurity() Check {
 	c := Check{Name: "security", Summary: "no warnings"}
 	warnings := a.groupBy(func(m Response) []string { return m.Status.Warnings })
@@ -274,8 +274,8 @@ func (a Responses) checkVersions() Check {
 	c := Check{Name: "versions"}
 	values := a.groupBy(func(m Response) []string { return []string{buildinfo.Join(m.Status.Program, m.Status.Version)} })
 	if len(values) > 1 {
-		c.addFinding("they run different versions: "+values.String(),
-			"That is fine during an upgrade. New features start when all members run the new version.",
+		c.addFinding("members are running different versions: "+values.String(),
+			"This is expected during an upgrade. New features are enabled once all members are running the new version.",
 			"Upgrade the remaining nodes, one at a time.")
 	}
 	for version := range values {
@@ -284,11 +284,11 @@ func (a Responses) checkVersions() Check {
 	return c
 }
 
-// membersByValue has the names of the members that sent each text.
+// membersByValue maps each value to the members that reported it.
 type membersByValue map[string][]string
 
-// groupBy groups the members by the texts that they sent. Members of an earlier version, which do
-// not send a value, are left out.
+// groupBy groups the members by the texts that they sent. It omits members that run an older
+// version and do not report the value.
 func (a Responses) groupBy(texts func(Response) []string) membersByValue {
 	out := make(membersByValue)
 	for _, m := range a.withStatus() {
@@ -301,11 +301,11 @@ func (a Responses) groupBy(texts func(Response) []string) membersByValue {
 	return out
 }
 
-// String returns text such as "1s at n1 and n2, 300ms at n3".
+// String returns text such as "1s on n1 and n2, 300ms on n3".
 func (s membersByValue) String() string {
 	var parts []string
 	for _, what := range slices.Sorted(maps.Keys(s)) {
-		parts = append(parts, what+" at "+strings.Join(s[what], " and "))
+		parts = append(parts, what+" on "+strings.Join(s[what], " and "))
 	}
 	return strings.Join(parts, ", ")
 }
@@ -316,7 +316,7 @@ func parseDuration(s string) time.Duration {
 	return d
 }
 
-// formatDuration returns a duration rounded for people.
+// formatDuration returns a duration rounded for display.
 func formatDuration(d time.Duration) string {
 	switch {
 	case d >= time.Second:

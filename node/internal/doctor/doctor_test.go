@@ -105,7 +105,7 @@ func TestFindings(t *testing.T) {
 		{"only one health port can be reached", 3, func(m []doctor.Response) {
 			for i := range 2 {
 				silent(&m[i])
-				m[i].Silent = "no answer in time"
+				m[i].Silent = "timed out"
 			}
 			m[2].Status.Following, m[2].Status.Leader.ID = true, "n1"
 		}, 1},
@@ -152,7 +152,7 @@ func TestFindings(t *testing.T) {
 		{"connections that fail, also to one that is down", 3, func(m []doctor.Response) {
 			m[0].Status.Unreachable = map[string]string{"n2": "10.0.0.2:9081: i/o timeout"}
 			m[1].Status.Unreachable = map[string]string{"n1": "10.0.0.1:9081: i/o timeout", "n3": "10.0.0.3:9081: connect: connection refused"}
-			m[1].NoAPI = "no answer in time"
+			m[1].NoAPI = "timed out"
 			silent(&m[2])
 		}, 3},
 		{"one has no TLS", 2, func(m []doctor.Response) {

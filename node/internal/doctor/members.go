@@ -15,15 +15,15 @@ import (
 
 // cluster is one cluster as its own nodes describe it.
 type cluster struct {
-	id     string         // empty: no cluster has been bootstrapped yet
-	leader *engine.Status // nil: no leader answers
-	// leaderName is the leader that a majority follows, as the leader or a follower reports. Empty:
-	// there is none.
+	id     string         // empty if no cluster has been bootstrapped yet
+	leader *engine.Status // nil if no leader responded
+	// leaderName is the leader that a majority follows, as the leader or a follower reports it, or
+	// empty if there is none.
 	leaderName string
-	newest     *engine.Status // status of the member with the newest data; nil: no member answers
+	newest     *engine.Status // status of the member with the newest data; nil if no member responded
 	members    []Response     // according to the leader, or without one to the member with the newest data
 	nonMembers []Response     // nodes that answer and are not members
-	voters     int            // including lost ones; 0: unknown
+	voters     int            // including lost ones; 0 if unknown
 	running    int            // voters that answer and have their data
 }
 
@@ -73,7 +73,7 @@ func clusterOf(a Responses) cluster {
 	for _, m := range source.Members {
 		listed[m.ID] = true
 		listed[m.Member] = true
-		one := Response{Member: m, Silent: "no request was sent to it"}
+		one := Response{Member: m, Silent: "not queried"}
 		if i := slices.IndexFunc(answered, func(a Response) bool { return a.Status.Member == m.Member }); i >= 0 {
 			one = answered[i]
 		} else if i := slices.IndexFunc(a.Members, func(a Response) bool { return a.ID == m.ID }); i >= 0 {
@@ -124,14 +124,14 @@ func (c cluster) checkMembers() Check {
 				mayRun++
 			}
 		case m.Status == nil:
-			silent = append(silent, fmt.Sprintf("%s does not answer at %s: %s", m.ID, m.Health, m.Silent))
+			silent = append(silent, fmt.Sprintf("%s is not responding at %s: %s", m.ID, m.Health, m.Silent))
 			removals = append(removals, `"dengine-node remove `+m.ID+`"`)
 			if m.Voter && m.Silent != syscall.ECONNREFUSED.Error() {
 				unreachable++
 			}
 		case m.hasData():
 		case m.isEmpty():
-			lost = append(lost, fmt.Sprintf("the data directory of %s is empty", m.ID))
+			lost = append(lost, fmt.Sprintf("%s's data directory is empty", m.ID))
 		default:
 			lost = append(lost, fmt.Sprintf("%s belongs to another cluster", m.ID)) // see compare
 		}
@@ -140,50 +140,50 @@ func (c cluster) checkMembers() Check {
 	i := slices.IndexFunc(c.members, func(m Response) bool { return m.Status != nil && m.Status.SucceededBy != "" })
 	switch {
 	case i >= 0:
-		out.addFinding(fmt.Sprintf("cluster %s was restored or recovered into cluster %s, of which no node answers", c.id, c.members[i].Status.SucceededBy),
-			"The nodes that answer must not accept writes.",
-			"Start the nodes of the new cluster, and run this command with the address of one of them.")
+		out.addFinding(fmt.Sprintf("cluster %s was restored or recovered into cluster %s, but none of the new cluster's nodes are responding", c.id, c.members[i].Status.SucceededBy),
+			"The nodes that did respond must not accept writes.",
+			"Start the new cluster's nodes and rerun this command against one of them.")
 		return out
 	case c.voters > 0 && c.running < majority && c.leaderName == "" && mayRun >= majority:
-		out.addFinding(strings.Join(slices.Concat(silent, lost, []string{"no member that answers knows a leader"}), ", and "),
-			"Writes and linearizable reads wait for a leader.",
-			"Run this command with the data directory of "+names(unseen)+": without a health port, a node can be examined only on its own host.")
+		out.addFinding(strings.Join(slices.Concat(silent, lost, []string{"none of the responding members knows of a leader"}), ", and "),
+			"Writes and linearizable reads are blocked until there is a leader.",
+			"Rerun this command against the data directory of "+names(unseen)+". A node without a health port can only be checked from its own host.")
 	case c.voters > 0 && c.running < majority && c.leaderName == "":
-		consequence := "The majority is lost"
+		consequence := "The cluster has lost its majority"
 		steps := ""
-		if unreachable >= majority { // the same is seen from a host that is cut off
-			consequence = "The majority is lost, or it runs and this host cannot reach it"
-			steps = "Run this command on the hosts of the silent members first. "
+		if unreachable >= majority { // a partitioned host would see the same thing
+			consequence = "Either the cluster has lost its majority or this host cannot reach it"
+			steps = "First run this command on the unresponsive members' hosts. "
 		}
 		out.addFinding(strings.Join(append(silent, lost...), ", and "),
-			fmt.Sprintf("%s (%d of %d voters with data, %d needed). Nothing can be written here, and at most eventual reads are served.", consequence, c.running, c.voters, majority),
+			fmt.Sprintf("%s (%d of %d voters with data, %d needed). The reachable nodes cannot accept writes and can serve only eventual reads, if any.", consequence, c.running, c.voters, majority),
 			steps+c.remedy(len(silent) >= majority-mayRun))
 	default:
 		if len(silent) > 0 {
 			out.addFinding(strings.Join(silent, ", and "),
 				c.describeQuorum(),
-				"If the connection is refused, start the node. If it exits again, the last line of its log names the reason. "+
-					"Otherwise its host is off, a firewall blocks the connection, or the process hangs. A node that was taken away for good, as by \"kubectl scale\", "+
-					"stays a member until you run "+strings.Join(removals, " and ")+".")
+				"If the connection was refused, start the node; if it exits again, its last log line says why. "+
+					"Otherwise, the host is down, a firewall is blocking the connection, or the process is hung. A node that is permanently gone (after \"kubectl scale\", for example) "+
+					"remains a member until you run "+strings.Join(removals, " and ")+".")
 		}
 		c.checkReady(&out)
 		if len(unseen) > 0 {
-			out.Summary = fmt.Sprintf("%s leads; not examined, for lack of a health port: %s", cmp.Or(c.leaderName, "no member"), names(unseen))
+			out.Summary = fmt.Sprintf("%s is the leader; not checked (no health port): %s", cmp.Or(c.leaderName, "no member"), names(unseen))
 		}
 	}
 	c.checkNonMembers(&out)
 	return out
 }
 
-// describeQuorum describes how many voters run, and how many are needed.
+// describeQuorum describes how many voters are running and how many are needed.
 func (c cluster) describeQuorum() string {
 	if c.voters == 0 {
-		return "Writes start when a majority runs. In a new cluster, all nodes must have run at the same time once."
+		return "Writes require a majority of the nodes. A new cluster does not start until all of its nodes are up at the same time."
 	}
 	if c.running < c.voters/2+1 {
-		return fmt.Sprintf("A majority runs, because %s leads, but this host cannot reach all of their health ports.", c.leaderName)
+		return fmt.Sprintf("%s is the leader, so a majority must be up, but some of their health ports are unreachable from this host.", c.leaderName)
 	}
-	return fmt.Sprintf("At least %d of %d voters run with their data. Writes need %d.", c.running, c.voters, c.voters/2+1)
+	return fmt.Sprintf("At least %d of %d voters are up and have their data; writes require %d.", c.running, c.voters, c.voters/2+1)
 }
 
 // remedy returns what to do when the majority is lost. If mayReturn is true, the silent members may
@@ -191,10 +191,10 @@ func (c cluster) describeQuorum() string {
 func (c cluster) remedy(mayReturn bool) string {
 	steps := ""
 	if mayReturn {
-		steps = "Start the members that do not answer, with their old data directories: then nothing is lost. Only if these directories are lost for good, take the next steps. "
+		steps = "Start the unresponsive members with their existing data directories and nothing will be lost. Continue with the following steps only if those directories are permanently gone. "
 	}
-	return steps + fmt.Sprintf("Stop all nodes, and run \"dengine-node recover\" on %s, which has the newest data of the members that answer "+
-		"(its last entry is of term %d, at index %d). docs/operating/recovery.md has all steps, under \"The majority is lost\".", c.newest.ID, c.newest.Log.LastTerm, c.newest.Log.Last)
+	return steps + fmt.Sprintf("Stop all nodes and run \"dengine-node recover\" on %s, which has the newest data of the responding members "+
+		"(last entry: term %d, index %d). See \"The majority is lost\" in docs/operating/recovery.md for the full procedure.", c.newest.ID, c.newest.Log.LastTerm, c.newest.Log.Last)
 }
 
 // checkReady looks for members that answer but do not serve.
@@ -204,47 +204,47 @@ func (c cluster) checkReady(out *Check) {
 		if s == nil {
 			continue
 		}
-		// Without a leader, followers are never ready. That is one finding, and not one for each.
+		// Without a leader, followers are never ready. Report that once, not for each follower.
 		hasLeader := c.leader != nil || c.leaderName != ""
 		switch {
 		case !s.Ready && (hasLeader || s.Role == healthcheck.RoleStarting || s.Role == healthcheck.RoleStopped):
-			consequence := "Balancers send it no requests until it is ready."
+			consequence := "Balancers will not send it requests until it is ready."
 			if !m.hasData() || !m.Voter {
 				consequence += " " + c.describeQuorum()
 			}
-			out.addFinding(fmt.Sprintf("%s does not serve: %s", m.ID, cmp.Or(s.Reason, string(s.Role))),
+			out.addFinding(fmt.Sprintf("%s is not serving: %s", m.ID, cmp.Or(s.Reason, string(s.Role))),
 				consequence,
-				"See the table of messages in docs/operating/troubleshooting.md.")
+				"Look up the message in docs/operating/troubleshooting.md.")
 		case s.Notice != "":
 			out.addFinding(m.ID+": "+s.Notice,
-				"It serves now, but may fail to after other nodes are lost.",
-				"Change its settings, and restart it.")
+				"It is serving now, but may be unable to if other nodes are lost.",
+				"Update its settings and restart it.")
 		}
 	}
 	switch {
 	case c.leader != nil:
-		out.Summary = fmt.Sprintf("%d of %d serve, and %s leads in term %d", len(c.members), len(c.members), c.leader.ID, c.leader.Term)
+		out.Summary = fmt.Sprintf("%d of %d serving; %s is the leader (term %d)", len(c.members), len(c.members), c.leader.ID, c.leader.Term)
 	case c.voters > 0 && c.leaderName == "":
-		out.addFinding("no member leads",
-			"Writes and linearizable reads wait for a leader.",
-			"An election usually takes less than a second: run this command again. If there is still no leader, read the findings under \"addresses\", and the logs of the members.")
+		out.addFinding("the cluster has no leader",
+			"Writes and linearizable reads are blocked until there is a leader.",
+			"Elections usually take less than a second, so try this command again. If there is still no leader, check the findings under \"addresses\" and the members' logs.")
 	}
 }
 
-// checkNonMembers looks for nodes that are not members: they were removed, wait to join, or belong to
+// checkNonMembers looks for nodes that are not members: they were removed, are waiting to join, or belong to
 // another cluster.
 func (c cluster) checkNonMembers(out *Check) {
 	others := make(map[string][]Response) // by cluster
 	for _, m := range c.nonMembers {
 		switch s := m.Status; s.Cluster {
 		case c.id:
-			out.addFinding(fmt.Sprintf("%s at %s is no longer a member, and still runs", m.ID, m.Health),
-				"Clients that use its address get errors.",
-				fmt.Sprintf("Stop this process. To add the node again, run \"dengine-node add %s\", empty its data directory and start it.", m.ID))
+			out.addFinding(fmt.Sprintf("%s at %s is no longer a member but is still running", m.ID, m.Health),
+				"Clients that connect to it will get errors.",
+				fmt.Sprintf("Stop the process. To add the node back, run \"dengine-node add %s\", empty its data directory and start it.", m.ID))
 		case "":
-			out.addFinding(fmt.Sprintf("%s runs, and is not a member: %s", m.ID, s.Reason),
-				"It does not serve until it has joined the cluster.",
-				fmt.Sprintf("To let it join, run \"dengine-node add %s\". Otherwise stop it.", m.ID))
+			out.addFinding(fmt.Sprintf("%s is running but is not a member: %s", m.ID, s.Reason),
+				"It will not serve requests until it joins the cluster.",
+				fmt.Sprintf("To let it join, run \"dengine-node add %s\". Otherwise, stop it.", m.ID))
 		default:
 			others[s.Cluster] = append(others[s.Cluster], m)
 		}
@@ -259,18 +259,18 @@ func (c cluster) checkNonMembers(out *Check) {
 func (c cluster) reportOtherCluster(out *Check, id string, nodes []Response) {
 	own := slices.DeleteFunc(slices.Clone(c.members), func(m Response) bool { return !m.hasData() })
 	others := names(nodes)
-	consequence := fmt.Sprintf("Clients that use the addresses of %s get errors or old data.", others)
+	consequence := fmt.Sprintf("Clients that connect to %s will get errors or stale data.", others)
 	if slices.ContainsFunc(nodes, func(m Response) bool { return m.Status.Primary }) {
-		consequence = "Both clusters accept writes, and neither has the writes of the other."
+		consequence = "Both clusters are accepting writes, and neither sees the other's."
 	}
-	remedy := "Decide which cluster to keep. Stop the nodes of the other one, move their data directories aside, and start them with empty ones. " +
-		"To keep both, make sure that no initial_cluster names nodes of both."
+	remedy := "Decide which cluster to keep. Stop the other cluster's nodes, move their data directories aside and restart them with empty ones. " +
+		"To keep both, make sure that no initial_cluster setting lists nodes from both."
 	if slices.ContainsFunc(own, func(m Response) bool { return isSuccessor(m.Status.Report, nodes[0].Status.Report) }) {
-		consequence = "The first one was restored or recovered to replace the other one. " + consequence
-		remedy = fmt.Sprintf("To save writes that the first cluster lacks, run \"dengine-node backup\" at %s. "+
-			"Then stop each old node, move its data directory aside, and start it with an empty one: it receives the data of the first cluster.", others)
+		consequence = "The first cluster was restored or recovered to replace the second. " + consequence
+		remedy = fmt.Sprintf("To save any writes that are missing from the first cluster, run \"dengine-node backup\" on %s. "+
+			"Then stop each old node, move its data directory aside and restart it with an empty one. It will sync from the first cluster.", others)
 	}
-	out.addFinding(fmt.Sprintf("there are two clusters: one on %s (%s), and one on %s (%s)", names(own), c.id, others, id),
+	out.addFinding(fmt.Sprintf("there are two clusters: one on %s (%s) and one on %s (%s)", names(own), c.id, others, id),
 		consequence,
 		remedy)
 }
@@ -286,18 +286,18 @@ func names(nodes []Response) string {
 // checkAddresses looks for running members whose ports cannot be reached from this host, from another
 // member or from a node that is waiting to join.
 func (c cluster) checkAddresses() Check {
-	out := Check{Name: "addresses", Summary: "all answer"}
+	out := Check{Name: "addresses", Summary: "all reachable"}
 	joining := slices.DeleteFunc(slices.Clone(c.nonMembers), func(m Response) bool { return !m.isEmpty() })
 	nodes := slices.Concat(c.members, joining)
 	for i, m := range nodes {
 		if m.Status == nil {
-			out.Summary = "all others answer"
+			out.Summary = "all others reachable"
 			continue
 		}
 		if m.NoAPI != "" {
-			out.addFinding(fmt.Sprintf("the HTTP API of %s does not answer at %s: %s", m.ID, m.HTTP, m.NoAPI),
+			out.addFinding(fmt.Sprintf("%s's HTTP API is not responding at %s: %s", m.ID, m.HTTP, m.NoAPI),
 				"Clients and balancers on this host cannot reach it.",
-				"Compare its http_listen with its address in initial_cluster, and look for a firewall.")
+				"Check that its http_listen matches its address in initial_cluster and that no firewall is blocking the port.")
 		}
 		for _, o := range nodes[i+1:] {
 			var failed []string
@@ -312,7 +312,7 @@ func (c cluster) checkAddresses() Check {
 			if len(failed) > 0 {
 				problem := strings.Join(failed, ", and ")
 				out.addFinding(problem,
-					"Members need connections to each other in both directions, for writes, elections and linearizable reads.",
+					"Members must be able to connect to each other in both directions for writes, elections and linearizable reads.",
 					connectionRemedy(m, o, problem))
 			}
 		}
@@ -322,7 +322,7 @@ func (c cluster) checkAddresses() Check {
 
 // connectionRemedy returns what to do about two running nodes that cannot connect to each other.
 func connectionRemedy(a, b Response, problem string) string {
-	const modeMismatch = "TLS is on at %s and off at %s: set certs and tls in the same way on both, and restart the one that you change."
+	const modeMismatch = "TLS is enabled on %s but not on %s. Use the same certs and tls settings on both, then restart the one you changed."
 	modeA := certs.Mode(a.Status.Settings["tls"])
 	modeB := certs.Mode(b.Status.Settings["tls"])
 	switch {
@@ -330,9 +330,9 @@ func connectionRemedy(a, b Response, problem string) string {
 		return fmt.Sprintf(modeMismatch, a.ID, b.ID)
 	case modeA == certs.Off && modeB == certs.On:
 		return fmt.Sprintf(modeMismatch, b.ID, a.ID)
-	case strings.Contains(problem, "certificate"): // as in all errors of crypto/tls and crypto/x509 about one
-		return "A TLS certificate was rejected. Give each node a certificate for its own name from a CA that is in every node's ca.crt, " +
-			"and check the expiry dates and the clocks."
+	case strings.Contains(problem, "certificate"): // every certificate error from crypto/tls and crypto/x509 contains this word
+		return "A TLS certificate was rejected. Give each node a certificate for its own name, signed by a CA in every node's ca.crt, " +
+			"and check expiry dates and system clocks."
 	}
-	return "Open these Raft ports in all firewalls between the hosts, and compare raft_listen of each node with its address in initial_cluster."
+	return "Open these Raft ports in all firewalls between the hosts, and check that each node's raft_listen matches its address in initial_cluster."
 }

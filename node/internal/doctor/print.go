@@ -57,7 +57,7 @@ func CountFindings(checks []Check) (count int) {
 }
 
 // dropControl drops control characters, which a terminal would execute: a file of responses may
-// come from a stranger.
+// come from an untrusted source.
 func dropControl(r rune) rune {
 	if unicode.IsControl(r) && r != '\n' {
 		return -1

@@ -16,15 +16,15 @@ import (
 
 // This file compares the states of the members. Only hashes of the same log index are comparable, and
 // under writes the members are never at the same index at the same time. So all members are asked for
-// an index that lies shortly ahead, and each hashes its state when it gets there. If the writes stop
-// earlier or a member is faster, the attempt fails, which is never taken for a difference.
+// an index in the near future, and each hashes its state when it gets there. If the writes stop
+// earlier or a member is faster, the attempt fails, which is never reported as a difference.
 const (
 	maxAttempts = 6
 	// firstLead is how far ahead the index of the first attempt should lie. It doubles with each
 	// attempt up to maxLead, which must be well below the time that a node waits for an index.
 	firstLead = 100 * time.Millisecond
 	maxLead   = 800 * time.Millisecond
-	// slowestHashing, in bytes per second, extends the time limit of a request by the size of the data.
+	// slowestHashing, in bytes per second, is used to scale a request's timeout with the data size.
 	slowestHashing = 16 << 20
 )
 
@@ -42,8 +42,8 @@ type replica struct {
 	isSilent bool
 }
 
-// askForHashes sets State in the responses of the members that serve. Each has the time limit to
-// respond, and more for a hash of much data.
+// askForHashes sets State in the responses of the members that serve. Each must respond within
+// limit, plus an allowance for hashing large data sets.
 func (a *Responses) askForHashes(ctx context.Context, portOf func(healthcheck.Member) *admin.Client, limit time.Duration) {
 	c := clusterOf(*a)
 	var replicas []*replica
@@ -157,7 +157,7 @@ func mostAtOneIndex(replicas []*replica) (most []*replica) {
 	return most
 }
 
-// checkReplicas looks for members whose state is not that of the others at the same log index.
+// checkReplicas looks for members whose state differs from the others' at the same log index.
 func (c cluster) checkReplicas() Check {
 	out := Check{Name: "replicas"}
 	var compared, others []Response
@@ -172,10 +172,10 @@ func (c cluster) checkReplicas() Check {
 	}
 	switch {
 	case len(c.members) == 1:
-		out.Summary = "there is only one"
+		out.Summary = "only one replica"
 		return out
 	case len(compared) < 2:
-		out.Summary = "not compared: no two members that serve have reported the same log index"
+		out.Summary = "not compared: no two serving members reported the same log index"
 		return out
 	}
 	index := compared[0].State.Index
@@ -186,24 +186,24 @@ func (c cluster) checkReplicas() Check {
 	if len(byHash) == 1 {
 		return out
 	}
-	const consequence = "Reads and backups may return wrong data. The usual cause is faulty memory, or a data directory that was restored from a copy."
-	const manual = `docs/operating/recovery.md has all steps, under "A replica differs".`
+	const consequence = "Reads and backups may return incorrect data. The usual cause is faulty memory or a data directory that was restored from a copy."
+	const manual = `See "A replica differs" in docs/operating/recovery.md for the full procedure.`
 	var groups []string
 	for hash, agreeing := range byHash {
 		if len(agreeing) > len(compared)/2 {
 			differing := slices.DeleteFunc(compared, func(m Response) bool { return m.State.Hash == hash })
-			out.addFinding(fmt.Sprintf("the state of %s differs from that of %s at index %d", names(differing), names(agreeing), index),
+			out.addFinding(fmt.Sprintf("the state on %s differs from %s at index %d", names(differing), names(agreeing), index),
 				consequence,
-				fmt.Sprintf("Replace %s, one member at a time: stop it, move its data directory aside, and start it with an empty one. %s", names(differing), manual))
+				fmt.Sprintf("Replace %s, one member at a time: stop it, move its data directory aside and restart it with an empty one. %s", names(differing), manual))
 			return out
 		}
 	}
 	for _, agreeing := range byHash {
-		groups = append(groups, "one at "+names(agreeing))
+		groups = append(groups, "one on "+names(agreeing))
 	}
 	slices.Sort(groups)
-	out.addFinding(fmt.Sprintf("the states differ at index %d, and none has a majority: %s", index, strings.Join(groups, ", ")),
+	out.addFinding(fmt.Sprintf("states differ at index %d and none has a majority: %s", index, strings.Join(groups, ", ")),
 		consequence,
-		`Run "dengine-node backup --format json --out FILE" at each member, and compare the files to find the right state. `+manual)
+		`Run "dengine-node backup --format json --out FILE" on each member and compare the files to find the correct state. `+manual)
 	return out
 }

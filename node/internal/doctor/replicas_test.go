@@ -25,7 +25,7 @@ func compareReplicas(t *testing.T, c *clustertest.Cluster, healthy ...string) (c
 		checks := doctor.Examine(responses)
 		check = checks[slices.IndexFunc(checks, func(c doctor.Check) bool { return c.Name == "replicas" })]
 		for _, name := range healthy {
-			if len(check.Findings) > 0 && strings.HasPrefix(check.Findings[0].Problem, "the state of "+name) {
+			if len(check.Findings) > 0 && strings.HasPrefix(check.Findings[0].Problem, "the state on "+name) {
 				t.Fatalf("finding = %q, want none about %s", check.Findings[0].Problem, name)
 			}
 		}
@@ -68,7 +68,7 @@ func TestReplicaThatDiffersIsNamed(t *testing.T) {
 		t.Fatal(err)
 	}
 	stored.Value[0] = '9' // the value is the node's own memory
-	const want = "the state of n2 differs from that of n1 and n3 at index "
+	const want = "the state on n2 differs from n1 and n3 at index "
 	expectFinding := func(when string) {
 		check := compareReplicas(t, c, "n1", "n3")
 		if len(check.Findings) != 1 || !strings.HasPrefix(check.Findings[0].Problem, want) {

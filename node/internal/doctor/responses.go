@@ -1,6 +1,6 @@
-// Package doctor finds out why a cluster is slow or does not serve. It asks all members for their
-// status, compares the responses, and explains each finding and its remedy. The responses can be
-// saved in a file, so that other people can examine them.
+// Package doctor diagnoses a cluster that is slow or unavailable. It asks all members for their
+// status, compares the responses, and explains each finding and its fix. The responses can be
+// saved to a file for someone else to examine.
 package doctor
 
 import (
@@ -24,14 +24,14 @@ import (
 type Responses struct {
 	Taken   time.Time  `json:"taken"`
 	By      string     `json:"by"`      // version of the program that asked
-	Cluster string     `json:"cluster"` // id of the cluster that was asked for; empty: no cluster has been bootstrapped yet
+	Cluster string     `json:"cluster"` // id of the cluster that was asked for; empty if no cluster has been bootstrapped yet
 	Members []Response `json:"members"` // the members, then other nodes that their settings name
 }
 
 // Response is the status of one node, or the reason why there is none.
 type Response struct {
 	healthcheck.Member
-	Asked    time.Time      `json:"asked"` // Asked and Answered are times of the clock of the program that asked
+	Asked    time.Time      `json:"asked"` // Asked and Answered are read from the local clock
 	Answered time.Time      `json:"answered,omitzero"`
 	Status   *engine.Status `json:"status,omitempty"`
 	Silent   string         `json:"silent,omitempty"` // the error of the health port, if Status is nil
@@ -41,7 +41,7 @@ type Response struct {
 
 // Ask requests the status of the members, of the node that returned m, and of the other nodes that
 // their settings name: after a restore or a recovery, these may belong to the old cluster. Each
-// node has the time limit to respond. node is the client that has requested m. It also requests the
+// node must respond within limit. node is the client that has requested m. It also requests the
 // status of its node, if that has no health port. Finally, Ask requests hashes of the members' states.
 func Ask(ctx context.Context, node *admin.Client, m healthcheck.Membership, limit time.Duration) Responses {
 	first := m
@@ -111,7 +111,7 @@ func ask(ctx context.Context, m healthcheck.Member, node *admin.Client) Response
 	a.Asked = time.Now()
 	status, err := statusOf(ctx, node, "")
 	if err == nil && status.ID != m.ID {
-		err = fmt.Errorf("%s answers there: compare the addresses in the settings of both nodes", status.ID)
+		err = fmt.Errorf("that address belongs to %s; check the addresses in both nodes' settings", status.ID)
 	}
 	a.Silent = reason(ctx, err)
 	if err == nil {
@@ -144,7 +144,7 @@ func reason(ctx context.Context, err error) string {
 	case err == nil:
 		return ""
 	case ctx.Err() != nil:
-		return "no answer in time"
+		return "timed out"
 	}
 	for cause := err; cause != nil; cause = errors.Unwrap(cause) {
 		err = cause
