@@ -1,17 +1,17 @@
-# Alerts for dengine clusters. For each alert, docs/operating/troubleshooting.md has a section that says what to do.
-# Each runbook is the address of that section on a host with the package. If you serve the documents
-# on a website, replace file:///usr/share/doc/dengine with its address.
-# alerts_test.yml tests the alerts with metrics that were recorded from clusters with these faults.
+# Alerts for dengine clusters. Each alert has a runbook in docs/operating/troubleshooting.md.
+# The runbook URLs point to the copy that the package installs. If you host the documentation
+# on a website, replace file:///usr/share/doc/dengine with its URL.
+# alerts_test.yml tests the alerts against metrics recorded from clusters with these faults.
 groups:
   - name: dengine
     rules:
       - alert: DengineNoLeader
-        # The second part is 0 if no node can be scraped.
+        # The second operand yields 0 if no node can be scraped.
         expr: (max by (cluster) (dengine_node_primary) or 0 * max by (cluster) (up{job="dengine-node"})) == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "Cluster {{ $labels.cluster }} has no leader: all writes fail."
+          summary: "Cluster {{ $labels.cluster }} has no leader. All writes are failing."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginenoleader
 
       - alert: DengineTwoClusters
@@ -19,18 +19,18 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} clusters have a leader among the nodes of {{ $labels.cluster }}: clients may write to either."
+          summary: "The nodes in {{ $labels.cluster }} have formed {{ $value }} separate clusters, each with a leader. Clients may write to any of them."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginetwoclusters
 
       - alert: DengineNoBackend
-        # The second condition catches a balancer that reaches followers, but not the leader.
+        # The second condition catches a balancer that can reach followers but not the leader.
         expr: |
           max by (cluster, instance) (dengine_lb_backend_up) == 0
             or (max by (cluster, instance) (dengine_lb_backend_leader) == 0 and on (cluster) dengine_node_primary == 1)
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "Balancer {{ $labels.instance }} of cluster {{ $labels.cluster }} cannot reach the leader, or any node: requests are failing."
+          summary: "Balancer {{ $labels.instance }} in cluster {{ $labels.cluster }} cannot reach the leader (or any node). Requests are failing."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginenobackend
 
       - alert: DengineRequestsFail
@@ -40,7 +40,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to cluster {{ $labels.cluster }} fail."
+          summary: "{{ $value | humanizePercentage }} of requests to cluster {{ $labels.cluster }} are failing."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginerequestsfail
 
       - alert: DengineDown
@@ -48,7 +48,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Prometheus cannot scrape {{ $labels.instance }} of cluster {{ $labels.cluster }}."
+          summary: "Prometheus cannot scrape {{ $labels.instance }} in cluster {{ $labels.cluster }}."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginedown
 
       - alert: DengineFollowerLags
@@ -56,15 +56,15 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.peer }} of cluster {{ $labels.cluster }} does not keep up with the leader: treat it as a failed node."
+          summary: "Node {{ $labels.peer }} in cluster {{ $labels.cluster }} is falling behind the leader. Treat it as a failed node."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginefollowerlags
 
       - alert: DengineMemberGone
-        # After scaling down, Prometheus no longer looks for the node, so DengineDown is silent.
+        # After scaling down, Prometheus no longer scrapes the node, so DengineDown does not fire.
         expr: dengine_node_peer_last_contact_seconds > 600
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.peer }} of cluster {{ $labels.cluster }} is gone, but is still a member: start it, or run dengine-node remove {{ $labels.peer }}."
+          summary: "Node {{ $labels.peer }} in cluster {{ $labels.cluster }} is gone but is still a member. Start it or run dengine-node remove {{ $labels.peer }}."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginemembergone
 
       - alert: DengineDiskSlow
@@ -72,7 +72,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "A write to the log of {{ $labels.instance }} in cluster {{ $labels.cluster }} takes {{ $value | humanizeDuration }}."
+          summary: "Log writes on {{ $labels.instance }} in cluster {{ $labels.cluster }} are taking {{ $value | humanizeDuration }}."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginediskslow
 
       - alert: DengineDiskNearlyFull
@@ -80,7 +80,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} in cluster {{ $labels.cluster }} has only {{ $value | humanize1024 }}B free."
+          summary: "The disk on {{ $labels.instance }} in cluster {{ $labels.cluster }} has only {{ $value | humanize1024 }}B free."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginedisknearlyfull
 
       - alert: DengineQuotaNearlyFull
@@ -88,7 +88,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The data of cluster {{ $labels.cluster }} takes {{ $value | humanizePercentage }} of its quota."
+          summary: "Cluster {{ $labels.cluster }} is using {{ $value | humanizePercentage }} of its data quota."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginequotanearlyfull
 
       - alert: DengineTableNearlyFull
@@ -96,7 +96,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The table {{ $labels.table }} of cluster {{ $labels.cluster }} is {{ $value | humanizePercentage }} full: writes may soon be refused."
+          summary: "The {{ $labels.table }} deduplication table in cluster {{ $labels.cluster }} is {{ $value | humanizePercentage }} full. Writes may soon be rejected."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginetablenearlyfull
 
       - alert: DengineCertificateExpires
@@ -105,7 +105,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.file }} of {{ $labels.instance }} in cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}: connections fail after that time."
+          summary: "{{ $labels.file }} on {{ $labels.instance }} in cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}, after which connections will fail."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginecertificateexpires
 
       - alert: DengineSecurityWarning
@@ -113,5 +113,5 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} in cluster {{ $labels.cluster }} cannot use its certificates or tokens, or has an unprotected port: see the warnings in its /status."
+          summary: "{{ $labels.instance }} in cluster {{ $labels.cluster }} cannot use its certificates or tokens, or has an unprotected port. See the warnings in its /status."
           runbook: file:///usr/share/doc/dengine/docs/operating/troubleshooting.md#denginesecuritywarning

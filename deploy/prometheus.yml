@@ -1,5 +1,5 @@
-# A Prometheus configuration for three nodes and a balancer, with the addresses in docs/operating/install.md.
-# The alerts and the dashboard need these job names and the label "cluster".
+# A Prometheus configuration for three nodes and a balancer, using the addresses in docs/operating/install.md.
+# The alerts and the dashboard rely on these job names and the "cluster" label.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -15,7 +15,7 @@ scrape_configs:
       - { targets: ["10.0.0.3:10001"], labels: { cluster: main, instance: n3 } }
 
   - job_name: dengine-lb # admin ports
-    # If the balancer has certificates, its admin port needs HTTPS. Copy certs/ca.crt to the host of Prometheus, and add:
+    # If the balancer has certificates, its admin port requires HTTPS. Copy certs/ca.crt to the Prometheus host and add:
     # scheme: https
     # tls_config: { ca_file: /etc/prometheus/dengine-ca.crt }
     static_configs:

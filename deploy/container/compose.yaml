@@ -1,12 +1,12 @@
 # Three nodes and a balancer on one machine: docker compose --file deploy/container/compose.yaml up
 # docs/operating/install.md explains how to run one node on each of three hosts.
-# The health checks need Docker, or a podman-compose such as 1.6: version 1.0 runs them in a shell, and the image has none.
+# The health checks require Docker or a recent podman-compose, such as 1.6. Version 1.0 runs them in a shell, which the image lacks.
 name: dengine
 
 x-program: &program
   image: dengine
   restart: on-failure
-  stop_grace_period: 45s # a node waits for its program's tasks, and transfers its leadership
+  stop_grace_period: 45s # time for a node to wait for application tasks and transfer leadership
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]

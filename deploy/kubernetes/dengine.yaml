@@ -1,26 +1,26 @@
 # Three nodes and two balancers, which clients in the namespace reach at http://dengine:8080.
-# Change both lines "image:" to your image, and run "kubectl apply --filename" with this file.
-# docs/operating/kubernetes.md explains growing, shrinking, backups, TLS, and programs of your own.
+# Point both "image:" lines at your image, then apply this file with "kubectl apply --filename".
+# docs/operating/kubernetes.md covers scaling, backups, TLS and running your own application.
 
-# Settings of nodes (DENGINE_…) and balancers (DENGINE_LB_…). A pod reads them when it starts.
+# Settings for nodes (DENGINE_…) and balancers (DENGINE_LB_…). Pods read them at startup.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: dengine
 data:
-  # The nodes that bootstrap the cluster. This line stays as it is when the cluster grows.
+  # The nodes that bootstrap the cluster. Leave this unchanged when you scale up.
   DENGINE_CLUSTER: dengine-{0..2}.dengine-nodes
   DENGINE_DATA_DIR: /data
   DENGINE_LB_BACKEND: dengine-{0..2}.dengine-nodes
   DENGINE_LB_LISTEN: ":8080"
   DENGINE_LB_ADMIN: ":8088"
-  # For TLS and tokens, create the three Secrets that the pods mount, and enable these lines.
+  # For TLS and tokens, create the three Secrets that the pods mount and uncomment these lines.
   # DENGINE_CERTS: /certs
   # DENGINE_TOKENS: /tokens/tokens
   # DENGINE_LB_CERTS: /certs
   # DENGINE_LB_TOKENS: /tokens/tokens
 ---
-# Gives each node its name in DNS.
+# Gives each node a DNS name.
 apiVersion: v1
 kind: Service
 metadata:
@@ -38,19 +38,19 @@ kind: StatefulSet
 metadata:
   name: dengine
 spec:
-  replicas: 3 # before you lower this number, run "dengine-node remove" for each node that will go
+  replicas: 3 # before lowering this, run "dengine-node remove" for each node being dropped
   serviceName: dengine-nodes
-  podManagementPolicy: Parallel # the first node would wait for a majority for ever
-  minReadySeconds: 5 # in a rolling restart, the balancers find one node before the next one stops
+  podManagementPolicy: Parallel # otherwise the first node would wait forever for a majority
+  minReadySeconds: 5 # gives the balancers time to find a restarted node before the next one stops
   selector:
     matchLabels: {app: dengine, component: node}
   template:
     metadata:
       labels: {app: dengine, component: node}
     spec:
-      enableServiceLinks: false # their variables would also begin with DENGINE_
+      enableServiceLinks: false # service link variables would also start with DENGINE_
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 45 # a node waits for its program's tasks, and transfers its leadership
+      terminationGracePeriodSeconds: 45 # time for a node to wait for application tasks and transfer leadership
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -58,7 +58,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # Spreads the nodes as far as possible. DoNotSchedule would insist on separate hosts.
+      # Spreads the nodes across hosts where possible. Use DoNotSchedule to require separate hosts.
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -72,12 +72,12 @@ spec:
           envFrom:
             - configMapRef: {name: dengine}
           ports:
-            - {name: health, containerPort: 10001} # also has /metrics
+            - {name: health, containerPort: 10001} # also serves /metrics
           resources:
-            # All data are in memory. The quota for them is about a quarter of the limit.
+            # All data is held in memory. The data quota is about a quarter of this limit.
             requests: {cpu: 100m, memory: 1Gi}
             limits: {memory: 1Gi}
-          startupProbe: # allows ten minutes for reading the data
+          startupProbe: # allows ten minutes to load the data
             httpGet: {port: health, path: /livez}
             periodSeconds: 1
             failureThreshold: 600
@@ -152,11 +152,11 @@ spec:
           envFrom:
             - configMapRef: {name: dengine}
           ports:
-            - {name: admin, containerPort: 8088} # also has /metrics and the live page
+            - {name: admin, containerPort: 8088} # also serves /metrics and the live page
           resources:
             requests: {cpu: 100m, memory: 128Mi}
-          # A balancer enters the Service once it has found the leader, and then stays. While the
-          # cluster has no leader, it holds requests, which is better than refused connections.
+          # A balancer joins the Service once it has found the leader and then stays in it. While the
+          # cluster has no leader, it holds requests, which is better than refusing connections.
           startupProbe:
             httpGet: {port: admin, path: /readyz}
             periodSeconds: 1
@@ -177,7 +177,7 @@ spec:
         - name: tokens
           secret: {secretName: dengine-tokens, optional: true, defaultMode: 0440}
 ---
-# When hosts are drained, only one node and one balancer are away at a time.
+# When hosts are drained, evict at most one node and one balancer at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -196,8 +196,8 @@ spec:
   selector:
     matchLabels: {app: dengine, component: lb}
 ---
-# Other pods reach only the port for clients and the nodes' health port. To scrape the balancers,
-# open port 8088 to your monitoring alone: without tokens, it lets any client stop a balancer.
+# Other pods can reach only the client port and the nodes' health port. To scrape the balancers,
+# open port 8088 to your monitoring system only: without tokens, anyone who can reach it can stop a balancer.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
-# Builds everything for a release into dist/: programs, packages, licences, an SBOM and checksums.
-# The same commit and the same version of Go give the same bytes.
+# Builds everything for a release into dist/: binaries, packages, licences, an SBOM and checksums.
+# The build is reproducible, given the same commit and Go version.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 go=${GO:-go}
 version=$(cat internal/program/buildinfo/VERSION)
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
-# The programs contain the commit (-buildvcs), and no paths of this machine (-trimpath).
-[ -d .git ] || { echo "Go cannot record the commit in a linked worktree or a submodule: run this script in a clone" >&2; exit 1; }
+# The binaries record the commit (-buildvcs) but no local paths (-trimpath).
+[ -d .git ] || { echo "Go cannot record the commit in a linked worktree or a submodule; run this script in a clone" >&2; exit 1; }
 export SOURCE_DATE_EPOCH GOFLAGS='-trimpath -buildvcs=true' CGO_ENABLED=0 GOAMD64=v1 GOARM64=v8.0
 tool() { "$go" tool -modfile=tools/go.mod "$@"; }
 
-[ -z "$(git status --porcelain)" ] || echo "*** The programs contain changes that are not committed; --version reports this" >&2
+[ -z "$(git status --porcelain)" ] || echo "*** Building with uncommitted changes; --version will report this" >&2
 rm -rf dist
 for system in linux darwin; do
 	for arch in amd64 arm64; do

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# documents.sh DIRECTORY copies the documents of a package into DIRECTORY: the README, the files for
-# monitoring and keepalived, and every file that they link to, directly or through other pages.
+# documents.sh DIRECTORY copies the package's documentation into DIRECTORY: the README, the
+# monitoring and keepalived files, and every file that they link to, directly or through other pages.
 # Each file keeps its path in the repository, so that the links between them still work.
 set -euo pipefail
 mkdir -p "$1"

@@ -1,7 +1,7 @@
 #!/bin/sh
-# layout.sh ROOT PROGRAMS [NATIVE] creates the files of a package below the directory ROOT.
-# PROGRAMS is the directory with the programs to install. If they are for another processor, NATIVE is a directory with the same
-# programs for this one, which are run to print the manual pages and the shell completions.
+# layout.sh ROOT PROGRAMS [NATIVE] lays out the package's files under ROOT.
+# PROGRAMS is the directory of binaries to install. When cross-compiling, NATIVE holds the same binaries built for
+# this machine, which are run to generate the man pages and shell completions.
 set -eu
 root=$1 programs=$2 native=${3:-$2}
 umask 022

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the licences of dengine, of Go, and of every library that is part of the programs.
+# Prints the licences for dengine, Go and every library linked into the binaries.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 go=${GO:-go}

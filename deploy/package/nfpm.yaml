@@ -11,7 +11,7 @@ license: Apache-2.0
 description: |-
   replicated key-value store with a load balancer
   Three or five nodes replicate the data with Raft and serve it over HTTP. When
-  the leader fails, clients see no error, and no write is lost or applied twice.
+  the leader fails, clients see no errors and no write is lost or applied twice.
 
 contents:
   - {src: "${ROOT}/usr", dst: /usr, type: tree, expand: true}

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installing the package starts and restarts nothing. Packages are often upgraded on all hosts at once, but the nodes of a cluster
-# must be restarted one after the other.
+# Installing the package does not start or restart anything. Packages are often upgraded on all hosts at the same time, but nodes
+# must be restarted one at a time.
 set -e
 [ ! -d /run/systemd/system ] || systemctl daemon-reload

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Stops the services if the package is removed, but not if it is upgraded. For a removal, dpkg passes "remove", and rpm passes 0.
-# The data and the user "dengine" stay on the host.
+# Stops the services on removal but not on upgrade. On removal, dpkg passes "remove" and rpm passes 0.
+# The data and the "dengine" user are left in place.
 set -e
 case "$1" in
 remove | 0)

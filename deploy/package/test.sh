@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Tests the packages. The script builds them twice, in different directories, and compares the bytes. Then it installs the .deb in a
-# new Debian, and runs the commands in docs/operating/ on hosts that are copies of it. Only root can run this script.
+# fresh Debian system and runs the commands in docs/operating/ on copies of that system. Must be run as root.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-command -v mmdebstrap >/dev/null || { echo "mmdebstrap is missing: apt-get install mmdebstrap" >&2; exit 1; }
+command -v mmdebstrap >/dev/null || { echo "mmdebstrap not found; run apt-get install mmdebstrap" >&2; exit 1; }
 dir=$(mktemp -d)
 clean() {
 	for _ in 1 2 3 4 5; do # the last processes of the hosts may still be stopping
@@ -19,7 +19,7 @@ git clone -q . "$dir/clone"
 deploy/package/build.sh
 "$dir/clone/deploy/package/build.sh" >/dev/null
 diff dist/SHA256SUMS "$dir/clone/dist/SHA256SUMS"
-echo "both builds have the same bytes"
+echo "the two builds are identical"
 
 deb=$(ls dist/dengine_*_"$(dpkg --print-architecture)".deb)
 mmdebstrap --quiet --variant=apt --include=systemd,systemd-sysv,curl,nftables,iproute2,ca-certificates \

@@ -51,7 +51,7 @@ static_resources:
                       body_format_override:
                         json_format:
                           error: no_leader
-                          message: "no node is the leader at the moment: try again shortly"
+                          message: "there is currently no leader; try again shortly"
                     - filter:
                         and_filter:
                           filters:
@@ -64,14 +64,14 @@ static_resources:
                       body_format_override:
                         json_format:
                           error: outcome_unknown
-                          message: "the connection to the leader broke before the response: read the key before you write again"
+                          message: "the connection to the leader was lost before it responded; read the key before retrying the write"
                 route_config:
                   name: kv
                   virtual_hosts:
                     - name: kv
                       domains: ["*"]
                       routes:
-                        # A read with "wait" gets no response for up to 25 s.
+                        # A read with "wait" can block for up to 25 s.
                         - name: long_polls
                           match:
                             prefix: /
@@ -79,8 +79,8 @@ static_resources:
                             query_parameters: [{ name: wait, present_match: true }]
                           route:
                             cluster: all_nodes
-                            timeout: 0s # only each attempt has a timeout
-                            # Reads change nothing, so Envoy retries them on another node after every
+                            timeout: 0s # rely on per_try_timeout instead
+                            # Reads have no side effects, so Envoy retries them on another node after any
                             # failure.
                             retry_policy:
                               per_try_timeout: 30s
@@ -131,7 +131,7 @@ static_resources:
       health_checks:
         - timeout: 0.5s
           interval: 0.1s
-          no_traffic_interval: 0.1s # the default waits 60 s for the first request
+          no_traffic_interval: 0.1s # defaults to 60 s until the first request arrives
           healthy_threshold: 1
           unhealthy_threshold: 1
           # By default, Host would be the cluster's name, which the nodes may reject.
@@ -150,7 +150,7 @@ static_resources:
                   address: { socket_address: { address: 127.0.0.1, port_value: 8083 } }
                   health_check_config: { port_value: 10003 }
 
-    # If no node is ready, for example without a leader, Envoy's panic mode sends reads to all nodes,
+    # If no node is ready, as when there is no leader, Envoy's panic mode sends reads to all nodes,
     # which can still serve some of them.
     - name: all_nodes
       type: STATIC
