@@ -47,7 +47,7 @@ func TestDoctor(t *testing.T) {
 	followers[1].StartWith("--max-value-bytes", "2MiB", "--tokens", tokens)
 	followers[0].Fault("slow 70ms")
 	followers[0].Fault("clock 1h")
-	eventually(append(ask, "--save", file), "! max_value_bytes differs: ", "2097152 on "+followers[1].Name, "! tokens differs: ", "none on ",
+	eventually(append(ask, "--save", file), "! max_value_bytes differs: ", "2097152 ("+followers[1].Name, "! tokens differs: ", "none (",
 		"! "+followers[0].Name+"'s disk is slow: log writes are taking ", "! "+followers[0].Name+"'s clock is 1h0m0s ahead of")
 	followers[1].Stop()
 	eventually(ask, "! "+followers[1].Name+" is not responding at "+followers[1].Health+": connection refused", "2 of 3 voters are up and have their data")

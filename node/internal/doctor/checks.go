@@ -301,11 +301,11 @@ func (a Responses) groupBy(texts func(Response) []string) membersByValue {
 	return out
 }
 
-// String returns text such as "1s on n1 and n2, 300ms on n3".
+// String returns text such as "1s (n1 and n2), 300ms (n3)".
 func (s membersByValue) String() string {
 	var parts []string
 	for _, what := range slices.Sorted(maps.Keys(s)) {
-		parts = append(parts, what+" on "+strings.Join(s[what], " and "))
+		parts = append(parts, what+" ("+strings.Join(s[what], " and ")+")")
 	}
 	return strings.Join(parts, ", ")
 }
