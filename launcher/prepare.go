@@ -46,7 +46,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 		}
 	}
 	if p.TLS {
-		hosts := []certs.Host{{Kind: certs.Balancer, Name: plan.BalancerName, Addresses: p.Hosts}}
+		hosts := []certs.Host{{Kind: certs.Balancer, Name: plan.BalancerName, Addresses: p.AllowedHosts}}
 		for _, name := range plan.GrowNames(nil, plan.MaxNodes) { // also for nodes that the command add starts later
 			hosts = append(hosts, certs.Host{Kind: certs.Node, Name: name})
 		}

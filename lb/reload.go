@@ -15,10 +15,10 @@ func (b *Balancer) Reload(cfg Config) error {
 	switch old := b.cfg.Load(); {
 	case b.ctx.Err() != nil:
 		return errors.New("reload: the balancer has ended: make another with New")
-	case cfg.Listen != old.Listen || cfg.Admin != old.Admin || cfg.TCP != old.TCP || cfg.ListenReplicas != old.ListenReplicas:
-		return errors.New("reload: listen, listen-replicas, admin and tcp cannot change: start the balancer again")
-	case cfg.Certs != old.Certs || cfg.TLS != old.TLS || cfg.Tokens != old.Tokens || cfg.Insecure != old.Insecure:
-		return errors.New("reload: insecure, certs, tls and tokens cannot change: start the balancer again")
+	case cfg.Listen != old.Listen || cfg.AdminListen != old.AdminListen || cfg.TCP != old.TCP || cfg.ListenReplicas != old.ListenReplicas:
+		return errors.New("reload: listen, listen-replicas, admin-listen and tcp cannot change: start the balancer again")
+	case cfg.Certs != old.Certs || cfg.TLS != old.TLS || cfg.Tokens != old.Tokens || cfg.NoInsecureWarning != old.NoInsecureWarning:
+		return errors.New("reload: no-insecure-warning, certs, tls and tokens cannot change: start the balancer again")
 	}
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("reload: %w", err)

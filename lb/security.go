@@ -21,9 +21,9 @@ func (c Config) CheckFiles() (warnings []string, err error) {
 // security returns the settings for package access. b is nil if no balancer runs.
 func (c *Config) security(b *Balancer) access.Settings {
 	return access.Settings{
-		Certs: c.Certs, TLS: c.TLS, Tokens: c.Tokens, Insecure: c.Insecure, Kind: certs.Balancer,
+		Certs: c.Certs, TLS: c.TLS, Tokens: c.Tokens, NoInsecureWarning: c.NoInsecureWarning, Kind: certs.Balancer,
 		Ports: func(s *access.Security) []access.Port {
-			ports := []access.Port{{Setting: "admin", Addr: c.Admin, IsGuarded: s.Tokens.AreRequired()}}
+			ports := []access.Port{{Setting: "admin-listen", Addr: c.AdminListen, IsGuarded: s.Tokens.AreRequired()}}
 			if b == nil || b.registry.View().Kind != healthcheck.KindDengine {
 				return ports // other services have their own protection, or are public
 			}

@@ -123,7 +123,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 		"no room": {func(k *keepers) {
 			k.nodes[0].answer(func(ctx *fasthttp.RequestCtx) {
 				if ctx.IsPost() {
-					problem(ctx, 503, "no_room", "not-applied")
+					problem(ctx, 503, "disk_nearly_full", "not-applied")
 					return
 				}
 				k.serve(k.nodes[0], ctx)

@@ -108,7 +108,7 @@ func startBalancer(t *testing.T, members ...node.Member) string {
 	t.Helper()
 	cfg := lb.DefaultConfig()
 	cfg.Listen = "127.0.0.1:0"
-	cfg.Admin = "127.0.0.1:0"
+	cfg.AdminListen = "127.0.0.1:0"
 	cfg.HoldTimeout = harness.Patience
 	cfg.Backends = nil
 	for _, m := range members {

@@ -23,7 +23,7 @@ func upgrade(p *harness.Program, base string, stdout io.Writer) error {
 	before, after := builds[0], builds[2]
 	c := harness.Start(p, harness.Options{Programs: before.dir, LBArgs: []string{"--hold-timeout", "60s"}})
 	ports := harness.FreePorts(p, 2)
-	args := []string{"--listen", ports[0], "--admin", ports[1]}
+	args := []string{"--listen", ports[0], "--admin-listen", ports[1]}
 	for _, n := range c.Nodes {
 		args = append(args, "--backend", fmt.Sprintf("id=%s,http=%s,health=%s", n.Name, n.HTTP, n.Health))
 	}

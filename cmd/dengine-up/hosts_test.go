@@ -12,7 +12,7 @@ import (
 // Another container calls the cluster by a service name. A website's name is still refused.
 func TestPublicByName(t *testing.T) {
 	t.Parallel()
-	p := harness.Up(t, "--public", "--hosts", "Store,kv.test.svc")
+	p := harness.Up(t, "--public", "--allowed-hosts", "Store,kv.test.svc")
 	for host, want := range map[string]int{
 		"dengine:8080":       http.StatusOK,
 		"store:8080":         http.StatusOK,

@@ -365,7 +365,7 @@ func TestInvalidCommandLines(t *testing.T) {
 	}{
 		{[]string{"--nodes", "4"}, "4 nodes: must be 1, 3, 5 or 7"},
 		{[]string{"--lb", "nginx"}, `balancer "nginx"`},
-		{[]string{"--hosts", "db:8080"}, "without a scheme, a port"},
+		{[]string{"--allowed-hosts", "db:8080"}, "without a scheme, a port"},
 		{[]string{"--public", "--lb", "none"}, "leave out --public or --lb"},
 		{[]string{"probe"}, "missing address"},
 		{[]string{"--bogus"}, "bogus"},

@@ -13,7 +13,7 @@ data:
   DENGINE_DATA_DIR: /data
   DENGINE_LB_BACKEND: dengine-{0..2}.dengine-nodes
   DENGINE_LB_LISTEN: ":8080"
-  DENGINE_LB_ADMIN: ":8088"
+  DENGINE_LB_ADMIN_LISTEN: ":8088"
   # For TLS and tokens, create the three Secrets that the pods mount and uncomment these lines.
   # DENGINE_CERTS: /certs
   # DENGINE_TOKENS: /tokens/tokens

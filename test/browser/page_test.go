@@ -189,7 +189,7 @@ func TestPageOfDatabases(t *testing.T) {
 func startBalancer(t *testing.T, args ...string) (page, api string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
-	balancer := exec.Command(filepath.Join(build(t), "dengine-lb"), append(args, "--listen", ports[0], "--admin", ports[1])...)
+	balancer := exec.Command(filepath.Join(build(t), "dengine-lb"), append(args, "--listen", ports[0], "--admin-listen", ports[1])...)
 	if err := balancer.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -129,7 +129,7 @@ func (d *document) env() []string {
 	return slices.Concat(os.Environ(), d.vars, []string{
 		"PATH=" + d.programs + ":" + os.Getenv("PATH"), "DENGINE_UP_PORT_OFFSET=" + strconv.Itoa(d.offset), "DENGINE_UP_SOCKET=" + filepath.Join(d.dir, "up.sock"), "TMPDIR=" + d.dir, "CURL_HOME=" + d.dir,
 		"DENGINE_URL=" + d.here("localhost:8080"),
-		"DENGINE_LB_LISTEN=" + d.here("127.0.0.1:8080"), "DENGINE_LB_ADMIN=" + d.here("127.0.0.1:8088"),
+		"DENGINE_LB_LISTEN=" + d.here("127.0.0.1:8080"), "DENGINE_LB_ADMIN_LISTEN=" + d.here("127.0.0.1:8088"),
 	})
 }
 

@@ -65,7 +65,7 @@ func TestEncryptionRollout(t *testing.T) {
 func writeByAPIPorts(t *testing.T, c *harness.Cluster, certs string) {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
-	args := []string{"--listen", ports[0], "--admin", ports[1], "--certs", certs, "--tls", "both"}
+	args := []string{"--listen", ports[0], "--admin-listen", ports[1], "--certs", certs, "--tls", "both"}
 	for _, p := range c.Nodes {
 		args = append(args, p.HTTP)
 	}

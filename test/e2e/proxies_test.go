@@ -60,7 +60,7 @@ func TestProxies(t *testing.T) {
 				t.Run("writes are sent once", func(t *testing.T) { sendsWritesOnce(t, s) })
 			}
 			// The leader changes only in failsOver, and the nodes check Host as they do under dengine-up.
-			args := slices.Concat(patient, []string{"--hosts", "localhost"})
+			args := slices.Concat(patient, []string{"--allowed-hosts", "localhost"})
 			c := harness.Start(t, harness.Options{NoLB: true, NodeArgs: args})
 			front := s.Start(t, c, repository)
 			writeAndRead(c, front)

@@ -278,7 +278,7 @@ func usedTCPBalancer(t *testing.T, c *harness.Cluster) string {
 	addresses := harness.FreePorts(t, 2)
 	listen, admin := addresses[0], addresses[1]
 	leader := c.Leader()
-	args := []string{"--tcp", "--listen", listen, "--admin", admin, "http=" + leader.HTTP + ",health=" + leader.Health}
+	args := []string{"--tcp", "--listen", listen, "--admin-listen", admin, "http=" + leader.HTTP + ",health=" + leader.Health}
 	harness.Foreign(t, t.TempDir(), filepath.Join(harness.Programs(t), "dengine-lb"), args)
 	harness.Until(t, "a closed connection", func() bool {
 		if conn, err := net.Dial("tcp", listen); err == nil {

@@ -148,7 +148,7 @@ func Prepare(t T, o Options) *Cluster {
 	if !o.NoLB {
 		c.Front, c.Admin = ports[3*o.Nodes], ports[3*o.Nodes+1]
 		c.LB = &Process{Name: "lb", HTTP: c.Front, Health: c.Admin, t: t, path: filepath.Join(bin, "dengine-lb")}
-		c.LB.args = append([]string{"--listen", c.Front, "--admin", c.Admin}, append(backends, o.LBArgs...)...)
+		c.LB.args = append([]string{"--listen", c.Front, "--admin-listen", c.Admin}, append(backends, o.LBArgs...)...)
 	}
 	for _, p := range c.All() {
 		p.files = o.Files

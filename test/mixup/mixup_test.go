@@ -199,7 +199,7 @@ func startBalancer(t *testing.T, c *harness.Cluster) string {
 	}
 	cfg := lb.DefaultConfig()
 	cfg.Listen = "127.0.0.1:0"
-	cfg.Admin = "127.0.0.1:0"
+	cfg.AdminListen = "127.0.0.1:0"
 	cfg.Certs = filepath.Join(c.Certs, "lb")
 	cfg.TLS = string(certs.Both)
 	cfg.Backends = nil

@@ -18,7 +18,7 @@ import (
 func TestMissingArguments(t *testing.T) {
 	t.Parallel()
 	balanced := lb.DefaultConfig()
-	balanced.Listen, balanced.Admin = "127.0.0.1:0", "127.0.0.1:0"
+	balanced.Listen, balanced.AdminListen = "127.0.0.1:0", "127.0.0.1:0"
 	b, err := lb.New(balanced, nil)
 	if err != nil {
 		t.Fatal(err)

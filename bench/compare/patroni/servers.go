@@ -165,7 +165,7 @@ func (s *server) switchOver(t harness.T, to *server) {
 func startDengine(t harness.T, servers [2]*server) string {
 	t.Helper()
 	ports := harness.FreePorts(t, 2)
-	args := []string{"--tcp", "--listen", ports[0], "--admin", ports[1], "--health-port", patroniPort[1:]}
+	args := []string{"--tcp", "--listen", ports[0], "--admin-listen", ports[1], "--health-port", patroniPort[1:]}
 	for _, s := range servers {
 		args = append(args, s.ip+postgresPort)
 	}

@@ -34,9 +34,9 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 	if _, err := netip.ParseAddr(name); err == nil {
 		return nil
 	}
-	return protocol.NewProblem(fasthttp.StatusForbidden, "foreign_host",
+	return protocol.NewProblem(fasthttp.StatusForbidden, "host_not_allowed",
 		"requests for the host "+name+" are not accepted here: "+
-			"use localhost or an address, or add the name to the setting hosts (--hosts "+name+")")
+			"use localhost or an address, or add the name to the setting allowed-hosts (--allowed-hosts "+name+")")
 }
 
 // splitPort splits the value of a Host header. The port is empty if there is none.

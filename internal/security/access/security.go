@@ -14,10 +14,10 @@ import (
 
 // Settings has the settings of a program that concern security.
 type Settings struct {
-	Certs    string // directory; empty: there are no certificates
-	TLS      string // a certs.Mode
-	Tokens   string // file; empty: clients need no token
-	Insecure bool   // no warnings about open ports
+	Certs             string // directory; empty: there are no certificates
+	TLS               string // a certs.Mode
+	Tokens            string // file; empty: clients need no token
+	NoInsecureWarning bool   // no warnings about open ports
 
 	Kind certs.Kind
 	Name string // that the program's certificate must have; "": any

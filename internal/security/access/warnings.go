@@ -33,7 +33,7 @@ func (s *Security) Problems() (out []string) {
 	}
 	var exposed, unguarded []string
 	for _, port := range s.settings.Ports(s) {
-		if s.settings.Insecure || port.Addr == "" || IsLoopback(port.Addr) {
+		if s.settings.NoInsecureWarning || port.Addr == "" || IsLoopback(port.Addr) {
 			continue
 		}
 		exposed = append(exposed, port.Setting)
@@ -41,7 +41,7 @@ func (s *Security) Problems() (out []string) {
 			unguarded = append(unguarded, port.Setting)
 		}
 	}
-	const orFirewall = ", or let a firewall protect the ports and set insecure"
+	const orFirewall = ", or let a firewall protect the ports and set no-insecure-warning"
 	if s.TLS == certs.Off && len(exposed) > 0 {
 		out = append(out, "connections are not encrypted, and other hosts reach "+strings.Join(exposed, " and ")+
 			": create certificates with dengine-node certs"+orFirewall)

@@ -61,7 +61,7 @@ func TestOpenPortsWarn(t *testing.T) {
 		set := onePort(t, c.addr, c.tokens...)
 		set.Certs = filepath.Join(dir, "n1")
 		set.TLS = c.tls
-		set.Insecure = c.insecure
+		set.NoInsecureWarning = c.insecure
 		warnings, err := Check(set)
 		text := fmt.Sprint(warnings)
 		if err != nil || strings.Contains(text, "not encrypted") != c.isPlain || strings.Contains(text, "need no token") != c.isOpen {
@@ -70,11 +70,11 @@ func TestOpenPortsWarn(t *testing.T) {
 	}
 }
 
-// A file that cannot be used is a problem until it is corrected, also with the setting insecure.
+// A file that cannot be used is a problem until it is corrected, also with the setting no-insecure-warning.
 func TestUnusableFileIsAState(t *testing.T) {
 	t.Parallel()
 	set := onePort(t, ":1", line("a"))
-	set.Insecure = true
+	set.NoInsecureWarning = true
 	s, err := OpenSecurity(set, time.Now, zap.NewNop())
 	if err != nil {
 		t.Fatal(err)

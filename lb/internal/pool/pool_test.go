@@ -122,7 +122,7 @@ func TestPoolShrinks(t *testing.T) {
 }
 
 // If another leader is published while a write is being sent, either Claim returns false or
-// BreakOff closes the connection.
+// AbortWrites closes the connection.
 func TestClaimOrBreak(t *testing.T) {
 	t.Parallel()
 	addr, far := acceptor(t), time.Now().Add(time.Hour)
@@ -133,7 +133,7 @@ func TestClaimOrBreak(t *testing.T) {
 			t.Fatal(err)
 		}
 		elected := make(chan struct{})
-		go func() { defer close(elected); p.BreakOff(2) }()
+		go func() { defer close(elected); p.AbortWrites(2) }()
 		switch round % 3 {
 		case 0:
 			<-elected // it is too late
@@ -156,9 +156,9 @@ func TestClaimOrBreak(t *testing.T) {
 	}
 }
 
-// BreakOff does not close a connection that serves another request after its claim. It ends the
+// AbortWrites does not close a connection that serves another request after its claim. It ends the
 // waits for a connection.
-func TestBreakOffSparesOthers(t *testing.T) {
+func TestAbortWritesSparesOthers(t *testing.T) {
 	t.Parallel()
 	p := New(acceptor(t), Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 	far := time.Now().Add(time.Hour)
@@ -178,7 +178,7 @@ func TestBreakOffSparesOthers(t *testing.T) {
 	}
 	waiting := p.want(far)
 	p.waiters(t, 1)
-	if n := p.BreakOff(1); n != 0 {
+	if n := p.AbortWrites(1); n != 0 {
 		t.Errorf("%d were broken off, want 0", n)
 	}
 	if err := <-waiting; !errors.Is(err, ErrNewLeader) {

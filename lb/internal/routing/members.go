@@ -67,17 +67,17 @@ func wantedBackends(given, current []Address, seen []nodeReport, aliases map[str
 // MaxBackends bounds a View; discovery ignores members beyond it.
 const MaxBackends = 200
 
-// isEntrance reports whether a backend of the settings may lead to any node: its name is shared, or
+// isDiscoveryAddr reports whether a backend of the settings may lead to any node: its name is shared, or
 // it has only an API port, which may be that of a virtual address. Such a backend stands for a
 // member only if the member is listed with its address.
-func (a Address) isEntrance() bool { return a.IsShared || a.Health == a.HTTP }
+func (a Address) isDiscoveryAddr() bool { return a.IsShared || a.Health == a.HTTP }
 
-// onlyFindsMembers reports whether a backend is an entrance whose node is known by its own address.
+// onlyFindsMembers reports whether a backend is a discovery address whose node is known by its own address.
 // The balancer reads its reports, but it is no part of a View. The lock is held.
 func (g *Registry) onlyFindsMembers(n Node) bool {
 	be := n.Backend
-	isEntrance := g.kind == healthcheck.KindDengine && be.isEntrance()
-	return isEntrance && slices.ContainsFunc(g.backends, func(member *Backend) bool {
+	isDiscoveryAddr := g.kind == healthcheck.KindDengine && be.isDiscoveryAddr()
+	return isDiscoveryAddr && slices.ContainsFunc(g.backends, func(member *Backend) bool {
 		return member != be && member.ID != "" && (be.IsShared || member.ID == be.reportedID())
 	})
 }
@@ -118,7 +118,7 @@ func backendOf(m healthcheck.Member, given []Address, seen []nodeReport, aliases
 		alias := aliases[addr.HTTP]
 		isHealthPort := hostPort(addr.HTTP) == m.Health // the settings have swapped the two ports
 		// A member that was listed with this address before, and is not now, has moved away from it.
-		if addr.isEntrance() || alias.isListed || isHealthPort {
+		if addr.isDiscoveryAddr() || alias.isListed || isHealthPort {
 			continue
 		}
 		reportsMember := func(s nodeReport) bool {

@@ -147,7 +147,7 @@ func (a Responses) checkDisks() Check {
 		least = min(least, free)
 		if free < minFreeShare && d.Free < ampleFreeBytes {
 			c.addFinding(fmt.Sprintf("%s's disk is nearly full: %.0f%% free (%d MiB)", m.ID, 100*free, d.Free>>20),
-				"A leader that runs out of space rejects writes (no_room). A node that cannot write its log exits.",
+				"A leader that runs out of space rejects writes (disk_nearly_full). A node that cannot write its log exits.",
 				"Free up space on the disk that holds "+m.Status.DataDir+", or grow it. Do not delete anything in that directory.")
 		}
 	}

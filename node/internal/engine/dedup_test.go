@@ -192,8 +192,8 @@ func TestShareOfIdempotencyKeys(t *testing.T) {
 		refused = put("greedy", stored)
 	}
 	stored--
-	if stored < limit*3/4 || refused.Status != 503 || !strings.Contains(refused.Body, `"client_share"`) || refused.Header.Get("Dengine-Outcome") != "not-applied" {
-		t.Errorf("PUT after %d keys: got %+v, want 503 client_share, not-applied, after at least %d keys", stored, refused, limit*3/4)
+	if stored < limit*3/4 || refused.Status != 503 || !strings.Contains(refused.Body, `"idempotency_share_exceeded"`) || refused.Header.Get("Dengine-Outcome") != "not-applied" {
+		t.Errorf("PUT after %d keys: got %+v, want 503 idempotency_share_exceeded, not-applied, after at least %d keys", stored, refused, limit*3/4)
 	}
 	if a := put("greedy", 0); a.Status != 200 || a.Header.Get("Idempotency-Replayed") != "true" {
 		t.Errorf("a retry: got %+v, want 200, replayed", a)

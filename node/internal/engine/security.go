@@ -20,13 +20,13 @@ func (c Config) CheckSecurity(httpListen string) (warnings []string, err error) 
 // securitySettings returns the settings for package access. A running node learns httpListen later.
 func (c Config) securitySettings(httpListen string) access.Settings {
 	return access.Settings{
-		Certs:    c.Certs,
-		TLS:      c.TLS,
-		Tokens:   c.Tokens,
-		Insecure: c.Insecure,
-		Kind:     certs.Node,
-		Name:     c.ID,
-		Others:   plaintextWarnings,
+		Certs:             c.Certs,
+		TLS:               c.TLS,
+		Tokens:            c.Tokens,
+		NoInsecureWarning: c.NoInsecureWarning,
+		Kind:              certs.Node,
+		Name:              c.ID,
+		Others:            plaintextWarnings,
 		// The health port does not count: it changes nothing and shows no keys.
 		Ports: func(s *access.Security) []access.Port {
 			return []access.Port{

@@ -25,7 +25,7 @@ const (
 func (t Table) Advice() (consequence, remedy string) {
 	switch t {
 	case TableKeys:
-		return "From 75 %, the client with the most keys gets 503 client_share for each write with a new Idempotency-Key.",
+		return "From 75 %, the client with the most keys gets 503 idempotency_share_exceeded for each write with a new Idempotency-Key.",
 			"Send fewer writes with an Idempotency-Key, lower idempotency_window, or give the nodes more memory."
 	case TableSessions:
 		return "At 100 %, a balancer that starts gets no session, and cannot repeat writes after a failover.",

@@ -41,7 +41,7 @@ var nodeErrors = []nodeError{
 		"this number was used for another write: use a new number for each write, and the same number only for a retry"},
 	{engine.ErrDeduplicationFull, unavailable, protocol.CodeDeduplicationFull,
 		"the deduplication table is full: try again when some entries have expired"},
-	{consensus.ErrKeyShare, unavailable, "client_share",
+	{consensus.ErrKeyShare, unavailable, "idempotency_share_exceeded",
 		"the remaining room for idempotency keys is for other clients: try again when some entries have expired"},
 	{engine.ErrKeyReused, http.StatusUnprocessableEntity, "idempotency_key_reused",
 		"another request had this Idempotency-Key, or a higher number in its series; " +
@@ -64,7 +64,7 @@ var nodeErrors = []nodeError{
 		"send writes to the leader"},
 	{consensus.ErrNoLeader, unavailable, protocol.CodeNoLeader,
 		"no leader is known at the moment: try again shortly"},
-	{consensus.ErrNoRoom, unavailable, "no_room",
+	{consensus.ErrNoRoom, unavailable, "disk_nearly_full",
 		"the leader's disk is nearly full, and has room again once a snapshot is written: try again shortly"},
 	{consensus.ErrOverloaded, unavailable, protocol.CodeOverloaded,
 		"too many writes are waiting: slow down and try again"},

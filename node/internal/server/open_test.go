@@ -43,14 +43,14 @@ func TestOpenWithAPortInUse(t *testing.T) {
 	}
 }
 
-// With the setting hosts, both ports reject other names in the Host header, which are those of web
+// With the setting allowed-hosts, both ports reject other names in the Host header, which are those of web
 // sites after DNS rebinding.
 func TestForeignHost(t *testing.T) {
 	t.Parallel()
 	cfg, ports := engine.DefaultConfig(), server.DefaultConfig()
 	cfg.ID, cfg.DataDir, cfg.RaftListen = "n1", t.TempDir(), "127.0.0.1:0"
 	cfg.InitialCluster = []consensus.Member{{ID: "n1", Raft: "n1.test:9081"}}
-	ports.Listen, ports.HealthListen, ports.Hosts = "127.0.0.1:0", "127.0.0.1:0", []string{"n1.test"}
+	ports.Listen, ports.HealthListen, ports.AllowedHosts = "127.0.0.1:0", "127.0.0.1:0", []string{"n1.test"}
 	s, err := server.Open(cfg, ports, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -87,13 +87,13 @@ func TestOpenPorts(t *testing.T) {
 		core, logs := observer.New(zap.WarnLevel)
 		cfg := engine.DefaultConfig()
 		cfg.ID, cfg.DataDir, cfg.InitialCluster = "n1", t.TempDir(), []consensus.Member{{ID: "n1", Raft: "127.0.0.1:1"}}
-		cfg.RaftListen, cfg.AdminListen, cfg.Insecure = c.raft, c.admin, c.insecure
-		s, err := server.Open(cfg, server.Config{Listen: c.api, HealthListen: c.health, Connections: 1, Hosts: []string{"n1.example"}}, zap.New(core))
+		cfg.RaftListen, cfg.AdminListen, cfg.NoInsecureWarning = c.raft, c.admin, c.insecure
+		s, err := server.Open(cfg, server.Config{Listen: c.api, HealthListen: c.health, Connections: 1, AllowedHosts: []string{"n1.example"}}, zap.New(core))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for where, text := range map[string]string{"log": fmt.Sprint(logs.All()), "status": fmt.Sprint(s.Node.Status().Warnings)} {
-			if warns := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set insecure"); warns != c.warns {
+			if warns := strings.Contains(text, "dengine-node certs") && strings.Contains(text, "set no-insecure-warning"); warns != c.warns {
 				t.Errorf("%+v: the %s has %s, want a warning about open ports: %v", c, where, text, c.warns)
 			}
 		}

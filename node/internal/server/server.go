@@ -35,10 +35,10 @@ type Config struct {
 	// Connections is the maximum number of connections to the API; 0 derives it from the node's memory
 	// limit. It is lower if the process may open too few files.
 	Connections int
-	// Hosts are the names that the ports accept in the Host header, in addition to localhost and
+	// AllowedHosts are the names that the ports accept in the Host header, in addition to localhost and
 	// addresses; empty for all.
-	Hosts []string
-	KVAPI bool // serve /kv in a program with a Setup, even without tokens
+	AllowedHosts []string
+	KVAPI        bool // serve /kv in a program with a Setup, even without tokens
 	// Setup, if it is not nil, adds a program's routes before the ports open. The data then belong
 	// to the program, whether it has routes or not, so /kv is closed unless tokens or KVAPI open it.
 	Setup func(*Server)
@@ -130,7 +130,7 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 
 func (s *Server) open(cfg Config, log *zap.Logger) error {
 	security := s.Node.Security()
-	security.API = access.API{Listen: cfg.Listen, Hosts: cfg.Hosts}
+	security.API = access.API{Listen: cfg.Listen, Hosts: cfg.AllowedHosts}
 	self, _ := s.Node.Config().Member(s.Node.Config().ID)
 	input.WarnIfUnreachable(log, "http-listen", cfg.Listen, self.HTTP)
 	input.WarnIfUnreachable(log, "health-listen", cfg.HealthListen, self.Health)
@@ -144,7 +144,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 		// certificates.
 		s.health = httpserver.NewForOperators(healthLn, httpserver.OperatorConfig{
 			Conns: memlimit.OtherConns(s.Node.Config().MemoryBytes),
-			Hosts: cfg.Hosts,
+			Hosts: cfg.AllowedHosts,
 			TLS:   tlsConfig,
 			Mode:  certs.Both,
 		}, log.Named("health"))
@@ -155,7 +155,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 	}
 	if apiLn != nil {
 		limits := httpapi.DefaultLimits(s.Node.Config())
-		limits.Hosts = cfg.Hosts
+		limits.Hosts = cfg.AllowedHosts
 		room := connlimit.ForClients(connlimit.Files())
 		conns := cfg.Connections
 		if conns == 0 {

@@ -171,7 +171,7 @@ func newCluster(t *testing.T, s setup, dir string) *cluster {
 		cfg.InitialCluster = members[:initialMembers]
 		cfg.FutureMembers = members[initialMembers:]
 		cfg.LogStore = consensus.LogStore(stores[s.seed%uint64(len(stores))])
-		cfg.Insecure = true
+		cfg.NoInsecureWarning = true
 		if s.tls {
 			cfg.Certs = filepath.Join(dir, "certs", cfg.ID)
 		}
