@@ -218,7 +218,7 @@ func TestStartThatFails(t *testing.T) {
 		}
 	}
 	write("damaged")
-	c.refused("restart", "n2", "n2 ended while starting (code 1)", "a file of this node is damaged: "+file)
+	c.refused("restart", "n2", "n2 ended while starting (code 1)", "a data file is damaged: "+file)
 	if s := c.status(); s.Quorum.Running != 2 || s.Nodes[1].State != process.StateExited {
 		t.Errorf("status = %+v, want 2 running voters and n2 exited", s)
 	}

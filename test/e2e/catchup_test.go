@@ -26,10 +26,10 @@ func TestPeerThatIsAwayIsNotTriedInVain(t *testing.T) {
 		t.Helper()
 		harness.Until(t, "the leader to log "+message, func() bool { return strings.Contains(leader.Log(), message) })
 	}
-	awaitLog("a member does not answer")
+	awaitLog("member is not responding")
 	away.Start()
-	awaitLog("a member answers again")
-	if log := leader.Log(); strings.Count(log, "a member ") != 2 || strings.Contains(log, "failed to contact") {
+	awaitLog("member is responding again")
+	if log := leader.Log(); strings.Count(log, "member is ") != 2 || strings.Contains(log, "failed to contact") {
 		t.Error("the leader logs more than these two lines")
 	}
 	c.WaitReady()

@@ -52,7 +52,7 @@ func TestNodeWithDamagedFileExits(t *testing.T) {
 					damage(t, filepath.Join(p.Dir, filepath.FromSlash(file)))
 					p.Start()
 					name := filepath.Base(strings.TrimSuffix(file, "/*.wal")) // for a segment, the error names the directory
-					exitsWith(t, p, name, p.Dir, "the leader sends it the data", "In a cluster of one node")
+					exitsWith(t, p, name, p.Dir, "the leader will send it the data", "In a single-node cluster")
 				})
 			}
 			c.Put("after", "v")

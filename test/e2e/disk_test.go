@@ -64,7 +64,7 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	old.Fault("hang")
 	nextPrimary(c, old, term)
 	awaitStatus(c, old, "to report that its disk hangs", func(s nodeStatus) bool {
-		return !s.Primary && s.Disk.Stuck && strings.Contains(s.Reason, "the disk does not answer")
+		return !s.Primary && s.Disk.Stuck && strings.Contains(s.Reason, "the disk is not responding")
 	})
 	if a := c.Do(http.MethodPut, "http://"+old.HTTP+"/kv/refused", "v"); a.Status != http.StatusServiceUnavailable || a.Header.Get("Dengine-Outcome") != "not-applied" {
 		t.Errorf("a write to the hung node: got %+v, want 503 with outcome not-applied", a)
@@ -81,7 +81,7 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 	w.progress(100)
 	w.checkFailures(1)
 	w.checkWrites()
-	for _, message := range []string{"the disk hangs", "the disk answers again"} {
+	for _, message := range []string{"disk is stalled", "disk is responding again"} {
 		if !strings.Contains(old.Log(), message) {
 			t.Errorf("the log of %s does not contain %q", old.Name, message)
 		}
@@ -93,11 +93,11 @@ func TestLeaderWithHungDiskUnderLoad(t *testing.T) {
 func TestDiskFails(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, harness.Options{NoLB: true, Faults: true})
-	for fault, message := range map[string]string{"error": "input/output error", "enospc": "make room"} {
+	for fault, message := range map[string]string{"error": "input/output error", "enospc": "free up space"} {
 		leader := c.Leader()
 		leader.Fault(fault)
 		c.Put("a", fault)
-		exitsWith(t, leader, "cannot be written", leader.Dir, message, "then start it again")
+		exitsWith(t, leader, "cannot write to log", leader.Dir, message, "then restart the node")
 		leader.HealFaults()
 		leader.Start()
 		c.WaitReady()
@@ -119,7 +119,7 @@ func TestDiskFails(t *testing.T) {
 		}
 		return errors.New("both run")
 	})
-	exitsWith(t, dead, "cannot be written", dead.Dir, "input/output error", "then start it again")
+	exitsWith(t, dead, "cannot write to log", dead.Dir, "input/output error", "then restart the node")
 	for _, p := range followers {
 		p.HealFaults()
 	}

@@ -73,7 +73,7 @@ func running(c *harness.Cluster) (n int) {
 // exitsWithFullDisk checks that a node exits, and that its log names the full directory and what to do.
 func exitsWithFullDisk(t *testing.T, p *harness.Process) {
 	t.Helper()
-	exitsWith(t, p, p.Dir, "MiB free", "make room", "start it again")
+	exitsWith(t, p, p.Dir, "MiB free", "free up space", "restart the node")
 }
 
 // A node whose disk is full exits. The other nodes continue, and the node receives all data when it is started with more
@@ -168,7 +168,7 @@ func TestFullDiskUnderASnapshot(t *testing.T) {
 	if len(f.acked) != f.tried {
 		t.Errorf("%d of %d writes were acknowledged, want all", len(f.acked), f.tried)
 	}
-	if log := p.Log(); !strings.Contains(log, "make room") || !strings.Contains(log, directory) {
+	if log := p.Log(); !strings.Contains(log, "free up space") || !strings.Contains(log, directory) {
 		t.Error("the log does not name the directory that needs space")
 	}
 	if p.Stop() != 0 {

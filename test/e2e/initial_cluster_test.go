@@ -44,7 +44,7 @@ func TestOneLineOnEachHost(t *testing.T) {
 	await("d-3", "doctor", "4 of 4 serving")
 	h.run("d-3", "dengine-node kv put colour blue")
 	h.run("d-0", "dengine-node backup >backup")
-	await("d-0", "restore <backup", "replaces no data")
+	await("d-0", "restore <backup", "never overwrites data")
 	nodes["d-3"].Stop()
 	await("d-0", "doctor", "dengine-node remove d-3")
 

@@ -98,7 +98,7 @@ func TestUpMembers(t *testing.T) {
 		}
 	}
 	has(u.run("add"), "n2 may join the cluster", "n2 was started with an empty data directory", "n2 has caught up and votes")
-	u.eventually("status", "2 of 2 voters run", "n1: its settings name only itself")
+	u.eventually("status", "2 of 2 voters run", "n1: its settings list only itself")
 	has(u.run("add n4"), "n4 has caught up and votes")
 	cmd := u.Command("add") // dengine-up finishes the change after this client has disconnected
 	if err := cmd.Start(); err != nil {

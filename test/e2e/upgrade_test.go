@@ -47,7 +47,7 @@ func TestRollingUpgrade(t *testing.T) {
 	joiner.Start()
 	harness.Eventually(t, "n4 to be rejected", func() error {
 		r, err := c.Role(joiner)
-		if err == nil && !strings.Contains(r.Reason, "n4 runs an older version") {
+		if err == nil && !strings.Contains(r.Reason, "n4 is running an older version") {
 			err = errors.New(r.Reason)
 		}
 		return err
@@ -55,7 +55,7 @@ func TestRollingUpgrade(t *testing.T) {
 	member.Stop()
 	member.Setenv(olderVersion)
 	member.Start()
-	if code := member.Wait(); code == 0 || !strings.Contains(member.RunLog(), "data directory "+member.Dir+": log entry") {
+	if code := member.Wait(); code == 0 || !strings.Contains(member.RunLog(), "data directory "+member.Dir+": cannot read log entry") {
 		t.Errorf("%s runs the older version on newer data, and exits with code %d", member.Name, code)
 	}
 	w.progress(50)
@@ -108,7 +108,7 @@ func addIsRejected(c *harness.Cluster, older []*harness.Process) {
 	c.T.Helper()
 	var names []string
 	for _, p := range older {
-		names = append(names, p.Name+" runs an older version")
+		names = append(names, p.Name+" is running an older version")
 	}
 	harness.Eventually(c.T, `"add" to be rejected`, func() error {
 		err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)

@@ -268,7 +268,7 @@ func TestDamagedBackup(t *testing.T) {
 	if _, err := recovery.Restore(cfg, bytes.NewReader(form), clustertest.Quiet(t)); err != nil {
 		t.Errorf("Restore of a valid backup after the rejected ones: got %v, want no error", err)
 	}
-	if _, err := recovery.Restore(cfg, bytes.NewReader(whole), clustertest.Quiet(t)); err == nil || !strings.Contains(err.Error(), "in use by a node already") {
+	if _, err := recovery.Restore(cfg, bytes.NewReader(whole), clustertest.Quiet(t)); err == nil || !strings.Contains(err.Error(), "already in use by a node") {
 		t.Errorf("Restore into a directory with data: got %v, want an error that a node uses it", err)
 	}
 }

@@ -41,10 +41,10 @@ func TestDataDirIsGuarded(t *testing.T) {
 	other := c.Configs[0]
 	other.DataDir = c.Configs[1].DataDir
 	c.Stop(1)
-	reject("another node's", other, "belongs to node n2, not to n1")
+	reject("another node's", other, "belongs to node n2, not n1")
 	other = c.Configs[0]
 	other.LogStore = otherStore(consensus.DefaultLogStore)
-	reject("with another log store", other, fmt.Sprintf("has its log in %s, not in %s", consensus.DefaultLogStore, other.LogStore))
+	reject("with another log store", other, fmt.Sprintf("stores its log in %s, not %s", consensus.DefaultLogStore, other.LogStore))
 	log := map[consensus.LogStore]string{raftlog.Bolt: "raft.db", raftlog.WAL: "wal"}[consensus.DefaultLogStore]
 	if err := os.RemoveAll(filepath.Join(c.Configs[0].DataDir, log)); err != nil {
 		t.Fatal(err)

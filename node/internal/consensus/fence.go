@@ -26,8 +26,8 @@ import (
 const fenceFile = "succeeded.json"
 
 var (
-	errSuperseded      = errors.New("this node's cluster was succeeded by another one")
-	errMayBeSuperseded = errors.New("this node is checking a report that its cluster has a successor")
+	errSuperseded      = errors.New("this node's cluster has been superseded by another")
+	errMayBeSuperseded = errors.New("this node is checking a report that its cluster has been superseded")
 )
 
 // fence says that a cluster has a successor.
@@ -55,7 +55,7 @@ func (g *Group) noteSuccessor(s peer.Succession, member, addr string) {
 		return
 	}
 	if err := datadir.WriteJSON(g.dir.File(fenceFile), f); err != nil {
-		g.log.Error("this node will forget at its next start that its cluster has a successor", zap.Error(err))
+		g.log.Error("failed to record that the cluster has been superseded; this node will forget it on restart", zap.Error(err))
 	}
 	g.reportFence(g.running.Load()) // Raft runs, because the node knows a member
 	g.port.Disconnect()
@@ -81,15 +81,15 @@ func (g *Group) reportFence(p *parts) {
 	if f == nil {
 		return
 	}
-	reason := fmt.Sprintf("%v: the node at %s knows of cluster %s, which was recovered or restored to replace cluster %s. ",
+	reason := fmt.Sprintf("%v: the node at %s reports that cluster %s was recovered or restored to replace cluster %s. ",
 		errSuperseded, f.Witness, f.Successor.Cluster, f.Cluster)
 	if g.hasEntriesAfter(p, f.Successor) {
-		reason += "This node may have acknowledged writes that the new cluster lacks: " +
-			"save them first, with the command backup at this node. "
+		reason += "This node may have acknowledged writes that are missing from the new cluster; " +
+			"save them first by running the backup command on this node. "
 	}
-	reason += fmt.Sprintf("To have this node join the new cluster, stop it, empty its data directory %s and start it. "+
-		"To keep the old cluster instead, stop all nodes of both, empty the data directories of the new one, which loses its writes, "+
-		"delete %s in each old data directory, start the nodes, and restart the balancers",
+	reason += fmt.Sprintf("To join the new cluster, stop this node, empty its data directory %s and restart it. "+
+		"To keep the old cluster instead, stop all nodes of both clusters, empty the new cluster's data directories (losing its writes), "+
+		"delete %s from each old data directory, start the nodes and restart the balancers",
 		g.dir.Path, fenceFile)
 	g.role.SetOutOfService(role.Superseded, reason)
 }

@@ -57,11 +57,11 @@ func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
 		return false
 	}
 	if errors.Is(cause, ErrDiskStuck) && !wasBlocked {
-		g.log.Error("the disk hangs: this node stops sending heartbeats, so that another node can lead",
+		g.log.Error("disk is stalled; suspending heartbeats so that another node can become leader",
 			zap.String("log", p.store.Path()), zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
 	}
 	if errors.Is(cause, transport.ErrEntriesLost) && !wasBlocked {
-		g.log.Error("this leader can commit nothing: it stops sending heartbeats, so that another node can lead",
+		g.log.Error("leader cannot commit; suspending heartbeats so that another node can become leader",
 			zap.Uint64("term", p.raft.CurrentTerm()), zap.Error(cause))
 	}
 	p.proposer.RejectWaiting(cmp.Or(g.role.OutOfService(), outcome.NoLeader(cause)))
@@ -70,6 +70,6 @@ func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
 
 // diskRecovered logs that a write to the disk has ended that took longer than Config.DiskTimeout.
 func (g *Group) diskRecovered(took time.Duration, write string) {
-	g.log.Warn("the disk answers again", zap.String("write", write), zap.Duration("took", took))
+	g.log.Warn("disk is responding again", zap.String("write", write), zap.Duration("took", took))
 	g.wakeMonitor()
 }

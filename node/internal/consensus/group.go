@@ -259,10 +259,10 @@ func (g *Group) watchDir(w *datadir.Watch) {
 // failed leader refuses all writes, but keeps its leadership unless its disk has failed.
 func (g *Group) Fail(err error) {
 	if err == nil {
-		err = errors.New("the program ended the node, and gave no cause")
+		err = errors.New("the application stopped the node without giving a reason")
 	}
 	if g.ctx.Err() == nil {
-		g.log.Error("the node stops", zap.Error(err))
+		g.log.Error("stopping after a fatal error", zap.Error(err))
 	}
 	g.cancel(err)
 }
@@ -276,7 +276,7 @@ func (g *Group) IsStopping() bool { return g.isReadOnly.Load() || g.ctx.Err() !=
 
 // ErrCrashed is the cause with which a test calls Fail. The process then lives on and may open the
 // data directory again, so Close gives Raft as much time to release it as in an orderly stop.
-var ErrCrashed = errors.New("a test has crashed the node")
+var ErrCrashed = errors.New("node crashed by a test")
 
 // Time limits for the stop of Raft. A node that has failed ends sooner, so that the others can
 // elect a leader.

@@ -24,28 +24,28 @@ func (g *Group) Collect(out metric.Sink) {
 		if lastAck.IsZero() {
 			lastAck = p.elections.ElectedAt()
 		}
-		out.Gauge("peer_last_contact_seconds", "On the leader: age of the last message that this member has acknowledged, or time since the election.",
+		out.Gauge("peer_last_contact_seconds", "Age of the last message this member acknowledged, or time since the election. Leader only.",
 			time.Since(lastAck).Seconds(), "peer", m.ID)
 		if index, _ := g.peerProgress.Matched(id, r.Term); index > 0 {
-			out.Gauge("peer_lag_entries", "On the leader: log entries that this member has not acknowledged.",
+			out.Gauge("peer_lag_entries", "Log entries this member has not acknowledged. Leader only.",
 				max(0, float64(p.raft.LastIndex())-float64(index)), "peer", m.ID)
 		}
 	}
 	p.store.Disk.WriteDuration.Collect(out)
 	p.proposer.CommitDuration.Collect(out)
 	g.fsm.ApplyDuration.Collect(out)
-	out.Gauge("snapshot_seconds", "Time that it took to write the newest snapshot, or to receive it from the leader; 0 if that was before the start.",
+	out.Gauge("snapshot_seconds", "Time taken to write the latest snapshot or receive it from the leader; 0 if it predates this process.",
 		p.store.Snapshots.LastDuration().Seconds())
-	out.Gauge("timers_late_seconds", "Longest delay of a timer in the last minute. Long delays mean that the process was stopped or not scheduled.",
+	out.Gauge("timers_late_seconds", "Longest timer delay in the last minute. Long delays mean that the process was paused or starved of CPU.",
 		p.elections.TimerDelay().Seconds())
-	out.Gauge("leader_timeout_seconds", "Silence after which the followers replace the leader. The leader announces it, and raises it for one to two minutes after a delay.",
+	out.Gauge("leader_timeout_seconds", "How long followers wait before replacing a silent leader. The leader announces this value and raises it for one to two minutes after a delay.",
 		p.transport.LeaderTimeout().Seconds())
-	out.Gauge("liveness_connected", "1 while this node is connected to its leader for crash detection.",
+	out.Gauge("liveness_connected", "1 if this node has a crash-detection connection to its leader.",
 		metric.OneIf(p.elections.HasLivenessConn.Load()))
-	out.Counter("read_rounds_total", "Rounds in which this leader asked the voters whether it still leads. Reads that arrive together share a round.",
+	out.Counter("read_rounds_total", "Rounds in which this leader confirmed its leadership with the voters. Reads that arrive together share a round.",
 		float64(p.reads.QuorumRoundCount.Load()))
-	out.Counter("suspicions_total", "Times that this node suspected that its leader had crashed.",
+	out.Counter("suspicions_total", "Number of times this node suspected a leader crash.",
 		float64(p.elections.Suspicions.Load()))
-	out.Counter("crash_elections_total", "Elections that this node called because its leader had crashed.",
+	out.Counter("crash_elections_total", "Elections this node called because its leader crashed.",
 		float64(p.elections.CrashElections.Load()))
 }

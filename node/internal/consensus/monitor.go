@@ -83,7 +83,7 @@ func (g *Group) wakeMonitor() {
 func (g *Group) startTerm(p *parts) bool {
 	began := clock.Now()
 	if err := p.proposer.ProposeTermStart(g.cfg.dedupLimits(), g.cfg.WriteTimeout); err != nil {
-		g.log.Debug("the first command of the new term failed", zap.Error(err))
+		g.log.Debug("failed to commit the first command of the new term", zap.Error(err))
 		return false
 	}
 	// A majority has stored the command, so there was no later leader when it was proposed.

@@ -27,7 +27,7 @@ func (g *Group) logOutage(o *outage, r healthcheck.Report) {
 	switch {
 	case r.Role == healthcheck.RoleStopped || r.Primary || followsLeader:
 		if !o.logged.IsZero() {
-			log.Info("a leader with a majority is known again", zap.String("leader", r.Leader.ID))
+			log.Info("found a leader with a majority again", zap.String("leader", r.Leader.ID))
 		}
 		*o = outage{}
 	case o.began.IsZero():
@@ -35,7 +35,7 @@ func (g *Group) logOutage(o *outage, r healthcheck.Report) {
 	case now.Sub(o.began) > 2*g.cfg.HeartbeatTimeout && now.Sub(o.logged) > outageLogInterval:
 		o.logged = now
 		g.tasks.Go(func() {
-			log.Warn("no leader with a majority is known: this node accepts no writes",
+			log.Warn("no known leader with a majority; this node cannot accept writes",
 				zap.String("reason", r.Reason), zap.Any("unreachable", g.connectToAll()))
 		})
 	}
@@ -75,9 +75,9 @@ func (g *Group) logSilentMembers(p *parts, s *silentMembers, term uint64, isLead
 		s.silent[id] = isSilent
 		member := zap.String("member", p.replica.NameOf(id))
 		if isSilent {
-			g.log.Warn("a member does not answer this leader", member, zap.Duration("silence", now.Sub(last)))
+			g.log.Warn("member is not responding to this leader", member, zap.Duration("silence", now.Sub(last)))
 		} else {
-			g.log.Info("a member answers again", member)
+			g.log.Info("member is responding again", member)
 		}
 	}
 }

@@ -132,7 +132,7 @@ func (g *Group) startRaftOnStore(p *parts, cfg *raft.Config, initialMembers memb
 		return errors.Join(err, p.transport.Close())
 	}
 	if err := g.newRaft(p, cfg); err != nil {
-		err = fmt.Errorf("start raft from %s: %w: do not delete the directory. %s", g.dir.Path, err, datadir.AdviceAfterLoss)
+		err = fmt.Errorf("start raft from %s: %w; do not delete the directory. %s", g.dir.Path, err, datadir.AdviceAfterLoss)
 		return errors.Join(err, p.transport.Close())
 	}
 	p.replica = &replica.Replica{Raft: p.raft, FSM: g.fsm, Self: cfg.LocalID}
@@ -188,7 +188,7 @@ func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.
 			first.Servers = append(first.Servers, raft.Server{ID: raft.ServerID(m.ID), Address: raft.ServerAddress(m.Address())})
 		}
 		if err := raft.BootstrapCluster(cfg, p.store, p.store, p.store.Snapshots, p.transport, first); err != nil {
-			return fmt.Errorf("write the first members: %w", err)
+			return fmt.Errorf("write the initial members: %w", err)
 		}
 	}
 	return g.dir.Change(func(i *datadir.Identity) { i.Joined = true })
@@ -197,7 +197,7 @@ func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.
 // newRaft calls raft.NewRaft on a separate goroutine, because storage.Store.StableStore calls
 // runtime.Goexit if it cannot write the term.
 func (g *Group) newRaft(p *parts, cfg *raft.Config) error {
-	err := errors.New("its term cannot be written") // remains if the goroutine ends early
+	err := errors.New("failed to write the term") // remains if the goroutine ends early
 	var started sync.WaitGroup
 	machine, network := g.probedRaft(p)
 	started.Go(func() {
@@ -244,7 +244,7 @@ func (g *Group) stopRaft(p *parts, limit time.Duration) (err error) {
 	select {
 	case err = <-stopped:
 	case <-time.After(limit):
-		err = errors.New("raft did not stop in time, because its disk hangs")
+		err = errors.New("timed out waiting for raft to stop because the disk is stalled")
 	}
 	p.transport.Abandon()
 	p.proposer.Abandon()

@@ -36,7 +36,7 @@ func (g *Group) refuse(cause error) {
 		r.Proof = strings.TrimPrefix(cause.Error(), r.kind().Error()+": ")
 		g.Fail(r.explain(g.dir.Path))
 		if err := datadir.WriteJSON(g.dir.File(refusalFile), r); err != nil {
-			g.log.Error("this node will forget at its next start that its data directory is refused: do not start it", zap.Error(err))
+			g.log.Error("failed to record that the data directory was rejected; do not restart this node, because it will forget the rejection", zap.Error(err))
 		}
 	})
 }
@@ -69,13 +69,13 @@ func (r refusal) kind() error {
 
 // explain returns the error for operators, with the way out.
 func (r refusal) explain(dir string) error {
-	advice := "Some nodes were probably started from copies of their directories, and each side may have acknowledged writes that the other lacks. " +
-		"To keep the data of the other members while they have a leader, move this directory away, and start the node with an empty one. " +
-		`Otherwise, stop all nodes, and run "dengine-node recover" on the one whose data you want to keep`
+	advice := "Some nodes were probably started from copies of their directories, and each side may have acknowledged writes that the other is missing. " +
+		"If the other members have a leader and you want to keep their data, move this directory aside and start the node with an empty one. " +
+		`Otherwise, stop all nodes and run "dengine-node recover" on the one whose data you want to keep`
 	if r.IsOlderCopy {
-		advice = "Move this directory away, put the newest copy in its place and restart the node. " +
-			"If there is no newer copy, or it is refused too, keep the directory. " + datadir.AdviceAfterLoss
+		advice = "Move this directory aside, put the newest copy in its place and restart the node. " +
+			"If there is no newer copy, or it is also rejected, keep the directory. " + datadir.AdviceAfterLoss
 	}
-	return fmt.Errorf("data directory %s: %w: %s. The refusal is recorded in %s, and holds for every later start. %s",
+	return fmt.Errorf("data directory %s: %w: %s. This is recorded in %s and applies to every later start. %s",
 		dir, r.kind(), r.Proof, refusalFile, advice)
 }

@@ -53,13 +53,13 @@ func TestRestoreAtAWaitingNode(t *testing.T) {
 		c.Configs[i].InitialClusterState = consensus.StateExisting
 	}
 	c.Start(0)
-	wantRefusal(saved, "replaces no data")
+	wantRefusal(saved, "never overwrites data")
 
 	c.wipe(0)
 	c.wipe(1)
 	c.Start(0)
 	c.Start(1)
-	if err := c.restoreAt(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 bootstraps") {
+	if err := c.restoreAt(1, saved); err == nil || !strings.Contains(err.Error(), "only n1 can bootstrap") {
 		t.Fatalf("error at n2 = %v, want one that names n1", err)
 	}
 	wantRefusal(saved[:len(saved)-1], "not a complete backup")
@@ -81,7 +81,7 @@ func TestRestoreAtASingleNode(t *testing.T) {
 	c := startCluster(t, 1)
 	c.Put(0, "a", "saved")
 	saved := c.backup(0)
-	if err := c.restoreAt(0, saved); err == nil || !strings.Contains(err.Error(), "replaces no data") {
+	if err := c.restoreAt(0, saved); err == nil || !strings.Contains(err.Error(), "never overwrites data") {
 		t.Fatalf("error = %v, want a refusal", err)
 	}
 	c.wipe(0)

@@ -70,7 +70,7 @@ var ErrBatchFull = errors.New("the batch is full")
 
 // ErrHeld means that a write must wait for a KeyLock, and would delay the rest of its batch. Pass the
 // write to Group.Commit.
-var ErrHeld = errors.New("a transaction holds the keys of the write")
+var ErrHeld = errors.New("a transaction has a hold on the keys being written")
 
 // Batch has commands of any kind that enter the leader's log together. They are executed in the order
 // in which they were added, each with its own result: a batch is no transaction. Unlike Group.Commit, a

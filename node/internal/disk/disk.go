@@ -77,17 +77,17 @@ func Remedy(file string, err error) string {
 	_, free, known := Size(dir)
 	switch {
 	case errors.Is(err, syscall.EDQUOT):
-		return "the disk quota for " + dir + " is used up: raise the quota, or make room"
+		return "the disk quota for " + dir + " is exhausted: raise the quota or free up space"
 	case errors.Is(err, syscall.ENOSPC) && lacksInodes(dir):
 		return fmt.Sprintf(`the file system of %s has no free inodes (see "df -i"): delete other files from it`, dir)
 	case known && free < MinFreeBytes, errors.Is(err, syscall.ENOSPC):
-		return fmt.Sprintf("the disk is full (%s free for %s): make room", MiB(free), dir)
+		return fmt.Sprintf("the disk is full (%s free for %s): free up space", MiB(free), dir)
 	case errors.Is(err, syscall.EROFS):
 		return "the file system is read-only: remount it read-write"
 	case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
-		return "give the user that runs the node write permission for " + dir
+		return "give the node's user write permission for " + dir
 	}
-	return "check the kernel log for disk errors, and replace the disk if it fails"
+	return "check the kernel log for disk errors, and replace the disk if it is failing"
 }
 
 // Replace is durable.WriteFile for a file that only its owner can read. Its error says what an

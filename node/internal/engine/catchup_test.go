@@ -23,7 +23,7 @@ func TestNodeThatHasNotCaughtUpServesNoHTTPRead(t *testing.T) {
 	rejected := func(what string, a clustertest.Response) {
 		t.Helper()
 		// After raft's timeout, the node is a candidate.
-		hasReason := strings.Contains(a.Body, "it knows no leader") || strings.Contains(a.Body, "it asks for votes")
+		hasReason := strings.Contains(a.Body, "it has no known leader") || strings.Contains(a.Body, "it is requesting votes")
 		if a.Status != 503 || a.Code() != "starting" || !hasReason {
 			t.Errorf("%s: got %+v, want 503 starting with the reason", what, a)
 		}

@@ -92,7 +92,7 @@ func (c *Cluster) memory(p *harness.Process) (last, committed uint64) {
 
 // Log messages of a node about its data directory.
 const (
-	logKnown     = "all members know of this incarnation"
+	logKnown     = "all members have seen this incarnation"
 	logOlder     = "the data directory is an older copy"
 	logRemoved   = "it was removed from the cluster"
 	logNoMembers = "no known peers" // by raft, if the log is empty

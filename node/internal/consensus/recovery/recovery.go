@@ -93,7 +93,7 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, erro
 	}
 	attrs := attributesOf(cfg)
 	if attrs.Raft == "" {
-		return Restored{}, fmt.Errorf("initial cluster does not name this node, %s, so the other nodes could not find it", cfg.ID)
+		return Restored{}, fmt.Errorf("initial cluster does not include this node (%s), so the other nodes would be unable to find it", cfg.ID)
 	}
 	if from == nil {
 		return Restored{}, errNilReader
@@ -104,14 +104,14 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, erro
 	}
 	defer d.Close()
 	if d.HasNode() {
-		return Restored{}, fmt.Errorf("data directory %s is in use by a node already: use another directory, or empty this one", d.Path)
+		return Restored{}, fmt.Errorf("data directory %s is already in use by a node; empty it or use another directory", d.Path)
 	}
 	other, err := d.ForeignEntry()
 	if err != nil {
 		return Restored{}, err
 	}
 	if other != "" { // for example the directory of dengine-up, which has a subdirectory for each node
-		return Restored{}, fmt.Errorf("data directory %s is not empty: %s is in it, which no node created: use another directory", d.Path, other)
+		return Restored{}, fmt.Errorf("data directory %s is not empty: it contains %s, which was not created by a node; use another directory", d.Path, other)
 	}
 	memlimit.Apply()
 	m, info, err := backup.ReadState(from)
@@ -135,7 +135,7 @@ func replacedNodes(cfg engine.Config) (names []string, err error) {
 	for _, n := range running {
 		if slices.Contains(slices.AppendSeq(n.Names, maps.Values(n.Members)), cfg.ID) {
 			return nil, fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; "+
-				"to try the backup next to them, use another name and address", n.asError(), cfg.ID)
+				"to test the backup alongside them, use a different name and address", n.asError(), cfg.ID)
 		}
 	}
 	if len(running) > 0 {
@@ -215,14 +215,14 @@ func OpenSurvivor(cfg engine.Config, log *zap.Logger) (s *Survivor, err error) {
 func (s *Survivor) open() error {
 	d := s.dir
 	if !d.HasNode() {
-		return fmt.Errorf("%s is not the data directory of a node", d.Path)
+		return fmt.Errorf("%s is not a node's data directory", d.Path)
 	}
 	if err := d.Identify(s.cfg.ID, string(s.cfg.LogStore)); err != nil {
 		return err
 	}
 	own := d.Identity()
 	if !own.Joined {
-		return fmt.Errorf("data directory %s is of a node that never joined a cluster: there is nothing to recover", d.Path)
+		return fmt.Errorf("data directory %s belongs to a node that never joined a cluster, so there is nothing to recover", d.Path)
 	}
 	s.Name = own.Name
 	s.Cluster = own.Cluster
@@ -306,7 +306,7 @@ type runningNode struct {
 }
 
 func (n runningNode) asError() error {
-	return fmt.Errorf("%w: %s answers at %s, with data of cluster %s", ErrMemberAnswers, n.Name, n.addr, n.Cluster)
+	return fmt.Errorf("%w: %s is responding at %s with data from cluster %s", ErrMemberAnswers, n.Name, n.addr, n.Cluster)
 }
 
 // runningNodes asks the nodes of the initial cluster, and the others, which member they are. It
@@ -354,14 +354,14 @@ func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Mem
 
 // ErrMemberAnswers means that a node with data is running at the address of an old member, so a new
 // cluster must not replace the old one.
-var ErrMemberAnswers = errors.New("a member of the old cluster or of its successor still runs")
+var ErrMemberAnswers = errors.New("a member of the old cluster or its successor is still running")
 
 // Recover bootstraps a new cluster with the survivor's data, whose only member is this data directory.
 // It returns the cluster's id. Old members that return later cannot join the new cluster with their
 // old data. If one of them is still running, Recover returns an error that wraps ErrMemberAnswers.
 func (s *Survivor) Recover(ctx context.Context) (cluster string, err error) {
 	if s.closed { // another process may use the directory now
-		return "", fmt.Errorf("data directory %s was closed: open it again", s.dir.Path)
+		return "", fmt.Errorf("data directory %s has been closed; open it again", s.dir.Path)
 	}
 	if err := s.Reachable(ctx); err != nil {
 		return "", err

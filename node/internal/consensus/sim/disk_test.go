@@ -41,7 +41,7 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		c.hosts[old].isHung.Store(true)
 		results := c.writeMany(old)
 		c.mustWrite(diskTimeout+heartbeatTimeout+afterReturn, "after the leader's disk began to hang")
-		if r := n.Group.Report(); r.Primary || r.Ready || !strings.Contains(r.Reason, "the disk does not answer") {
+		if r := n.Group.Report(); r.Primary || r.Ready || !strings.Contains(r.Reason, "the disk is not responding") {
 			c.t.Errorf("the hung node reports %+v, want its disk as the reason why it is not ready", r)
 		}
 		if disk := n.Status().Disk; !disk.Stuck || disk.StuckFor == "" {
@@ -90,7 +90,7 @@ func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 		time.Sleep(300 * ms)
 		// Close waits a heartbeat timeout for the writes, and five seconds each for a transfer and for raft.
 		err := c.resultWithin(heartbeatTimeout+10*time.Second, "Close", inBackground(c.node(leader).Close))
-		if err == nil || strings.Count(err.Error(), "its disk hangs") != 1 {
+		if err == nil || strings.Count(err.Error(), "the disk is stalled") != 1 {
 			c.t.Errorf("Close = %v, want an error that names the hung disk once", err)
 		}
 		if err := <-written; !errors.Is(err, consensus.ErrUnknown) {
@@ -114,7 +114,7 @@ func TestFollowerWithHungDisk(t *testing.T) {
 				c.put(leader, "a", nil)
 				time.Sleep(stall / 20)
 			}
-			if r := c.node(follower).Group.Report(); r.Replica || !strings.Contains(r.Reason, "no append") || r.Applied > applied {
+			if r := c.node(follower).Group.Report(); r.Replica || !strings.Contains(r.Reason, "not receiving appends") || r.Applied > applied {
 				c.t.Errorf("the follower reports %+v, want no replica, because no append reaches it after entry %d", r, applied)
 			}
 			c.hosts[follower].isHung.Store(false)

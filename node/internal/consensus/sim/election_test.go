@@ -128,7 +128,7 @@ func TestVoteOverAnEndedConnection(t *testing.T) {
 func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
-		const atStart = "no leader was heard of since this node started"
+		const atStart = "no contact with a leader since this node started"
 		before := c.logged("election called")
 		if len(before) == 0 || before[0]["cause"] != atStart {
 			c.t.Errorf("the elections at the start are %v, want the cause %q", before, atStart)
@@ -145,7 +145,7 @@ func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 			c.t.Fatalf("%d elections were called, want 1: %v", len(called), called)
 		}
 		for field, want := range map[string]any{
-			"cause":  "nothing was heard of a leader for the leader timeout of 250ms",
+			"cause":  "no contact with a leader within the leader timeout (250ms)",
 			"node":   name(c.leader()),
 			"leader": name(leader),
 			"term":   float64(term),
@@ -383,8 +383,8 @@ func TestRivalsThatCannotReachEachOther(t *testing.T) {
 // messages in between have the level debug.
 func TestLogOfANodeWithoutAMajority(t *testing.T) {
 	t.Parallel()
-	const began = "no leader with a majority is known: this node accepts no writes"
-	const ended = "a leader with a majority is known again"
+	const began = "no known leader with a majority; this node cannot accept writes"
+	const ended = "found a leader with a majority again"
 	for survivor := range 2 { // n1 leads, and n2 follows
 		run(t, name(survivor), setup{}, func(c *cluster) {
 			c.makeLeader(0)

@@ -113,7 +113,7 @@ func TestPatternGrowsAndShrinks(t *testing.T) {
 		c.check(c.node(0).Group.RemoveMember(c.changeContext(), "n5"))
 		c.wipe(4)
 		c.start(4)
-		c.awaitReason(askPause, 4, "add it first")
+		c.awaitReason(askPause, 4, "has not been added")
 		c.check(c.node(0).Group.AddMember(c.changeContext(), "n5"))
 		c.awaitVoter(joinLimit, 4)
 	})
@@ -144,7 +144,7 @@ func TestNewMemberIsNotLoggedAsSilent(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		c.start(c.newcomer())
 		c.awaitVoter(10*time.Second, c.newcomer())
-		if strings.Contains(c.logs.String(), "a member does not answer") {
+		if strings.Contains(c.logs.String(), "member is not responding") {
 			c.t.Error("the leader has logged a silent member")
 		}
 	})
@@ -363,7 +363,7 @@ func TestOtherHostCannotReplaceAMember(t *testing.T) {
 			end(c, down)
 			stranger := c.relocate(down)
 			c.start(stranger)
-			c.awaitReason(askPause, stranger, "does not let it in", "is a member already", addressOf(down, raftPort), "remove "+name(down))
+			c.awaitReason(askPause, stranger, "has refused to admit it", "is already a member", addressOf(down, raftPort), "remove "+name(down))
 			c.mustNotHappen("the members have changed", func() bool {
 				return !slices.Equal(c.node(leader).Group.Report().Members, before)
 			})
@@ -384,7 +384,7 @@ func TestJoinFromAnUnknownAddress(t *testing.T) {
 		c.check(err)
 		join := fmt.Sprintf("new %s %s - -", name(c.followers()[0]), claimed.Addr())
 		resp, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{Join: join}, slowLimit)
-		if err != nil || !resp.Leads || !containsAll(resp.Refused, "is a member already") {
+		if err != nil || !resp.Leads || !containsAll(resp.Refused, "is already a member") {
 			c.t.Errorf("response = %+v (error %v), want the leader to refuse a name that is a member already", resp, err)
 		}
 		time.AfterFunc(joinLimit, func() { claimed.Close() })

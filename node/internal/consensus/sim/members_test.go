@@ -119,7 +119,7 @@ func TestRemovedNameIsClosed(t *testing.T) {
 		c.check(other.Group.AddMember(c.changeContext(), name(removed)))
 		c.check(other.Group.RemoveMember(c.changeContext(), name(removed))) // before the node has joined
 		c.start(removed)
-		c.awaitReason(askPause, removed, "add it first")
+		c.awaitReason(askPause, removed, "has not been added")
 		c.check(other.Group.AddMember(c.changeContext(), name(removed)))
 		c.awaitVoter(joinLimit, removed)
 		c.awaitEqualStates(spreadLimit)

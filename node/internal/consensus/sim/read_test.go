@@ -247,7 +247,7 @@ func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
 		c.put(0, "a", []byte("v"))
 		c.kill(c.initialMembers()...)
 		c.start(0)
-		if _, err := c.get(0, "a", eventual); !errors.Is(err, consensus.ErrStarting) || !strings.Contains(err.Error(), "it knows no leader") {
+		if _, err := c.get(0, "a", eventual); !errors.Is(err, consensus.ErrStarting) || !strings.Contains(err.Error(), "it has no known leader") {
 			c.t.Errorf("Get = %v, want ErrStarting, because the node knows no leader", err)
 		}
 		if _, err := c.node(0).Reader(context.Background(), eventual); !errors.Is(err, consensus.ErrStarting) {

@@ -62,7 +62,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 
 		c.start(lost...)
 		for _, i := range lost {
-			c.awaitReason(askPause, i, "was succeeded by another one", cluster, "empty its data directory "+c.dataDir(i))
+			c.awaitReason(askPause, i, "has been superseded by another", cluster, "empty its data directory "+c.dataDir(i))
 			if r := c.node(i).Group.Report(); r.SucceededBy != cluster || r.Primary || r.Ready {
 				c.t.Errorf("report = %+v, want a node that %s has succeeded, neither primary nor ready", r, cluster)
 			}
@@ -107,14 +107,14 @@ func TestRecoveriesThatAreRefused(t *testing.T) {
 		first, err := recovery.OpenSurvivor(cfg, nil)
 		c.check(err)
 		_, err = first.Recover(ctx)
-		c.wantError(err, recovery.ErrMemberAnswers, "n3 answers at")
+		c.wantError(err, recovery.ErrMemberAnswers, "n3 is responding at")
 
 		c.kill(2)
 		cluster, err := first.Recover(ctx)
 		c.check(err)
 		c.check(first.Close())
 		c.start(0)
-		if _, err := first.Recover(ctx); err == nil || !containsAll(err.Error(), "was closed") {
+		if _, err := first.Recover(ctx); err == nil || !containsAll(err.Error(), "has been closed") {
 			c.t.Errorf("error = %v, want one that says that the directory was closed", err)
 		}
 		second, err := recovery.OpenSurvivor(c.configOf(1), nil)
@@ -189,7 +189,7 @@ func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 			}
 			c.start(0, 1, 2)
 			for _, i := range []int{1, 2} {
-				c.awaitReason(askPause, i, "was succeeded by another one", restored.Cluster, "may have acknowledged writes")
+				c.awaitReason(askPause, i, "has been superseded by another", restored.Cluster, "may have acknowledged writes")
 			}
 			c.wantValue(0, "a", "saved")
 		})

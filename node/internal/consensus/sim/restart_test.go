@@ -161,7 +161,7 @@ func TestReplacedDirectoryReturns(t *testing.T) {
 		c.start(victim, other)
 		c.mustNotHappen("a node leads without the write", func() bool { return c.leader() >= 0 })
 		c.start(leader)
-		c.awaitReason(leaderLimit+askPause, victim, "another data directory has taken the place of "+c.dataDir(victim))
+		c.awaitReason(leaderLimit+askPause, victim, c.dataDir(victim)+" has been replaced by another data directory")
 		c.wantValue(other, "a", "precious")
 	})
 }

@@ -64,7 +64,7 @@ func TestLeaderWhoseEntriesAreLostGivesWay(t *testing.T) {
 			c.writeLarge(old, s.bytes)
 			c.t.Log(c.mustWrite(s.limit, "after the loss of an entry"))
 			c.keepsWriting()
-			if got := len(c.logged("this leader can commit nothing: it stops sending heartbeats, so that another node can lead")); got != 1 {
+			if got := len(c.logged("leader cannot commit; suspending heartbeats so that another node can become leader")); got != 1 {
 				c.t.Errorf("%s has logged %d times that it gives way, want once", name(old), got)
 			}
 		})

@@ -23,9 +23,9 @@ func isRefusedTransfer(err error, reason string) bool {
 func TestTransferToANodeThatCannotLead(t *testing.T) {
 	t.Parallel()
 	for reason, impair := range map[string]func(c *cluster, leader, target int){
-		"connect to member": func(c *cluster, _, target int) { c.kill(target) },
-		"has not answered":  func(c *cluster, leader, target int) { c.block(leader, target) },
-		"its log lacks 1 of": func(c *cluster, leader, target int) {
+		"connect to member":    func(c *cluster, _, target int) { c.kill(target) },
+		"it has not responded": func(c *cluster, leader, target int) { c.block(leader, target) },
+		"its log is missing 1 of": func(c *cluster, leader, target int) {
 			c.hosts[target].isHung.Store(true)
 			c.put(leader, "a", nil)
 		},
@@ -60,7 +60,7 @@ func TestTransferTargetDies(t *testing.T) {
 		c.kill(target)
 		c.mustWrite(afterCrash, "after the target's crash")
 		c.checkLeader(leader, term+1)
-		if err := c.resultWithin(afterCrash, "the transfer", transferred); !isRefusedTransfer(err, "its process ended") {
+		if err := c.resultWithin(afterCrash, "the transfer", transferred); !isRefusedTransfer(err, "its process exited") {
 			c.t.Errorf("TransferLeadership = %v, want a refusal because the target has ended", err)
 		}
 	})
@@ -104,7 +104,7 @@ func TestTransferTargetNeverResponds(t *testing.T) {
 		c.kill(target)
 		c.mustWrite(500*ms, "after the target's crash")
 		c.checkLeader(leader, term+1)
-		if err := c.resultWithin(time.Second, "the transfer", transferred); !isRefusedTransfer(err, "its process ended") {
+		if err := c.resultWithin(time.Second, "the transfer", transferred); !isRefusedTransfer(err, "its process exited") {
 			c.t.Errorf("TransferLeadership = %v, want a refusal because the target has ended", err)
 		}
 	})
@@ -124,7 +124,7 @@ func TestTransferFallsBack(t *testing.T) {
 		c.heal()
 		c.hosts[hung].isHung.Store(true)
 		c.check(c.stop(leader))
-		if len(c.logged("a node did not take leadership over")) == 0 {
+		if len(c.logged("transfer target did not take over as leader")) == 0 {
 			c.t.Error("the leader has not tried the follower whose disk hangs")
 		}
 		if role := c.node(healthy).Group.Report().Role; role != healthcheck.RoleLeader {

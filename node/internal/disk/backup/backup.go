@@ -86,7 +86,7 @@ func Open(r io.Reader) (*Reader, error) {
 	}
 	info, found := bytes.CutPrefix(head, []byte(magic))
 	if !found || err != nil || json.Unmarshal(info, &b.Info) != nil {
-		return nil, fmt.Errorf("%w: its first line is not that of a backup that this version can read", ErrBad)
+		return nil, fmt.Errorf("%w: its first line is not a backup header that this version can read", ErrBad)
 	}
 	b.sum.Write(head)
 	return b, nil
@@ -101,7 +101,7 @@ func (b *Reader) Read(p []byte) (int, error) {
 		case !errors.Is(err, io.EOF):
 			return 0, err
 		case !bytes.Equal(last, b.sum.Sum(nil)):
-			return 0, fmt.Errorf("%w: its checksum does not match, so it is truncated or damaged", ErrBad)
+			return 0, fmt.Errorf("%w: checksum mismatch; the file is truncated or damaged", ErrBad)
 		}
 		return 0, io.EOF
 	}

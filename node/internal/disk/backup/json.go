@@ -74,7 +74,7 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		}
 		if n == 1 && json.Unmarshal(raw, &header) == nil && header.Format != 0 {
 			if header.Format != 1 {
-				return nil, Info{}, fmt.Errorf("%w: its JSON has format %d, and this version reads only format 1",
+				return nil, Info{}, fmt.Errorf("%w: it uses JSON format %d, but this version only reads format 1",
 					ErrBad, header.Format)
 			}
 			continue
@@ -84,11 +84,11 @@ func readJSON(r io.Reader) (*kv.Machine, Info, error) {
 		}
 	}
 	if header.Format != 0 && header.Keys != m.Len() {
-		return nil, Info{}, fmt.Errorf("%w: it has %d keys, and its first line says %d: "+
-			`it is truncated or was edited; if you edited it, set "keys" to %d in that line`, ErrBad, m.Len(), header.Keys, m.Len())
+		return nil, Info{}, fmt.Errorf("%w: it contains %d keys but its first line says %d, "+
+			`so it was truncated or edited; if you edited it, set "keys" to %d in that line`, ErrBad, m.Len(), header.Keys, m.Len())
 	}
 	if (header.Index|header.Term)>>counterBits != 0 {
-		return nil, Info{}, fmt.Errorf("%w: the index or the term in its first line is too large: remove that line", ErrBad)
+		return nil, Info{}, fmt.Errorf("%w: the index or term in its first line is too large; remove that line", ErrBad)
 	}
 	if header.Term != 0 { // as with a binary backup, the new cluster continues after this entry
 		m.Advance(header.Index, header.Term)
@@ -111,7 +111,7 @@ func putJSON(m *kv.Machine, raw []byte) error {
 		default:
 			plain := strings.TrimSuffix(name, "_base64")
 			if fields[plain] != nil {
-				return fmt.Errorf("want either %s or %s_base64", plain, plain)
+				return fmt.Errorf("expected either %s or %s_base64", plain, plain)
 			}
 			fields[plain], err = o.Value(name)
 		}
@@ -123,13 +123,13 @@ func putJSON(m *kv.Machine, raw []byte) error {
 	key := fields["key"]
 	it.Value = fields["value"]
 	if key == nil || it.Value == nil {
-		return errors.New("want a key and a value")
+		return errors.New("expected a key and a value")
 	}
 	if err := input.CheckKey(key); err != nil {
 		return err
 	}
 	if !m.Import(key, it) {
-		return fmt.Errorf("key %q occurs twice", key)
+		return fmt.Errorf("duplicate key %q", key)
 	}
 	return nil
 }
@@ -146,7 +146,7 @@ func readETag(o *kvjson.Object) (uint64, error) {
 	}
 	rev, err := strconv.ParseUint(strings.Trim(string(text), `"`), 10, counterBits)
 	if err != nil || rev == 0 {
-		return 0, fmt.Errorf("etag: %q: want an ETag of dengine, or leave the field out", text)
+		return 0, fmt.Errorf("invalid etag %q; use a dengine ETag or omit the field", text)
 	}
 	return rev, nil
 }
@@ -158,7 +158,7 @@ func readWrites(o *kvjson.Object) (uint64, error) {
 		return 0, err
 	}
 	if n < 1 {
-		return 0, fmt.Errorf("writes: %d: want at least 1, or leave the field out", n)
+		return 0, fmt.Errorf("invalid writes %d; use at least 1 or omit the field", n)
 	}
 	return uint64(n), nil
 }
@@ -171,7 +171,7 @@ func readTTL(o *kvjson.Object) (uint64, error) {
 	}
 	ttl, err := time.ParseDuration(string(text))
 	if err != nil || ttl < 0 || ttl > kv.MaxTTL {
-		return 0, fmt.Errorf("ttl: %q: want a duration from 0s to 8760h, or leave the field out", text)
+		return 0, fmt.Errorf("invalid ttl %q; use a duration between 0s and 8760h or omit the field", text)
 	}
 	return uint64(max(ttl, time.Millisecond)), nil
 }

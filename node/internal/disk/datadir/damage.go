@@ -11,13 +11,13 @@ import (
 
 // ErrDamaged means that a file in the data directory does not contain what the node wrote. Errors
 // that wrap it name the file and the way out.
-var ErrDamaged = errors.New("a file of this node is damaged")
+var ErrDamaged = errors.New("a data file is damaged")
 
 // AdviceAfterLoss tells an operator what to do with a data directory that a node cannot use. It holds for
 // every size of cluster, because a node with a damaged directory may not know its members.
-const AdviceAfterLoss = "If the other members have a leader, move the directory away, and start the node with an empty one: the leader sends it the data. " +
-	"In a cluster of one node, or without a majority, an empty node gets no data: " +
-	`run "dengine-node recover" on the member with the newest data, and if that fails, "dengine-node restore" with a backup and another directory`
+const AdviceAfterLoss = "If the other members have a leader, move the directory aside and start the node with an empty one; the leader will send it the data. " +
+	"In a single-node cluster, or without a majority, an empty node cannot fetch the data, so " +
+	`run "dengine-node recover" on the member with the newest data. If that fails, run "dengine-node restore" with a backup and a different directory`
 
 // Damaged returns an error that names the damaged file of a data directory, the cause and the way
 // out. It returns cause itself if that wraps ErrDamaged already.
@@ -28,8 +28,8 @@ func Damaged(dir, file string, cause error) error {
 	if errors.Is(cause, ErrDamaged) {
 		return cause
 	}
-	return fmt.Errorf("%w: %s: %w: the node stops, because it could lose acknowledged writes; "+
-		"check the disk, and do not delete the data directory %s. %s",
+	return fmt.Errorf("%w: %s: %w; stopping to avoid losing acknowledged writes. "+
+		"Check the disk, and do not delete the data directory %s. %s",
 		ErrDamaged, file, cause, dir, AdviceAfterLoss)
 }
 
@@ -50,7 +50,7 @@ func RecoverPanic(f func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if r := recover(); r != nil {
-			err = fmt.Errorf("the file cannot be read: %v", r)
+			err = fmt.Errorf("cannot read the file: %v", r)
 		}
 	}()
 	return f()

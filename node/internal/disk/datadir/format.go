@@ -17,7 +17,7 @@ func checkFormat(dir string) error {
 	for _, file := range []string{identityFile, filepath.Join(successorDir, identityFile)} {
 		switch format := formatOf(dir, file); {
 		case format > identityFormat:
-			return fmt.Errorf("data directory %s has format %d, and this version reads format %d: install the newer version",
+			return fmt.Errorf("data directory %s is in format %d, but this version reads format %d; install the newer version",
 				dir, format, identityFormat)
 		case format > 0 && format < identityFormat:
 			return fmt.Errorf("data directory %s was written by a development build and has been left unchanged; to keep its data, "+

@@ -75,8 +75,8 @@ func (w *Watch) Run(ctx context.Context, files func() []File) error {
 		case pause == watchInterval:
 			pause = recheckDelay
 		default:
-			return fmt.Errorf("the data directory %s has lost files (%w): the node stops, since its acknowledged writes would be lost; "+
-				"put back what was removed, moved or unmounted, and start the node again. "+
+			return fmt.Errorf("files are missing from data directory %s (%w); stopping to avoid losing acknowledged writes. "+
+				"Put back whatever was removed, moved or unmounted, then restart the node. "+
 				"If the files are lost, keep what is left. %s", w.path, err, AdviceAfterLoss)
 		}
 	}

@@ -78,7 +78,7 @@ func checkBolt(path string, isNew bool, buckets ...string) (*boltPages, error) {
 		found, err := p.check()
 		isUnfinished := isNew && len(found) == 0
 		if err == nil && !isUnfinished && !slices.Equal(found, buckets) {
-			err = fmt.Errorf("the file has the buckets %q instead of %q", found, buckets)
+			err = fmt.Errorf("the file contains buckets %q, expected %q", found, buckets)
 		}
 		return err
 	})
@@ -102,14 +102,14 @@ func (p *boltPages) check() (buckets []string, err error) {
 		meta = first
 	}
 	if size := uint64(len(p.file)); meta.Pages > size/p.pageBytes {
-		return nil, fmt.Errorf("the file is truncated: it has %d bytes instead of %d", size, meta.Pages*p.pageBytes)
+		return nil, fmt.Errorf("the file is truncated: it is %d bytes, expected %d", size, meta.Pages*p.pageBytes)
 	}
 	p.used = make([]bool, meta.Pages)
 	// openBolt turns the free list off. A file can only have the empty list that it was created with.
 	if meta.Freelist != boltNoFreelist {
 		list, err := p.page(meta.Freelist)
 		if err != nil || list.flags != boltFreelist || list.count != 0 {
-			return nil, errors.Join(errors.New("unexpected list of free pages"), err)
+			return nil, errors.Join(errors.New("unexpected freelist"), err)
 		}
 	}
 	root, err := p.page(meta.Root)
@@ -132,7 +132,7 @@ func (p *boltPages) check() (buckets []string, err error) {
 // bucket verifies an element of the root page, which must be a bucket.
 func (p *boltPages) bucket(e boltElement) error {
 	if e.flags != boltBucket {
-		return errors.New("a key without a bucket among the buckets")
+		return errors.New("non-bucket key in the root bucket")
 	}
 	if id := binary.LittleEndian.Uint64(e.value); id != 0 {
 		return p.tree(id, nil, nil)

@@ -78,7 +78,7 @@ func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 	identity := dir.Identity()
 	kind, known := backends[identity.LogStore]
 	if !known {
-		return nil, fmt.Errorf("data directory %s has the log store %q, which this version does not know: use the version that wrote the directory",
+		return nil, fmt.Errorf("data directory %s uses log store %q, which this version does not support; use the version that wrote the directory",
 			dir.Path, identity.LogStore)
 	}
 	path := dir.File(kind.file)
@@ -86,7 +86,7 @@ func Open(dir *datadir.Dir, log hclog.Logger) (*Log, error) {
 	var b backend
 	err := datadir.RecoverPanic(func() (err error) {
 		if _, missing := os.Stat(main); missing != nil && identity.Joined {
-			return datadir.Damaged(dir.Path, main, fmt.Errorf("the log of this cluster member is missing: %w", missing))
+			return datadir.Damaged(dir.Path, main, fmt.Errorf("this member's log is missing: %w", missing))
 		}
 		b, err = kind.open(path, identity.Joined, log)
 		return err

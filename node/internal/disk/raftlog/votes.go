@@ -112,7 +112,7 @@ func (f *voteFile) Set(key, candidate []byte) error {
 func (f *voteFile) write(next votes) error {
 	b := next.encode()
 	if len(b) > votesBytes {
-		return fmt.Errorf("the term and the vote take %d bytes, limit is %d", len(b), votesBytes)
+		return fmt.Errorf("the term and vote take %d bytes but the limit is %d", len(b), votesBytes)
 	}
 	if _, err := f.file.WriteAt(b, 0); err != nil {
 		return err

@@ -60,7 +60,7 @@ func openWAL(path string, _ bool, log hclog.Logger) (backend, error) {
 func (d walLog) StoreLogs(logs []*raft.Log) error {
 	err := d.WAL.StoreLogs(logs)
 	if errors.Is(err, wal.ErrSealed) { // the last segment is full, and creating the next one failed
-		err = fmt.Errorf("the next segment of the log needs %s: %w: %w",
+		err = fmt.Errorf("the next log segment needs %s: %w: %w",
 			disk.MiB(uint64(d.filer.maxSegmentBytes)), err, syscall.ENOSPC)
 	}
 	return err

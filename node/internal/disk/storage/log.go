@@ -41,8 +41,8 @@ func (s *Store) write(what string, do func() error) error {
 		return do()
 	})
 	if err != nil {
-		s.cfg.OnFailure(fmt.Errorf("the log %s cannot be written (%w): "+
-			"the node stops, because it can no longer store what it acknowledges; %s%s, then start it again",
+		s.cfg.OnFailure(fmt.Errorf("cannot write to log %s (%w); "+
+			"stopping because writes can no longer be stored; %s%s, then restart the node",
 			s.files.Path, err, disk.Remedy(s.files.Path, err), s.Snapshots.roomHint()))
 	}
 	return err

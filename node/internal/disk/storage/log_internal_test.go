@@ -202,7 +202,7 @@ func TestStartWithMembersThatCannotBeDecoded(t *testing.T) {
 	if err := s.StoreLog(&raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: []byte("garbage")}); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.check(0, func(*raft.Log) {}); !errors.Is(err, datadir.ErrDamaged) || !strings.Contains(err.Error(), "the list of members") {
+	if err := s.check(0, func(*raft.Log) {}); !errors.Is(err, datadir.ErrDamaged) || !strings.Contains(err.Error(), "the member list") {
 		t.Errorf("got error %v, want ErrDamaged because of the list of members", err)
 	}
 }

@@ -32,7 +32,7 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 	}
 	if last > snapshot && first > snapshot+1 {
 		return datadir.Damaged(dir, s.Snapshots.path,
-			fmt.Errorf("the snapshot of the entries up to %d is missing: the log begins after them", first-1))
+			fmt.Errorf("the snapshot covering entries up to %d is missing, and the log starts after them", first-1))
 	}
 	for index := first; index <= last && last > 0; index++ {
 		l := new(raft.Log)
@@ -63,7 +63,7 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 	// even if the snapshot covers it.
 	if max(last, snapshot) < endIndex || last < first {
 		return datadir.Damaged(dir, s.files.Path,
-			fmt.Errorf("the log ends with entry %d, but entry %d was written", last, endIndex))
+			fmt.Errorf("the log ends at entry %d, but entry %d was written", last, endIndex))
 	}
 	return nil
 }
@@ -95,20 +95,20 @@ func CheckMembers(data []byte) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("decode the list of members: %w", err)
+		return fmt.Errorf("decode the member list: %w", err)
 	}
 	ids := map[raft.ServerID]bool{}
 	addresses := map[raft.ServerAddress]bool{}
 	for _, s := range c.Servers {
 		isIncomplete := s.ID == "" || s.Address == "" || s.Suffrage < raft.Voter || s.Suffrage > raft.Staging
 		if isIncomplete || ids[s.ID] || addresses[s.Address] {
-			return fmt.Errorf("the list of members has an incomplete or duplicate member: %+v", s)
+			return fmt.Errorf("the member list contains an incomplete or duplicate member: %+v", s)
 		}
 		ids[s.ID] = true
 		addresses[s.Address] = true
 	}
 	if countVoters(c) == 0 {
-		return errors.New("the list of members has no voter")
+		return errors.New("the member list contains no voters")
 	}
 	return nil
 }
@@ -139,10 +139,10 @@ func (s *Store) checkGap(logs []*raft.Log) error {
 	}
 	covered := s.Snapshots.last().index
 	if last == 0 && to < covered { // the entries after the snapshot could not follow
-		return fmt.Errorf("the log would end with entry %d, but the newest snapshot ends with entry %d", to, covered)
+		return fmt.Errorf("the log would end at entry %d, but the newest snapshot ends at entry %d", to, covered)
 	}
 	if last > 0 && from > max(last, covered)+1 {
-		return fmt.Errorf("gap in the log: entry %d would follow entry %d, and the newest snapshot ends with entry %d",
+		return fmt.Errorf("gap in the log: entry %d would follow entry %d, and the newest snapshot ends at entry %d",
 			from, last, covered)
 	}
 	return nil
@@ -158,7 +158,7 @@ func (s *Store) checkCommitted(lo, hi uint64) error {
 	covered := s.Snapshots.last().index
 	committed := min(hi, r.CommitIndex())
 	if committed > covered {
-		return fmt.Errorf("refused to remove committed entries up to %d: the newest snapshot ends with entry %d",
+		return fmt.Errorf("refusing to remove committed entries up to %d: the newest snapshot ends at entry %d",
 			committed, covered)
 	}
 	return nil

@@ -34,7 +34,7 @@ func (s *Store) awaitsSnapshotOfEntry() bool { return s.damage.entry.Load() > s.
 
 // errSnapshotTooOld keeps raft from sending a snapshot in place of a later entry. The follower would
 // drop its log, which may go on after that snapshot.
-var errSnapshotTooOld = errors.New("the snapshot ends before a damaged log entry: the node writes a new one")
+var errSnapshotTooOld = errors.New("the snapshot ends before a damaged log entry; writing a new snapshot")
 
 // unreadableSnapshot returns the error for a file of a snapshot that could not be read. If the file
 // is damaged and raft runs, it also makes a new snapshot due.
@@ -49,7 +49,7 @@ func (s *Store) unreadableSnapshot(id, file string, cause error) error {
 	if s.damage.snapshot.Swap(id) != id {
 		s.checkForSnapshot()
 	}
-	return fmt.Errorf("%w: %s: %w: the node writes a new snapshot from its memory, and must not be restarted before that; check the disk",
+	return fmt.Errorf("%w: %s: %w; writing a new snapshot from memory. Do not restart the node until it is complete, and check the disk",
 		datadir.ErrDamaged, file, cause)
 }
 
@@ -62,7 +62,7 @@ func (s *Store) giveUpEntry(index uint64, cause error) {
 		return
 	}
 	s.damage.entry.Store(index)
-	s.cfg.Logger.Error("a log entry is damaged, and a snapshot takes its place: no data is lost, but check the disk",
+	s.cfg.Logger.Error("replacing a damaged log entry with a snapshot; no data was lost, but check the disk",
 		"log-path", s.files.Path, "index", index, "error", cause)
 	s.checkForSnapshot()
 }

@@ -54,7 +54,7 @@ func (s *Snapshots) explain(err error) error {
 	return fmt.Errorf("%w: %s; %s", err, disk.Remedy(filepath.Join(s.path, snapshotState), err), retryNote)
 }
 
-const retryNote = "the node tries again, and the log grows until a snapshot is written"
+const retryNote = "the node will retry, and the log will grow until a snapshot is written"
 
 // removePartial removes the incomplete snapshots whose names match pattern.
 func (s *Snapshots) removePartial(pattern string) error {
@@ -77,7 +77,7 @@ var errSnapshotStopped = errors.New("the node is stopping")
 // would record the older snapshot as its last one. If the log is empty, raft would then take the
 // older snapshot for the end of the log, and could vote for a candidate that lacks entries that
 // this node has acknowledged.
-var errSnapshotOvertaken = errors.New("the leader has sent a newer snapshot: this one is no longer needed")
+var errSnapshotOvertaken = errors.New("snapshot no longer needed: the leader has sent a newer one")
 
 // snapshotSink writes one snapshot.
 type snapshotSink struct {
@@ -129,7 +129,7 @@ func (s *Snapshots) checkRoom(state io.WriterTo) error {
 		return err
 	}
 	s.neededBytes.Store(need)
-	return fmt.Errorf("the snapshot needs %s, and %s has %s free: make room; %s",
+	return fmt.Errorf("the snapshot needs %s but %s has only %s free: free up space; %s",
 		disk.MiB(need), s.path, disk.MiB(free), retryNote)
 }
 
@@ -168,7 +168,7 @@ func (s *snapshotSink) Close() error {
 	s.snapshots.took.Store(int64(time.Since(s.began)))
 	// This can fail on NFS while a file is open. The next snapshot or the next start removes the rest.
 	if err := s.snapshots.removeAllBut(s.ID()); err != nil {
-		s.snapshots.store.cfg.Logger.Warn("an old snapshot cannot be removed", "error", err)
+		s.snapshots.store.cfg.Logger.Warn("failed to remove an old snapshot", "error", err)
 	}
 	return nil
 }

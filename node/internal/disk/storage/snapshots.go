@@ -197,14 +197,14 @@ func (s *Snapshots) readHeader(meta *raft.SnapshotMeta, state io.Reader) error {
 	want := snapshotHeader(*meta)
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(state, got); err != nil || string(got) != string(want) {
-		return errors.New("the metadata in the two files differs, or an earlier version wrote the snapshot")
+		return errors.New("the metadata in the two files differs, or the snapshot was written by an earlier version")
 	}
 	info, err := os.Stat(filepath.Join(s.path, meta.ID, snapshotState))
 	if err != nil {
 		return err
 	}
 	if info.Size() != meta.Size {
-		return fmt.Errorf("the state has %d bytes, but the metadata says %d", info.Size(), meta.Size)
+		return fmt.Errorf("the state is %d bytes, but the metadata says %d", info.Size(), meta.Size)
 	}
 	meta.Size -= int64(len(want))
 	return nil
@@ -252,5 +252,5 @@ func (s *Snapshots) roomHint() string {
 	if !s.lacksRoom() {
 		return ""
 	}
-	return fmt.Sprintf(" (a snapshot, after which the log can be shortened, needs %s)", disk.MiB(s.neededBytes.Load()))
+	return fmt.Sprintf(" (compacting the log requires a snapshot, which needs %s)", disk.MiB(s.neededBytes.Load()))
 }

@@ -15,7 +15,7 @@ import (
 
 // ErrDiskStuck is returned while a write to the log takes longer than its limit, and while a leader
 // gives way because of its disk: see DiskWatch.
-var ErrDiskStuck = errors.New("the disk does not answer")
+var ErrDiskStuck = errors.New("the disk is not responding")
 
 // DiskWatch runs all writes to the log, and detects writes that hang or fail.
 //
@@ -60,7 +60,7 @@ const maxLimit = 10
 func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write string)) *DiskWatch {
 	took := prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_fsync_duration_seconds",
-		Help:    "Duration of writes of log entries, the term and votes, including their fsync.",
+		Help:    "Time taken to write log entries, the term and votes, including fsync.",
 		Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // to 6.5 s
 	})
 	w := &DiskWatch{timeout: timeout, onRecovered: unstuck, WriteDuration: took}
@@ -83,7 +83,7 @@ func (w *DiskWatch) NoteFasterMajority() error {
 		stalled += took
 	}
 	if stalled >= 2*w.timeout {
-		return fmt.Errorf("%w as fast as those of a majority", ErrDiskStuck)
+		return fmt.Errorf("%w as quickly as a majority of the disks", ErrDiskStuck)
 	}
 	return nil
 }
@@ -155,7 +155,7 @@ func (w *DiskWatch) Check() error {
 		return err
 	}
 	if d, what := w.stuck(); d > 0 {
-		return fmt.Errorf("%w: a write (%s) has taken %v so far", ErrDiskStuck, what, d.Round(time.Millisecond))
+		return fmt.Errorf("%w: a write (%s) has been pending for %v", ErrDiskStuck, what, d.Round(time.Millisecond))
 	}
 	return nil
 }

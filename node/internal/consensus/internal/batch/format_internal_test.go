@@ -11,7 +11,7 @@ import (
 // A command that some member cannot read never enters the log, alone or among others.
 func TestUnreadableCommandsAreRejected(t *testing.T) {
 	t.Parallel()
-	unreadable := errors.New("n2 runs an older version")
+	unreadable := errors.New("n2 is running an older version")
 	name := kv.Command{Op: kv.OpMemberName, Key: []byte("n4")}
 	p := &Proposer{queue: make(chan *proposal, 1), cfg: Config{CheckFormat: func(format uint64) error {
 		if format >= name.Op.Introduced() {

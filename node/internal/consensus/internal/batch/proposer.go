@@ -106,7 +106,7 @@ func New(r *raft.Raft, cfg Config) *Proposer {
 		pool:  sync.Pool{New: func() any { return &proposal{done: make(chan decision, 1)} }},
 		CommitDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "dengine_node_commit_duration_seconds",
-			Help:    "Time from the proposal of a log entry at this leader until a majority had it on disk.",
+			Help:    "Time from proposing a log entry on this leader until it is on disk on a majority.",
 			Buckets: prometheus.ExponentialBuckets(0.0001, 2, 17), // to 6.5 s
 		}),
 	}

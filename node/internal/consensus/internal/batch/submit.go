@@ -58,7 +58,7 @@ func (p *Proposer) decide(batch []*proposal, future raft.ApplyFuture, began time
 	}
 	if err != nil {
 		err = applyError(err)
-		p.cfg.Log.Debug("entry failed", zap.Int("proposals", len(batch)), zap.Error(err))
+		p.cfg.Log.Debug("failed to commit entry", zap.Int("proposals", len(batch)), zap.Error(err))
 		for _, pr := range batch {
 			pr.done <- decision{err: err}
 		}

@@ -45,7 +45,7 @@ func (e *Elections) replaceLeaders(ctx context.Context) {
 			age := clock.Now().Sub(s.Since)
 			if age > e.timeouts.Heartbeat && result.obstacle != "" && !hasWarned {
 				hasWarned = true
-				e.logFor(*s).Warn("no leader can be elected yet", zap.String("reason", result.obstacle))
+				e.logFor(*s).Warn("cannot elect a leader yet", zap.String("reason", result.obstacle))
 			}
 			if !isDone { // the wait has been the pause
 				continue
@@ -70,7 +70,7 @@ func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outco
 	case result = <-done:
 		return result, true
 	case <-time.After(max(maxRetryPause, e.timeouts.Election/10)):
-		return outcome{obstacle: "too few voters respond"}, false
+		return outcome{obstacle: "too few voters are responding"}, false
 	}
 }
 
@@ -163,14 +163,14 @@ func passOver(own Rank, all []Rank) (supporters, rivals []Rank) {
 func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf func(raft.ServerID) string) outcome {
 	leaderless := supporters + 1
 	if majority := membership.Majority(voters); leaderless < majority {
-		const format = "%d of %d voters answer that they have no leader, and an election needs %d"
+		const format = "only %d of %d voters report having no leader; an election needs %d"
 		return outcome{obstacle: fmt.Sprintf(format, leaderless, voters, majority), pause: minRetryPause}
 	}
 	for _, r := range rivals {
 		// That voter has a suspicion too, so it makes its own attempts. One that is stopping makes
 		// none, but precedes only with a longer log, with which it would also refuse its vote.
 		if r.precedes(own) {
-			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " goes first", pause: electionWait}
+			return outcome{obstacle: nameOf(raft.ServerID(r.ID)) + " takes precedence as a candidate", pause: electionWait}
 		}
 	}
 	return outcome{}

@@ -23,6 +23,6 @@ func (e *Elections) restartRaftTimer() {
 	raised := cfg
 	raised.HeartbeatTimeout++
 	if err := errors.Join(e.raft.ReloadConfig(raised), e.raft.ReloadConfig(cfg)); err != nil {
-		e.cfg.Log.Warn("raft's election timer cannot be restarted", zap.Error(err))
+		e.cfg.Log.Warn("failed to restart raft's election timer", zap.Error(err))
 	}
 }

@@ -71,13 +71,13 @@ func (e *Elections) judgeSilence(leader raft.ServerID, ticks int, silentSince, n
 		if ticks < silenceTicks {
 			return
 		}
-		cause = fmt.Errorf("no majority has answered this leader for the heartbeat timeout of %v", e.timeouts.Heartbeat)
+		cause = fmt.Errorf("no response from a majority within the heartbeat timeout (%v)", e.timeouts.Heartbeat)
 	} else {
 		timeout, waitsUntil := e.cfg.PeerProgress.Announced()
 		if silence < timeout || now.Before(waitsUntil) {
 			return
 		}
-		cause = fmt.Errorf("nothing was heard of a leader for the leader timeout of %v", timeout.Round(time.Millisecond))
+		cause = fmt.Errorf("no contact with a leader within the leader timeout (%v)", timeout.Round(time.Millisecond))
 	}
 	s := e.newSuspicion(string(leader), now, cause)
 	s.silentSince = silentSince

@@ -31,7 +31,7 @@ const (
 // because a transfer would leave their outcome unknown. Checking the connections of a target takes
 // about ten round trips, so endWrites is called only afterwards, or when no target was found.
 func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
-	const failed = "leadership is not transferred: the other voters must elect a leader"
+	const failed = "failed to transfer leadership; the remaining voters must elect a leader"
 	if e.raft.State() != raft.Leader {
 		return
 	}
@@ -67,7 +67,7 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 		successor := e.replica.NameOf(e.replica.Leader())
 		log.Info("leadership transferred", zap.String("to", successor), zap.Duration("took", time.Since(start)))
 	case errors.Is(ctx.Err(), context.Canceled):
-		log.Info("leadership is not transferred: the other voters have ended, or stop too")
+		log.Info("skipping leadership transfer: the other voters have exited or are also stopping")
 	default:
 		log.Warn(failed, zap.Error(err))
 	}

@@ -31,9 +31,9 @@ type Suspicion struct {
 }
 
 var (
-	errNoLeaderYet = errors.New("no leader was heard of since this node started")
-	errNoLeader    = errors.New("this node knows no leader")
-	errLeaderAsks  = errors.New("the leader has lost its leadership: it asks for an election")
+	errNoLeaderYet = errors.New("no contact with a leader since this node started")
+	errNoLeader    = errors.New("this node has no known leader")
+	errLeaderAsks  = errors.New("the leader lost leadership and requested an election")
 )
 
 // newSuspicion returns a suspicion against a leader of the current term. leader is empty if raft

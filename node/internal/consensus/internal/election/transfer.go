@@ -28,7 +28,7 @@ const (
 )
 
 // ErrCannotLead means that a voter cannot become the leader now.
-var ErrCannotLead = errors.New("cannot take leadership over")
+var ErrCannotLead = errors.New("cannot take over as leader")
 
 // Transfer makes a voter the leader, and returns when another node leads. If to is empty, it tries
 // the voters one after the other. Its error wraps ErrCannotLead or membership.ErrNoMajority.
@@ -44,7 +44,7 @@ func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 // transferToAny calls transferTo for one voter after the other, until another node leads. It may call
 // prepare more than once.
 func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
-	err := fmt.Errorf("leadership cannot be transferred: %w", membership.ErrNoMajority)
+	err := fmt.Errorf("cannot transfer leadership: %w", membership.ErrNoMajority)
 	tried := make(map[raft.ServerID]bool)
 	for {
 		target := e.chooseTarget(ctx, tried)
@@ -61,7 +61,7 @@ func (e *Elections) transferToAny(ctx context.Context, prepare func()) error {
 		}
 		tried[target] = true
 		if err = e.transferTo(ctx, target, prepare); err != nil {
-			e.cfg.Log.Warn("a node did not take leadership over", zap.Error(err))
+			e.cfg.Log.Warn("transfer target did not take over as leader", zap.Error(err))
 		}
 	}
 }
@@ -126,7 +126,7 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 	limit := e.timeouts.Heartbeat * 5 / 4 // Transport.TimeoutNow alone may take a heartbeat timeout
 	deadline := time.NewTimer(limit)
 	defer deadline.Stop()
-	failure := errors.New("it has won no election in time")
+	failure := errors.New("it did not win an election in time")
 	needsAbort := true // until raft gives the transfer up by itself, and accepts writes again
 	for {
 		leader, hasOtherLeader := e.replica.OtherLeader()
@@ -145,7 +145,7 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 				deadline.Reset(time.Since(start) / 4) // the slower the network, the longer
 			}
 		case <-targetEnded:
-			failure = errors.New("its process ended")
+			failure = errors.New("its process exited")
 			targetEnded = nil
 			e.forgetCandidate(string(target)) // a node that is stopping sends no poll that would show this
 			deadline.Reset(transferPause)     // raft may notice the end by itself
@@ -218,7 +218,7 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*liv
 	defer cancel()
 	live, err := e.dialLiveness(dialling, string(target), "")
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil, fmt.Errorf("it has not answered for %v", max(timeout, silence).Round(time.Millisecond))
+		return nil, fmt.Errorf("it has not responded for %v", max(timeout, silence).Round(time.Millisecond))
 	}
 	if err != nil {
 		return nil, err
@@ -228,7 +228,7 @@ func (e *Elections) checkTarget(ctx context.Context, target raft.ServerID) (*liv
 	if _, err := ConnectedRPC.Call(asking, e.cfg.Port, string(target), struct{}{}); err != nil {
 		live.conn.Close()
 		if asking.Err() != nil {
-			return nil, fmt.Errorf("it has not answered for %v", e.timeouts.Heartbeat)
+			return nil, fmt.Errorf("it has not responded for %v", e.timeouts.Heartbeat)
 		}
 		return nil, err
 	}
@@ -252,9 +252,9 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 	case syncs.Await(ctx, isReady, &e.cfg.PeerProgress.Acknowledged):
 		return nil
 	case index < lastIndex:
-		return fmt.Errorf("its log lacks %d of %d entries", lastIndex-index, lastIndex)
+		return fmt.Errorf("its log is missing %d of %d entries", lastIndex-index, lastIndex)
 	}
-	return fmt.Errorf("it has acknowledged no append for %v", clock.Now().Sub(sent).Round(time.Millisecond))
+	return fmt.Errorf("it has not acknowledged an append for %v", clock.Now().Sub(sent).Round(time.Millisecond))
 }
 
 // ConnectedRPC asks whether a voter can connect to a majority of the voters, without which it would

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-var errOldTerm = errors.New("there is a later term")
+var errOldTerm = errors.New("a newer term has started")
 
 // link is a follower's connection to the leader of one term. It carries many calls at once.
 type link struct {

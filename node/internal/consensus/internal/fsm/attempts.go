@@ -11,7 +11,7 @@ var (
 	// ErrLost means that an attempt was not executed, and never will be.
 	ErrLost = errors.New("the attempt was lost")
 	// ErrSkipped means that this node cannot tell whether an attempt was executed.
-	ErrSkipped = errors.New("this node has loaded a snapshot instead of the log entries that would show the outcome")
+	ErrSkipped = errors.New("this node loaded a snapshot in place of the log entries that would show the outcome")
 )
 
 // Outcome is what became of an attempt.

@@ -48,7 +48,7 @@ var _ raft.BatchingFSM = (*FSM)(nil)
 func New(fatal func(error)) *FSM {
 	f := &FSM{fatal: fatal, ApplyDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_apply_duration_seconds",
-		Help:    "Time that log entries took to be applied; an entry has up to 1,024 writes.",
+		Help:    "Time taken to apply log entries. Each entry holds up to 1,024 writes.",
 		Buckets: prometheus.ExponentialBuckets(0.000005, 4, 11), // to 5 s
 	})}
 	f.attempts.pending = make(map[kv.Attempt]chan Outcome)
@@ -125,7 +125,7 @@ func (f *FSM) CheckReadable(l *raft.Log) error {
 
 func (f *FSM) decode(l *raft.Log) error {
 	if err := kv.DecodeEntry(l.Data, &f.entry); err != nil {
-		return fmt.Errorf("log entry %d cannot be read: %w", l.Index, err)
+		return fmt.Errorf("cannot read log entry %d: %w", l.Index, err)
 	}
 	return nil
 }

@@ -48,7 +48,7 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 		}
 	case "failed to make requestVote RPC", "failed to appendEntries to",
 		"failed to pipeline appendEntries", "failed to start pipeline replication to":
-		s.failures.Warn("a request to another member failed", append(fields(args), zap.String("request", msg))...)
+		s.failures.Warn("request to another member failed", append(fields(args), zap.String("request", msg))...)
 		return
 	}
 	s.log.Named(name).Log(zapLevel, msg, fields(args)...)

@@ -50,7 +50,7 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 		switch {
 		case other.Empty || isUnrelated || name == self.Name:
 		case withData.Cluster != "" && withData.Cluster != other.Cluster:
-			return Wait, fmt.Sprintf("%s belongs to cluster %s, and %s to cluster %s: list only members of one cluster",
+			return Wait, fmt.Sprintf("%s belongs to cluster %s but %s belongs to cluster %s; list members of one cluster only",
 				withData.Name, withData.Cluster, other.Name, other.Cluster)
 		default:
 			withData = other
@@ -60,23 +60,23 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 		return Join, ""
 	}
 	if !mayBootstrap {
-		return Wait, "waiting for a node that has data: this node may not bootstrap a cluster, since initial-cluster-state is existing. To bootstrap one from a backup, run restore at " + names[0]
+		return Wait, "waiting for a node that has data: initial-cluster-state is existing, so this node cannot bootstrap a cluster. To bootstrap from a backup, run restore on " + names[0]
 	}
 	missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		_, hasResponded := others[name]
 		return hasResponded || name == self.Name
 	})
 	if len(missing) > 0 {
-		return Wait, "a new cluster starts once all of " + strings.Join(names, ", ") + " are running: waiting for " + strings.Join(missing, " and ")
+		return Wait, "a new cluster will start once all of " + strings.Join(names, ", ") + " are running; waiting for " + strings.Join(missing, " and ")
 	}
 	for _, name := range names {
 		if other, isOther := others[name]; isOther && !other.lists(names) {
-			return Wait, fmt.Sprintf("the initial cluster of %s is %s, and that of %s is %s: give all the same list",
+			return Wait, fmt.Sprintf("%s has initial cluster %s but %s has %s; use the same list on every node",
 				self.Name, strings.Join(names, ", "), name, strings.Join(slices.Sorted(slices.Values(other.InitialMembers)), ", "))
 		}
 	}
 	if names[0] != self.Name {
-		return Wait, "waiting for " + names[0] + ", which bootstraps the cluster"
+		return Wait, "waiting for " + names[0] + " to bootstrap the cluster"
 	}
 	return Bootstrap, ""
 }

@@ -147,7 +147,7 @@ func (s State) checkMajorityWithout(m Server) error {
 		}
 	}
 	if voters-len(silent) < Majority(voters) {
-		return fmt.Errorf("without %s, %d voters remain, of which these do not follow the leader: %s",
+		return fmt.Errorf("removing %s would leave %d voters, and these are not following the leader: %s",
 			m.Name, voters, strings.Join(silent, ", "))
 	}
 	return nil
@@ -159,16 +159,16 @@ func (s State) checkMajorityWithout(m Server) error {
 func (s State) Admit(a Server) error {
 	named := s.Latest.Named(a.Name)
 	if len(named) == 0 && !s.NameAllowed(a.Name) {
-		return fmt.Errorf("%s is not a member, and neither the leader's settings nor an \"add\" allow the name: add it first", a.Name)
+		return fmt.Errorf("%s is not a member, is not in the leader's settings and has not been added; run \"add\" first", a.Name)
 	}
 	for _, m := range named {
 		if m.ID != a.ID && !s.Gone[m.ID] {
-			return fmt.Errorf("%s is a member already, with another data directory, at %s: if that directory is lost for good, remove %s and add it again; otherwise choose another name",
+			return fmt.Errorf("%s is already a member at %s, with a different data directory; if that directory is permanently lost, remove %s and add it again, otherwise choose another name",
 				m.Name, m.Raft, m.Name)
 		}
 	}
 	if !s.IsExpected(a) {
-		return fmt.Errorf("%s asks to join from %s, but the leader's settings have another address for it: correct the address, or remove %s and add it again",
+		return fmt.Errorf("%s asked to join from %s, but the leader's settings list a different address for it; correct the address, or remove %s and add it again",
 			a.Name, a.Raft, a.Name)
 	}
 	return nil
@@ -179,7 +179,7 @@ var (
 	ErrNotMember  = errors.New("not a member")
 	ErrLeads      = errors.New("the member is the leader")
 	ErrLastVoter  = errors.New("the member is the last voter")
-	ErrNoMajority = errors.New("no majority of the remaining voters is running")
+	ErrNoMajority = errors.New("a majority of the remaining voters must be running")
 	ErrNotSettled = errors.New("another membership change is in progress")
 )
 
@@ -200,7 +200,7 @@ func (s State) Removal(name string) (Change, error) {
 		return Change{}, fmt.Errorf("%w: %w", ErrNoMajority, err)
 	}
 	if m.ID == s.Self { // checked last, since the leader transfers its leadership if this is the only obstacle
-		return Change{}, fmt.Errorf("%s: %w: transfer leadership first", name, ErrLeads)
+		return Change{}, fmt.Errorf("%s: %w; transfer leadership first", name, ErrLeads)
 	}
 	return Change{Remove, m}, nil
 }

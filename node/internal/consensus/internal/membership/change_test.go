@@ -117,12 +117,12 @@ func TestFirstStep(t *testing.T) {
 		{"all nodes answer", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...)}, membership.Bootstrap, ""},
 		{"all nodes answer, and another one bootstraps the cluster", "b", []membership.Directory{directory("a", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
 		{"one node has data", "a", []membership.Directory{directory("b", "old", "b")}, membership.Join, ""},
-		{"two nodes have data of different clusters", "a", []membership.Directory{directory("b", "old", "b"), directory("c", "other", "c")}, membership.Wait, "b belongs to cluster old, and c to cluster other"},
+		{"two nodes have data of different clusters", "a", []membership.Directory{directory("b", "old", "b"), directory("c", "other", "c")}, membership.Wait, "b belongs to cluster old but c belongs to cluster other"},
 		{"a further node is no initial member", "a", []membership.Directory{directory("b", "", names...), directory("d", "", names...)}, membership.Wait, "waiting for c"},
 		{"a further node bootstraps nothing", "d", []membership.Directory{directory("a", "", names...), directory("b", "", names...), directory("c", "", names...)}, membership.Wait, "waiting for a"},
 		{"only a further node has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "old", names...)}, membership.Join, ""},
 		{"a neighbour has data", "a", []membership.Directory{directory("b", "", names...), directory("c", "", names...), directory("d", "other", "d", "e")}, membership.Bootstrap, ""},
-		{"the lists differ", "a", []membership.Directory{directory("b", "", "b", "a", "d"), directory("c", "", names...)}, membership.Wait, "give all the same list"},
+		{"the lists differ", "a", []membership.Directory{directory("b", "", "b", "a", "d"), directory("c", "", names...)}, membership.Wait, "use the same list on every node"},
 	} {
 		answers := map[string]membership.Directory{}
 		for _, a := range c.answers {

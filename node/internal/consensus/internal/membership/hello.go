@@ -35,13 +35,13 @@ type Hello struct {
 func Receive(self Self, h Hello) (adopt string, err error) {
 	switch {
 	case h.From.Cluster != self.Cluster && h.From.Cluster != "" && self.Cluster != "":
-		return "", fmt.Errorf("%w: %s belongs to cluster %s, and %s to cluster %s",
+		return "", fmt.Errorf("%w: %s belongs to cluster %s but %s belongs to cluster %s",
 			ErrOtherCluster, self.Name, self.Cluster, h.From.Name, h.From.Cluster)
 	case h.To != self.ID:
-		return "", fmt.Errorf("%w: this node is %s, member %s, and not member %s",
+		return "", fmt.Errorf("%w: this node is %s (member %s), not member %s",
 			ErrOtherMember, self.Name, self.ID, h.To)
 	case h.From.Cluster == "":
-		return "", fmt.Errorf("%w: %s belongs to no cluster yet", ErrOtherCluster, h.From.Name)
+		return "", fmt.Errorf("%w: %s has not joined a cluster yet", ErrOtherCluster, h.From.Name)
 	case self.Cluster == "":
 		return h.From.Cluster, nil
 	}

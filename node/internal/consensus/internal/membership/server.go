@@ -44,7 +44,7 @@ func ParseAddress(id, address string) (Attributes, error) {
 		return Attributes{Name: id, Raft: address}, nil
 	}
 	if len(fields) != 5 || fields[0] != id {
-		return Attributes{}, fmt.Errorf("server %s has the address %q: want its id, its name and three addresses", id, address)
+		return Attributes{}, fmt.Errorf("server %s has invalid address %q: expected an id, a name and three addresses", id, address)
 	}
 	for i, f := range fields {
 		if f == "-" {
@@ -99,7 +99,7 @@ func ParseServer(address string) (Server, error) {
 	id, _, _ := strings.Cut(address, " ")
 	attrs, err := ParseAddress(id, address)
 	if err == nil && (attrs.Name == "" || attrs.Raft == "") {
-		err = fmt.Errorf("%q lacks a name or a Raft address", address)
+		err = fmt.Errorf("%q is missing a name or a Raft address", address)
 	}
 	return Server{ID: id, Attributes: attrs}, err
 }

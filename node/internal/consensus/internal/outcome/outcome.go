@@ -18,10 +18,10 @@ var (
 	ErrNotLeader  = errors.New("this node is not the leader")
 	ErrNoLeader   = errors.New("no leader is known")
 	ErrOverloaded = errors.New("too many writes are waiting")
-	ErrKeyShare   = errors.New("the cluster remembers more idempotency keys of this client than of any other, and has little room left")
+	ErrKeyShare   = errors.New("the deduplication table is nearly full, and this client holds the most idempotency keys")
 	ErrClosed     = errors.New("the node is shutting down")
 	ErrStarting   = errors.New("the node is starting")
-	ErrBehind     = errors.New("the node has not applied the wanted index in time")
+	ErrBehind     = errors.New("timed out waiting for the node to apply the requested index")
 	// ErrLeaderUnreachable means that the leader's appends reach the node, but the node cannot
 	// connect to the leader.
 	ErrLeaderUnreachable = errors.New("the node cannot connect to the leader")

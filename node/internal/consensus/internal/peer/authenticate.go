@@ -81,7 +81,7 @@ const (
 
 // ErrNoKey means that a node has not proven that it belongs to the cluster whose member it claims
 // to be.
-var ErrNoKey = errors.New("no proof that the node knows the cluster's key")
+var ErrNoKey = errors.New("the node did not prove that it knows the cluster key")
 
 // prove returns a proof of this kind for parts of the handshake.
 func prove(key, kind string, parts ...string) string {
@@ -118,7 +118,7 @@ func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	_, refusal := membership.Receive(p.Node.Self(), h.membership())
 	c.Successor = p.successorOf(h, own)
 	if c.Successor != nil && refusal == nil {
-		refusal = fmt.Errorf("%w has succeeded cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
+		refusal = fmt.Errorf("%w has superseded cluster %s: %s", membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
 	}
 	if refusal != nil {
 		c.Error = refusal.Error()
@@ -166,12 +166,12 @@ func (p *Port) credentialsFor(c challenge, addr string, kind byte, h Hello, raw 
 	switch {
 	case c.Successor != nil && proves(c.Proof, own.Origin().Key, c.Successor.proofKind(), transcript...):
 		p.OnSuccessor(*c.Successor, h.To, addr)
-		return creds, fmt.Errorf("%w, which succeeds this node's cluster %s: %s",
+		return creds, fmt.Errorf("%w has superseded this node's cluster %s: %s",
 			membership.ErrOtherCluster, h.Cluster, c.Successor.Cluster)
 	case c.Error != "":
 		return creds, errors.New(c.Error)
 	case c.NeedsKey && p.Incarnations.knows(h.To):
-		return creds, fmt.Errorf("%w: member %s had the key before, and another process answers at its address", ErrNoKey, h.To)
+		return creds, fmt.Errorf("%w: member %s had the key before, but a different process is now answering at its address", ErrNoKey, h.To)
 	case c.NeedsKey:
 		creds.Lineage = own.Lineage()
 		creds.Others = p.incarnationsFor(h.To)

@@ -52,7 +52,7 @@ func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []stri
 // successes to drop.
 func firstOf[T any](ctx context.Context, addrs []string, try func(context.Context, string) (T, error), drop func(T)) (first T, err error) {
 	if len(addrs) == 0 {
-		return first, errors.New("this node knows no address of the member")
+		return first, errors.New("no known address for the member")
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -183,7 +183,7 @@ func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string
 	// This fails if the acceptor runs on an older copy of its data directory.
 	if err := p.Incarnations.noteIncarnation(to, p.Node.NameOf(to), reply.incarnationHistory, true); err != nil {
 		// The acceptor is not told, and finds it out only if it knows a member to call.
-		p.Log.Warn("a member is refused", zap.String("member", p.Node.NameOf(to)), zap.Error(err))
+		p.Log.Warn("rejected a member", zap.String("member", p.Node.NameOf(to)), zap.Error(err))
 		return reply, err
 	}
 	p.noteLocation(to, Location{addr, reply.Incarnation, reply.TokenHash})
@@ -200,7 +200,7 @@ func (p *Port) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
 	select {
 	case <-p.isRaftOpen:
 	case <-ctx.Done():
-		return nil, errors.New("this node does not take part in Raft yet")
+		return nil, errors.New("this node has not started Raft yet")
 	}
 	c, err := p.Connect(ctx, StreamRaft, string(id))
 	if err != nil {

@@ -85,7 +85,7 @@ func (p *Port) DiscoverEach(ctx context.Context, addrs []string, req DiscoveryRe
 		if err == nil {
 			handle(addr, resp)
 		} else {
-			p.Log.Debug("no answer", zap.String("addr", addr), zap.Error(err))
+			p.Log.Debug("no response", zap.String("addr", addr), zap.Error(err))
 		}
 	})
 }

@@ -59,7 +59,7 @@ func readFrame(r io.Reader) ([]byte, error) {
 	}
 	n := binary.BigEndian.Uint32(head[:])
 	if n > maxFrameBytes {
-		return nil, fmt.Errorf("frame has %d bytes, limit is %d", n, maxFrameBytes)
+		return nil, fmt.Errorf("frame is %d bytes but the limit is %d", n, maxFrameBytes)
 	}
 	body := make([]byte, n)
 	_, err := io.ReadFull(r, body)

@@ -140,7 +140,7 @@ func (p *Port) identify(h Hello, key string, creds credentials) (Sender, error) 
 		p.wg.Go(func() { p.warnIfUnsaved(p.Incarnations.save(noMember)) }) // a slow disk must not delay the handshake
 	}
 	if h.Member == p.self.Member {
-		return Stranger, fmt.Errorf("%s and the caller are both member %s: one data directory is a copy of the other", p.self.From, h.Member)
+		return Stranger, fmt.Errorf("%s and the caller are both member %s; one data directory is a copy of the other", p.self.From, h.Member)
 	}
 	isProven, err := p.verifyCaller(h, hashToken(creds.ProcessToken))
 	if err != nil {
@@ -176,7 +176,7 @@ func (p *Port) awaitRaft(kind byte) error {
 	case <-p.ctx.Done():
 		return net.ErrClosed
 	case <-time.After(p.Timeout):
-		return fmt.Errorf("node %s does not run raft yet", p.self.From)
+		return fmt.Errorf("node %s has not started Raft yet", p.self.From)
 	}
 }
 
@@ -196,13 +196,13 @@ func (p *Port) verifyCaller(h Hello, tokenHash string) (isProven bool, err error
 		resp, err := p.Discover(ctx, addr, DiscoveryRequest{}, p.StallTimeout())
 		switch {
 		case err != nil:
-			err = fmt.Errorf("%s has the address %s, but does not answer there: %w", h.From, addr, err)
+			err = fmt.Errorf("%s is not responding at its address %s: %w", h.From, addr, err)
 		case !resp.Knows(p.Node.Identity().KeyOf(h.Cluster), h.Cluster):
-			err = fmt.Errorf("%s has the address %s, but another node answers there: %w", h.From, addr, ErrNoKey)
+			err = fmt.Errorf("%s has the address %s, but a different node is answering there: %w", h.From, addr, ErrNoKey)
 		case resp.Member != h.Member:
-			err = fmt.Errorf("%s has the address %s, but member %s answers there, not member %s", h.From, addr, resp.Member, h.Member)
+			err = fmt.Errorf("%s has the address %s, but member %s is answering there instead of member %s", h.From, addr, resp.Member, h.Member)
 		case resp.Incarnation != h.Incarnation || resp.TokenHash != tokenHash:
-			err = fmt.Errorf("%s runs at %s, so the caller is another process with a copy of its data directory", h.From, addr)
+			err = fmt.Errorf("%s is running at %s, so the caller must be another process using a copy of its data directory", h.From, addr)
 		}
 		return addr, err
 	}

@@ -48,7 +48,7 @@ var ErrOlderCopy = errors.New("the data directory is an older copy")
 
 // errHistoryChanged ends a handshake during which this node has learned of an incarnation that it has
 // not asked for. The next handshake asks for it.
-var errHistoryChanged = errors.New("this node has learned of another start of the member during the handshake")
+var errHistoryChanged = errors.New("this node learned of another start of the member during the handshake")
 
 // statedIncarnations is how many of its last incarnations a node states without being asked.
 const statedIncarnations = 16
@@ -262,8 +262,8 @@ func (s *Incarnations) update(member, name string, history incarnationHistory, i
 	unlinked, hasUnlinked := s.Stored.Unlinked[member]
 	switch {
 	case history.contradicts(known), history.contradicts(unlinked):
-		return fmt.Errorf("%w: member %s was started again after the copy was made, and this is incarnation %d. "+
-			"The copy lacks acknowledged writes and votes", ErrOlderCopy, member, history.Number)
+		return fmt.Errorf("%w: member %s has been restarted since the copy was made (this is incarnation %d). "+
+			"The copy is missing acknowledged writes and votes", ErrOlderCopy, member, history.Number)
 	case history.omits(known), history.omits(unlinked):
 		return errHistoryChanged
 	case !isProven, history.contradicts(s.Stored.Hints[member]):
@@ -412,6 +412,6 @@ func (p *Port) learnIncarnations(sender string, histories map[string]incarnation
 // warnIfUnsaved logs the error of a write of the incarnations that no handshake depends on.
 func (p *Port) warnIfUnsaved(err error) {
 	if err != nil {
-		p.Log.Warn("the incarnations of the members cannot be stored", zap.Error(err))
+		p.Log.Warn("failed to store member incarnations", zap.Error(err))
 	}
 }

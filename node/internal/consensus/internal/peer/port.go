@@ -384,7 +384,7 @@ func (p *Port) register(c *inbound, group streamGroup) error {
 	case p.ctx.Err() != nil:
 		return net.ErrClosed
 	case group.kind != 0 && same >= maxStreams:
-		return fmt.Errorf("member %s has %d connections of kind %q open, the limit", group.process.Member, maxStreams, group.kind)
+		return fmt.Errorf("member %s has reached the limit of %d open connections of kind %q", group.process.Member, maxStreams, group.kind)
 	}
 	p.open[c] = group
 	return nil

@@ -109,7 +109,7 @@ func TestLivenessStream(t *testing.T) {
 	a, b := openPort(t, "a", "incarnation of a"), openPort(t, "b", "incarnation of b")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := b.connectTo(ctx, StreamLiveness, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), "and not member c") {
+	if _, err := b.connectTo(ctx, StreamLiveness, "c", a.Addr().String()); err == nil || !strings.Contains(err.Error(), ", not member c") {
 		t.Errorf("connecting to another member: got %v, want an error that the peer is not member c", err)
 	}
 	c, err := b.connectTo(ctx, StreamLiveness, "a", a.Addr().String())

@@ -59,7 +59,7 @@ func (s Sender) Check(message string) error {
 	case !isKnown:
 		return errUnknownMessage
 	case allowed&s == 0:
-		return fmt.Errorf("message %q is refused: %w", message, errNoRight)
+		return fmt.Errorf("message %q rejected: %w", message, errNoRight)
 	}
 	return nil
 }

@@ -27,7 +27,7 @@ const fieldError = "error"
 
 // errUnknownMessage means that this node does not know a kind of message, because it runs an older
 // version.
-var errUnknownMessage = errors.New("unknown message: the nodes run different versions")
+var errUnknownMessage = errors.New("unknown message; the nodes are running different versions")
 
 // Handler responds to the requests of one RPC. from is the member that sent the request.
 type Handler func(from membership.Self, req json.RawMessage) (response any, err error)

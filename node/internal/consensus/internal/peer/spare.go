@@ -247,7 +247,7 @@ func (p *Port) Reach(ctx context.Context, member string) error {
 // this node has caught up with a leader, so that members returns the present members.
 func (p *Port) KeepConnected(ctx context.Context, members func() []string, isUpToDate func() bool) {
 	announce := sync.OnceFunc(func() {
-		p.Log.Info("all members know of this incarnation", zap.Uint64("incarnation", p.self.Number))
+		p.Log.Info("all members have seen this incarnation", zap.Uint64("incarnation", p.self.Number))
 	})
 	hasForgotten := false
 	for {

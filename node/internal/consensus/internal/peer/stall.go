@@ -85,7 +85,7 @@ func (c *Outbound) Write(b []byte) (sent int, err error) {
 	return sent, nil
 }
 
-var errStalled = errors.New("the connection has stalled: the member does not respond")
+var errStalled = errors.New("connection stalled: the member is not responding")
 
 // explain returns errStalled if the connection has stalled during the read or write that failed with err.
 //

@@ -23,7 +23,7 @@ func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 	state := t.ConnectionState()
 	kind, caller := certs.Identify(&state)
 	if kind != certs.Node {
-		return nil, errors.New("the caller has no certificate of a node")
+		return nil, errors.New("the caller did not present a node certificate")
 	}
 	return caller, nil
 }

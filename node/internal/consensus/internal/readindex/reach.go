@@ -78,7 +78,7 @@ func (r *Reader) LeaderUnreachable() error {
 	}
 	cause := r.reachability.client.DialError(string(leader))
 	if cause == nil {
-		cause = fmt.Errorf("no answer for %v", r.RequestTimeout)
+		cause = fmt.Errorf("no response for %v", r.RequestTimeout)
 	}
 	failure := peer.DescribeFailure(r.Port.Node.AddressesOf(string(leader)), cause)
 	return unreachable(fmt.Sprintf("node %s cannot connect to leader %s at %s",

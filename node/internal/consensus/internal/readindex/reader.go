@@ -183,4 +183,4 @@ func (f *freshness) HasWritesBefore(t time.Time) bool {
 
 // errNotConfirmed means that no leader has confirmed that it leads: no leader is known, the leader
 // has not applied an entry of its own term yet, or too few voters responded in time.
-var errNotConfirmed = outcome.NoLeader(errors.New("no leader has confirmed its leadership in time"))
+var errNotConfirmed = outcome.NoLeader(errors.New("timed out waiting for a leader to confirm its leadership"))

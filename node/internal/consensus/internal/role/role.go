@@ -197,8 +197,8 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		out.Leader = healthcheck.Leader{ID: leader.Name, HTTP: leader.HTTP}
 	}
 	if len(f.ListedNodes) == 1 && len(members) > 1 {
-		out.Notice = "its settings name only itself: add the other members to initial-cluster. " +
-			"Otherwise this node bootstraps a new cluster if its data directory is lost"
+		out.Notice = "its settings list only itself: add the other members to initial-cluster. " +
+			"Otherwise, this node will bootstrap a new cluster if its data directory is lost"
 	}
 	if isStopped {
 		return
@@ -226,7 +226,7 @@ func (f *Reporter) describeRaft(p *Parts, out *healthcheck.Report, isStopped boo
 		out.Primary = out.Reason == ""
 		out.Ready = out.Primary
 	case state == raft.Candidate:
-		out.Reason = "it asks for votes"
+		out.Reason = "it is requesting votes"
 	default:
 		f.describeFollower(p, out, lastAppend, now)
 		f.describeCatchUp(p, out, lastAppend, now)
@@ -248,20 +248,20 @@ func (f *Reporter) InitialCluster() (out []healthcheck.Member) {
 // sending counts: after a pause of the process, old answers may still be in its sockets.
 func (f *Reporter) whyNotPrimary(p *Parts, voters []raft.ServerID, term uint64, now time.Time) string {
 	if p.Replica.FSM.Term.Load() != term {
-		return "it has not applied the entries from before its term yet"
+		return "it is still applying entries from earlier terms"
 	}
 	if !p.HasCaughtUp() { // lasts only a moment after the first entry of the term was applied
 		return "it has not caught up since it started"
 	}
 	if p.IsHandingOver(term) {
-		return "it hands its leadership over"
+		return "it is transferring leadership"
 	}
 	sent := f.PeerProgress.QuorumSent(voters, p.Replica.Self, term, now)
 	if !now.Before(f.PeerProgress.LeaseEnd(voters, p.Replica.Self, term, now)) {
-		return "no majority has responded to it within the leader timeout"
+		return "it has not heard from a majority within the leader timeout"
 	}
 	if sent.Before(p.AskedForElection()) {
-		return "no majority has responded to it since it asked for an election"
+		return "it has not heard from a majority since it requested an election"
 	}
 	return ""
 }
@@ -271,17 +271,17 @@ func (f *Reporter) describeFollower(p *Parts, out *healthcheck.Report, lastAppen
 	unreachable := p.LeaderUnreachable()
 	switch {
 	case out.Leader.ID == "":
-		out.Reason = "it knows no leader"
+		out.Reason = "it has no known leader"
 	case lastAppend.Unreadable != nil:
-		out.Reason = fmt.Sprintf("it cannot read what leader %s sends: %v", out.Leader.ID, lastAppend.Unreadable)
+		out.Reason = fmt.Sprintf("it cannot decode data from leader %s: %v", out.Leader.ID, lastAppend.Unreadable)
 	case lastAppend.Term != out.Term || now.Sub(lastAppend.At) >= f.HeartbeatTimeout:
-		out.Reason = fmt.Sprintf("no append from leader %s in term %d reaches it", out.Leader.ID, out.Term)
+		out.Reason = fmt.Sprintf("it is not receiving appends from leader %s in term %d", out.Leader.ID, out.Term)
 	case unreachable != nil: // appends may still arrive, over connections that the leader has opened
 		out.Reason = unreachable.Error()
 	case !p.HasCaughtUp():
 		out.Reason = "it has not caught up with the leader since it started"
 	case now.Sub(f.resumed) < f.HeartbeatTimeout/3:
-		out.Reason = "it was paused, and has just resumed"
+		out.Reason = "it has just resumed after a pause"
 	default:
 		out.Following = true
 		out.Replica = out.ReplicaWithin(healthcheck.DefaultMaxLag)
@@ -315,7 +315,7 @@ func (f *Reporter) describeCatchUp(p *Parts, out *healthcheck.Report, lastAppend
 	percent := catchUpPercent(out.Applied, out.Commit, snapshot)
 	out.CatchUpPercent = &percent
 	if p.LeaderUnreachable() == nil {
-		out.Reason = fmt.Sprintf("catching up, %d %%", percent)
+		out.Reason = fmt.Sprintf("catching up, %d%%", percent)
 	}
 }
 

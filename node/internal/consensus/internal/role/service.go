@@ -19,7 +19,7 @@ const (
 // refusals are the errors that clients get, by Cause.
 var refusals = [...]error{
 	Removed:    fmt.Errorf("%w: it was removed from the cluster", outcome.ErrOutOfService),
-	Superseded: fmt.Errorf("%w: another cluster has succeeded its own", outcome.ErrOutOfService),
+	Superseded: fmt.Errorf("%w: its cluster has been superseded", outcome.ErrOutOfService),
 }
 
 // SetOutOfService takes the node out of service: from now on every read and every write is refused,
@@ -30,7 +30,7 @@ func (f *Reporter) SetOutOfService(c Cause, reason string) {
 		if old := f.outOfService[c].Swap(nil); old == nil {
 			return
 		}
-		f.Log.Info("this node is in service again")
+		f.Log.Info("this node is back in service")
 	} else {
 		if old := f.outOfService[c].Swap(&reason); old != nil {
 			return

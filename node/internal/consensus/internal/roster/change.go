@@ -20,9 +20,9 @@ import (
 
 // Errors of changes, in addition to those of package membership.
 var (
-	ErrIsMember     = errors.New("the node is a member already")
-	ErrNotRestored  = errors.New("the backup cannot be restored")
-	ErrTooManyNames = errors.New("too many member names (limit 10,000): reuse the name of an earlier member")
+	ErrIsMember     = errors.New("the node is already a member")
+	ErrNotRestored  = errors.New("cannot restore the backup")
+	ErrTooManyNames = errors.New("too many member names (limit 10,000); reuse the name of a former member")
 )
 
 // Change is a change that an operator has requested. Any node accepts it and passes it to the leader.
@@ -202,7 +202,7 @@ func (r *Roster) remove(ctx context.Context, name string) error {
 	// The removed member may have been the last one of an older version.
 	err := r.allowName(ctx, name, false)
 	if errors.Is(err, ErrOldVersions) {
-		r.Log.Warn("a node with the name of the removed member can join again if its data directory is emptied",
+		r.Log.Warn("the removed member can rejoin under the same name if its data directory is emptied",
 			zap.String("name", name), zap.Error(err))
 		return nil
 	}
@@ -222,7 +222,7 @@ func (r *Roster) transfer(to string) error {
 		}
 		named = slices.DeleteFunc(named, func(m membership.Server) bool { return !m.Voter })
 		if len(named) == 0 {
-			return fmt.Errorf("%s %w: it is a learner, which has no vote", to, election.ErrCannotLead)
+			return fmt.Errorf("%s %w: it is a non-voting learner", to, election.ErrCannotLead)
 		}
 		target = raft.ServerID(named[0].ID)
 		if target == r.Replica.Self {
@@ -253,11 +253,11 @@ func (r *Roster) askWhetherRemoved(ctx context.Context) {
 		if !isCurrentLeader || slices.Contains(status.Members, string(r.Replica.Self)) {
 			return
 		}
-		reason := fmt.Sprintf("it was removed from the cluster, as leader %s reports in term %d: stop it. "+
-			"To let it join again, add %s, empty its data directory %s and start it",
+		reason := fmt.Sprintf("it was removed from the cluster (reported by leader %s in term %d); stop it. "+
+			"To rejoin, add %s, empty its data directory %s and restart it",
 			status.Name, status.Term, r.Joiner.Own.Name, dir)
 		if status.IsNameTaken {
-			reason = fmt.Sprintf("another data directory has taken the place of %s, as leader %s reports in term %d: delete it, or empty it to join as a new member",
+			reason = fmt.Sprintf("%s has been replaced by another data directory (reported by leader %s in term %d); delete this directory, or empty it to join as a new member",
 				dir, status.Name, status.Term)
 		}
 		r.Role.SetOutOfService(role.Removed, reason)

@@ -26,7 +26,7 @@ func (r *Roster) CheckFormat(format uint64) error {
 	if len(behind) == 0 { // until raiseFormat has run
 		return ErrOldVersions
 	}
-	return fmt.Errorf("%w: %s: upgrade, start or remove them first", ErrOldVersions, strings.Join(behind, ", "))
+	return fmt.Errorf("%w: %s; upgrade, start or remove those members first", ErrOldVersions, strings.Join(behind, ", "))
 }
 
 // membersWithout returns the members that are not known to read a format, each with the reason.
@@ -41,9 +41,9 @@ func (r *Roster) membersWithout(format uint64) (behind []string, allRespond bool
 		case id == r.Replica.Self && kv.ReadableFormat >= format:
 		case id != r.Replica.Self && time.Since(r.PeerProgress.LastAck(id, term)) > r.Timeouts.Heartbeat:
 			allRespond = false
-			behind = append(behind, m.Name+" does not answer")
+			behind = append(behind, m.Name+" is not responding")
 		case id == r.Replica.Self || r.PeerProgress.ReadableFormat(id) < format:
-			behind = append(behind, m.Name+" runs an older version")
+			behind = append(behind, m.Name+" is running an older version")
 		}
 	}
 	slices.Sort(behind)
@@ -76,8 +76,8 @@ func (r *Roster) raiseFormat(ctx context.Context) {
 	// There is no deadline. Once the command may be in the log, no node with an older version may
 	// join before the outcome is known.
 	if _, err := r.Proposer.Propose(r.Joiner.Ctx, &kv.Command{Op: kv.OpFormat, Format: next}); err != nil {
-		r.Log.Info("the format of the state was not raised", zap.Uint64("format", next), zap.Error(err))
+		r.Log.Info("failed to upgrade the state format", zap.Uint64("format", next), zap.Error(err))
 		return
 	}
-	r.Log.Info("the format of the state was raised: older versions can no longer read it", zap.Uint64("format", next))
+	r.Log.Info("upgraded the state format; older versions can no longer read it", zap.Uint64("format", next))
 }

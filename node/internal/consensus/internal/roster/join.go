@@ -173,9 +173,9 @@ func (j *Joiner) BootstrapOrJoin() (initialMembers membership.Configuration, err
 		case membership.Bootstrap:
 			return j.bootstrap(met)
 		case membership.Join:
-			why = "its directory is empty, and it waits for a leader to let it in"
+			why = "its data directory is empty, and it is waiting for a leader to admit it"
 			if leader := j.askToJoin(); leader.Refused != "" {
-				why = fmt.Sprintf("its directory is empty, and leader %s does not let it in: %s", leader.Name, leader.Refused)
+				why = fmt.Sprintf("its data directory is empty, and leader %s has refused to admit it: %s", leader.Name, leader.Refused)
 			}
 		}
 		j.SetWaitReason(why)
@@ -224,7 +224,7 @@ func (j *Joiner) discover(join string) map[string]peer.DiscoveryResponse {
 	addrs := slices.Collect(maps.Keys(names))
 	j.Port.DiscoverEach(j.Ctx, addrs, peer.DiscoveryRequest{Join: join}, j.Timeout, func(addr string, resp peer.DiscoveryResponse) {
 		if resp.Name != names[addr] {
-			j.Log.Warn("another node answers: check the addresses in the settings",
+			j.Log.Warn("unexpected node at a peer's address; check the addresses in the settings",
 				zap.String("expected", names[addr]), zap.String("found", resp.Name))
 			return
 		}
@@ -244,7 +244,7 @@ func (j *Joiner) bootstrap(met map[string]peer.DiscoveryResponse) (membership.Co
 		}
 		attrs, err := membership.ParseAddress(resp.Member, resp.Address)
 		if err != nil {
-			return nil, fmt.Errorf("the address of %s: %w", resp.Name, err)
+			return nil, fmt.Errorf("address of %s: %w", resp.Name, err)
 		}
 		members = append(members, membership.Server{ID: resp.Member, Attributes: attrs, Voter: true})
 	}
@@ -298,7 +298,7 @@ func (j *Joiner) askToJoin() (refusal peer.DiscoveryResponse) {
 // are connected to raft, because their entries would get into the log.
 func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error {
 	if lineage != nil && !j.isVouchedFor(lineage[0]) {
-		return fmt.Errorf("%w: %s offers a key of cluster %s to %s, and no node in the settings of %s has that key",
+		return fmt.Errorf("%w: %s offered a key for cluster %s to %s, but none of the nodes in %s's settings has that key",
 			peer.ErrNoKey, h.From.Name, h.From.Cluster, j.Own.Name, j.Own.Name)
 	}
 	j.mu.Lock()
@@ -310,13 +310,13 @@ func (j *Joiner) Admit(h membership.Hello, lineage []datadir.Predecessor) error 
 		return err
 	case adopt == own: // an earlier connection has brought the key
 	case j.hasBootstrapped:
-		return fmt.Errorf("%w: %s has just bootstrapped cluster %s, and %s belongs to cluster %s",
+		return fmt.Errorf("%w: %s has just bootstrapped cluster %s, but %s belongs to cluster %s",
 			membership.ErrOtherCluster, j.Own.Name, own, h.From.Name, adopt)
 	case j.Port.HasRaftStreamsOf(peer.Process{}):
-		return fmt.Errorf("%w: members of cluster %s are connected to %s, and %s belongs to cluster %s",
+		return fmt.Errorf("%w: members of cluster %s are connected to %s, but %s belongs to cluster %s",
 			membership.ErrOtherCluster, own, j.Own.Name, h.From.Name, adopt)
 	case lineage == nil:
-		return fmt.Errorf("%w: %s belongs to cluster %s now", membership.ErrOtherCluster, j.Own.Name, own)
+		return fmt.Errorf("%w: %s now belongs to cluster %s", membership.ErrOtherCluster, j.Own.Name, own)
 	default:
 		err := j.Dir.Change(func(id *datadir.Identity) {
 			id.Cluster = adopt

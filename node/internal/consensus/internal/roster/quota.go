@@ -29,6 +29,6 @@ func (r *Roster) adjustQuota(ctx context.Context) {
 	defer cancel()
 	// After an error, the next check of the members tries again.
 	if _, err := r.Proposer.Propose(ctx, &kv.Command{Op: kv.OpQuota, Quota: next}); err == nil {
-		r.Log.Info("the quota was set", zap.Uint64("max_data_bytes", next.MaxDataBytes), zap.Uint64("smallest_memory_limit", memory))
+		r.Log.Info("set the data quota", zap.Uint64("max_data_bytes", next.MaxDataBytes), zap.Uint64("smallest_memory_limit", memory))
 	}
 }

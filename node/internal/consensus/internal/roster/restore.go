@@ -19,7 +19,7 @@ import (
 )
 
 // ErrHasData means that a restore would replace a cluster.
-var ErrHasData = errors.New("this node or another one belongs to a cluster, and a restore replaces no data: see Restoring in docs/operating/recovery.md")
+var ErrHasData = errors.New("this node or another already belongs to a cluster, and restore never overwrites data; see Restoring in docs/operating/recovery.md")
 
 // restoreTimeout is how long Restore waits for the other initial members. DNS may cache their old
 // addresses for 30 s.
@@ -31,7 +31,7 @@ const restoreTimeout = 45 * time.Second
 // replace data.
 func (j *Joiner) Restore() error {
 	if first := slices.Min(j.initialNames()); first != j.Own.Name {
-		return fmt.Errorf("only %s bootstraps a cluster: run restore there", first)
+		return fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
 	}
 	ctx, cancel := context.WithTimeout(j.Ctx, restoreTimeout)
 	defer cancel()

@@ -124,7 +124,7 @@ func (r *Roster) announceAddresses() {
 		return
 	}
 	if leader := r.Joiner.askToJoin(); leader.Refused != "" {
-		r.Log.Info("the leader does not admit this node",
+		r.Log.Info("the leader refused to admit this node",
 			zap.String("leader", leader.Name), zap.String("reason", leader.Refused))
 	}
 }
@@ -159,7 +159,7 @@ func (r *Roster) noteApplicant(address string) (refusal string) {
 		return why
 	}
 	if format := r.Replica.FSM.Format.Load(); readable < format {
-		return fmt.Sprintf("%s runs an older version: it reads formats up to %d, and the data of this cluster has format %d: install the version of the members",
+		return fmt.Sprintf("%s is running an older version that reads formats up to %d, but the cluster's data is in format %d; install the same version as the other members",
 			s.Name, readable, format)
 	}
 
@@ -201,10 +201,10 @@ func (r *Roster) makeNextChange(ctx context.Context) bool {
 	case change.Action == membership.None:
 		return false
 	case err != nil:
-		log.Info("member change failed", zap.Error(err))
+		log.Info("membership change failed", zap.Error(err))
 		return false
 	}
-	log.Info("members changed")
+	log.Info("membership changed")
 	return true
 }
 
@@ -250,7 +250,7 @@ func (r *Roster) change(ctx context.Context, decide func(membership.State) (memb
 		r.PeerProgress.Forget(raft.ServerID(change.Server.ID))
 	}
 	if termNow, leads := r.Replica.Leading(); !leads || termNow != term {
-		return change, outcome.Unknown(errors.New("this node lost its leadership in the meantime"))
+		return change, outcome.Unknown(errors.New("this node lost leadership during the change"))
 	}
 	return change, nil
 }

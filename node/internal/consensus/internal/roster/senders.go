@@ -117,15 +117,15 @@ func (r *Roster) identify(ctx context.Context, s membership.Server) (sender peer
 	m, isListed := r.Replica.Members().Find(s.ID)
 	switch {
 	case found.Address != s.Address() || found.Name != s.Name:
-		return peer.Stranger, 0, fmt.Sprintf("%s does not respond at its own raft address %s", s.Name, s.Raft)
+		return peer.Stranger, 0, fmt.Sprintf("%s is not responding at its own raft address %s", s.Name, s.Raft)
 	case found.Cluster != "" && found.Cluster != own.Cluster:
-		return peer.Stranger, 0, fmt.Sprintf("%s belongs to cluster %s: empty its data directory", s.Name, found.Cluster)
+		return peer.Stranger, 0, fmt.Sprintf("%s belongs to cluster %s; empty its data directory", s.Name, found.Cluster)
 	case isListed && m.Name == s.Name && found.Knows(own.Key, own.Cluster):
 		return peer.Member, found.Format, ""
 	case isListed:
-		return peer.Stranger, 0, fmt.Sprintf("%s is admitted, but has not received the cluster's key yet", s.Name)
+		return peer.Stranger, 0, fmt.Sprintf("%s has been admitted but has not received the cluster key yet", s.Name)
 	case found.Cluster != "":
-		return peer.Removed, 0, fmt.Sprintf("the data directory of %s is no longer a member: empty it", s.Name)
+		return peer.Removed, 0, fmt.Sprintf("the data directory of %s is no longer a member; empty it", s.Name)
 	}
 	return peer.Applicant, found.Format, ""
 }

@@ -121,7 +121,7 @@ func (p localState) findAppendConflict(req *raft.AppendEntriesRequest) (uint64, 
 }
 
 func differentEntries(id entryID) error {
-	return fmt.Errorf("%w: both have an entry %d of term %d, with different contents", ErrConflict, id.index, id.term)
+	return fmt.Errorf("%w: both have entry %d in term %d, but its contents differ", ErrConflict, id.index, id.term)
 }
 
 // entryReader reads log entries.

@@ -98,11 +98,11 @@ func (t *Transport) sendToRaft(timeout time.Duration, choose func() any) bool {
 // takeOver makes raft call an election, because the leader transfers its leadership to this node.
 func (t *Transport) takeOver(req *raft.TimeoutNowRequest) error {
 	if t.cfg.IsDraining() {
-		return errors.New("it is stopping too")
+		return errors.New("it is also stopping")
 	}
 	isValid := func() bool { return t.localState().check(req) == nil }
 	if !t.CallElection(takeOverTimeout, isValid) {
-		return errors.New("its raft is busy")
+		return errors.New("its Raft loop is busy")
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 		return <-result
 	}
 	if !isInTime {
-		return fmt.Errorf("it has not answered within %v", t.cfg.HeartbeatTimeout)
+		return fmt.Errorf("it did not respond within %v", t.cfg.HeartbeatTimeout)
 	}
 	return nil
 }

@@ -97,7 +97,7 @@ func (t *Transport) checkResponse(from raft.ServerID, sentTerm, responseTerm uin
 	}
 	err = checkTerm(sentTerm, responseTerm)
 	if err != nil {
-		t.cfg.Logger.Warn("answer rejected",
+		t.cfg.Logger.Warn("response rejected",
 			zap.String("from", t.cfg.MemberName(from)), zap.Uint64("term", sentTerm), zap.Error(err))
 	}
 	return err

@@ -100,7 +100,7 @@ func (t *Transport) noteFaster(peer raft.ServerID, term uint64, began time.Time)
 }
 
 // ErrEntriesLost is the cause for which a leader gives way if only its heartbeats reach the others.
-var ErrEntriesLost = errors.New("its heartbeats arrive, but its entries do not: check the MTU and the firewall between the hosts")
+var ErrEntriesLost = errors.New("its heartbeats are getting through but its entries are not: check the MTU and the firewall between the hosts")
 
 // checkLinks gives way if a majority of the other voters responds to this leader, but too few of them
 // get its entries for a commit.

@@ -50,7 +50,7 @@ func TestWhichErrorsEndAConnection(t *testing.T) {
 		&net.OpError{Op: "read", Err: syscall.EHOSTUNREACH}:                     true,
 		&net.OpError{Op: "read", Err: os.ErrDeadlineExceeded}:                   false, // in a handshake
 		fmt.Errorf("n2: %w", &net.OpError{Op: "dial", Err: syscall.ECONNRESET}): false,
-		errors.New("its raft is busy"):                                          false,
+		errors.New("its Raft loop is busy"):                                     false,
 		nil:                                                                     false,
 	} {
 		if got := isEndOfConnection(err); got != want {

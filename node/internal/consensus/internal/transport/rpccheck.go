@@ -74,11 +74,11 @@ func (p localState) check(message any) error {
 	case *raft.RequestVoteRequest:
 		return p.checkCandidate(req.Term, req.LastLogTerm, req.LastLogIndex)
 	case *raft.RequestPreVoteRequest:
-		return errors.New("no member asks for pre-votes")
+		return errors.New("unexpected pre-vote request")
 	case *raft.TimeoutNowRequest:
 		// A leader that was paused during a transfer may send this message much later.
 		if raft.ServerID(req.ID) != p.leader || !bytes.Equal(req.Addr, termOfTransfer(p.term)) {
-			return errors.New("a transfer of leadership from a node that does not lead in the current term")
+			return errors.New("leadership transfer from a node that is not the leader of the current term")
 		}
 	}
 	return nil
@@ -87,12 +87,12 @@ func (p localState) check(message any) error {
 func (p localState) checkSender(h raft.RPCHeader) error {
 	switch {
 	case h.ProtocolVersion != raft.ProtocolVersionMax:
-		return fmt.Errorf("the message has version %d of raft's protocol, this node supports version %d",
+		return fmt.Errorf("the message uses raft protocol version %d, but this node supports version %d",
 			h.ProtocolVersion, raft.ProtocolVersionMax)
 	case len(h.ID) == 0 || len(h.Addr) == 0 || len(h.Addr) > maxPeerAddr:
 		return errors.New("the message has no valid sender")
 	case raft.ServerID(h.ID) == p.self:
-		return errors.New("the message names this node itself as the sender")
+		return errors.New("the message claims to be from this node")
 	}
 	return nil
 }
@@ -100,7 +100,7 @@ func (p localState) checkSender(h raft.RPCHeader) error {
 // checkTerm returns an error if a term is too far ahead of this node's term.
 func checkTerm(current, term uint64) error {
 	if term > current && term-current > maxTermLeap {
-		return fmt.Errorf("the message has term %d, this node has term %d: no cluster has had so many elections", term, current)
+		return fmt.Errorf("the message has term %d, which is implausibly far ahead of this node's term %d", term, current)
 	}
 	return nil
 }
@@ -109,21 +109,21 @@ func checkTerm(current, term uint64) error {
 // 3: Election Safety).
 func (p localState) checkLeader(id []byte, term uint64) error {
 	if term == p.term && p.leader != "" && p.leader != raft.ServerID(id) {
-		return fmt.Errorf("%s leads in term %d, not %s", p.leader, term, id)
+		return fmt.Errorf("%s is the leader of term %d, not %s", p.leader, term, id)
 	}
 	return checkTerm(p.term, term)
 }
 
 func (p localState) checkCandidate(term, lastTerm, lastIndex uint64) error {
 	if lastTerm >= term || lastIndex > maxLogIndex {
-		return fmt.Errorf("no candidate of term %d can have entry %d of term %d", term, lastIndex, lastTerm)
+		return fmt.Errorf("a candidate in term %d cannot have entry %d from term %d", term, lastIndex, lastTerm)
 	}
 	return checkTerm(p.term, term)
 }
 
 func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 	if req.PrevLogEntry > maxLogIndex || req.PrevLogTerm > req.Term {
-		return fmt.Errorf("no leader of term %d can have entry %d of term %d", req.Term, req.PrevLogEntry, req.PrevLogTerm)
+		return fmt.Errorf("a leader in term %d cannot have entry %d from term %d", req.Term, req.PrevLogEntry, req.PrevLogTerm)
 	}
 	last := req.PrevLogEntry
 	term := req.PrevLogTerm
@@ -134,7 +134,7 @@ func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 		case e.Index != last+1:
 			return fmt.Errorf("entry %d follows entry %d", e.Index, last)
 		case e.Term < term || e.Term > req.Term || e.Term == 0:
-			return fmt.Errorf("entry %d has term %d, which is not from %d to %d", e.Index, e.Term, term, req.Term)
+			return fmt.Errorf("entry %d has term %d, outside the range %d to %d", e.Index, e.Term, term, req.Term)
 		}
 		if err := p.checkEntry(e); err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)
@@ -148,7 +148,7 @@ func (p localState) checkAppend(req *raft.AppendEntriesRequest) error {
 // checkEntry returns an error if this node could not store the entry, read it again or apply it.
 func (p localState) checkEntry(e *raft.Log) error {
 	if size := entrySize(e); size > maxStoredEntry {
-		return fmt.Errorf("the entry has %d bytes, limit is %d", size, maxStoredEntry)
+		return fmt.Errorf("entry is %d bytes but the limit is %d", size, maxStoredEntry)
 	}
 	switch e.Type {
 	case raft.LogNoop, raft.LogBarrier:
@@ -167,10 +167,10 @@ func checkSnapshot(req *raft.InstallSnapshotRequest) error {
 	isValidEnd := req.LastLogIndex > 0 && req.LastLogIndex <= maxLogIndex && req.LastLogTerm > 0 && req.LastLogTerm <= req.Term
 	switch {
 	case req.SnapshotVersion != raft.SnapshotVersionMax:
-		return fmt.Errorf("the snapshot has version %d, this node supports version %d",
+		return fmt.Errorf("the snapshot is version %d, but this node supports version %d",
 			req.SnapshotVersion, raft.SnapshotVersionMax)
 	case !isValidEnd || req.ConfigurationIndex > req.LastLogIndex:
-		return fmt.Errorf("no leader of term %d can have a snapshot up to entry %d of term %d with the members of entry %d",
+		return fmt.Errorf("a leader in term %d cannot have a snapshot up to entry %d from term %d with the configuration from entry %d",
 			req.Term, req.LastLogIndex, req.LastLogTerm, req.ConfigurationIndex)
 	}
 	return storage.CheckMembers(req.Configuration)
@@ -181,7 +181,7 @@ func checkSnapshot(req *raft.InstallSnapshotRequest) error {
 func (p localState) checkSnapshotAge(req *raft.InstallSnapshotRequest) error {
 	isFromLeader := req.Term == p.term && p.leader == raft.ServerID(req.ID)
 	if req.LastLogIndex <= p.commit && !isFromLeader {
-		return fmt.Errorf("the snapshot ends with entry %d, but entries up to %d are committed here", req.LastLogIndex, p.commit)
+		return fmt.Errorf("the snapshot ends at entry %d, but this node has committed entries up to %d", req.LastLogIndex, p.commit)
 	}
 	return nil
 }

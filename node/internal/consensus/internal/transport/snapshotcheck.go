@@ -70,7 +70,7 @@ func (r snapshotReader) Read(b []byte) (int, error) {
 func checkState(state io.Reader, req *raft.InstallSnapshotRequest) error {
 	index, term, err := kv.CheckSnapshot(state)
 	if err == nil && (index > req.LastLogIndex || term > req.LastLogTerm) {
-		err = fmt.Errorf("the state has entry %d of term %d", index, term)
+		err = fmt.Errorf("the state is at entry %d of term %d", index, term)
 	}
 	if err != nil {
 		return fmt.Errorf("snapshot up to entry %d of term %d: %w", req.LastLogIndex, req.LastLogTerm, err)
