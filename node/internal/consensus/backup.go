@@ -57,7 +57,7 @@ func (g *Group) applyWholeLog(p *parts) (*kv.View, error) {
 	copied := fsm.New(func(err error) { failure = err })
 	view := g.fsm.View()
 	encoded, encoder := io.Pipe()
-	go func() { // ends when Restore closes the pipe, at the latest
+	go func() { // exits when Restore closes the pipe, at the latest
 		_, err := view.WriteTo(encoder)
 		encoder.CloseWithError(err)
 	}()

@@ -50,10 +50,10 @@ var (
 // Reasons why a node cannot use its disk.
 var (
 	// ErrDiskStuck means that a write to the log has taken longer than Config.DiskTimeout so far,
-	// or that the leader gives way after such writes.
+	// or that the leader steps aside after such writes.
 	ErrDiskStuck = storage.ErrDiskStuck
 	// ErrNoRoom means that the log must not grow until a snapshot or a compaction has freed disk
-	// space. If the disk fills up while neither is in progress, the append fails and the node ends.
+	// space. If the disk fills up while neither is in progress, the append fails and the node stops.
 	ErrNoRoom = storage.ErrNoRoom
 )
 

@@ -15,7 +15,7 @@ import (
 
 // The old members that return after a recovery or a restore would elect a leader, and two clusters
 // would take writes. So a member that learns of a successor is fenced: it stays out of elections and
-// writes, also after a restart, and tells each member that connects to it.
+// writes, even after a restart, and tells each member that connects to it.
 //
 // A fence that lasts and spreads is dangerous. A node therefore accepts it only from the address of a
 // current member, to which it has connected itself. A removed node still has the cluster's key, but

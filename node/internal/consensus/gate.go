@@ -10,10 +10,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// raftGate keeps a node out of Raft while its disk hangs or has failed, while it gives way, and once
+// raftGate keeps a node out of Raft while its disk is stalled or has failed, while it steps aside, and once
 // its cluster has a successor. It implements transport.Gate.
 //
-// raft sends heartbeats without touching the disk. Without the gate, a leader whose disk hangs
+// raft sends heartbeats without touching the disk. Without the gate, a leader whose disk is stalled
 // would stay the leader, and commit nothing.
 type raftGate struct {
 	group *Group
@@ -36,7 +36,7 @@ func (gate raftGate) Failure() error {
 // WritingFor implements transport.Gate.
 func (gate raftGate) WritingFor() time.Duration { return gate.parts.store.Disk.WritingFor() }
 
-// checkFitness returns an error while the disk hangs or has failed, or while this node gives way.
+// checkFitness returns an error while the disk is stalled or has failed, or while this node steps aside.
 func (p *parts) checkFitness() error {
 	return cmp.Or(p.store.Disk.Check(), p.transport.CheckGivingWay())
 }
@@ -68,7 +68,7 @@ func (g *Group) rejectIfBlocked(p *parts, wasBlocked bool) bool {
 	return true
 }
 
-// diskRecovered logs that a write to the disk has ended that took longer than Config.DiskTimeout.
+// diskRecovered logs the completion of a disk write that took longer than Config.DiskTimeout.
 func (g *Group) diskRecovered(took time.Duration, write string) {
 	g.log.Warn("disk is responding again", zap.String("write", write), zap.Duration("took", took))
 	g.wakeMonitor()

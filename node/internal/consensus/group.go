@@ -24,7 +24,7 @@ import (
 )
 
 // Group is this node's part in a Raft group: its data directory, its Raft port, the log and the
-// replicated state. New and Start start it, and Close ends it. All methods can be called from any
+// replicated state. New and Start start it, and Close stops it. All methods can be called from any
 // goroutine, at any time between New and Close. The comment of the package shows how they combine.
 type Group struct {
 	cfg      Config
@@ -48,7 +48,7 @@ type Group struct {
 	monitorWakeup chan struct{}         // see wakeMonitor
 	unreachable   unreachableCache      // the cache of Unreachable
 
-	// ctx ends when the node fails or is drained. Its cause is the failure, or ErrClosed.
+	// ctx is cancelled when the node fails or is drained. Its cause is the failure, or ErrClosed.
 	ctx        context.Context
 	cancel     context.CancelCauseFunc
 	tasks      syncs.WaitGroup // the goroutines of all parts; Close waits for them
@@ -171,7 +171,7 @@ func (g *Group) openPort() error {
 
 // Start accepts connections from other nodes. If the node was a member before, Start loads the log
 // and starts Raft. Otherwise, the node bootstraps a cluster or joins one in the background. If the node
-// fails later, its Context ends. Call Start only once. The owner must call
+// fails later, its Context is cancelled. Call Start only once. The owner must call
 // Close even if Start returns an error.
 //
 // Of the nodes in InitialCluster, only the one whose name sorts first bootstraps a cluster, once all
@@ -206,7 +206,7 @@ func (g *Group) Start() error {
 }
 
 // joinAndMonitor brings a new node into a cluster and starts Raft. Then it starts the goroutines of
-// all parts, and monitors the node until it ends.
+// all parts, and monitors the node until it stops.
 func (g *Group) joinAndMonitor() error {
 	if g.running.Load() == nil {
 		initialMembers, err := g.joiner.BootstrapOrJoin()
@@ -233,7 +233,7 @@ func (g *Group) joinAndMonitor() error {
 	return nil
 }
 
-// watchDir ends the node if files of the data directory were deleted or replaced. Otherwise, the
+// watchDir stops the node if files of the data directory were deleted or replaced. Otherwise, the
 // node would continue to write to files that no longer exist.
 func (g *Group) watchDir(w *datadir.Watch) {
 	err := w.Run(g.ctx, func() []datadir.File {
@@ -252,10 +252,10 @@ func (g *Group) watchDir(w *datadir.Watch) {
 	g.Fail(err)
 }
 
-// Fail ends the node because of err, for example because the program has lost the port on which it
-// serves the node. Context ends, and its cause is the first error that Fail was called with.
+// Fail stops the node because of err, for example because the program has lost the port on which it
+// serves the node. Context is cancelled, and its cause is the first error passed to Fail.
 //
-// Fail does not stop Raft: the owner must call Close as soon as Context has ended. Until then, a
+// Fail does not stop Raft: the owner must call Close as soon as Context is done. Until then, a
 // failed leader refuses all writes, but keeps its leadership unless its disk has failed.
 func (g *Group) Fail(err error) {
 	if err == nil {
@@ -267,7 +267,7 @@ func (g *Group) Fail(err error) {
 	g.cancel(err)
 }
 
-// Context returns a context that ends when the node fails or has been drained. Its cause is the
+// Context returns a context that is cancelled when the node fails or has been drained. Its cause is the
 // failure, or ErrClosed.
 func (g *Group) Context() context.Context { return g.ctx }
 
@@ -278,7 +278,7 @@ func (g *Group) IsStopping() bool { return g.isReadOnly.Load() || g.ctx.Err() !=
 // data directory again, so Close gives Raft as much time to release it as in an orderly stop.
 var ErrCrashed = errors.New("node crashed by a test")
 
-// Time limits for the stop of Raft. A node that has failed ends sooner, so that the others can
+// Timeouts for stopping Raft. A node that has failed exits sooner, so that the others can
 // elect a leader.
 const (
 	closeTimeout = 5 * time.Second
@@ -287,7 +287,7 @@ const (
 
 // Drain is the first half of Close. A program that serves the node to clients calls Drain, then
 // closes its server, and then calls Close. A leader first finds a successor. Then Drain refuses new
-// writes, tells load balancers, transfers leadership, and ends all requests that still wait.
+// writes, tells load balancers, transfers leadership, and aborts all requests that are still waiting.
 // Afterwards, AwaitReadIndex fails with ErrClosed. The node continues to apply entries until Close.
 func (g *Group) Drain() {
 	g.drainOnce.Do(func() {
@@ -321,9 +321,9 @@ func (g *Group) refuseWrites(p *parts) {
 	}
 }
 
-// Close ends the node. It calls Drain, and then closes Raft with its port, the log and the data
-// directory, in this order, so that each part can use the next one until its end. Drain and Raft have
-// time limits of some seconds. The waits for Start and for the goroutines of the Group have none.
+// Close stops the node. It calls Drain, and then closes Raft with its port, the log and the data
+// directory, in this order, so that each part can use the next one until it has closed. Drain and Raft have
+// timeouts of a few seconds. The waits for Start and for the goroutines of the Group have none.
 // More calls return what the first one returned.
 func (g *Group) Close() error {
 	g.closeOnce.Do(func() {

@@ -41,7 +41,7 @@ func (g *Group) Members() healthcheck.Membership {
 // settings. When the node starts, it becomes a learner, and a voter once it has caught up: see
 // Members. AddMember can be called on any node.
 //
-// An error wraps ErrNotLeader if no leader was found until ctx ended, or ErrUnknown if the change may
+// An error wraps ErrNotLeader if no leader was found before ctx was done, or ErrUnknown if the change may
 // still happen. ChangeCode tells all errors apart.
 func (g *Group) AddMember(ctx context.Context, name string) error {
 	if err := input.CheckName(name); err != nil {
@@ -89,7 +89,7 @@ func (g *Group) changeMembers(ctx context.Context, change roster.Change) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(g.ctx, cancel) // a node that ends does not find a leader any more
+	stop := context.AfterFunc(g.ctx, cancel) // a stopping node will never find a leader
 	defer stop()
 	err := p.roster.RequestChange(ctx, change)
 	if g.ctx.Err() != nil && errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrUnknown) {

@@ -13,7 +13,7 @@ import (
 // without an event that would cause an update.
 const monitorInterval = 100 * time.Millisecond
 
-// monitor keeps the role up to date until the node ends. It also begins each term of this leader,
+// monitor keeps the role up to date until the node stops. It also begins each term of this leader,
 // closes the connections of removed members, and logs outages.
 func (g *Group) monitor(p *parts) {
 	tick := time.NewTicker(min(monitorInterval, g.cfg.HeartbeatTimeout/10))
@@ -38,7 +38,7 @@ func (g *Group) monitor(p *parts) {
 					startedTerm.Store(term)
 				}
 				isProposing.Store(false)
-				// During a leadership transfer, raft rejects the command at once. So another
+				// During a leadership transfer, raft rejects the command immediately. So another
 				// attempt in the same term waits for the next tick.
 				if isStarted || p.raft.CurrentTerm() != term {
 					g.wakeMonitor()
@@ -52,7 +52,7 @@ func (g *Group) monitor(p *parts) {
 		isBlocked = g.rejectIfBlocked(p, isBlocked)
 		g.logSilentMembers(p, &members, term, isLeader)
 		leaseEnd.Stop()
-		if report.Primary { // a program's leader tasks must end before another node can be elected
+		if report.Primary { // a program's leader tasks must return before another node can be elected
 			leaseEnd.Reset(time.Until(g.peerProgress.LeaseEnd(p.replica.Voters(), p.replica.Self, term, clock.Now())))
 		}
 		select {

@@ -61,7 +61,7 @@ func (g *Group) startRaft(initialMembers membership.Configuration) error {
 		return errors.Join(err, p.store.Close())
 	}
 	g.openToPeers(p)
-	return context.Cause(g.ctx) // nil unless the node has ended meanwhile
+	return context.Cause(g.ctx) // nil unless the node has stopped in the meantime
 }
 
 // raftConfig returns the settings of hashicorp/raft.
@@ -78,7 +78,7 @@ func (g *Group) raftConfig() (*raft.Config, error) {
 	// heartbeats do not show whether a follower is stuck on its disk. Followers that need the
 	// commit index sooner ask for it after Config.CommitTimeout (readindex.Reader).
 	cfg.CommitTimeout = max(g.cfg.CommitTimeout, g.cfg.HeartbeatTimeout/10)
-	// raft takes no snapshots by itself: storage.Store.TakeSnapshots decides when one is due.
+	// raft takes no snapshots on its own: storage.Store.TakeSnapshots decides when one is due.
 	cfg.SnapshotInterval = 24 * time.Hour
 	cfg.SnapshotThreshold = math.MaxUint64
 	// storage.Store.DeleteRange keeps more entries than this. With 0, raft would ask it to delete
@@ -197,7 +197,7 @@ func (g *Group) bootstrap(p *parts, cfg *raft.Config, initialMembers membership.
 // newRaft calls raft.NewRaft on a separate goroutine, because storage.Store.StableStore calls
 // runtime.Goexit if it cannot write the term.
 func (g *Group) newRaft(p *parts, cfg *raft.Config) error {
-	err := errors.New("failed to write the term") // remains if the goroutine ends early
+	err := errors.New("failed to write the term") // remains if the goroutine exits early
 	var started sync.WaitGroup
 	machine, network := g.probedRaft(p)
 	started.Go(func() {
@@ -239,7 +239,7 @@ func (g *Group) stopRaft(p *parts, limit time.Duration) (err error) {
 	p.proposer.Stop()
 	p.reads.Close()
 	stopped := make(chan error, 1)
-	// If the disk hangs, this goroutine runs until the process ends.
+	// If the disk is stalled, this goroutine runs until the process exits.
 	go func() { stopped <- g.closeRaftAndStore(p) }()
 	select {
 	case err = <-stopped:
@@ -260,7 +260,7 @@ func (g *Group) closeRaftAndStore(p *parts) error {
 	g.port.CloseRaft()
 	err := shutdown.Error()
 	p.proposer.Abandon() // raft responds to no more proposals
-	p.proposer.Wait()    // the proposer's goroutines must end before the store is closed
+	p.proposer.Wait()    // the proposer's goroutines must exit before the store is closed
 	if closeErr := p.store.Close(); closeErr != nil {
 		err = errors.Join(err, fmt.Errorf("close the log: %w", closeErr))
 	}

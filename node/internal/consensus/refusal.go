@@ -28,8 +28,8 @@ type refusal struct {
 	Proof       string `json:"proof"`      // for operators
 }
 
-// refuse ends the node, and records the cause for its later starts. cause wraps peer.ErrOlderCopy or
-// transport.ErrConflict. The node ends first, because the disk may be slow. Close waits for the record.
+// refuse stops the node, and records the cause for its later starts. cause wraps peer.ErrOlderCopy or
+// transport.ErrConflict. The node stops first, because the disk may be slow. Close waits for the record.
 func (g *Group) refuse(cause error) {
 	g.refuseOnce.Do(func() {
 		r := refusal{Member: g.dir.Identity().Member, Incarnation: g.port.Incarnation, IsOlderCopy: errors.Is(cause, peer.ErrOlderCopy)}
@@ -41,7 +41,7 @@ func (g *Group) refuse(cause error) {
 	})
 }
 
-// checkRefusal returns the error with which refuse has ended an earlier run, or nil. A refusal does not
+// checkRefusal returns the error with which refuse stopped an earlier run, or nil. A refusal does not
 // count if the directory has been recovered since, and so belongs to another member. Nor does the refusal
 // of an older copy count once another copy has overwritten it, which leaves only refusalFile behind.
 func (g *Group) checkRefusal() error {

@@ -60,7 +60,7 @@ type SnapshotStatus struct {
 	Took string `json:"took,omitempty"`
 }
 
-// Status returns a description of Raft and the disk. It reads from the disk, unless the disk hangs.
+// Status returns a description of Raft and the disk. It reads from the disk, unless the disk is stalled.
 func (g *Group) Status() Status {
 	s := Status{RaftAddr: g.port.Addr().String(), InitialCluster: g.role.InitialCluster()}
 	p := g.running.Load()

@@ -13,7 +13,7 @@ import (
 )
 
 // Commit has a put, a delete or a transaction executed once, and returns its result after a majority
-// has it on disk and this node has applied it. A condition or a check that does not hold is no error:
+// has it on disk and this node has applied it. A condition or a check that does not hold is not an error:
 // see kv.Result.Status. An error wraps ErrNotApplied or ErrUnknown, and the cause. lock belongs to an
 // optimistic transaction, and is nil for other commands. If it is held, Commit releases it.
 //
@@ -22,7 +22,7 @@ import (
 // Without a leader, Commit waits for Config.WriteTimeout. It then returns ErrUnknown if an attempt is
 // undecided, and otherwise ErrNotApplied with ErrNoLeader. It does not retry after ErrOverloaded,
 // ErrKeyShare or ErrNoRoom. If this node installs a snapshot during the wait, a command without a
-// deduplication id (kv.Command.ID) ends with ErrUnknown.
+// deduplication id (kv.Command.ID) fails with ErrUnknown.
 func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.Result, error) {
 	var token forward.LockToken
 	if lock != nil {
@@ -40,7 +40,7 @@ func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.
 }
 
 // WithRetryCheck returns a context with which Commit calls check after each wait for a leader. If check
-// returns an error, Commit makes no further attempt. Unlike the end of a context, this never interrupts
+// returns an error, Commit makes no further attempt. Unlike context cancellation, this never interrupts
 // an attempt, and costs a write that does not wait nothing.
 func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 	return forward.WithRetryCheck(ctx, check)
@@ -73,7 +73,7 @@ var ErrBatchFull = errors.New("the batch is full")
 var ErrHeld = errors.New("a transaction has a hold on the keys being written")
 
 // Batch has commands of any kind that enter the leader's log together. They are executed in the order
-// in which they were added, each with its own result: a batch is no transaction. Unlike Group.Commit, a
+// in which they were added, each with its own result: a batch is not a transaction. Unlike Group.Commit, a
 // batch makes one attempt at this node, and is never forwarded. It is for callers that find the leader
 // and retry by themselves. Only one goroutine at a time can use it.
 type Batch struct {
@@ -142,7 +142,7 @@ func (l *KeyLock) NoteConflict(txn *kv.Txn, res *kv.Result, took time.Duration) 
 }
 
 // Acquire waits in the leader's queues until the transaction has the lock. It returns without the lock
-// if the leader changes, if ctx ends, or after timeout.
+// if the leader changes, if ctx is done, or after timeout.
 func (l *KeyLock) Acquire(ctx context.Context, timeout time.Duration) {
 	l.token = l.group.running.Load().forwarder.AcquireLock(ctx, l.keys, &l.contender, timeout)
 }

@@ -1,5 +1,5 @@
-// Package disk has what the node needs from file systems: it replaces and syncs files, measures
-// free space, writes large files without delaying the log, and explains failed writes to operators.
+// Package disk provides the node's file system helpers. It replaces and syncs files, measures free
+// space, writes large files without delaying the log, and explains write failures to operators.
 package disk
 
 import (

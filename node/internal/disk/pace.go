@@ -61,7 +61,7 @@ func (w *pacedWriter) Write(b []byte) (written int, err error) {
 	return written, nil
 }
 
-// ShrinkBytes is how much of a file Shrink frees at once.
+// ShrinkBytes is how much of a file Shrink frees at a time.
 const ShrinkBytes = 4 << 20
 
 // Shrink frees the space of f in pieces, because freeing a large file at once delays the fsync of the

@@ -1,6 +1,5 @@
-// Package recovery works on the data directories of nodes that are not running. Restore bootstraps a
-// cluster from a backup, and Survivor recovers the data of a cluster that has lost its majority for
-// good.
+// Package recovery operates on the data directories of stopped nodes. Restore bootstraps a cluster
+// from a backup, and Survivor recovers the data of a cluster that has permanently lost its majority.
 package recovery
 
 import (

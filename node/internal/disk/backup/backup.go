@@ -1,5 +1,5 @@
-// Package backup writes, reads and verifies backups: files with the whole state of a cluster at one
-// log index.
+// Package backup writes, reads and verifies backups. A backup is a file containing a cluster's entire
+// state as of one log index.
 package backup
 
 import (

@@ -62,7 +62,7 @@ func (d *Dir) Watch() (*Watch, error) {
 func (w *Watch) Run(ctx context.Context, files func() []File) error {
 	for pause := watchInterval; clock.Sleep(ctx, pause); {
 		checked := make(chan error, 1)
-		go func() { checked <- w.check(files()) }() // may outlive ctx if the disk hangs
+		go func() { checked <- w.check(files()) }() // may outlive ctx if the disk is stalled
 		var err error
 		select {
 		case <-ctx.Done():

@@ -48,7 +48,7 @@ type boltPages struct {
 // referenced once, and the file must have the given buckets. If isNew, the file may also be empty
 // or have no buckets, because the node may have been killed while it created the file.
 //
-// bbolt trusts its pages. A damaged one can make bbolt hide entries, or end the program with a
+// bbolt trusts its pages. A damaged one can make bbolt hide entries, or crash the program with a
 // fault on one of bbolt's own goroutines. If a meta page is damaged, bbolt silently uses the other
 // one, which lacks the last transaction and thus the last entry. A crash cannot damage a meta page,
 // since the bytes that matter are in one sector.

@@ -188,7 +188,7 @@ const removedSuffix = ".removed"
 // walRemover removes files in the background. It removes one file at a time, in pieces with pauses:
 // removing a whole segment at once would delay the fsync of the log.
 type walRemover struct {
-	ctx     context.Context // ends with close
+	ctx     context.Context // cancelled by close
 	stop    context.CancelFunc
 	queue   chan string  // paths
 	pending atomic.Int64 // number of files that are in the queue or being removed

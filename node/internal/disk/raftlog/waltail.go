@@ -77,7 +77,7 @@ func (t *tailFile) WriteAt(b []byte, offset int64) (int, error) {
 	return t.File.WriteAt(b, offset)
 }
 
-// scanBytes is how much of a segment is read at once.
+// scanBytes is how much of a segment is read at a time.
 const scanBytes = 256 << 10
 
 // erase overwrites the remains with zeros, and syncs them: the next append may be torn too, and

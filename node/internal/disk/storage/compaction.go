@@ -154,7 +154,7 @@ func (s *Store) MustHoldWrites() bool {
 	return needsSnapshotFirst || s.LacksRoom()
 }
 
-// TakeSnapshots takes a snapshot whenever one is due, until ctx ends. raft's own schedule is turned
+// TakeSnapshots takes a snapshot whenever one is due, until ctx is done. raft's own schedule is turned
 // off. applied returns the index of the last entry that the state machine has applied.
 func (s *Store) TakeSnapshots(ctx context.Context, applied func() uint64) {
 	lastAtStart, _ := s.LastIndex() // 0 if the store is closed already
@@ -200,7 +200,7 @@ func (s *Store) isReplaying(applied, lastAtStart uint64) bool {
 	return s.isOverdue.Load() && applied < min(lastAtStart, last)
 }
 
-// Snapshot calls take, which must take a snapshot, and blocks until take returns or ctx ends.
+// Snapshot calls take, which must take a snapshot, and blocks until take returns or ctx is done.
 func (s *Store) Snapshot(ctx context.Context, take func() error) {
 	s.snapshotting.Add(1)
 	defer s.snapshotting.Add(-1)
@@ -210,7 +210,7 @@ func (s *Store) Snapshot(ctx context.Context, take func() error) {
 	}
 }
 
-// runUntil calls write, and blocks until it returns or ctx ends. So a node can stop although write
+// runUntil calls write, and blocks until it returns or ctx is done. So a node can stop although write
 // hangs on its disk. The error is dropped: raft logs a snapshot that has failed, and a failed write
 // to the log has already stopped the node.
 func runUntil(ctx context.Context, write func() error) {

@@ -49,7 +49,7 @@ func (s *Store) write(what string, do func() error) error {
 }
 
 // GetLog implements raft.LogStore. A damaged entry that has been applied counts as compacted, so raft
-// sends a snapshot instead. If another entry is damaged, GetLog stops the node and ends the calling
+// sends a snapshot instead. If another entry is damaged, GetLog stops the node and terminates the calling
 // goroutine: raft would panic if it got an error for an entry that it must apply.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	if s.exceedsBacklog(index) {
@@ -201,7 +201,7 @@ func (s *Store) Close() error {
 // DeleteRange implements raft.LogStore. When raft compacts the log, DeleteRange may remove fewer
 // entries than raft asks for; see Store.removable.
 //
-// The order of removal leaves no gap in the log if the node is killed meanwhile. Compaction removes
+// The order of removal leaves no gap in the log if the node is killed in the meantime. Compaction removes
 // the oldest entries first. Conflicting entries at the end of the log are removed newest first.
 func (s *Store) DeleteRange(lo, hi uint64) error {
 	if err := s.checkCommitted(lo, hi); err != nil {
@@ -299,7 +299,7 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 // SetTerm sets raft's current term. Call it only before raft runs.
 func (s *Store) SetTerm(term uint64) error { return s.SetUint64([]byte(keyTerm), term) }
 
-// StableStore returns the StableStore for a running raft. If a write fails, it ends the calling
+// StableStore returns the StableStore for a running raft. If a write fails, it terminates the calling
 // goroutine instead of returning an error: raft would panic, and with it the whole program. By
 // then, the failed write has already stopped the node.
 func (s *Store) StableStore() raft.StableStore { return votes{s} }
@@ -312,7 +312,7 @@ func (v votes) Set(key, val []byte) error { return orExit(v.Store.Set(key, val))
 // SetUint64 implements raft.StableStore.
 func (v votes) SetUint64(key []byte, val uint64) error { return orExit(v.Store.SetUint64(key, val)) }
 
-// orExit returns nil, or ends the calling goroutine if err is not nil.
+// orExit returns nil, or terminates the calling goroutine if err is not nil.
 func orExit(err error) error {
 	if err != nil {
 		runtime.Goexit()

@@ -33,7 +33,7 @@ func (s *Store) needsRepair() bool { return s.isSnapshotDamaged() || s.awaitsSna
 func (s *Store) awaitsSnapshotOfEntry() bool { return s.damage.entry.Load() > s.Snapshots.last().index }
 
 // errSnapshotTooOld keeps raft from sending a snapshot in place of a later entry. The follower would
-// drop its log, which may go on after that snapshot.
+// drop its log, which may continue after that snapshot.
 var errSnapshotTooOld = errors.New("the snapshot ends before a damaged log entry; writing a new snapshot")
 
 // unreadableSnapshot returns the error for a file of a snapshot that could not be read. If the file

@@ -70,10 +70,10 @@ func (s *Snapshots) removePartial(pattern string) error {
 	return nil
 }
 
-// errSnapshotStopped ends a snapshot that is being written when the node stops.
+// errSnapshotStopped aborts a snapshot that is being written when the node stops.
 var errSnapshotStopped = errors.New("the node is stopping")
 
-// errSnapshotOvertaken ends a snapshot during which the leader has sent a newer one. raft v1.7.3
+// errSnapshotOvertaken aborts a snapshot during which the leader has sent a newer one. raft v1.7.3
 // would record the older snapshot as its last one. If the log is empty, raft would then take the
 // older snapshot for the end of the log, and could vote for a candidate that lacks entries that
 // this node has acknowledged.
@@ -175,7 +175,7 @@ func (s *snapshotSink) Close() error {
 
 // closePaced closes the sink, and frees the space of the previous snapshot in pieces. Close removes
 // that snapshot, so closePaced first gives its state a second name. If the node is killed
-// meanwhile, the next start removes that name.
+// in the meantime, the next start removes that name.
 func (s *snapshotSink) closePaced() error {
 	previous := s.snapshots.last()
 	state := filepath.Join(s.snapshots.path, previous.id, snapshotState)
@@ -189,7 +189,7 @@ func (s *snapshotSink) closePaced() error {
 	}
 	f, err := os.OpenFile(link, os.O_WRONLY, 0)
 	if err != nil {
-		return nil // the file is freed at once
+		return nil // the file is freed immediately
 	}
 	defer f.Close()
 	if disk.IsUnshared(f) { // raft may still send it to a follower, or a program may copy it

@@ -39,7 +39,7 @@ const previousState = "previous" + partialSuffix
 type Snapshots struct {
 	// Abandon cancels the snapshots that are being written, and prevents new ones.
 	Abandon context.CancelFunc
-	ctx     context.Context // ends with Abandon
+	ctx     context.Context // cancelled by Abandon
 
 	store       *Store
 	files       *raft.FileSnapshotStore

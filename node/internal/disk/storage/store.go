@@ -1,9 +1,8 @@
-// Package storage is raft's persistent state: the log, the term, the vote and the snapshots. It
-// decides when to write, when to take a snapshot, and which log entries to keep after one. It also
-// detects a disk that hangs or is full.
+// Package storage manages raft's persistent state: the log, term, vote and snapshots. It decides when
+// to write, when to take a snapshot and which log entries to keep afterwards. It also detects stalled
+// and full disks.
 //
-// Package raftlog, below it, implements the file formats of the log. DESIGN.md explains the
-// decisions.
+// The log's file formats are implemented by package raftlog. See DESIGN.md for the rationale.
 package storage
 
 import (
@@ -158,7 +157,7 @@ func (s *Store) FreeDiskSpace(ctx context.Context) error {
 	}
 	s.isOverdue.Store(s.snapshotDue(0)) // before raft can accept a write
 	for {
-		// The order matters: once the removal has ended, the check sees all the space that it has
+		// The order matters: once the removal has finished, the check sees all the space that it has
 		// freed.
 		isFreeing := s.files.IsFreeingSpace()
 		err := s.cfg.Dir.CheckFreeSpace(s.cfg.MaxEntryBytes)

@@ -14,18 +14,18 @@ import (
 )
 
 // ErrDiskStuck is returned while a write to the log takes longer than its limit, and while a leader
-// gives way because of its disk: see DiskWatch.
+// steps aside because of its disk: see DiskWatch.
 var ErrDiskStuck = errors.New("the disk is not responding")
 
 // DiskWatch runs all writes to the log, and detects writes that hang or fail.
 //
-// raft sends heartbeats and empty appends from other goroutines than the one that writes. A leader
-// whose disk hangs would therefore stay leader forever. To prevent that, the transport calls Check
+// raft sends heartbeats and empty appends from goroutines other than the one that writes. A leader
+// whose disk is stalled would therefore stay leader forever. To prevent that, the transport calls Check
 // and sends no such messages while the disk is stuck.
 //
 // Giving way helps only if the next leader's disk is faster, and cloud volumes are often throttled
 // together. So the limit follows the disk. It is twice the duration of the last write, and each fast
-// write halves it, down to the disk timeout. A leader gives way at its first slow write. If the next
+// write halves it, down to the disk timeout. A leader steps aside at its first slow write. If the next
 // one is slow too, it is patient, because it has just written its term and its vote. A leader that
 // finds a majority to be faster loses its patience: see NoteFasterMajority.
 //
@@ -71,11 +71,11 @@ func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write 
 // NoteFasterMajority is for a leader that has found the disks of a majority to be faster. It makes the
 // disk timeout the limit again, also for the present write.
 //
-// A slow write may end before the followers notice the silence, and the leader then stays. That is
+// A slow write may complete before the followers notice the silence, and the leader then stays. That is
 // best after a single one. But if more follow, each would interrupt the service again. And if a write
-// ends while the followers begin an election, the slow node would win it with its longer log. So once
+// completes while the followers begin an election, the slow node would win it with its longer log. So once
 // slow writes have taken two of the last maxLimit disk timeouts, it returns an error that wraps
-// ErrDiskStuck, and the leader must give way.
+// ErrDiskStuck, and the leader must step aside.
 func (w *DiskWatch) NoteFasterMajority() error {
 	w.limit.Store(int64(w.timeout))
 	var stalled time.Duration
@@ -88,14 +88,14 @@ func (w *DiskWatch) NoteFasterMajority() error {
 	return nil
 }
 
-// LongestStall returns the duration of the slowest of the last 128 writes that has ended within the last
+// LongestStall returns the duration of the slowest of the last 128 writes that completed within the last
 // maxLimit disk timeouts. It returns 0 if that is less than the disk timeout.
 func (w *DiskWatch) LongestStall() time.Duration {
 	return slices.Max(append(w.recentStalls(), 0))
 }
 
 // recentStalls returns the durations of the recent writes that took at least the disk timeout, and have
-// ended within the last maxLimit disk timeouts.
+// completed within the last maxLimit disk timeouts.
 func (w *DiskWatch) recentStalls() []time.Duration {
 	isFast := func(took time.Duration) bool { return took < w.timeout }
 	return slices.DeleteFunc(w.recent.sorted(maxLimit*w.timeout), isFast)
@@ -104,7 +104,7 @@ func (w *DiskWatch) recentStalls() []time.Duration {
 // Slowness returns by how much slow writes have raised the limit. It is 0 while the disk is fast.
 func (w *DiskWatch) Slowness() time.Duration { return time.Duration(w.limit.Load()) - w.timeout }
 
-// Do calls write as soon as all earlier writes have ended, and returns its error. what describes
+// Do calls write as soon as all earlier writes have completed, and returns its error. what describes
 // the write in messages, such as "append to the log". After a failure, Do returns that failure and
 // no longer calls write.
 func (w *DiskWatch) Do(what string, write func() error) error {
@@ -198,7 +198,7 @@ func (w *DiskWatch) BeginTerm() { w.slowestInTerm.Store(0) }
 // SlowestInTerm returns the duration of the slowest write since BeginTerm.
 func (w *DiskWatch) SlowestInTerm() time.Duration { return time.Duration(w.slowestInTerm.Load()) }
 
-// Recent returns the median and the maximum duration of recent writes: the last 128, if they ended
+// Recent returns the median and the maximum duration of recent writes: the last 128, if they completed
 // within the last 5 minutes. Both are 0 if there was none.
 func (w *DiskWatch) Recent() (median, longest time.Duration) {
 	took := w.recent.sorted(recentAge)
@@ -233,7 +233,7 @@ func (r *recentWrites) add(took time.Duration) {
 	r.next = (r.next + 1) % recentCount
 }
 
-// sorted returns the durations of the writes that have ended within age, the shortest first.
+// sorted returns the durations of the writes that completed within age, the shortest first.
 func (r *recentWrites) sorted(age time.Duration) []time.Duration {
 	r.mu.Lock()
 	writes := r.writes

@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	// entriesInFlight is how many log entries may be in flight at once. Further proposals wait, and
+	// entriesInFlight is how many log entries may be in flight at a time. Further proposals wait, and
 	// share the next entry. With few clients, no proposal ever waits.
 	entriesInFlight = 4
 	// slowCommit is the duration of a commit from which only one entry is in flight, unless entries are
-	// full. A follower syncs each append by itself. So on its slow disk, a write would wait for all entries
+	// full. A follower syncs each append separately. So on its slow disk, a write would wait for all entries
 	// before its own.
 	slowCommit = time.Second
 	// MaxEntryCommands is the greatest number of commands in an entry. Reads wait while an entry is
@@ -74,13 +74,13 @@ type Proposer struct {
 	pool    sync.Pool // of proposals
 	clock   termClock
 
-	running  context.Context // ends with Stop
-	awaiting context.Context // ends with Abandon
+	running  context.Context // cancelled by Stop
+	awaiting context.Context // cancelled by Abandon
 
 	// Stop rejects the proposals that are in no entry yet, and all later ones.
 	Stop context.CancelFunc
 	// Abandon gives all entries in flight an unknown outcome. Call it when raft has shut down or
-	// hangs: raft drops the entries in its channels when it ends, and never responds to them.
+	// hangs: raft drops the entries in its channels when it shuts down, and never responds to them.
 	Abandon context.CancelFunc
 
 	CommitDuration prometheus.Histogram // from the proposal of an entry until it is committed
@@ -96,7 +96,7 @@ type Config struct {
 	Log         *zap.Logger
 }
 
-// New returns a Proposer for a running raft. To end it, call Stop, Abandon and Wait, in this order.
+// New returns a Proposer for a running raft. To stop it, call Stop, Abandon and Wait, in this order.
 func New(r *raft.Raft, cfg Config) *Proposer {
 	p := &Proposer{
 		cfg:   cfg,
@@ -164,7 +164,7 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 		return d.results, d.err
 	case <-ctx.Done():
 	case <-p.running.Done():
-		// run may have ended while pr was in the queue. If run has claimed pr, pr still gets a
+		// run may have returned while pr was in the queue. If run has claimed pr, pr still gets a
 		// decision.
 	}
 	if pr.claim() {
@@ -179,14 +179,14 @@ func (p *Proposer) ProposeAll(ctx context.Context, c *Commands) ([]kv.Result, er
 	}
 }
 
-// Wait blocks until all goroutines have ended. Call Abandon first.
+// Wait blocks until all goroutines have exited. Call Abandon first.
 func (p *Proposer) Wait() { p.wg.Wait() }
 
 // WaitInFlight blocks until all entries in flight have an outcome, or limit has passed. Call Stop
 // first.
 func (p *Proposer) WaitInFlight(limit time.Duration) {
 	settled := make(chan struct{})
-	go func() { // ends after Abandon at the latest
+	go func() { // exits after Abandon at the latest
 		p.wg.Wait()
 		close(settled)
 	}()

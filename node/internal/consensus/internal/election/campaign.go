@@ -32,7 +32,7 @@ type outcome struct {
 	pause    time.Duration // the shortest pause before the next attempt
 }
 
-// replaceLeaders tries to call an election whenever this voter has a suspicion, until ctx ends.
+// replaceLeaders tries to call an election whenever this voter has a suspicion, until ctx is done.
 func (e *Elections) replaceLeaders(ctx context.Context) {
 	hasWarned := false // there is one warning for each time without a leader
 	for ctx.Err() == nil {
@@ -62,7 +62,7 @@ func (e *Elections) replaceLeaders(ctx context.Context) {
 
 // awaitAttempt runs tryElection, but waits for it only for a short time. An attempt may wait seconds
 // for a silent voter, and must not hold up the next one, which may find a majority
-// without that voter. The slow attempt goes on, because the network may just be slow.
+// without that voter. The slow attempt continues, because the network may just be slow.
 func (e *Elections) awaitAttempt(ctx context.Context, s Suspicion) (result outcome, isDone bool) {
 	done := make(chan outcome, 1)
 	e.cfg.Tasks.Go(func() { done <- e.tryElection(ctx, s) })
@@ -158,7 +158,7 @@ func passOver(own Rank, all []Rank) (supporters, rivals []Rank) {
 }
 
 // checkSupport returns an outcome with an obstacle unless this node and its supporters are a
-// majority, and this node precedes all rivals. A majority without a living leader shows that no
+// majority, and this node precedes all rivals. A majority without a live leader shows that no
 // leader can commit anything, so an election interrupts nothing.
 func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf func(raft.ServerID) string) outcome {
 	leaderless := supporters + 1
@@ -176,7 +176,7 @@ func checkSupport(own Rank, supporters int, rivals []Rank, voters int, nameOf fu
 	return outcome{}
 }
 
-// Campaign makes raft call an election at once. It returns false if the suspicion no longer holds, if
+// Campaign makes raft call an election immediately. It returns false if the suspicion no longer holds, if
 // raft is busy for too long, or if it has only ended a lost election. The transport checks the
 // suspicion at the last moment, so that a follower does not depose a leader that it has heard from
 // during the poll. A candidate may depose such a leader, because EndCandidacy raises the term before
@@ -219,7 +219,7 @@ func absentVoters(voters []string, supporters []Rank) (absent []raft.ServerID) {
 // mayStillWin reports whether this node is a candidate whose election is not lost yet. raft's state
 // alone does not show that: it stays a candidate until its election timeout.
 func (e *Elections) mayStillWin() bool {
-	if e.isCalling.Load() { // EndCandidacy writes a term, and raft is a follower meanwhile
+	if e.isCalling.Load() { // EndCandidacy writes a term, and raft is a follower in the meantime
 		return true
 	}
 	if e.raft.State() != raft.Candidate || e.replica.Leader() != "" {

@@ -12,7 +12,7 @@ import (
 type otherCandidates struct {
 	mu sync.Mutex
 	// awaited is the id of a candidate that may still win, or "". A second election would discard the votes
-	// that are on their way, so this node neither calls one nor supports one meanwhile. That also holds
+	// that are on their way, so this node neither calls one nor supports one in the meantime. That also holds
 	// back the voters that cannot reach the candidate themselves.
 	awaited    string
 	reportedAt time.Time // by awaited
@@ -52,7 +52,7 @@ func (e *Elections) AwaitCandidate(id raft.ServerID) {
 	c.reportedAt = clock.Now()
 }
 
-// forgetCandidate records that a voter's process has ended.
+// forgetCandidate records that a voter's process has exited.
 func (e *Elections) forgetCandidate(id string) {
 	c := e.lockCandidates()
 	defer c.mu.Unlock()
@@ -71,7 +71,7 @@ func (e *Elections) awaitedCandidate() string {
 	return c.awaited
 }
 
-// prefersOtherCandidate reports whether another candidate than this voter may still win, or goes first
+// prefersOtherCandidate reports whether a candidate other than this voter may still win, or goes first
 // after a lost election.
 func (e *Elections) prefersOtherCandidate(voter Rank) bool {
 	c := e.lockCandidates()

@@ -27,7 +27,7 @@ const (
 )
 
 // livenessConn is a connection to another member that carries no data. When the member's process
-// ends, the kernel of its host closes the connection at once. Lost packets do not end it.
+// exits, its kernel closes the connection immediately. Lost packets do not close it.
 type livenessConn struct {
 	process peer.Process // its Incarnation is empty if the member was never reached
 	conn    net.Conn     // nil if the member was never reached
@@ -35,7 +35,7 @@ type livenessConn struct {
 }
 
 // watchLeader keeps a liveness connection to the leader that this node follows, and investigates
-// whenever the connection ends. It returns when ctx ends.
+// whenever the connection closes. It returns when ctx is done.
 func (e *Elections) watchLeader(ctx context.Context) {
 	for ctx.Err() == nil {
 		leader := e.followedLeader()
@@ -45,7 +45,7 @@ func (e *Elections) watchLeader(ctx context.Context) {
 		}
 		live, err := e.dialLeader(ctx, leader)
 		switch {
-		case errors.Is(err, syscall.ECONNREFUSED): // the leader ended before this node had a liveness connection
+		case errors.Is(err, syscall.ECONNREFUSED): // the leader exited before this node had a liveness connection
 			live = e.investigate(ctx, &livenessConn{process: peer.Process{Member: leader}})
 		case err != nil:
 			name := e.replica.NameOf(raft.ServerID(leader))
@@ -76,7 +76,7 @@ func (e *Elections) dialLeader(ctx context.Context, leader string) (live *livene
 }
 
 // awaitBreak returns true when the liveness connection breaks, and false when this node no longer
-// follows that leader or ctx ends. It closes the connection.
+// follows that leader or ctx is done. It closes the connection.
 func (e *Elections) awaitBreak(ctx context.Context, live *livenessConn) bool {
 	broken := e.notifyOnBreak(live)
 	defer live.conn.Close()
@@ -100,7 +100,7 @@ func (e *Elections) awaitBreak(ctx context.Context, live *livenessConn) bool {
 //
 // If the same process responds, investigate returns a new liveness connection. Otherwise it returns
 // nil once the leader or the term has changed, or after a heartbeat timeout, and watchLeader starts
-// again. It goes on dialling after a proof, because a late append of the dead leader ends a suspicion.
+// again. It keeps dialling after a proof, because a late append of the dead leader ends a suspicion.
 func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenessConn {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()
@@ -156,7 +156,7 @@ func (e *Elections) checkReachable(id string, timeout time.Duration) error {
 	return err
 }
 
-// notifyOnBreak returns a channel that is closed when either side ends a liveness connection.
+// notifyOnBreak returns a channel that is closed when either side closes a liveness connection.
 func (e *Elections) notifyOnBreak(live *livenessConn) chan struct{} {
 	broken := make(chan struct{})
 	e.cfg.Tasks.Go(func() {
@@ -167,7 +167,7 @@ func (e *Elections) notifyOnBreak(live *livenessConn) chan struct{} {
 }
 
 // Wake makes watchLeader check the leader now instead of after its pause. It must be called when
-// raft's state or leader changes, and when a raft connection ends.
+// raft's state or leader changes, and when a raft connection closes.
 func (e *Elections) Wake() {
 	select {
 	case e.wake <- struct{}{}:

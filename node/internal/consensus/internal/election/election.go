@@ -1,22 +1,22 @@
-// Package election decides when an election is called, and by which voter. raft calls none itself.
-// Its votes decide which voter wins, so a mistake here can cost time, but never a write.
+// Package election decides when to call an election and which voter calls it; raft never calls one
+// on its own. Raft's votes still decide who wins, so a bug here can cost time but never lose a write.
 //
 // A failover has three steps:
 //
-//  1. Each voter notices by itself that it has no living leader, and stores a Suspicion
-//     (suspicion.go). Either the leader's process has ended (crash.go), or the leader is silent or
+//  1. Each voter independently notices that it has no live leader and records a Suspicion
+//     (suspicion.go). Either the leader's process has exited (crash.go), or the leader is silent or
 //     unknown (silence.go).
-//  2. A voter with a suspicion asks the others whether they have one too (campaign.go; support.go
-//     responds). If a majority has, the voter with the longest log goes on. This poll replaces
+//  2. A voter with a suspicion asks the others whether they share it (campaign.go; support.go
+//     responds). If a majority does, the voter with the longest log proceeds. This poll replaces
 //     raft's pre-vote.
-//  3. That voter makes its raft call an election. The others wait for it while it may still win
+//  3. That voter tells its raft to call an election. The others wait as long as it can still win
 //     (candidate.go).
 //
-// Step 2 finds no majority while a majority hears the leader, unless that leader itself asks for an
-// election.
+// Step 2 cannot succeed while a majority is hearing from the leader, unless the leader itself requests
+// an election.
 //
-// A healthy leader can also hand its leadership over: on request (transfer.go), or because it
-// stops (stop.go).
+// A healthy leader can also transfer leadership, either on request (transfer.go) or when it shuts
+// down (stop.go).
 package election
 
 import (
@@ -68,7 +68,7 @@ type Transport interface {
 	HasMissedRequest(askedInTerm uint64, before time.Time) bool
 	// NoteAbility tells MayWin whether a voter whose vote is outstanding can vote at present.
 	NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration)
-	// NoteSupport records that this node supports an election, so that its vote ends no later lease early.
+	// NoteSupport records that this node supports an election, so that its vote cannot cut a later lease short.
 	NoteSupport()
 	// NotePause records that this process has not run for some time, which raises its leader timeout.
 	NotePause(time.Duration)
@@ -86,7 +86,7 @@ type Config struct {
 	PeerProgress *transport.PeerProgress
 	Port         *peer.Port
 	Tasks        *syncs.WaitGroup
-	CheckFitness func() error // returns an error while the disk hangs or has failed, or the node gives way
+	CheckFitness func() error // returns an error while the disk is stalled or has failed, or the node steps aside
 	IsWriting    func() bool  // reports whether the disk is busy with a write that is not stuck
 	Closing      func() bool  // reports whether the node is stopping
 	OnAsk        func()       // called when a leader sends a request for an election, which ends its lease
@@ -150,7 +150,7 @@ func New(cfg Config) *Elections {
 	return e
 }
 
-// Run starts the goroutines, which end with ctx.
+// Run starts the goroutines, which exit when ctx is done.
 func (e *Elections) Run(ctx context.Context) {
 	e.cfg.Tasks.Go(func() { e.watchLeader(ctx) })
 	e.cfg.Tasks.Go(func() { e.replaceLeaders(ctx) })

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// poll sends a request to several voters at once, and returns the ranks of those that grant it. It
+// poll sends a request to several voters concurrently, and returns the ranks of those that grant it. It
 // returns when all have responded, when the needed number has granted the request, or after the
 // port's timeout. It gives all voters slowVoterWait to respond, or a quarter more than the needed ones
 // took. since is that of the suspicion.

@@ -23,7 +23,7 @@ const (
 	startTicks = 2
 )
 
-// watchSilence suspects the leader if it is silent, or if raft knows none, until ctx ends. It finds
+// watchSilence suspects the leader if it is silent, or if raft knows none, until ctx is done. It finds
 // the leaders that watchLeader cannot: one that hangs or is cut off keeps its connections open.
 func (e *Elections) watchSilence(ctx context.Context) {
 	ticker := time.NewTicker(e.delays.interval)

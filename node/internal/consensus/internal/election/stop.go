@@ -51,7 +51,7 @@ func (e *Elections) TransferBeforeStop(endWrites func(limit time.Duration)) {
 	ctx, cancel := context.WithTimeout(context.Background(), commitTimeout+max(stopTimeout, 5*e.timeouts.Election))
 	defer cancel()
 	// A voter that is stopping can be chosen as the target, but its transport rejects the
-	// TimeoutNow. So the transfer is cancelled once all other voters are stopping or have ended.
+	// TimeoutNow. So the transfer is cancelled once all other voters are stopping or have exited.
 	e.cfg.Tasks.Go(func() {
 		for clock.Sleep(ctx, stoppingRPCPause) && e.isAnotherVoterRunning(ctx) {
 		}

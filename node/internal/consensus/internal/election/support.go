@@ -12,7 +12,7 @@ import (
 )
 
 // suspicionWait is how long a voter that is asked for support waits for a suspicion of its own. The
-// voters do not notice the end of a leader at the same moment: their last heartbeats may be half of
+// voters do not notice a leader failure at the same moment: their last heartbeats may be half of
 // the leader timeout apart, and their ticks by 50 ms more.
 const suspicionWait = 200 * time.Millisecond
 
@@ -20,14 +20,14 @@ const suspicionWait = 200 * time.Millisecond
 // term and writes nothing to a disk, so a voter that is wrong about the leader disturbs no other.
 var SupportRPC = peer.RPC[SupportRequest, supportResponse]{Name: "election", ResponseField: "support"}
 
-// SupportRequest asks a voter whether it has no living leader either.
+// SupportRequest asks a voter whether it has no live leader either.
 type SupportRequest struct {
 	Rank Rank `json:"rank"` // of the sender
 }
 
 type supportResponse struct {
 	Rank     Rank `json:"rank"`     // of the responding voter
-	Supports bool `json:"supports"` // the voter has no living leader, and prefers no other candidate
+	Supports bool `json:"supports"` // the voter has no live leader, and prefers no other candidate
 
 	// These show a candidate whether its request for a vote is lost: see canVote.
 	AskedInTerm uint64 `json:"asked_in_term,omitempty"`
@@ -110,7 +110,7 @@ type Rank struct {
 // precedes reports whether r should call the election rather than other. The longest log comes
 // first, because its owner would refuse its vote to the others (Raft, section 5.4.1). Among equal
 // logs, a voter that is still catching up or is stopping comes last, because it serves no clients.
-// Then the faster disk comes first, because a leader with a slow one would give way again.
+// Then the faster disk comes first, because a leader with a slow one would step aside again.
 func (r Rank) precedes(other Rank) bool {
 	if byLog := r.compareLogs(other); byLog != 0 {
 		return byLog > 0

@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Suspicion is this voter's belief that it has no living leader. Each use checks it against the
+// Suspicion is this voter's belief that it has no live leader. Each use checks it against the
 // present state (stillHolds), so any sign of a leader ends it, and no code has to withdraw it.
 //
 // An election ends a suspicion against a known leader, because raft then forgets that leader. A
@@ -25,7 +25,7 @@ type Suspicion struct {
 	Term   uint64    // of that leader
 	Since  time.Time // contact with a leader after this moment ends the suspicion
 
-	isCrash     bool      // the leader's process has ended
+	isCrash     bool      // the leader's process has exited
 	cause       error     // for the log
 	silentSince time.Time // for the log; zero unless the cause is silence
 }

@@ -17,7 +17,7 @@ import (
 
 // raft rejects writes from the start of a transfer until the target leads, or until its election
 // timeout has passed. Everything in this file keeps that time short: the target is checked before
-// the transfer and watched during it, and a transfer whose target fails is ended early.
+// the transfer and watched during it, and a transfer whose target fails is aborted early.
 
 const (
 	// transferPause is the pause between two searches for a target, and two requests to raft.
@@ -33,7 +33,7 @@ var ErrCannotLead = errors.New("cannot take over as leader")
 // Transfer makes a voter the leader, and returns when another node leads. If to is empty, it tries
 // the voters one after the other. Its error wraps ErrCannotLead or membership.ErrNoMajority.
 // The caller checks that this node leads. Calls may overlap: raft runs one transfer at a time.
-// If ctx ends, the transfer is not aborted, and raft may reject writes until its own timeout.
+// If ctx is done, the transfer is not aborted, and raft may reject writes until its own timeout.
 func (e *Elections) Transfer(ctx context.Context, to raft.ServerID) error {
 	if to != "" {
 		return e.transferTo(ctx, to, func() {})
@@ -82,7 +82,7 @@ func (e *Elections) chooseTarget(ctx context.Context, tried map[raft.ServerID]bo
 		if i := slices.IndexFunc(responsive, isUntried); i >= 0 && hasMajority {
 			return responsive[i]
 		}
-		// A new leader waits, because the first acknowledgements take some milliseconds.
+		// A new leader waits, because the first acknowledgements take a few milliseconds.
 		isNewLeader := time.Since(e.ElectedAt()) <= e.timeouts.Heartbeat && e.raft.State() == raft.Leader
 		if !isNewLeader || !slices.ContainsFunc(voters, isUntried) || !clock.Sleep(ctx, transferPause) {
 			return ""
@@ -112,7 +112,7 @@ func (e *Elections) transferTo(ctx context.Context, target raft.ServerID, prepar
 // when the liveness connection to the target breaks. After that, or after an error from raft,
 // runTransfer still waits briefly, because the target may already have called its election: both
 // events reset the deadline. A nil result from raft only means that this node no longer leads, so
-// the wait goes on.
+// the wait continues.
 func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targetEnded chan struct{}) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // requestTransfer must not start a transfer that nobody watches
@@ -127,7 +127,7 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 	deadline := time.NewTimer(limit)
 	defer deadline.Stop()
 	failure := errors.New("it did not win an election in time")
-	needsAbort := true // until raft gives the transfer up by itself, and accepts writes again
+	needsAbort := true // until raft gives the transfer up on its own, and accepts writes again
 	for {
 		leader, hasOtherLeader := e.replica.OtherLeader()
 		if leader == target {
@@ -148,7 +148,7 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 			failure = errors.New("its process exited")
 			targetEnded = nil
 			e.forgetCandidate(string(target)) // a node that is stopping sends no poll that would show this
-			deadline.Reset(transferPause)     // raft may notice the end by itself
+			deadline.Reset(transferPause)     // raft may notice the exit on its own
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-deadline.C:
@@ -174,7 +174,7 @@ func (e *Elections) runTransfer(ctx context.Context, target raft.ServerID, targe
 // requestTransfer makes raft transfer leadership. It returns nil when this node no longer leads.
 //
 // While another transfer runs, it checks the target's log before each further request. If replication to the
-// target is held up, raft would queue this transfer behind the other one, and might never end it.
+// target is held up, raft would queue this transfer behind the other one, and might never finish it.
 func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) error {
 	for {
 		err := e.raft.LeadershipTransferToServer(target, raft.ServerAddress(target)).Error()
@@ -191,7 +191,7 @@ func (e *Elections) requestTransfer(ctx context.Context, target raft.ServerID) e
 	}
 }
 
-// abortTransfer ends a transfer whose target has failed, and waits for a leader. raft cannot cancel
+// abortTransfer cancels a transfer whose target has failed, and waits for a leader. raft cannot cancel
 // a transfer, so if this node still leads, it calls an election, which it can win itself. Otherwise
 // the voters agree on an election, which may need this node's vote even if it is stopping.
 //

@@ -1,5 +1,5 @@
-// Package forward has a write executed once, from any node, even if the leader changes. DESIGN.md
-// explains why that is safe.
+// Package forward lets any node submit a write and ensures that it is executed once, even if the leader
+// changes. DESIGN.md explains why this is safe.
 package forward
 
 import (
@@ -34,8 +34,8 @@ type Config struct {
 	Port      *peer.Port
 	Transport *transport.Transport
 	Tasks     *syncs.WaitGroup
-	Ctx       context.Context // ends with the node
-	// Propose puts a command into the log if this node leads. Unless ctx ends, its outcome is
+	Ctx       context.Context // cancelled when the node stops
+	// Propose puts a command into the log if this node leads. Unless ctx is done, its outcome is
 	// unknown only if the node has stopped leading.
 	Propose func(ctx context.Context, c *kv.Command) (kv.Result, error)
 	// CheckWritable returns an error if this node takes no more writes.
@@ -57,7 +57,7 @@ type Forwarder struct {
 	linkServers map[string]*linkServer // the newest connection of each follower, by member id
 }
 
-// New returns a Forwarder. Its goroutines end with cfg.Ctx.
+// New returns a Forwarder. Its goroutines exit when cfg.Ctx is done.
 func New(cfg Config) *Forwarder {
 	return &Forwarder{
 		cfg:         cfg,
@@ -67,7 +67,7 @@ func New(cfg Config) *Forwarder {
 }
 
 // Commit has a write executed once, and returns its result after this node has applied it. It waits
-// for a leader until ctx ends. token is the result of AcquireLock, or 0. An error wraps
+// for a leader until ctx is done. token is the result of AcquireLock, or 0. An error wraps
 // outcome.ErrNotApplied or outcome.ErrUnknown.
 func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {
 	f.inFlight.Add(1)
@@ -177,7 +177,7 @@ func (f *Forwarder) send(ctx context.Context, leader raft.ServerID, term uint64,
 	if f.cfg.FaultBlindResend {
 		return Reply{IsLost: true}
 	}
-	for clock.Sleep(ctx, maxPause) { // the attempt ends ctx if a new leader decides it first
+	for clock.Sleep(ctx, maxPause) { // the attempt cancels ctx if a new leader decides it first
 		next, err := f.connect(ctx, leader, term)
 		if err == nil {
 			f.cfg.Transport.HintCommitIndex(leader, term, next.settled)

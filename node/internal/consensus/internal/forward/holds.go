@@ -42,7 +42,7 @@ func (c *Contender) noteHold() {
 	c.skip = c.gap
 }
 
-// span is the keys that are not less than from, and less than to. An empty to is no bound.
+// span is the half-open key range [from, to). If to is empty, there is no upper bound.
 type span struct{ from, to string }
 
 func spanOf(r kv.Range) span {
@@ -81,7 +81,7 @@ func (set spans) overlaps(s span) bool {
 }
 
 // isWrittenBy reports whether a command changes a key of the set. A touch changes none, and neither does
-// a command that is no write, such as a tick.
+// a command that is not a write, such as a tick.
 func (set spans) isWrittenBy(c *kv.Command) bool {
 	if c.Txn == nil {
 		return c.Op.IsWrite() && set.overlaps(spanOf(kv.Range{Key: string(c.Key)}))
@@ -126,7 +126,7 @@ func (hs *holds) all() []*hold {
 	return nil
 }
 
-// begin begins a hold, or returns nil if there are no keys, or if another hold has one of them.
+// begin starts a hold, or returns nil if there are no keys, or if another hold has one of them.
 func (hs *holds) begin(token LockToken, keys spans) *hold {
 	if len(keys) == 0 {
 		return nil
@@ -170,7 +170,7 @@ func (hs *holds) delaying(c *kv.Command, token LockToken) (found []*hold) {
 	return found
 }
 
-// await blocks until the present holds on a write's keys have ended, or ctx has. It ignores holds that
+// await blocks until the present holds on a write's keys are released, or ctx is done. It ignores holds that
 // begin later, so it takes at most maxLockDuration.
 func (hs *holds) await(ctx context.Context, c *kv.Command, token LockToken) {
 	for _, h := range hs.delaying(c, token) {

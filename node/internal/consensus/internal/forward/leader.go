@@ -92,7 +92,7 @@ type linkServer struct {
 	ended chan struct{} // closed when all calls have returned
 }
 
-// endingConn ends ctx as soon as the connection cannot be read.
+// endingConn cancels ctx as soon as the connection cannot be read.
 type endingConn struct {
 	net.Conn
 	ctx context.Context
@@ -107,7 +107,7 @@ func (c *endingConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Serve serves a member's link until it ends. First, it closes the member's previous link, and waits
+// Serve serves a member's link until it closes. First, it closes the member's previous link, and waits
 // until each proposal on that one is committed or has failed.
 func (f *Forwarder) Serve(conn net.Conn, member string) {
 	s := &linkServer{f: f, conn: &endingConn{Conn: conn}, ended: make(chan struct{})}
@@ -145,7 +145,7 @@ func (s *linkServer) Settle(term uint64, index *uint64) error {
 	return nil
 }
 
-// Propose returns when a write is committed or has failed, even if the link has ended.
+// Propose returns when a write is committed or has failed, even if the link has closed.
 func (s *linkServer) Propose(p *Proposal, r *Reply) error {
 	c, err := kv.DecodeWrite(p.Command)
 	if err != nil {

@@ -12,13 +12,13 @@ import (
 
 var errOldTerm = errors.New("a newer term has started")
 
-// link is a follower's connection to the leader of one term. It carries many calls at once.
+// link is a follower's connection to the leader of one term. It carries many calls concurrently.
 type link struct {
 	term  uint64
-	ctx   context.Context // ends when the link must not be used any more
+	ctx   context.Context // cancelled when the link must not be used any more
 	close context.CancelCauseFunc
 
-	sending syncs.Mutex // held while a call is written, which takes long on a thin link
+	sending syncs.Mutex // held while a call is written, which takes long on a slow link
 
 	opened  chan struct{} // closed when the following fields are set
 	conn    *peer.Outbound
@@ -82,14 +82,14 @@ func (l *link) open(port *peer.Port, leader raft.ServerID) (err error) {
 	return nil
 }
 
-// propose sends a proposal. After an error, which ends the link, the leader may have received it.
+// propose sends a proposal. After an error, which closes the link, the leader may have received it.
 func (l *link) propose(ctx context.Context, p *Proposal) (Reply, error) {
 	l.conn.BeginWait()
 	defer l.conn.EndWait()
 	return call[Reply](ctx, l, "Leader.Propose", p)
 }
 
-// call calls a method of the leader, and returns when it has a result or ctx has ended.
+// call calls a method of the leader, and returns when it has a result or ctx is done.
 func call[R any](ctx context.Context, l *link, method string, args any) (none R, err error) {
 	result := new(R)
 	l.sending.Lock()

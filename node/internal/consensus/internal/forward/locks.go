@@ -80,7 +80,7 @@ func (f *Forwarder) ReleaseLock(token LockToken) {
 	if leader, isOther := f.cfg.Replica.OtherLeader(); isOther {
 		f.cfg.Tasks.Go(func() {
 			if l, err := f.connect(f.cfg.Ctx, leader, term); err == nil {
-				_, _ = call[bool](l.ctx, l, "Leader.ReleaseLock", token) // otherwise, the lock ends after maxLockDuration
+				_, _ = call[bool](l.ctx, l, "Leader.ReleaseLock", token) // otherwise, the lock expires after maxLockDuration
 			}
 		})
 	}
@@ -106,7 +106,7 @@ type keyLock struct {
 }
 
 // await joins the queues of keys, and blocks until the lock is granted. The lock holds the writes into
-// reads, if that is possible then. If ctx ends first, await returns the zero LockResponse.
+// reads, if that is possible then. If ctx is done first, await returns the zero LockResponse.
 func (q *lockQueues) await(ctx context.Context, keys []string, reads []kv.Range) LockResponse {
 	own := &keyLock{keys: keys, reads: spansOf(reads), token: LockToken(max(1, rand.Uint64())), granted: make(chan struct{})}
 	q.mu.Lock()

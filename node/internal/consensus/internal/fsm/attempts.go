@@ -41,7 +41,7 @@ func (f *FSM) Expect(a kv.Attempt) <-chan Outcome {
 	return outcome
 }
 
-// Forget ends the wait for an attempt.
+// Forget stops waiting for an attempt.
 func (f *FSM) Forget(a kv.Attempt) {
 	f.attempts.mu.Lock()
 	defer f.attempts.mu.Unlock()
@@ -57,7 +57,7 @@ func (t *attempts) decide(a kv.Attempt, o Outcome) {
 }
 
 // applied delivers the outcomes that follow from an entry. Terms in a log never fall, so the first
-// entry of a term ends all attempts of earlier terms.
+// entry of a term settles all attempts from earlier terms.
 func (t *attempts) applied(term uint64, commands []kv.Command, results []kv.Result) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -71,14 +71,14 @@ func (t *attempts) applied(term uint64, commands []kv.Command, results []kv.Resu
 	}
 	for i := 0; i < len(commands) && len(t.pending) > 0; i++ {
 		o := Outcome{Result: results[i]}
-		if o.Result.Status == kv.StatusLate { // logged in another term than its own
+		if o.Result.Status == kv.StatusLate { // logged in a term other than its own
 			o = Outcome{Err: ErrLost}
 		}
 		t.decide(commands[i].Attempt, o)
 	}
 }
 
-// skip ends all attempts, because a snapshot has replaced the state.
+// skip fails all attempts, because a snapshot has replaced the state.
 func (t *attempts) skip(term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -16,7 +16,7 @@ type subject struct {
 }
 
 // waiters has the calls of AwaitChange by their subjects, so that a write wakes only those that it
-// concerns. A change removes its subjects, and the calls add themselves again if they go on.
+// concerns. A change removes its subjects, and the calls add themselves again if they continue.
 type waiters struct {
 	count atomic.Int64 // calls in progress: without any, a write needs no lock
 
@@ -25,13 +25,13 @@ type waiters struct {
 	lengths   map[int]int // by length: how many prefixes in bySubject have it
 }
 
-// ErrInterrupted means that the caller of AwaitChange has ended the wait.
+// ErrInterrupted means that the caller of AwaitChange interrupted the wait.
 var ErrInterrupted = errors.New("the wait was interrupted")
 
 // HasWaiters reports whether a call of AwaitChange is in progress.
 func (s *State) HasWaiters() bool { return s.waiters.count.Load() > 0 }
 
-// AwaitChange blocks until one of the ranges has another summary than its check says. If ctx ends
+// AwaitChange blocks until the summary of one of the ranges differs from its check. If ctx is done
 // first, AwaitChange returns its cause. interrupt may be nil.
 func (s *State) AwaitChange(ctx context.Context, checks []kv.Check, interrupt <-chan struct{}) error {
 	w := &s.waiters

@@ -1,5 +1,5 @@
-// Package fsm lets raft run the state machine of package kv, and lets callers wait until a log
-// index is applied.
+// Package fsm adapts the state machine in package kv to raft, and lets callers wait for a log
+// index to be applied.
 package fsm
 
 import (
@@ -44,7 +44,7 @@ type FSM struct {
 var _ raft.BatchingFSM = (*FSM)(nil)
 
 // New returns an FSM with an empty state. It calls fatal if a log entry cannot be read: the node
-// must then end.
+// must then stop.
 func New(fatal func(error)) *FSM {
 	f := &FSM{fatal: fatal, ApplyDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 		Name:    "dengine_node_apply_duration_seconds",
@@ -66,7 +66,7 @@ type Applied struct {
 	Began   time.Time   // when the entry, which was committed then, began to be applied
 }
 
-// ApplyBatch implements raft.BatchingFSM. If an entry cannot be read, the node ends, and no later
+// ApplyBatch implements raft.BatchingFSM. If an entry cannot be read, the node stops, and no later
 // entry is applied: the state would differ from that of the other nodes.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if before := f.BeforeApply.Load(); before != nil {
@@ -175,7 +175,7 @@ func (f *FSM) ReplaceState(m *kv.Machine) {
 	f.waiters.wakeAll()
 }
 
-// Await blocks until an index is applied. If ctx ends first, Await returns its cause.
+// Await blocks until an index is applied. If ctx is done first, Await returns its cause.
 func (f *FSM) Await(ctx context.Context, index uint64) error {
 	isApplied := func() bool { return f.Index.Load() >= index }
 	if !isApplied() && !syncs.Await(ctx, isApplied, &f.Advanced) {

@@ -13,7 +13,7 @@ type awaitedView struct {
 }
 
 // ViewAt blocks until the state has reached a log index, and returns the state at exactly this index.
-// It returns nil if ctx ends first, or the state has passed the index already. It also returns nil
+// It returns nil if ctx is done first, or the state has passed the index already. It also returns nil
 // if the state skips the index, because the entry is a no-op or a snapshot replaces it.
 func (f *FSM) ViewAt(ctx context.Context, index uint64) *kv.View {
 	f.mu.Lock()

@@ -1,4 +1,4 @@
-// Package hclogzap passes the messages of hashicorp/raft, which uses hclog, to a node's zap logger.
+// Package hclogzap routes hashicorp/raft's hclog messages to a node's zap logger.
 package hclogzap
 
 import (

@@ -22,7 +22,7 @@ type State struct {
 	Follows map[string]bool
 	// Gone has the members that lost their data directory: another member answers at their address.
 	Gone map[string]bool
-	// Moved has the members that now answer with other attributes than the configuration has, with
+	// Moved has the members that now answer with attributes that differ from the configuration, with
 	// the new attributes.
 	Moved map[string]Server
 	// CaughtUp has the members that have caught up with the leader's log.

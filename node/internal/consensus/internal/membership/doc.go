@@ -1,12 +1,12 @@
-// Package membership decides which nodes are members of a cluster: which node bootstraps the cluster,
-// and which ones join, replace a member or become voters. It also decides which connections between
-// nodes are accepted.
+// Package membership decides which nodes belong to a cluster: which node bootstraps it, and which
+// nodes may join, replace a member or become voters. It also decides which connections between
+// nodes to accept.
 //
-// Its functions are pure: they use no clock, no I/O and no Raft. DESIGN.md has the rules, and
-// proves that no sequence of changes loses an acknowledged write or elects two leaders in one term.
+// Its functions are pure and do not use the clock, I/O or Raft. DESIGN.md lists the rules and
+// proves that no sequence of changes can lose an acknowledged write or elect two leaders in one term.
 // model_test.go tests this with random events.
 //
-// A member is a data directory. Each empty directory gets a random member id, which is Raft's
-// server id and is never reused. A name such as n1 is an attribute of a member, like its addresses;
-// operators and settings use it.
+// A member is a data directory. Every empty directory gets a random member id, which serves as its
+// Raft server id and is never reused. A name such as n1, which is what operators and settings use, is
+// just an attribute of a member, like its addresses.
 package membership

@@ -1,5 +1,5 @@
-// Package offline reads and writes the Raft state in a data directory while raft does not run, for a
-// recovery or a restore.
+// Package offline reads and writes the Raft state in a data directory while raft is not running, for
+// recovery and restore.
 package offline
 
 import (
@@ -43,7 +43,7 @@ func WriteFirstState(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes,
 	if err != nil {
 		return err
 	}
-	if _, err := m.View().WriteTo(sink); err != nil { // without a rate limit, since no log is written meanwhile
+	if _, err := m.View().WriteTo(sink); err != nil { // without a rate limit, since no log is written in the meantime
 		return errors.Join(err, sink.Cancel())
 	}
 	return sink.Close()

@@ -1,5 +1,5 @@
-// Package outcome has the errors of requests that fail: whether a write was applied, and why a request
-// was refused. All parts of consensus return them, and package consensus exports them.
+// Package outcome defines the errors for failed requests, which say whether a write was applied and why
+// a request was rejected. They are used throughout the consensus layer and exported by package consensus.
 package outcome
 
 import (

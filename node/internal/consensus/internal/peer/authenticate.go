@@ -38,7 +38,7 @@ type challenge struct {
 	Request []uint64 `json:"request,omitempty"`
 	// Successor is the cluster that succeeds the one that the hello names, if the acceptor knows one.
 	Successor *Succession `json:"successor,omitempty"`
-	Error     string      `json:"error,omitempty"` // why the acceptor ends the handshake
+	Error     string      `json:"error,omitempty"` // why the acceptor aborts the handshake
 }
 
 // Succession says that a recovered or restored cluster has replaced another one.
@@ -109,7 +109,7 @@ func (p *Port) processTokenFor(member string) string { return prove(p.secret, by
 // hashToken returns a hash of a process token, which any program may know.
 func hashToken(token string) string { return prove(token, byAcceptor) }
 
-// challenge returns the response to a hello, and an error if the connection ends with it. raw is
+// challenge returns the response to a hello, and an error if the connection closes with it. raw is
 // the hello as it was sent.
 func (p *Port) challenge(kind byte, h Hello, raw []byte) (challenge, error) {
 	c := challenge{Nonce: newNonce()}

@@ -17,8 +17,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// Connect returns a spare connection to a member as a stream of one kind. If ctx ends while Connect
-// waits for a handshake, the handshake goes on, and its connection serves a later caller.
+// Connect returns a spare connection to a member as a stream of one kind. If ctx is done while Connect
+// waits for a handshake, the handshake continues, and its connection serves a later caller.
 func (p *Port) Connect(ctx context.Context, kind byte, to string) (*Outbound, error) {
 	c, err := p.awaitSpare(ctx, to)
 	if err != nil {
@@ -34,7 +34,7 @@ func (p *Port) Connect(ctx context.Context, kind byte, to string) (*Outbound, er
 	return c, nil
 }
 
-// ConnectAt opens a new connection to a member at several addresses at once, and returns the first
+// ConnectAt opens a new connection to a member at several addresses concurrently, and returns the first
 // that the member accepts. An address that is no longer in use may drop packets, so trying one
 // address after the other could take too long.
 func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []string) (*Outbound, error) {
@@ -48,7 +48,7 @@ func (p *Port) ConnectAt(ctx context.Context, kind byte, to string, addrs []stri
 	return c, nil
 }
 
-// firstOf calls try for all addresses at once, and returns the first success. It passes later
+// firstOf calls try for all addresses concurrently, and returns the first success. It passes later
 // successes to drop.
 func firstOf[T any](ctx context.Context, addrs []string, try func(context.Context, string) (T, error), drop func(T)) (first T, err error) {
 	if len(addrs) == 0 {
@@ -103,7 +103,7 @@ func DescribeFailure(addrs []string, err error) string {
 
 // dial connects to the node with this name at an address. If the name is "", any node of the CA can
 // respond. TCP and TLS may each take step. TCP takes at most Config.Timeout, because even a slow
-// host responds to it at once.
+// host responds to it immediately.
 func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) (net.Conn, error) {
 	connectTimeout := min(step, p.Timeout)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -215,7 +215,7 @@ func (p *Port) Dial(id raft.ServerAddress, _ time.Duration) (net.Conn, error) {
 }
 
 // CloseRaft closes the connections that raft has opened, and opens no more. raft's shutdown would
-// otherwise wait for the response of a follower whose disk hangs.
+// otherwise wait for the response of a follower whose disk is stalled.
 func (p *Port) CloseRaft() {
 	p.endRaft()
 	p.mu.Lock()

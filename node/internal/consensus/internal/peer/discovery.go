@@ -77,7 +77,7 @@ func (p *Port) Discover(ctx context.Context, addr string, req DiscoveryRequest, 
 	return resp, err
 }
 
-// DiscoverEach asks the nodes at several addresses at once which members they are, and calls handle
+// DiscoverEach asks the nodes at several addresses concurrently which members they are, and calls handle
 // with each response. Calls of handle never overlap. step is that of Discover.
 func (p *Port) DiscoverEach(ctx context.Context, addrs []string, req DiscoveryRequest, step time.Duration, handle func(addr string, resp DiscoveryResponse)) {
 	ask := func(addr string) (DiscoveryResponse, error) { return p.Discover(ctx, addr, req, step) }

@@ -13,7 +13,7 @@ import (
 // maxFrameBytes is the size limit of a frame, so that unauthenticated callers cannot use much memory.
 const maxFrameBytes = 64 << 10
 
-// exchange writes a frame that holds request, and reads a frame into response. It ends with ctx, or
+// exchange writes a frame that holds request, and reads a frame into response. It returns when ctx is done, or
 // after limit. The connection is useless after an error.
 func exchange(ctx context.Context, c net.Conn, limit time.Duration, request, response any) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -23,7 +23,7 @@ func exchange(ctx context.Context, c net.Conn, limit time.Duration, request, res
 	if err == nil {
 		err = ReadFrame(c, response)
 	}
-	if !stop() { // ctx has ended
+	if !stop() { // ctx is done
 		return context.Cause(ctx)
 	}
 	return err

@@ -160,7 +160,7 @@ func (p *Port) mayOpen(kind byte, sender Sender) error {
 }
 
 // awaitRaft returns nil once raft runs far enough for a stream of this kind, or an error after
-// Config.Timeout. A caller that was refused at once would begin one handshake after the other, for as
+// Config.Timeout. A caller that was refused immediately would begin one handshake after the other, for as
 // long as this node loads its log. On a new node, raft starts only when a member connects.
 func (p *Port) awaitRaft(kind byte) error {
 	ready := p.RaftStarted

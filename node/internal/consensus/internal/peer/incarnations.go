@@ -46,7 +46,7 @@ const IncarnationsFile = "starts.json"
 // ErrOlderCopy means that a data directory was started again after this copy of it was made.
 var ErrOlderCopy = errors.New("the data directory is an older copy")
 
-// errHistoryChanged ends a handshake during which this node has learned of an incarnation that it has
+// errHistoryChanged aborts a handshake during which this node has learned of an incarnation that it has
 // not asked for. The next handshake asks for it.
 var errHistoryChanged = errors.New("this node learned of another start of the member during the handshake")
 
@@ -238,7 +238,7 @@ func (s *Incarnations) noteIncarnation(member, name string, history incarnationH
 }
 
 // noteHints notes the incarnations that came with the cluster's key; save(noMember) stores them. A node
-// that joins cannot verify their sender yet, so they are no reason to refuse a member. They only keep
+// that joins cannot verify their sender yet, so they are not a reason to refuse a member. They only keep
 // this node from storing an incarnation that contradicts them, for which it would later refuse the
 // newest directory.
 func (s *Incarnations) noteHints(histories map[string]incarnationHistory) {

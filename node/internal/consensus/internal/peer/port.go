@@ -1,7 +1,7 @@
-// Package peer has a node's port for the other members. On each connection, both sides first prove
-// that they are members (authenticate.go). The connections carry raft's RPCs, those of other
-// packages (rpc.go), and ReadIndex requests, for which JSON would be too slow. rights.go lists all
-// messages, and the senders that may send each.
+// Package peer implements the port that members use to talk to each other. On every connection, both
+// sides first prove that they are members (authenticate.go). Connections carry raft's RPCs, other
+// packages' RPCs (rpc.go) and ReadIndex requests, for which JSON would be too slow. rights.go lists
+// all the messages and who may send them.
 package peer
 
 import (
@@ -26,7 +26,7 @@ import (
 const (
 	StreamRaft      = 'R' // raft's RPCs
 	streamRPC       = 'C' // requests and responses of RPCs in JSON frames, until the byte of another kind follows
-	StreamLiveness  = 'W' // no data: the end of the connection shows that the process has ended
+	StreamLiveness  = 'W' // no data: a closed connection shows that the process has exited
 	StreamTerm      = 'T' // ReadIndex requests for the node's term
 	StreamIndex     = 'I' // ReadIndex requests for the log index that a read must wait for
 	StreamForward   = 'F' // a follower's writes: see package forward
@@ -82,9 +82,9 @@ type Port struct {
 
 	isRaftOpen chan struct{} // closed by OpenRaft
 	streams    chan net.Conn
-	ctx        context.Context // ends when the port closes
+	ctx        context.Context // cancelled when the port closes
 	end        context.CancelFunc
-	raftCtx    context.Context // ends with CloseRaft
+	raftCtx    context.Context // cancelled by CloseRaft
 	endRaft    context.CancelFunc
 	wg         sync.WaitGroup
 
@@ -136,8 +136,8 @@ func Timeout(heartbeat time.Duration) time.Duration { return max(2*time.Second, 
 type Handlers struct {
 	RPCs      map[string]Handler
 	ReadIndex map[byte]func(member string) ReadIndexResponse // by kind of stream
-	Forward   func(c net.Conn, member string)                // serves a StreamForward until it ends
-	// OnRaftStreamEnd is called when a connection ends that a peer has opened for raft.
+	Forward   func(c net.Conn, member string)                // serves a StreamForward until it closes
+	// OnRaftStreamEnd is called when a raft connection opened by a peer closes.
 	OnRaftStreamEnd func()
 }
 
@@ -155,7 +155,7 @@ type Node interface {
 	// IsMember reports whether a caller that knows the cluster's key is a member. It may ask other
 	// nodes.
 	IsMember(caller membership.Self, key string) bool
-	// Excludes reports whether the node is certain that no member has this id. It returns at once.
+	// Excludes reports whether the node is certain that no member has this id. It returns immediately.
 	Excludes(member string) bool
 	// WasRemoved asks the other members whether one that this node's log lists has been removed since.
 	WasRemoved(member string) bool
@@ -274,7 +274,7 @@ func (p *Port) handle(c *inbound) {
 	c.Close()
 }
 
-// serve responds to the caller's requests until the connection ends. It returns true at once if raft
+// serve responds to the caller's requests until the connection closes. It returns true immediately if raft
 // has taken over the connection.
 func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 	if from.sender == Member { // other callers remain under the limits for strangers
@@ -297,7 +297,7 @@ func (p *Port) serve(c *inbound, kind byte, from caller) bool {
 		case <-p.ctx.Done():
 		}
 	case StreamLiveness:
-		_, _ = io.Copy(io.Discard, c) // until either side ends
+		_, _ = io.Copy(io.Discard, c) // until either side closes
 	case StreamTerm, StreamIndex:
 		p.serveReadIndex(c, from.hello.Member, p.Handlers().ReadIndex[kind])
 	case StreamForward:

@@ -54,7 +54,7 @@ func withCheapCalls(c net.Conn) net.Conn {
 	return c
 }
 
-// serveReadIndex responds to a member's ReadIndex requests on a connection until it ends, or carries
+// serveReadIndex responds to a member's ReadIndex requests on a connection until it closes, or carries
 // none for readIndexIdle.
 func (p *Port) serveReadIndex(c *inbound, member string, respond func(member string) ReadIndexResponse) {
 	c.Conn = withCheapCalls(c.Conn)
@@ -94,9 +94,9 @@ type readIndexLink struct {
 	next     chan uint64           // has the number of the newest request that was not sent yet
 	inFlight atomic.Uint64         // number of the request that waits for its response; 0 if there is none
 	dialErr  atomic.Pointer[error] // result of the last attempt to connect; nil before the first one
-	end      context.CancelFunc    // ends the goroutine, and closes the connection
+	end      context.CancelFunc    // stops the goroutine, and closes the connection
 	conn     *Outbound             // nil if there is no connection
-	// stopAfterFunc undoes the registration that closes conn when the goroutine ends.
+	// stopAfterFunc undoes the registration that closes conn when the goroutine exits.
 	stopAfterFunc func() bool
 }
 
@@ -139,7 +139,7 @@ func (p *ReadIndexClient) Send(peer string, number uint64) {
 	link.next <- number
 }
 
-// run sends the requests to a peer until ctx ends.
+// run sends the requests to a peer until ctx is done.
 func (p *ReadIndexClient) run(ctx context.Context, peer string, link *readIndexLink) {
 	for {
 		select {

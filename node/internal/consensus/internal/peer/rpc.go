@@ -45,7 +45,7 @@ func (r RPC[Req, Resp]) HandledBy(handle func(from membership.Self, req Req) (Re
 }
 
 // Call sends a request to a member and returns the response. If the member's handler failed, the
-// error has the text of the handler's error. If ctx ends first, the connection waits for the
+// error has the text of the handler's error. If ctx is done first, the connection waits for the
 // response in the background, and is then used again.
 func (r RPC[Req, Resp]) Call(ctx context.Context, p *Port, to string, req Req) (Resp, error) {
 	return r.CallAfter(ctx, p, to, req, func() {})
@@ -60,7 +60,7 @@ func (r RPC[Req, Resp]) CallAfter(ctx context.Context, p *Port, to string, req R
 	beforeSend()
 	var response frame
 	done := make(chan error, 1)
-	go func() { // ends with the connection, which the port closes if it stalls
+	go func() { // exits with the connection, which the port closes if it stalls
 		var err error
 		response, err = c.call(map[string]Req{r.Name: req})
 		done <- err
@@ -102,14 +102,14 @@ func (c *Outbound) call(request any) (response frame, err error) {
 	return response, nil
 }
 
-// CallAll sends a request to several members at once, and calls handle with each response or error.
+// CallAll sends a request to several members concurrently, and calls handle with each response or error.
 // It returns when all members have responded, or their requests have failed, at the latest when ctx
-// ends. Calls of handle never overlap.
+// is done. Calls of handle never overlap.
 func (r RPC[Req, Resp]) CallAll(ctx context.Context, p *Port, to []string, req Req, handle func(member string, resp Resp, err error)) {
 	callAll(to, func(m string) (Resp, error) { return r.Call(ctx, p, m, req) }, handle)
 }
 
-// callAll runs call for all elements of to at once, and handle with each result. Calls of handle
+// callAll runs call for all elements of to concurrently, and handle with each result. Calls of handle
 // never overlap.
 func callAll[Resp any](to []string, call func(string) (Resp, error), handle func(string, Resp, error)) {
 	var mu sync.Mutex

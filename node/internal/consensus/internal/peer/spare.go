@@ -18,7 +18,7 @@ import (
 // A spare connection carries one RPC after the other, or becomes a stream of another kind.
 //
 // Only one handshake at a time opens a spare connection to a member. All callers share it, and it
-// goes on when they give up. Otherwise, nodes that lack CPU time would spend all of it on handshakes
+// continues when they give up. Otherwise, nodes that lack CPU time would spend all of it on handshakes
 // that are never completed.
 
 const (
@@ -140,7 +140,7 @@ func (p *Port) takeSpare(member string) *Outbound {
 }
 
 // awaitSpare returns a spare connection to a member. If there is none, it waits for the next one,
-// until ctx ends or a handshake fails.
+// until ctx is done or a handshake fails.
 func (p *Port) awaitSpare(ctx context.Context, member string) (*Outbound, error) {
 	for {
 		p.mu.Lock()
@@ -234,7 +234,7 @@ func (p *Port) testSpares(member string) {
 	}
 }
 
-// Reach returns nil if this node has a connection to a member, or can open one before ctx ends.
+// Reach returns nil if this node has a connection to a member, or can open one before ctx is done.
 func (p *Port) Reach(ctx context.Context, member string) error {
 	c, err := p.awaitSpare(ctx, member)
 	if err == nil {
@@ -243,7 +243,7 @@ func (p *Port) Reach(ctx context.Context, member string) error {
 	return err
 }
 
-// KeepConnected keeps spare connections to all members open, until ctx ends. isUpToDate reports whether
+// KeepConnected keeps spare connections to all members open, until ctx is done. isUpToDate reports whether
 // this node has caught up with a leader, so that members returns the present members.
 func (p *Port) KeepConnected(ctx context.Context, members func() []string, isUpToDate func() bool) {
 	announce := sync.OnceFunc(func() {

@@ -140,7 +140,7 @@ func (p *Port) tick() (doubted map[string]bool, stalled []*Outbound) {
 		}
 	}
 	for c := range p.dialled {
-		// The caller of an RPC stops waiting by itself, and may send another one. So that connection
+		// The caller of an RPC stops waiting on its own, and may send another one. So that connection
 		// stays, and needs no new handshake if the network is back soon.
 		waitsForSilent := silent[c.member] && c.kind != streamRPC && c.progress.idleTicks > 0
 		if waitsForSilent || p.isOverdue(c) {

@@ -28,7 +28,7 @@ func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 	return caller, nil
 }
 
-// errTLSOff ends a connection on which the caller starts a TLS handshake, although this node has no TLS.
+// errTLSOff closes a connection on which the caller starts a TLS handshake, although this node has no TLS.
 var errTLSOff = errors.New("the caller uses TLS, but TLS is off on this node")
 
 // oncePerMinute returns a logger that writes each message at most once a minute.

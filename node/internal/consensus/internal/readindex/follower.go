@@ -29,7 +29,7 @@ const (
 )
 
 // run runs one round: it gets the read index from the leader, on this node or another one. If the
-// leader changes meanwhile, run asks the next one, for as long as a read may take. It fails at once
+// leader changes in the meantime, run asks the next one, for as long as a read may take. It fails immediately
 // if this node cannot connect to the leader.
 func (f *follower) run(round *Round) {
 	for pause := minRetryPause; ; pause = min(2*pause, maxRetryPause) {

@@ -124,7 +124,7 @@ func (r *Reader) AwaitOwnCommits(ctx context.Context) (term uint64) {
 // confirmLeadership returns the next round of this leader, once it has a result.
 func (r *Reader) confirmLeadership() *Round {
 	round := r.QuorumRounds.Join()
-	<-round.done // also closed when the node ends
+	<-round.done // also closed when the node stops
 	return round
 }
 
@@ -137,7 +137,7 @@ func (r *Reader) HandleTermRequest(string) peer.ReadIndexResponse {
 
 // HandleIndexRequest returns the leader's response to a follower's request for the read index. If the
 // follower is a majority together with the leader, its check of its own term in follower.attempt
-// completes the proof that leader.Run needs. So the leader responds at once. Otherwise it responds
+// completes the proof that leader.Run needs. So the leader responds immediately. Otherwise it responds
 // after a round.
 func (r *Reader) HandleIndexRequest(member string) peer.ReadIndexResponse {
 	if c, ok := r.claimCommit(); ok && c.needed <= 1 && slices.Contains(c.voters, member) {

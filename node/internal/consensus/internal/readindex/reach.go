@@ -26,7 +26,7 @@ type reachability struct {
 
 func (c *reachability) handleResponse(string, peer.ReadIndexResponse) { c.hasResponded.Store(true) }
 
-// run checks the leader until the node ends. An unanswered check counts only if an append has
+// run checks the leader until the node stops. An unanswered check counts only if an append has
 // arrived since the previous check. So a leader that hangs, or that a busy machine does not
 // schedule, is left to the elections.
 func (c *reachability) run() {

@@ -1,9 +1,9 @@
-// Package readindex ensures that a read on any node sees all writes that its consistency level
-// promises. For a linearizable read, the leader confirms with a majority that it still leads, and
-// names a log index. The read waits until this node has applied that index (ReadIndex in Ongaro's
+// Package readindex ensures that a read on any node sees all the writes that its consistency level
+// guarantees. For a linearizable read, the leader confirms its leadership with a majority and returns
+// a log index. The read waits until the local node has applied that index (ReadIndex in Ongaro's
 // thesis, 6.4). Package engine then reads the state.
 //
-// The consistency levels are in package engine, which reaches a Reader through consensus.Group.
+// The consistency levels are defined in package engine, which uses a Reader through consensus.Group.
 package readindex
 
 import (
@@ -45,7 +45,7 @@ type Config struct {
 	PeerProgress   *transport.PeerProgress
 	Port           *peer.Port
 	Tasks          *syncs.WaitGroup
-	Ctx            context.Context // ends with the node
+	Ctx            context.Context // cancelled when the node stops
 	Timeout        time.Duration   // how long a read may wait for a state that is new enough
 	RequestTimeout time.Duration   // after this time without a response, the leader counts as unreachable
 	CommitTimeout  time.Duration   // see learnCommits
@@ -66,14 +66,14 @@ func New(cfg Config) *Reader {
 	return r
 }
 
-// Start starts the goroutines that keep the state up to date, until Ctx ends.
+// Start starts the goroutines that keep the state up to date, until Ctx is done.
 func (r *Reader) Start() {
 	r.Tasks.Go(r.catchUp)
 	r.Tasks.Go(r.learnCommits)
 	r.Tasks.Go(r.reachability.run)
 }
 
-// Close closes the connections to peers. The goroutines end with Ctx.
+// Close closes the connections to peers. The goroutines exit when Ctx is done.
 func (r *Reader) Close() {
 	r.Leader.client.Close()
 	r.follower.client.Close()
@@ -128,7 +128,7 @@ func (r *Reader) NoteFresh(since time.Time) {
 // which were most of the work of an idle cluster.
 //
 // If reads wait for a change, the first entry after a pause is not worth that delay: the follower
-// asks at once, and again until CommitTimeout has passed.
+// asks immediately, and again until CommitTimeout has passed.
 func (r *Reader) learnCommits() {
 	var previous time.Time // when the last entries were committed
 	for {
@@ -147,7 +147,7 @@ func (r *Reader) learnCommits() {
 				break
 			}
 			if err := r.AwaitReadIndex(r.Ctx); err != nil { // follower.attempt passes the index to raft
-				eagerUntil = time.Time{} // the next attempt may fail at once too
+				eagerUntil = time.Time{} // the next attempt may fail immediately too
 			}
 		}
 		previous = time.Now()

@@ -1,5 +1,5 @@
-// Package replica reads the leader, the voters and the members from this node's raft and its state
-// machine, for all parts of consensus.
+// Package replica gives the rest of the consensus layer access to the leader, voters and members as
+// seen by the local raft and its state machine.
 package replica
 
 import (

@@ -1,5 +1,5 @@
 // Package role determines the role that a node reports to health checks and balancers
-// (healthcheck.Report), and notices its changes. Package healthcheck serves the reports.
+// (healthcheck.Report) and detects when it changes. Package healthcheck serves the reports.
 package role
 
 import (
@@ -61,7 +61,7 @@ type Parts struct {
 	HasCaughtUp func() bool
 	// LeaderUnreachable is readindex.Reader.LeaderUnreachable.
 	LeaderUnreachable func() error
-	// CheckFitness returns an error while the disk hangs or has failed, or the node gives way.
+	// CheckFitness returns an error while the disk is stalled or has failed, or the node steps aside.
 	CheckFitness func() error
 	// SlowestWrite returns the longest write of the log, the term or the vote in the current term.
 	SlowestWrite func() time.Duration

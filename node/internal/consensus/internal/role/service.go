@@ -10,7 +10,7 @@ import (
 // Cause is why a node must not serve requests, whatever its role in Raft is.
 type Cause int
 
-// The causes. A node may have several at once.
+// The causes. A node may have several at the same time.
 const (
 	Removed    Cause = iota // the node is no longer a member of its cluster
 	Superseded              // another cluster has succeeded the node's own

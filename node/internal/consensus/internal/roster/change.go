@@ -239,7 +239,7 @@ func (r *Roster) transfer(to string) error {
 // A member that is removed while it runs may never get the log entry about that: the leader
 // withholds the entry until it is committed, and then sends the member nothing more. The removed
 // node can do no harm, because the members do not vote for it. But operators must learn of the
-// removal, so a node without a leader asks the others. Its own log is no proof: in a new member's
+// removal, so a node without a leader asks the others. Its own log proves nothing: in a new member's
 // log, the first entries do not have it either.
 
 // askWhetherRemoved asks all members that this node knows whether it is still a member. Only the

@@ -38,7 +38,7 @@ type JoinerConfig struct {
 	InitialCount     int                     // the first ListedNodes bootstrap a cluster; the rest join later
 	MayBootstrap     bool                    // an empty directory may bootstrap a cluster; otherwise it only joins one
 	Incarnation      string                  // random id of this start of the process
-	Ctx              context.Context         // ends with the node
+	Ctx              context.Context         // cancelled when the node stops
 	Timeout          time.Duration           // for each step of a discovery request
 	HeartbeatTimeout time.Duration
 	SetWaitReason    func(string)   // called with a text for operators: what this node is waiting for

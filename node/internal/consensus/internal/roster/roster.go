@@ -1,7 +1,7 @@
-// Package roster manages the members of a cluster. Joiner brings a node with an empty data
-// directory into a cluster. On the leader, Roster admits such nodes, promotes learners, replaces
-// members that have lost their data, updates addresses, and adds and removes members for operators.
-// Package membership makes the decisions. This package collects the facts for them, and carries
+// Package roster manages cluster membership. Joiner brings a node with an empty data directory into
+// a cluster. On the leader, Roster admits such nodes, promotes learners, replaces members that have
+// lost their data, updates addresses, and adds and removes members at an operator's request.
+// The decisions are made by package membership; this package gathers their inputs and carries
 // them out.
 package roster
 
@@ -43,7 +43,7 @@ type Roster struct {
 	statuses   sync.Map      // the last status of each member, by id
 	// checking has the applicants that noteApplicant checks, by name, or by id if they are members.
 	// Each is checked once at a time, because any program can ask, and its connection takes the
-	// place of another one meanwhile.
+	// place of another one in the meantime.
 	checking sync.Map
 }
 
@@ -77,7 +77,7 @@ func (r *Roster) Handlers() map[string]peer.Handler {
 	}
 }
 
-// Run checks the members regularly, and makes the changes that they need, until ctx ends.
+// Run checks the members regularly, and makes the changes that they need, until ctx is done.
 func (r *Roster) Run(ctx context.Context) {
 	tick := time.NewTicker(memberCheckInterval)
 	defer tick.Stop()
@@ -262,7 +262,7 @@ func (r *Roster) commit(ctx context.Context, change membership.Change) error {
 	address := raft.ServerAddress(change.Server.Address())
 	enqueueTimeout := r.Port.Timeout / 2
 	done := make(chan error, 1)
-	go func() { // ends when this node loses its leadership, at the latest
+	go func() { // exits when this node loses its leadership, at the latest
 		switch {
 		case change.Action == membership.Remove:
 			done <- r.Replica.Raft.RemoveServer(id, 0, enqueueTimeout).Error()

@@ -22,7 +22,7 @@ const (
 	takeOverTimeout = 200 * time.Millisecond
 )
 
-// CallElection makes raft call an election at once, without pre-vote, if isJustified returns true.
+// CallElection makes raft call an election immediately, without pre-vote, if isJustified returns true.
 // raft's state and leader do not change between the call of isJustified and the election.
 // CallElection returns false if isJustified does, or if raft is busy for longer than timeout. A
 // raft that is a candidate already ignores the call: see EndCandidacy.
@@ -119,7 +119,7 @@ func (t *Transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, args *
 	args.Addr = termOfTransfer(term)
 	t.handover.Store(&handover{term, time.Now()})
 	result := make(chan error, 1)
-	go func() { // ends with the connection, which the port closes if it stalls
+	go func() { // exits with the connection, which the port closes if it stalls
 		result <- retryStaleConn(func() error {
 			return t.NetworkTransport.TimeoutNow(id, addr, args, new(raft.TimeoutNowResponse))
 		})
@@ -143,7 +143,7 @@ type handover struct {
 }
 
 // IsHandingOver reports whether this leader has asked a peer to call an election. The voters then
-// elect that peer although they hear this leader, which may learn of it only later. If the term goes on,
+// elect that peer although they hear this leader, which may learn of it only later. If the term continues,
 // the handover ends after twice Config.HeartbeatTimeout, when raft gives it up too.
 func (t *Transport) IsHandingOver(term uint64) bool {
 	h := t.handover.Load()

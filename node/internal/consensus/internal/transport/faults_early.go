@@ -36,7 +36,7 @@ type early struct {
 	raft.AppendPipeline
 	appends chan *earlyAppend
 	answers chan raft.AppendFuture
-	ctx     context.Context // ends when the pipeline closes
+	ctx     context.Context // cancelled when the pipeline closes
 	end     context.CancelFunc
 	wg      sync.WaitGroup
 }

@@ -12,27 +12,27 @@ import (
 )
 
 // raft keeps a leader for as long as its heartbeats pass, even if it commits nothing. So a leader
-// gives way if it holds up the commits itself, and a majority without it is ready to go on. It then
+// steps aside if it holds up the commits itself, and a majority without it is ready to continue. It then
 // sends nothing until the next term, and the others replace it as they would a silent leader.
 //
 // A commit needs the leader's disk (awaitDurable) and its links (checkLinks). The time since the last
-// commit alone decides nothing, because one append may need a minute on a thin link.
+// commit alone decides nothing, because one append may need a minute on a slow link.
 
-// givingWay is a leader's decision to give way.
+// givingWay is a leader's decision to step aside.
 type givingWay struct {
 	term  uint64
 	since time.Time
 	cause error
 }
 
-// giveWay makes this node give way in a term, unless it does so already.
+// giveWay makes this node step aside in a term, unless it does so already.
 func (t *Transport) giveWay(term uint64, cause error) {
 	if t.CheckGivingWay() == nil {
 		t.givingWay.Store(&givingWay{term, clock.Now(), cause})
 	}
 }
 
-// CheckGivingWay returns the cause while this node gives way: it must keep quiet, and stay out of
+// CheckGivingWay returns the cause while this node steps aside: it must keep quiet, and stay out of
 // elections, which it would win with its longer log. That ends with the next term. Once the node has
 // stepped down, it also ends after Config.GiveWayFor, because the others may have failed, and then
 // they need this node.
@@ -76,7 +76,7 @@ func (t *Transport) awaitDurable(peer raft.ServerID, req *raft.AppendEntriesRequ
 	began := clock.Now()
 	// raft may reuse req before the timer runs.
 	term := req.Term
-	overdue := time.AfterFunc(began.Sub(sent)+t.cfg.DiskTimeout, func() { t.noteFaster(peer, term, began) }) // the write may never end
+	overdue := time.AfterFunc(began.Sub(sent)+t.cfg.DiskTimeout, func() { t.noteFaster(peer, term, began) }) // the write may never complete
 	err := t.cfg.Log.AwaitDurable(req, resp, cancel)
 	if !overdue.Stop() && err == nil { // the end of the slow write has raised the limit again
 		t.noteFaster(peer, term, began)
@@ -99,10 +99,10 @@ func (t *Transport) noteFaster(peer raft.ServerID, term uint64, began time.Time)
 	}
 }
 
-// ErrEntriesLost is the cause for which a leader gives way if only its heartbeats reach the others.
+// ErrEntriesLost is the cause for which a leader steps aside if only its heartbeats reach the others.
 var ErrEntriesLost = errors.New("its heartbeats are getting through but its entries are not: check the MTU and the firewall between the hosts")
 
-// checkLinks gives way if a majority of the other voters responds to this leader, but too few of them
+// checkLinks steps aside if a majority of the other voters responds to this leader, but too few of them
 // get its entries for a commit.
 func (t *Transport) checkLinks(term uint64) {
 	var blocked []string

@@ -82,7 +82,7 @@ func boundCommit(a *raft.AppendEntriesRequest) (commit uint64) {
 
 // SetHeartbeatHandler implements raft.Transport. handle bypasses raft's main loop, which may be
 // waiting for the disk. A heartbeat that changes raft's term must use the main loop nevertheless.
-// If the disk hangs during two elections, raft could otherwise write the later term first. It would
+// If the disk is stalled during two elections, raft could otherwise write the later term first. It would
 // then return to the earlier one, in which it may have voted for another candidate.
 func (t *Transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
@@ -132,7 +132,7 @@ func (t *Transport) deliver(rpc raft.RPC) bool {
 }
 
 // send blocks until raft accepts an RPC. It returns an error once the transport is closed, and while
-// the disk hangs: otherwise, the requests of callers that have timed out would accumulate here, each
+// the disk is stalled: otherwise, the requests of callers that have timed out would accumulate here, each
 // with a connection. Once the disk has failed, raft gets no RPC.
 func (t *Transport) send(rpc raft.RPC) error {
 	for err := t.cfg.Gate.Failure(); ; err = t.cfg.Gate.Check() {

@@ -12,7 +12,7 @@ import "github.com/hashicorp/raft"
 //     entry, and compares the next append with it (https://github.com/hashicorp/raft/issues/697).
 //
 // So raft gets only what is new: this file responds to snapshots whose entries the follower has, and
-// removes applied entries from an append. storage.Store.GetLog has the rest of the last remedy.
+// removes applied entries from an append. storage.Store.GetLog has the rest of the last workaround.
 
 // handleSnapshot passes a snapshot to raft, unless this node has the snapshot's last entry. Then
 // it has all earlier ones too, and keeps its log (Raft, figure 13, step 6).

@@ -21,7 +21,7 @@ const (
 	maxAdaptiveTimeout = time.Second
 	// delayFactor is how many times the longest recent delay a leader timeout is.
 	delayFactor = 3
-	// heartbeatsPerTimeout leaves half of the timeout for delays. With 3, an idle leader needed 60 % more
+	// heartbeatsPerTimeout leaves half of the timeout for delays. With 3, an idle leader needed 60% more
 	// CPU time than with raft's heartbeats alone.
 	heartbeatsPerTimeout = 2
 	// delayMemory is the shortest time for which a delay is remembered. The longest is twice that.
@@ -127,7 +127,7 @@ func (d *delays) isUnusual(peer raft.ServerID, term uint64, bytes int) bool {
 	return bytes > 2*usual
 }
 
-// warnOfLargeAppend announces the heartbeat timeout before an unusually large append. On a thin link, heartbeats
+// warnOfLargeAppend announces the heartbeat timeout before an unusually large append. On a slow link, heartbeats
 // wait behind such an append, and the peer must not give up before their round trips have raised its timeout.
 func (t *Transport) warnOfLargeAppend(peer raft.ServerID, req *raft.AppendEntriesRequest) {
 	bytes := 0

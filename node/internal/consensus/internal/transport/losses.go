@@ -59,7 +59,7 @@ func (l *losses) forget(peer raft.ServerID) {
 }
 
 // isBlocked reports whether a peer has been blocked for longer than grace. That time is for one more
-// attempt, which a peer refuses if it has left the last one unanswered because its disk hangs.
+// attempt, which a peer refuses if it has left the last one unanswered because its disk is stalled.
 func (l *losses) isBlocked(peer raft.ServerID, term uint64, grace time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -36,13 +36,13 @@ type ack struct {
 	// waitsUntil is the time before which the peer certainly supports no election: see leadertimeout.go.
 	waitsUntil time.Time
 	// appended is the last append that the peer accepted. Heartbeats do not count, because a peer
-	// also accepts them while its disk hangs.
+	// also accepts them while its disk is stalled.
 	appended time.Time
 	index    uint64 // the last entry up to which the peer's log is equal to this leader's
 }
 
 // LastAppend is the last append that raft has accepted from the transport. It does not count
-// heartbeats, which bypass raft's main loop and also get a response while the disk hangs.
+// heartbeats, which bypass raft's main loop and also get a response while the disk is stalled.
 type LastAppend struct {
 	Term   uint64
 	At     time.Time
@@ -133,7 +133,7 @@ func (p *PeerProgress) noteReceived(term, commit uint64, at time.Time) {
 }
 
 // noteAnnounced records the leader timeout of a message that has just arrived. Heartbeats overtake appends,
-// so an earlier message may end later.
+// so an earlier message may expire later.
 func (p *PeerProgress) noteAnnounced(timeout time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -141,7 +141,7 @@ func (p *PeerProgress) noteAnnounced(timeout time.Duration) {
 	p.waitsUntil = clock.Later(p.waitsUntil, clock.Now().Add(timeout))
 }
 
-// Announced returns the last leader timeout that this node has received, and when all of them have ended.
+// Announced returns the last leader timeout that this node has received, and when all of them expire.
 // Both are zero if there was none.
 func (p *PeerProgress) Announced() (last time.Duration, waitsUntil time.Time) {
 	p.mu.Lock()

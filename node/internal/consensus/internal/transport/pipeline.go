@@ -32,7 +32,7 @@ type pipeline struct {
 	t      *Transport
 	id     raft.ServerID
 	done   chan raft.AppendFuture
-	ctx    context.Context // ends with Close
+	ctx    context.Context // cancelled by Close
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
@@ -74,7 +74,7 @@ func (p *pipeline) record(f raft.AppendFuture) error {
 }
 
 // AppendEntries implements raft.AppendPipeline. It sends entries that do not fit in one request in
-// further requests at once. raft would send them with its next request, which comes late if there
+// further requests immediately. raft would send them with its next request, which comes late if there
 // are no more writes. AppendEntries returns the future of the last request, and raft gets all
 // futures from Consumer.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {

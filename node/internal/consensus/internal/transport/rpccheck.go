@@ -15,7 +15,7 @@ import (
 // raft v1.7.3 does not validate messages:
 //
 //   - It appends entries after a gap, which empties the log.
-//   - A configuration that it cannot decode causes a panic, also at each later start.
+//   - A configuration that it cannot decode causes a panic, and does so again on every restart.
 //   - It deletes committed entries if a leader sends others.
 //   - It adopts any term, even the largest number, after which no node can be elected.
 //

@@ -26,7 +26,7 @@ func (t *Transport) install(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 	t.IncomingSnapshot.Store(incoming)
 	checked, toRaft := io.Pipe()
 	raftResponse := make(chan raft.RPCResponse, 1)
-	// This goroutine ends with the connection at the latest. It holds raft's response back until
+	// This goroutine exits with the connection at the latest. It holds raft's response back until
 	// the whole snapshot is read, because the connection's next message follows the snapshot.
 	go func() {
 		timer := time.AfterFunc(t.readTimeout, func() { toRaft.CloseWithError(errSilentSender) })

@@ -8,7 +8,7 @@ import (
 )
 
 // A voter may support an election, and then acknowledge a message of the old leader before the request for its
-// vote arrives. That leader's lease counts on the acknowledgement. So the vote waits until the lease has ended.
+// vote arrives. That leader's lease counts on the acknowledgement. So the vote waits until the lease has expired.
 
 // support is the last time that this node has supported an election.
 type support struct {

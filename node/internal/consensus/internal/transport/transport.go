@@ -1,7 +1,7 @@
-// Package transport stands between raft and the network. It rejects messages that no correct peer
-// sends, works around faults of raft v1.7.3, and records what each peer has acknowledged (PeerProgress).
-// Elections and the length of the log depend on that record. Package peer makes the
-// connections.
+// Package transport sits between raft and the network. It rejects messages that a correct peer would
+// never send, works around bugs in raft v1.7.3, and tracks what each peer has acknowledged
+// (PeerProgress), which elections and log retention depend on. Connections are provided by
+// package peer.
 package transport
 
 import (
@@ -58,7 +58,7 @@ type Transport struct {
 	// on that state: see Observe.
 	stateMu syncs.Mutex
 
-	ctx    context.Context // ends with Close
+	ctx    context.Context // cancelled by Close
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
@@ -79,10 +79,10 @@ type Config struct {
 	IsDraining       func() bool // reports whether the node is stopping
 	// OnSlowerThanMajority is called when the disks of a majority were faster than this leader's by
 	// DiskTimeout. If that is 0, the disks are not compared. It returns an error if the leader
-	// must give way.
+	// must step aside.
 	OnSlowerThanMajority func() error
 	DiskTimeout          time.Duration
-	// GiveWayFor is how long the others have to replace a leader that gives way. A leader also tries
+	// GiveWayFor is how long the others have to replace a leader that steps aside. A leader also tries
 	// for that long to get its entries to a peer that responds.
 	GiveWayFor time.Duration
 	// OnCandidate is called when the first candidate of a later term asks for this node's vote. It may be nil.
@@ -100,7 +100,7 @@ type Log interface {
 	SnapshotEnd() (index, term uint64)
 }
 
-// Gate decides whether this node may take part in Raft. It may not while its disk hangs or has
+// Gate decides whether this node may take part in Raft. It may not while its disk is stalled or has
 // failed, or once its cluster has a successor.
 type Gate interface {
 	Check() error   // returns an error while the node must not take part
@@ -133,7 +133,7 @@ func New(inner *raft.NetworkTransport, cfg Config) *Transport {
 	return t
 }
 
-// Abandon ends all waits for raft. A raft whose disk hangs responds to nothing, and never calls Close.
+// Abandon interrupts all waits for raft. A raft whose disk is stalled responds to nothing, and never calls Close.
 func (t *Transport) Abandon() { t.cancel() }
 
 // Close implements raft.WithClose; raft calls it when it shuts down.
@@ -234,9 +234,9 @@ type failure struct {
 	at   time.Time
 }
 
-// awaitPeer returns at once unless the last replication to the peer in this term failed. Then it
+// awaitPeer returns immediately unless the last replication to the peer in this term failed. Then it
 // returns when the peer responds to a heartbeat, or when this node no longer leads in the term.
-// raft itself would pause for up to ten seconds after repeated failures, also if the peer is back
+// raft itself would pause for up to ten seconds after repeated failures, even if the peer is back
 // long before.
 func (t *Transport) awaitPeer(id raft.ServerID, term uint64) {
 	v, _ := t.failures.Load(id)

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// RequestVote implements raft.Transport. It fails while the disk hangs, because this node could not
+// RequestVote implements raft.Transport. It fails while the disk is stalled, because this node could not
 // lead.
 func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	if err := t.cfg.Gate.Check(); err != nil {
@@ -100,7 +100,7 @@ func (t *Transport) HasMissedRequest(askedInTerm uint64, before time.Time) bool 
 }
 
 // NoteAbility notes whether a voter can vote at present. MayWin does not count on one that cannot,
-// because its disk hangs or the request has not arrived, although that request stays open.
+// because its disk is stalled or the request has not arrived, although that request stays open.
 // That begins once the voter has been unable for grace.
 func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration) {
 	c := &t.tally
