@@ -22,7 +22,7 @@ type Config struct {
 	// can use it at a time.
 	DataDir string
 	// LogStore is the format of the log on disk. It cannot change once the data directory exists.
-	// Empty: the format that the directory has, or DefaultLogStore for a new directory.
+	// If empty, it defaults to the directory's existing format, or to DefaultLogStore for a new directory.
 	LogStore LogStore
 
 	// InitialCluster lists the nodes that bootstrap a cluster together, this node included. The list is
@@ -35,20 +35,20 @@ type Config struct {
 	// a cluster. If the setting cluster is the pattern n{1..3}, these are n4, n5 and so on.
 	FutureMembers []Member
 	// InitialClusterState is what a node with an empty data directory may do: StateNew or
-	// StateExisting. Empty: StateNew.
+	// StateExisting. It defaults to StateNew.
 	InitialClusterState string
-	// Learner keeps a new node a learner, which has all data and never votes. Otherwise, the leader
-	// makes the node a voter as soon as the node has caught up. A voter stays a voter.
+	// Learner keeps a new node a learner, which holds all the data but never votes. Otherwise, the leader
+	// makes the node a voter as soon as the node has caught up. It does not demote an existing voter.
 	Learner bool
 
 	// RaftListen is the host:port on which this node listens for the other nodes. Port 0 picks a
-	// free port. Empty: the node's Raft address in InitialCluster. Set RaftListen if this host does
+	// free port. It defaults to the node's Raft address in InitialCluster. Set RaftListen if this host does
 	// not have that address, for example to ":9081", which listens on all addresses.
 	RaftListen string
 
-	// HeartbeatTimeout is the longest time for which a leader may be silent. Unless it is above a second,
-	// the leader shortens that time to 250 ms while there are no delays. Then the followers elect another leader,
-	// and a leader that no majority answers is no longer primary.
+	// HeartbeatTimeout is the longest a leader may be silent before the followers elect another, and
+	// the longest a leader stays primary without hearing from a majority. Unless it is set above a
+	// second, the leader shortens it to 250 ms while there are no delays.
 	HeartbeatTimeout time.Duration
 	// DiskTimeout is the longest time that a write to the log may take. After that, the node stops
 	// sending heartbeats, so that another node can lead. The limit grows while all disks are slow.
@@ -56,16 +56,16 @@ type Config struct {
 
 	// MaxValueBytes is the maximum length of a value.
 	MaxValueBytes int
-	// MaxDataBytes is the quota for all keys and values; each key counts 128 bytes more. The
-	// leader's setting applies to the whole cluster. 0: a quarter of the smallest memory limit
-	// among the voters. Set it if the program needs much memory of its own.
+	// MaxDataBytes is the quota for all keys and values; each key counts as an extra 128 bytes. The
+	// leader's setting applies to the whole cluster. If zero, the quota is a quarter of the smallest
+	// memory limit among the voters. Set it if the program needs a lot of memory itself.
 	MaxDataBytes int64
 	// IdempotencyWindow is how long the cluster remembers an idempotency key. The
 	// leader's setting applies to the whole cluster.
 	IdempotencyWindow time.Duration
 
 	// HasRoutes reports whether the program serves HTTP routes of its own, for
-	// healthcheck.Report.Routes. nil: it has none.
+	// healthcheck.Report.Routes. If nil, it has none.
 	HasRoutes func() bool
 
 	// Only tests and measuring tools change the remaining settings. dengine-node has flags for some
@@ -89,7 +89,7 @@ type Config struct {
 	MaxSessions        int           // maximum number of sessions; each may keep 1,024 responses
 	MaxIdempotencyKeys int           // maximum number of idempotency keys
 
-	// The simulator replaces the surroundings of a node.
+	// The simulator uses these fields to replace a node's environment.
 
 	Network         Network      // between the nodes; nil: TCP
 	BeforeDiskWrite func() error // see storage.Config.BeforeWrite

@@ -17,10 +17,11 @@ import (
 // would take writes. So a member that learns of a successor is fenced: it stays out of elections and
 // writes, even after a restart, and tells each member that connects to it.
 //
-// A fence that lasts and spreads is dangerous. A node therefore accepts it only from the address of a
-// current member, to which it has connected itself. A removed node still has the cluster's key, but
-// cannot stop the cluster. Neither can a trial restore at an address that no member has. A member that
-// was away may not know that, so a fence names the address's member, and each node checks it again.
+// Because a fence is persistent and spreads to other members, a false one would be dangerous. A node
+// therefore accepts it only from the address of a current member, to which it has connected itself. A
+// removed node still has the cluster's key, but cannot stop the cluster. Neither can a trial restore at
+// an address that no member has. A member that was away may not know that, so a fence names the
+// address's member, and each node checks it again.
 
 // fenceFile is the file in the data directory that has the fence. Operators delete it to lift one.
 const fenceFile = "succeeded.json"

@@ -293,7 +293,7 @@ func (g *Group) Drain() {
 	g.drainOnce.Do(func() {
 		g.isDraining.Store(true)
 		p := g.running.Load()
-		// A transfer spares the cluster an election. A node that has failed does not wait for one.
+		// A transfer saves the cluster an election. A node that has failed does not wait for one.
 		if p != nil && g.ctx.Err() == nil {
 			p.elections.TransferBeforeStop(func(limit time.Duration) {
 				g.refuseWrites(p)
@@ -324,7 +324,7 @@ func (g *Group) refuseWrites(p *parts) {
 // Close stops the node. It calls Drain, and then closes Raft with its port, the log and the data
 // directory, in this order, so that each part can use the next one until it has closed. Drain and Raft have
 // timeouts of a few seconds. The waits for Start and for the goroutines of the Group have none.
-// More calls return what the first one returned.
+// Subsequent calls return the result of the first.
 func (g *Group) Close() error {
 	g.closeOnce.Do(func() {
 		g.Drain()

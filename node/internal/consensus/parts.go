@@ -32,7 +32,7 @@ type parts struct {
 }
 
 // onceRunning returns a function that returns one of the parts, or nil until Raft runs. The parts that
-// are older than Raft get such functions, so they all begin to use Raft at the same moment.
+// are created before Raft get such functions, so they all begin to use Raft at the same moment.
 func onceRunning[T any](g *Group, get func(*parts) *T) func() *T {
 	return func() *T {
 		if p := g.running.Load(); p != nil {
@@ -124,7 +124,7 @@ func (g *Group) createParts(p *parts) {
 	})
 }
 
-// connect lists what the port and the reporter of the role need of the parts.
+// connect lists what the port and the role reporter need from the parts.
 func (p *parts) connect() {
 	handlers := p.roster.Handlers()
 	handlers[election.SupportRPC.Name] = election.SupportRPC.HandledBy(p.elections.HandleSupport)

@@ -82,7 +82,7 @@ func (g *Group) raftConfig() (*raft.Config, error) {
 	cfg.SnapshotInterval = 24 * time.Hour
 	cfg.SnapshotThreshold = math.MaxUint64
 	// storage.Store.DeleteRange keeps more entries than this. With 0, raft would ask it to delete
-	// all entries, which it takes for a reset of the log instead of a compaction.
+	// all entries, which it treats as a reset of the log instead of a compaction.
 	cfg.TrailingLogs = 1
 	cfg.BatchApplyCh = true
 	// raft reads this many entries for one message. Package transport removes those beyond

@@ -67,7 +67,7 @@ func (r refusal) kind() error {
 	return transport.ErrConflict
 }
 
-// explain returns the error for operators, with the way out.
+// explain returns the error for operators, including the fix.
 func (r refusal) explain(dir string) error {
 	advice := "Some nodes were probably started from copies of their directories, and each side may have acknowledged writes that the other is missing. " +
 		"If the other members have a leader and you want to keep their data, move this directory aside and start the node with an empty one. " +

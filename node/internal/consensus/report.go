@@ -12,7 +12,7 @@ import (
 // Report returns the current role of the node. It implements healthcheck.Source.
 func (g *Group) Report() healthcheck.Report { return g.role.Report() }
 
-// Changed returns a channel that is closed once Report has another epoch: a new role, term, leader,
+// Changed returns a channel that is closed once Report has a new epoch: a new role, term, leader,
 // readiness or list of members. It implements healthcheck.Source.
 func (g *Group) Changed(epoch string) <-chan struct{} { return g.role.Changed(epoch) }
 

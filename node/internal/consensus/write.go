@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Commit has a put, a delete or a transaction executed once, and returns its result after a majority
+// Commit executes a put, a delete or a transaction once and returns its result after a majority
 // has it on disk and this node has applied it. A condition or a check that does not hold is not an error:
 // see kv.Result.Status. An error wraps ErrNotApplied or ErrUnknown, and the cause. lock belongs to an
 // optimistic transaction, and is nil for other commands. If it is held, Commit releases it.
@@ -41,7 +41,7 @@ func (g *Group) Commit(ctx context.Context, cmd *kv.Command, lock *KeyLock) (kv.
 
 // WithRetryCheck returns a context with which Commit calls check after each wait for a leader. If check
 // returns an error, Commit makes no further attempt. Unlike context cancellation, this never interrupts
-// an attempt, and costs a write that does not wait nothing.
+// an attempt, and adds no cost to a write that does not wait.
 func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 	return forward.WithRetryCheck(ctx, check)
 }

@@ -148,7 +148,7 @@ func replacedNodes(cfg engine.Config) (names []string, err error) {
 	return names, nil
 }
 
-// beginNewCluster makes a directory that of the only member of a new cluster. The cluster has the
+// beginNewCluster turns a directory into the only member of a new cluster. The cluster has the
 // state of m, and succeeds the clusters in after. beginNewCluster returns the cluster's id.
 func beginNewCluster(d *datadir.Dir, m *kv.Machine, attrs membership.Attributes, store string, after []datadir.Predecessor, log *zap.Logger) (cluster string, err error) {
 	after = datadir.EndedAt(after, m.Index(), m.Term())
@@ -170,8 +170,8 @@ func attributesOf(c engine.Config) membership.Attributes {
 	return membership.Attributes{Name: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
 }
 
-// Survivor is the locked data directory of a stopped member whose cluster has lost its majority for
-// good.
+// Survivor is the locked data directory of a stopped member whose cluster has permanently lost its
+// majority.
 type Survivor struct {
 	Name    string
 	Cluster string
@@ -311,7 +311,7 @@ func (n runningNode) asError() error {
 // runningNodes asks the nodes of the initial cluster, and the others, which member they are. It
 // returns those that have data.
 func runningNodes(ctx context.Context, cfg engine.Config, others []consensus.Member) ([]runningNode, error) {
-	// A member on a busy host may answer late. To miss it would cost its cluster's data.
+	// A member on a busy host may answer late. Missing it would lose its cluster's data.
 	limit := max(10*time.Second, peer.Timeout(cfg.HeartbeatTimeout))
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrDamaged means that a file in the data directory does not contain what the node wrote. Errors
-// that wrap it name the file and the way out.
+// that wrap it identify the file and the fix.
 var ErrDamaged = errors.New("a data file is damaged")
 
 // AdviceAfterLoss tells an operator what to do with a data directory that a node cannot use. It holds for
@@ -19,8 +19,8 @@ const AdviceAfterLoss = "If the other members have a leader, move the directory 
 	"In a single-node cluster, or without a majority, an empty node cannot fetch the data, so " +
 	`run "dengine-node recover" on the member with the newest data. If that fails, run "dengine-node restore" with a backup and a different directory`
 
-// Damaged returns an error that names the damaged file of a data directory, the cause and the way
-// out. It returns cause itself if that wraps ErrDamaged already.
+// Damaged returns an error that names the damaged file of a data directory, the cause and the fix. It
+// returns cause itself if that wraps ErrDamaged already.
 //
 // The node does not ignore damage to data of which it has no second copy. If it lost acknowledged writes
 // or votes, the whole cluster could lose writes. A node that stays down only costs redundancy.

@@ -10,7 +10,7 @@ import (
 // identityFormat is the format of the whole directory. Development builds wrote formats 1 to 4.
 const identityFormat = 5
 
-// checkFormat returns an error that names the way out if a data directory has another format. It
+// checkFormat returns an error that explains the fix if a data directory has another format. It
 // only reads, so the build that wrote the directory can still use it.
 func checkFormat(dir string) error {
 	// After an interrupted restore, only the successor has an identity.

@@ -26,7 +26,7 @@ const (
 	keptPrefix    = "before-"
 )
 
-// BecomeNewCluster makes the directory that of the only member of a new cluster, which succeeds the
+// BecomeNewCluster turns the directory into the only member of a new cluster, which succeeds the
 // clusters in after. It returns the new cluster's id. fill writes the log and the state of the new
 // member into next. If fill fails, the old member stays as it is.
 func (d *Dir) BecomeNewCluster(

@@ -15,8 +15,8 @@ import (
 
 // Writes to an open file succeed even if the file was deleted. So if the data directory is removed,
 // moved or unmounted, the node would continue to acknowledge writes that are lost when its process
-// ends. Therefore the node checks every second that its files are where the next start will look
-// for them.
+// exits. Therefore the node checks every second that its files are where the next start will look for
+// them.
 //
 // Writes that it acknowledges before the check are safe as long as a majority of the members keep
 // their directories. If the directories of a majority disappear within the same second, the writes
@@ -56,9 +56,9 @@ func (d *Dir) Watch() (*Watch, error) {
 	return &Watch{path: path, seen: map[string]os.FileInfo{lockFile: lock}}, nil
 }
 
-// Run blocks until a file is missing, and returns an error that names it. It returns nil when ctx
-// ends. files returns the files that must exist now, except for the lock and the identity, which
-// Run adds.
+// Run blocks until a file is missing, and returns an error that names it. It returns nil when ctx is
+// done. files returns the files that must exist now, except for the lock and the identity, which Run
+// adds.
 func (w *Watch) Run(ctx context.Context, files func() []File) error {
 	for pause := watchInterval; clock.Sleep(ctx, pause); {
 		checked := make(chan error, 1)

@@ -17,7 +17,7 @@ const endFileName = "log.end"
 
 // endFile records the index and term of the last entry that was written to the log. A start compares
 // them with the log, and so detects a log that has lost its end. The log itself cannot show that:
-// raft-wal takes a damaged last write for one that a crash interrupted, and bbolt falls back to an
+// raft-wal mistakes a damaged last write for one that a crash interrupted, and bbolt falls back to an
 // earlier state of its file.
 //
 // The file is overwritten in place after each append, when the entries are already on disk. That

@@ -149,7 +149,7 @@ type walReader struct {
 	offset func(index uint64) (uint32, error) // returns where the frame of an entry begins
 }
 
-// shortBytes is the length up to which a frame is read at a time.
+// shortBytes is the largest frame that is read in a single call.
 const shortBytes = 1 << 10
 
 // GetLog implements types.SegmentReader. raft-wal reads the entries that are long or damaged.

@@ -46,8 +46,8 @@ func (walFS) OpenWriter(dir, name string) (types.WritableFile, error) {
 // tailFile is a segment without the remains of an interrupted append.
 //
 // raft-wal leaves these remains in the file. Once a shorter append has overwritten their beginning,
-// the next start would read frames from the middle of a value. raft-wal also takes the segment for
-// full if the remains have an index frame.
+// the next start would read frames from the middle of a value. raft-wal also treats the segment as full
+// if the remains have an index frame.
 //
 // The remains read as zeros, and are erased before the first write. They are not erased earlier,
 // because they may be acknowledged entries with damage: a start that finds damage changes nothing.

@@ -29,8 +29,8 @@ const (
 	minLogBytes = 256 << 20
 	// minEntries is the minimum of maxEntries, for the same reason.
 	minEntries = 8192
-	// stateBytesPerEntry is how much of a snapshot one log entry pays for. A lower value spares the
-	// disk, and makes a restart longer.
+	// stateBytesPerEntry is how many bytes of state allow one more log entry between snapshots. A lower
+	// value means fewer disk writes but slower restarts.
 	stateBytesPerEntry = 512
 	// minGrowth is how much the log must grow between two snapshots even if the disk lacks space.
 	minGrowth = 1 << 20
@@ -128,7 +128,7 @@ func (s *Store) compact() error {
 	if err := errors.Join(err1, err2); err != nil || first == 0 {
 		return err
 	}
-	// The last entry stays: DeleteRange would take its removal for that of conflicting entries.
+	// The last entry stays: DeleteRange would mistake its removal for the removal of conflicting entries.
 	return s.DeleteRange(first, min(s.Snapshots.last().index, last-1))
 }
 

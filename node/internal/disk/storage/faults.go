@@ -13,8 +13,8 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// Tests inject faults into a running node through a file in the node's data directory, with one
-// fault a line. The file is only read by programs built with the tag faults. "slow" and "clock" are
+// Tests inject faults into a running node through a file in the node's data directory, with one fault
+// per line. The file is only read by programs built with the tag faults. "slow" and "clock" are
 // followed by a space and a duration.
 const (
 	FaultFile   = "fault"  // name of the file

@@ -9,12 +9,12 @@ import (
 )
 
 // A node notices damage to its snapshot or to an old log entry only when it reads them, usually because
-// a follower needs them. If the node stopped then, the cluster would lack two members. So a node
+// a follower needs them. If the node stopped then, the cluster would be down two members. So a node
 // replaces what it has a second copy of:
 //
-//   - The state in memory has all that the snapshot and the applied entries have. The node writes a new
+//   - The state in memory covers the snapshot and all applied entries. The node writes a new
 //     snapshot.
-//   - The snapshot has all that the entries up to its end have. The node removes a damaged one, with all
+//   - The snapshot covers all entries up to its last index. The node removes a damaged one, with all
 //     earlier ones, as a compaction would.
 
 // knownDamage is the damage that a Store has found and can repair.
@@ -53,7 +53,7 @@ func (s *Store) unreadableSnapshot(id, file string, cause error) error {
 		datadir.ErrDamaged, file, cause)
 }
 
-// giveUpEntry notes that a log entry is damaged whose effect is in the state or in the snapshot. The
+// giveUpEntry records damage to a log entry whose effect is already in the state or the snapshot. The
 // next compaction after a snapshot that covers the entry removes it.
 func (s *Store) giveUpEntry(index uint64, cause error) {
 	s.mu.Lock()

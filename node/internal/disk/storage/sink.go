@@ -74,9 +74,9 @@ func (s *Snapshots) removePartial(pattern string) error {
 var errSnapshotStopped = errors.New("the node is stopping")
 
 // errSnapshotOvertaken aborts a snapshot during which the leader has sent a newer one. raft v1.7.3
-// would record the older snapshot as its last one. If the log is empty, raft would then take the
-// older snapshot for the end of the log, and could vote for a candidate that lacks entries that
-// this node has acknowledged.
+// would record the older snapshot as its last one. If the log is empty, raft would then treat the older
+// snapshot as the end of the log, and could vote for a candidate that lacks entries that this node has
+// acknowledged.
 var errSnapshotOvertaken = errors.New("snapshot no longer needed: the leader has sent a newer one")
 
 // snapshotSink writes one snapshot.

@@ -35,10 +35,10 @@ type Config struct {
 	MaxEntryBytes uint64        // size of the largest entry on disk
 	DiskTimeout   time.Duration // a write that takes longer counts as stuck
 	// BeforeWrite is called before each write of the log, the term or the vote, which fails with its
-	// error. The simulator makes disks slow with it. It may be nil.
+	// error. The simulator uses it to slow down disks. It may be nil.
 	BeforeWrite func() error
-	// WrapLog returns what the Store uses in place of the files of the log. The simulator sees with it
-	// what reaches the disk. It may be nil.
+	// WrapLog returns what the Store uses in place of the files of the log. The simulator uses it to
+	// see what reaches the disk. It may be nil.
 	WrapLog func(LogDisk) LogDisk
 	// Raft returns the raft that uses the Store, or nil until it runs. Until then, StoreLogs syncs all
 	// entries before it returns. The function is nil for a Store that no raft uses.

@@ -23,11 +23,11 @@ var ErrDiskStuck = errors.New("the disk is not responding")
 // whose disk is stalled would therefore stay leader forever. To prevent that, the transport calls Check
 // and sends no such messages while the disk is stuck.
 //
-// Giving way helps only if the next leader's disk is faster, and cloud volumes are often throttled
+// Stepping aside helps only if the next leader's disk is faster, and cloud volumes are often throttled
 // together. So the limit follows the disk. It is twice the duration of the last write, and each fast
 // write halves it, down to the disk timeout. A leader steps aside at its first slow write. If the next
-// one is slow too, it is patient, because it has just written its term and its vote. A leader that
-// finds a majority to be faster loses its patience: see NoteFasterMajority.
+// leader is slow too, it stays, because writing its term and vote has just raised its limit. The limit
+// is reset if a leader finds that a majority is faster: see NoteFasterMajority.
 //
 // DiskWatch never abandons a write that hangs. The write may still complete, and then the log would
 // hold entries that raft does not know of.
@@ -53,7 +53,7 @@ type diskWrite struct {
 	began time.Time
 }
 
-// maxLimit is how many disk timeouts the limit for a write can grow to.
+// maxLimit caps the time limit for a write, as a multiple of the disk timeout.
 const maxLimit = 10
 
 // NewDiskWatch returns a DiskWatch that calls unstuck after each write that took longer than its limit.
@@ -69,13 +69,13 @@ func NewDiskWatch(timeout time.Duration, unstuck func(took time.Duration, write 
 }
 
 // NoteFasterMajority is for a leader that has found the disks of a majority to be faster. It makes the
-// disk timeout the limit again, also for the present write.
+// disk timeout the limit again, including for the current write.
 //
 // A slow write may complete before the followers notice the silence, and the leader then stays. That is
 // best after a single one. But if more follow, each would interrupt the service again. And if a write
-// completes while the followers begin an election, the slow node would win it with its longer log. So once
-// slow writes have taken two of the last maxLimit disk timeouts, it returns an error that wraps
-// ErrDiskStuck, and the leader must step aside.
+// completes while the followers begin an election, the slow node would win it with its longer log.
+// Therefore, once slow writes add up to two disk timeouts within a window of maxLimit disk timeouts, it
+// returns an error that wraps ErrDiskStuck, and the leader must step aside.
 func (w *DiskWatch) NoteFasterMajority() error {
 	w.limit.Store(int64(w.timeout))
 	var stalled time.Duration
@@ -94,7 +94,7 @@ func (w *DiskWatch) LongestStall() time.Duration {
 	return slices.Max(append(w.recentStalls(), 0))
 }
 
-// recentStalls returns the durations of the recent writes that took at least the disk timeout, and have
+// recentStalls returns the durations of the recent writes that took at least the disk timeout, and
 // completed within the last maxLimit disk timeouts.
 func (w *DiskWatch) recentStalls() []time.Duration {
 	isFast := func(took time.Duration) bool { return took < w.timeout }

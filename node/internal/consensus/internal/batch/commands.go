@@ -33,8 +33,8 @@ func (c *Commands) Add(cmd *kv.Command, maxBytes int) bool {
 	return true
 }
 
-// prefixWeight makes the deletion of a prefix count as the keys that it may meet. So a log entry has
-// few such commands, and reads do not wait long while it is applied.
+// prefixWeight weights a prefix delete by the keys it may touch. This way a log entry holds few such
+// commands, and reads do not wait long while it is applied.
 const prefixWeight = 16 * kv.MaxTxnKeys
 
 func extraWeight(cmd *kv.Command) int {

@@ -22,9 +22,9 @@ const (
 	// entriesInFlight is how many log entries may be in flight at a time. Further proposals wait, and
 	// share the next entry. With few clients, no proposal ever waits.
 	entriesInFlight = 4
-	// slowCommit is the duration of a commit from which only one entry is in flight, unless entries are
-	// full. A follower syncs each append separately. So on its slow disk, a write would wait for all entries
-	// before its own.
+	// slowCommit is the commit latency at which the Proposer drops to one entry in flight, unless
+	// entries are full. A follower syncs each append separately. So on its slow disk, a write would
+	// wait for all entries before its own.
 	slowCommit = time.Second
 	// MaxEntryCommands is the greatest number of commands in an entry. Reads wait while an entry is
 	// applied.

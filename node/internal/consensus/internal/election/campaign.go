@@ -102,8 +102,8 @@ func (e *Elections) tryElection(ctx context.Context, s Suspicion) outcome {
 	if e.mayStillWin() { // another election would discard the votes that are on their way
 		return outcome{pause: electionWait}
 	}
-	// A leader polls only to release its last followers. The responses show that a majority is within its
-	// reach, so electing it again would gain nothing.
+	// A leader only polls so that its remaining followers stop waiting for it. The responses show that
+	// a majority is within its reach, so electing it again would gain nothing.
 	if e.raft.State() == raft.Leader {
 		return outcome{pause: electionWait}
 	}
@@ -127,8 +127,8 @@ func withoutLeader(supporters []Rank, needed int) []Rank {
 	return others
 }
 
-// hasWaitedEnough reports whether the polls of this node have found a majority, but also a better rank, for
-// two heartbeat timeouts.
+// hasWaitedEnough reports whether, for two heartbeat timeouts, this node's polls have found a majority
+// but also a higher-ranked voter.
 func (e *Elections) hasWaitedEnough(own Rank, supporters []Rank, needed int) bool {
 	isOutranked := len(supporters) >= needed && slices.ContainsFunc(supporters, func(r Rank) bool { return r.precedes(own) })
 	if !isOutranked {

@@ -100,7 +100,8 @@ func (e *Elections) awaitBreak(ctx context.Context, live *livenessConn) bool {
 //
 // If the same process responds, investigate returns a new liveness connection. Otherwise it returns
 // nil once the leader or the term has changed, or after a heartbeat timeout, and watchLeader starts
-// again. It keeps dialling after a proof, because a late append of the dead leader ends a suspicion.
+// again. It keeps dialling even after a crash is proven, because a late append of the dead leader ends
+// a suspicion.
 func (e *Elections) investigate(ctx context.Context, old *livenessConn) *livenessConn {
 	ctx, cancel := context.WithTimeout(ctx, e.timeouts.Heartbeat)
 	defer cancel()

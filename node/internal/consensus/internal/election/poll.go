@@ -14,7 +14,7 @@ import (
 // poll sends a request to several voters concurrently, and returns the ranks of those that grant it. It
 // returns when all have responded, when the needed number has granted the request, or after the
 // port's timeout. It gives all voters slowVoterWait to respond, or a quarter more than the needed ones
-// took. since is that of the suspicion.
+// took. since is the suspicion's Since.
 func (e *Elections) poll(ctx context.Context, since time.Time, voters []string, needed int, req SupportRequest) (granted []Rank) {
 	began := clock.Now()
 	e.askedAt.Store(&began)

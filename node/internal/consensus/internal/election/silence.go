@@ -18,7 +18,7 @@ const (
 	// noLeaderTicks is how long a node that knows no leader waits after its last contact. A vote
 	// that it grants counts as contact, so the candidate has this long to win.
 	noLeaderTicks = 6
-	// startTicks is how long a node waits that has heard from no leader since it started. If there
+	// startTicks is how long a node waits if it has not heard from a leader since it started. If there
 	// is a leader, its transport repeats a failed heartbeat every 50 ms.
 	startTicks = 2
 )

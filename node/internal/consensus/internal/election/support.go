@@ -49,7 +49,8 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 	case "":
 		e.suspectNoLeader(clock.Now())
 	case from.ID:
-		// A leader's log ends in its own term. An earlier one shows a request from before its election.
+		// A leader's last entry is from its own term, so an earlier term means that the request
+		// predates its election.
 		if req.Rank.Term >= e.raft.CurrentTerm() {
 			e.suspect(e.newSuspicion(from.ID, clock.Now(), errLeaderAsks))
 		}

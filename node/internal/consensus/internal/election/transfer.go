@@ -22,7 +22,7 @@ import (
 const (
 	// transferPause is the pause between two searches for a target, and two requests to raft.
 	transferPause = 5 * time.Millisecond
-	// abortTimeouts is for how many election timeouts abortTransfer waits for a leader. A busy
+	// abortTimeouts is how many election timeouts abortTransfer waits for a leader. A busy
 	// machine needs more than one.
 	abortTimeouts = 4
 )

@@ -66,7 +66,7 @@ func New(cfg Config) *Forwarder {
 	}
 }
 
-// Commit has a write executed once, and returns its result after this node has applied it. It waits
+// Commit executes a write once and returns its result after this node has applied it. It waits
 // for a leader until ctx is done. token is the result of AcquireLock, or 0. An error wraps
 // outcome.ErrNotApplied or outcome.ErrUnknown.
 func (f *Forwarder) Commit(ctx context.Context, c *kv.Command, token LockToken) (kv.Result, error) {

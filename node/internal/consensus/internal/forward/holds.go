@@ -12,8 +12,8 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Contender is one transaction across its conflicts. It decides with which locks the transaction asks
-// for a hold. The zero value is a transaction without conflicts.
+// Contender is one transaction across its conflicts. It decides which of the transaction's lock
+// requests also ask for a hold. The zero value is a transaction without conflicts.
 type Contender struct {
 	conflicts int
 	reads     []kv.Range // of the last run, if the next lock asks for a hold
@@ -36,7 +36,8 @@ func (c *Contender) NoteConflict(txn *kv.Txn, took time.Duration) {
 	}
 }
 
-// noteHold records that a lock has had a hold. If that does not help, ever more locks go without one.
+// noteHold records that a lock came with a hold. If holds do not help, they are requested less and less
+// often.
 func (c *Contender) noteHold() {
 	c.gap = max(1, 2*c.gap)
 	c.skip = c.gap
@@ -112,8 +113,8 @@ func (h *hold) hasEnded() bool {
 // maxHolds limits the holds that each write is compared with.
 const maxHolds = 64
 
-// holds has the leader's holds. A hold that has ended stays in the list for as long again as it has
-// lasted. No other hold gets its keys in that time, so writes run at least half of the time.
+// holds has the leader's holds. A hold that has ended stays in the list for the same length of time as
+// it lasted. Its keys cannot be held again during that time, so writes run at least half of the time.
 type holds struct {
 	mu   sync.Mutex              // orders the changes of list
 	list atomic.Pointer[[]*hold] // replaced on each change, so that writes need no lock

@@ -129,7 +129,7 @@ func (f *Forwarder) Serve(conn net.Conn, member string) {
 	server.ServeConn(s.conn) // returns after all calls
 }
 
-// Settle returns the commit index, if this node has led without a pause since term began. All
+// Settle returns the commit index, if this node has led continuously since term began. All
 // proposals on earlier links then have a certain outcome, at or before that index.
 func (s *linkServer) Settle(term uint64, index *uint64) error {
 	r := s.f.cfg.Replica
@@ -163,7 +163,7 @@ type LockRequest struct {
 	Timeout time.Duration
 }
 
-// AcquireLock returns when the lock is granted, or its time is over.
+// AcquireLock returns when the lock is granted, or the wait times out.
 func (s *linkServer) AcquireLock(q *LockRequest, resp *LockResponse) error {
 	ctx, cancel := context.WithTimeout(s.conn.ctx, q.Timeout)
 	defer cancel()

@@ -64,7 +64,8 @@ func (f *Forwarder) grantLock(ctx context.Context, q *LockRequest) LockResponse 
 	resp := f.locks.await(ctx, q.Keys, q.Hold)
 	if resp.HasHold {
 		// Writes from before the hold may be on their way through the log, and the transaction must read
-		// them. They are applied once a later entry is. After an error, the transaction only loses again.
+		// them. They are applied once a later entry is. An error merely means that the transaction
+		// conflicts again.
 		_, _ = f.cfg.Propose(ctx, &kv.Command{Op: kv.OpTick})
 	}
 	return resp
@@ -87,7 +88,7 @@ func (f *Forwarder) ReleaseLock(token LockToken) {
 }
 
 // lockQueues has the leader's queues of transactions, by key. A lock joins all its queues at
-// once, so all queues have the same order, and no locks wait for each other in a circle.
+// once, so all queues have the same order, and no locks wait for each other in a cycle.
 type lockQueues struct {
 	mu     sync.Mutex
 	queues map[string][]*keyLock
@@ -177,9 +178,9 @@ func (q *lockQueues) firstTaken(txn *kv.Txn) int {
 const maxLockKeys = 16
 
 // LockKeys returns the keys for which a transaction waits after a check has failed: the key of that
-// check, and those that it has read and written. With the first alone, a transfer between two hot
-// keys could lose at each of them in turn. A key that it only reads may be one that all others read
-// too.
+// check, and those that it has read and written. With only the failed check's key, a transfer between
+// two hot keys could conflict on each of them in turn. A key that it only reads may be one that all
+// others read too.
 func LockKeys(txn *kv.Txn, failed int) []string {
 	keys := []string{txn.Checks[failed].Range.Key}
 	for _, change := range txn.Changes[:min(len(txn.Changes), maxLockKeys)] {

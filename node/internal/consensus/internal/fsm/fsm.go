@@ -133,7 +133,7 @@ func (f *FSM) decode(l *raft.Log) error {
 // Apply implements raft.FSM.
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
-// publish stores how far the machine is, and wakes the callers of Await.
+// publish records the machine's progress and wakes the callers of Await.
 func (f *FSM) publish() {
 	f.Format.Store(f.machine.Format())
 	f.Term.Store(f.machine.Term())

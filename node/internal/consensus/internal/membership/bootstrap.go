@@ -39,8 +39,8 @@ const (
 // first start at which n2 is late.
 //
 // A node whose name only continues the pattern need not respond, and never bootstraps a cluster. Its
-// data count if it lists the same names. Otherwise it is a neighbour: n{1..3} and n{4..6} can be
-// two clusters.
+// data counts if it lists the same names. Otherwise it is a neighbour: n{1..3} and n{4..6} can be two
+// clusters.
 func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (Step, string) {
 	names := slices.Sorted(slices.Values(self.InitialMembers))
 	var withData Directory

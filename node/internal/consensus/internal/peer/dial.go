@@ -102,7 +102,7 @@ func DescribeFailure(addrs []string, err error) string {
 }
 
 // dial connects to the node with this name at an address. If the name is "", any node of the CA can
-// respond. TCP and TLS may each take step. TCP takes at most Config.Timeout, because even a slow
+// respond. TCP and TLS may each take up to step. TCP takes at most Config.Timeout, because even a slow
 // host responds to it immediately.
 func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) (net.Conn, error) {
 	connectTimeout := min(step, p.Timeout)
@@ -123,7 +123,7 @@ func (p *Port) dial(ctx context.Context, name, addr string, step time.Duration) 
 	return c, err
 }
 
-// connectTo opens a connection to an address, and makes the handshake with the member to.
+// connectTo opens a connection to an address, and performs the handshake with the member whose id is to.
 func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outbound, error) {
 	conn, err := p.dial(ctx, p.Node.NameOf(to), addr, p.StallTimeout())
 	if err != nil {
@@ -145,7 +145,7 @@ func (p *Port) connectTo(ctx context.Context, kind byte, to, addr string) (*Outb
 	return c, nil
 }
 
-// greet makes the handshake with the member to over a new connection to its address.
+// greet performs the handshake with the member whose id is to, over a new connection to its address.
 func (p *Port) greet(ctx context.Context, c net.Conn, kind byte, to, addr string) (reply HelloReply, err error) {
 	own := p.Node.Identity()
 	hello := p.self

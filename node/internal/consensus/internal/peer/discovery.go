@@ -57,8 +57,8 @@ func (r DiscoveryResponse) Knows(key, cluster string) bool {
 }
 
 // Discover asks the node at an address which member it is. With TLS, the node's certificate must
-// have the name in the response. TCP, TLS and the response may each take step, so a slow network
-// needs no longer limit than a node that hangs.
+// have the name in the response. TCP, TLS and the response may each take up to step, which allows for a
+// slow network without a longer wait for a hung node.
 func (p *Port) Discover(ctx context.Context, addr string, req DiscoveryRequest, step time.Duration) (resp DiscoveryResponse, err error) {
 	req.Member = p.self.Member
 	req.Nonce = newNonce()

@@ -26,9 +26,9 @@ import (
 // a different history, its directory is an older copy. All peers refuse that process, so it cannot
 // vote or acknowledge.
 //
-// No number of starts hides a copy. Each side of a handshake asks for the ids of the incarnations that
-// it knows of the other side, however old they are. A directory forgets ids only when all members have
-// accepted a later incarnation.
+// Restarting a copy many times does not hide it. Each side of a handshake asks for the ids of the
+// incarnations that it knows of the other side, however old they are. A directory forgets ids only when
+// all members have accepted a later incarnation.
 //
 // Two cases are not detected. A copy may have been made while the node ran, and restored before the
 // next start. Or all members that know of a later incarnation may be down.
@@ -278,7 +278,7 @@ func (s *Incarnations) update(member, name string, history incarnationHistory, i
 	return nil
 }
 
-// notePassedOn notes a history of a member that another member has passed on, if it is news. save
+// notePassedOn notes a history of a member that another member has passed on, if it is new. save
 // stores it.
 func (s *Incarnations) notePassedOn(member, name string, history incarnationHistory) {
 	s.mu.Lock()
@@ -393,8 +393,8 @@ func (p *Port) learnIncarnations(sender string, histories map[string]incarnation
 	}
 	r.isLearning = true
 	p.wg.Go(func() {
-		// Most news arrives from the members themselves within a moment, for example after all nodes
-		// have restarted. It then needs no question to the others.
+		// Most updates arrive from the members themselves a moment later, for example after all nodes
+		// have restarted, and then there is no need to ask the others.
 		clock.Sleep(p.ctx, refillPause)
 		maps.DeleteFunc(histories, isOld)
 		if len(histories) > 0 && !p.Node.WasRemoved(sender) && p.ctx.Err() == nil {

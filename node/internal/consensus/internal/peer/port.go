@@ -255,7 +255,7 @@ type caller struct {
 	sender Sender
 }
 
-// handle makes the handshake, and then serves the connection.
+// handle performs the handshake, and then serves the connection.
 func (p *Port) handle(c *inbound) {
 	defer p.ln.Release(&c.limit)
 	var kind byte

@@ -19,7 +19,7 @@ import (
 // Time is counted in ticks of this process, so a pause of this process stalls no connection.
 
 const (
-	// stallTimeouts is how many times Config.Timeout the longer limit is. A vote may wait for three
+	// stallTimeouts is the longer limit, as a multiple of Config.Timeout. A vote may wait for three
 	// fsyncs of two seconds, and a round trip.
 	stallTimeouts = 5
 	// ticksPerTimeout is how often the connections are checked in each Config.Timeout.

@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// encrypt makes the TLS handshake of an accepted connection. It returns the names of the nodes in
+// encrypt performs the TLS handshake of an accepted connection. It returns the names of the nodes in
 // the caller's certificate, or nil if the connection is plain. No other program may use this port.
 func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 	if c.Conn, err = certs.Accept(c.raw, p.Certs.Server(), p.TLS); err != nil {

@@ -62,7 +62,7 @@ func (l *leader) Run(round *Round) {
 	}
 }
 
-// begin begins to count the confirmations of a claim. It returns the number for the requests.
+// begin starts counting the confirmations of a claim. It returns the number for the requests.
 func (l *leader) begin(claim commitClaim) (number uint64, confirmed chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

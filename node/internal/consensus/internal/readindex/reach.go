@@ -11,8 +11,8 @@ import (
 )
 
 // maxUnansweredChecks is how many checks in a row the leader must leave unanswered before it counts
-// as unreachable. They take as long as Config.RequestTimeout. Each costs an idle leader more than its
-// few bytes suggest, since it wakes the process.
+// as unreachable. They take as long as Config.RequestTimeout. Each check costs an idle leader more than
+// its size suggests, since it wakes the process.
 const maxUnansweredChecks = 3
 
 // reachability checks whether this node can connect to its leader, without which it serves no

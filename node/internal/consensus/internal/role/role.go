@@ -21,7 +21,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Reporter makes the reports of this node. It implements healthcheck.Source.
+// Reporter produces this node's reports. It implements healthcheck.Source.
 type Reporter struct {
 	Config
 	waitReason atomic.Pointer[string] // see SetWaitReason

@@ -26,7 +26,7 @@ var ErrHasData = errors.New("this node or another already belongs to a cluster, 
 const restoreTimeout = 45 * time.Second
 
 // Restore bootstraps a cluster from the file admin.BackupFile in the data directory. This node is its
-// only member, and the others join as usual. The rule is that for every new cluster: this node is
+// only member, and the others join as usual. The same rule applies as for any new cluster: this node is
 // the first initial member, and all initial members respond that they are empty. So Restore cannot
 // replace data.
 func (j *Joiner) Restore() error {

@@ -42,8 +42,8 @@ type Roster struct {
 	applicants sync.Map      // the last applicant with each name
 	statuses   sync.Map      // the last status of each member, by id
 	// checking has the applicants that noteApplicant checks, by name, or by id if they are members.
-	// Each is checked once at a time, because any program can ask, and its connection takes the
-	// place of another one in the meantime.
+	// Only one check runs per applicant at a time, because any program can apply, and its connection
+	// occupies a slot for the duration of the check.
 	checking sync.Map
 }
 
@@ -208,7 +208,7 @@ func (r *Roster) makeNextChange(ctx context.Context) bool {
 	return true
 }
 
-// isSteady reports whether certainly no change is needed: there are no applicants, all members
+// isSteady reports whether it is certain that no change is needed: there are no applicants, all members
 // respond, and all are voters or permanent learners. It sends no requests.
 func (r *Roster) isSteady(term uint64) bool {
 	if len(r.currentApplicants()) > 0 {

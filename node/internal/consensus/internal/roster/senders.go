@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file finds out which peer.Sender a node is. Package peer has the rights of each, and its
-// DESIGN.md the reasons.
+// This file finds out which peer.Sender a node is. Package peer defines what each may send, and its
+// DESIGN.md explains why.
 
 // Excludes implements peer.Node. This node's log is proof only while the node leads, or follows a
 // member that it knows. Otherwise, the members may have changed while this node was away.

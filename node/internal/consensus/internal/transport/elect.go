@@ -27,7 +27,8 @@ const (
 // CallElection returns false if isJustified does, or if raft is busy for longer than timeout. A
 // raft that is a candidate already ignores the call: see EndCandidacy.
 //
-// The absent voters are asked too, but MayWin counts on one only after NoteAbility has found it able.
+// The absent voters are asked too, but MayWin counts on one only after NoteAbility has confirmed that
+// it can vote.
 func (t *Transport) CallElection(timeout time.Duration, isJustified func() bool, absent ...raft.ServerID) bool {
 	return t.sendToRaft(timeout, func() any {
 		if !isJustified() {
@@ -143,8 +144,8 @@ type handover struct {
 }
 
 // IsHandingOver reports whether this leader has asked a peer to call an election. The voters then
-// elect that peer although they hear this leader, which may learn of it only later. If the term continues,
-// the handover ends after twice Config.HeartbeatTimeout, when raft gives it up too.
+// elect that peer although they hear this leader, which may learn of it only later. If the term does
+// not change, the handover expires after twice Config.HeartbeatTimeout, when raft gives it up too.
 func (t *Transport) IsHandingOver(term uint64) bool {
 	h := t.handover.Load()
 	return h != nil && h.term == term && time.Since(h.sent) < 2*t.cfg.HeartbeatTimeout

@@ -18,9 +18,9 @@ const maxEntries = 1024
 
 // appendFollowing adds the next entries of the leader's log, up to last, as long as they fit in the
 // request. raft reads only eight entries at a time, because it does not know their size, and then
-// waits for the response or for its commit timeout. A follower that is far behind would need very
-// long. raft continues after the last entry that the request has after the call: see boundBytes. An
-// entry with a later term than the request belongs to another leader.
+// waits for the response or for its commit timeout. A follower that is far behind would take a very
+// long time to catch up. raft continues after the last entry that the request has after the call: see
+// boundBytes. An entry with a later term than the request belongs to another leader.
 func appendFollowing(entries []*raft.Log, term, last uint64, maxBytes int, get func(uint64, *raft.Log) error) []*raft.Log {
 	if len(entries) == 0 {
 		return entries

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raft keeps a leader for as long as its heartbeats pass, even if it commits nothing. So a leader
+// raft keeps a leader for as long as its heartbeats get through, even if it commits nothing. So a leader
 // steps aside if it holds up the commits itself, and a majority without it is ready to continue. It then
 // sends nothing until the next term, and the others replace it as they would a silent leader.
 //

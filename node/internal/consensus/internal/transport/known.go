@@ -2,10 +2,10 @@ package transport
 
 import "github.com/hashicorp/raft"
 
-// raft v1.7.3 handles messages wrongly that overlap with what a follower has:
+// raft v1.7.3 mishandles messages that overlap with what a follower already has:
 //
-//   - It rejects an append whose previous entry is covered by the snapshot, because it searches the
-//     entry only in the log. The leader then sends its snapshot again.
+//   - It rejects an append whose previous entry is covered by the snapshot, because it only looks for
+//     the entry in the log. The leader then sends its snapshot again.
 //   - It installs every snapshot. It goes back to an older state, and removes entries after the
 //     snapshot that it may have acknowledged.
 //   - After it has installed a snapshot, it still takes the last entry of the old log for its last
@@ -41,7 +41,7 @@ func (t *Transport) awaitIdleRaft() error {
 }
 
 // dropKnownEntries removes the applied entries from an append whose previous entry is applied, but not
-// in the log. The append then names no previous entry, so raft searches none. Each later leader has
+// in the log. The append then names no previous entry, so raft does not look for one. Each later leader has
 // all entries that are committed here (Raft, figure 3: Leader Completeness), and raft rejects the
 // append of an earlier one.
 func (t *Transport) dropKnownEntries(a *raft.AppendEntriesRequest) {

@@ -19,7 +19,7 @@ const (
 	// maxAdaptiveTimeout is the longest heartbeat timeout that a leader shortens. An operator who sets
 	// a longer one expects long pauses, and wants no election at the first one.
 	maxAdaptiveTimeout = time.Second
-	// delayFactor is how many times the longest recent delay a leader timeout is.
+	// delayFactor is the ratio of the leader timeout to the longest recent delay.
 	delayFactor = 3
 	// heartbeatsPerTimeout leaves half of the timeout for delays. With 3, an idle leader needed 60% more
 	// CPU time than with raft's heartbeats alone.
@@ -51,7 +51,8 @@ func (m *recentMax[T]) add(value T, age time.Duration) T {
 }
 
 // delays has the recent delays from which a leader derives its timeouts. A delay of limit or more does
-// not count, because no timeout would have bridged it. So an outage slows no later failover.
+// not count, because no timeout would have covered it. This keeps an outage from slowing down later
+// failovers.
 type delays struct {
 	limit time.Duration // the heartbeat timeout
 	began time.Time     // of the first period of each recentMax

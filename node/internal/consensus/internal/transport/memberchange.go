@@ -41,7 +41,7 @@ const admissionPoll = 5 * time.Millisecond
 // this node stops leading. It returns an error if the transport closes.
 //
 // The next leader may lack that entry. A node with an empty log then asks to join again, but a node with
-// entries takes itself for a member that was removed. No commit needs a learner, so the wait ends.
+// entries assumes that it was removed. No commit needs a learner, so the wait ends.
 func (t *Transport) awaitAdmission(peer raft.ServerID, term uint64) error {
 	r := t.cfg.Raft()
 	if matched, _ := t.cfg.PeerProgress.Matched(peer, term); r == nil || matched > 0 {

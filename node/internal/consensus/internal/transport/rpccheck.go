@@ -24,10 +24,10 @@ import (
 
 const (
 	// maxTermLeap is the largest difference between the term of a message and this node's term. It
-	// is enough for ten elections a second during 13 years, and so small that a few wrong messages
+	// is enough for ten elections a second for 13 years, yet small enough that a few wrong messages
 	// cannot use up the terms.
 	maxTermLeap = 1 << 32
-	// maxLogIndex is larger than any real index, and so small that later additions cannot overflow.
+	// maxLogIndex is larger than any real index, yet small enough that later additions cannot overflow.
 	maxLogIndex = 1 << 62
 	// maxPeerAddr is the size limit of the address that raft stores with a vote: a host name of 253
 	// bytes, and a port.

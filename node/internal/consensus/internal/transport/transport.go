@@ -29,8 +29,8 @@ type Transport struct {
 	// ReceivedIndex has the index of the last received entry. readindex.Reader asks the leader
 	// whether it is committed.
 	ReceivedIndex chan uint64
-	// Changed must be notified at each observation of raft. The transport also notifies it when a peer
-	// responds that was unreachable.
+	// Changed must be notified at each observation of raft. The transport also notifies it when an
+	// unreachable peer responds again.
 	Changed syncs.Signal
 
 	cfg          Config
@@ -150,7 +150,7 @@ func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, arg
 	if err := t.cfg.Gate.Check(); err != nil {
 		return err
 	}
-	// Otherwise, raft's shutdown would wait for peers that hang.
+	// Otherwise, raft's shutdown would wait for hung peers.
 	if r := t.cfg.Raft(); r != nil && r.State() == raft.Shutdown {
 		return raft.ErrRaftShutdown
 	}

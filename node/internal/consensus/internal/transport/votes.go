@@ -101,7 +101,7 @@ func (t *Transport) HasMissedRequest(askedInTerm uint64, before time.Time) bool 
 
 // NoteAbility notes whether a voter can vote at present. MayWin does not count on one that cannot,
 // because its disk is stalled or the request has not arrived, although that request stays open.
-// That begins once the voter has been unable for grace.
+// This takes effect once the voter has been unable to vote for the grace period.
 func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration) {
 	c := &t.tally
 	c.mu.Lock()
@@ -120,7 +120,7 @@ func (t *Transport) NoteAbility(voter raft.ServerID, canVote bool, grace time.Du
 
 // MayWin reports whether a majority of the voters may still vote for this node in its last
 // election. A vote is on its way until its request fails, however slow the voter's disk is. Once all
-// requests have a result, raft has timeout to count them. It has as long for the first request.
+// requests have a result, raft has timeout to count them. It has the same time to send the first request.
 func (t *Transport) MayWin(voters int, timeout time.Duration) bool {
 	c := &t.tally
 	c.mu.Lock()
