@@ -49,12 +49,12 @@ func TestFindings(t *testing.T) {
 	t.Parallel()
 	silent := func(m *doctor.Response) { m.Status, m.Answered, m.Silent = nil, time.Time{}, "connection refused" }
 	follows := func(m *doctor.Response) { // no leader
-		m.Status.Role, m.Status.Ready, m.Status.Reason = healthcheck.RoleFollower, false, "it knows no leader"
+		m.Status.Role, m.Status.Ready, m.Status.Reason = healthcheck.RoleFollower, false, "it has no known leader"
 	}
 	emptied := func(m *doctor.Response) {
 		s := m.Status
 		m.Status = &engine.Status{Report: healthcheck.Report{
-			ID: m.ID, Member: "new-" + s.Member, Role: healthcheck.RoleStarting, Reason: "its directory is empty, and it waits for a leader to let it in",
+			ID: m.ID, Member: "new-" + s.Member, Role: healthcheck.RoleStarting, Reason: "its data directory is empty, and it is waiting for a leader to admit it",
 		}, Version: s.Version, Now: s.Now, Settings: s.Settings}
 	}
 	removed := func(m *doctor.Response, from []doctor.Response) {
@@ -145,7 +145,7 @@ func TestFindings(t *testing.T) {
 		{"a first start", 3, func(m []doctor.Response) {
 			for i := range m {
 				emptied(&m[i])
-				m[i].Member.Member, m[i].Status.Reason = "", "a new cluster begins when all of n1, n2, n3 have been up together, and it waits for n3"
+				m[i].Member.Member, m[i].Status.Reason = "", "a new cluster will start once all of n1, n2, n3 are running; waiting for n3"
 			}
 			m[0].Status.Unreachable = map[string]string{"n3": "10.0.0.33:9081: no route to host"}
 		}, 4},
