@@ -64,7 +64,7 @@ func TestFlagsOfAProgramAreSettings(t *testing.T) {
 		{env: "DENGINE_PAGE_SIZE=6", args: "-v --page-size 7", want: "7 hunter2 [ada bob]\n"},
 		{env: "DENGINE_PAGE_SIZE=many", want: "environment DENGINE_PAGE_SIZE: page_size: ", fails: true},
 		{args: "--check", want: "# mail_password = (not shown) # " + file + "\n"},
-		{args: "--help", want: "items on a page [$DENGINE_PAGE_SIZE]"},
+		{args: "--help", want: "items on a page"},
 		{args: "--version", want: " on dengine " + buildinfo.Version()},
 		{env: programEnv + "=data_dir", want: "--data_dir and --data-dir would both be DENGINE_DATA_DIR", fails: true},
 	} {

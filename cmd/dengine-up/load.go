@@ -13,24 +13,27 @@ import (
 func (a *app) loadCommand() *cli.Command {
 	l := launcher.DefaultLoadConfig()
 	return &cli.Command{
-		Name: "load", Usage: "send writes and reads, and show every second what clients notice, until Ctrl-C", ArgsUsage: "[PATH]",
-		Description: "Kill, pause or cut off a node meanwhile. At the end, load checks that every acknowledged write\n" +
-			"is there exactly once, and deletes its keys. The exit status is 1 if a write was lost or repeated.\n\n" +
-			"With a PATH such as /, load sends GET requests for that path, and shows the statuses of the\n" +
-			"responses. This works with every program that --node-cmd runs.",
+		Name: "load", Category: "Testing", Usage: "send writes and reads and report what clients see", ArgsUsage: "[PATH]",
+		Description: `Runs until Ctrl-C and prints a line every second. Try killing, pausing or partitioning a node
+while it runs. At the end, load checks that every acknowledged write was applied exactly once
+and deletes its keys. The exit status is 1 if a write was lost or duplicated.
+
+Given a PATH such as /, load instead sends GET requests for that path and reports the response
+statuses. This works with any application run by --node-cmd.`,
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "writers", Value: l.Writers, Destination: &l.Writers,
-				Usage: "number of clients that write, each one request at a time"},
+				Usage: "run `N` writers, each sending one request at a time"},
 			&cli.IntFlag{Name: "readers", Value: l.Readers, Destination: &l.Readers,
-				Usage: "number of clients that read the written keys, or request PATH"},
+				Usage: "run `N` readers, which read the written keys or request PATH"},
 			&cli.IntFlag{Name: "rate", Value: l.Rate, Destination: &l.Rate,
-				Usage: "requests per second of all clients together; 0: no limit"},
+				Usage: "send `N` requests per second in total, or 0 for no limit"},
 			&cli.DurationFlag{Name: "for", Destination: &l.For,
-				Usage: "stop after this duration"},
+				Usage: "stop after `DURATION`"},
 			&cli.StringFlag{Name: "at", Destination: &l.At,
-				Usage: "HOST:PORT of another cluster's balancer or leader"},
+				Usage: "target another cluster's balancer or leader at `HOST:PORT`"},
 			&cli.StringFlag{Name: "certs", Destination: &l.Certs,
-				Usage: "directory with ca.crt, if --at names a port with TLS; the secret of a token is read from DENGINE_TOKEN"},
+				Usage: "connect to --at over TLS, trusting the ca.crt in `DIR`\n" +
+					"If the cluster requires a token, put the secret in DENGINE_TOKEN."},
 		},
 		Action: interruptible(func(ctx context.Context, c *cli.Context) error {
 			if c.NArg() > 1 {

@@ -24,8 +24,8 @@ func DefaultLogConfig() LogConfig { return LogConfig{Level: "info", Format: "jso
 // Settings returns the program's settings that set the fields of c.
 func (c *LogConfig) Settings() []settings.Setting {
 	return []settings.Setting{
-		{Name: "log-level", Usage: "lowest level that is logged: debug, info, warn or error", Value: settings.String(&c.Level)},
-		{Name: "log-format", Usage: "json or console", Value: settings.String(&c.Format)},
+		{Name: "log-level", Category: "Logging", Usage: "minimum `LEVEL`: debug, info, warn or error", Value: settings.String(&c.Level)},
+		{Name: "log-format", Category: "Logging", Usage: "log `FORMAT`: console or json", Value: settings.String(&c.Format)},
 	}
 }
 

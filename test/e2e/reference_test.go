@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"encoding/json"
 	"fmt"
 	"maps"
 	"net"
@@ -12,7 +13,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"unicode/utf8"
 
+	"github.com/dengine/dengine/internal/program/settings"
 	"github.com/dengine/dengine/test/golden"
 	"github.com/dengine/dengine/test/harness"
 )
@@ -24,103 +27,94 @@ const generatedNotice = "<!-- Generated from the programs by \"make reference\".
 
 const settingsIntroduction = `# Settings
 
-This page lists the settings of [nodes](#dengine-node) and of [the balancer](#dengine-lb). The flags of ` + "`dengine-up`" + ` are among [the commands](commands.md#dengine-up).
+This page lists the settings for [nodes](#dengine-node) and [the balancer](#dengine-lb). For ` + "`dengine-up`" + `, see [Commands](commands.md#dengine-up).
 
-You can give each setting in three ways. A flag overrides the environment, and the environment overrides the file.
+Each setting can come from a config file, an environment variable or a flag. Flags override the environment, which overrides the file.
 
-| where | example |
+| source | example |
 |---|---|
-| in the TOML file that ` + "`--config`" + ` names | ` + "`log_level = \"debug\"`" + ` |
-| in the environment | ` + "`DENGINE_LOG_LEVEL=debug` for a node, `DENGINE_LB_LOG_LEVEL=debug`" + ` for the balancer |
-| as a flag | ` + "`--log-level debug`" + ` |
+| TOML file given by ` + "`--config`, `DENGINE_CONFIG` or `DENGINE_LB_CONFIG`" + ` | ` + "`log_level = \"debug\"`" + ` |
+| environment variable | ` + "`DENGINE_LOG_LEVEL=debug` for a node, `DENGINE_LB_LOG_LEVEL=debug`" + ` for the balancer |
+| flag | ` + "`--log-level debug`" + ` |
 
-` + "`--check`" + ` prints all values with their sources, and starts nothing. [Changing settings](../operating/maintenance.md#changing-settings) explains how to apply a change to a running cluster.
+` + "`--check`" + ` validates the settings and the files they refer to, prints each value with its source and exits. [Changing settings](../operating/maintenance.md#changing-settings) explains how to apply a change to a running cluster.
 `
 
 const commandsIntroduction = `# Commands
 
-| program | what it is for |
+| program | purpose |
 |---|---|
-| [dengine-node](#dengine-node) | runs a node, and has the commands for operators and for the shell. A [Go service](../guides/go-service.md) has the same commands |
+| [dengine-node](#dengine-node) | runs a node and provides commands for operators and shell scripts. A [Go service](../guides/go-service.md) has the same commands |
 | [dengine-lb](#dengine-lb) | runs the balancer |
 | [dengine-up](#dengine-up) | runs a whole cluster on one machine |
 
-` + "`--help`" + ` after a program or a command prints the same texts.
+For a shorter version of this page, run any program or command with ` + "`--help`" + `.
 `
 
 const metricsIntroduction = `# Metrics
 
-[Nodes](#nodes) serve these metrics at ` + "`/metrics`" + ` on their health ports, and [the balancer](#the-balancer) on its admin port. Both also have the usual ` + "`go_` and `process_`" + ` metrics of Prometheus's library.
+[Nodes](#nodes) serve these metrics at ` + "`/metrics`" + ` on the health port, and [the balancer](#the-balancer) serves them on its admin port. Both also export the standard ` + "`go_` and `process_`" + ` metrics from the Prometheus client library.
 
-Some metrics appear only where they apply: those of peers at the leader, those of TLS and tokens if these are set up, and those of routes in a Go service.
+Some metrics appear only where they apply: peer metrics on the leader, TLS and token metrics when those features are enabled, and route metrics in a Go service.
 
-[Monitoring](../operating/monitoring.md) has a configuration for Prometheus, alerts and a dashboard.
+See [Monitoring](../operating/monitoring.md) for a Prometheus configuration, alerts and a dashboard.
 `
 
-// help is the output of --help, by section, such as "USAGE".
-type help map[string]string
-
-var (
-	helpSection = regexp.MustCompile(`(?m)^([A-Z ]+):\n((?:(?:   .*)?\n)*)`)
-	helpIndent  = regexp.MustCompile(`(?m)^   `)
-	helpCommand = regexp.MustCompile(`(?m)^([a-z]+)\b`)
-	helpFlag    = regexp.MustCompile(`(?m)^--([\w-]+)(?: value)?  +(.*)$`)
-	helpEnv     = regexp.MustCompile(` \[\$(\w+)\]`)
-	helpDefault = regexp.MustCompile(` \(default: ([^()]*)\)$`)
-)
-
-// readHelp runs a program or one of its commands with --help.
-func readHelp(t *testing.T, words ...string) help {
+// describe returns a program's commands and flags.
+func describe(t *testing.T, program string) (doc settings.CommandDoc) {
 	t.Helper()
-	cmd := exec.Command(filepath.Join(harness.Programs(t), words[0]), append(slices.Clone(words[1:]), "--help")...)
+	if err := json.Unmarshal(output(t, program, "describe"), &doc); err != nil {
+		t.Fatalf("%s describe: %v", program, err)
+	}
+	doc.Flags = slices.DeleteFunc(doc.Flags, func(f settings.FlagDoc) bool { return f.Names[0] == "help" || f.Names[0] == "version" })
+	return doc
+}
+
+func output(t *testing.T, program string, args ...string) []byte {
+	t.Helper()
+	cmd := exec.Command(filepath.Join(harness.Programs(t), program), args...)
 	cmd.Env = harness.QuietEnv(t.TempDir())
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("%s --help: %v", words, err)
+		t.Fatalf("%s %s: %v", program, args, err)
 	}
-	h := make(help)
-	for _, s := range helpSection.FindAllStringSubmatch(string(out), -1) {
-		h[s[1]] = strings.TrimSpace(helpIndent.ReplaceAllString(s[2], ""))
-	}
-	return h
+	return out
 }
 
-// option is a flag as its help describes it.
-type option struct{ name, meaning, variable, preset string }
-
-// options returns the flags, without --help and --version.
-func (h help) options() (all []option) {
-	for _, m := range helpFlag.FindAllStringSubmatch(h["OPTIONS"]+h["GLOBAL OPTIONS"], -1) {
-		o := option{name: m[1]}
-		o.meaning, o.variable = cutMatch(helpEnv, m[2])
-		o.meaning, o.preset = cutMatch(helpDefault, o.meaning)
-		if o.preset == `""` || o.preset == "[]" {
-			o.meaning, o.preset = cutMatch(helpDefault, o.meaning) // the text may describe the default
+// Every help screen fits a terminal, and every flag that takes a value has a real placeholder.
+func TestReferenceOfHelpIsScannable(t *testing.T) {
+	t.Parallel()
+	for _, program := range []string{"dengine-node", "dengine-lb", "dengine-up"} {
+		screens := string(output(t, program, "--help"))
+		for _, command := range describe(t, program).Commands {
+			screens += string(output(t, program, command.Name, "--help"))
 		}
-		all = append(all, o)
+		for line := range strings.SplitSeq(screens, "\n") {
+			if utf8.RuneCountInString(line) > 100 || strings.Contains(line, " VALUE  ") {
+				t.Errorf("%s: line is over 100 columns or lacks a placeholder:\n%s", program, line)
+			}
+		}
 	}
-	return all
-}
-
-// cutMatch returns text without the match of pattern, and the first group of that match.
-func cutMatch(pattern *regexp.Regexp, text string) (rest, group string) {
-	m := pattern.FindStringSubmatch(text)
-	if m == nil {
-		return text, ""
-	}
-	return strings.Replace(text, m[0], "", 1), m[1]
 }
 
 // plain returns text so that Markdown shows it unchanged, also in a table.
 var plain = strings.NewReplacer("|", `\|`, "*", `\*`, "<", `\<`, "$", `\$`).Replace
 
-// shownDefault returns the default of an option for a cell of a table.
-func (o option) shownDefault() string {
-	value := strings.Trim(o.preset, `"`)
-	if value == "" || strings.Contains(value, " ") {
-		return plain(value)
+// sentence capitalises a summary and adds a full stop.
+func sentence(s string) string { return plain(strings.ToUpper(s[:1])+s[1:]) + "." }
+
+// writeFlag writes a flag's table row. names is the first cell.
+func writeFlag(page *strings.Builder, names string, f settings.FlagDoc) {
+	preset := strings.TrimPrefix(f.Default, "[]")
+	if preset != "" && !strings.Contains(preset, " ") && !slices.Contains([]string{"any", "never"}, preset) {
+		preset = "`" + preset + "`"
 	}
-	return "`" + value + "`"
+	fmt.Fprintf(page, "| %s | %s | %s |\n", names, preset, strings.TrimSpace(sentence(f.Summary)+" "+plain(f.Details)))
+}
+
+// synopsis returns a flag with its placeholder.
+func synopsis(f settings.FlagDoc) string {
+	return "`" + strings.TrimSpace("--"+f.Names[0]+" "+f.Placeholder) + "`"
 }
 
 func TestReferenceOfSettings(t *testing.T) {
@@ -128,13 +122,11 @@ func TestReferenceOfSettings(t *testing.T) {
 	var page strings.Builder
 	page.WriteString(generatedNotice + settingsIntroduction)
 	for _, program := range []string{"dengine-node", "dengine-lb"} {
-		fmt.Fprintf(&page, "\n## %s\n\n| setting and flag | default | meaning |\n|---|---|---|\n", program)
-		for _, o := range readHelp(t, program).options() {
-			if o.name == "config" || o.name == "check" {
-				continue // the introduction describes them
+		fmt.Fprintf(&page, "\n## %s\n\n| setting and flag | default | description |\n|---|---|---|\n", program)
+		for _, f := range describe(t, program).Flags {
+			if name := f.Names[0]; name != "config" && name != "check" { // the introduction covers these
+				writeFlag(&page, "`"+strings.ReplaceAll(name, "-", "_")+"`<br>"+synopsis(f), f)
 			}
-			names := fmt.Sprintf("`%s`<br>`--%s`", strings.ReplaceAll(o.name, "-", "_"), o.name)
-			fmt.Fprintf(&page, "| %s | %s | %s |\n", names, o.shownDefault(), plain(o.meaning))
 		}
 	}
 	golden.Compare(t, "../../docs/reference/settings.md", page.String())
@@ -145,58 +137,58 @@ func TestReferenceOfCommands(t *testing.T) {
 	var page strings.Builder
 	page.WriteString(generatedNotice + commandsIntroduction)
 	for _, program := range []string{"dengine-node", "dengine-lb", "dengine-up"} {
-		h := readHelp(t, program)
+		doc := describe(t, program)
 		fmt.Fprintf(&page, "\n## %s\n", program)
-		h.writeDescription(&page)
-		settings := h.options()
+		writeDescription(&page, doc)
 		if program == "dengine-up" {
-			writeOptions(&page, settings)
-			settings = nil
+			writeFlags(&page, doc.Flags)
 		} else {
-			fmt.Fprintf(&page, "\nIts flags are [its settings](settings.md#%s).\n", program)
+			fmt.Fprintf(&page, "\nIts flags are listed under [settings](settings.md#%s).\n", program)
 		}
-		commands := helpCommand.FindAllString(h["COMMANDS"], -1)
 		var links []string
-		for _, command := range commands {
-			links = append(links, fmt.Sprintf("[%s](#%s-%[1]s)", command, program))
+		for _, command := range doc.Commands {
+			links = append(links, fmt.Sprintf("[%s](#%s-%[1]s)", command.Name, program))
 		}
 		fmt.Fprintf(&page, "\nCommands: %s.\n", strings.Join(links, ", "))
-		for _, command := range commands {
-			h := readHelp(t, program, command)
-			fmt.Fprintf(&page, "\n### %s %s\n", program, command)
-			h.writeDescription(&page)
-			all := h.options()
-			own := slices.DeleteFunc(slices.Clone(all), func(o option) bool { return slices.Contains(settings, o) })
-			if len(own) < len(all) {
-				fmt.Fprintf(&page, "\nThis command also takes [the settings](settings.md#%s).\n", program)
+		for _, command := range doc.Commands {
+			fmt.Fprintf(&page, "\n### %s %s\n", program, command.Name)
+			if command.UsageText == "" {
+				command.UsageText = program + " " + command.Name
+				if len(command.Flags) > 0 {
+					command.UsageText += " [options]"
+				}
+				command.UsageText = strings.TrimSpace(command.UsageText + " " + command.ArgsUsage)
 			}
-			writeOptions(&page, own)
+			writeDescription(&page, command)
+			writeFlags(&page, command.Flags)
 		}
 	}
 	golden.Compare(t, "../../docs/reference/commands.md", page.String())
 }
 
 // writeDescription writes what a program or a command does, and how it is called.
-func (h help) writeDescription(page *strings.Builder) {
-	_, summary, _ := strings.Cut(h["NAME"], " - ")
-	fmt.Fprintf(page, "\n%s%s.\n", strings.ToUpper(summary[:1]), plain(summary[1:]))
-	fmt.Fprintf(page, "\n```text\n%s\n```\n", h["USAGE"])
-	if h["DESCRIPTION"] != "" {
-		fmt.Fprintf(page, "\n%s\n", plain(h["DESCRIPTION"]))
+func writeDescription(page *strings.Builder, doc settings.CommandDoc) {
+	fmt.Fprintf(page, "\n%s\n\n```text\n%s\n```\n", sentence(doc.Summary), doc.UsageText)
+	for paragraph := range strings.SplitSeq(doc.Description, "\n\n") {
+		if examples, ok := strings.CutPrefix(paragraph, "    "); ok {
+			fmt.Fprintf(page, "\n```text\n%s\n```\n", strings.ReplaceAll(examples, "\n    ", "\n"))
+		} else if paragraph != "" {
+			fmt.Fprintf(page, "\n%s\n", plain(paragraph))
+		}
 	}
 }
 
-func writeOptions(page *strings.Builder, options []option) {
-	if len(options) == 0 {
+func writeFlags(page *strings.Builder, flags []settings.FlagDoc) {
+	if len(flags) == 0 {
 		return
 	}
-	page.WriteString("\n| flag | default | meaning |\n|---|---|---|\n")
-	for _, o := range options {
-		names := "`--" + o.name + "`"
-		if o.variable != "" {
-			names += "<br>`" + o.variable + "`"
+	page.WriteString("\n| flag | default | description |\n|---|---|---|\n")
+	for _, f := range flags {
+		names := synopsis(f)
+		for _, variable := range f.EnvVars {
+			names += "<br>`" + variable + "`"
 		}
-		fmt.Fprintf(page, "| %s | %s | %s |\n", names, o.shownDefault(), plain(o.meaning))
+		writeFlag(page, names, f)
 	}
 }
 

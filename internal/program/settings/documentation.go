@@ -1,6 +1,7 @@
 package settings
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,8 +12,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// documentation returns the commands "completion" and "man" of a program. They print texts that are
-// generated from its commands and flags.
+// documentation returns the "completion", "man" and "describe" commands, whose output is generated
+// from the program's commands and flags.
 func documentation(app *cli.App) []*cli.Command {
 	show := func(text string, err error) error {
 		_, writeErr := io.WriteString(app.Writer, text)
@@ -21,13 +22,20 @@ func documentation(app *cli.App) []*cli.Command {
 	return []*cli.Command{{
 		Name:      "completion",
 		ArgsUsage: "bash|zsh|fish",
-		Usage:     "print the script that completes this program's commands and flags in a shell",
+		Usage:     "print a shell completion script",
 		Action:    func(c *cli.Context) error { return show(completionScript(app, c.Args().First())) },
 	}, {
 		Name:   "man",
 		Usage:  "print the manual page",
 		Hidden: true,
 		Action: func(*cli.Context) error { return show(manual(app)) },
+	}, {
+		Name:   "describe",
+		Usage:  "print the commands and flags as JSON, for generating docs/reference",
+		Hidden: true,
+		Action: func(c *cli.Context) error {
+			return json.NewEncoder(app.Writer).Encode(describe(c.Lineage()[1].Command))
+		},
 	}}
 }
 
@@ -39,10 +47,7 @@ var allFlags = regexp.MustCompile("(?s)\n```\n\\[--.*?```\n")
 func manual(app *cli.App) (string, error) {
 	text, err := app.ToMarkdown()
 	text = allFlags.ReplaceAllString(text, "")
-	text = strings.NewReplacer(
-		`**="":`, "**:", ` (default: "")`, "", // flags without a default
-		"[$", `\[$`, // Markdown would read "[$VARIABLE] (default: …)" as a link
-	).Replace(text)
+	text = strings.NewReplacer(`**="":`, "**:", ` (default: "")`, "").Replace(text)
 	return string(md2man.Render([]byte("% " + app.Name + " 8\n\n" + text))), err
 }
 

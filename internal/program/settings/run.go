@@ -12,7 +12,11 @@ import (
 
 // Run runs the command line args of a program. It never exits: main prints the error and exits.
 // The flags in shared can be used with the program's commands too.
+//
+// Only the first line of a flag's Usage appears in --help, and the part of it in backquotes is the
+// placeholder for the value. Any further lines are details for the man page and the reference.
 func Run(ctx context.Context, app *cli.App, args []string, shared ...string) error {
+	useShortHelp()
 	app.HideHelpCommand = true
 	app.EnableBashCompletion = len(args) > 0
 	app.Commands = append(app.Commands, documentation(app)...)
@@ -21,6 +25,7 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 		return fmt.Errorf("%w; %s", err, seeHelp(app, nil))
 	}
 	for _, c := range app.Commands {
+		c.HideHelpCommand = true
 		c.OnUsageError = func(_ *cli.Context, err error, _ bool) error {
 			return fmt.Errorf("%w; %s", err, seeHelp(app, c))
 		}
@@ -40,8 +45,8 @@ func Run(ctx context.Context, app *cli.App, args []string, shared ...string) err
 //
 // A flag of the program together with a command is an error, because the command would ignore the
 // flag. Exceptions are the flags in shared. If the command has a flag with the same name, the
-// command gets it. Hoist also explains two mistakes for which package cli names no remedy: a wrong
-// duration, and an operand such as -5.
+// command gets it. Hoist also reports three mistakes that package cli accepts or explains poorly: an
+// invalid duration, an operand such as -5, and a value after a boolean flag, as in "--tcp false".
 func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	if len(args) == 0 {
 		return args, nil
@@ -70,9 +75,13 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 		if flag == nil {
 			flag = commandFlag(name, cmd, app.Commands)
 		}
-		if flag != nil && !hasValue && !isBool(flag) && i+1 < len(args) {
-			i++
-			words = append(words, args[i])
+		if flag != nil && !hasValue && i+1 < len(args) {
+			if !isBool(flag) {
+				i++
+				words = append(words, args[i])
+			} else if looksBoolean(args[i+1], cmd) {
+				return nil, fmt.Errorf("%s does not take a separate value; use %[1]s or %[1]s=false, or put -- before %q if it is an argument", arg, args[i+1])
+			}
 		}
 		isShort := !strings.HasPrefix(arg, "--") && !slices.Contains(cli.HelpFlag.Names(), name)
 		if flag == nil && isShort && cmd != nil && len(operands) > 0 {
@@ -110,6 +119,19 @@ func seeHelp(app *cli.App, cmd *cli.Command) string {
 		return "see " + app.Name + " --help"
 	}
 	return "see " + app.Name + " " + cmd.Name + " --help"
+}
+
+// looksBoolean reports whether word, which follows a boolean flag, was probably meant as its value.
+// A command's operands can be arbitrary data, as in "kv add n --if-locked 1", so only true and
+// false count there.
+func looksBoolean(word string, cmd *cli.Command) bool {
+	switch strings.ToLower(word) {
+	case "true", "false":
+		return true
+	case "yes", "no", "on", "off", "1", "0":
+		return cmd == nil
+	}
+	return false
 }
 
 // checkDuration returns an error if flag takes a duration, and its words have another value.

@@ -23,9 +23,11 @@ const ConfigFlag = "config"
 
 // Setting is one setting of a program.
 type Setting struct {
-	Name  string
-	Usage string
-	Value flag.Value // parses and formats the value; see String, Int, List and so on
+	Name        string
+	Category    string     // heading in --help
+	Usage       string     // see [Run] for the format
+	DefaultText string     // if set, shown instead of the default value
+	Value       flag.Value // parses and formats the value; see String, Int, List and so on
 	// IsForeign means that a program which embeds a node has defined the setting. Its value may be a
 	// secret, so Print leaves it out.
 	IsForeign bool
@@ -123,13 +125,13 @@ func (s *Set) env(name string) string {
 }
 
 func (s *Set) flagOf(e *entry) cli.Flag {
-	return &cli.GenericFlag{Name: e.Name, Usage: e.Usage + " [$" + s.env(e.Name) + "]", Value: e}
+	return &cli.GenericFlag{Name: e.Name, Category: e.Category, Usage: e.Usage, DefaultText: e.DefaultText, Value: e}
 }
 
 // Flags returns a flag for each setting, and --config, which names the TOML file.
 func (s *Set) Flags() []cli.Flag {
 	out := []cli.Flag{&cli.GenericFlag{
-		Name: ConfigFlag, Usage: "read settings from this TOML file [$" + s.env(ConfigFlag) + "]", Value: String(&s.file),
+		Name: ConfigFlag, Usage: "read settings from a TOML `FILE`", Value: String(&s.file),
 	}}
 	for _, e := range s.list {
 		out = append(out, s.flagOf(e))

@@ -28,13 +28,14 @@ const (
 )
 
 // atAdminUsage describes where a node accepts admin requests, for help texts and errors.
-const atAdminUsage = "the data directory of a node that runs on this host, or the HOST:PORT of a node's admin-listen"
+const atAdminUsage = "the data directory of a node running on this host, or a node's admin-listen address (HOST:PORT)"
 
 // atAnyNodeUsage describes where a node lists the members, for help texts and errors.
 const atAnyNodeUsage = "the HOST:PORT of any node's health port, or its data directory"
 
 // certsFlag is for commands that connect to a node's admin-listen.
-var certsFlag = &cli.StringFlag{Name: "certs", Usage: "directory with ca.crt, for an admin-listen with TLS; the secret of a token is read from DENGINE_TOKEN"}
+var certsFlag = &cli.StringFlag{Name: "certs", Usage: "connect over TLS, trusting the ca.crt in `DIR`\n" +
+	"Required if the admin-listen port uses TLS. If it requires a token, put the secret in DENGINE_TOKEN."}
 
 // atUsage describes the values of --at that serve the purpose.
 func (p purpose) atUsage() string {
@@ -46,7 +47,12 @@ func (p purpose) atUsage() string {
 
 // atFlag returns the flag that names the node to ask.
 func atFlag(use purpose) cli.Flag {
-	return &cli.StringFlag{Name: "at", Usage: use.atUsage(), Value: cmp.Or(os.Getenv("DENGINE_DATA_DIR"), standardDataDir)}
+	port := "admin"
+	if use == toInspect {
+		port = "health"
+	}
+	usage := "`NODE` to ask: data directory or " + port + " address\nSpecify " + use.atUsage() + "."
+	return &cli.StringFlag{Name: "at", Usage: usage, Value: cmp.Or(os.Getenv("DENGINE_DATA_DIR"), standardDataDir)}
 }
 
 // adminAt returns a client for the node that the flags of a command name.

@@ -16,9 +16,11 @@ import (
 // clientFlags returns the flags that newClient reads, followed by more.
 func clientFlags(more ...cli.Flag) []cli.Flag {
 	return append([]cli.Flag{
-		&cli.StringFlag{Name: "url", Usage: "addresses of balancers or nodes, separated by commas", Value: "127.0.0.1:8080,127.0.0.1:8081", EnvVars: []string{"DENGINE_URL"}},
-		&cli.StringFlag{Name: "certs", Usage: "directory with ca.crt, for TLS; the secret of a token is read from DENGINE_TOKEN", EnvVars: []string{"DENGINE_CERTS"}},
-		&cli.DurationFlag{Name: "timeout", Usage: "give up a request, with all of its retries, after this duration", Value: 15 * time.Second},
+		&cli.StringFlag{Name: "url", Usage: "connect to `ADDRS`\n" +
+			"A comma-separated list of balancer or node addresses.", Value: "127.0.0.1:8080,127.0.0.1:8081", EnvVars: []string{"DENGINE_URL"}},
+		&cli.StringFlag{Name: "certs", Usage: "connect over TLS, trusting the ca.crt in `DIR`\n" +
+			"If the cluster requires a token, put the secret in DENGINE_TOKEN.", EnvVars: []string{"DENGINE_CERTS"}},
+		&cli.DurationFlag{Name: "timeout", Usage: "give up on a request, including retries, after `DURATION`", Value: 15 * time.Second},
 	}, more...)
 }
 

@@ -27,21 +27,35 @@ var kvFlagVerbs = map[string][]string{
 // kvCommand returns the command that reads and writes keys.
 func kvCommand(stdout io.Writer) *cli.Command {
 	return &cli.Command{
-		Name: "kv", ArgsUsage: kvOperands, Usage: "get, put, increment, delete, list or watch keys", HideHelpCommand: true,
-		Description: "Without VALUE, put reads standard input. Put -- before a key or value that begins with a dash.\n" +
-			"add adds N, which defaults to 1, to a decimal value and prints the sum. A missing key counts as 0.\n" +
-			"list prints a line for each key: the key, a tab, and the value.\n" +
-			"watch prints the value now and after each change, or an empty line if the key does not exist. It outlasts outages.\n" +
-			"The exit status is 2 if the key does not exist, 3 if a condition does not hold, and 4 if the outcome of a write is unknown.",
+		Name: "kv", Category: "Data", Usage: "get, put, increment, delete, list or watch keys",
+		UsageText: `dengine-node kv get KEY           print a value
+dengine-node kv put KEY [VALUE]   store VALUE, or stdin if VALUE is omitted
+dengine-node kv add KEY [N]       add N (default: 1) to a decimal value and print the sum
+dengine-node kv delete KEY        delete a key
+dengine-node kv list [PREFIX]     print one key and value per line, separated by a tab
+dengine-node kv watch KEY         print the value now and after every change`,
+		Description: `Put -- before a key or value that starts with a dash. The add command treats a missing key as 0.
+The watch command prints an empty line for a missing key and keeps running through outages.
+You can also set DENGINE_URL and DENGINE_CERTS. To use a token, put its secret in DENGINE_TOKEN.
+
+The exit status is 2 if the key does not exist, 3 if a condition fails, and 4 if the outcome of
+a write is unknown.
+
+    dengine-node kv put --ttl 1h --if-absent greeting hello
+    dengine-node kv watch --prefix services/`,
 		Flags: clientFlags(
-			&cli.StringFlag{Name: "at", Usage: "instead of --url: the data directory of a node that runs on this host; this needs no token, and works while /kv is closed"},
-			&cli.DurationFlag{Name: "ttl", Usage: "put, add: the key expires after this duration; add sets it only on a new key", DefaultText: "never"},
+			&cli.StringFlag{Name: "at", Usage: "use the local node with data directory `DIR` instead of --url\n" +
+				"This does not require a token and works even if /kv is disabled."},
+			&cli.DurationFlag{Name: "ttl", DefaultText: "never", Usage: "put, add: expire the key after `DURATION`\n" +
+				"The add command only sets the TTL when it creates the key."},
 			&cli.BoolFlag{Name: "if-absent", Usage: "put: only if the key does not exist"},
-			&cli.Uint64Flag{Name: "if-match", Usage: "put, delete: only if the key has this ETag", DefaultText: "any"},
-			&cli.BoolFlag{Name: "if-locked", Usage: "put, add, delete: only if the lock command that runs this one still holds its lock"},
+			&cli.Uint64Flag{Name: "if-match", DefaultText: "any", Usage: "put, delete: only if the key has this `ETAG`"},
+			&cli.BoolFlag{Name: "if-locked", Usage: "put, add, delete: only if the enclosing lock command still holds its lock"},
 			&cli.BoolFlag{Name: "etag", Usage: "get: print the ETag instead of the value"},
-			&cli.StringFlag{Name: "consistency", Usage: "get, list: linearizable, or eventual for a cheaper read that may miss recent writes", Value: string(client.Linearizable)},
-			&cli.BoolFlag{Name: "prefix", Usage: "watch: print the list of all keys that begin with KEY, and an empty line"},
+			&cli.StringFlag{Name: "consistency", Usage: "get, list: `LEVEL`, linearizable or eventual\n" +
+				"Eventual reads are cheaper but may miss recent writes.", Value: string(client.Linearizable)},
+			&cli.BoolFlag{Name: "prefix", Usage: "watch: list all keys that start with KEY\n" +
+				"Each list is followed by an empty line."},
 		),
 		Action: func(c *cli.Context) error { return runKV(c, stdout) },
 	}

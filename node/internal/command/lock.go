@@ -33,17 +33,24 @@ const (
 // lockCommand returns the command that runs another command under a lock.
 func lockCommand() *cli.Command {
 	return &cli.Command{
-		Name: "lock", ArgsUsage: "NAME -- COMMAND …", HideHelpCommand: true,
-		Usage: "run a command while no other client holds the lock NAME, which is the key locks/NAME",
-		Description: "The command finds the lock's key in " + envLockKey + ", its ETag in " + envLockToken + ", --url in DENGINE_URL\n" +
-			"and --certs in DENGINE_CERTS. So \"kv put --if-locked\" writes only while the lock is held. The command cannot read from a terminal.\n" +
-			"The command leads a process group. The group gets SIGTERM when the command ends, when lock gets a signal, or when the lock is lost.\n" +
-			"SIGKILL follows after 10 s, or at 95 % of the TTL if the lock is lost. The lock is released once the whole group has ended.\n" +
-			"Descendants that start a group of their own, as daemons and timeout(1) inside a script do, are out of reach.\n" +
-			"The exit status is that of the command, 75 if another client holds the lock, or 76 if the lock was lost.",
+		Name: "lock", Category: "Data", ArgsUsage: "NAME -- COMMAND...", Usage: "run a command while holding a lock",
+		Description: `Acquires the lock NAME, which is stored in the key locks/NAME, and runs COMMAND.
+
+    dengine-node lock --wait 1m migrate -- ./migrate.sh
+
+The command receives the lock's key in DENGINE_LOCK_KEY, its ETag in DENGINE_LOCK_TOKEN, --url
+in DENGINE_URL and --certs in DENGINE_CERTS, which lets "kv put --if-locked" write only while
+the lock is held. The command cannot read from a terminal.
+
+It runs in its own process group. The group receives SIGTERM when the command exits, when lock
+receives a signal or when the lock is lost. SIGKILL follows after 10 s, or at 95% of the TTL if
+the lock was lost. The lock is released once the whole group has exited. Descendants that start
+their own group, such as daemons or timeout(1) inside a script, are not signalled.
+
+The exit status is the command's, 75 if another client holds the lock, or 76 if it was lost.`,
 		Flags: clientFlags(
-			&cli.DurationFlag{Name: "ttl", Usage: "the lock of a holder that has died expires after this duration", Value: 10 * time.Second},
-			&cli.DurationFlag{Name: "wait", Usage: "how long to wait if another client holds the lock, or the cluster is unavailable"},
+			&cli.DurationFlag{Name: "ttl", Usage: "expire the lock after `DURATION` if its holder dies", Value: 10 * time.Second},
+			&cli.DurationFlag{Name: "wait", Usage: "wait up to `DURATION` if the lock is held or the cluster is unavailable"},
 		),
 		Action: runLock,
 	}
@@ -51,7 +58,7 @@ func lockCommand() *cli.Command {
 
 // guardCommand returns the command of the second process, which ends the group if lock is killed.
 func guardCommand() *cli.Command {
-	return &cli.Command{Name: guardName, Hidden: true, HideHelpCommand: true, Action: func(c *cli.Context) error {
+	return &cli.Command{Name: guardName, Hidden: true, Action: func(c *cli.Context) error {
 		return procgroup.Guard(os.Stdin, c.Args().Slice())
 	}}
 }

@@ -23,23 +23,23 @@ type memberAction func(ctx context.Context, node *admin.Client, name string) (he
 func memberCommands(out io.Writer) []*cli.Command {
 	return []*cli.Command{
 		memberCommand(out, "members", "", toInspect, listMembers,
-			"list the members of a cluster"),
+			"list the cluster's members", ""),
 		memberCommand(out, "add", "NAME", toChange, addMember,
-			"allow a node to join: start it with an empty data directory, this name, and the other nodes in its settings"),
+			"allow a new node to join", "Then start the node with this name, an empty data directory and the other nodes in its settings."),
 		memberCommand(out, "remove", "NAME", toChange, removeMember,
-			"remove a member; no node can join with its name until the name is added again"),
+			"remove a member", "No node can join under this name until you add it again."),
 		memberCommand(out, "transfer", "[NAME]", toChange, transferLeadership,
-			"transfer leadership to this member, or to the most up-to-date one"),
+			"transfer leadership to another member", "Without NAME, the most up-to-date member becomes the leader."),
 	}
 }
 
 // memberCommand returns a command that runs action and prints the members.
-func memberCommand(out io.Writer, name, operands string, use purpose, action memberAction, usage string) *cli.Command {
+func memberCommand(out io.Writer, name, operands string, use purpose, action memberAction, usage, description string) *cli.Command {
 	return &cli.Command{
-		Name: name, Usage: usage, ArgsUsage: operands,
+		Name: name, Category: "Cluster", Usage: usage, Description: description, ArgsUsage: operands,
 		Flags: []cli.Flag{
 			atFlag(use),
-			&cli.DurationFlag{Name: "timeout", Usage: "stop after this duration", Value: 15 * time.Second},
+			&cli.DurationFlag{Name: "timeout", Usage: "give up after `DURATION`", Value: 15 * time.Second},
 			&cli.BoolFlag{Name: "json", Usage: "print JSON"},
 			certsFlag,
 		},

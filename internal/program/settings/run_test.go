@@ -1,0 +1,38 @@
+package settings_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/program/settings"
+	"github.com/urfave/cli/v2"
+)
+
+// A value after a boolean flag must not silently become an operand.
+func TestValueAfterBooleanFlag(t *testing.T) {
+	t.Parallel()
+	app := &cli.App{
+		Flags:    settings.New("T", new(config).settings()).Flags(),
+		Commands: []*cli.Command{{Name: "kv", Flags: []cli.Flag{&cli.BoolFlag{Name: "new", Aliases: []string{"n"}}}}},
+	}
+	for args, wantError := range map[string]bool{
+		"t --on false":             true,
+		"t host --on True":         true,
+		"t --on 0":                 true,
+		"t --on off":               true,
+		"t kv put k --new false":   true,
+		"t -n true kv put k":       true,
+		"t --on=false host":        false,
+		"t --on host":              false,
+		"t --name true --on":       false,
+		"t kv put --new k true":    false,
+		"t kv put k true --new":    false,
+		"t kv put k --new -- true": false,
+		"t kv add k --new 1":       false,
+	} {
+		_, err := settings.Hoist(strings.Fields(args), app)
+		if (err != nil) != wantError || wantError && !strings.Contains(err.Error(), "does not take a separate value") {
+			t.Errorf("%s: got error %v, want an error: %v", args, err, wantError)
+		}
+	}
+}
