@@ -66,7 +66,7 @@ func TestFlagsOfAProgramAreSettings(t *testing.T) {
 		{args: "--check", want: "# mail_password = (not shown) # " + file + "\n"},
 		{args: "--help", want: "items on a page"},
 		{args: "--version", want: " on dengine " + buildinfo.Version()},
-		{env: programEnv + "=data_dir", want: "--data_dir and --data-dir would both be DENGINE_DATA_DIR", fails: true},
+		{env: programEnv + "=data_dir", want: "--data_dir and --data-dir would both use the environment variable DENGINE_DATA_DIR", fails: true},
 	} {
 		out, err := runProgram(t, strings.Fields(c.env), append(strings.Fields(c.args), "--config", file)...)
 		showsSecret := strings.Contains(out, "hunter2") && !strings.Contains(c.want, "hunter2")

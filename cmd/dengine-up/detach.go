@@ -60,12 +60,12 @@ func (a *app) startDetached(ctx context.Context) error {
 	if err := cmd.Wait(); err != nil {
 		return errReported
 	}
-	return errors.New("the cluster was ended before it was ready") // an error, so that a script does not continue
+	return errors.New("the cluster was stopped before it became ready") // an error, so that a script does not continue
 }
 
 // closeInheritedOnExec keeps the descriptors that this process has inherited from the programs that
 // it starts. Otherwise, a lock or a pipe of the calling script would stay open until the cluster
-// ends. The exception is the descriptor that keep names, such as /dev/fd/63 for <(zcat backup.gz).
+// stops. The exception is the descriptor that keep names, such as /dev/fd/63 for <(zcat backup.gz).
 func closeInheritedOnExec(keep string) {
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
@@ -92,7 +92,7 @@ func detachFunc() func(logs string) error {
 	return func(logs string) error {
 		file, err := os.OpenFile(filepath.Join(logs, "dengine-up.log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 		if err != nil {
-			return fmt.Errorf("open the log of events: %w", err)
+			return fmt.Errorf("open the event log: %w", err)
 		}
 		defer file.Close()
 		for _, std := range []int{syscall.Stdout, syscall.Stderr} {

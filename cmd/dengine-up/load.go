@@ -37,7 +37,7 @@ statuses. This works with any application run by --node-cmd.`,
 		},
 		Action: interruptible(func(ctx context.Context, c *cli.Context) error {
 			if c.NArg() > 1 {
-				return fmt.Errorf("load got %d paths, and takes one", c.NArg())
+				return fmt.Errorf("load takes at most one path but got %d", c.NArg())
 			}
 			l.Path = c.Args().First()
 			l.Token = os.Getenv("DENGINE_TOKEN")
@@ -48,7 +48,7 @@ statuses. This works with any application run by --node-cmd.`,
 
 func (a *app) demo(ctx context.Context, c *cli.Context) error {
 	if a.config.JSON {
-		return errors.New("demo prints no JSON: use load --json")
+		return errors.New("demo does not support --json; use load --json instead")
 	}
 	log, err := a.logger()
 	if err != nil {

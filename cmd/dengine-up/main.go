@@ -17,7 +17,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// exitNoWrites is the exit code of the command status if the cluster runs but accepts no writes.
+// exitNoWrites is the exit code of the status command if the cluster is up but not accepting writes.
 // Any error gives 1, and a Go program that panics gives 2.
 const exitNoWrites = 3
 
@@ -38,7 +38,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return settings.Run(ctx, newApp(args, stdout, stderr).cli, args, commandFlags...)
 }
 
-// up starts a cluster and returns when it has ended. With --detach, up returns when the cluster is
+// up starts a cluster and returns when it has stopped. With --detach, up returns when the cluster is
 // ready.
 func (a *app) up(c *cli.Context) error {
 	if c.Args().Present() {
@@ -55,7 +55,7 @@ func (a *app) up(c *cli.Context) error {
 			return a.startDetached(c.Context)
 		}
 	}
-	program.IgnoreBrokenPipe() // launcher.Run ends the cluster when the reader of its output has gone
+	program.IgnoreBrokenPipe() // launcher.Run stops the cluster when the reader of its output has gone
 	ctx, now, stop := program.TwoStageContext(c.Context)
 	defer stop()
 	a.config.SkipGrace = now

@@ -180,7 +180,7 @@ func TestNetworkFaults(t *testing.T) {
 		"partition":       "usage: partition NAME…",
 		"partition lb":    "lb is the balancer",
 		"partition n1 n9": `"n9"`,
-		"slow n1 --by 0s": "must be more than 0",
+		"slow n1 --by 0s": "must be greater than 0",
 	} {
 		if out, errs, code := p.Ask(strings.Fields(args)...); code != 1 || out != "" || !strings.Contains(errs, says) {
 			t.Errorf("%s: got exit %d, stdout %q, stderr %q, want exit 1 and %q on stderr only", args, code, out, errs, says)

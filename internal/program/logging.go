@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// LogConfig has the settings of a logger.
+// LogConfig configures a logger.
 type LogConfig struct {
 	Level  string // lowest level that is logged: debug, info, warn or error
 	Format string // json, for programs; or console, for people
@@ -41,7 +41,7 @@ func (c LogConfig) Validate() error {
 }
 
 // NewLogger returns a logger that writes to w in the background. The program must call its Sync
-// before it ends.
+// before exiting.
 func NewLogger(c LogConfig, w io.Writer) (*zap.Logger, error) {
 	if err := c.Validate(); err != nil {
 		return nil, err
@@ -63,15 +63,15 @@ func NewLogger(c LogConfig, w io.Writer) (*zap.Logger, error) {
 	return log, nil
 }
 
-// Fail prints why the program ends, and ends the process. It does so even if stderr is not read, so
-// that a supervisor can start the program again.
+// Fail prints message and exits with status. It exits even if nothing is reading stderr, so
+// that a supervisor can restart the program.
 func Fail(name, message string, status int) {
 	time.AfterFunc(logs.ExitTimeout, func() { os.Exit(status) })
 	fmt.Fprintf(os.Stderr, "%s: %s\n", name, message)
 	os.Exit(status)
 }
 
-// PrintWarnings prints the warnings of --check, one in each line.
+// PrintWarnings prints the warnings of --check, one per line.
 func PrintWarnings(w io.Writer, warnings []string) {
 	for _, warning := range warnings {
 		fmt.Fprintln(w, "warning:", warning)

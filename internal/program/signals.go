@@ -43,7 +43,7 @@ func TwoStageContext(parent context.Context) (ctx context.Context, now <-chan st
 	return ctx, second, stop
 }
 
-// IgnoreBrokenPipe keeps the program running if the reader of its stdout or stderr ends, such as "|
+// IgnoreBrokenPipe keeps the program running if the reader of its stdout or stderr exits, such as "|
 // tee" or the journal. By default, Go kills a process that then writes there. After
 // IgnoreBrokenPipe, the write returns EPIPE instead.
 //

@@ -16,9 +16,9 @@ import (
 // arrive during the restart wait, instead of being refused. FileDescriptorStoreMax in the unit must
 // be at least the number of sockets.
 //
-// Only a program that stops in the normal way calls Keep, since a program that has crashed may not
+// Only a program that shuts down gracefully calls Keep, since a program that has crashed may not
 // start again. A program cannot know whether systemd restarts it or only stops it. If systemd only
-// stops it, the connections that it has not accepted are closed at its end.
+// stops it, the connections that it has not accepted are closed when it exits.
 type Sockets struct {
 	// The keys are the names of the sockets in systemd's file descriptor store.
 	inherited map[string]*os.File // from the previous run of the program, and not used yet
@@ -41,7 +41,7 @@ func InheritSockets() (*Sockets, error) {
 	for i, name := range names {
 		s.inherited[name] = os.NewFile(uintptr(firstFile+i), name)
 		if err := send(os.Getenv("NOTIFY_SOCKET"), "FDSTOREREMOVE=1\nFDNAME="+name); err != nil {
-			return nil, fmt.Errorf("take the socket %s from systemd: %w", name, err)
+			return nil, fmt.Errorf("reclaim socket %s from systemd: %w", name, err)
 		}
 	}
 	return s, nil

@@ -15,26 +15,26 @@ import (
 const (
 	// queueBytes is how much may wait for the reader: about 15,000 lines of an access log.
 	queueBytes = 4 << 20
-	// ExitTimeout is how long a program that ends waits for the reader of a log.
+	// ExitTimeout is how long an exiting program waits for the reader of a log.
 	ExitTimeout = 2 * time.Second
 )
 
-// Queue writes lines in the background, so that a full pipe or a disk that hangs delays no caller.
+// Queue writes lines in the background, so that a full pipe or a stalled disk never blocks a caller.
 // It has a goroutine only while lines wait.
 type Queue struct {
 	To io.Writer
 	// Log receives a message when lines are dropped. If it writes to this queue, it must be from
-	// Summarise: otherwise, a write that fails would cause the next one without end.
+	// Summarise: otherwise, a write that fails would cause the next one forever.
 	Log *zap.Logger
 
 	lost    atomic.Int64
 	mu      sync.Mutex
 	waiting []byte
-	done    chan struct{} // closed when the goroutine ends; nil: there is none
+	done    chan struct{} // closed when the goroutine exits; nil if none is running
 }
 
 // Write adds whole lines to the queue, and never fails. A full queue drops its old lines and not
-// the new ones, because the last lines tell why a program has ended.
+// the new ones, because the last lines explain why a program exited.
 func (q *Queue) Write(lines []byte) (int, error) {
 	var old []byte
 	q.mu.Lock()
@@ -52,7 +52,7 @@ func (q *Queue) Write(lines []byte) (int, error) {
 	return len(lines), nil
 }
 
-// run writes until no line waits.
+// run writes until the queue is empty.
 func (q *Queue) run() {
 	for lines := q.take(); lines != nil; lines = q.take() {
 		n, err := q.To.Write(lines)
@@ -60,7 +60,7 @@ func (q *Queue) run() {
 	}
 }
 
-// take removes the waiting lines. If it returns nil, the goroutine counts as ended.
+// take removes the waiting lines. If it returns nil, the goroutine must exit.
 func (q *Queue) take() []byte {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -76,7 +76,7 @@ func (q *Queue) take() []byte {
 func (q *Queue) drop(lines []byte, err error) {
 	if len(lines) > 0 {
 		total := q.lost.Add(int64(bytes.Count(lines, []byte("\n"))))
-		q.Log.Error("log lines were dropped: check the program that reads the log, or its disk",
+		q.Log.Error("log lines were dropped; check the log's reader or its disk",
 			zap.Int64("total", total), zap.Error(err))
 	}
 }

@@ -18,14 +18,14 @@ const (
 )
 
 // Summarise returns a logger that leaves out a message that repeats, and logs once a minute how
-// often it has done so. Level debug is complete. The owner calls flush at its end, for the last
+// often it has done so. Debug messages are never omitted. Call flush at shutdown to log the last
 // counts.
 func Summarise(log *zap.Logger) (summarised *zap.Logger, flush func()) {
 	r := &repeats{log: log}
 	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return filter{c, r} })), r.flush
 }
 
-// Complete returns a logger like one from Summarise that leaves out nothing.
+// Complete undoes Summarise: the logger it returns never omits a message.
 func Complete(summarised *zap.Logger) *zap.Logger {
 	return summarised.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core { return c.(filter).Core }))
 }
@@ -55,7 +55,7 @@ type repeats struct {
 	log *zap.Logger // for the counts
 
 	mu       sync.Mutex
-	messages map[string]*count // nil: the next message begins a period
+	messages map[string]*count // if nil, the next message starts a period
 }
 
 // count is how often a message has occurred in a period.

@@ -38,7 +38,7 @@ func parseURL(s string, schemes ...string) (string, error) {
 	}
 	hasPath := u.Path != "" && u.Path != "/"
 	if u.Host == "" || u.User != nil || u.RawQuery != "" || u.Fragment != "" || hasPath {
-		return "", fmt.Errorf("%q: %s, without a path, a query or a user", s, want)
+		return "", fmt.Errorf("%q: %s, without a path, query or user name", s, want)
 	}
 	prefix := ""
 	port := "80"
@@ -65,7 +65,7 @@ func Endpoint(s string, parse func(string) (string, error), known ...string) (ma
 			return nil, fmt.Errorf("unknown key %q: want %s", k, strings.Join(known, ", "))
 		}
 		if _, twice := out[k]; twice {
-			return nil, fmt.Errorf("key %q is given twice", k)
+			return nil, fmt.Errorf("duplicate key %q", k)
 		}
 		if k != "id" {
 			var err error

@@ -85,7 +85,7 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 		}
 		isShort := !strings.HasPrefix(arg, "--") && !slices.Contains(cli.HelpFlag.Names(), name)
 		if flag == nil && isShort && cmd != nil && len(operands) > 0 {
-			return nil, fmt.Errorf("%s is no flag of %q: put -- before operands that begin with a dash; %s", arg, cmd.Name, seeHelp(app, cmd))
+			return nil, fmt.Errorf("unknown flag %s for %q; put -- before arguments that start with a dash; %s", arg, cmd.Name, seeHelp(app, cmd))
 		}
 		if err := checkDuration(flag, words); err != nil {
 			return nil, fmt.Errorf("--%s %w; %s", name, err, seeHelp(app, cmd))
@@ -100,7 +100,7 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 		case cmd == nil || slices.Contains(shared, f.name):
 			ofProgram = append(ofProgram, f.words...)
 		default:
-			return nil, fmt.Errorf("--%s means nothing to %q: leave it out; see %s --help", f.name, cmd.Name, app.Name)
+			return nil, fmt.Errorf("--%s does not apply to %q; see %s --help", f.name, cmd.Name, app.Name)
 		}
 	}
 	if cmd != nil {
@@ -113,7 +113,7 @@ func Hoist(args []string, app *cli.App, shared ...string) ([]string, error) {
 	return slices.Concat(args[:1], ofProgram, ofCommand, operands), nil
 }
 
-// seeHelp returns the advice to read the help of cmd, or that of the program if cmd is nil.
+// seeHelp returns a pointer to cmd's help, or to the program's if cmd is nil.
 func seeHelp(app *cli.App, cmd *cli.Command) string {
 	if cmd == nil {
 		return "see " + app.Name + " --help"
@@ -134,7 +134,7 @@ func looksBoolean(word string, cmd *cli.Command) bool {
 	return false
 }
 
-// checkDuration returns an error if flag takes a duration, and its words have another value.
+// checkDuration returns an error if flag takes a duration, and words contains an invalid one.
 func checkDuration(flag cli.Flag, words []string) error {
 	_, value, hasValue := strings.Cut(strings.Join(words, "="), "=")
 	if _, isDuration := flag.(*cli.DurationFlag); !isDuration || !hasValue {

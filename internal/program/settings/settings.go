@@ -102,8 +102,8 @@ func New(prefix string, list []Setting) *Set {
 	return s
 }
 
-// Add adds a setting, and returns its flag. It fails if the environment could not tell the setting
-// from another one.
+// Add adds a setting, and returns its flag. It fails if its environment variable would
+// collide with another setting's.
 func (s *Set) Add(one Setting) (cli.Flag, error) {
 	names := []string{ConfigFlag}
 	for _, e := range s.list {
@@ -111,7 +111,7 @@ func (s *Set) Add(one Setting) (cli.Flag, error) {
 	}
 	for _, name := range names {
 		if s.env(name) == s.env(one.Name) {
-			return nil, fmt.Errorf("--%s and --%s would both be %s", one.Name, name, s.env(name))
+			return nil, fmt.Errorf("--%s and --%s would both use the environment variable %s", one.Name, name, s.env(name))
 		}
 	}
 	e := &entry{Setting: one, origin: "default"}
@@ -183,16 +183,16 @@ func (s *Set) readFile() (map[string][]string, error) {
 	}
 	var doc map[string]any
 	if _, err := toml.DecodeFile(s.file, &doc); err != nil {
-		return nil, fmt.Errorf("settings in %s: %w", s.file, err)
+		return nil, fmt.Errorf("read config file %s: %w", s.file, err)
 	}
 	out := make(map[string][]string)
 	for _, k := range slices.Sorted(maps.Keys(doc)) {
 		e := s.named(k)
 		if e == nil {
-			return nil, fmt.Errorf("%s: unknown setting %q: --help lists the settings; in the file, write _ for -, and quote a name with a dot", s.file, k)
+			return nil, fmt.Errorf("%s: unknown setting %q; see --help for the list (in the file, use _ instead of - and quote names that contain a dot)", s.file, k)
 		}
 		if _, twice := out[e.Name]; twice {
-			return nil, fmt.Errorf("%s: %s is set twice, once with - and once with _: remove one", s.file, k)
+			return nil, fmt.Errorf("%s: %s is set twice, once with - and once with _; remove one", s.file, k)
 		}
 		out[e.Name] = flatten(doc[k])
 	}

@@ -158,7 +158,7 @@ func TestEndpoint(t *testing.T) {
 	for s, want := range map[string]string{
 		"id=a,raft=b": "map[id:a raft:b]", "id=a, raft=b=c": "map[id:a raft:b=c]",
 		"id=http://a,raft=http://b:9/": "map[id:http://a raft:b:9]", "raft=https://b": "raft: \"https://b\": https is not supported",
-		"id": "want key=value", "id=a,id=b": "given twice", "x=1": "unknown key",
+		"id": "want key=value", "id=a,id=b": "duplicate key", "x=1": "unknown key",
 	} {
 		f, err := settings.Endpoint(s, settings.ParseAddress, "id", "raft")
 		if got := fmt.Sprint(f, err); !strings.Contains(got, want) {

@@ -64,7 +64,7 @@ func Parsed[T any](p *T, parse func(string) (T, error), format func(T) string) f
 	return value[T]{p, parse, format}
 }
 
-// String returns the value of a setting that is any text.
+// String returns the value of a setting that is a string.
 func String[T ~string](p *T) flag.Value {
 	return Parsed(p, parseText, nil)
 }

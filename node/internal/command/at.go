@@ -31,7 +31,7 @@ const (
 const atAdminUsage = "the data directory of a node running on this host, or a node's admin-listen address (HOST:PORT)"
 
 // atAnyNodeUsage describes where a node lists the members, for help texts and errors.
-const atAnyNodeUsage = "the HOST:PORT of any node's health port, or its data directory"
+const atAnyNodeUsage = "any node's health address (HOST:PORT) or data directory"
 
 // certsFlag is for commands that connect to a node's admin-listen.
 var certsFlag = &cli.StringFlag{Name: "certs", Usage: "connect over TLS, trusting the ca.crt in `DIR`\n" +
@@ -70,7 +70,7 @@ func adminAt(c *cli.Context, use purpose) (*admin.Client, error) {
 		fmt.Fprintf(c.App.ErrWriter, "using --at %s\n", at)
 	}
 	if first := filepath.Join(at, "n1"); !hasNode(at) && hasNode(first) {
-		return nil, fmt.Errorf("%s is the directory of a whole cluster: name one node, as in --at %s", at, first)
+		return nil, fmt.Errorf("%s contains a whole cluster; specify one node, such as --at %s", at, first)
 	}
 	var encryption *tls.Config
 	if dir := c.String("certs"); dir != "" {
@@ -90,19 +90,19 @@ func adminAt(c *cli.Context, use purpose) (*admin.Client, error) {
 func findNode(ctx context.Context, healthAddrs []string, use purpose) (string, error) {
 	found, ok := askLocalNodes(ctx, healthAddrs)
 	if !ok {
-		return "", fmt.Errorf("no node was found in %s or at %s: add --at with %s; "+
-			"the nodes of dengine-up have the directories n1, n2, … in its directory for data and logs",
+		return "", fmt.Errorf("no node found in %s or at %s; set --at to %s; "+
+			"with dengine-up, use n1, n2, … inside its data directory",
 			standardDataDir, healthAddrs[0], use.atUsage())
 	}
 	at := found.DataDir
 	if use == toInspect {
 		at = found.health
 	} else if !filepath.IsAbs(at) {
-		return "", fmt.Errorf("node %s runs on this host: add --at with the path of its data directory, %s", found.ID, at)
+		return "", fmt.Errorf("node %s is running on this host; set --at to the path of its data directory (%s)", found.ID, at)
 	}
 	isOtherClusterLikely := os.Getenv("DENGINE_URL") != "" // kv and lock then use another address too
 	if use == toChange || isOtherClusterLikely {
-		return "", fmt.Errorf("name the node to ask: for node %s on this host, add --at %s", found.ID, at)
+		return "", fmt.Errorf("no node specified; to use node %s on this host, add --at %s", found.ID, at)
 	}
 	return at, nil
 }

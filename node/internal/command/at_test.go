@@ -28,7 +28,7 @@ func TestFindNode(t *testing.T) {
 		{addrs: []string{unready, ready}, use: toBackUp, want: "/up/n3"},
 		{addrs: []string{ready}, use: toChange, wantErr: "add --at /up/n3"},
 		{addrs: []string{ready}, use: toBackUp, url: "db.test:8080", wantErr: "add --at /up/n3"},
-		{addrs: []string{dead}, use: toInspect, wantErr: "add --at with"},
+		{addrs: []string{dead}, use: toInspect, wantErr: "set --at to"},
 	} {
 		t.Setenv("DENGINE_URL", c.url)
 		got, err := findNode(t.Context(), c.addrs, c.use)

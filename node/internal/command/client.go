@@ -44,7 +44,7 @@ func newSocketClient(ctx context.Context, dir string, cfg client.Config) (*clien
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return admin.Dial(ctx, dir, admin.KVSocket) }
 	conn, err := dial(ctx, "", "")
 	if err != nil {
-		return nil, fmt.Errorf("--at %s: %w: name the data directory of a node that runs on this host, as its owner or as root", dir, err)
+		return nil, fmt.Errorf("--at %s: %w; specify the data directory of a node running on this host, and run as the directory's owner or root", dir, err)
 	}
 	conn.Close()
 	cfg.URLs = []string{"localhost"}

@@ -34,7 +34,7 @@ func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *
 	}
 	hosts := listed
 	// With fewer initial members, the loss of one or two disks could bootstrap a second cluster
-	// beside the nodes that have joined since.
+	// alongside the nodes that have joined since.
 	const minInitialMembers = 3
 	if all := hostlist.Continued(text); all != nil && len(listed) >= minInitialMembers {
 		hosts = all[:max(len(listed), consensus.MaxMembers)]
@@ -50,7 +50,7 @@ func ApplyCluster(ctx context.Context, text string, node *engine.Config, ports *
 	}
 	initialMembers := members[:len(listed)]
 	if node.InitialCluster != nil && !slices.Equal(node.InitialCluster, initialMembers) {
-		return errors.New("initial-cluster is set too: remove one of the two settings")
+		return errors.New("cannot be combined with initial-cluster; remove one of them")
 	}
 	node.InitialCluster = initialMembers
 	node.FutureMembers = members[len(listed):]
@@ -81,7 +81,7 @@ func listenAt(setting string, listen *string, advertised string, isDefault func(
 		}
 	}
 	if !strings.HasSuffix(*listen, ":"+port) {
-		return fmt.Errorf("%s is %q, but other hosts use port %s: for other ports, use initial-cluster instead", setting, *listen, port)
+		return fmt.Errorf("%s is %q, but other hosts expect port %s; to use custom ports, set initial-cluster instead", setting, *listen, port)
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (st
 		}
 	}
 	if id != "" {
-		return "", fmt.Errorf("id %s is none of %s: list this host, or remove id", id, strings.Join(hosts, ", "))
+		return "", fmt.Errorf("id %s is not one of %s; add this host to the list or remove id", id, strings.Join(hosts, ", "))
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -121,7 +121,7 @@ func findOwnHost(ctx context.Context, hosts []string, listed int, id string) (st
 		}
 	}
 	if len(own) != 1 {
-		return "", fmt.Errorf("cannot tell which of %s is this node: none is called %q, and no single one has an address of this host: list this host, or set id to its entry",
+		return "", fmt.Errorf("cannot tell which of %s is this node: none is named %q and there is no unique match for this host's addresses; add this host to the list or set id to its entry",
 			strings.Join(hosts, ", "), wanted)
 	}
 	return own[0], nil

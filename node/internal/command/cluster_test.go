@@ -26,14 +26,14 @@ func TestClusterSetting(t *testing.T) {
 
 		"--cluster 203.0.113.1,203.0.113.2":                     {"error", "cannot tell which of 203.0.113.1, 203.0.113.2 is this node"},
 		"--cluster 127.0.0.1,localhost":                         {"error", "set id to its entry"},
-		"--cluster n1,n2 --id n3":                               {"error", "id n3 is none of n1, n2"},
-		"--cluster d-{0..2} --id d-9":                           {"error", "id d-9 is none of"},
-		"--cluster 10.0.0.{1..3} --id 10.0.0.4":                 {"error", "is none of"},
+		"--cluster n1,n2 --id n3":                               {"error", "id n3 is not one of n1, n2"},
+		"--cluster d-{0..2} --id d-9":                           {"error", "id d-9 is not one of"},
+		"--cluster 10.0.0.{1..3} --id 10.0.0.4":                 {"error", "is not one of"},
 		"--cluster n{1..200} --id n1":                           {"error", "200 members; must have between 1 and 9"},
 		"--cluster db.eu,db.us --id db":                         {"error", "duplicate id db"},
 		"--cluster n1:9081":                                     {"error", "without a port"},
-		"--cluster n1 --id n1 --raft-listen :19081":             {"error", "other hosts use port 9081"},
-		"--cluster n1 --id n1 --initial-cluster id=n1,raft=a:1": {"error", "remove one of the two"},
+		"--cluster n1 --id n1 --raft-listen :19081":             {"error", "other hosts expect port 9081"},
+		"--cluster n1 --id n1 --initial-cluster id=n1,raft=a:1": {"error", "remove one of them"},
 	} {
 		var out bytes.Buffer
 		err := run(t.Context(), strings.Fields("dengine-node --check "+args), &out, &out, nil)

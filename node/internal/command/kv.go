@@ -171,7 +171,7 @@ func writeKey(c *cli.Context, db *client.Client, key string, write client.Op) ([
 	if c.Bool("if-locked") {
 		etag, err := strconv.ParseUint(os.Getenv(envLockToken), 10, 64)
 		if err != nil || etag == 0 || os.Getenv(envLockKey) == "" {
-			return nil, fmt.Errorf(`--if-locked needs %s and %s: run kv under "dengine-node lock"`, envLockKey, envLockToken)
+			return nil, fmt.Errorf(`--if-locked requires %s and %s; run kv under "dengine-node lock"`, envLockKey, envLockToken)
 		}
 		ops = append(ops, client.If(os.Getenv(envLockKey), etag))
 	}
@@ -215,7 +215,7 @@ func printList(ctx context.Context, db *client.Client, out io.Writer, prefix str
 
 // watchKey prints a value now and after each change, until an error.
 func watchKey(ctx context.Context, db *client.Client, out io.Writer, key string) error {
-	etag := uint64(math.MaxUint64) // no key has it, so the first wait returns at once
+	etag := uint64(math.MaxUint64) // no key has it, so the first wait returns immediately
 	for {
 		it, err := db.Wait(ctx, key, etag)
 		if err != nil && !errors.Is(err, client.ErrNotFound) {

@@ -56,7 +56,7 @@ The exit status is the command's, 75 if another client holds the lock, or 76 if 
 	}
 }
 
-// guardCommand returns the command of the second process, which ends the group if lock is killed.
+// guardCommand returns the command of the second process, which kills the group if lock is killed.
 func guardCommand() *cli.Command {
 	return &cli.Command{Name: guardName, Hidden: true, Action: func(c *cli.Context) error {
 		return procgroup.Guard(os.Stdin, c.Args().Slice())
@@ -66,7 +66,7 @@ func guardCommand() *cli.Command {
 func runLock(c *cli.Context) error {
 	args := c.Args().Slice()
 	if len(args) < 3 || args[1] != "--" {
-		return errors.New("usage: dengine-node lock NAME -- COMMAND …")
+		return errors.New("usage: dengine-node lock NAME -- COMMAND...")
 	}
 	cmd := exec.Command(args[2], args[3:]...)
 	if cmd.Err != nil {
@@ -77,7 +77,7 @@ func runLock(c *cli.Context) error {
 		return err
 	}
 
-	// No signal that a terminal or a pipe sends may end or stop the renewals while the command goes on.
+	// No signal that a terminal or a pipe sends may interrupt the renewals while the command runs.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGTSTP)
 	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // with a handler, a write to the terminal could repeat forever
 	program.IgnoreBrokenPipe()
@@ -89,9 +89,9 @@ func runLock(c *cli.Context) error {
 	lock, err := takeLock(ctx, db, args[0], c.Duration("ttl"), c.Duration("wait"))
 	switch {
 	case err != nil && ctx.Err() != nil:
-		return errors.New("a signal has arrived, and the command was not started")
+		return errors.New("interrupted by a signal; the command was not started")
 	case errors.Is(err, client.ErrLockHeld):
-		return exitError{exitLockHeld, err.Error() + "; --wait sets how long to wait for it"}
+		return exitError{exitLockHeld, err.Error() + "; use --wait to wait for it"}
 	case err != nil:
 		return err
 	}
@@ -129,13 +129,13 @@ func takeLock(ctx context.Context, db *client.Client, name string, ttl, wait tim
 	}
 	lock, waitErr := db.Lock(waiting, name, ttl)
 	if errors.Is(waitErr, client.ErrUnavailable) && wait < shortWait {
-		return nil, err // the wait may have ended during the first read, which does not show an outage
+		return nil, err // the wait may have timed out during the first read, which does not show an outage
 	}
 	return lock, waitErr
 }
 
-// runLocked runs cmd, and returns its exit status once its whole process group has ended. Each ending
-// takes the same way, and only the time of SIGKILL differs.
+// runLocked runs cmd, and returns its exit status once its whole process group has exited. Every case
+// follows the same path, and only the timing of SIGKILL differs.
 func runLocked(ctx context.Context, killNow <-chan struct{}, lock *client.Lock, ttl time.Duration, cmd *exec.Cmd) (int, error) {
 	group, err := procgroup.Start(cmd, guardName)
 	if err != nil {

@@ -73,7 +73,7 @@ func memberCommand(out io.Writer, name, operands string, use purpose, action mem
 func listMembers(ctx context.Context, node *admin.Client, _ string) (healthcheck.Membership, string, error) {
 	var m healthcheck.Membership
 	if err := node.Members(ctx, &m); err != nil {
-		return m, "", fmt.Errorf("%w; --at also takes the HOST:PORT of any member's health port", err)
+		return m, "", fmt.Errorf("%w; --at also accepts any member's health address (HOST:PORT)", err)
 	}
 	return m, "", nil
 }
@@ -81,8 +81,8 @@ func listMembers(ctx context.Context, node *admin.Client, _ string) (healthcheck
 func addMember(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
 	var m healthcheck.Membership
 	err := node.Add(ctx, name, &m)
-	return m, name + " may join now: it becomes a member when you start it with an empty data directory. " +
-		"The settings of all other nodes should name it too, so that a node that loses its data directory finds it", err
+	return m, name + " may join now. Start it with an empty data directory to make it a member. " +
+		"Also add it to every other node's settings, so that a node that loses its data directory can find it.", err
 }
 
 func removeMember(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
@@ -91,7 +91,7 @@ func removeMember(ctx context.Context, node *admin.Client, name string) (healthc
 		return m, "", err
 	}
 	m = doctor.FromLeader(ctx, m)
-	return m, name + " was removed: stop it. To bring it back, add it and start it with an empty data directory" + redundancyWarning(m), nil
+	return m, name + " was removed; you should now stop it. To bring it back, add it again and start it with an empty data directory." + redundancyWarning(m), nil
 }
 
 func transferLeadership(ctx context.Context, node *admin.Client, name string) (healthcheck.Membership, string, error) {
@@ -116,7 +116,7 @@ func redundancyWarning(m healthcheck.Membership) string {
 	if running > majority {
 		return ""
 	}
-	return fmt.Sprintf("\nThe cluster can survive no further failure: writes need %d of %d voters, and %d can take part. Add a member, or start the voters that are down", majority, voters, running)
+	return fmt.Sprintf("\nThe cluster cannot tolerate another failure: writes need %d of %d voters, with %d available. Add a member or start the voters that are down.", majority, voters, running)
 }
 
 // printJSON writes v as indented JSON.
@@ -130,10 +130,10 @@ func printJSON(out io.Writer, v any) error {
 func printMembers(out io.Writer, m healthcheck.Membership) error {
 	switch {
 	case m.Cluster == "":
-		_, err := fmt.Fprintf(out, "%s is no member of a cluster yet: %s\n", m.Node, m.Reason)
+		_, err := fmt.Fprintf(out, "%s is not a member of a cluster yet: %s\n", m.Node, m.Reason)
 		return err
 	case m.Reason != "":
-		fmt.Fprintf(out, "%s is not ready: %s. The members according to this node:\n", m.Node, m.Reason)
+		fmt.Fprintf(out, "%s is not ready: %s. Members according to this node:\n", m.Node, m.Reason)
 	}
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "ID\tROLE\tCAUGHT UP\tRAFT\tHTTP\tHEALTH")
@@ -148,7 +148,7 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 		caughtUp := "no"
 		switch {
 		case one.CatchUpPercent != nil:
-			caughtUp = fmt.Sprintf("%d %%", *one.CatchUpPercent)
+			caughtUp = fmt.Sprintf("%d%%", *one.CatchUpPercent)
 		case one.CaughtUp == nil:
 			caughtUp = "unknown"
 		case *one.CaughtUp:
@@ -158,7 +158,7 @@ func printMembers(out io.Writer, m healthcheck.Membership) error {
 	}
 	err := t.Flush()
 	if err == nil && len(m.MayJoin) > 0 {
-		_, err = fmt.Fprintf(out, "Names that are allowed to join, and that no member has: %s\n", strings.Join(m.MayJoin, ", "))
+		_, err = fmt.Fprintf(out, "Allowed to join but not yet members: %s\n", strings.Join(m.MayJoin, ", "))
 	}
 	return err
 }

@@ -24,7 +24,7 @@ func TestBackupRefusesATerminal(t *testing.T) {
 	} {
 		args := append([]string{"dengine-node", "backup", "--at", t.TempDir()}, strings.Fields(flags)...)
 		err := run(t.Context(), args, terminal, io.Discard, nil)
-		isRefused := err != nil && strings.Contains(err.Error(), "is a terminal: name a file with --out")
+		isRefused := err != nil && strings.Contains(err.Error(), "refusing to write the backup to a terminal")
 		if isRefused != wantRefusal {
 			t.Errorf("backup %s: error = %v, want a refusal of the terminal: %t", flags, err, wantRefusal)
 		}
