@@ -2,7 +2,7 @@ BIN := ../../bin
 
 .PHONY: build start-cluster stop-cluster
 
-# kv-api opens /kv beside the program's routes, so any client can change the links. Port 8080 stays
+# kv-api enables /kv alongside the program's routes, so any client can change the links. Port 8080 stays
 # free for a balancer. FLAGS="--data-dir data" keeps the data.
 start-cluster: build ## run three nodes until Ctrl-C
 	DENGINE_KV_API=true $(BIN)/dengine-up --node-cmd $(BIN)/three-nodes-embedded --lb none $(FLAGS)

@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	dueFormat    = "20060102T150405.000" // sorts like the times
-	batchSize    = 32                    // jobs that are delivered at the same time
+	dueFormat    = "20060102T150405.000" // sorts chronologically
+	batchSize    = 32                    // maximum number of concurrent deliveries
 	maxAttempts  = 10
 	maxRedirects = 10
-	callTimeout  = 5 * time.Second // less than the 10 s for which a stopping node waits
+	callTimeout  = 5 * time.Second // shorter than the node's 10 s shutdown grace period
 )
 
-// deliverAll is the leader's task. After an error, the node calls it again.
+// deliverAll is the leader's task. The node restarts it if it returns an error.
 func (s *scheduler) deliverAll(ctx context.Context) error {
 	for ctx.Err() == nil {
 		var due map[string]string // the records, by their keys in the index
@@ -60,13 +60,13 @@ func (s *scheduler) deliverAll(ctx context.Context) error {
 	return nil
 }
 
-// deliver makes one attempt, and stores the result. It uses the node's context, so that a deployment
-// does not cut the call. If the leader dies in between, the next one repeats the call.
+// deliver makes one attempt and stores the result. It uses the node's context so that a deployment
+// does not interrupt the call. If the leader dies in between, the next one retries the call.
 func (s *scheduler) deliver(entry, record string) error {
 	ctx := s.node.Context()
 	var j job
-	if err := json.Unmarshal([]byte(record), &j); err != nil { // a damaged job must not block the others
-		s.node.Log().Error("a job is damaged, and is skipped", zap.String("entry", entry), zap.Error(err))
+	if err := json.Unmarshal([]byte(record), &j); err != nil { // a corrupt job must not block the others
+		s.node.Log().Error("skipping corrupt job", zap.String("entry", entry), zap.Error(err))
 		return s.node.Update(ctx, func(tx *node.Tx) error { tx.Delete(entry); return nil })
 	}
 	j.Attempts++
@@ -88,13 +88,13 @@ func (s *scheduler) deliver(entry, record string) error {
 	})
 }
 
-// call posts a job's body, and reports whether the receiver has accepted it.
+// call posts a job's body and reports whether the receiver accepted it.
 func (j *job) call(ctx context.Context) bool {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, j.URL, strings.NewReader(j.Body))
 	if err != nil {
 		return false
 	}
-	req.Header.Set("Idempotency-Key", j.User+"/"+j.ID) // lets the receiver recognise a repeated call
+	req.Header.Set("Idempotency-Key", j.User+"/"+j.ID) // lets the receiver recognise a retry
 	resp, err := (&http.Client{Timeout: callTimeout, CheckRedirect: followOnlyPosts}).Do(req)
 	if err != nil {
 		return false
@@ -103,7 +103,7 @@ func (j *job) call(ctx context.Context) bool {
 	return resp.StatusCode >= http.StatusOK && resp.StatusCode < http.StatusMultipleChoices
 }
 
-// followOnlyPosts follows the redirects 307 and 308, which keep the body. After 301, 302 or 303, the
+// followOnlyPosts follows 307 and 308 redirects, which keep the body. After 301, 302 or 303, the
 // next request would be a GET without the body, and its success would say nothing about the job.
 func followOnlyPosts(next *http.Request, earlier []*http.Request) error {
 	if next.Method != http.MethodPost || len(earlier) >= maxRedirects {

@@ -47,7 +47,7 @@ func TestEmbedding(t *testing.T) {
 		t.Fatalf("go test: %v\n%s", err, out)
 	}
 	// The program's message must have the usual format of package log, which a dependency changes.
-	for _, want := range []string{"--- PASS: Test", `\d/\d\d \S+ sending a mail to ada@example.org`} {
+	for _, want := range []string{"--- PASS: Test", `\d/\d\d \S+ sending mail to ada@example.org`} {
 		if !regexp.MustCompile(want).Match(out) {
 			t.Errorf("the output of go test lacks %q:\n%s", want, out)
 		}
