@@ -124,15 +124,15 @@ func TestRolesAreNames(t *testing.T) {
 	if e.PreviousLeader != leader || e.Leader == leader || e.Leader == "" || died.Exit == nil || died.Exit.Signal != "SIGKILL" {
 		t.Errorf("event = %+v, want another leader after SIGKILL of %s", e, leader)
 	}
-	if !strings.HasPrefix(message, leader+" was killed by `dengine-up kill leader`; "+e.Leader+" leads in term ") || !strings.Contains(message, "; no leader for ") {
+	if !strings.HasPrefix(message, leader+" was killed by `dengine-up kill leader`; "+e.Leader+" is the leader in term ") || !strings.Contains(message, "; no leader for ") {
 		t.Errorf("the line is %q, want the killed %s, the new leader %s and the time without a leader", message, leader, e.Leader)
 	}
 	if now := c.leader(); now != e.Leader {
 		t.Errorf("the event names %s, and the status %s", e.Leader, now)
 	}
 	for _, name := range []string{"leader", "follower"} {
-		c.refused("start", name, "needs the name of a process", "n1, n2, n3, lb")
-		c.refused("resume", name, "needs the name of a process")
+		c.refused("start", name, "requires a process name", "n1, n2, n3, lb")
+		c.refused("resume", name, "requires a process name")
 	}
 	c.refused("kill", "n4", `"n4"`, "n1, n2, n3, lb, leader, follower")
 	c.refused("explode", "n2", "unknown action")
@@ -218,7 +218,7 @@ func TestStartThatFails(t *testing.T) {
 		}
 	}
 	write("damaged")
-	c.refused("restart", "n2", "n2 ended while starting (code 1)", "a data file is damaged: "+file)
+	c.refused("restart", "n2", "n2 exited while starting (code 1)", "a data file is damaged: "+file)
 	if s := c.status(); s.Quorum.Running != 2 || s.Nodes[1].State != process.StateExited {
 		t.Errorf("status = %+v, want 2 running voters and n2 exited", s)
 	}

@@ -24,7 +24,7 @@ const (
 
 // ErrNoWrites means that the cluster runs but accepts no writes. The status that was written says
 // why.
-var ErrNoWrites = errors.New("the cluster accepts no writes")
+var ErrNoWrites = errors.New("the cluster is not accepting writes")
 
 // SendCommand has the cluster do something to processes, and returns once the effect is there.
 //

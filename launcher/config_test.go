@@ -16,12 +16,12 @@ func TestInvalidConfig(t *testing.T) {
 		change func(*Config)
 		says   string
 	}{
-		{func(c *Config) { c.Nodes = 2 }, "2 nodes: must be 1, 3, 5 or 7; a cluster of an even number survives no more crashes than one of 1"},
+		{func(c *Config) { c.Nodes = 2 }, "2 nodes: must be 1, 3, 5 or 7; an even-sized cluster tolerates no more failures than a cluster of 1"},
 		{func(c *Config) { c.Nodes = 4 }, "4 nodes"},
 		{func(c *Config) { c.Nodes = 9 }, "9 nodes: must be 1, 3, 5 or 7"},
 		{func(c *Config) { c.Nodes = -1 }, "-1 nodes"},
 		{func(c *Config) { c.PortOffset = -1 }, "port offset -1"},
-		{func(c *Config) { c.PortOffset = plan.MaxPortOffset + 1 }, "must be from 0 to"},
+		{func(c *Config) { c.PortOffset = plan.MaxPortOffset + 1 }, "must be between 0 and"},
 		{func(c *Config) { c.Wait = 0 }, "wait 0s"},
 		{func(c *Config) { c.Grace = 0 }, "grace 0s"},
 		{func(c *Config) { c.Balancer = "nginx" }, `balancer "nginx"`},

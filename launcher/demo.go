@@ -48,7 +48,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 	for _, balancer := range balancers {
 		cfg.Balancer = balancer
 		title := map[string]string{plan.Dengine: "dengine-lb", plan.HAProxy: "HAProxy (best)", plan.PlainHAProxy: "HAProxy (plain)"}[balancer]
-		fmt.Fprintf(out, "%d clients write and read through %s, and the leader is killed %s:\n", l.Writers+l.Readers, title, times)
+		fmt.Fprintf(out, "%d clients are writing and reading through %s while the leader is killed %s:\n", l.Writers+l.Readers, title, times)
 		total, err := demo(ctx, cfg, l.profile(), kills, out, log)
 		if err != nil || ctx.Err() != nil {
 			return err
@@ -58,7 +58,7 @@ func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Lo
 	}
 	err := report.WriteDemo(out, columns)
 	if err == nil && haproxyErr != nil {
-		_, err = fmt.Fprintln(out, "\nInstall HAProxy to compare: the demo then shows the same faults behind HAProxy.")
+		_, err = fmt.Fprintln(out, "\nInstall HAProxy and run the demo again to compare how it handles the same faults.")
 	}
 	return err
 }
@@ -120,7 +120,7 @@ func killLeader(ctx context.Context, client *control.Client, clients *load.Load,
 		return err
 	}
 	if s.Leader == "" {
-		return errors.New("the cluster has no leader: this machine is too busy for a demonstration")
+		return errors.New("the cluster has no leader: this machine is too busy to run the demo")
 	}
 	if _, err := client.Send(ctx, "kill", []string{s.Leader}, 0); err != nil {
 		return err

@@ -42,8 +42,8 @@ func TestDataDirectoryRemembers(t *testing.T) {
 	c.cancel()
 	c.waitEnd()
 	for change, says := range map[*launcher.Config]string{
-		{Nodes: 3, PortOffset: c.cfg.PortOffset}: "has a cluster of 5 nodes, not 3",
-		{PortOffset: c.cfg.PortOffset + 1}:       "has a cluster with --port-offset " + itoa(c.cfg.PortOffset),
+		{Nodes: 3, PortOffset: c.cfg.PortOffset}: "contains a cluster of 5 nodes, not 3",
+		{PortOffset: c.cfg.PortOffset + 1}:       "contains a cluster with --port-offset " + itoa(c.cfg.PortOffset),
 	} {
 		cfg := c.cfg
 		cfg.Nodes, cfg.PortOffset = change.Nodes, change.PortOffset
@@ -134,7 +134,7 @@ func TestOtherFileAtTheSocketPath(t *testing.T) {
 	if err := os.Chmod(filepath.Dir(cfg.Socket), 0o777); err != nil {
 		t.Fatal(err)
 	}
-	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "no other user may write") {
+	if err := run(t, cfg).waitEnd(); err == nil || !strings.Contains(err.Error(), "not writable by other users") {
 		t.Errorf("in a directory open to all, Run gives %v", err)
 	}
 }

@@ -53,9 +53,9 @@ func (c Config) withClient(ctx context.Context, command func(*control.Client) er
 func (c Config) explain(ctx context.Context, err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):
-		return fmt.Errorf("interrupted; the command may still take effect: check with: %s status", c.command())
+		return fmt.Errorf("interrupted; the command may still take effect; check with: %s status", c.command())
 	case errors.Is(err, errSeveral):
-		err = fmt.Errorf("%w: add the flag of the one that you mean", err)
+		err = fmt.Errorf("%w; select one with the flag shown below", err)
 	case errors.Is(err, control.ErrNotRunning):
 		flags := c.flags()
 		selection := cmp.Or(plan.QuoteShell(flags...), "user id "+strconv.Itoa(os.Getuid()))
@@ -63,7 +63,7 @@ func (c Config) explain(ctx context.Context, err error) error {
 	case errors.Is(err, filelock.ErrLocked):
 		o := plan.Options{BalancerKind: c.Balancer, LogLevel: c.LogLevel, Faults: c.Faults}
 		other := cmp.Or(process.FreeOffset(o, c.Nodes), "another --port-offset")
-		err = fmt.Errorf("%w: end the running cluster with the command down, or start another one with %s, and a --data-dir and a --socket of its own",
+		err = fmt.Errorf("%w; stop the running cluster with the down command, or start another one with %s and its own --data-dir and --socket",
 			err, other)
 	default:
 		return err

@@ -80,7 +80,7 @@ func TestStatusAndWaitNeedTheBalancer(t *testing.T) {
 	balancer := c.status().Balancer
 	_ = syscall.Kill(balancer.PID, syscall.SIGSTOP) // the launcher does not learn of this pause
 	harness.Until(t, "the balancer is paused", func() bool { return process.IsStopped(balancer.PID) })
-	fails("does not respond")
+	fails("did not respond")
 	_ = syscall.Kill(balancer.PID, syscall.SIGCONT)
 	if err := launcher.Wait(t.Context(), c.cfg, io.Discard, deadline); err != nil {
 		t.Errorf("wait after the pause: %v", err)

@@ -43,7 +43,7 @@ func (l LoadConfig) profile() load.Profile {
 
 // ErrInconsistent means that an acknowledged write was lost or applied twice, or that a later read
 // did not return it. The totals that Load has written say how many.
-var ErrInconsistent = errors.New("acknowledged writes were lost or repeated, or not seen by later reads")
+var ErrInconsistent = errors.New("acknowledged writes were lost, duplicated or not seen by later reads")
 
 // Load sends writes and reads, and writes to out every second what the clients have noticed. At the
 // end it checks that every acknowledged write is there exactly once. If not, the error is
@@ -92,7 +92,7 @@ func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	total, checkErr := clients.Stop(verifyTimeout(err))
 	switch {
 	case errors.Is(err, control.ErrNotRunning):
-		return errors.New("the cluster ended during the load, so its writes could not be checked")
+		return errors.New("the cluster stopped during the load test, so the writes could not be checked")
 	case err != nil:
 		return cfg.explain(ctx, err)
 	case checkErr != nil:
@@ -131,7 +131,7 @@ func (c Config) loadTarget(ctx context.Context, l LoadConfig) (addr string, encr
 		}
 		addr = s.API()
 		if addr == "" {
-			return errors.New("the cluster has no balancer, and no leader at the moment: try again, or give an address with --at")
+			return errors.New("the cluster has no balancer and currently no leader; try again, or specify an address with --at")
 		}
 		encryption, err = clientTLS(cmp.Or(l.Certs, s.Certs), "")
 		if err != nil || s.Command == "" || l.Path != "" {
@@ -152,10 +152,10 @@ func (l LoadConfig) checkKeys(addr string, encryption *tls.Config, command strin
 		return nil
 	}
 	if err == nil && r.Code() == "kv_closed" {
-		return fmt.Errorf("load writes and reads keys, and %q keeps /kv closed: name the path of one of its routes, "+
+		return fmt.Errorf("load writes and reads keys, but %q does not expose /kv; specify the path of one of its routes, "+
 			"or start the cluster with --node-arg=--kv-api", command)
 	}
-	return fmt.Errorf("load writes and reads keys, and %q does not serve /kv like a dengine node (%s): name a path to request, such as /",
+	return fmt.Errorf("load writes and reads keys, but %q does not serve /kv like a dengine node (%s); specify a path to request, such as /",
 		command, noretry.Reason(r, err))
 }
 

@@ -17,7 +17,7 @@ func TestImpossibleMemberChanges(t *testing.T) {
 	c.refused("replace", "lb", "is the balancer")
 	c.refused("remove", "n4", `"n4"`, "n1, n2, n3, lb")
 	for _, action := range []string{"remove", "replace"} {
-		c.refused(action, "leader", "needs the name of a process")
+		c.refused(action, "leader", "requires a process name")
 	}
 	c.do("kill", "n1")
 	c.refused("replace", "n2", "1 of the other voters are running, and 2 are needed")

@@ -27,7 +27,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 		return p, nil, err
 	}
 	if conflict := process.CheckPorts(p.Addresses("", true)); conflict != nil {
-		conflict.Hint = "End the processes that use them"
+		conflict.Hint = "Stop the processes that are using them"
 		if dir.HasCluster() {
 			conflict.Hint += ": the cluster in " + dir.Path + " cannot use other ports"
 		} else if free := process.FreeOffset(o, cfg.Nodes); free != "" {
@@ -56,7 +56,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 	}
 	if cfg.Restore != "" {
 		if dir.HasCluster() {
-			return p, nil, fmt.Errorf("--restore: data directory %s already has a cluster: give a new --data-dir", dir.Path)
+			return p, nil, fmt.Errorf("--restore: data directory %s already contains a cluster; specify a new --data-dir", dir.Path)
 		}
 		if err := restore(ctx, p, cfg.Restore); err != nil {
 			return p, nil, err

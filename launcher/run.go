@@ -97,7 +97,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		err = nil // the cluster was ended during its start
 	}
 	if err == nil {
-		printer.Print(report.Event{Time: time.Now(), Kind: report.EventStopped, Message: "everything has ended"})
+		printer.Print(report.Event{Time: time.Now(), Kind: report.EventStopped, Message: "cluster stopped"})
 	}
 	return err
 }

@@ -187,7 +187,7 @@ func TestNodeThatDoesNotStart(t *testing.T) {
 	cfg := config(t)
 	cfg.NodeArgs = []string{"--bogus"}
 	err := run(t, cfg).waitEnd()
-	if err == nil || !regexp.MustCompile(`^n[1-3] exited \(code 1\) while starting; its last lines:\n  (.*\n)*.*-bogus`).MatchString(err.Error()) {
+	if err == nil || !regexp.MustCompile(`^n[1-3] exited \(code 1\) while starting; last lines of output:\n  (.*\n)*.*-bogus`).MatchString(err.Error()) {
 		t.Fatalf("Run gives %v, want the node that exited and its last lines, with -bogus", err)
 	}
 	gone(t, cfg, nil)
@@ -222,7 +222,7 @@ func TestClusterThatIsNotReadyInTime(t *testing.T) {
 	cfg.Wait = 2e9
 	cfg.NodeCommand = "sh -c 'echo {id} is slow; exec sleep 1h'"
 	err := run(t, cfg).waitEnd()
-	if err == nil || !regexp.MustCompile(`not ready after 2s \(--wait\): n1 fails its health check: (.*\n)+n2 .*\n  n2 is slow\nn3 .*\n  n3 is slow$`).MatchString(err.Error()) {
+	if err == nil || !regexp.MustCompile(`not ready after 2s \(--wait\): n1 is failing its health check: (.*\n)+n2 .*\n  n2 is slow\nn3 .*\n  n3 is slow$`).MatchString(err.Error()) {
 		t.Errorf("Run gives %v, want not ready after 2s, with the last lines of each node", err)
 	}
 	gone(t, cfg, nil)

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrDrain means that requests were still in progress when Run returned.
-var ErrDrain = errors.New("requests were still in flight at the end of the drain timeout")
+var ErrDrain = errors.New("requests were still in flight when the drain timeout expired")
 
 const (
 	// lastResponses is how long the responses to the remaining requests may take after the drain
@@ -110,7 +110,7 @@ func (b *Balancer) closePorts() {
 	}
 	b.accepting.Wait()
 	if err := b.server.ClosePort(); err != nil {
-		b.log.Warn("the port for clients was not closed cleanly", zap.Error(err))
+		b.log.Warn("failed to close the client port cleanly", zap.Error(err))
 	}
 }
 

@@ -124,7 +124,7 @@ func TestReloadAfterTheEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, b := range []*lb.Balancer{p.Balancer, closed} {
-		if err := b.Reload(cfg); err == nil || !strings.Contains(err.Error(), "has ended") {
+		if err := b.Reload(cfg); err == nil || !strings.Contains(err.Error(), "has shut down") {
 			t.Errorf("Reload after the end: got %v, want an error that the balancer has ended", err)
 		}
 	}

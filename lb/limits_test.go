@@ -188,7 +188,7 @@ func TestSharesBehindAProxy(t *testing.T) {
 	for _, from := range []string{"10.0.0.1", "10.0.0.1:4711", "10.0.0.3, 10.0.0.1, 127.0.0.5"} {
 		hold(from)
 	}
-	overloaded(t, do(t, client(t), "PUT", p.url("/kv/a"), "x", "X-Forwarded-For", "10.0.0.4, 10.0.0.1"), "too many requests wait")
+	overloaded(t, do(t, client(t), "PUT", p.url("/kv/a"), "x", "X-Forwarded-For", "10.0.0.4, 10.0.0.1"), "too many requests are waiting")
 	hold("10.0.0.2")
 	nodes[2].lead(2)
 	for _, ch := range held {

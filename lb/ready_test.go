@@ -63,7 +63,7 @@ func TestNotReadyWhileHTTPPortsAreBlocked(t *testing.T) {
 				n.isBlocked.Store(true)
 			}
 			p.awaitNotReady(t, reason)
-			if be := p.backend("n1"); be.State != "down" || !strings.Contains(be.Reason, "port for requests") {
+			if be := p.backend("n1"); be.State != "down" || !strings.Contains(be.Reason, "client port") {
 				t.Errorf("n1 is %s (%s), want down because of its port for requests", be.State, be.Reason)
 			}
 			metrics := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/metrics", "").body
@@ -92,7 +92,7 @@ func TestNotReadyWhileAServiceRefusesConnections(t *testing.T) {
 			p := start(t, cfg)
 			p.settled(t, 1, addr)
 			raw(t, p.Addr(), "GET / HTTP/1.0\r\n\r\n")
-			p.awaitNotReady(t, "the health port responds, but the port for requests does not")
+			p.awaitNotReady(t, "the health port is responding but the client port is not")
 			ln, err := net.Listen("tcp", addr)
 			if err != nil {
 				t.Fatal(err)

@@ -14,11 +14,11 @@ func (b *Balancer) Reload(cfg Config) error {
 	defer b.reloading.Unlock()
 	switch old := b.cfg.Load(); {
 	case b.ctx.Err() != nil:
-		return errors.New("reload: the balancer has ended: make another with New")
+		return errors.New("reload: the balancer has shut down; create another with New")
 	case cfg.Listen != old.Listen || cfg.AdminListen != old.AdminListen || cfg.TCP != old.TCP || cfg.ListenReplicas != old.ListenReplicas:
-		return errors.New("reload: listen, listen-replicas, admin-listen and tcp cannot change: start the balancer again")
+		return errors.New("reload: listen, listen-replicas, admin-listen and tcp cannot be changed at run time; restart the balancer")
 	case cfg.Certs != old.Certs || cfg.TLS != old.TLS || cfg.Tokens != old.Tokens || cfg.NoInsecureWarning != old.NoInsecureWarning:
-		return errors.New("reload: no-insecure-warning, certs, tls and tokens cannot change: start the balancer again")
+		return errors.New("reload: no-insecure-warning, certs, tls and tokens cannot be changed at run time; restart the balancer")
 	}
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("reload: %w", err)

@@ -35,8 +35,8 @@ func (c *Config) security(b *Balancer) access.Settings {
 		},
 		Others: func(s *access.Security) (warnings []string) {
 			if s.TLS == certs.Both {
-				warnings = append(warnings, "tls is both, which does not protect against attackers on the network: "+
-					"change the clients that still use http://, and then set tls to on")
+				warnings = append(warnings, "tls is set to both, which does not protect against attackers on the network; "+
+					"update the clients that still use http://, then set tls to on")
 			}
 			if b == nil {
 				return warnings
@@ -51,7 +51,7 @@ func (b *Balancer) sessionWarnings() []string {
 	if state, _, _ := b.sessions.Report(); state != session.Refused {
 		return nil
 	}
-	return []string{"the nodes open no session, so the balancer repeats no writes, and they can fail when the leader does: " +
-		"set certs if the nodes have certificates, and otherwise their tokens file, " +
-		"or give requests without a token the right session; the log has the nodes' response"}
+	return []string{"the nodes refuse to open a session, so writes are not retried and may fail during a failover; " +
+		"set certs if the nodes use certificates, otherwise set tokens to their tokens file " +
+		"or grant the session permission to requests without a token; see the log for the nodes' response"}
 }

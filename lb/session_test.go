@@ -158,7 +158,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 				t.Errorf("session: got %+v, want state %s", s, c.state)
 			}
 			ready := do(t, client(t), "OPTIONS", "http://"+p.AdminAddr()+"/readyz", "")
-			if ready.status != 200 || strings.Contains(ready.body, "no session") != (c.state == "refused") {
+			if ready.status != 200 || strings.Contains(ready.body, "refuse to open a session") != (c.state == "refused") {
 				t.Errorf("/readyz: got %+v, want 200, with a warning exactly if the session is refused", ready)
 			}
 			k.locked(func() {

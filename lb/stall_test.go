@@ -25,7 +25,7 @@ func TestStalledBody(t *testing.T) {
 			p := start(t, cfg)
 			p.settled(t, 1, addr)
 			got := raw(t, p.Addr(), c.raw)
-			for _, want := range []string{"HTTP/1.1 408", "Connection: close", "Dengine-Outcome: " + c.outcome, "in time"} {
+			for _, want := range []string{"HTTP/1.1 408", "Connection: close", "Dengine-Outcome: " + c.outcome, "timed out"} {
 				if !strings.Contains(got, want) {
 					t.Errorf("no %q in %q", want, got)
 				}

@@ -36,16 +36,16 @@ func (c *Config) validateTCP() error {
 	for _, be := range c.Backends {
 		health := strings.TrimPrefix(c.healthOf(be), healthcheck.HTTPS)
 		if c.TCP && strings.HasPrefix(be.HTTP, healthcheck.HTTPS) {
-			return fmt.Errorf("backend %q: tcp forwards all bytes unchanged: use HOST:PORT, and health=https://HOST:PORT if the health port has TLS",
+			return fmt.Errorf("backend %q: tcp forwards all bytes unchanged; use HOST:PORT, and health=https://HOST:PORT if the health port uses TLS",
 				be.HTTP)
 		}
 		if c.TCP && health == be.HTTP {
-			return fmt.Errorf("backend %q: tcp needs a health port that differs from this port, and answers /primary and /replica: "+
+			return fmt.Errorf("backend %q: tcp requires a separate health port that serves /primary and /replica; "+
 				"set health-port, or health= in each backend",
 				be.HTTP)
 		}
 		if other := byHealth[health]; c.TCP && other != "" {
-			return fmt.Errorf("backends %q and %q have the same health port %s: name that of each, as in http=%s,health=HOST:PORT",
+			return fmt.Errorf("backends %q and %q have the same health port %s; give each its own, as in http=%s,health=HOST:PORT",
 				other, be.HTTP, health, be.HTTP)
 		}
 		byHealth[health] = be.HTTP

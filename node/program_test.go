@@ -135,7 +135,7 @@ func TestCommandsAtADataDirectory(t *testing.T) {
 	if _, err := os.Stat(socket); err == nil {
 		t.Error("a closed node has left its socket")
 	}
-	if out, err := runProgram(t, nil, "kv", "list", "--at", dir); err == nil || !strings.Contains(out, "no node runs") {
+	if out, err := runProgram(t, nil, "kv", "list", "--at", dir); err == nil || !strings.Contains(out, "no node is running") {
 		t.Errorf("kv list at a closed node = %q and error %v, want no node runs", out, err)
 	}
 }

@@ -144,7 +144,7 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 		var line []string
 		// On a busy machine, a cluster may respond too late.
 		harness.Until(t, "a list with port "+fmt.Sprint(port), func() bool {
-			line = described.FindStringSubmatch(u.fails("several clusters are running: add the flag of the one that you mean\n", "kill", "leader"))
+			line = described.FindStringSubmatch(u.fails("several clusters are running; select one with the flag shown below\n", "kill", "leader"))
 			return line != nil
 		})
 		pasted := u.command()
@@ -214,7 +214,7 @@ func TestStartsAtTheSameTime(t *testing.T) {
 				ready++
 			case strings.Contains(out, "in use; nothing was started"):
 				taken = true
-			case !strings.Contains(out, "the ports are in use by another process: end the running cluster"):
+			case !strings.Contains(out, "the ports are in use by another process; stop the running cluster"):
 				t.Errorf("simultaneous start: got %q, want a ready cluster or an error about ports in use", out)
 			}
 		}
@@ -241,5 +241,5 @@ func TestSocketDirectoryOfAnotherUser(t *testing.T) {
 	for _, command := range []string{"down", "status"} {
 		u.fails("no dengine-up is running with user id", command)
 	}
-	u.fails("socket directory "+dir+": must belong to you", "--data-dir", "data")
+	u.fails("socket directory "+dir+": must be owned by you", "--data-dir", "data")
 }

@@ -33,7 +33,7 @@ func TestDetach(t *testing.T) {
 		t.Fatalf("--detach: got exit %d, stdout %q, stderr %q, want exit 0, 3 ready nodes, no hint at Ctrl-C and an empty stderr", code, out, errs)
 	}
 	t.Cleanup(func() { p.Ask("down") })
-	if out, errs, code := p.Ask("wait"); code != 0 || !strings.Contains(out, "leads in term") {
+	if out, errs, code := p.Ask("wait"); code != 0 || !strings.Contains(out, "is the leader in term") {
 		t.Errorf("wait: got exit %d, stdout %q, stderr %q, want exit 0 and the leader", code, out, errs)
 	}
 	raw, _, _ := p.Ask("status", "--json")

@@ -107,8 +107,8 @@ func TestDown(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
 	pids := pidsOf(t, p)
-	if out, errs, code := p.Ask("down"); code != 0 || out != "everything has ended\n" {
-		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0 and that everything has ended", code, out, errs)
+	if out, errs, code := p.Ask("down"); code != 0 || out != "cluster stopped\n" {
+		t.Errorf("down: got exit %d, stdout %q, stderr %q, want exit 0 and that cluster stopped", code, out, errs)
 	}
 	wantNothingLeft(t, p, pids)
 	if code := p.Wait(); code != 0 {
@@ -151,7 +151,7 @@ func TestFailoverIsOneLine(t *testing.T) {
 	}
 	// A busy machine may elect more than one leader, or need longer than a second, which is an
 	// event of its own.
-	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; (no leader yet\n[0-9:]+ )?n[1-3] leads in term \d+; no leader for .+$`)
+	event := regexp.MustCompile(`(?m)^[0-9:]+ ` + leader + ` was killed by .dengine-up kill leader.; (no leader yet\n[0-9:]+ )?n[1-3] is the leader in term \d+; no leader for .+$`)
 	harness.Until(t, "the event", func() bool { return event.MatchString(p.Stdout.String()[before:]) })
 	if n := strings.Count(p.Stdout.String()[before:], leader+" was killed"); n != 1 {
 		t.Errorf("got %d events about the killed leader, want 1: %s", n, p.Stdout.String()[before:])
@@ -169,7 +169,7 @@ func TestPastedCommandsWork(t *testing.T) {
 	for _, row := range []struct{ name, want string }{
 		{"write", "200"},
 		{"read", `{"value":"alice"}`},
-		{"look", "leads in term"},
+		{"show status", "is the leader in term"},
 		{"crash the leader", "was killed"},
 		{"bring it back", "was started"},
 	} {
@@ -217,7 +217,7 @@ func TestStatusAndLogs(t *testing.T) {
 	p := harness.Up(t)
 	harness.Until(t, "a status with a leader", func() bool { // a busy machine may have no leader for a moment
 		out, _, code := p.Ask("status")
-		return code == 0 && strings.HasPrefix(out, "NAME ") && strings.Count(out, "running") == 4 && strings.Contains(out, "3 of 3 voters run")
+		return code == 0 && strings.HasPrefix(out, "NAME ") && strings.Count(out, "running") == 4 && strings.Contains(out, "3 of 3 voters running")
 	})
 	if out, _, code := p.Ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `"node":"n1"`) {
 		t.Errorf("logs: got exit %d, want exit 0 and a line of n1:\n%s", code, out)
@@ -257,11 +257,11 @@ func TestResultsForScripts(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Quorum.OK || code != 3 || errs != "" {
 		t.Errorf("--json status without a majority: got exit %d, stdout %q, stderr %q, want exit 3 and JSON without a quorum, on stdout only", code, out, errs)
 	}
-	if out, errs, code := p.Ask("status"); code != 3 || !strings.Contains(out, "1 of 3 voters run, which is no majority") || errs != "" {
+	if out, errs, code := p.Ask("status"); code != 3 || !strings.Contains(out, "1 of 3 voters running, no majority (2 needed)") || errs != "" {
 		t.Errorf("status without a majority: got exit %d, stdout %q, stderr %q, want exit 3 and that 1 of 3 voters run, on stdout only", code, out, errs)
 	}
-	if _, errs, code := p.Ask("wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "not ready after 2s (--timeout): ") || !strings.Contains(errs, "1 of 3 voters run") {
-		t.Errorf("wait without a majority: got exit %d, %q, want exit 1 after 2s because 1 of 3 voters run", code, errs)
+	if _, errs, code := p.Ask("wait", "--timeout", "2s"); code != 1 || !strings.Contains(errs, "not ready after 2s (--timeout): ") || !strings.Contains(errs, "1 of 3 voters running") {
+		t.Errorf("wait without a majority: got exit %d, %q, want exit 1 after 2s because 1 of 3 voters running", code, errs)
 	}
 	harness.Until(t, "probes of n3 and the balancer fail", func() bool { return probe(10003) == 1 && probe(8088) == 1 })
 	if _, errs, code := p.Ask("partition", "n1"); code != 1 || !strings.Contains(errs, "start one with --faults") {
@@ -290,7 +290,7 @@ func TestSecondStartAndStoppedProcess(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
 	_, errs, code := p.Ask()
-	if code != 1 || !regexp.MustCompile(`the ports are in use by another process: end the running cluster with the command down, or start another one with --port-offset \d+, .*\nyour running clusters:\n`).MatchString(errs) {
+	if code != 1 || !regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, or start another one with --port-offset \d+, .*\nyour running clusters:\n`).MatchString(errs) {
 		t.Errorf("a second one: got exit %d, %q, want exit 1, advice about the ports in use and the running clusters", code, errs)
 	}
 	p.Signal(syscall.SIGSTOP) // like Ctrl-Z
@@ -366,7 +366,7 @@ func TestInvalidCommandLines(t *testing.T) {
 		{[]string{"--nodes", "4"}, "4 nodes: must be 1, 3, 5 or 7"},
 		{[]string{"--lb", "nginx"}, `balancer "nginx"`},
 		{[]string{"--allowed-hosts", "db:8080"}, "without a scheme, a port"},
-		{[]string{"--public", "--lb", "none"}, "leave out --public or --lb"},
+		{[]string{"--public", "--lb", "none"}, "omit --public or --lb"},
 		{[]string{"probe"}, "missing address"},
 		{[]string{"--bogus"}, "bogus"},
 		{[]string{"--nodes", "x"}, `invalid value "x" for flag -nodes`},
@@ -386,7 +386,7 @@ func TestInvalidCommandLines(t *testing.T) {
 		{[]string{"load", "shop"}, `path "shop": must start with /`},
 		{[]string{"load", "/a", "/b"}, "load takes at most one path but got 2"},
 		{[]string{"wait", "--timeout", "100ms"}, "not ready after 100ms (--timeout): no dengine-up is running"},
-		{[]string{"load", "--writers", "0"}, "0 writers: must be from 1"},
+		{[]string{"load", "--writers", "0"}, "0 writers: must be between 1"},
 		{[]string{"load", "--for", "-1s"}, "--for -1s: must not be negative"},
 		{[]string{"demo", "--json"}, "load --json"},
 		{[]string{"down", "--data-dir", "x"}, "no dengine-up is running with --data-dir "},
@@ -431,7 +431,7 @@ func TestFailedStartExitsWithOne(t *testing.T) {
 			break
 		}
 	}
-	if errs := p.Stderr.String(); !regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; its last lines:\n(.*\n)*.*-bogus`).MatchString(errs) {
+	if errs := p.Stderr.String(); !regexp.MustCompile(`^dengine-up: n[1-3] exited \(code 1\) while starting; last lines of output:\n(.*\n)*.*-bogus`).MatchString(errs) {
 		t.Errorf("stderr: got %q, want the node that exited and its last lines, with -bogus", errs)
 	}
 	wantNothingLeft(t, p, nil)

@@ -143,7 +143,7 @@ func (c *Client) Ask(ctx context.Context, method, path string, result any) error
 		result = new(struct{})
 	}
 	if err := decode(resp, result); err != nil {
-		return fmt.Errorf("%s does not respond like a node: %v", c.target, err)
+		return fmt.Errorf("%s did not respond like a node: %v", c.target, err)
 	}
 	return nil
 }
@@ -153,7 +153,7 @@ func decode(resp *http.Response, result any) error {
 }
 
 // targetHint is the advice in errors for a target that is not the admin port of a running node.
-const targetHint = "name the data directory of a node that runs on this host, or the HOST:PORT of its admin-listen"
+const targetHint = "specify the data directory of a node running on this host, or its admin-listen address (HOST:PORT)"
 
 // send sends a request. It returns an error unless the status is 200.
 func (c *Client) send(ctx context.Context, method, path string) (*http.Response, error) {
@@ -166,7 +166,7 @@ func (c *Client) send(ctx context.Context, method, path string) (*http.Response,
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("ask the node at %s: %w: %s", c.target, errors.Unwrap(err), targetHint)
+		return nil, fmt.Errorf("contact the node at %s: %w; %s", c.target, errors.Unwrap(err), targetHint)
 	}
 	if resp.StatusCode == http.StatusOK {
 		return resp, nil
@@ -174,11 +174,11 @@ func (c *Client) send(ctx context.Context, method, path string) (*http.Response,
 	defer resp.Body.Close()
 	rejection := &Error{Status: resp.StatusCode}
 	if err := decode(resp, rejection); err != nil || rejection.Code == "" {
-		return nil, fmt.Errorf("%s is not the admin port of a node: its response is %s", c.target, resp.Status)
+		return nil, fmt.Errorf("%s is not the admin port of a node: it returned %s", c.target, resp.Status)
 	}
 	// A health port rejects the method, and the HTTP API rejects the path.
 	if resp.StatusCode == http.StatusMethodNotAllowed || rejection.Code == "not_found" {
-		return nil, fmt.Errorf("%s is not the admin port of a node: %s", c.target, targetHint)
+		return nil, fmt.Errorf("%s is not the admin port of a node; %s", c.target, targetHint)
 	}
 	if rejection.Code == protocol.CodeHTTPSOnly { // the node's message repeats our placeholder host
 		rejection.Message = c.target + " requires TLS; add --certs with the directory that contains ca.crt"
@@ -224,7 +224,7 @@ func Dial(ctx context.Context, directory, name string) (net.Conn, error) {
 	return conn, err
 }
 
-var errNotRunning = errors.New("no node runs with this data directory")
+var errNotRunning = errors.New("no node is running with this data directory")
 
 // socketPath returns a path for a socket in an open directory. Linux allows only 107 bytes
 // for the path of a socket, and macOS 103. On Linux, the path is short for every directory.

@@ -54,9 +54,9 @@ func (p Profile) Validate() error {
 	lacksWriters := p.Path == "" && p.Writers < 1
 	switch {
 	case lacksWriters || p.Writers > maxClients:
-		return fmt.Errorf("%d writers: must be from 1 to %d", p.Writers, maxClients)
+		return fmt.Errorf("%d writers: must be between 1 and %d", p.Writers, maxClients)
 	case p.Readers < 0 || p.Readers > maxClients:
-		return fmt.Errorf("%d readers: must be from 0 to %d", p.Readers, maxClients)
+		return fmt.Errorf("%d readers: must be between 0 and %d", p.Readers, maxClients)
 	case p.Rate < 0:
 		return fmt.Errorf("rate %d: must not be negative", p.Rate)
 	}

@@ -59,7 +59,7 @@ func TestFailoverOnThePage(t *testing.T) {
 		}
 		// The buttons also work with the keyboard.
 		b.do(chromedp.Focus(`[aria-label="Bring back `+leader+`"]`), chromedp.KeyEvent(kb.Enter))
-		b.waitFor(`document.querySelector("#subline").textContent.startsWith("All 3 nodes serve")`)
+		b.waitFor(`document.querySelector("#subline").textContent.startsWith("All 3 nodes are serving")`)
 		leader = next
 	}
 	b.do(chromedp.Focus("#charts"), chromedp.KeyEvent(kb.ArrowLeft), chromedp.KeyEvent(kb.ArrowLeft))
@@ -125,7 +125,7 @@ func TestPageOfAnyService(t *testing.T) {
 		}
 	}
 	b.shoot("application")
-	b.waitFor(`document.querySelector("h1").textContent.endsWith(" leads") && !document.body.classList.contains("trouble")`)
+	b.waitFor(`document.querySelector("h1").textContent.endsWith(" is the leader") && !document.body.classList.contains("trouble")`)
 	service.Close()
 	b.waitFor(`document.querySelector("h1").textContent === "No leader" && document.body.classList.contains("trouble")`)
 }
@@ -173,7 +173,7 @@ func TestPageOfDatabases(t *testing.T) {
 	primary.Store(0)
 	b.waitFor(`document.querySelector("h1").textContent === "No primary"`)
 	connect()
-	b.waitFor(`document.querySelector("#subline").textContent.endsWith("1 connection waits for the next one.")`)
+	b.waitFor(`document.querySelector("#subline").textContent.endsWith("1 connection is waiting for a new primary.")`)
 	primary.Store(2)
 	b.waitFor(`/^pg2 took over from pg1 .*\. There was no primary for .* No new connection failed, 1 waited\.$/.test(document.querySelector("#failover-text").textContent)`)
 	b.shoot("databases")
@@ -215,7 +215,7 @@ func startUp(t *testing.T) (page, api string) {
 	up := harness.NewLauncher(t, build(t))
 	up.Start("--faults")
 	up.AwaitReady()
-	return strings.Fields(up.Row("watch it"))[0], fmt.Sprintf("http://localhost:%d", 8080+up.Offset)
+	return strings.Fields(up.Row("live page"))[0], fmt.Sprintf("http://localhost:%d", 8080+up.Offset)
 }
 
 // writeOn starts clients that write until the test ends, and returns the number of acknowledged writes. A failed write
@@ -322,8 +322,8 @@ func (b *browser) waitFor(expression string) {
 // leaderAfter waits until the page shows a leader other than the last one, and returns it.
 func (b *browser) leaderAfter(last string) string {
 	b.t.Helper()
-	b.waitFor(`/^n\d leads$/.test(document.querySelector("h1").textContent) && !document.querySelector("h1").textContent.startsWith("` + last + `")`)
-	return strings.TrimSuffix(b.text("h1"), " leads")
+	b.waitFor(`/^n\d is the leader$/.test(document.querySelector("h1").textContent) && !document.querySelector("h1").textContent.startsWith("` + last + `")`)
+	return strings.TrimSuffix(b.text("h1"), " is the leader")
 }
 
 func (b *browser) text(selector string) string {

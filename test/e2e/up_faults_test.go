@@ -27,11 +27,11 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 	harness.Until(t, "a second of load", func() bool { return strings.Contains(seen.String(), "requests") })
 
 	out := u.run("partition leader")
-	m := regexp.MustCompile(`^(n\d) is cut off from .*, the balancer and all clients\nto be a client on that side, use (\S+)\n`).FindStringSubmatch(out)
+	m := regexp.MustCompile(`^(n\d) is cut off from .*, the balancer and all clients\nto connect from that side, use (\S+)\n`).FindStringSubmatch(out)
 	if m == nil {
 		t.Fatalf("partition leader: got %q, want the node that is cut off and an address on its side", out)
 	}
-	u.AwaitLine(m[1] + ` was cut off by .dengine-up partition leader.; (n\d leads|no leader yet)`)
+	u.AwaitLine(m[1] + ` was cut off by .dengine-up partition leader.; (n\d is the leader|no leader yet)`)
 	harness.Eventually(t, "a node that is cut off to report that it knows no leader", func() error {
 		if got := u.sh("curl -s -m 5 " + m[2] + "/kv/username || true"); !strings.Contains(got, "no_leader") {
 			return fmt.Errorf("the response is %s", got)
@@ -52,7 +52,7 @@ func TestUpFaultsUnderLoad(t *testing.T) {
 		return nil
 	})
 	u.run("kill leader")
-	u.AwaitLine(`n\d was killed by .dengine-up kill \w+.; (n\d leads|no leader yet)`)
+	u.AwaitLine(`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`)
 	harness.Eventually(t, "the load to report the killed leader", func() error {
 		if !strings.Contains(seen.String(), "killed (SIGKILL)") {
 			return fmt.Errorf("%s", seen.String())
@@ -83,7 +83,7 @@ func TestUpDemo(t *testing.T) {
 	if err != nil {
 		t.Fatalf("demo: got %v, want exit 0\n%s", err, out)
 	}
-	for _, line := range []string{`n\d was killed by .dengine-up kill \w+.; (n\d leads|no leader yet)`, `failed +0\b.*`, `acknowledged writes lost +0\b.*`, `done twice +0\b.*`} {
+	for _, line := range []string{`n\d was killed by .dengine-up kill \w+.; (n\d is the leader|no leader yet)`, `failed +0\b.*`, `acknowledged writes lost +0\b.*`, `applied twice +0\b.*`} {
 		if !regexp.MustCompile(`(?m)` + line).Match(out) {
 			t.Errorf("no %s in\n%s", line, out)
 		}

@@ -97,9 +97,9 @@ func TestUpMembers(t *testing.T) {
 			}
 		}
 	}
-	has(u.run("add"), "n2 may join the cluster", "n2 was started with an empty data directory", "n2 has caught up and votes")
-	u.eventually("status", "2 of 2 voters run", "n1: its settings list only itself")
-	has(u.run("add n4"), "n4 has caught up and votes")
+	has(u.run("add"), "n2 may join the cluster", "n2 was started with an empty data directory", "n2 has caught up and is now a voter")
+	u.eventually("status", "2 of 2 voters running", "n1: its settings list only itself")
+	has(u.run("add n4"), "n4 has caught up and is now a voter")
 	cmd := u.Command("add") // dengine-up finishes the change after this client has disconnected
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -107,26 +107,26 @@ func TestUpMembers(t *testing.T) {
 	u.AwaitLine("n3 may join the cluster")
 	_ = cmd.Process.Signal(os.Interrupt)
 	_ = cmd.Wait() // an error, unless the change was finished before the signal
-	u.AwaitLine("n3 has caught up and votes")
-	u.eventually("status", "4 of 4 voters run, 3 are a majority")
+	u.AwaitLine("n3 has caught up and is now a voter")
+	u.eventually("status", "4 of 4 voters running, 3 needed for a majority")
 
 	u.run("pause n1") // dengine-up sends requests to n1 first, which does not respond
 	u.run("wait")     // until another node leads
 	has(u.run("remove n4"), "n4 was removed")
 	u.run("resume n1")
-	has(u.run("add n4"), "n4 has caught up and votes")
+	has(u.run("add n4"), "n4 has caught up and is now a voter")
 
 	has(u.run("remove n1"), "n1 was removed from the cluster", "was stopped", filepath.Join(data, "n1"))
-	u.eventually("status", "3 of 3 voters run, 2 are a majority")
-	has(u.run("replace n2"), "was stopped", "the old data directory of n2 is now ", "n2 has caught up and votes")
+	u.eventually("status", "3 of 3 voters running, 2 needed for a majority")
+	has(u.run("replace n2"), "was stopped", "the old data directory of n2 is now ", "n2 has caught up and is now a voter")
 	u.run("kill n3")
 	if err := os.RemoveAll(filepath.Join(data, "n3")); err != nil {
 		t.Fatal(err)
 	}
 	has(u.run("start n3"), "n3 was started")
-	u.eventually("status", "3 of 3 voters run")
+	u.eventually("status", "3 of 3 voters running")
 	u.restart("--nodes", "5", "--data-dir", data)
-	u.eventually("status", "5 of 5 voters run", "n1 ", "n2 ", "n3 ", "n4 ", "n5 ")
+	u.eventually("status", "5 of 5 voters running", "n1 ", "n2 ", "n3 ", "n4 ", "n5 ")
 	has(u.sh(fmt.Sprintf("%s/dengine-node backup --at %s/n2 --out %s/backup", harness.Programs(t), data, dir)), ": 1 key\n")
 	u.restart("--nodes", "1", "--restore", filepath.Join(dir, "backup"))
 	harness.Eventually(t, "the restored value", func() error {
@@ -153,10 +153,10 @@ func TestUpTLS(t *testing.T) {
 			if out := u.sh("curl -s http://" + address + "/kv/username || true"); strings.Contains(out, "alice") || balancer == "dengine" && !strings.Contains(out, "https_only") {
 				t.Errorf("without TLS: got %s, want no value, and https_only from dengine's balancer", out)
 			}
-			if out := u.run("add"); !strings.Contains(out, "n2 has caught up and votes") {
-				t.Errorf("add: got %s, want that n2 has caught up and votes", out)
+			if out := u.run("add"); !strings.Contains(out, "n2 has caught up and is now a voter") {
+				t.Errorf("add: got %s, want that n2 has caught up and is now a voter", out)
 			}
-			if out := u.run("load --for 1s"); !strings.Contains(out, "each is there, once") {
+			if out := u.run("load --for 1s"); !strings.Contains(out, "all applied exactly once") {
 				t.Errorf("load: got %s, want that each write is there once", out)
 			}
 			u.Down()

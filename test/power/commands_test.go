@@ -105,7 +105,7 @@ func TestLauncherSurvivesACut(t *testing.T) {
 	disk.Cut(powerdisk.Loss{})
 	up.Start("--data-dir", dir)
 	up.AwaitReady()
-	up.AwaitLine("end everything") // the last line, after the list of nodes
+	up.AwaitLine("stop the cluster") // the last line, after the list of nodes
 	a, err := harness.Ask(http.DefaultClient, http.MethodGet, url, "")
 	if a.Status != http.StatusOK || strings.Contains(up.Stdout.String(), " n2 ") {
 		t.Errorf("read: got %+v (%v), want 200 from a cluster of one node", a, err)

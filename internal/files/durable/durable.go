@@ -88,7 +88,7 @@ func claim(f *os.File) error {
 	}
 	named, _ := os.Lstat(f.Name()) // after an error, the files count as different
 	if isLocked || !os.SameFile(opened, named) {
-		return fmt.Errorf("another process is writing %s: wait until it has ended", f.Name())
+		return fmt.Errorf("another process is writing %s; wait for it to finish", f.Name())
 	}
 	return nil
 }

@@ -85,7 +85,7 @@ func checkMethod(method []byte) *protocol.Problem {
 		isUpper := c >= 'A' && c <= 'Z'
 		if !isUpper && c != '-' && c != '_' {
 			return protocol.NewProblem(fasthttp.StatusNotImplemented, "method_not_implemented",
-				"a method has upper-case letters only, such as GET")
+				"the method must be upper-case letters only, such as GET")
 		}
 	}
 	if string(method) == fasthttp.MethodConnect || string(method) == fasthttp.MethodTrace {
@@ -126,10 +126,10 @@ func (h *Head) checkFields(parsed *fasthttp.RequestHeader) *protocol.Problem {
 func (h *Head) checkField(f *Field) *protocol.Problem {
 	switch {
 	case bytes.IndexByte(f.Name, ' ') >= 0:
-		return protocol.BadRequest("this is not valid HTTP/1.1: the name of a header must not have a space")
+		return protocol.BadRequest("invalid HTTP/1.1: header names must not contain spaces")
 	case f.Is(fasthttp.HeaderHost):
 		if !isHost(f.Value) {
-			return protocol.BadRequest("Host must be a name or an address, and optionally a port")
+			return protocol.BadRequest("Host must be a name or an address, with an optional port")
 		}
 		h.Host = f.Value
 	case f.Is(fasthttp.HeaderContentLength):
@@ -137,7 +137,7 @@ func (h *Head) checkField(f *Field) *protocol.Problem {
 		return h.setLength(length)
 	case f.Is(fasthttp.HeaderTransferEncoding):
 		if !EqualFold(f.Value, "chunked") {
-			return protocol.BadRequest("Transfer-Encoding must be chunked and nothing else")
+			return protocol.BadRequest("the only supported Transfer-Encoding is chunked")
 		}
 		return h.setLength(Chunked)
 	case f.Is(fasthttp.HeaderExpect) && !EqualFold(f.Value, "100-continue"):
@@ -151,7 +151,7 @@ func (h *Head) checkField(f *Field) *protocol.Problem {
 
 func (h *Head) setLength(length int) *protocol.Problem {
 	if h.Length != Unframed {
-		return protocol.BadRequest("Content-Length together with Transfer-Encoding")
+		return protocol.BadRequest("a request must not have both Content-Length and Transfer-Encoding")
 	}
 	h.Length = length
 	return nil
@@ -162,7 +162,7 @@ func (h *Head) setLength(length int) *protocol.Problem {
 func (h *Head) checkTarget() *protocol.Problem {
 	// Some readers take a fragment for a part of the path, and others remove it.
 	if bytes.IndexByte(h.Target, '#') >= 0 {
-		return protocol.BadRequest("a target has no fragment: write # as %23")
+		return protocol.BadRequest("the request target must not contain a fragment; encode # as %23")
 	}
 	if h.Target[0] == '/' || string(h.Target) == "*" {
 		return nil
@@ -175,7 +175,7 @@ func (h *Head) checkTarget() *protocol.Problem {
 	// With another authority than the Host, two readers could take the request for different sites.
 	isHTTP := EqualFold(scheme, "http") || EqualFold(scheme, "https")
 	if !isHTTP || !bytes.EqualFold(rest[:end], h.Host) {
-		return protocol.BadRequest("the target is neither a path nor an http URL whose host is the Host header's")
+		return protocol.BadRequest("the request target must be a path, or an http URL that matches the Host header")
 	}
 	h.Target = rest[end:]
 	if len(h.Target) == 0 || h.Target[0] == '?' {
@@ -190,17 +190,17 @@ const TLSRecord = 0x16
 // CheckProtocol returns an error if the first bytes of a connection show that its client speaks
 // another protocol. fasthttp would wait for the end of a line, or give a general error.
 func CheckProtocol(start []byte) *protocol.Problem {
-	const noMethod = "this is not valid HTTP/1.1: a request must begin with a method"
+	const noMethod = "invalid HTTP/1.1: a request must start with a method"
 	var problem *protocol.Problem
 	switch {
 	case bytes.HasPrefix(start, []byte{TLSRecord}):
 		problem = protocol.BadRequest(noMethod)
-		problem.Warning = "a client speaks TLS, but this port accepts only HTTP/1.1: " +
+		problem.Warning = "a client tried TLS, but this port accepts only HTTP/1.1; " +
 			"use http:// instead of https:// in the client's URL"
 	case bytes.HasPrefix(start, []byte("PRI * HTTP/2.0")):
 		problem = unsupportedVersion()
-		problem.Warning = "a client speaks HTTP/2, but this port accepts only HTTP/1.1: " +
-			"gRPC needs HTTP/2, and cannot be used here"
+		problem.Warning = "a client tried HTTP/2, but this port accepts only HTTP/1.1; " +
+			"gRPC requires HTTP/2 and is not supported"
 	case bytes.HasPrefix(start, []byte("PROXY ")), bytes.HasPrefix(start, []byte("\r\n\r\n\x00")):
 		problem = BadProxyHeader()
 	case bytes.ContainsFunc(start[:min(len(start), len("GET"))], isBinary):
@@ -214,7 +214,7 @@ func isBinary(c rune) bool { return (c < ' ' && c != '\r' && c != '\n') || c > '
 
 // BadProxyHeader returns the error for a PROXY header that a server does not accept.
 func BadProxyHeader() *protocol.Problem {
-	problem := protocol.BadRequest("a PROXY header must be valid, and come from a trusted proxy")
-	problem.Warning = "rejected a PROXY header: only dengine-lb accepts them, from the addresses in trusted-proxies"
+	problem := protocol.BadRequest("a PROXY header must be valid and come from a trusted proxy")
+	problem.Warning = "rejected a PROXY header: only dengine-lb accepts them, and only from addresses in trusted-proxies"
 	return problem
 }

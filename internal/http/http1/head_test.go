@@ -67,7 +67,7 @@ func TestCheck(t *testing.T) {
 		got := ""
 		switch {
 		case p != nil:
-			warning, _, _ := strings.Cut(strings.TrimPrefix(p.Warning, "a client speaks "), ",")
+			warning, _, _ := strings.Cut(strings.TrimPrefix(p.Warning, "a client tried "), ",")
 			got = strings.TrimSpace(fmt.Sprint(p.Status, " ", warning))
 		default:
 			got = fmt.Sprintf("%s %s %s, length %d", h.Method, h.Target, h.Host, h.Length)

@@ -35,8 +35,8 @@ func (h Hosts) Check(host []byte) *protocol.Problem {
 		return nil
 	}
 	return protocol.NewProblem(fasthttp.StatusForbidden, "host_not_allowed",
-		"requests for the host "+name+" are not accepted here: "+
-			"use localhost or an address, or add the name to the setting allowed-hosts (--allowed-hosts "+name+")")
+		"requests for the host "+name+" are not accepted here; "+
+			"use localhost or an IP address, or add the name to allowed-hosts (--allowed-hosts "+name+")")
 }
 
 // splitPort splits the value of a Host header. The port is empty if there is none.

@@ -19,7 +19,7 @@ const maxUnstalledBytes = 32 << 10
 
 // ErrClientLeft is the response to a write that is dropped because its client has left.
 var ErrClientLeft = closingProblem(fasthttp.StatusServiceUnavailable, "client_left",
-	"the client closed the connection, or its sending side, while the request waited: "+
+	"the client closed or half-closed the connection while the request was waiting; "+
 		"keep the connection open until the response arrives")
 
 // CheckClient returns ErrClientLeft if the client has left, and its last data have waited for a

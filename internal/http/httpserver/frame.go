@@ -68,7 +68,7 @@ func (f *Frames) parse(message []byte) *protocol.Problem {
 	x.Body = message[len(message)-f.reader.Buffered():]
 	length := max(x.Head.Length, 0) // 0 for http1.Unframed
 	if x.Head.Length == http1.Chunked || length != len(x.Body) {
-		return protocol.BadRequest("a frame must have exactly one request, whose body has a length")
+		return protocol.BadRequest("a frame must contain exactly one request, with a body of known length")
 	}
 	return nil
 }

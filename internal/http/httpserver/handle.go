@@ -129,7 +129,7 @@ func (s *Server) admit(x *Exchange) bool {
 		problem = httpsOnly(x.Head.Host)
 	case x.body.isAbandoned():
 		problem = ErrClientLeft
-		s.log.Info("dropped a write whose client has left", zap.Stringer("client", c.Client()))
+		s.log.Info("dropped a write because the client disconnected", zap.Stringer("client", c.Client()))
 	case !x.Head.HasBody() && !c.client.SetBusy(): // otherwise, bodyReader.Read calls SetBusy
 		problem = ReadProblem(errEvicted, limits)
 	}
@@ -140,7 +140,7 @@ func (s *Server) admit(x *Exchange) bool {
 }
 
 var errPanic = protocol.NewProblem(fasthttp.StatusInternalServerError, "internal",
-	"the server has a bug; its log has the details")
+	"internal server error; see the server's log for details")
 
 // serve calls the handler. A panic would otherwise end the process.
 func (s *Server) serve(x *Exchange) {

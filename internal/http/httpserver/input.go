@@ -21,7 +21,7 @@ var readBuffers = sync.Pool{New: func() any { return new(readBuffer) }}
 const crlf = "\r\n"
 
 // errUnclearHead means that fasthttp and http1.HeadScanner disagree on where a head ends.
-var errUnclearHead = errors.New("the end of the head is ambiguous")
+var errUnclearHead = errors.New("the end of the headers is ambiguous")
 
 // Read implements net.Conn for fasthttp. It returns the next part of the current head.
 func (c *Conn) Read(p []byte) (int, error) {

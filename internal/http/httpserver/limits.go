@@ -52,7 +52,7 @@ func DefaultLimits() Limits {
 var (
 	// ErrNoMemory is returned by Exchange.Buffer if a long body exceeds the client's share of
 	// Limits.MemoryBytes.
-	ErrNoMemory = errors.New("no memory for another long request body")
+	ErrNoMemory = errors.New("not enough memory for another large request body")
 	errEvicted  = errors.New("the connection is being closed to make room for others")
 )
 
@@ -80,19 +80,19 @@ func ReadProblem(err error, l *Limits) *protocol.Problem {
 		return BodyTooLarge(l.BodyBytes)
 	case errors.Is(err, ErrNoMemory):
 		return closingProblem(fasthttp.StatusServiceUnavailable, protocol.CodeOverloaded,
-			fmt.Sprintf("there is no memory for another long request body or response of this client; "+
-				"the limit for all clients is %d bytes: send the request again later", l.MemoryBytes))
+			fmt.Sprintf("not enough memory for another large request body or response for this client; "+
+				"all clients share a limit of %d bytes; retry later", l.MemoryBytes))
 	case errors.Is(err, ErrClientLeft):
 		return ErrClientLeft
 	case errors.Is(err, errEvicted):
 		return closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
-			"this connection is closed to make room for others: send the request again")
+			"this connection is being closed to make room for others; retry the request")
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, fasthttp.ErrTimeout):
 		return closingProblem(fasthttp.StatusRequestTimeout, "request_timeout",
-			fmt.Sprintf("the request did not arrive in time: its headers within %v (header timeout), "+
-				"then its body without a pause of %v (body timeout)", l.HeaderTimeout, l.BodyTimeout))
+			fmt.Sprintf("timed out reading the request: headers must arrive within %v (header timeout), "+
+				"and the body must not stall for %v (body timeout)", l.HeaderTimeout, l.BodyTimeout))
 	}
-	return protocol.BadRequest("the request is not valid HTTP/1.1: check the request line, the headers " +
+	return protocol.BadRequest("the request is not valid HTTP/1.1; check the request line, the headers " +
 		"(one Host, at most one Content-Length) and the framing of the body; lines must end in CR LF")
 }
 
@@ -110,7 +110,7 @@ func headerTooLarge(limit int) *protocol.Problem {
 const codeTooManyConns = "too_many_connections"
 
 var errTooManyConns = closingProblem(fasthttp.StatusServiceUnavailable, codeTooManyConns,
-	"all connections are in use: close some, or try again later")
+	"all connections are in use; close some or retry later")
 
 // closingProblem returns an error response after which the server closes the connection.
 func closingProblem(status int, code, message string) *protocol.Problem {

@@ -15,7 +15,7 @@ import (
 const clientWriteTimeout = 10 * time.Second
 
 // errUnexpectedResponse means that a node sent a response on a stream without a request.
-var errUnexpectedResponse = errors.New("a response on the mux was not asked for")
+var errUnexpectedResponse = errors.New("unsolicited response on the mux")
 
 // Client is a balancer's end of a mux.
 type Client struct {

@@ -8,7 +8,7 @@ import (
 )
 
 // raiseFileLimit tells operators how to raise the limit.
-const raiseFileLimit = "let the process open more files (ulimit -n, or LimitNOFILE= of its systemd unit)"
+const raiseFileLimit = "raise the open file limit (ulimit -n, or LimitNOFILE= in the systemd unit)"
 
 // Files returns how many files the process may have open, connections included. Go's runtime has
 // already raised the soft limit to the hard limit (package syscall).
@@ -38,7 +38,7 @@ func ForAdmins(files int) int { return min(ForOthers(files), 256) }
 func Fit(asked, room int, setting string, log *zap.Logger) int {
 	given := min(asked, max(1, room))
 	if given < asked {
-		log.Warn("the limit on open files is too low for "+setting, zap.Int("asked", asked), zap.Int("given", given),
+		log.Warn("the open file limit is too low for "+setting, zap.Int("asked", asked), zap.Int("given", given),
 			zap.Int("files", Files()), zap.String("remedy", raiseFileLimit+", or lower "+setting))
 	}
 	return given

@@ -125,8 +125,8 @@ func (l *Listener) Accept() (net.Conn, error) {
 	}
 }
 
-const tooManyWarning = "too many connections: closing those that have been idle for longest, " +
-	"and refusing others if none is idle"
+const tooManyWarning = "too many connections: closing the longest-idle ones, " +
+	"or refusing new ones if none is idle"
 
 // warn logs an event, unless another one was logged in the last minute.
 func (l *Listener) warn(event string, err error) {
@@ -136,7 +136,7 @@ func (l *Listener) warn(event string, err error) {
 		if l.Setting != "" {
 			remedy += ", raise " + l.Setting + " if it is lower"
 		}
-		remedy += ", or let clients keep fewer idle connections"
+		remedy += ", or have clients keep fewer idle connections"
 		l.log.Warn(event, zap.Error(err), zap.Int("open", l.Open()), zap.Uint64("closed", l.Evicted()),
 			zap.Int("files", Files()), zap.String("remedy", remedy))
 	}

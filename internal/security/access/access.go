@@ -87,11 +87,11 @@ func (t *Token) Check(right Right, key []byte) error {
 		missing = fmt.Sprintf("%s for %.100q", right, key)
 	}
 	if t.Name == Anonymous {
-		return unauthorized("the request has no token, and needs the right %s: send Authorization: Bearer dng_…",
+		return unauthorized("the request has no token but requires the permission %s; send Authorization: Bearer dng_…",
 			missing)
 	}
 	return protocol.NewProblem(http.StatusForbidden, "forbidden",
-		fmt.Sprintf("the token %s lacks the right %s: add it to the line of %[1]s in the tokens file", t.Name, missing))
+		fmt.Sprintf("token %s lacks the permission %s; add it to the line for %[1]s in the tokens file", t.Name, missing))
 }
 
 // Find returns the token for a request with this Authorization header, which may be nil. Other
@@ -109,10 +109,10 @@ func (t *Tokens) Find(authorization []byte) (*Token, error) {
 	token := t.table.Load().tokens[sum]
 	switch {
 	case token == nil:
-		return nil, unauthorized("the token is unknown: the tokens file of this host has no line with its SHA-256")
+		return nil, unauthorized("unknown token: its SHA-256 is not in this host's tokens file")
 	case !token.expires.IsZero() && !t.now().Before(token.expires):
 		lastDay := token.expires.AddDate(0, 0, -1).Format(time.DateOnly)
-		return nil, unauthorized("the token %s was valid until %s: create a new one with dengine-node token",
+		return nil, unauthorized("token %s was only valid until %s; create a new one with dengine-node token",
 			token.Name, lastDay)
 	}
 	token.found.Inc()
@@ -174,7 +174,7 @@ func Open(path string, now func() time.Time, log *zap.Logger) (*Tokens, error) {
 	t := &Tokens{path: path, now: now, log: log.Named("access")}
 	t.found = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "dengine_token_checks_total",
-		Help: "How often requests had a token with this name; - is for requests without a token.",
+		Help: "Requests by token name; - counts requests without a token.",
 	}, []string{"token"})
 	if err := t.Reload(); err != nil {
 		return nil, err
@@ -254,7 +254,7 @@ func parse(text string) (*table, error) {
 			return nil, fmt.Errorf("line %d: %w", number, err)
 		}
 		if lineOf[sum] != 0 {
-			return nil, fmt.Errorf("line %d has the same hash as line %d: delete one of the two lines",
+			return nil, fmt.Errorf("line %d has the same hash as line %d; delete one of them",
 				number, lineOf[sum])
 		}
 		lineOf[sum] = number
@@ -266,7 +266,7 @@ func parse(text string) (*table, error) {
 		}
 	}
 	if len(lineOf) == 0 { // perhaps an editor is writing the file
-		return nil, errors.New("no line has a token: add one that dengine-node token prints")
+		return nil, errors.New("the file contains no tokens; generate one with dengine-node token")
 	}
 	return out, nil
 }
@@ -277,8 +277,8 @@ var nameForm = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 func parseLine(fields []string) (t *Token, sum hash, err error) {
 	// This check comes first, because the other errors quote the line, and are logged.
 	if slices.ContainsFunc(fields, isSecret) {
-		return nil, sum, errors.New("the line has a secret, and only the SHA-256 belongs there: " +
-			"dengine-node token prints a new line")
+		return nil, sum, errors.New("the line contains a secret instead of its SHA-256; " +
+			"generate a new line with dengine-node token")
 	}
 	t = &Token{Name: fields[0], rights: make(map[Right][]string)}
 	if !nameForm.MatchString(t.Name) {
@@ -303,14 +303,14 @@ func parseHash(name, field string) (hash, error) {
 	text, hasPrefix := strings.CutPrefix(field, "sha256:")
 	if name == Anonymous {
 		if text != "-" {
-			return noSecret, errors.New(`the name "-" is for requests without a token: want "-" instead of a hash too`)
+			return noSecret, errors.New(`the name "-" is reserved for requests without a token, so its hash must also be "-"`)
 		}
 		return noSecret, nil
 	}
 	sum, err := hex.DecodeString(text)
 	if !hasPrefix || err != nil || len(sum) != sha256.Size || hash(sum) == noSecret {
 		return noSecret, fmt.Errorf(
-			"%s has no hash: want sha256: and 64 hexadecimal digits, as dengine-node token prints them", name)
+			"%s has no hash: want sha256: and 64 hexadecimal digits, as printed by dengine-node token", name)
 	}
 	return hash(sum), nil
 }
@@ -327,8 +327,8 @@ func (t *Token) parseRights(fields []string) error {
 		case dateErr == nil && i == len(fields)-1:
 			t.expires = lastDay.AddDate(0, 0, 1)
 		default:
-			return fmt.Errorf("%s has the right %q: want read:PREFIX, write:PREFIX, route:/PATH, admin or session, "+
-				"or at the end a date such as 2027-12-31", t.Name, field)
+			return fmt.Errorf("%s has an invalid permission %q: want read:PREFIX, write:PREFIX, route:/PATH, admin or session, "+
+				"or a trailing date such as 2027-12-31", t.Name, field)
 		}
 	}
 	return nil

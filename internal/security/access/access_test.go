@@ -62,21 +62,21 @@ func TestRights(t *testing.T) {
 		{"Bearer s1", access.Read, "shop/a", "shop"},
 		{"bearer  s2 ", access.Write, "shop/", "shop"},
 		// The same goes for the list of all keys with this prefix.
-		{"Bearer s1", access.Read, "shop", `forbidden: the token shop lacks the right read for "shop"`},
-		{"Bearer s1", access.Read, "stock/a", `forbidden: the token shop lacks the right read for "stock/a"`},
-		{"Bearer s1", access.Write, "", `forbidden: the token shop lacks the right write for ""`},
-		{"Bearer s1", access.Admin, "", "forbidden: the token shop lacks the right admin"},
+		{"Bearer s1", access.Read, "shop", `forbidden: token shop lacks the permission read for "shop"`},
+		{"Bearer s1", access.Read, "stock/a", `forbidden: token shop lacks the permission read for "stock/a"`},
+		{"Bearer s1", access.Write, "", `forbidden: token shop lacks the permission write for ""`},
+		{"Bearer s1", access.Admin, "", "forbidden: token shop lacks the permission admin"},
 		{"Bearer o", access.Write, "any", "ops"},
 		{"Bearer o", access.Admin, "", "ops"},
-		{"Bearer o", access.Session, "", "forbidden: the token ops lacks the right session"},
+		{"Bearer o", access.Session, "", "forbidden: token ops lacks the permission session"},
 		{"Bearer l", access.Session, "", "lb"},
-		{"Bearer l", access.Read, "a", "forbidden: the token lb lacks the right read"},
+		{"Bearer l", access.Read, "a", "forbidden: token lb lacks the permission read"},
 		{"", access.Read, "public/a", "-"},
 		{"Basic czE6", access.Read, "public/a", "-"},
 		{"", access.Write, "public/a", "unauthorized: the request has no token"},
-		{"Bearer wrong", access.Read, "public/a", "unauthorized: the token is unknown"},
+		{"Bearer wrong", access.Read, "public/a", "unauthorized: unknown token"},
 		{"Bearer ", access.Read, "public/a", "-"},
-		{"Bearer sha256:", access.Read, "a", "unauthorized: the token is unknown"},
+		{"Bearer sha256:", access.Read, "a", "unauthorized: unknown token"},
 	} {
 		got := ""
 		token, err := tokens.Find([]byte(c.header))
@@ -98,7 +98,7 @@ func TestRights(t *testing.T) {
 		t.Errorf("on its last day: got %v, want no error", err)
 	}
 	now = now.Add(time.Second)
-	if _, err := tokens.Find([]byte("Bearer s1")); codeOf(err) != "unauthorized" || !strings.Contains(err.Error(), "shop was valid until 2027-12-31") {
+	if _, err := tokens.Find([]byte("Bearer s1")); codeOf(err) != "unauthorized" || !strings.Contains(err.Error(), "shop was only valid until 2027-12-31") {
 		t.Errorf("after its last day: got %v, want unauthorized, with the last day", err)
 	}
 	now = time.Date(2029, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -128,24 +128,24 @@ func TestNoFile(t *testing.T) {
 func TestInvalidFiles(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
-		"":                                   "no line has a token",
-		"# nothing\n":                        "no line has a token",
+		"":                                   "the file contains no tokens",
+		"# nothing\n":                        "the file contains no tokens",
 		"\n\nshop\n":                         "line 3: shop has no hash: want sha256: and 64 hexadecimal digits",
 		"shop sha256:12 read:":               "line 1: shop has no hash",
 		"shop SECRET(a)0 read:":              "line 1: shop has no hash",
 		"shop hunter2 read:":                 "line 1: shop has no hash",
 		"shop SECRET() read:":                "line 1: shop has no hash", // an empty variable in a script
 		"shop - read:":                       "line 1: shop has no hash",
-		"- SECRET(a) read:":                  `line 1: the name "-" is for requests without a token`,
+		"- SECRET(a) read:":                  `line 1: the name "-" is reserved for requests without a token`,
 		"- - read:\n- - write:":              "line 2 has the same hash as line 1",
 		"a SECRET(a) read:\nb SECRET(a)":     "line 2 has the same hash as line 1",
 		"a/b SECRET(a) read:":                `line 1: name "a/b": want 1 to 64`,
-		"a SECRET(a) read":                   `line 1: a has the right "read": want read:PREFIX, write:PREFIX, route:/PATH, admin or session`,
-		"a SECRET(a) admin:x":                `line 1: a has the right "admin:x"`,
-		"a SECRET(a) 2027-01-01 read:":       `line 1: a has the right "2027-01-01": want`,
-		"a SECRET(a) read: 2027-02-30":       `line 1: a has the right "2027-02-30": want`,
-		"a dng_hunter2 read:":                "line 1: the line has a secret",
-		"a SECRET(dng_hunter2) dng_hunter2 ": "line 1: the line has a secret",
+		"a SECRET(a) read":                   `line 1: a has an invalid permission "read": want read:PREFIX, write:PREFIX, route:/PATH, admin or session`,
+		"a SECRET(a) admin:x":                `line 1: a has an invalid permission "admin:x"`,
+		"a SECRET(a) 2027-01-01 read:":       `line 1: a has an invalid permission "2027-01-01": want`,
+		"a SECRET(a) read: 2027-02-30":       `line 1: a has an invalid permission "2027-02-30": want`,
+		"a dng_hunter2 read:":                "line 1: the line contains a secret",
+		"a SECRET(dng_hunter2) dng_hunter2 ": "line 1: the line contains a secret",
 	} {
 		_, _, err := open(t, text, time.Now)
 		if err == nil || !strings.Contains(err.Error(), "tokens: "+want) || strings.Contains(err.Error(), "hunter2") {

@@ -133,7 +133,7 @@ func watch(ctx context.Context, log *zap.Logger, check func() error) {
 		isLasting := current != "" && current == previous
 		isDue := current != logged || time.Since(loggedAt) >= reminderInterval
 		if isLasting && isDue {
-			log.Warn("certificates or tokens must be replaced", zap.String("error", current))
+			log.Warn("certificates or tokens need to be replaced", zap.String("error", current))
 			logged = current
 			loggedAt = time.Now()
 		}
@@ -143,12 +143,12 @@ func watch(ctx context.Context, log *zap.Logger, check func() error) {
 
 var (
 	warningsDesc = prometheus.NewDesc("dengine_security_warnings",
-		"Warnings in /status about unusable files and unprotected ports. The expiry of certificates has its own metrics.",
+		"Warnings in /status about unusable files and unprotected ports. Certificate expiry has separate metrics.",
 		nil, nil)
 	expiresDesc = prometheus.NewDesc("dengine_tls_expires_timestamp_seconds",
-		"Time at which the certificate in a file expires, in seconds since 1970.", []string{"file"}, nil)
+		"Expiry time of the certificate in a file, as a Unix timestamp.", []string{"file"}, nil)
 	renewDesc = prometheus.NewDesc("dengine_tls_renew_timestamp_seconds",
-		"Time from which the certificate in a file should be renewed, in seconds since 1970.", []string{"file"}, nil)
+		"Time when the certificate in a file is due for renewal, as a Unix timestamp.", []string{"file"}, nil)
 )
 
 // Describe implements prometheus.Collector. It sends nothing, because the metrics depend on the

@@ -28,7 +28,7 @@ func (s *Security) Warnings() []string {
 func (s *Security) Problems() (out []string) {
 	if err := *s.unusable.Load(); err != nil {
 		for line := range strings.SplitSeq(err.Error(), "\n") {
-			out = append(out, "a file cannot be used, and its previous content stays in use until it is corrected: "+line)
+			out = append(out, "a file is unusable, so its previous contents stay in use until it is fixed: "+line)
 		}
 	}
 	var exposed, unguarded []string
@@ -41,15 +41,15 @@ func (s *Security) Problems() (out []string) {
 			unguarded = append(unguarded, port.Setting)
 		}
 	}
-	const orFirewall = ", or let a firewall protect the ports and set no-insecure-warning"
+	const orFirewall = ", or protect the ports with a firewall and set no-insecure-warning"
 	if s.TLS == certs.Off && len(exposed) > 0 {
-		out = append(out, "connections are not encrypted, and other hosts reach "+strings.Join(exposed, " and ")+
-			": create certificates with dengine-node certs"+orFirewall)
+		out = append(out, "connections are not encrypted, and other hosts can reach "+strings.Join(exposed, " and ")+
+			"; create certificates with dengine-node certs"+orFirewall)
 	}
 	if len(unguarded) > 0 {
-		out = append(out, "clients on other hosts need no token at "+strings.Join(unguarded, " and ")+
-			": set tokens on nodes and balancers, "+
-			"with no line that lets requests without a token be admin or write all keys"+orFirewall)
+		out = append(out, "clients on other hosts do not need a token at "+strings.Join(unguarded, " and ")+
+			"; set tokens on nodes and balancers, "+
+			"without granting anonymous requests admin or write access to all keys"+orFirewall)
 	}
 	return append(out, s.settings.Others(s)...)
 }

@@ -64,7 +64,7 @@ func TestOpenPortsWarn(t *testing.T) {
 		set.NoInsecureWarning = c.insecure
 		warnings, err := Check(set)
 		text := fmt.Sprint(warnings)
-		if err != nil || strings.Contains(text, "not encrypted") != c.isPlain || strings.Contains(text, "need no token") != c.isOpen {
+		if err != nil || strings.Contains(text, "not encrypted") != c.isPlain || strings.Contains(text, "do not need a token") != c.isOpen {
 			t.Errorf("%+v: warnings %q, %v, want one about encryption: %t, one about tokens: %t", c, warnings, err, c.isPlain, c.isOpen)
 		}
 	}

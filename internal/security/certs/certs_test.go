@@ -335,14 +335,14 @@ func TestUnusableFiles(t *testing.T) {
 		want   string
 	}{
 		{"no certificate", func(dir string) error { return os.Remove(dir + "/n1/node.crt") }, "n1/node.crt: no such file or directory: dengine-node certs creates"},
-		{"a key that others can read", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o644) }, "n1/node.key has mode 0644, and a key must have 0600 or 0640: run chmod 600 "},
+		{"a key that others can read", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o644) }, "n1/node.key has mode 0644, but a key must be 0600 or 0640; run chmod 600 "},
 		{"such a key in a Secret", func(dir string) error { return os.Chmod(dir+"/n1/node.key", 0o444) }, "set defaultMode: 0440"},
-		{"an empty ca.crt", func(dir string) error { return os.Truncate(dir+"/n1/ca.crt", 0) }, "n1/ca.crt: it has no certificate in PEM format"},
-		{"the ca.crt of another CA", func(dir string) error { return os.Rename(issue(t, "n1")+"/ca.crt", dir+"/n1/ca.crt") }, "ca.crt does not accept the certificate"},
+		{"an empty ca.crt", func(dir string) error { return os.Truncate(dir+"/n1/ca.crt", 0) }, "n1/ca.crt: no PEM certificate found"},
+		{"the ca.crt of another CA", func(dir string) error { return os.Rename(issue(t, "n1")+"/ca.crt", dir+"/n1/ca.crt") }, "cannot verify the certificate against ca.crt"},
 		{"a certificate for a node and a balancer", func(dir string) error {
 			again(t, dir, start, false, "n1=lb.lb.dengine")
 			return nil
-		}, "no name of another kind of program"},
+		}, "no name that belongs to another kind of program"},
 		{"the certificate of a balancer", func(dir string) error {
 			return errors.Join(os.Rename(dir+"/lb/lb.crt", dir+"/n1/node.crt"), os.Rename(dir+"/lb/lb.key", dir+"/n1/node.key"))
 		}, `DNS names ["lb.lb.dengine" "localhost"]: want NAME.node.dengine or *.node.dengine`},

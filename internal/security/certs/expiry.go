@@ -48,7 +48,7 @@ func (s *Store) Expiries() []Expiry {
 func (s *Store) Expiring() (err error) {
 	for _, e := range s.Expiries() {
 		if s.now().After(e.RenewFrom) {
-			err = errors.Join(err, fmt.Errorf("%s is valid until %s, when the certificate %q expires: replace the file, or connections fail after that time",
+			err = errors.Join(err, fmt.Errorf("%s is valid until %s, when the certificate %q expires; replace the file before then or connections will fail",
 				s.path(e.File), e.Expires.Format(time.RFC3339), e.Subject))
 		}
 	}

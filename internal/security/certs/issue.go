@@ -90,7 +90,7 @@ func Issue(dir string, now time.Time, newCA bool, hosts ...Host) ([]Host, error)
 	}
 	signer := findSigner(caKey, cas)
 	if signer == nil {
-		return nil, fmt.Errorf("%s is not the key of any certificate in %s: restore the files, or choose an empty directory for a new CA", keyFile, crtFile)
+		return nil, fmt.Errorf("%s is not the key of any certificate in %s; restore the files, or choose an empty directory for a new CA", keyFile, crtFile)
 	}
 	if newCA {
 		var next []byte
@@ -150,7 +150,7 @@ func issuedHosts(dir string) (hosts []Host, err error) {
 		}
 	}
 	if len(hosts) == 0 {
-		return nil, fmt.Errorf("%s has no certificates to renew: name the hosts, as in n1=10.0.0.1 lb:lb=10.0.0.9", dir)
+		return nil, fmt.Errorf("%s has no certificates to renew; specify the hosts, as in n1=10.0.0.1 lb:lb=10.0.0.9", dir)
 	}
 	return hosts, err
 }

@@ -26,7 +26,7 @@ func (m Mode) Resolve(dir string) (Mode, error) {
 	case m != "" && m != Off && m != Both && m != On:
 		return m, fmt.Errorf("tls %q: must be %s, %s or %s", m, Off, Both, On)
 	case dir == "" && (m == Both || m == On):
-		return m, fmt.Errorf("tls %q needs certificates: set certs to their directory", m)
+		return m, fmt.Errorf("tls %q requires certificates; set certs to their directory", m)
 	case dir == "" || m == Off:
 		return Off, nil
 	case m == "":

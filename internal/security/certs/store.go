@@ -118,7 +118,7 @@ func (s *Store) use(l *loaded) {
 
 // errNotValidNow means that files are complete, and only the time is wrong. The functions that
 // return it also return the content of the files.
-var errNotValidNow = errors.New("renew the certificate, or correct the clock of this host")
+var errNotValidNow = errors.New("renew the certificate or correct this host's clock")
 
 // notValidNow returns the error for a certificate in the chain of a file. Unlike the error of package
 // x509, its text does not have the present time, so that it is logged once.
@@ -142,7 +142,7 @@ func (s *Store) loadOwn() (cas *authorities, own pair, err error) {
 	}
 	file := s.path(name + ".crt")
 	if !isFor(chain[0], s.kind, s.name) {
-		return nil, own, fmt.Errorf("%s has the DNS names %q: want %s or %s, and no name of another kind of program",
+		return nil, own, fmt.Errorf("%s has the DNS names %q: want %s or %s, and no name that belongs to another kind of program",
 			file, chain[0].DNSNames, s.kind.dnsName(cmp.Or(s.name, "NAME")), s.kind.dnsName("*"))
 	}
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
@@ -152,7 +152,7 @@ func (s *Store) loadOwn() (cas *authorities, own pair, err error) {
 			return cas, own, notValidNow(file, invalid.Cert)
 		}
 		if err != nil {
-			return nil, own, fmt.Errorf("%s: ca.crt does not accept the certificate: %w", file, err)
+			return nil, own, fmt.Errorf("%s: cannot verify the certificate against ca.crt: %w", file, err)
 		}
 		// The paths also have the certificates from ca.crt. One valid path is enough for a peer.
 		var ends []*x509.Certificate
@@ -230,11 +230,11 @@ func (s *Store) read(name string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, fmt.Errorf("%w: dengine-node certs creates the certificates for all hosts; a balancer without nodes needs only public.crt and public.key; "+
-			"in Kubernetes, the items of a Secret's volume can rename files", err)
+			"in Kubernetes, use items in the Secret volume to rename files", err)
 	}
 	if mode := info.Mode().Perm(); filepath.Ext(path) == ".key" && mode&^0o640 != 0 {
 		if !isReadOnly(path) && !s.has(kubeletLink) {
-			return nil, fmt.Errorf("%s has mode %04o, and a key must have 0600 or 0640: run chmod 600 %[1]s, or %[3]s", path, mode, secretAdvice)
+			return nil, fmt.Errorf("%s has mode %04o, but a key must be 0600 or 0640; run chmod 600 %[1]s, or %[3]s", path, mode, secretAdvice)
 		}
 		s.warnOfMode.Do(func() {
 			s.log.Warn("other users may be able to read a key on a read-only volume: "+secretAdvice,
@@ -250,13 +250,13 @@ func (s *Store) read(name string) ([]byte, error) {
 const kubeletLink = "..data"
 
 // secretAdvice says how the files of a Secret get a mode with which only the program can read them.
-const secretAdvice = "in Kubernetes, set defaultMode: 0440 for the Secret's volume, and fsGroup for the pod"
+const secretAdvice = "in Kubernetes, set defaultMode: 0440 on the Secret volume and fsGroup on the pod"
 
 // ExplainPermission adds the remedy to an error that denies the reading of a file with secrets. It
 // returns any other error unchanged.
 func ExplainPermission(err error) error {
 	if errors.Is(err, fs.ErrPermission) {
-		return fmt.Errorf("%w: give the file to the user or the group of this program, or %s", err, secretAdvice)
+		return fmt.Errorf("%w; chown the file to this program's user or group, or %s", err, secretAdvice)
 	}
 	return err
 }
@@ -281,7 +281,7 @@ func parse(text []byte) (all []*x509.Certificate, err error) {
 		all = append(all, c)
 	}
 	if len(all) == 0 {
-		return nil, errors.New("it has no certificate in PEM format")
+		return nil, errors.New("no PEM certificate found")
 	}
 	return all, nil
 }

@@ -116,7 +116,7 @@ func (s *Store) HostClient(host string, aliases ...string) *tls.Config {
 			return nil
 		}
 		if errors.As(err, new(x509.UnknownAuthorityError)) {
-			return fmt.Errorf("%w: add its CA to ca.crt in the directory certs, or to the system's CAs", err)
+			return fmt.Errorf("%w; add its CA to ca.crt in the certs directory, or to the system trust store", err)
 		}
 		return err
 	})
@@ -201,7 +201,7 @@ func (s *Store) closeUntrusted(cas *authorities) {
 		c.verified = cas
 		err := c.check(c.chain, x509.VerifyOptions{Roots: cas.roots, CurrentTime: s.now()})
 		if err != nil && c.raw.Close() == nil {
-			s.log.Info("connection closed, because ca.crt no longer accepts the peer",
+			s.log.Info("closed a connection because ca.crt no longer trusts the peer",
 				zap.Stringer("remote", c.raw.RemoteAddr()), zap.Error(err))
 		}
 	}

@@ -135,7 +135,7 @@ func TestBadFilesReplaceNothing(t *testing.T) {
 		"want n1.node.dengine":   func(dir string) { copyPair(t, dir+"/n2/node", dir+"/n1/node") },
 		"until 2026-12-23":       func(dir string) { again(t, dir, start.AddDate(0, 0, -366), false, "n1") },
 		"valid from 2026-12-25":  func(dir string) { again(t, dir, start.AddDate(0, 0, 2), false, "n1") },
-		"ca.crt does not accept": func(dir string) { writeFile(t, dir+"/n1/ca.crt", readFile(t, issue(t, "n1")+"/ca.crt")) },
+		"cannot verify the cert": func(dir string) { writeFile(t, dir+"/n1/ca.crt", readFile(t, issue(t, "n1")+"/ca.crt")) },
 	} {
 		dir := issue(t, "n1", "n2")
 		n1, err := certs.OpenAs(dir+"/n1", certs.Node, "n1", atStart, zap.NewNop())

@@ -41,7 +41,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 		return "", reject("unknown_action", "unknown action %q: must be one of %s", action, strings.Join(all, ", "))
 	}
 	if !c.isReady.Load() {
-		return "", reject("not_ready", "the cluster is still starting: try again when it is ready")
+		return "", reject("not_ready", "the cluster is still starting; try again when it is ready")
 	}
 	if slices.Contains(networkActions, action) {
 		return c.changeNetwork(cause, action, target, delay)
@@ -49,7 +49,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	changesMembers := slices.Contains(memberActions, action)
 	p, _ := c.current()
 	if changesMembers && !clusterdir.RunsDengineNodes(p) {
-		return "", reject("no_members", "%s needs dengine nodes whose data directory is {dir}, and %q starts none: start the cluster with another number of --nodes",
+		return "", reject("no_members", "%s requires dengine nodes with {dir} as their data directory, and %q does not start one; start the cluster with a different --nodes",
 			action, p.Command)
 	}
 	if changesMembers {
@@ -59,7 +59,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	if changesMembers || action == "start" || action == "restart" {
 		// The arguments of the processes have the path that the directory had at the start.
 		if path := c.dir.Locate(); path != p.Dir {
-			return "", reject("moved", "the data directory was moved from %s to %s: end the cluster with the command down, and start it with --data-dir %s",
+			return "", reject("moved", "the data directory was moved from %s to %s; stop the cluster with the down command and start it with --data-dir %s",
 				p.Dir, path, path)
 		}
 	}
@@ -88,7 +88,7 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	case action == "replace":
 		return c.replaceNode(cause, ch)
 	case action == "start" && isRunning:
-		return "", reject("running", "%s is already running (pid %d): restart it, or resume it if it is paused", ch.Name, run.PID)
+		return "", reject("running", "%s is already running (pid %d); restart it, or resume it if it is paused", ch.Name, run.PID)
 	case action == "start":
 		return c.start(ctx, ch, "started")
 	case action == "restart" && !isRunning:
@@ -116,7 +116,7 @@ func (c *Cluster) checkNotCanceled(ctx context.Context, action, target string) e
 	case c.ending.Err() != nil:
 		return reject("stopping", "%v", process.ErrClosed)
 	case ctx.Err() != nil:
-		return fmt.Errorf("%s %s: the client has disconnected", action, target)
+		return fmt.Errorf("%s %s: the client disconnected", action, target)
 	}
 	return nil
 }
@@ -134,14 +134,14 @@ func (c *Cluster) find(action, target string) (*child, error) {
 	name := target
 	if target == "leader" || target == "follower" {
 		if slices.Contains(append(memberActions, "start", "resume", "heal"), action) {
-			return nil, reject("needs_name", "%s needs the name of a process: %s", action, all)
+			return nil, reject("needs_name", "%s requires a process name: %s", action, all)
 		}
 		name = c.monitor.Leader()
 		if target == "follower" {
 			name = c.monitor.Follower()
 		}
 		if name == "" {
-			return nil, reject("no_"+target, "there is no %s at the moment: use the name of a process: %s", target, all)
+			return nil, reject("no_"+target, "there is no %s at the moment; specify a process name: %s", target, all)
 		}
 	}
 	if ch := findChild(children, name); ch != nil {
@@ -155,7 +155,7 @@ func (c *Cluster) stopRun(ch *child, run *process.Run) string {
 	c.monitor.Stopping(ch.Name)
 	done := fmt.Sprintf("%s (pid %d) was stopped", ch.Name, run.PID)
 	if !run.Stop(c.cfg.Grace, c.cfg.SkipGrace) {
-		done += fmt.Sprintf(" (by SIGKILL, because it did not end within %v)", c.cfg.Grace)
+		done += fmt.Sprintf(" (with SIGKILL, because it did not exit within %v)", c.cfg.Grace)
 	}
 	return done
 }
@@ -184,18 +184,18 @@ func (c *Cluster) pause(ch *child, run *process.Run, pause bool) (string, error)
 func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, error) {
 	p, _ := c.current()
 	if conflict := process.CheckPorts(p.Addresses(ch.Name, false)); conflict != nil {
-		conflict.Hint = "End the processes that use them, then start " + ch.Name + " again."
+		conflict.Hint = "Stop the processes that are using them, then start " + ch.Name + " again."
 		return "", conflict
 	}
 	run, err := ch.Start()
 	if errors.Is(err, process.ErrClosed) && c.ending.Err() == nil {
-		return "", reject("unknown_name", "%s was removed meanwhile", ch.Name)
+		return "", reject("unknown_name", "%s was removed in the meantime", ch.Name)
 	}
 	if err != nil {
 		return "", err
 	}
 	if c.fault(ch.Name).cutOff {
-		return fmt.Sprintf("%s was %s (pid %d); it is cut off, and becomes ready after: %s heal",
+		return fmt.Sprintf("%s was %s (pid %d); it is cut off and will not be ready until you run: %s heal",
 			ch.Name, done, run.PID, c.cfg.Command), nil
 	}
 	ctx, end := context.WithCancelCause(ctx)
@@ -214,7 +214,7 @@ func (c *Cluster) start(ctx context.Context, ch *child, done string) (string, er
 	}
 	switch {
 	case errors.Is(err, process.ErrNotRunning):
-		return "", startError(ch.Name, fmt.Sprintf("ended while starting (%v)", ch.Status().Exit), run.LastLines())
+		return "", startError(ch.Name, fmt.Sprintf("exited while starting (%v)", ch.Status().Exit), run.LastLines())
 	case err != nil:
 		return "", startError(ch.Name, fmt.Sprintf("is running (pid %d) but not ready: %v", run.PID, err), run.LastLines())
 	}

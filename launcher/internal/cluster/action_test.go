@@ -30,8 +30,8 @@ func TestActionOfADisconnectedClient(t *testing.T) {
 	c := newCluster(t)
 	ctx, disconnect := context.WithCancel(t.Context())
 	disconnect()
-	if _, err := c.RunAction(ctx, "a test", "start", "n1", 0); err == nil || !strings.Contains(err.Error(), "the client has disconnected") {
-		t.Errorf("start: got %v, want an error that the client has disconnected", err)
+	if _, err := c.RunAction(ctx, "a test", "start", "n1", 0); err == nil || !strings.Contains(err.Error(), "the client disconnected") {
+		t.Errorf("start: got %v, want an error that the client disconnected", err)
 	}
 }
 
@@ -41,7 +41,7 @@ func TestStartOfARemovedNode(t *testing.T) {
 	c := newCluster(t)
 	_, children := c.current()
 	children[0].Close() // the last step of a removal
-	if _, err := c.RunAction(t.Context(), "a test", "start", "n1", 0); err == nil || err.Error() != "n1 was removed meanwhile" {
-		t.Errorf("start: got %v, want an error that n1 was removed meanwhile", err)
+	if _, err := c.RunAction(t.Context(), "a test", "start", "n1", 0); err == nil || err.Error() != "n1 was removed in the meantime" {
+		t.Errorf("start: got %v, want an error that n1 was removed in the meantime", err)
 	}
 }

@@ -45,7 +45,7 @@ func (c *Cluster) checkBalancer(ctx context.Context, p plan.Plan, path string) e
 	}
 	resp, err := c.client.Do(req)
 	if os.IsTimeout(err) {
-		return fmt.Errorf("%s does not respond within %v", req.URL, requestTimeout)
+		return fmt.Errorf("%s did not respond within %v", req.URL, requestTimeout)
 	}
 	if err != nil {
 		return err
@@ -58,7 +58,7 @@ func (c *Cluster) checkBalancer(ctx context.Context, p plan.Plan, path string) e
 	if problem := protocol.ParseProblem(body); problem.Message != "" {
 		return errors.New(problem.Message)
 	}
-	return fmt.Errorf("%s responds with status %d", req.URL, resp.StatusCode)
+	return fmt.Errorf("%s returned status %d", req.URL, resp.StatusCode)
 }
 
 // balancerStatus returns the status of the balancer, or nil if there is none. It asks a running

@@ -63,7 +63,7 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 		return "", reject("bad_name", "%v", err)
 	}
 	if conflict := process.CheckPorts(p.Addresses(name, true)); conflict != nil {
-		conflict.Hint = "End the processes that use them, or add a node with another name."
+		conflict.Hint = "Stop the processes that are using them, or add a node with a different name."
 		return "", conflict
 	}
 	if err := c.admit(c.ending, name); err != nil {
@@ -76,7 +76,7 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 	}
 	c.setPlan(p)
 	if b := p.Balancer; b != nil && b.ConfigFile != "" {
-		s.announce("%s does not use %s until it is restarted: %s restart %s", p.BalancerKind, name, c.cfg.Command, b.Name)
+		s.announce("%s will not use %s until it is restarted: %s restart %s", p.BalancerKind, name, c.cfg.Command, b.Name)
 	}
 	ch := c.child(name)
 	ch.actionMu.Lock()
@@ -88,10 +88,10 @@ func (c *Cluster) addNode(cause, name string) (string, error) {
 // replaceNode starts a node again with an empty data directory.
 func (c *Cluster) replaceNode(cause string, ch *child) (string, error) {
 	if ch.Name == plan.BalancerName {
-		return "", reject("no_node", "%s is the balancer, which has no data: use the command restart", ch.Name)
+		return "", reject("no_node", "%s is the balancer, which has no data; use the restart command", ch.Name)
 	}
 	if q := c.monitor.Quorum(map[string]bool{ch.Name: false}); !q.OK {
-		return "", reject("no_majority", "the cluster would have no majority without %s: %d of the other voters are running, and %d are needed",
+		return "", reject("no_majority", "the cluster would not have a majority without %s: %d of the other voters are running, and %d are needed",
 			ch.Name, q.Running, q.Needed)
 	}
 	s := &steps{cluster: c, cause: cause, node: ch.Name}
@@ -117,7 +117,7 @@ func (s *steps) startEmpty(ch *child) (string, error) {
 		return "", err
 	}
 	s.add(started)
-	s.announce("%s has caught up and votes", s.node)
+	s.announce("%s has caught up and is now a voter", s.node)
 	return strings.Join(s.done, "\n"), nil
 }
 
@@ -125,7 +125,7 @@ func (s *steps) startEmpty(ch *child) (string, error) {
 func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	name := ch.Name
 	if name == plan.BalancerName {
-		return "", reject("no_node", "%s is the balancer, and not a member: use the command stop", name)
+		return "", reject("no_node", "%s is the balancer, not a member; use the stop command", name)
 	}
 	err := c.changeMembers(c.ending, (*admin.Client).Remove, name)
 	if err != nil && !hasCode(err, admin.CodeNotAMember) {
@@ -148,7 +148,7 @@ func (c *Cluster) removeNode(cause string, ch *child) (string, error) {
 	ch.Close()
 	c.monitor.Remove(name)
 	c.relays.Remove(name)
-	s.announce("the data directory of %s is kept: %s", name, old.Node(name).DataDir)
+	s.announce("kept the data directory of %s: %s", name, old.Node(name).DataDir)
 	return strings.Join(s.done, "\n"), nil
 }
 

@@ -63,7 +63,7 @@ func (c *Cluster) fault(node string) fault {
 func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duration) (string, error) {
 	p, _ := c.current()
 	if !p.Faults {
-		return "", reject("no_relays", "%s needs relays in front of the nodes: end this cluster, and start one with --faults", action)
+		return "", reject("no_relays", "%s requires relays in front of the nodes; stop this cluster and start one with --faults", action)
 	}
 	names, err := c.findNodes(action, target, p)
 	if err != nil {
@@ -96,7 +96,7 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 	}
 	undo := "\nundo this with: " + c.cfg.Command + " heal"
 	if action == "slow" {
-		effect := fmt.Sprintf("each round trip to %s takes %v longer", joinWords(names), delay)
+		effect := fmt.Sprintf("each round trip to %s now takes %v longer", joinWords(names), delay)
 		c.cfg.Emit(report.Event{Time: time.Now(), Kind: report.EventSlow, Message: cause + ": " + effect})
 		return effect + undo, nil
 	}
@@ -119,9 +119,9 @@ func (f faults) describe(p plan.Plan) string {
 	}
 	are := " is"
 	if len(cutOff) > 1 {
-		are = " reach each other, and are"
+		are = " can reach each other but are"
 	}
-	return fmt.Sprintf("%s%s cut off from %s\nto be a client on that side, use %s",
+	return fmt.Sprintf("%s%s cut off from %s\nto connect from that side, use %s",
 		joinWords(cutOff), are, joinWords(append(others, "all clients")), joinWords(addresses))
 }
 
@@ -137,7 +137,7 @@ func (c *Cluster) findNodes(action, target string, p plan.Plan) ([]string, error
 			return nil, err
 		}
 		if ch.Name == plan.BalancerName {
-			return nil, reject("no_node", "%s is the balancer: use the names of the nodes that it cannot reach", ch.Name)
+			return nil, reject("no_node", "%s is the balancer; specify the nodes that it should not be able to reach", ch.Name)
 		}
 		out = append(out, ch.Name)
 	}

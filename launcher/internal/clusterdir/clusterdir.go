@@ -57,10 +57,10 @@ func Open(path, tempDir string, log *zap.Logger) (*Dir, error) {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
 	if err := durable.MkdirAll(path, 0o700); err != nil {
-		return nil, fmt.Errorf("make data directory: %w", err)
+		return nil, fmt.Errorf("create data directory: %w", err)
 	}
 	if isNode(path) {
-		return nil, fmt.Errorf("%s is the data directory of a single node: use the directory above it", path)
+		return nil, fmt.Errorf("%s is the data directory of a single node; use its parent directory", path)
 	}
 	lock, err := process.LockFile(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
 	if err != nil {
@@ -89,7 +89,7 @@ func openTemporary(parent string, log *zap.Logger) (*Dir, error) {
 	sweep(parent, log)
 	path, err := os.MkdirTemp(parent, tempPrefix)
 	if err != nil {
-		return nil, fmt.Errorf("make temporary directory: %w", err)
+		return nil, fmt.Errorf("create temporary directory: %w", err)
 	}
 	lock, err := process.LockFile(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
 	if err == nil {
@@ -97,7 +97,7 @@ func openTemporary(parent string, log *zap.Logger) (*Dir, error) {
 		err = durable.WriteFile(filepath.Join(path, temporaryName), nil, 0o600)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("make temporary directory: %w", err)
+		return nil, fmt.Errorf("create temporary directory: %w", err)
 	}
 	return &Dir{Path: locate(lock), Temporary: true, lock: lock}, nil
 }
@@ -139,14 +139,14 @@ func (d *Dir) Nodes(count, portOffset int) (names, added []string, err error) {
 	}
 	err = json.Unmarshal(raw, &s)
 	if err != nil || !plan.AreValidNames(s.Names) {
-		return nil, nil, fmt.Errorf("%s has no valid list of nodes: correct it, or use another --data-dir", file)
+		return nil, nil, fmt.Errorf("%s does not contain a valid list of nodes; fix it or use another --data-dir", file)
 	}
 	if count != 0 && count < len(s.Names) {
-		return nil, nil, fmt.Errorf("data directory %s has a cluster of %d nodes, not %d: leave out --nodes, and use the command remove while the cluster is running",
+		return nil, nil, fmt.Errorf("data directory %s contains a cluster of %d nodes, not %d; omit --nodes, and use the remove command while the cluster is running",
 			d.Path, len(s.Names), count)
 	}
 	if portOffset != s.PortOffset {
-		return nil, nil, fmt.Errorf("data directory %s has a cluster with --port-offset %d, not %d: use that offset, or another --data-dir",
+		return nil, nil, fmt.Errorf("data directory %s contains a cluster with --port-offset %d, not %d; use that offset or another --data-dir",
 			d.Path, s.PortOffset, portOffset)
 	}
 	names = plan.GrowNames(s.Names, count)
@@ -169,7 +169,7 @@ func (d *Dir) Prepare(p plan.Plan) error {
 	}
 	for _, dir := range dirs {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return fmt.Errorf("make directory: %w", err)
+			return fmt.Errorf("create directory: %w", err)
 		}
 	}
 	if b := p.Balancer; b != nil && b.ConfigFile != "" {
@@ -197,7 +197,7 @@ func SetAside(dir string, now time.Time) (old string, err error) {
 		return "", fmt.Errorf("rename old data directory: %w", err)
 	}
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
-		return "", fmt.Errorf("make directory: %w", err)
+		return "", fmt.Errorf("create directory: %w", err)
 	}
 	return old, nil
 }

@@ -53,11 +53,11 @@ func TestNodes(t *testing.T) {
 		{"as remembered", `{"names":["n1","n3","n4","n5"]}`, 0, "n1 n3 n4 n5", "", ""},
 		{"it grows", `{"names":["n1"]}`, 3, "n1 n2 n3", "n2 n3", ""},
 		{"it grows around what was removed", `{"names":["n2","n4"]}`, 5, "n1 n2 n3 n4 n5", "n1 n3 n5", ""},
-		{"a number instead of names", `{"nodes":3,"port_offset":0}`, 0, "", "", "has no valid list of nodes"},
-		{"fewer than there are", `{"names":["n1","n2","n3"]}`, 1, "", "", "use the command remove"},
+		{"a number instead of names", `{"nodes":3,"port_offset":0}`, 0, "", "", "does not contain a valid list of nodes"},
+		{"fewer than there are", `{"names":["n1","n2","n3"]}`, 1, "", "", "use the remove command"},
 		{"other ports", `{"names":["n1"],"port_offset":100}`, 0, "", "", "a cluster with --port-offset 100"},
-		{"nonsense", `{"names":["n1","n1"]}`, 0, "", "", "has no valid list of nodes"},
-		{"a name of a directory elsewhere", `{"names":["../n1"]}`, 0, "", "", "has no valid list of nodes"},
+		{"nonsense", `{"names":["n1","n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
+		{"a name of a directory elsewhere", `{"names":["../n1"]}`, 0, "", "", "does not contain a valid list of nodes"},
 	} {
 		dir := t.TempDir()
 		if c.memory != "" {

@@ -67,7 +67,7 @@ func (c *Client) IsRunning() bool { return accepts(c.socket) }
 // in the response.
 func (c *Client) call(ctx context.Context, method, path string, into any) error {
 	if pid := pid(c.socket); process.IsStopped(pid) {
-		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond: let it continue with \"bg\" in its terminal, or with: kill -CONT %d",
+		return fmt.Errorf("dengine-up (pid %d) is stopped, perhaps by Ctrl-Z, and cannot respond; resume it with \"bg\" in its terminal, or with: kill -CONT %d",
 			pid, pid)
 	}
 	req, err := http.NewRequestWithContext(ctx, method, "http://dengine-up"+path, nil)
@@ -87,7 +87,7 @@ func (c *Client) call(ctx context.Context, method, path string, into any) error 
 		into = &failed
 	}
 	if err := json.NewDecoder(resp.Body).Decode(into); err != nil {
-		return fmt.Errorf("read the response of dengine-up (%s): %w", resp.Status, err)
+		return fmt.Errorf("read the response from dengine-up (%s): %w", resp.Status, err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		return errors.New(failed.Message)

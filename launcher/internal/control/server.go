@@ -85,7 +85,7 @@ func (s *Server) serveAction(w http.ResponseWriter, r *http.Request) {
 		s.cluster.Down()
 		select {
 		case <-s.ended:
-			s.respond(w, http.StatusOK, response{Message: "everything has ended"})
+			s.respond(w, http.StatusOK, response{Message: "cluster stopped"})
 		case <-r.Context().Done():
 		}
 		return

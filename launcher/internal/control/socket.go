@@ -104,7 +104,7 @@ func checkPrivate(dir string, uid int) error {
 	}
 	isShared := info.Mode().Perm()&0o022 != 0
 	if !info.IsDir() || process.FileOwner(info) != uid || isShared {
-		return fmt.Errorf("socket directory %s: must belong to you, and no other user may write to it", dir)
+		return fmt.Errorf("socket directory %s: must be owned by you and not writable by other users", dir)
 	}
 	return nil
 }

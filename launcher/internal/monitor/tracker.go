@@ -283,7 +283,7 @@ func (t *tracker) cause() (string, bool) {
 	case old.stopping:
 		return old.Name + " is being stopped" + t.causeSuffix(old.Name), false
 	case !old.Up:
-		return old.Name + " does not respond", false
+		return old.Name + " is not responding", false
 	case !old.Report.Primary:
 		return old.Name + " stepped down", true
 	}
@@ -309,7 +309,7 @@ func (t *tracker) reportLeader(n *Node, cause string) {
 		t.lostAt = t.node(t.leader).seenPrimary
 	}
 	gap := max(0, n.primarySince.Sub(t.lostAt))
-	leads := n.Name + " leads"
+	leads := n.Name + " is the leader"
 	switch {
 	case n.Name == t.leader && t.pending == nil:
 		leads += " again"
@@ -342,7 +342,7 @@ func (t *tracker) checkMajority(now time.Time) {
 	}
 	t.hasMajority = q.OK
 	if q.OK {
-		message := fmt.Sprintf("the majority is back: %d of %d voters run", q.Running, q.Voters)
+		message := fmt.Sprintf("majority restored: %d of %d voters running", q.Running, q.Voters)
 		t.emit(report.Event{Time: now, Kind: report.EventMajorityBack, Message: message})
 		return
 	}
@@ -351,7 +351,7 @@ func (t *tracker) checkMajority(now time.Time) {
 		t.isLossReported = true
 	}
 	message := fmt.Sprintf(
-		"the majority is lost: %d of %d voters run, %d are needed; writes fail until the majority is back",
+		"majority lost: %d of %d voters running, %d needed; writes will fail until a majority is restored",
 		q.Running, q.Voters, q.Needed)
 	t.emit(report.Event{Time: now, Kind: report.EventMajorityLost, Message: message})
 }

@@ -124,37 +124,37 @@ func TestTracker(t *testing.T) {
 			s.leads(1038, "n3", "n3", 4)
 			s.leads(1039, "n2", "n3", 4)
 			s.tick(9000)
-		}, []string{"n1 was killed by `dengine-up kill leader`; n3 leads in term 4; no leader for 38 ms"}},
+		}, []string{"n1 was killed by `dengine-up kill leader`; n3 is the leader in term 4; no leader for 38 ms"}},
 		{"the leader ends by itself while a command is carried out", three, func(s *script) {
 			s.t.causes["n1"] = "`dengine-up pause n1`"
 			s.ends(1000, "n1", process.ByItself, sigkill)
 			s.leads(1038, "n3", "n3", 4)
-		}, []string{"n1 died (SIGKILL); n3 leads in term 4; no leader for 38 ms"}},
+		}, []string{"n1 died (SIGKILL); n3 is the leader in term 4; no leader for 38 ms"}},
 		{"the leader is killed; its silence is seen first, then the new leader, then its end", three, func(s *script) {
 			s.leads(900, "n1", "n1", 3)
 			s.silent(1001, "n1")
 			s.leads(1038, "n3", "n3", 4)
 			s.ends(1040, "n1", process.Killed, sigkill)
-		}, []string{"n1 was killed; n3 leads in term 4; no leader for 37 ms"}},
+		}, []string{"n1 was killed; n3 is the leader in term 4; no leader for 37 ms"}},
 		{"the leader exits; the new leader is seen first", three, func(s *script) {
 			s.leads(1000, "n1", "n1", 3)
 			s.leads(1020, "n3", "n3", 4)
 			s.ends(1021, "n1", process.ByItself, code1)
-		}, []string{"n1 exited (code 1); n3 leads in term 4; no leader for 0.0 ms"}},
+		}, []string{"n1 exited (code 1); n3 is the leader in term 4; no leader for 0.0 ms"}},
 		{"the leader is stopped and transfers leadership", three, func(s *script) {
 			s.t.node("n1").stopping = true
 			s.leads(1000, "n1", "", 3)
 			s.leads(1007, "n2", "n2", 4)
 			s.tick(1050)
 			s.ends(1060, "n1", process.Stopped, code0)
-		}, []string{"n1 was stopped; n2 leads in term 4; no leader for 7.0 ms"}},
+		}, []string{"n1 was stopped; n2 is the leader in term 4; no leader for 7.0 ms"}},
 		{"the leader is stopped, and takes long to end", three, func(s *script) {
 			s.t.node("n1").stopping = true
 			s.leads(1000, "n1", "", 3)
 			s.leads(1007, "n2", "n2", 4)
 			s.tick(1300)
 			s.ends(3000, "n1", process.Stopped, code0)
-		}, []string{"n1 is being stopped; n2 leads in term 4; no leader for 7.0 ms", "n1 was stopped"}},
+		}, []string{"n1 is being stopped; n2 is the leader in term 4; no leader for 7.0 ms", "n1 was stopped"}},
 		{"the leader is cut off, and still reports for a while that it leads", three, func(s *script) {
 			s.t.setReachability(s.at(1000), "n1", report.EventPartition)
 			s.leads(1500, "n1", "n1", 3)
@@ -163,12 +163,12 @@ func TestTracker(t *testing.T) {
 			s.t.setReachability(s.at(4000), "n1", report.EventHeal)
 			s.leads(4100, "n1", "n2", 5)
 			s.tick(6000)
-		}, []string{"n1 was cut off; n2 leads in term 5; no leader for 1.2 s", "n1 was reconnected"}},
+		}, []string{"n1 was cut off; n2 is the leader in term 5; no leader for 1.2 s", "n1 was reconnected"}},
 		{"the leader is reconnected before another node leads", three, func(s *script) {
 			s.t.setReachability(s.at(1000), "n1", report.EventPartition)
 			s.t.setReachability(s.at(1300), "n1", report.EventHeal)
 			s.leads(1350, "n1", "n1", 3)
-		}, []string{"n1 was cut off", "n1 was reconnected", "n1 leads again in term 3; no leader for 300 ms"}},
+		}, []string{"n1 was cut off", "n1 was reconnected", "n1 is the leader again in term 3; no leader for 300 ms"}},
 		{"a majority is cut off", three, func(s *script) {
 			s.t.setReachability(s.at(1000), "n2", report.EventPartition)
 			s.t.setReachability(s.at(1000), "n3", report.EventPartition)
@@ -176,9 +176,9 @@ func TestTracker(t *testing.T) {
 		}, []string{
 			"n2 was cut off",
 			"n3 was cut off",
-			"the majority is lost: 1 of 3 voters run, 2 are needed; writes fail until the majority is back",
+			"majority lost: 1 of 3 voters running, 2 needed; writes will fail until a majority is restored",
 			"n3 was reconnected",
-			"the majority is back: 2 of 3 voters run",
+			"majority restored: 2 of 3 voters running",
 		}},
 		{"the leader is paused", three, func(s *script) {
 			s.t.setReachability(s.at(1000), "n1", report.EventPause)
@@ -187,30 +187,30 @@ func TestTracker(t *testing.T) {
 			s.t.setReachability(s.at(2000), "n1", report.EventResume)
 			s.leads(2001, "n1", "n1", 3) // it does not know the new leader yet
 			s.leads(2010, "n1", "n2", 5)
-		}, []string{"n1 was paused; n2 leads in term 5; no leader for 300 ms", "n1 was resumed"}},
+		}, []string{"n1 was paused; n2 is the leader in term 5; no leader for 300 ms", "n1 was resumed"}},
 		{"the leader hangs without a command", three, func(s *script) {
 			s.leads(900, "n1", "n1", 3)
 			s.leads(1300, "n2", "n2", 4)
 			s.tick(1400)
 			s.silent(1450, "n1")
 			s.tick(1550)
-		}, []string{"n1 does not respond; n2 leads in term 4; no leader for 400 ms"}},
+		}, []string{"n1 is not responding; n2 is the leader in term 4; no leader for 400 ms"}},
 		{"the leader steps down and comes back", three, func(s *script) {
 			s.leads(1000, "n1", "", 3)
 			s.leads(1050, "n1", "n1", 3)
-		}, []string{"n1 leads again in term 3; no leader for 50 ms"}},
+		}, []string{"n1 is the leader again in term 3; no leader for 50 ms"}},
 		{"the leader is elected again", three, func(s *script) {
 			s.leads(1000, "n1", "", 4)
 			s.leads(1050, "n1", "n1", 5)
 			s.tick(1300)
-		}, []string{"n1 leads again in term 5; no leader for 50 ms"}},
+		}, []string{"n1 is the leader again in term 5; no leader for 50 ms"}},
 		{"the election takes long", three, func(s *script) {
 			s.ends(1000, "n1", process.ByItself, sigkill)
 			s.tick(1500)
 			s.tick(2000)
 			s.tick(2500)
 			s.leads(3300, "n3", "n3", 6)
-		}, []string{"n1 died (SIGKILL); no leader yet", "n3 leads in term 6; no leader for 2.3 s"}},
+		}, []string{"n1 died (SIGKILL); no leader yet", "n3 is the leader in term 6; no leader for 2.3 s"}},
 		{"a follower ends", three, func(s *script) {
 			s.ends(1000, "n2", process.ByItself, code1)
 			s.tick(3000)
@@ -226,10 +226,10 @@ func TestTracker(t *testing.T) {
 		}, []string{
 			"n2 was killed",
 			"n1 was killed",
-			"the majority is lost: 1 of 3 voters run, 2 are needed; writes fail until the majority is back",
+			"majority lost: 1 of 3 voters running, 2 needed; writes will fail until a majority is restored",
 			"n2 was started",
-			"the majority is back: 2 of 3 voters run",
-			"n3 leads in term 4; no leader for 4.0 s",
+			"majority restored: 2 of 3 voters running",
+			"n3 is the leader in term 4; no leader for 4.0 s",
 		}},
 		{"the majority is lost while the leader lives", three, func(s *script) {
 			s.ends(1000, "n2", process.Killed, sigkill)
@@ -241,11 +241,11 @@ func TestTracker(t *testing.T) {
 		}, []string{
 			"n2 was killed",
 			"n3 was paused",
-			"the majority is lost: 1 of 3 voters run, 2 are needed; writes fail until the majority is back",
+			"majority lost: 1 of 3 voters running, 2 needed; writes will fail until a majority is restored",
 			"n1 stepped down; no leader yet",
 			"n3 was resumed",
-			"the majority is back: 2 of 3 voters run",
-			"n1 leads again in term 4; no leader for 3.0 s",
+			"majority restored: 2 of 3 voters running",
+			"n1 is the leader again in term 4; no leader for 3.0 s",
 		}},
 		{"a node that lost its directory runs and does not vote", three, func(s *script) {
 			s.ends(1000, "n2", process.Killed, sigkill)
@@ -256,7 +256,7 @@ func TestTracker(t *testing.T) {
 			"n2 was killed",
 			"n2 was started",
 			"n3 was paused",
-			"the majority is lost: 1 of 3 voters run, 2 are needed; writes fail until the majority is back",
+			"majority lost: 1 of 3 voters running, 2 needed; writes will fail until a majority is restored",
 		}},
 		{"a node that was removed is no voter", three, func(s *script) {
 			s.has(1000, "n1", "n1", "n3")
@@ -265,7 +265,7 @@ func TestTracker(t *testing.T) {
 		}, []string{
 			"n2 was paused",
 			"n3 was paused",
-			"the majority is lost: 1 of 2 voters run, 2 are needed; writes fail until the majority is back",
+			"majority lost: 1 of 2 voters running, 2 needed; writes will fail until a majority is restored",
 		}},
 		{"a node that was added without dengine-up is a voter", three, func(s *script) {
 			s.has(1000, "n1", "n1", "n2", "n3", "mine")
@@ -274,7 +274,7 @@ func TestTracker(t *testing.T) {
 		}, []string{
 			"n2 was paused",
 			"n3 was paused",
-			"the majority is lost: 2 of 4 voters run, 3 are needed; writes fail until the majority is back",
+			"majority lost: 2 of 4 voters running, 3 needed; writes will fail until a majority is restored",
 		}},
 		{"the killed leader is started before another leads", three, func(s *script) {
 			s.ends(1000, "n1", process.Killed, sigkill)
@@ -283,7 +283,7 @@ func TestTracker(t *testing.T) {
 		}, []string{
 			"n1 was killed; no leader yet",
 			"n1 was started",
-			"n3 leads in term 4; no leader for 700 ms",
+			"n3 is the leader in term 4; no leader for 700 ms",
 		}},
 		{"a single node", []string{"n1"}, func(s *script) {
 			s.ends(1000, "n1", process.ByItself, code1)
@@ -293,10 +293,10 @@ func TestTracker(t *testing.T) {
 			s.tick(2800)
 		}, []string{
 			"n1 exited (code 1)",
-			"the majority is lost: 0 of 1 voters run, 1 are needed; writes fail until the majority is back",
+			"majority lost: 0 of 1 voters running, 1 needed; writes will fail until a majority is restored",
 			"n1 was started",
-			"the majority is back: 1 of 1 voters run",
-			"n1 leads again in term 4; no leader for 1.5 s",
+			"majority restored: 1 of 1 voters running",
+			"n1 is the leader again in term 4; no leader for 1.5 s",
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -358,7 +358,7 @@ func TestTrackerOfOtherNodes(t *testing.T) {
 	s.leads(300, "n1", "n1", 3) // late
 	s.leads(310, "n2", "n2", 4)
 	s.tick(900)
-	if want := []string{"n4 was started", "n1 was removed; n2 leads in term 4; no leader for 110 ms"}; !slices.Equal(s.lines, want) {
+	if want := []string{"n4 was started", "n1 was removed; n2 is the leader in term 4; no leader for 110 ms"}; !slices.Equal(s.lines, want) {
 		t.Errorf("events: got %q, want %q", s.lines, want)
 	}
 }

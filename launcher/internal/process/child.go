@@ -32,7 +32,7 @@ var (
 	// ErrNotRunning means that a process has ended or was never started.
 	ErrNotRunning = errors.New("process is not running")
 	// ErrClosed means that a process cannot be started any more.
-	ErrClosed = errors.New("dengine-up is ending")
+	ErrClosed = errors.New("dengine-up is shutting down")
 )
 
 // Spawner starts all child processes from one operating system thread, which ends with Close. Linux
@@ -182,7 +182,7 @@ func (r *Run) await(done func()) {
 	r.end = &end
 	r.paused = false
 	c.mu.Unlock()
-	c.spawner.log.Info("process ended", zap.String("process", c.Name), zap.Int("pid", r.PID), zap.NamedError("exit", err))
+	c.spawner.log.Info("process exited", zap.String("process", c.Name), zap.Int("pid", r.PID), zap.NamedError("exit", err))
 	c.ended(end)
 }
 

@@ -22,7 +22,7 @@ func WriteFaultResult(w io.Writer, f load.Figures) error {
 
 // WriteDemo writes a table with a column for each balancer.
 func WriteDemo(w io.Writer, columns []DemoColumn) error {
-	rows := []string{"", "requests", "failed", "slowest", "longest time without a write", "acknowledged writes lost", "done twice"}
+	rows := []string{"", "requests", "failed", "slowest", "longest time without a write", "acknowledged writes lost", "applied twice"}
 	for i, name := range rows {
 		rows[i] = fmt.Sprintf("%-28s", name)
 	}

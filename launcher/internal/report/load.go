@@ -72,9 +72,9 @@ func (t Text) WriteLoadTotal(w io.Writer, lasted time.Duration, f load.Figures) 
 	case f.Acked == 0:
 		b.WriteString("no write was acknowledged\n")
 	default:
-		verdict := t.paint("each is there, once", color.FgGreen)
+		verdict := t.paint("all applied exactly once", color.FgGreen)
 		if !f.Consistent() {
-			counts := fmt.Sprintf("%d lost, %d repeated, %d not seen by later reads", f.Lost, f.Doubled, f.Stale)
+			counts := fmt.Sprintf("%d lost, %d duplicated, %d not seen by later reads", f.Lost, f.Doubled, f.Stale)
 			verdict = t.paint(counts, color.FgRed)
 		}
 		fmt.Fprintf(&b, "%d writes were acknowledged: %s\n", f.Acked, verdict)
@@ -153,7 +153,7 @@ func Changes(before, now Status) (out []string) {
 		}
 	}
 	if now.Leader != "" && (now.Leader != before.Leader || now.Term != before.Term) {
-		out = append(out, fmt.Sprintf("%s leads in term %d", now.Leader, now.Term))
+		out = append(out, fmt.Sprintf("%s is the leader in term %d", now.Leader, now.Term))
 	}
 	return out
 }

@@ -59,7 +59,7 @@ func NewPrinter(out io.Writer, asJSON bool, text Text, log *zap.Logger) *Printer
 				return
 			}
 			if err != nil {
-				log.Warn("an event cannot be printed; the cluster keeps running", zap.Error(err))
+				log.Warn("failed to print an event; the cluster is still running", zap.Error(err))
 			}
 		}
 	}()

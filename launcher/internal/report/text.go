@@ -81,7 +81,7 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 
 	kept := "kept"
 	if s.Temporary {
-		kept = "temporary: removed at the end"
+		kept = "temporary, removed on exit"
 	}
 	fmt.Fprintf(b, "\nData and logs: %s (%s)\n\n", s.Dir, kept)
 	url := "localhost:" + port(s.API())
@@ -93,7 +93,7 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	table = tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	row := func(name, command string) { fmt.Fprintf(table, "  %s\t%s\n", name, command) }
 	if b := s.Balancer; b != nil && b.Page != "" {
-		row("watch it", b.Page)
+		row("live page", b.Page)
 	}
 	load := t.Command + " load"
 	if s.Command == "" {
@@ -107,12 +107,12 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 		row("use it", curl+"-i "+url+path)
 		load += " " + path
 	}
-	row("look", t.Command+" status")
-	row("put load on it", load)
+	row("show status", t.Command+" status")
+	row("generate load", load)
 	if s.Leader != "" {
 		row("crash the leader", t.Command+" kill leader")
 	} else {
-		row("crash one", t.Command+" kill n1")
+		row("crash a node", t.Command+" kill n1")
 	}
 	row("bring it back", t.Command+" start "+cmp.Or(s.Leader, "n1"))
 	if s.Faults {
@@ -123,7 +123,7 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	if !t.Detached {
 		end += "   (or Ctrl-C here)"
 	}
-	row("end everything", end)
+	row("stop the cluster", end)
 	table.Flush()
 	fmt.Fprintln(b)
 }
@@ -156,14 +156,14 @@ func (t Text) WriteStatus(w io.Writer, s Status) error {
 	}
 	b.WriteString("\n" + s.Summary() + "\n")
 	if !s.Quorum.OK {
-		b.WriteString(t.paint("writes fail until the majority is back", color.FgRed) + "\n")
+		b.WriteString(t.paint("writes will fail until a majority is restored", color.FgRed) + "\n")
 	}
 	if problem := s.BalancerProblem(); problem != "" {
 		b.WriteString(t.paint(problem, color.FgRed) + "\n")
 	}
 	for _, n := range s.Nodes {
 		if n.CutOff {
-			fmt.Fprintf(&b, "%s is cut off; to be a client on its side, use %s\n", n.Name, n.DirectAddr)
+			fmt.Fprintf(&b, "%s is cut off; to connect from its side, use %s\n", n.Name, n.DirectAddr)
 		}
 		if n.ExtraDelayMS > 0 {
 			fmt.Fprintf(&b, "each round trip to %s takes %v ms longer\n", n.Name, n.ExtraDelayMS)
@@ -200,26 +200,23 @@ func (s Status) Summary() string {
 		}
 		ready := fmt.Sprintf("%d of %d nodes are ready", running, len(s.Nodes))
 		if s.Leader != "" {
-			ready = s.Leader + " leads" + InTerm(s.Term) + "; " + ready
+			ready = s.Leader + " is the leader" + InTerm(s.Term) + "; " + ready
 		}
 		return ready
 	}
 	leader := "no leader"
 	switch {
 	case s.Leader != "":
-		leader = fmt.Sprintf("%s leads in term %d", s.Leader, s.Term)
+		leader = fmt.Sprintf("%s is the leader in term %d", s.Leader, s.Term)
 	case s.Term > 0: // 0 means that no node has responded
 		leader = fmt.Sprintf("no leader (last term %d)", s.Term)
 	}
 	q := s.Quorum
-	majority := "%d are a majority"
-	switch {
-	case q.OK && q.Needed == 1:
-		majority = "%d is a majority"
-	case !q.OK:
-		majority = "which is no majority (%d)"
+	majority := "%d needed for a majority"
+	if !q.OK {
+		majority = "no majority (%d needed)"
 	}
-	return fmt.Sprintf("%s; %d of %d voters run, "+majority, leader, q.Running, q.Voters, q.Needed)
+	return fmt.Sprintf("%s; %d of %d voters running, "+majority, leader, q.Running, q.Voters, q.Needed)
 }
 
 // uptime formats the uptime. It leaves out the seconds after an hour.

@@ -125,7 +125,7 @@ func TestReadyTable(t *testing.T) {
 		"none": {bare, "./bin/dengine-up --port-offset 100"},
 	} {
 		var b bytes.Buffer
-		e := Event{Time: noon, Kind: EventReady, Message: "3 nodes are ready after 1.2 s; n2 leads in term 4", Status: &tc.status}
+		e := Event{Time: noon, Kind: EventReady, Message: "3 nodes are ready after 1.2 s; n2 is the leader in term 4", Status: &tc.status}
 		if err := (Text{Command: tc.command}).WriteEvent(&b, e); err != nil {
 			t.Fatal(err)
 		}
@@ -138,7 +138,7 @@ func TestEventLines(t *testing.T) {
 	t.Parallel()
 	var b bytes.Buffer
 	for _, e := range []Event{
-		{Time: noon, Kind: EventLeader, Message: "n1 died (SIGKILL); n3 leads in term 4; no leader for 38 ms"},
+		{Time: noon, Kind: EventLeader, Message: "n1 died (SIGKILL); n3 is the leader in term 4; no leader for 38 ms"},
 		{Time: noon, Kind: EventExit, Message: "n2 exited (code 1)", Log: []string{"disk full", "giving up"}, Start: "n2"},
 	} {
 		if err := (Text{Command: "dengine-up"}).WriteEvent(&b, e); err != nil {

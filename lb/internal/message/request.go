@@ -45,11 +45,11 @@ func (r *Request) Read(head *http1.Head) *protocol.Problem {
 		}
 	}
 	if len(r.options) > maxOptions {
-		return protocol.BadRequest(fmt.Sprintf("Connection may name at most %d options", maxOptions))
+		return protocol.BadRequest(fmt.Sprintf("the Connection header may list at most %d options", maxOptions))
 	}
 	for _, option := range r.options {
 		if endToEnd.has(option) {
-			return protocol.BadRequest("Connection names " + string(option) +
+			return protocol.BadRequest("the Connection header lists " + string(option) +
 				", which is meant for the server that answers the request")
 		}
 	}

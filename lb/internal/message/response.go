@@ -25,7 +25,7 @@ var (
 	// could understand it differently.
 	ErrBadResponse = errors.New("response is not valid HTTP/1.1")
 	// ErrLongHead means that the head of a response is longer than Limits.HeaderBytes.
-	ErrLongHead = errors.New("the response's head is longer than --max-header allows")
+	ErrLongHead = errors.New("the response headers exceed --max-header")
 )
 
 // badResponse returns ErrBadResponse with the part of the response that is wrong.
@@ -72,7 +72,7 @@ func (r *Response) Read(in *bufio.Reader, expected Expectation, onInterim func()
 		isSwitch := r.Status == fasthttp.StatusSwitchingProtocols
 		switch {
 		case isSwitch && !expected.MaySwitch:
-			return badResponse("it switches protocols unasked")
+			return badResponse("unsolicited protocol switch")
 		case isSwitch || r.Status >= fasthttp.StatusOK:
 			return nil
 		case onInterim != nil && r.Status != fasthttp.StatusContinue: // the server sends that one itself
@@ -95,7 +95,7 @@ func (r *Response) ReadMessage(message []byte) (body []byte, err error) {
 	unread := r.message.Len() + r.reader.Buffered()
 	body = message[len(message)-unread:]
 	if r.Length != len(body) {
-		return nil, badResponse("its body is not as long as its head says")
+		return nil, badResponse("body length does not match the headers")
 	}
 	return body, nil
 }
@@ -174,7 +174,7 @@ func (r *Response) checkLines(head []byte) error {
 	}
 	isHTTP10 := bytes.HasPrefix(status, []byte("HTTP/1.0"))
 	if isChunked && (hasLength || isHTTP10) {
-		return badResponse("Transfer-Encoding beside Content-Length, or in HTTP/1.0")
+		return badResponse("Transfer-Encoding with Content-Length, or in HTTP/1.0")
 	}
 	return nil
 }
@@ -206,7 +206,7 @@ func (r *Response) readFields() error {
 		}
 	}
 	if len(r.options) > maxOptions {
-		return badResponse("Connection names too many options")
+		return badResponse("too many Connection options")
 	}
 	return nil
 }
@@ -218,7 +218,7 @@ func (r *Response) CheckSequence(number uint64) error {
 	if r.Sequence == number || (r.Sequence == 0 && !needsNumber) {
 		return nil
 	}
-	return badResponse("it is another request's")
+	return badResponse("it belongs to another request")
 }
 
 // Body returns the body of the response, of which the caller has read the first skipped bytes from

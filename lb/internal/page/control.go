@@ -63,14 +63,14 @@ func (p *Page) serveControl(ctx *fasthttp.RequestCtx, target string) {
 	case !ctx.IsPost():
 		protocol.MethodNotAllowed("POST").Write(ctx)
 	case !p.control.isSet():
-		forbid(ctx, "the page has buttons only where dengine-up runs the nodes")
+		forbid(ctx, "the buttons are only available when dengine-up runs the nodes")
 	case !isLocal(host), origin != host, site != "" && site != "same-origin":
-		forbid(ctx, "only the balancer's own page may do this, and only if it is opened as localhost or 127.0.0.1; otherwise use dengine-up")
+		forbid(ctx, "only the balancer's own page may do this, and only when opened via localhost or 127.0.0.1; otherwise use dengine-up")
 	case subtle.ConstantTimeCompare([]byte(token), []byte(p.control.Token)) != 1:
-		forbid(ctx, "the token is missing or wrong: open the page with the address that dengine-up printed last")
+		forbid(ctx, "missing or invalid token; open the page using the most recent URL printed by dengine-up")
 	case commands == nil || !p.knows(name):
 		protocol.NewProblem(fasthttp.StatusNotFound, "not_found",
-			"there is no such node, or the command "+button+" is not available").Write(ctx)
+			"there is no such node, or the "+button+" command is not available").Write(ctx)
 	default:
 		p.run(ctx, name, commands)
 	}
@@ -89,17 +89,17 @@ func (p *Page) run(ctx *fasthttp.RequestCtx, name string, commands []string) {
 	for _, command := range commands {
 		status, body, err := p.control.send(p.proxy.DialCtx, name, command)
 		if err != nil {
-			p.log.Warn("the launcher did not answer a command",
+			p.log.Warn("the launcher did not respond to a command",
 				zap.String("command", command), zap.String("node", name), zap.Error(err))
 			protocol.NewProblem(fasthttp.StatusBadGateway, "no_launcher",
-				"dengine-up does not answer: "+err.Error()).Write(ctx)
+				"dengine-up is not responding: "+err.Error()).Write(ctx)
 			return
 		}
 		ctx.SetStatusCode(status)
 		ctx.SetContentType("application/json")
 		ctx.SetBody(body)
 		if !slices.Contains(needless, protocol.ParseProblem(body).Code) {
-			p.log.Info("a command was sent from the page",
+			p.log.Info("received a command from the live page",
 				zap.String("command", command), zap.String("node", name), zap.Int("status", status))
 			return
 		}

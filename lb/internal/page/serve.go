@@ -39,7 +39,7 @@ func (p *Page) Serve(ctx *fasthttp.RequestCtx) bool {
 		return true
 	}
 	if p.isLocal && !isLocal(string(ctx.Host())) {
-		forbid(ctx, "only this machine can use this port: open it as localhost or 127.0.0.1")
+		forbid(ctx, "this port is only available locally; open it via localhost or 127.0.0.1")
 		return true
 	}
 	h := &ctx.Response.Header

@@ -37,7 +37,7 @@ func (p *Page) serveEvents(ctx *fasthttp.RequestCtx) {
 	v := &viewer{page: p, from: connlimit.AddressOf(ctx.Conn()), frames: make(chan []byte, maxFrames)}
 	if !p.join(v) {
 		protocol.NewProblem(fasthttp.StatusServiceUnavailable, "too_many_viewers",
-			"too many browsers show this page: close it in another one").Write(ctx)
+			"this page is open in too many browsers; close one of them").Write(ctx)
 		return
 	}
 	ctx.Response.ImmediateHeaderFlush = true

@@ -104,7 +104,7 @@ func isBackendDown(err error) bool {
 }
 
 // errNotLeading is why a backend that was the leader receives no requests until its next report.
-var errNotLeading = errors.New("it rejected a write, because it does not lead now")
+var errNotLeading = errors.New("it rejected a write because it is not currently the leader")
 
 // handleExpiry handles a conflict that may mean that the cluster does not know the session. If so,
 // this attempt was not executed.

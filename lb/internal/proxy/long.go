@@ -17,11 +17,11 @@ const slowAfter = time.Second
 var (
 	// errTooManyLong means that the requests that are known to be long, or the long requests of this
 	// client, have used up their part of a backend's connections.
-	errTooManyLong = errors.New("long requests use too many connections to the backend already")
+	errTooManyLong = errors.New("long-running requests are already using too many backend connections")
 	// errEvicted means that the balancer has ended a long response because another client needed its
 	// connection to the backend.
-	errEvicted = errors.New("the client's long requests used more than half of --backend-connections, " +
-		"and another client waited for a connection")
+	errEvicted = errors.New("the client's long-running requests were using more than half of --backend-connections " +
+		"while another client was waiting for a connection")
 )
 
 // isKnownLong reports whether the request is known to be long before it is sent: a streamed body, a

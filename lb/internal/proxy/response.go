@@ -14,7 +14,7 @@ import (
 )
 
 // errClientGone ends the wait for a response whose client has left.
-var errClientGone = errors.New("the client has left")
+var errClientGone = errors.New("the client disconnected")
 
 // deliver makes the backend's response that of the client. It returns true if more of it has to
 // arrive: the server then calls finish at the end. If a write is still in doubt, the client gets
@@ -80,7 +80,7 @@ func (x *exchange) stream() {
 }
 
 // errClientStalled means that a part of a long response could not be sent.
-var errClientStalled = errors.New("the client has left, or took nothing")
+var errClientStalled = errors.New("the client disconnected or read nothing")
 
 // errUploadBroken means that a response ended early after its request had done so.
 var errUploadBroken = errors.New("the client did not send the whole request")

@@ -44,7 +44,7 @@ func (x *exchange) tryBackends() bool {
 		if x.isNumberDeclined(result) {
 			x.dropConn()
 			if x.numbering.isInDoubt { // another version of the program may have executed the write
-				x.failInDoubt("the leader was lost before it answered, and this route cannot recognise a repeated request")
+				x.failInDoubt("the leader was lost before it responded, and this route cannot deduplicate a retried request")
 				return false
 			}
 			if x.checkClient() == waitClientLeft { // as before any other retry of a write
@@ -155,7 +155,7 @@ func (x *exchange) recordFailedAttempt(result policy.Attempt) {
 		return
 	}
 	code := protocol.ParseProblem(x.attempt.body).Code
-	cause := strings.TrimSpace(fmt.Sprintf("it answered %d %s", result.Status, code))
+	cause := strings.TrimSpace(fmt.Sprintf("it returned %d %s", result.Status, code))
 	if result.End != policy.Responded {
 		cause = x.attemptProblem(result).Message
 	}

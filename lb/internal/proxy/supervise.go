@@ -11,9 +11,9 @@ import (
 
 var (
 	// errCannotServe ends an attempt of a read, because its backend can no longer serve it.
-	errCannotServe = errors.New("the backend fails its checks or cannot serve reads any more, and others can")
+	errCannotServe = errors.New("the backend is failing its checks or can no longer serve reads, and other backends can")
 	// errBackendHangs ends an attempt of a read, because its backend hangs.
-	errBackendHangs = errors.New("the backend answers no requests, not even a probe of the balancer")
+	errBackendHangs = errors.New("the backend is not responding to any requests, including the balancer's probe")
 )
 
 // The shortest and the longest time between two checks of a request that waits for its backend.

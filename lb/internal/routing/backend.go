@@ -146,7 +146,7 @@ func (be *Backend) node(served choice, kind healthcheck.Kind) Node {
 	}
 	if n.Up && be.port.err != nil {
 		n.Unreachable = true
-		n.Reason = "the health port responds, but the port for requests does not: " + be.port.err.Error()
+		n.Reason = "the health port is responding but the client port is not: " + be.port.err.Error()
 	}
 	return n
 }
@@ -159,7 +159,7 @@ func (be *Backend) checkHTTPPort() error {
 		hasResponded := m.ID == r.ID && r.FromHealthPort && be.health == be.HTTP
 		isHealthPort := hasResponded || m.Health == hostPort(be.HTTP)
 		if isHealthPort && m.HTTP != hostPort(be.HTTP) {
-			return fmt.Errorf("%s is the health port of node %s, and serves no clients: set backend to the node's HTTP port (%s)",
+			return fmt.Errorf("%s is the health port of node %s and does not serve clients; set backend to the node's HTTP port (%s)",
 				be.shown(be.HTTP), m.ID, cmp.Or(m.HTTP, "see its http-listen"))
 		}
 	}

@@ -174,22 +174,22 @@ func (ch choice) replacedReason(backends []Address, seen []nodeReport, all []clu
 	if !isCertain || c == nil || !c.hasLeader || ch.succeeds(*c) {
 		return ""
 	}
-	return "the backends belong to cluster " + id + " now, which is no successor of cluster " + ch.id +
-		": start the nodes of " + ch.id + " with their data directories, or restart the balancer to serve " + id
+	return "the backends now belong to cluster " + id + ", which is not a successor of cluster " + ch.id +
+		"; start the nodes of " + ch.id + " with their data directories, or restart the balancer to serve " + id
 }
 
 // filterReport returns a report as it counts for the balancer: a node that must not receive
 // requests is not ready, with the reason.
 func (ch choice) filterReport(r healthcheck.Report) healthcheck.Report {
-	reason := "it belongs to cluster " + r.Cluster + ", and this balancer serves cluster " + ch.id
+	reason := "it belongs to cluster " + r.Cluster + ", but this balancer serves cluster " + ch.id
 	switch {
 	case r.SucceededBy != "":
 		reason = "cluster " + r.SucceededBy + " has succeeded its cluster " + r.Cluster +
-			": empty its data directory, and the node joins the successor"
+			"; empty its data directory so that the node can join the successor"
 	case r.Cluster == "" || r.Cluster == ch.id:
 		return r
 	case ch.id == "":
-		reason = "it belongs to cluster " + r.Cluster + ", and the balancer has not chosen yet which cluster it serves"
+		reason = "it belongs to cluster " + r.Cluster + ", and the balancer has not yet chosen a cluster to serve"
 	}
 	return healthcheck.Report{ID: r.ID, Cluster: r.Cluster, Role: healthcheck.RoleStopped, Reason: reason}
 }

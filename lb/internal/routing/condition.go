@@ -16,7 +16,7 @@ type State string
 // The states of a backend. In all states but StateUp, it receives fewer requests or none.
 const (
 	StateUp        State = "up"
-	StateUnchecked State = "unchecked" // no check has ended yet
+	StateUnchecked State = "unchecked" // no check has completed yet
 	StateDown      State = "down"      // it fails its checks, or its port for requests does not respond
 	StateUnready   State = "unready"   // it reports that it cannot serve requests
 	StateSuspect   State = "suspect"   // it rejected a request since its last check
@@ -36,25 +36,25 @@ type Condition struct {
 func (v *View) conditionOf(n Node) (State, string) {
 	switch {
 	case !n.Up && n.Reason == "":
-		return StateUnchecked, "no check has ended yet"
+		return StateUnchecked, "no check has completed yet"
 	case !n.Up, n.Unreachable:
 		return StateDown, n.Reason
 	case n.Suspect:
 		return StateSuspect, n.Reason
 	case v.isDeposed(n):
-		return StateDeposed, fmt.Sprintf("it claims to lead in term %d, and another backend leads in term %d",
+		return StateDeposed, fmt.Sprintf("it claims to be the leader in term %d, but another backend is the leader in term %d",
 			n.Term, v.Term)
 	case !n.Ready:
 		fallback := fmt.Sprintf("it reports that it is not ready (%s in term %d)", n.Role, n.Term)
 		return StateUnready, cmp.Or(n.Reason, fallback)
 	case n.Drained:
-		reason := "it was drained on the admin port: it receives no requests"
+		reason := "it was drained via the admin port and does not receive requests"
 		if n.Primary {
-			reason += ", except writes while it leads"
+			reason += ", except writes while it is the leader"
 		}
 		return StateDrained, reason
 	case n.Backend.Outlier.hangs.Load():
-		reason := "it passes its checks, but requests there got no connection, or no usable response"
+		reason := "it passes its checks, but requests to it failed to connect or got no usable response"
 		if v.Kind == healthcheck.KindDengine {
 			reason += ", such as no_leader"
 		}
@@ -112,7 +112,7 @@ func (g *Registry) updateConditions(now time.Time) {
 		if state == StateUp {
 			g.log.Info("backend is up", fields...)
 		} else {
-			g.log.Warn("backend is left out", append(fields, zap.String("reason", reason))...)
+			g.log.Warn("backend is out of rotation", append(fields, zap.String("reason", reason))...)
 		}
 	}
 }

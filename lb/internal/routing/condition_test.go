@@ -22,7 +22,7 @@ func TestConditions(t *testing.T) {
 		"new":       {Node{}, StateUnchecked, "no check"},
 		"down":      {Node{Report: healthcheck.Report{Reason: "/health answers 302"}}, StateDown, "/health answers 302"},
 		"refused":   {Node{Report: healthcheck.Report{Ready: true, Reason: "connection refused"}, Up: true, Suspect: true}, StateSuspect, "connection refused"},
-		"deposed":   {Node{Report: healthcheck.Report{Ready: true, Primary: true, Term: 4}, Up: true}, StateDeposed, "term 4, and another backend leads in term 5"},
+		"deposed":   {Node{Report: healthcheck.Report{Ready: true, Primary: true, Term: 4}, Up: true}, StateDeposed, "term 4, but another backend is the leader in term 5"},
 		"not ready": {Node{Report: healthcheck.Report{Reason: "no leader is known"}, Up: true}, StateUnready, "no leader is known"},
 		"no reason": {Node{Report: healthcheck.Report{Role: healthcheck.RoleCandidate, Term: 5}, Up: true}, StateUnready, "candidate in term 5"},
 		"hangs":     {Node{Report: healthcheck.Report{Ready: true}, Up: true, Backend: hangs}, StateHangs, "no usable response"},

@@ -53,7 +53,7 @@ func (g *Registry) RequestLeader(
 		return r, err
 	}
 	if response.Length < 0 || response.Length > message.ShortResponse {
-		return r, fmt.Errorf("%w: its length is not known, or more than %d bytes",
+		return r, fmt.Errorf("%w: its length is unknown or exceeds %d bytes",
 			message.ErrBadResponse, message.ShortResponse)
 	}
 	r = Response{Status: response.Status, Body: make([]byte, response.Length)}

@@ -179,7 +179,7 @@ func (k *Keeper) NoteExpired(id Sequence) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.current.CompareAndSwap(id.session, nil) {
-		k.log.Warn("the cluster has forgotten the session of this balancer")
+		k.log.Warn("the cluster no longer has this balancer's session")
 		k.setStateLocked(Opening)
 		k.recheck()
 	}
@@ -284,7 +284,7 @@ func (k *Keeper) open(ctx context.Context, view *routing.View) {
 		k.log.Info("session opened", zap.Duration("timeout", s.timeout), zap.Uint64("slots", s.size))
 	case isRefused && state != Refused:
 		k.setState(Refused)
-		k.log.Warn("the cluster opens no session: writes are sent without a number, and are not sent again if their outcome is unknown",
+		k.log.Warn("cannot open a session; writes have no sequence number and will not be retried if their outcome is unknown",
 			zap.Int("status", reply.Status), zap.String("code", reply.Code()))
 	default:
 		k.shortenWait()
@@ -341,7 +341,7 @@ func (k *Keeper) close(timeout time.Duration) {
 	s.end()
 	reply, err := k.ask(context.Background(), view, fasthttp.MethodDelete, s.id, timeout)
 	if err != nil || reply.Status != fasthttp.StatusOK {
-		k.log.Debug("the session is left to expire", zap.Int("status", reply.Status), zap.Error(err))
+		k.log.Debug("failed to close the session; leaving it to expire", zap.Int("status", reply.Status), zap.Error(err))
 	}
 }
 

@@ -84,7 +84,7 @@ func New(ctx context.Context, registry *routing.Registry, settings Settings,
 	}
 	s.Closed = prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "dengine_lb_connections_closed_total",
-		Help: "TCP connections that have ended, by backend (empty if there was none) and reason.",
+		Help: "Closed TCP connections, by backend (empty if there was none) and reason.",
 	}, []string{"backend", "reason"})
 	s.Configure(settings)
 	return s

@@ -41,7 +41,7 @@ func New(log *zap.Logger) *Traffic {
 	for c := range t.Duration {
 		t.Duration[c] = prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:        "dengine_lb_request_duration_seconds",
-			Help:        "Time from the head of a request to the end of its response, including the wait for a backend.",
+			Help:        "Time from receiving the request headers to the end of the response, including time spent waiting for a backend.",
 			ConstLabels: prometheus.Labels{"class": policy.Class(c).String()},
 			Buckets:     prometheus.ExponentialBuckets(0.0001, 2.5, 14),
 		})
@@ -134,6 +134,6 @@ func (t *Traffic) Slowest(c policy.Class) (time.Duration, *Record) {
 // LogError logs that a request got an error from the balancer. backend is that of the last
 // attempt, or "", and err its error.
 func (t *Traffic) LogError(backend string, problem *protocol.Problem, err error) {
-	t.log.Warn("requests end with an error", zap.Int("status", problem.Status), zap.String("code", problem.Code),
+	t.log.Warn("requests are failing", zap.Int("status", problem.Status), zap.String("code", problem.Code),
 		zap.String("cause", problem.Message), zap.String("backend", backend), zap.NamedError("last_error", err))
 }
