@@ -22,16 +22,17 @@ const (
 	waitInterval  = 100 * time.Millisecond
 )
 
-// ErrNoWrites means that the cluster runs but accepts no writes. The status that was written says
-// why.
+// ErrNoWrites indicates that the cluster is running but not accepting writes. The printed status
+// gives the reason.
 var ErrNoWrites = errors.New("the cluster is not accepting writes")
 
-// SendCommand has the cluster do something to processes, and returns once the effect is there.
+// SendCommand runs an action on the cluster's processes and returns once it has taken effect.
 //
-// kill, stop, start, restart, pause, resume, add, remove and replace take one name: n1, n2, …, lb,
-// leader or follower. partition, slow and heal take several nodes, and need a cluster that was
-// started with Config.Faults. Without a name, add uses the lowest free name, and heal affects every
-// node. delay is how much longer slow makes each round trip. down ends the whole cluster.
+// The kill, stop, start, restart, pause, resume, add, remove and replace actions take one name: n1,
+// n2, …, lb, leader or follower. The partition, slow and heal actions take several nodes and
+// require a cluster started with Config.Faults. If no name is given, add uses the lowest free name
+// and heal applies to every node. delay is the time that slow adds to each round trip. The down
+// action stops the whole cluster.
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
 	return cfg.withClient(ctx, func(c *control.Client) error {
 		message, err := c.Send(ctx, command, names, delay)
@@ -50,8 +51,8 @@ func (c Config) writeMessage(out io.Writer, message string) error {
 	return err
 }
 
-// Wait returns when the cluster accepts writes. After the time limit, it returns an error that says
-// what is missing. The cluster may be started after Wait was called.
+// Wait blocks until the cluster accepts writes. If it times out, the error explains what is
+// missing. It may be called before the cluster has been started.
 func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) error {
 	waiting, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -86,8 +87,8 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 	}
 }
 
-// Probe returns an error unless /readyz at addr responds with 200. The program there need not have
-// been started by Run.
+// Probe returns an error unless /readyz at addr returns 200. The server does not have to have been
+// started by Run.
 func Probe(addr string) error {
 	client := noretry.Client{Addr: addr, Timeout: 5 * time.Second}
 	defer client.Close()
@@ -98,15 +99,15 @@ func Probe(addr string) error {
 	return err
 }
 
-// Status writes the state of every process. If the cluster accepts no writes, the error is
-// ErrNoWrites.
+// Status writes the state of every process. It returns [ErrNoWrites] if the cluster is not
+// accepting writes.
 func Status(ctx context.Context, cfg Config, out io.Writer) error {
 	return cfg.withClient(ctx, func(c *control.Client) error {
 		return cfg.writeStatus(ctx, c, out, cfg.text(out), "  ")
 	})
 }
 
-// Watch writes the status every second until ctx ends. On a terminal, each status overwrites the
+// Watch writes the status every second until ctx is done. On a terminal, each status overwrites the
 // previous one.
 func Watch(ctx context.Context, cfg Config, out io.Writer) error {
 	if ctx == nil {

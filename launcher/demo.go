@@ -21,9 +21,9 @@ const (
 	demoRate  = 400             // requests per second: enough to notice every fault, and little for a small machine
 )
 
-// Demo starts a cluster, kills its leader several times while clients write and read, and writes to
-// out what the clients noticed. If HAProxy is installed, Demo repeats this behind both
-// configurations of HAProxy. It ignores the data directory and the balancer in cfg.
+// Demo starts a cluster, kills the leader several times while clients are reading and writing, and
+// reports to out what the clients saw. If HAProxy is installed, it repeats the run with both
+// HAProxy configurations. It ignores cfg's data directory and balancer.
 func Demo(ctx context.Context, cfg Config, kills int, out io.Writer, log *zap.Logger) error {
 	if kills < 1 {
 		return fmt.Errorf("%d kills: must be at least 1", kills)

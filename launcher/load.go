@@ -20,18 +20,18 @@ import (
 
 // LoadConfig describes the clients that Load simulates.
 type LoadConfig struct {
-	Writers int           // clients that each increment a key of their own
-	Readers int           // clients that read the keys of the writers, or Path
-	Rate    int           // requests per second of all clients together; 0: no limit
-	Path    string        // if it is set, Load only sends GET requests for this path, which works with any service
-	For     time.Duration // how long the load lasts; 0: until the context ends
-	// At is the HOST:PORT that clients use. Empty: the balancer of the running cluster, or its
-	// leader if it has no balancer.
+	Writers int           // number of clients that each increment their own key
+	Readers int           // number of clients that read the writers' keys, or Path
+	Rate    int           // total requests per second; zero means no limit
+	Path    string        // if set, Load only sends GET requests for this path, which works with any service
+	For     time.Duration // how long to run; if zero, until the context is done
+	// At is the HOST:PORT to send requests to. It defaults to the running cluster's balancer, or its
+	// leader if there is no balancer.
 	At string
-	// Certs is the directory with ca.crt, for clients that use TLS. Empty: that of the running
-	// cluster, if it has one.
+	// Certs is the directory containing ca.crt, for TLS. It defaults to the running cluster's
+	// certificate directory, if any.
 	Certs string
-	Token string // secret that authorizes the requests; empty: none
+	Token string // optional token to send with each request
 }
 
 // DefaultLoadConfig returns a load that even a small machine can handle.
@@ -41,13 +41,13 @@ func (l LoadConfig) profile() load.Profile {
 	return load.Profile{Writers: l.Writers, Readers: l.Readers, Rate: l.Rate, Path: l.Path, Token: l.Token}
 }
 
-// ErrInconsistent means that an acknowledged write was lost or applied twice, or that a later read
-// did not return it. The totals that Load has written say how many.
+// ErrInconsistent indicates that an acknowledged write was lost, applied twice or not seen by a
+// later read. The totals printed by Load give the counts.
 var ErrInconsistent = errors.New("acknowledged writes were lost, duplicated or not seen by later reads")
 
-// Load sends writes and reads, and writes to out every second what the clients have noticed. At the
-// end it checks that every acknowledged write is there exactly once. If not, the error is
-// ErrInconsistent. With l.Path, Load only requests this path.
+// Load sends writes and reads, and prints the clients' statistics to out every second. At the end,
+// it verifies that every acknowledged write was applied exactly once and returns [ErrInconsistent]
+// if not. If l.Path is set, Load only requests that path.
 func Load(ctx context.Context, cfg Config, l LoadConfig, out io.Writer) error {
 	if l.Path != "" {
 		u, err := url.ParseRequestURI(l.Path)
@@ -168,7 +168,7 @@ func verifyTimeout(loadErr error) time.Duration {
 	return 30 * time.Second
 }
 
-// everySecond calls show with the previous status and the present one, until ctx ends.
+// everySecond calls show with the previous status and the present one, until ctx is done.
 func everySecond(ctx context.Context, status statusFunc, show func(before, now report.Status) error) error {
 	tick := time.Tick(time.Second)
 	before, err := status(ctx)

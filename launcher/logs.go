@@ -18,8 +18,9 @@ import (
 // logInterval is how often Logs looks for new lines.
 const logInterval = 100 * time.Millisecond
 
-// Logs writes the last lines that a process has printed, or all processes if name is empty. With
-// follow, Logs continues with new lines until the cluster or ctx ends, which is not an error.
+// Logs writes the most recent output of the named process, or of all processes if name is empty. If
+// follow is set, it keeps writing new lines until the cluster stops or ctx is done, neither of
+// which is an error.
 func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int, follow bool) error {
 	return cfg.withClient(ctx, func(c *control.Client) error {
 		s, err := c.Status(ctx)

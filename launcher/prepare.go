@@ -47,7 +47,7 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 	}
 	if p.TLS {
 		hosts := []certs.Host{{Kind: certs.Balancer, Name: plan.BalancerName, Addresses: p.AllowedHosts}}
-		for _, name := range plan.GrowNames(nil, plan.MaxNodes) { // also for nodes that the command add starts later
+		for _, name := range plan.GrowNames(nil, plan.MaxNodes) { // also for nodes that the add command starts later
 			hosts = append(hosts, certs.Host{Kind: certs.Node, Name: name})
 		}
 		if _, err := certs.Issue(p.CertsDir(), time.Now(), false, hosts...); err != nil {

@@ -1,11 +1,11 @@
-// Package launcher runs a whole local cluster as child processes of one program. It plans ports and
-// directories, starts the nodes and a balancer, waits until they are ready, reports what happens,
-// and carries out commands. At the end, it leaves no process behind.
+// Package launcher runs a complete local cluster as child processes of one program. It assigns
+// ports and directories, starts the nodes and a balancer, waits for them to become ready, reports
+// events and executes commands. It leaves no processes behind when it exits.
 //
-// The launcher knows nodes and balancer only as programs with command lines and HTTP addresses
-// (package healthcheck). Run starts a cluster. Load, Logs, SendCommand, Status, Wait and Watch are
-// commands to a running one. Demo starts one to show what clients notice when leaders die.
-// Everything is written to out, which must not be nil.
+// The launcher treats the nodes and the balancer as opaque programs with a command line and HTTP
+// addresses (see package healthcheck). [Run] starts a cluster, and [Load], [Logs], [SendCommand],
+// [Status], [Wait] and [Watch] operate on a running one. [Demo] starts one to show what clients see
+// when the leader dies. All output goes to out, which must not be nil.
 package launcher
 
 import (
@@ -27,13 +27,13 @@ import (
 
 var errNoContext = errors.New("the context is nil")
 
-// Run starts the cluster that cfg describes, and writes its addresses and then its events to out.
-// Run ends the cluster when ctx ends, at the command down, or when the reader of out has gone
-// (EPIPE). None of these is an error. Run returns after every process has ended and temporary data
-// is removed.
+// Run starts the cluster described by cfg and writes its addresses, followed by its events, to out.
+// It stops the cluster when ctx is done, the down command is received or the reader of out goes
+// away (EPIPE), none of which is an error. Run returns once every process has exited and any
+// temporary data has been removed.
 //
-// If ports are taken, Run starts nothing, and the error lists them. If a process does not start,
-// the error has its last lines. log may be nil.
+// If any ports are in use, Run starts nothing and returns an error that lists them. If a process
+// fails to start, the error includes its last lines of output. log may be nil.
 func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err error) {
 	if ctx == nil {
 		return errNoContext
@@ -57,7 +57,7 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 		err = errors.Join(err, dir.Close())
 		socket.Remove()
 		if server != nil {
-			server.Close() // last, because it responds to the command down
+			server.Close() // last, because it responds to the down command
 		}
 	}()
 

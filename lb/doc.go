@@ -1,17 +1,17 @@
-// Package lb is an HTTP load balancer that knows the leader of a cluster. It sends writes to the
-// leader, and reads to all backends that can serve them. While there is no leader, writes wait.
+// Package lb is a leader-aware HTTP load balancer. It sends writes to the leader and spreads reads
+// across all backends that can serve them. While there is no leader, writes are held.
 //
-// A request is sent again after a failure if it was certainly not executed. A write that may have
-// been executed is only sent again if it has a sequence number, because dengine nodes execute each
-// number once.
+// A failed request is retried if it was definitely not executed. A write that may have been
+// executed is retried only if it has a sequence number, because dengine nodes execute each number
+// only once.
 //
-// The backends are dengine nodes or any other HTTP services: see Config.Checks.
+// The backends can be dengine nodes or other HTTP services; see Config.Checks.
 //
-// The balancer forwards requests and responses as they are, apart from the changes that RFC 9110
-// (section 7.6) requires of a proxy. There are three exceptions: the balancer sets Date and
-// X-Request-Id of responses itself, drops trailers, and forwards interim responses (1xx) only for
-// requests without a body.
+// The balancer forwards requests and responses unchanged, apart from the changes that RFC 9110
+// (section 7.6) requires of a proxy and three exceptions: it sets the Date and X-Request-Id
+// response headers itself, drops trailers, and forwards interim (1xx) responses only for requests
+// without a body.
 //
-// This package has the settings, the ports, the drain, and what operators see. DESIGN.md describes
-// the packages below internal.
+// This package contains the configuration, listeners, draining and admin endpoints. See DESIGN.md
+// for the internal packages.
 package lb

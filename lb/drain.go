@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// ErrDrain means that requests were still in progress when Run returned.
+// ErrDrain indicates that requests were still in flight when Run returned.
 var ErrDrain = errors.New("requests were still in flight when the drain timeout expired")
 
 const (
@@ -22,14 +22,14 @@ const (
 	// shortRequest is the time for which a balancer lets new connections wait for its successor, so
 	// that its own last requests can end.
 	shortRequest = time.Second
-	// slowWrite replaces shortRequest while a backend works on one of the last writes. A new connection
-	// only waits meanwhile, but a write that is cut off has an unknown outcome.
+	// slowWrite replaces shortRequest while a backend is processing one of the last writes. New
+	// connections are merely delayed by the wait, whereas an aborted write has an unknown outcome.
 	slowWrite = 3 * time.Second
 )
 
-// Linger prepares the end of a balancer whose clients need some time to learn of it. It makes
-// /readyz fail and closes each connection after its next response, but leaves the port open, and
-// blocks for the duration d. It returns at once if only this host can connect to the port.
+// Linger gives clients time to notice that the balancer is about to shut down. It makes /readyz
+// fail and closes each connection after its next response, but leaves the port open and blocks for
+// d. It returns immediately if the port is reachable only from this host.
 func (b *Balancer) Linger(d time.Duration) {
 	if addr, isTCP := b.server.Addr().(*net.TCPAddr); !isTCP || addr.IP.IsLoopback() {
 		return
@@ -39,14 +39,14 @@ func (b *Balancer) Linger(d time.Duration) {
 	time.Sleep(d)
 }
 
-// ExpectSuccessor tells the balancer that its sockets outlive it, and that another balancer starts
-// on them after Run has returned. Run then accepts connections during the drain, because they would
-// otherwise wait for its end. Call it before the context of Run ends.
+// ExpectSuccessor tells the balancer that its sockets will outlive it and be taken over by another
+// balancer after Run returns. Run then keeps accepting connections during the drain, since they
+// would otherwise queue until it finished. Call it before cancelling Run's context.
 func (b *Balancer) ExpectSuccessor() { b.hasSuccessor.Store(true) }
 
-// drain makes /readyz fail, closes the ports for clients, and returns when all their connections
-// have ended. It closes those that are left after the drain timeout, and returns ErrDrain unless
-// these were only tunnels and TCP connections.
+// drain makes /readyz fail, closes the client ports and waits for their connections to close. When
+// the drain timeout expires, it closes any that remain and returns ErrDrain, unless they were all
+// tunnels or TCP connections.
 func (b *Balancer) drain() error {
 	b.server.Drain()
 	b.admin.Drain()
@@ -66,13 +66,14 @@ func (b *Balancer) drain() error {
 	return b.closeConns(lastResponses)
 }
 
-// handOver accepts connections until only short requests are in progress, or ctx ends. Then it
-// closes the ports, and waits for the short requests and the last writes. DESIGN.md has the reasons.
+// handOver accepts connections until only short requests are in flight or ctx is done. It then
+// closes the ports and waits for the short requests and the last writes. See DESIGN.md for the
+// rationale.
 func (b *Balancer) handOver(ctx context.Context) {
 	began := time.Now()
 	b.awaitConns(ctx, func(opened time.Time) bool {
-		// The best moment has no request in progress. A busy balancer has no such moment, so the age
-		// that a request may have grows with the wait.
+		// Ideally no request is in flight, but that never happens on a busy balancer, so the longer we
+		// wait, the older the requests we tolerate.
 		return time.Since(opened) > min(time.Since(began)/10, shortRequest)
 	})
 	recently := time.Now().Add(-shortRequest)
@@ -89,8 +90,8 @@ func (b *Balancer) handOver(ctx context.Context) {
 // anyTime selects all connections for awaitConns.
 func anyTime(time.Time) bool { return true }
 
-// awaitConns blocks until ctx ends, or until no connection of a client is open for whose time of
-// opening mustEnd returns true. Tunnels do not count.
+// awaitConns blocks until ctx is done or mustEnd returns false for the opening time of every client
+// connection. Tunnels are ignored.
 func (b *Balancer) awaitConns(ctx context.Context, mustEnd func(opened time.Time) bool) {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
@@ -114,8 +115,8 @@ func (b *Balancer) closePorts() {
 	}
 }
 
-// closeConns ends the remaining connections of clients. If these have requests, it gives them the
-// time grace for their responses, and returns ErrDrain.
+// closeConns closes the remaining client connections. If they have requests in flight, it allows
+// grace for the responses and returns ErrDrain.
 func (b *Balancer) closeConns(grace time.Duration) (err error) {
 	if b.server.HasConn(anyTime) {
 		err = ErrDrain

@@ -7,8 +7,9 @@ import (
 	"syscall"
 )
 
-// Reload replaces the configuration without closing a connection. Requests in progress keep the old
-// settings. The listening addresses cannot change. If Reload returns an error, nothing has changed.
+// Reload replaces the configuration without closing any connections. In-flight requests keep the
+// old settings. The listen addresses cannot be changed. If Reload returns an error, nothing has
+// changed.
 func (b *Balancer) Reload(cfg Config) error {
 	b.reloading.Lock()
 	defer b.reloading.Unlock()
@@ -37,15 +38,15 @@ func (b *Balancer) Reload(cfg Config) error {
 	return nil
 }
 
-// ReopenAccessLog opens the access log again, with the present settings. If the file was renamed,
-// the log continues in a new file. Reload does the same.
+// ReopenAccessLog reopens the access log with the current settings. If the file was renamed,
+// logging continues in a new file. Reload also does this.
 func (b *Balancer) ReopenAccessLog() error {
 	b.reloading.Lock()
 	defer b.reloading.Unlock()
 	return b.openAccessLog(b.cfg.Load())
 }
 
-// openAccessLog makes the access log continue where c says. After an error, nothing has changed.
+// openAccessLog switches the access log to the destination in c. On error, nothing changes.
 func (b *Balancer) openAccessLog(c *Config) error {
 	switch c.AccessLog {
 	case AccessLogOff:

@@ -11,8 +11,9 @@ import (
 	"github.com/dengine/dengine/lb/internal/session"
 )
 
-// CheckFiles opens the certificates, the tokens and the access log. It returns an error if a balancer
-// could not use them, and the warnings of the balancer's Status that do not depend on the backends.
+// CheckFiles opens the certificates, tokens and access log, and returns an error if a balancer
+// could not use them. It also returns those warnings from [Status] that do not depend on the
+// backends.
 func (c Config) CheckFiles() (warnings []string, err error) {
 	warnings, err = access.Check(c.security(nil))
 	return warnings, errors.Join(err, c.checkAccessLog())

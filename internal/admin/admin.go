@@ -1,7 +1,7 @@
-// Package admin has the client and the socket for a node's admin requests, which change or back up
-// its cluster. A node accepts them at a Unix socket in its data directory, which only the owner of
-// the directory can open. With the setting admin-listen, it also accepts them at a TCP address. The
-// health port is open to load balancers, so it has no such requests.
+// Package admin provides the client and the socket for a node's admin requests, which change or
+// back up its cluster. A node accepts them on a Unix socket in its data directory, which only the
+// directory's owner can open, and also on a TCP address if admin-listen is set. They are not served
+// on the health port, because that is open to load balancers.
 //
 //	GET    /members          returns a healthcheck.Membership
 //	POST   /members/{name}   allows a node with an empty data directory to join with this name

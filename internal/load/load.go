@@ -1,6 +1,6 @@
-// Package load simulates clients of a cluster that write and read. It measures how long requests
-// take and which ones fail. At the end, it checks that every acknowledged write is there exactly
-// once. "dengine-up load" and the tests of failovers use it.
+// Package load simulates clients that read from and write to a cluster, recording latencies and
+// failures. At the end, it verifies that every acknowledged write was applied exactly once. It is
+// used by "dengine-up load" and the failover tests.
 package load
 
 import (
@@ -69,7 +69,7 @@ type Load struct {
 	client  noretry.Client
 	prefix  string
 	writers []*writer
-	burst   chan struct{} // makes an idle writer send its next request at once
+	burst   chan struct{} // makes an idle writer send its next request immediately
 	stop    chan struct{}
 	ending  sync.Once
 	working sync.WaitGroup
@@ -124,7 +124,7 @@ func Start(addr string, encryption *tls.Config, p Profile) *Load {
 	return l
 }
 
-// Burst makes up to n idle writers send their next write at once, so that writes are in flight.
+// Burst makes up to n idle writers send their next write immediately, so that writes are in flight.
 func (l *Load) Burst(n int) {
 	for range n {
 		select {

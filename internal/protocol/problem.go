@@ -37,7 +37,7 @@ func NewProblem(status int, code, message string) *Problem {
 	return &Problem{Status: status, Code: code, Message: message}
 }
 
-// BadRequest returns the error for a request that the server cannot understand. The connection ends
+// BadRequest returns the error for a request that the server cannot understand. The connection closes
 // after it, because it is not known where the next request begins.
 func BadRequest(message string) *Problem {
 	return &Problem{Status: fasthttp.StatusBadRequest, Code: CodeBadRequest, Message: message, Close: true}

@@ -1,5 +1,5 @@
 // Package filelock takes exclusive locks on open files with flock(2). The operating system releases
-// them when the process ends.
+// them when the process exits.
 package filelock
 
 import (

@@ -14,7 +14,7 @@ var ErrBadChunks = errors.New("invalid chunk size, chunk end or trailer")
 const (
 	// maxFraming limits the bytes of sizes, extensions and trailers, which no other limit counts.
 	maxFraming = 16 << 10
-	// framingPerChunk is how many such bytes a chunk may have in addition, beside its own size.
+	// framingPerChunk is how many such bytes a chunk may have in addition to its own size.
 	framingPerChunk = 128
 )
 
@@ -42,7 +42,7 @@ const (
 )
 
 // ChunkReader decodes the chunked transfer coding (RFC 9112, section 7.1). It reads no byte beyond
-// the body, returns data as soon as they have arrived, and can go on after a timeout of its source.
+// the body, returns data as soon as they have arrived, and can continue after a timeout of its source.
 // Extensions and trailers are checked and discarded. The decoders of fasthttp and net/http reject
 // some valid sizes, and fasthttp accepts a bare LF, behind which a request can hide.
 type ChunkReader struct {
@@ -141,7 +141,7 @@ func (r *ChunkReader) nextInSize(c byte) chunkState {
 	return isInvalid
 }
 
-// ChunkWriter sends each Write at once as a chunk.
+// ChunkWriter sends each Write immediately as a chunk.
 type ChunkWriter struct {
 	To    io.Writer
 	chunk []byte

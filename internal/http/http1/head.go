@@ -1,6 +1,6 @@
-// Package http1 has the rules for messages that nodes and balancer share. fasthttp parses each
-// head, and accepts some that two readers could understand differently. This package rejects
-// those (RFC 9112, sections 2.2, 3, 5.2, 6.1 and 11.2), and decodes bodies in chunks.
+// Package http1 implements the HTTP/1 message rules shared by the nodes and the balancer. fasthttp
+// parses the headers but accepts some that two parsers could interpret differently. This package
+// rejects those (RFC 9112, sections 2.2, 3, 5.2, 6.1 and 11.2) and decodes chunked bodies.
 package http1
 
 import (
@@ -172,7 +172,7 @@ func (h *Head) checkTarget() *protocol.Problem {
 	if end < 0 {
 		end = len(rest)
 	}
-	// With another authority than the Host, two readers could take the request for different sites.
+	// If the authority differed from Host, two readers could take the request for different sites.
 	isHTTP := EqualFold(scheme, "http") || EqualFold(scheme, "https")
 	if !isHTTP || !bytes.EqualFold(rest[:end], h.Host) {
 		return protocol.BadRequest("the request target must be a path, or an http URL that matches the Host header")

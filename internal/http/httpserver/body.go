@@ -106,7 +106,7 @@ func (x *Exchange) Stream() io.Reader {
 	return io.MultiReader(bytes.NewReader(x.Body), &x.body)
 }
 
-// AbortBody makes the current read of Stream fail, and all later ones. The connection ends after
+// AbortBody makes the current read of Stream fail, and all later ones. The connection closes after
 // the response. AbortBody has no effect on a body that has ended. Any goroutine may call it.
 func (x *Exchange) AbortBody() {
 	if !x.body.hasEnded.Load() {

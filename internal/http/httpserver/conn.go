@@ -101,7 +101,7 @@ func (c *Conn) setPeer(addr *net.TCPAddr) {
 	c.peer = netip.AddrPortFrom(peer.Addr().Unmap(), peer.Port())
 }
 
-// serve serves the connection until it ends.
+// serve serves the connection until it closes.
 func (c *Conn) serve() {
 	if !c.greet() {
 		_ = c.Close()
@@ -118,7 +118,7 @@ func (c *Conn) serveRequests() {
 	_ = c.server.fast.ServeConn(c) // calls Close; the errors are the client's
 }
 
-// setIdle begins the wait for a request. The connection may be evicted meanwhile.
+// setIdle begins the wait for a request. The connection may be evicted in the meantime.
 func (c *Conn) setIdle() {
 	c.phase = phaseIdle
 	c.head = http1.HeadScanner{}

@@ -113,7 +113,7 @@ func (x *Exchange) Refuse(problem *protocol.Problem) {
 	problem.Fill(x.Response)
 }
 
-// refuse is Refuse for an error of the server. The connection ends after it.
+// refuse is Refuse for an error of the server. The connection closes after it.
 func (x *Exchange) refuse(problem *protocol.Problem, wasServed bool) {
 	x.Refuse(problem)
 	x.server.handler.AddErrorHeaders(x, wasServed)

@@ -36,7 +36,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 		n := c.head.Scan(c.unread[:min(len(p), len(c.unread))])
 		return c.takeUnread(p[:n]), nil
 	case c.phase == phaseIdle && c.wasSuspended:
-		// One change can make thousands of connections idle at once. fasthttp waits without a
+		// One change can make thousands of connections idle at the same time. fasthttp waits without a
 		// buffer only for the first request, so it must begin anew.
 		c.wasSuspended = false
 		c.afterClose = c.serveRequests

@@ -9,7 +9,7 @@ import (
 )
 
 // Send makes write the source of a long body, whose length is a number of bytes or negative if it
-// is not known. The client gets each part at once. The status must be set before.
+// is not known. The client gets each part immediately. The status must be set before.
 //
 // The body never has more bytes than the head announces: the writer returns http.ErrContentLength
 // for a part that exceeds the length. If write fails or writes too little, the connection is closed,
@@ -68,7 +68,7 @@ func (*longBody) SupportsBodyWriteTo() bool { return true }
 
 func (*longBody) Read([]byte) (int, error) { return 0, io.ErrNoProgress } // never called
 
-// WriteTo bypasses fasthttp's writer for a body with a length. That writer sends each chunk at once,
+// WriteTo bypasses fasthttp's writer for a body with a length. That writer sends each chunk immediately,
 // but keeps the parts of other bodies until its buffer is full.
 func (b *longBody) WriteTo(w io.Writer) (int64, error) {
 	if b.length >= 0 {

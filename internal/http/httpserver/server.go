@@ -1,8 +1,8 @@
-// Package httpserver configures fasthttp.Server for all HTTP ports of nodes and balancer. It adds
-// what fasthttp lacks: limits that can change, strict validation, a drain that loses no request,
-// PROXY headers, and TLS and plain connections on one port. DESIGN.md explains how.
+// Package httpserver configures fasthttp.Server for every HTTP port on the nodes and the balancer.
+// It adds what fasthttp lacks: reloadable limits, strict validation, draining without losing
+// requests, PROXY headers, and TLS and plaintext on the same port. See DESIGN.md for details.
 //
-// What a request means is up to the Handler.
+// Interpreting requests is left to the Handler.
 package httpserver
 
 import (
@@ -104,7 +104,7 @@ func New(ln net.Listener, c Config, log *zap.Logger) *Server {
 		WriteBufferSize: maxUncounted,
 
 		StreamRequestBody: true, // fasthttp reads no body, but so keeps its buffer between requests
-		ReduceMemoryUsage: true, // also sends each response at once, if requests are pipelined
+		ReduceMemoryUsage: true, // also sends each response immediately, if requests are pipelined
 
 		DisableHeaderNamesNormalizing: true,
 		DisablePreParseMultipartForm:  true,
@@ -207,14 +207,14 @@ func (s *Server) IsDraining() bool { return s.isDraining.Load() }
 func (s *Server) IsClosing() bool { return s.acceptUntil.Load() != nil }
 
 // Shutdown closes the port, and blocks until all connections except tunnels have ended, or ctx has.
-// fasthttp's own Shutdown closes idle connections at once, which loses requests on their way.
+// fasthttp's own Shutdown closes idle connections immediately, which loses requests on their way.
 func (s *Server) Shutdown(ctx context.Context) error {
 	portErr := s.ClosePort()
 	waitErr := await(ctx, func() bool { return s.HasConn(func(time.Time) bool { return true }) })
 	return errors.Join(portErr, waitErr)
 }
 
-// HasConn reports whether a connection is open that is no tunnel, and for whose time of opening
+// HasConn reports whether a connection is open that is not a tunnel, and for whose time of opening
 // matches returns true. It also ends the connections that have been idle for Config.IdleGrace, so
 // call it only after Drain.
 func (s *Server) HasConn(matches func(opened time.Time) bool) bool {
@@ -236,7 +236,7 @@ func (s *Server) Close() error {
 		c.CloseSoon()
 		return true
 	}
-	_ = await(context.Background(), func() bool { return s.visit(closeConn) }) // fails only if the context ends
+	_ = await(context.Background(), func() bool { return s.visit(closeConn) }) // fails only if the context is done
 	return err
 }
 
@@ -253,7 +253,7 @@ func (s *Server) Abort() {
 
 // ClosePort closes the port after Serve has accepted the connections that arrived before.
 func (s *Server) ClosePort() error {
-	const maxAcceptTime = time.Second // clients that go on connecting must not keep the port open
+	const maxAcceptTime = time.Second // clients that keep connecting must not keep the port open
 	s.Drain()
 	s.acceptUntil.CompareAndSwap(nil, new(time.Now().Add(maxAcceptTime)))
 	_ = s.port.SetDeadline(time.Now()) // wakes Serve; fails only if the port is closed
@@ -277,7 +277,7 @@ func (s *Server) visit(f func(*Conn) bool) (isFound bool) {
 	return isFound
 }
 
-// await blocks until mustWait returns false, or ctx ends.
+// await blocks until mustWait returns false, or ctx is done.
 func await(ctx context.Context, mustWait func() bool) error {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()

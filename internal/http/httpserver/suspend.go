@@ -13,7 +13,7 @@ import (
 const maxResuming = 64
 
 // Suspend lets a request wait without the memory that a running handler needs: fasthttp's read
-// buffer and the grown stack, together 32 KiB. The handler must return at once, and its response is
+// buffer and the grown stack, together 32 KiB. The handler must return immediately, and its response is
 // discarded. The server then calls wait in a new goroutine, with a context that ends if the client
 // leaves. Afterwards, the handler gets the same request again, and must not block: see IsResumed.
 //

@@ -11,7 +11,7 @@ import (
 )
 
 // Tunnel sends the head of the response, and calls serve with the connection after the handler has
-// returned. The connection ends when serve does, and Shutdown does not wait for that. done is as
+// returned. The connection closes when serve does, and Shutdown does not wait for that. done is as
 // for Send, and may be nil.
 func (x *Exchange) Tunnel(serve func(*Tunnel), done func()) {
 	x.done = done
@@ -30,7 +30,7 @@ func (c *Conn) beginTunnel() *Tunnel {
 
 // Hijack is Tunnel for code that expects a connection of package net/http. It sends no head, and
 // passes the connection to result, which must have room, after the handler has returned. The
-// connection ends when it is closed, or ctx ends.
+// connection closes when it is closed, or ctx is done.
 func (x *Exchange) Hijack(ctx context.Context, result chan<- net.Conn, done func()) {
 	x.done = done
 	c := x.conn

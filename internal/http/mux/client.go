@@ -161,7 +161,7 @@ func (c *Client) endCall(call *Call, err error) {
 	}
 }
 
-// Run reads responses until the connection ends. Then it ends all calls with the error.
+// Run reads responses until the connection closes. Then it ends all calls with the error.
 func (c *Client) Run() {
 	r := protocol.NewFrameReader(c.conn)
 	for {

@@ -71,7 +71,7 @@ func (b *Batch) Respond(stream uint32, message []byte) {
 	s.out.add(stream, message)
 }
 
-// Run serves the connection until it ends, or the client breaks the protocol. It returns after all
+// Run serves the connection until it closes, or the client breaks the protocol. It returns after all
 // requests were served.
 func (s *Server) Run() {
 	r := protocol.NewFrameReader(s.conn)

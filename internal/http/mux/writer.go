@@ -1,6 +1,6 @@
-// Package mux has both ends of a connection that carries many requests of a balancer to a node at
-// once. Each request is in a frame (package protocol), and one system call sends many frames.
-// DESIGN.md has the rules.
+// Package mux implements both ends of a connection that carries many concurrent requests from a
+// balancer to a node. Each request travels in a frame (see package protocol), and one system call
+// sends many frames. See DESIGN.md for details.
 package mux
 
 import (
@@ -65,7 +65,7 @@ func (w *writer) add(stream uint32, message []byte) {
 	w.mu.Unlock()
 }
 
-// flush sends all frames. If another goroutine is sending, flush returns at once, and that
+// flush sends all frames. If another goroutine is sending, flush returns immediately, and that
 // goroutine sends them. After maxRounds, flush leaves the rest to a new goroutine.
 func (w *writer) flush(maxRounds int) {
 	w.mu.Lock()

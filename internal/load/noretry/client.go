@@ -1,6 +1,6 @@
-// Package noretry has an HTTP client that never retries a request, and tells the outcome of a write
-// from its result. Load generators and the checkers of histories need to see every failure, but
-// net/http retries some requests by itself.
+// Package noretry provides an HTTP client that never retries and that classifies the outcome of
+// each write. Load generators and history checkers need to see every failure, but net/http retries
+// some requests automatically.
 package noretry
 
 import (

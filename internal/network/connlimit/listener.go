@@ -25,7 +25,7 @@ import (
 
 const (
 	// minIdle is how long a connection must be idle before it can be evicted, so that clients have
-	// time to send a first request. Meanwhile, new connections wait in the port's accept queue.
+	// time to send a first request. In the meantime, new connections wait in the port's accept queue.
 	minIdle = 100 * time.Millisecond
 	// maxClosing is how many evicted connections may still be open, in addition to the limit. They
 	// use descriptors until they are closed.
@@ -170,7 +170,7 @@ func (l *Listener) Admit(c *Client, h Holder, from netip.Addr) bool {
 }
 
 // mayWait reports whether Admit may wait until a connection can be evicted for one from an address.
-// Other clients wait in the accept queue meanwhile, so the address that has the most connections
+// Other clients wait in the accept queue in the meantime, so the address that has the most connections
 // gets only one period of minIdle in each waitInterval.
 func (l *Listener) mayWait(from netip.Addr, now time.Time) bool {
 	if !l.shares.hasMost(from) {

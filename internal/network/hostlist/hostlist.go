@@ -1,6 +1,6 @@
-// Package hostlist reads the text that names the hosts of a cluster, for nodes and balancer alike:
-// "host1,host2,host3", IP addresses, or a pattern such as "dengine-{0..2}.dengine-nodes".
-// It looks up no names.
+// Package hostlist parses the list of cluster hosts given to a node or a balancer:
+// "host1,host2,host3", IP addresses, or a pattern such as "dengine-{0..2}.dengine-nodes". It does
+// not resolve names.
 package hostlist
 
 import (
@@ -50,7 +50,7 @@ func Expand(text string) ([]string, error) {
 }
 
 // expandRange returns the entries of a pattern, followed by those of the next extra numbers, or nil
-// if entry is no pattern. It stops just after maxEntries.
+// if entry is not a pattern. It stops just after maxEntries.
 func expandRange(entry string, extra int) (entries []string) {
 	parts := pattern.FindStringSubmatch(entry)
 	if parts == nil {

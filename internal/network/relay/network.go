@@ -208,7 +208,7 @@ const (
 var errLost = errors.New("too many packets were lost")
 
 // pass waits until data can be forwarded over a link, according to its faults. It returns the cause
-// of ctx if that ends meanwhile, and errLost if the connection must be reset.
+// of ctx if it is done first, and errLost if the connection must be reset.
 func (n *Network) pass(ctx context.Context, l Link) error {
 	faults, _ := n.faultsOf(l)
 	wait := faults.delay*3/4 + rand.N(faults.delay/2+1)

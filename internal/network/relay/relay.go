@@ -168,7 +168,7 @@ func (r *relay) close() {
 	r.wg.Wait()
 }
 
-// closeAfter closes a connection when ctx ends. Unless the cause is io.EOF, closeAfter sends RST
+// closeAfter closes a connection when ctx is done. Unless the cause is io.EOF, closeAfter sends RST
 // instead of FIN.
 func closeAfter(ctx context.Context, c net.Conn) {
 	context.AfterFunc(ctx, func() {

@@ -1,5 +1,5 @@
-// Package sock reduces the cost of TCP connections for each request. Its system calls never block a
-// thread, and setting a deadline costs almost nothing.
+// Package sock reduces the per-request cost of TCP connections. Its system calls never block a
+// thread, and setting a deadline is almost free.
 package sock
 
 import (
@@ -59,7 +59,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 func (c *Conn) Unread(data []byte) { c.unread = data }
 
 // Poll calls read, during which Read returns syscall.EAGAIN instead of waiting for data. It reports
-// whether any data has arrived. crypto/tls and bufio go on working after this error, so a caller
+// whether any data has arrived. crypto/tls and bufio keep working after this error, so a caller
 // can look at what has arrived through both. c must be a TCP connection.
 func (c *Conn) Poll(read func()) (hasReceived bool) {
 	c.isPolling = true
@@ -101,7 +101,7 @@ func (c *Conn) SetDeadline(t time.Time) error {
 	return c.SetWriteDeadline(t)
 }
 
-// ClearDeadlines removes both deadlines at once. Afterwards, those of c.Conn can be used instead.
+// ClearDeadlines removes both deadlines immediately. Afterwards, those of c.Conn can be used instead.
 func (c *Conn) ClearDeadlines() {
 	c.reads.clear()
 	c.writes.clear()

@@ -50,7 +50,7 @@ func (d *lazyDeadline) arm() error {
 	return err
 }
 
-// clear removes the deadline at once.
+// clear removes the deadline immediately.
 func (d *lazyDeadline) clear() {
 	d.want = time.Time{}
 	_ = d.arm() // fails only if the connection is closed

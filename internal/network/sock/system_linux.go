@@ -16,7 +16,7 @@ func call(trap, fd uintptr, p []byte, flags uintptr) (n uintptr, errno syscall.E
 }
 
 // Silence returns how long ago the kernel received the last data of a TCP connection, whether they
-// were read or not. The resolution is some milliseconds. isKnown is false for any other connection,
+// were read or not. The resolution is a few milliseconds. isKnown is false for any other connection,
 // and for a closed one.
 func Silence(c net.Conn) (silence time.Duration, isKnown bool) {
 	tcp, isTCP := c.(*net.TCPConn)

@@ -1,5 +1,5 @@
-// Package access decides what a client may do. A file lists tokens and their rights. Clients send
-// the secret of a token, and the file has only its SHA-256.
+// Package access authorises clients. A file lists tokens and their permissions. Clients send a
+// token's secret, and the file stores only its SHA-256.
 package access
 
 import (
@@ -120,7 +120,7 @@ func (t *Tokens) Find(authorization []byte) (*Token, error) {
 }
 
 // FindForRoute is Find for the routes of a program, which may have tokens of its own. An
-// Authorization header that is no token of dengine counts as none.
+// Authorization header that is not a dengine token counts as none.
 func (t *Tokens) FindForRoute(authorization []byte) (*Token, error) {
 	_, secret, _ := bytes.Cut(authorization, []byte(" "))
 	if !bytes.HasPrefix(bytes.TrimSpace(secret), []byte(secretPrefix)) {

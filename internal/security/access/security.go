@@ -100,7 +100,7 @@ func (s *Security) reload() error {
 	return errors.Join(err, s.Servers.Expiring())
 }
 
-// Watch reads the files again when they change, until ctx ends. It logs once a day which files must
+// Watch reads the files again when they change, until ctx is done. It logs once a day which files must
 // be replaced.
 func (s *Security) Watch(ctx context.Context) {
 	watch(ctx, s.log, s.reload)
@@ -111,7 +111,7 @@ const (
 	reminderInterval = 24 * time.Hour
 )
 
-// watch calls check every 4 s until ctx ends, and logs each error once a day.
+// watch calls check every 4 s until ctx is done, and logs each error once a day.
 //
 // An error is logged only if the next call returns it too: while files are being copied, they may
 // not match for a moment.

@@ -1,6 +1,6 @@
-// Package certs loads, verifies and issues the TLS certificates of nodes and balancers. A program is
-// identified by a DNS name in its certificate, such as n1.node.dengine, and not by its address. So a
-// host can move without a new certificate. DESIGN.md explains how files are replaced.
+// Package certs loads, verifies and issues TLS certificates for nodes and balancers. Each is
+// identified by a DNS name in its certificate, such as n1.node.dengine, rather than by its address,
+// so a host can move without needing a new certificate. DESIGN.md explains how files are reloaded.
 package certs
 
 import (

@@ -190,7 +190,7 @@ func (s *Store) track(raw net.Conn, cas *authorities, check checker, first func(
 	}
 }
 
-// closeUntrusted verifies the peers again that were verified with other CAs than cas, and closes
+// closeUntrusted verifies the peers again that were verified with CAs other than cas, and closes
 // the connections of those that fail.
 func (s *Store) closeUntrusted(cas *authorities) {
 	for key := range s.connections.Range {

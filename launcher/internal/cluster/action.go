@@ -150,7 +150,7 @@ func (c *Cluster) find(action, target string) (*child, error) {
 	return nil, reject("unknown_name", "unknown process %q: must be one of %s, leader, follower", target, all)
 }
 
-// stopRun stops a process in good order, and returns what was done.
+// stopRun stops a process gracefully, and returns what was done.
 func (c *Cluster) stopRun(ch *child, run *process.Run) string {
 	c.monitor.Stopping(ch.Name)
 	done := fmt.Sprintf("%s (pid %d) was stopped", ch.Name, run.PID)

@@ -85,7 +85,7 @@ func (c *Cluster) balancerStatus() *report.BalancerStatus {
 	return s
 }
 
-// retry calls try until it returns nil. When ctx ends, retry returns the cause of that and the last
+// retry calls try until it returns nil. When ctx is done, retry returns the cause of that and the last
 // error of try.
 func retry(ctx context.Context, try func() error) error {
 	var last error

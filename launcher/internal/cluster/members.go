@@ -165,7 +165,7 @@ func (c *Cluster) admit(ctx context.Context, name string) error {
 type memberChange func(client *admin.Client, ctx context.Context, name string, members any) error
 
 // changeMembers sends a change to a node that is ready, until the cluster accepts the change, or
-// rejects it for good. A change that is sent twice has the same effect as one.
+// rejects it permanently. A change that is sent twice has the same effect as one.
 func (c *Cluster) changeMembers(ctx context.Context, change memberChange, name string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.Wait, errTooSlow)
 	defer cancel()

@@ -116,7 +116,7 @@ func sweep(parent string, log *zap.Logger) {
 		if err != nil {
 			continue // in use
 		}
-		if _, err := os.Stat(mark); err == nil { // otherwise, a user has chosen the directory meanwhile
+		if _, err := os.Stat(mark); err == nil { // otherwise, a user has chosen the directory in the meantime
 			err := os.RemoveAll(path)
 			log.Info("removed the temporary directory of a killed run", zap.String("directory", path), zap.Error(err))
 		}

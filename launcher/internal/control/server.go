@@ -64,7 +64,7 @@ func Serve(socket *Socket, c Cluster, log *zap.Logger) *Server {
 	return s
 }
 
-// Close responds to the command down, waits for open responses for a moment, and then closes all
+// Close responds to the down command, waits for open responses for a moment, and then closes all
 // connections.
 func (s *Server) Close() {
 	close(s.ended)

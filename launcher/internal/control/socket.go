@@ -7,7 +7,7 @@
 // Every error is {"error":"<code>","message":"<what a person can do>"}.
 //
 // The socket is in /tmp/dengine-UID, whatever the environment says, because a command may come from
-// another session than the cluster: from ssh, cron or sudo. The name of the socket is
+// a different session from the cluster: from ssh, cron or sudo. The name of the socket is
 // DEVICE-INODE.OFFSET-NETWORK.PID: the device and the inode of the data directory, the port offset,
 // the network namespace, and the process id of dengine-up. So every path to the data directory
 // leads to the socket, also after the directory was moved. A copy of the directory does not.

@@ -1,6 +1,6 @@
-// Package monitor watches a running cluster and turns its changes into events: which node is the
-// leader, how long there was none, and why. It asks the health ports of the nodes. The caller
-// reports what happens to the processes.
+// Package monitor watches a running cluster and turns state changes into events: which node is the
+// leader, how long there was no leader, and why. It polls the nodes' health ports and relies on the
+// caller to report what happens to the processes.
 package monitor
 
 import (
@@ -74,7 +74,7 @@ func (m *Monitor) notifyAndUnlock() {
 }
 
 // Add adds a node with the address of its health port. The other methods also accept processes
-// that are no nodes, such as the balancer.
+// that are not nodes, such as the balancer.
 func (m *Monitor) Add(name, health string, checks healthcheck.Checks) {
 	m.mu.Lock()
 	defer m.notifyAndUnlock()
@@ -116,7 +116,7 @@ func (m *Monitor) watch(name string, w *watcher) {
 	m.watching.Go(func() { role.Run(ctx) })
 }
 
-// Ended reports that a process has ended.
+// Ended reports that a process has exited.
 func (m *Monitor) Ended(name string, end process.End) {
 	m.mu.Lock()
 	defer m.notifyAndUnlock()
@@ -216,7 +216,7 @@ func (m *Monitor) Quorum(assume map[string]bool) report.Quorum {
 	return m.tracker.quorum(assume)
 }
 
-// Await returns when ok returns true for the nodes, or with the cause when ctx ends.
+// Await returns when ok returns true for the nodes, or with the cause when ctx is done.
 func (m *Monitor) Await(ctx context.Context, ok func([]Node) bool) error {
 	for {
 		nodes, changed := m.nodes()

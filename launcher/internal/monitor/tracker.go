@@ -49,7 +49,7 @@ func (t *tracker) remove(name string) {
 	t.nodes = slices.DeleteFunc(t.nodes, func(n *Node) bool { return n.Name == name })
 }
 
-// node returns nil for a process that is no node, such as the balancer.
+// node returns nil for a process that is not a node, such as the balancer.
 func (t *tracker) node(name string) *Node {
 	for _, n := range t.nodes {
 		if n.Name == name {
@@ -119,7 +119,7 @@ func (t *tracker) causeSuffix(name string) string {
 	return " by " + t.causes[name]
 }
 
-// emitOrHold emits the event at once, unless it is about the leader: then the event waits for the
+// emitOrHold emits the event immediately, unless it is about the leader: then the event waits for the
 // next leader.
 func (t *tracker) emitOrHold(e report.Event) {
 	if e.Node == t.leader {
@@ -191,7 +191,7 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 	n.Up = o.Up
 	n.Report = o.Report
 	n.Err = o.Err
-	if n.Up && !n.stopping { // a node that stops counts as a voter until its process ends
+	if n.Up && !n.stopping { // a node that stops counts as a voter until its process exits
 		n.isVoter = n.Report.Role != healthcheck.RoleStarting && n.Report.Role != healthcheck.RoleStopped
 	}
 	if voters := voters(n.Report.Members); n == t.primary() && len(voters) > 0 {
@@ -212,7 +212,7 @@ func (t *tracker) observed(now time.Time, name string, o healthcheck.Observation
 	t.checkLeader(now)
 }
 
-// noteLoss records since when the leader accepts no writes. The time at which its process ended is
+// noteLoss records since when the leader accepts no writes. The time at which its process exited is
 // more exact than the time of its last response, and replaces that.
 func (t *tracker) noteLoss(since, now time.Time) {
 	switch {

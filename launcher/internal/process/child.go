@@ -1,6 +1,6 @@
-// Package process runs programs as child processes, which end with this process at the latest. It
-// knows whether a process ended by itself or because of a command. Their output goes to log files.
-// The package also finds the ports and lock files that other processes hold.
+// Package process runs programs as child processes that do not outlive this one. It tracks whether
+// a process exited on its own or because of a command, and sends its output to a log file. It also
+// detects ports and lock files held by other processes.
 package process
 
 import (
@@ -29,14 +29,14 @@ const (
 )
 
 var (
-	// ErrNotRunning means that a process has ended or was never started.
+	// ErrNotRunning means that a process has exited or was never started.
 	ErrNotRunning = errors.New("process is not running")
 	// ErrClosed means that a process cannot be started any more.
 	ErrClosed = errors.New("dengine-up is shutting down")
 )
 
 // Spawner starts all child processes from one operating system thread, which ends with Close. Linux
-// kills a child when the *thread* that started it ends, and the Go runtime may end any other thread
+// kills a child when the *thread* that started it exits, and the Go runtime may end any other thread
 // at any time.
 type Spawner struct {
 	log    *zap.Logger
@@ -159,7 +159,7 @@ func (r *Run) await(done func()) {
 	defer done()
 	err := r.cmd.Wait()
 	end := End{At: time.Now(), Exit: exitOf(r.cmd.ProcessState)}
-	// A wrapper ends at SIGTERM at once, while its program still needs the grace period. In all other
+	// A wrapper exits immediately on SIGTERM, while its program still needs the grace period. In all other
 	// cases, the descendants are killed, because they may use the ports.
 	for {
 		left, isInGrace := r.descendants()
@@ -259,7 +259,7 @@ func (r *Run) Kill(cause Cause) {
 		r.cause = cause
 		r.isInGrace = false
 	}
-	_ = r.signal(markKilled, syscall.SIGKILL) // fails only if the process has ended
+	_ = r.signal(markKilled, syscall.SIGKILL) // fails only if the process has exited
 	<-r.Ended.Done()
 }
 

@@ -42,7 +42,7 @@ func (g groups) current() groups {
 	return found
 }
 
-// signal sends a signal to all processes of the groups. A group that has ended is no error.
+// signal sends a signal to all processes of the groups. A group that has exited is not an error.
 func (g groups) signal(s syscall.Signal) (err error) {
 	for _, id := range g {
 		if failure := syscall.Kill(-id, s); !errors.Is(failure, syscall.ESRCH) {

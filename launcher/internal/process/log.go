@@ -46,7 +46,7 @@ func (l *Log) Close() { l.file.Close() }
 // shownLines is the number of lines that lastLines returns.
 const shownLines = 8
 
-// lastLines returns the lines that say why a process ended: its last lines, or the first lines of a
+// lastLines returns the lines that say why a process exited: its last lines, or the first lines of a
 // Go panic, which ends with the stacks of other goroutines.
 func lastLines(lines []string) []string {
 	for i, line := range lines {

@@ -44,7 +44,7 @@ type conflict struct {
 
 // taken binds all addresses at the same time for a moment, and returns those that cannot be bound.
 func taken(addrs []plan.Address) (out []conflict) {
-	// A child that is forked meanwhile would keep the ports until it executes its program. On macOS,
+	// A child that is forked in the meantime would keep the ports until it executes its program. On macOS,
 	// net.Listen takes this lock too, and could then deadlock with a fork that waits.
 	if runtime.GOOS == "linux" {
 		syscall.ForkLock.RLock()

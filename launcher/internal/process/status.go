@@ -29,7 +29,7 @@ type Status struct {
 	Ended   *time.Time `json:"ended,omitempty"`   // of the last run, if it has ended
 	Exit    *Exit      `json:"exit,omitempty"`    // of the last run, if it has ended
 	Log     string     `json:"log"`               // path of the log file
-	Uptime  float64    `json:"uptime_s,omitzero"` // seconds since Started; 0 if the process has ended
+	Uptime  float64    `json:"uptime_s,omitzero"` // seconds since Started; 0 if the process has exited
 }
 
 // Describe returns the state with the reason of the end: "exited (code 1)".
@@ -40,7 +40,7 @@ func (s Status) Describe() string {
 	return string(s.State)
 }
 
-// Exit says how a process ended.
+// Exit says how a process exited.
 type Exit struct {
 	Code   int    `json:"code"`             // exit code; -1 if a signal ended the process
 	Signal string `json:"signal,omitempty"` // name of that signal: "SIGKILL"
@@ -65,13 +65,13 @@ func exitOf(s *os.ProcessState) Exit {
 	return e
 }
 
-// Cause says why a process ended.
+// Cause says why a process exited.
 type Cause string
 
 const (
 	ByItself Cause = ""     // no command ended the process; another program may have sent a signal
 	Killed   Cause = "kill" // a command ended the process with SIGKILL
-	Stopped  Cause = "stop" // a command ended the process in good order
+	Stopped  Cause = "stop" // a command stopped the process gracefully
 )
 
 // End is the end of a run.

@@ -9,7 +9,7 @@ import (
 )
 
 // childAttributes gives a child a process group of its own, so that Ctrl-C in the terminal reaches
-// only dengine-up. The kernel kills the child when dengine-up ends for any reason.
+// only dengine-up. The kernel kills the child when dengine-up exits for any reason.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

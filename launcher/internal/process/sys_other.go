@@ -5,7 +5,7 @@ package process
 import "syscall"
 
 // childAttributes gives a child a process group of its own. Only Linux can also kill the child when
-// dengine-up ends: on other systems, the nodes keep running if dengine-up is killed.
+// dengine-up exits: on other systems, the nodes keep running if dengine-up is killed.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true}
 }

@@ -1,5 +1,4 @@
-// Package report writes the events, the status and the load of a cluster as text for people and as
-// JSON for programs.
+// Package report formats a cluster's events, status and load statistics as text or JSON.
 package report
 
 import (
@@ -16,7 +15,7 @@ const (
 	EventReady        EventKind = "ready"     // clients can use the cluster; Status has the addresses
 	EventLeader       EventKind = "leader"    // there is a new leader, or the same one in a later term
 	EventNoLeader     EventKind = "no_leader" // there is no leader for longer than a failover should take
-	EventExit         EventKind = "exit"      // a process has ended
+	EventExit         EventKind = "exit"      // a process has exited
 	EventStart        EventKind = "start"     // a process was started again
 	EventPause        EventKind = "pause"
 	EventResume       EventKind = "resume"
@@ -25,9 +24,9 @@ const (
 	EventHeal         EventKind = "heal"          // a node was reconnected
 	EventMajorityLost EventKind = "majority_lost" // too few voters are running for writes
 	EventMajorityBack EventKind = "majority_back"
-	EventMembers      EventKind = "members" // a step of the command add, remove or replace
+	EventMembers      EventKind = "members" // a step of the add, remove or replace command
 	EventStopping     EventKind = "stopping"
-	EventStopped      EventKind = "stopped" // every process has ended
+	EventStopped      EventKind = "stopped" // every process has exited
 )
 
 // Event is something that a user should know. With --json, each event is a line. Later versions may
@@ -42,7 +41,7 @@ type Event struct {
 	Term           uint64        `json:"term,omitempty"`         // of the new leader
 	NoLeaderMS     float64       `json:"no_leader_ms,omitempty"` // how long no node accepted writes
 	Exit           *process.Exit `json:"exit,omitempty"`
-	Log            []string      `json:"log,omitempty"`    // last lines of a process that ended by itself
+	Log            []string      `json:"log,omitempty"`    // last lines of a process that exited on its own
 	Start          string        `json:"start,omitempty"`  // the process to start again with "dengine-up start"
 	Status         *Status       `json:"status,omitempty"` // of EventReady
 }

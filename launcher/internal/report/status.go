@@ -16,7 +16,7 @@ type Quorum struct {
 	Voters  int  `json:"voters"`  // as the last leader reported them; other programs may run some of them
 	Running int  `json:"running"` // voters
 	Needed  int  `json:"needed"`  // voters for a majority
-	OK      bool `json:"ok"`      // there is a majority, or no voter is known, as for other programs than dengine-node
+	OK      bool `json:"ok"`      // there is a majority, or no voter is known, as for programs other than dengine-node
 }
 
 // NodeStatus is the status of a node. While its health port does not respond, Role is empty, and so

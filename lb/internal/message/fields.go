@@ -1,6 +1,6 @@
-// Package message translates the heads of requests and responses between client and backend.
-// fasthttp parses and writes them. This package decides which headers are passed on, and rejects
-// responses that two readers could understand differently.
+// Package message translates request and response headers between the client and the backend.
+// fasthttp parses and writes them; this package decides which headers are forwarded and rejects
+// responses that two parsers could interpret differently.
 package message
 
 import (

@@ -138,7 +138,7 @@ func (r *Request) AddNumber(name string, n uint64) {
 	r.out.Header.AddBytesV(name, r.scratch)
 }
 
-// forwardingHeaders are headers that describe the client of a proxy, beside those that begin with
+// forwardingHeaders are headers that describe the client of a proxy, in addition to those that begin with
 // X-Forwarded-. CGI applications would use Proxy as a proxy for their own requests (httpoxy).
 var forwardingHeaders = namesOf("Forwarded", "Proxy", "True-Client-IP", "X-Client-IP",
 	"X-Original-URL", "X-Real-IP", "X-Rewrite-URL")

@@ -1,6 +1,6 @@
-// Package page serves the live page of the balancer's admin port. The page shows the leader, the
-// progress of the nodes, and how requests fared in the last minutes. Each viewer gets this history
-// and all news over one event stream. The buttons of the page send commands to the launcher that
+// Package page serves the live page on the balancer's admin port. The page shows the leader, the
+// nodes' progress and the last few minutes of traffic. Each viewer receives this history and
+// subsequent updates over one event stream. The page's buttons send commands to the launcher that
 // runs the nodes, if there is one.
 package page
 
@@ -68,7 +68,7 @@ func New(p *proxy.Proxy, clients *httpserver.Server, addr net.Addr, version stri
 	return page
 }
 
-// Run takes samples until ctx ends. Then it ends all event streams.
+// Run takes samples until ctx is done. Then it ends all event streams.
 func (p *Page) Run(ctx context.Context) {
 	defer p.end()
 	tick := time.Tick(sampleInterval)

@@ -48,7 +48,7 @@ func APIOf(method, target []byte) API {
 	return APINone
 }
 
-// ReadPaths are reads beside GET, HEAD and OPTIONS, as "METHOD /path".
+// ReadPaths are reads in addition to GET, HEAD and OPTIONS, as "METHOD /path".
 type ReadPaths []string
 
 // Classify returns the class of a request. target is in origin form, api is the result of APIOf,

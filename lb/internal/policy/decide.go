@@ -1,5 +1,5 @@
-// Package policy has the decisions of the balancer: which requests are reads, what follows a failed
-// attempt, and when a read leaves a backend. All functions are pure.
+// Package policy makes the balancer's decisions: which requests are reads, what to do after a
+// failed attempt, and when to move a read to another backend. All functions are pure.
 package policy
 
 import (
@@ -55,7 +55,7 @@ type Attempt struct {
 	FailedOver bool
 }
 
-// Succeeded reports whether the response is no error. The client then gets it in every Situation.
+// Succeeded reports whether the response is not an error. The client then gets it in every Situation.
 func (a Attempt) Succeeded() bool { return a.End == Responded && a.Status < fasthttp.StatusBadRequest }
 
 // Uncertain reports whether this attempt of a write may have been executed, although the client
@@ -112,8 +112,8 @@ type Verdict uint8
 
 const (
 	Forward    Verdict = iota // the client gets the response
-	RetrySame                 // send the request to the same backend at once, over a new connection if one has failed
-	RetryOther                // send the request to another backend at once
+	RetrySame                 // send the request to the same backend immediately, over a new connection if one has failed
+	RetryOther                // send the request to another backend immediately
 	Hold                      // wait for a backend that can serve the request
 	Replay                    // wait for a backend that executes each sequence number once
 	Fail                      // the client gets an error from the balancer

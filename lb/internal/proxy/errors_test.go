@@ -19,9 +19,9 @@ func TestTimeoutNamesItsSetting(t *testing.T) {
 		"5m0s (--backend-timeout)":                       {isAppRequest: true, settings: &Settings{BackendTimeout: 300 * s}},
 		"2s (--backend-timeout)":                         {settings: &Settings{BackendTimeout: 2 * s, HoldTimeout: 10 * s}},
 		"1m0s (--hold-timeout)":                          {settings: &Settings{BackendTimeout: 300 * s, HoldTimeout: 60 * s}},
-		"30s (the timeout for a node's API":           {settings: &Settings{BackendTimeout: 300 * s, HoldTimeout: 10 * s}},
+		"30s (the timeout for a node's API":              {settings: &Settings{BackendTimeout: 300 * s, HoldTimeout: 10 * s}},
 		"7s (the request's wait plus --backend-timeout)": {pollTime: 5 * s, settings: &Settings{BackendTimeout: 2 * s}},
-		"5s (half of the remaining --hold-timeout)":   {attempt: early, settings: &Settings{BackendTimeout: 300 * s}},
+		"5s (half of the remaining --hold-timeout)":      {attempt: early, settings: &Settings{BackendTimeout: 300 * s}},
 	} {
 		x.attempt.err = os.ErrDeadlineExceeded
 		got := x.attemptProblem(policy.Attempt{End: policy.TimedOut}).Message

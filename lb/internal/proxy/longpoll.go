@@ -16,7 +16,7 @@ import (
 // pollCheckInterval is the time between two checks of a long poll. There may be thousands of them.
 const pollCheckInterval = 400 * time.Millisecond
 
-// errDraining ends an attempt of a long poll, so that the next one can ask for a response at once.
+// errDraining ends an attempt of a long poll, so that the next one can ask for a response immediately.
 var errDraining = errors.New("the balancer is draining")
 
 // pollTime returns how long a request may wait for a change, or 0 if it is no long poll.
@@ -40,7 +40,7 @@ func (x *exchange) waitedMillis() uint64 {
 }
 
 // checkDrain returns errDraining once, if the balancer stops during a long poll. While the port is
-// open, a poll may first wait for pollCheckInterval, because its client sends the next one at once.
+// open, a poll may first wait for pollCheckInterval, because its client sends the next one immediately.
 func (x *exchange) checkDrain(now time.Time) error {
 	if x.pollTime == 0 || x.mustEndPoll || !x.proxy.IsStopping.Load() {
 		return nil

@@ -14,7 +14,7 @@ import (
 )
 
 // A backend may respond while it reads a request, or instead of reading it. So a long body is sent
-// by a goroutine of its own, and the exchange reads the response meanwhile.
+// by its own goroutine, and the exchange reads the response concurrently.
 
 // copyBuffer is memory for a part of a long body.
 type copyBuffer [message.ShortResponse]byte
@@ -64,7 +64,7 @@ func (s *sender) run(body io.Reader, isChunked bool) {
 	s.endedAt = time.Now()
 	close(s.ended)
 	if isCutOff {
-		// The backend must not wait for the rest, but a response that has begun may go on. This
+		// The backend must not wait for the rest, but a response that has begun may continue. This
 		// comes last, so that the exchange knows the cause of what the backend does next.
 		_ = s.conn.Conn.CloseWrite() // fails if the connection has been dropped
 	}

@@ -17,12 +17,12 @@ type State string
 const (
 	StateUp        State = "up"
 	StateUnchecked State = "unchecked" // no check has completed yet
-	StateDown      State = "down"      // it fails its checks, or its port for requests does not respond
+	StateDown      State = "down"      // it is failing its checks, or its client port is not responding
 	StateUnready   State = "unready"   // it reports that it cannot serve requests
 	StateSuspect   State = "suspect"   // it rejected a request since its last check
-	StateDeposed   State = "deposed"   // it claims to lead, but another backend leads in a newer term
+	StateDeposed   State = "deposed"   // it claims to be the leader, but another backend has a newer term
 	StateDrained   State = "drained"   // an operator is taking it out of service
-	StateHangs     State = "hangs"     // it passes its checks, but serves no reads: reads avoid it
+	StateHangs     State = "hangs"     // it is passing its checks but not serving reads: reads avoid it
 )
 
 // Condition is the state of a backend, with its beginning and its reason.

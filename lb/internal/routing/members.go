@@ -73,7 +73,7 @@ const MaxBackends = 200
 func (a Address) isDiscoveryAddr() bool { return a.IsShared || a.Health == a.HTTP }
 
 // onlyFindsMembers reports whether a backend is a discovery address whose node is known by its own address.
-// The balancer reads its reports, but it is no part of a View. The lock is held.
+// The balancer reads its reports, but it is not part of a View. The lock is held.
 func (g *Registry) onlyFindsMembers(n Node) bool {
 	be := n.Backend
 	isDiscoveryAddr := g.kind == healthcheck.KindDengine && be.isDiscoveryAddr()

@@ -23,7 +23,7 @@ type Response struct {
 func (r Response) Code() string { return protocol.ParseProblem(r.Body).Code }
 
 // RequestLeader sends a request of the balancer's own, without a body, to the leader of v, and
-// reads the response, which must be short. It ends early if ctx ends or another backend becomes the
+// reads the response, which must be short. It ends early if ctx is done or another backend becomes the
 // leader.
 func (g *Registry) RequestLeader(
 	ctx context.Context, v *View, request *fasthttp.RequestHeader, deadline time.Time,

@@ -1,5 +1,6 @@
-// Package session gives writes their sequence numbers, so that nodes execute each write once,
-// however often it is sent. It keeps a session with the cluster open, to which the numbers belong.
+// Package session assigns sequence numbers to writes, so that nodes execute each write once no
+// matter how often it is sent. The numbers belong to a session, which this package keeps open with
+// the cluster.
 package session
 
 import (
@@ -22,7 +23,7 @@ const (
 	// requestTimeout is for opening or renewing a session. Each is a write, and takes seconds on slow
 	// disks. A new leader ends the request earlier.
 	requestTimeout = 20 * time.Second
-	// retryWait is how long writes go on waiting for a session after a request for one has failed.
+	// retryWait is how long writes keep waiting for a session after a request for one has failed.
 	// Then they are sent without a number.
 	retryWait = time.Second
 	// The pause after a failed request, and after the opening of a session. It doubles each time.
@@ -103,7 +104,7 @@ func (k *Keeper) Enable(on bool) {
 	k.recheck()
 }
 
-// recheck makes Run check at once what is due.
+// recheck makes Run check immediately what is due.
 func (k *Keeper) recheck() {
 	select {
 	case k.wake <- struct{}{}:
@@ -201,7 +202,7 @@ func (k *Keeper) drop(why State, isVoid bool) {
 	k.setStateLocked(why)
 }
 
-// Run keeps a session open until ctx ends. Then it closes it, and no write may use it any more.
+// Run keeps a session open until ctx is done. Then it closes it, and no write may use it any more.
 // A session that is not closed within closeTimeout is left to expire.
 func (k *Keeper) Run(ctx context.Context, closeTimeout time.Duration) {
 	for ctx.Err() == nil {
@@ -244,7 +245,7 @@ func (k *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 		}
 		return idle
 	case view.Epoch != k.epoch:
-		// A new leader is asked at once, whatever the response of the old one was.
+		// A new leader is asked immediately, whatever the response of the old one was.
 		k.epoch = view.Epoch
 		k.opening = schedule{}
 	}

@@ -98,7 +98,7 @@ func (s *Server) release(l *link) {
 // greet waits for the first byte of the backend. If the backend closes the connection instead, or
 // is no longer the primary, greet returns an error, and the client can get another backend: it has
 // sent nothing, or only the first message of PostgreSQL's protocol, which has no effect without a
-// response. If the client begins in another way, greet returns at once. If the backend has just
+// response. If the client begins in another way, greet returns immediately. If the backend has just
 // closed an old connection, greet waits a moment before that: a process that crashes closes its
 // connections first, and its port last.
 func (l *link) greet() error {
@@ -181,7 +181,7 @@ func (s *Server) join(l *link) string {
 	return l.reason
 }
 
-// forward copies bytes until a connection ends. If only the sender has closed its sending half, the
+// forward copies bytes until a connection closes. If only the sender has closed its sending half, the
 // receiver is told the same. Small messages cost a third less CPU with a buffer than with
 // splice(2), which io.Copy would use.
 func (l *link) forward(to, from *net.TCPConn, why string) {

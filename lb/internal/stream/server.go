@@ -64,7 +64,7 @@ const (
 	Unreachable = "unreachable" // the host of the client or of the backend does not acknowledge data
 	NoBackend   = "no_backend"  // it waited for the hold timeout
 	TooMany     = "too_many"    // there were too many connections of clients
-	Shutdown    = "shutdown"    // the balancer ended
+	Shutdown    = "shutdown"    // the balancer shut down
 )
 
 // New returns a Server whose connections end with ctx. While a connection waits for a backend, the
