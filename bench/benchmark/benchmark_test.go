@@ -108,8 +108,8 @@ func TestRowsAreMedians(t *testing.T) {
 	}
 	b.Record(1, weak, benchmark.Sample{PerSecond: 4})
 	rows := b.Rows()
-	if len(rows) != 2 || rows[0].Key != strong || rows[0].PerSecond != 3 || rows[0].P99 != 8 || len(rows[0].Rounds) != 3 || rows[1].PerSecond != 4 {
-		t.Errorf("Rows: got %+v, want two: the strong one with 3/s and p99 8 in 3 rounds, then one with 4/s", rows)
+	if len(rows) != 2 || rows[0].Key != strong || rows[0].PerSecond != 3 || rows[0].P99 != 8 || rows[1].PerSecond != 4 {
+		t.Errorf("Rows: got %+v, want two: the strong one with 3/s and p99 8, then one with 4/s", rows)
 	}
 }
 

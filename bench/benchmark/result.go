@@ -71,10 +71,10 @@ func (b *Book) values(p Promise) []float64 {
 		return nil
 	}
 	var out []float64
-	for _, r := range of.Rounds {
+	for _, r := range of.rounds {
 		v := r.get(p.Figure)
 		if p.To != (Key{}) {
-			v /= b.figure(p.To, r.Round, p.Figure)
+			v /= b.figure(p.To, r.round, p.Figure)
 		}
 		if !math.IsNaN(v) && !math.IsInf(v, 0) {
 			out = append(out, thousandths(v))

@@ -160,35 +160,39 @@ func (k Key) String() string {
 	return s
 }
 
-// Row has the results of all rounds for one key.
+// Row holds the median of each figure across the rounds of one key.
 type Row struct {
 	Key
-	Sample         // the median of each figure
-	Rounds []Round `json:"rounds"`
+	Sample
 }
 
-// Round is the sample of one round.
-type Round struct {
-	Round int `json:"round"` // from 1
+// series holds the samples of one key.
+type series struct {
+	Key
+	rounds []roundSample
+}
+
+type roundSample struct {
+	round int // from 1
 	Sample
 }
 
 // Book collects the samples of all rounds. A round has at most one sample for each key.
 type Book struct {
-	rows []*Row
+	rows []*series
 }
 
 // Record adds a sample.
 func (b *Book) Record(round int, k Key, s Sample) {
 	r := b.find(k)
 	if r == nil {
-		r = &Row{Key: k}
+		r = &series{Key: k}
 		b.rows = append(b.rows, r)
 	}
-	r.Rounds = append(r.Rounds, Round{round, s.rounded()})
+	r.rounds = append(r.rounds, roundSample{round, s.rounded()})
 }
 
-func (b *Book) find(k Key) *Row {
+func (b *Book) find(k Key) *series {
 	for _, r := range b.rows {
 		if r.Key == k {
 			return r
@@ -200,8 +204,8 @@ func (b *Book) find(k Key) *Row {
 // Find returns the sample of a key in a round, and whether there is one.
 func (b *Book) Find(round int, k Key) (Sample, bool) {
 	if row := b.find(k); row != nil {
-		for _, r := range row.Rounds {
-			if r.Round == round {
+		for _, r := range row.rounds {
+			if r.round == round {
 				return r.Sample, true
 			}
 		}
@@ -214,10 +218,10 @@ func (b *Book) Rows() []Row {
 	var out []Row
 	for _, r := range b.rows {
 		var samples []Sample
-		for _, one := range r.Rounds {
+		for _, one := range r.rounds {
 			samples = append(samples, one.Sample)
 		}
-		out = append(out, Row{r.Key, median(samples), r.Rounds})
+		out = append(out, Row{r.Key, median(samples)})
 	}
 	return out
 }

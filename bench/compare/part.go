@@ -144,7 +144,7 @@ func (part part) report(o options, r benchmark.Result, stdout io.Writer) error {
 	if err := stats.Save(file, r); err != nil {
 		return err
 	}
-	fmt.Fprintf(stdout, "%s\nAll figures of every round: %s\n", part.page(r), file)
+	fmt.Fprintf(stdout, "%s\nAll figures: %s\n", part.page(r), file)
 	return nil
 }
 

@@ -40,14 +40,16 @@ func Table(head []string, rows [][]string) string {
 	return b.String()
 }
 
-// Save writes a result as JSON, and creates the directories of the file.
+// Save writes a result as JSON, with one line for each object in an array. It creates the file's
+// directory if necessary.
 func Save(file string, result any) error {
-	b, err := json.MarshalIndent(result, "", "  ")
+	b, err := json.MarshalIndent(result, "", "")
 	if err != nil {
 		return fmt.Errorf("encode the results: %w", err)
 	}
+	text := strings.NewReplacer("\n{", "\n{", "\n", "").Replace(string(b))
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		return err
 	}
-	return os.WriteFile(file, append(b, '\n'), 0o644)
+	return os.WriteFile(file, []byte(text+"\n"), 0o644)
 }
