@@ -43,10 +43,14 @@ func documentation(app *cli.App) []*cli.Command {
 // text.
 var allFlags = regexp.MustCompile("(?s)\n```\n\\[--.*?```\n")
 
+// summaryWithDetails matches the first line of a flag's text if more lines follow.
+var summaryWithDetails = regexp.MustCompile(`(?m)^(\*\*--.*)\n(.)`)
+
 // manual returns the program's manual page in roff.
 func manual(app *cli.App) (string, error) {
 	text, err := app.ToMarkdown()
 	text = allFlags.ReplaceAllString(text, "")
+	text = summaryWithDetails.ReplaceAllString(text, "$1. $2")
 	text = strings.NewReplacer(`**="":`, "**:", ` (default: "")`, "").Replace(text)
 	return string(md2man.Render([]byte("% " + app.Name + " 8\n\n" + text))), err
 }
