@@ -118,9 +118,9 @@ func New(cfg Config) (*Client, error) {
 	case c.consistency != Linearizable && c.consistency != Eventual:
 		return nil, fmt.Errorf("consistency is %q: want %s or %s", c.consistency, Linearizable, Eventual)
 	case strings.ContainsFunc(c.token, func(r rune) bool { return r < ' ' || r > '~' }):
-		return nil, errors.New("the token has a line break or another special character: pass only its secret")
+		return nil, errors.New("the token contains a line break or other special character; pass only the secret")
 	case cfg.Transport != nil && cfg.Certs != "":
-		return nil, errors.New("both Transport and Certs are set: put the CAs into the transport")
+		return nil, errors.New("Transport and Certs are mutually exclusive; configure the CAs in the transport")
 	}
 	scheme := "http://"
 	if c.transport == nil {
@@ -149,7 +149,7 @@ func New(cfg Config) (*Client, error) {
 			text = scheme + text
 		}
 		if !isServerURL(text) {
-			return nil, fmt.Errorf("url %q: want one HOST:PORT, or one URL with http or https", address)
+			return nil, fmt.Errorf("url %q: want a single HOST:PORT or an http or https URL", address)
 		}
 		c.urls = append(c.urls, text)
 	}
@@ -180,7 +180,7 @@ func readRoots(dir string) (*x509.CertPool, error) {
 		roots = x509.NewCertPool()
 	}
 	if !roots.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("certs: %s has no certificate in PEM format", file)
+		return nil, fmt.Errorf("certs: no PEM certificate found in %s", file)
 	}
 	return roots, nil
 }

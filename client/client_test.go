@@ -24,9 +24,9 @@ func TestInvalidSettings(t *testing.T) {
 		cfg  client.Config
 		want string
 	}{
-		{client.Config{URLs: []string{""}}, "want one HOST:PORT"},
-		{client.Config{URLs: []string{"a:1,b:1"}}, "want one HOST:PORT"},
-		{client.Config{URLs: []string{"ftp://a"}}, "want one HOST:PORT"},
+		{client.Config{URLs: []string{""}}, "want a single HOST:PORT"},
+		{client.Config{URLs: []string{"a:1,b:1"}}, "want a single HOST:PORT"},
+		{client.Config{URLs: []string{"ftp://a"}}, "want a single HOST:PORT"},
 		{client.Config{Token: "a\nb"}, "line break"},
 		{client.Config{Timeout: -time.Second}, "positive"},
 		{client.Config{Consistency: "weak"}, "want linearizable or eventual"},

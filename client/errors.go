@@ -14,7 +14,7 @@ var (
 	ErrNotFound = errors.New("the key does not exist")
 	// ErrConditionFailed means that a condition does not hold, and nothing was written. The field Failed
 	// of the Error lists the conditions.
-	ErrConditionFailed = errors.New("a condition does not hold")
+	ErrConditionFailed = errors.New("a condition failed")
 	// ErrUnavailable means that no server has served the request before the timeout, or before the
 	// context ended. Unless the error is also ErrOutcomeUnknown, nothing was written.
 	ErrUnavailable = errors.New("the cluster is unavailable")
@@ -69,7 +69,7 @@ func refusal(resp response) *Error {
 	e := &Error{Status: resp.status, Code: problem.Error}
 	e.Message = cmp.Or(problem.Message, fmt.Sprintf("%d %s", resp.status, http.StatusText(resp.status)))
 	if resp.isWithdrawn && e.Code == "client_left" { // the server's message would blame the caller
-		e.Message = "the server could not execute the write in time, and has dropped it: the cluster may have no leader"
+		e.Message = "the server could not execute the write in time and dropped it; the cluster may have no leader"
 	}
 	for i, w := range problem.Failed {
 		it := w.item()
@@ -83,5 +83,5 @@ func refusal(resp response) *Error {
 
 // unexpected returns the error for a response that dengine would not send.
 func unexpected(fault string) error {
-	return fmt.Errorf("the response has %s, so the server may not be dengine: check the url", fault)
+	return fmt.Errorf("unexpected response (%s): the server may not be dengine; check the url", fault)
 }

@@ -17,7 +17,7 @@ const (
 // outagePause is the pause before a call that outlasts outages begins again.
 const outagePause = 250 * time.Millisecond
 
-var errReplaced = errors.New("the key has expired, or another client has changed it")
+var errReplaced = errors.New("the key expired or another client changed it")
 
 // lease is a key with a TTL that this client writes, renews and deletes: a lock or a registration.
 // Its writes do no harm if they are repeated. They have no Idempotency-Key, so that they go on when

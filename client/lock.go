@@ -166,7 +166,7 @@ func hold(ctx context.Context, l *lease) *Lock {
 		case isOverdue && !wasOwn:
 			return lost(errors.New("the key was not renewed in time"))
 		case err != nil:
-			return fmt.Errorf("%s stays until it expires: %w", l.key, err)
+			return fmt.Errorf("%s will remain until it expires: %w", l.key, err)
 		}
 		return nil
 	}

@@ -134,7 +134,7 @@ func (c *Client) Wait(ctx context.Context, key string, etag uint64) (Item, error
 // with the same ETag.
 func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint64) (Item, error) {
 	if key == "" {
-		return Item{}, errors.New("the key is empty: a key has at least one byte")
+		return Item{}, errors.New("the key is empty; keys must be at least one byte long")
 	}
 	// Dots and slashes are encoded too, so that no proxy shortens a path with ".." or "//".
 	path := "/kv/" + strings.ReplaceAll(url.PathEscape(key), ".", "%2E")

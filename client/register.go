@@ -72,7 +72,7 @@ func (l *lease) keepRegistered(ctx context.Context) error {
 		}
 	}
 	if _, err := l.remove(late); err != nil && !errors.Is(err, errReplaced) {
-		return fmt.Errorf("%s stays until it expires: %w", l.key, err)
+		return fmt.Errorf("%s will remain until it expires: %w", l.key, err)
 	}
 	return nil
 }

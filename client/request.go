@@ -224,7 +224,7 @@ func settlesWrite(resp response) bool {
 func warn(ctx context.Context, last *time.Time, err error) {
 	if ctx.Err() == nil && time.Since(*last) >= warningInterval {
 		*last = time.Now()
-		slog.WarnContext(ctx, "a request to dengine has failed, trying again", "error", err)
+		slog.WarnContext(ctx, "dengine request failed, retrying", "error", err)
 	}
 }
 

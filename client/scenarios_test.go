@@ -355,7 +355,7 @@ func pythonTypes(s *stage) {
 	for _, step := range [][2]string{
 		{`db.put("@a", b"\xff\x00", ttl=datetime.timedelta(hours=1)) > 0`, "True"},
 		{`db.get("@a").value`, `b'\xff\x00'`},
-		{`db.wait("@never", timeout=0.1)`, "TimeoutError: no change of '@never' was seen within 0.1 s"},
+		{`db.wait("@never", timeout=0.1)`, "TimeoutError: no change to '@never' was seen within 0.1 s"},
 		{`db.put("@a", 1)`, "TypeError: value is int: want str or bytes"},
 		{`db.put("@a", "", ttl="1m")`, "TypeError: ttl is str: want a number of seconds, or a timedelta"},
 		{`db.put("@a", "", etag="7")`, "TypeError: etag is str: want int"},
@@ -365,7 +365,7 @@ func pythonTypes(s *stage) {
 		{`db.get_many("@a")`, "TypeError: keys is str: want a list of keys"},
 		{`db.watch(None)`, "TypeError: prefix is NoneType: want str or bytes"},
 		{`db.lock("@a", wait=True)`, "TypeError: wait is bool: want a number of seconds, or a timedelta"},
-		{`db.lock("@a", wait=-1)`, "ValueError: wait is -1 seconds: want a duration that is not negative"},
+		{`db.lock("@a", wait=-1)`, "ValueError: wait is -1 seconds: want a non-negative duration"},
 		{`dengine.Client(timeout=0)`, "ValueError: timeout is 0: want a positive duration, or None for no limit"},
 	} {
 		c.want("evaluate "+escape(s.key(step[0])), step[1])

@@ -170,7 +170,7 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 	for _, op := range ops {
 		switch {
 		case op.name == "":
-			return nil, errors.New("an Op is empty: make it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
+			return nil, errors.New("an Op is empty; create it with If, IfAbsent, Put, Delete, DeletePrefix or Add")
 		case op.name == "key":
 			conditions = append(conditions, op.element())
 		default:
@@ -192,7 +192,7 @@ func (c *Client) transact(ctx context.Context, r request, ops ...Op) ([]Result, 
 		return nil, err
 	}
 	if len(body.Results) != len(keys) {
-		return nil, unexpected("a wrong number of results")
+		return nil, unexpected("wrong number of results")
 	}
 	results := make([]Result, len(keys))
 	for i, w := range body.Results {

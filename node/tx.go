@@ -55,7 +55,7 @@ func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 	case err == nil:
 		n.server.Tasks.RunOnCommit(onCommit)
 	case errors.Is(err, engine.ErrContended):
-		n.engine.Log().Warn("an Update failed after too many conflicts",
+		n.engine.Log().Warn("Update failed after too many conflicts",
 			zap.Int("conflicts", result.Conflicts.Count), zap.String("conflict", result.Conflicts.Prefix()))
 	}
 	return markInvalid(err)

@@ -56,7 +56,7 @@ class Client:
             raise TypeError(f"token is {type(token).__name__}: want str")
         token = token.strip()
         if not (token.isascii() and token.isprintable()):
-            raise ValueError("the token has a line break or another special character: pass only its secret")
+            raise ValueError("the token contains a line break or other special character; pass only the secret")
         if consistency not in ("linearizable", "eventual"):
             raise ValueError(f"consistency is {consistency!r}: want 'linearizable' or 'eventual'")
         if isinstance(url, bytes) or not isinstance(url, Iterable):
@@ -146,7 +146,7 @@ class Client:
         seconds = to_timeout(timeout)
         name = to_key(key)
         if not name:
-            raise ValueError("the key is empty: a key has at least one byte")
+            raise ValueError("the key is empty; keys must be at least one byte long")
         limits = Limits(is_endless=True, stop=Stop(time.monotonic() + seconds))
         etag = to_int(etag, "etag")
         try:
@@ -157,7 +157,7 @@ class Client:
                     return item
             return self._cluster.await_change(name, etag, limits)
         except (Stopped, Unavailable):
-            raise TimeoutError(f"no change of {name!r} was seen within {seconds} s") from None
+            raise TimeoutError(f"no change to {name!r} was seen within {seconds} s") from None
 
     def watch(self, prefix: Data) -> Watch[dict[str, Item]]:
         """Returns an iterator that yields all keys with a prefix: at once, and after each change.
@@ -222,5 +222,5 @@ class Client:
             lease.get(deadline)  # without the right to read, each renewal would fail
             lease.put(deadline)
         except Unavailable as error:
-            log.warning("cannot register %r, trying again: %s", lease.key, error)
+            log.warning("cannot register %r, retrying: %s", lease.key, error)
         return Registration(lease)

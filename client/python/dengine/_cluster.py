@@ -49,7 +49,7 @@ class OutageLog:
     def warn(self, error: Error) -> None:
         if time.monotonic() - self._last >= _WARNING_INTERVAL:
             self._last = time.monotonic()
-            log.warning("a request to dengine has failed, trying again: %s", error)
+            log.warning("dengine request failed, retrying: %s", error)
 
 
 class _Rotation:
@@ -272,7 +272,7 @@ def _unavailable(last: Error, doubt: Error | None) -> Unavailable:
 
 
 def _unexpected(response: Attempt) -> Error:
-    return Error(f"the response is not one of dengine, check the url: {response.body[:100]!r}")
+    return Error(f"unexpected response ({response.body[:100]!r}): the server may not be dengine; check the url")
 
 
 def _to_error(url: str, attempt: Attempt) -> Error:
@@ -284,7 +284,7 @@ def _to_error(url: str, attempt: Attempt) -> Error:
     message = f"{url}: {fields.get('message') or f'status {attempt.status}'}"
     code = fields.get("error")
     if attempt.is_withdrawn and code == "client_left":  # the server's message would blame the caller
-        message = f"{url}: the server could not execute the write in time, and has dropped it: the cluster may have no leader"
+        message = f"{url}: the server could not execute the write in time and dropped it; the cluster may have no leader"
     if code != "precondition_failed":
         return Error(message, attempt.status, code if isinstance(code, str) else "")
     failed = [FailedCheck(item.key, item.etag) for item in map(to_item, fields.get("failed", []))]

@@ -151,7 +151,7 @@ class Server:
         parts = urlsplit(self.url)
         is_plain = self.url.isascii() and self.url.isprintable() and not any(c in self.url for c in ",?#@ ")
         if not parts.hostname or parts.scheme not in ("http", "https") or not is_plain:
-            raise ValueError(f"url {address!r}: want one HOST:PORT, or one URL with http or https")
+            raise ValueError(f"url {address!r}: want a single HOST:PORT or an http or https URL")
         self._host = parts.hostname
         self._port = parts.port or (443 if parts.scheme == "https" else 80)
         self._authority = parts.netloc
@@ -252,7 +252,7 @@ class _Reader(io.RawIOBase):
             with http.client.HTTPResponse(cast(socket.socket, self)) as response:
                 response.begin()
                 if self._has_ended:  # http.client takes the end of the connection for the end of the headers
-                    raise ConnectionError("the connection has ended within the headers of the response")
+                    raise ConnectionError("the connection closed in the middle of the response headers")
                 return response, response.read()
         except (OSError, http.client.HTTPException) as error:
             if self._watchdog.is_withdrawn:  # a proxy may respond to that by closing the connection

@@ -17,7 +17,7 @@ from ._values import Data, Duration, Item, to_bytes, to_key, to_seconds
 RENEW_AT = 0.33
 LOSE_AT = 0.8
 
-REPLACED = "the key has expired, or another client has changed it"
+REPLACED = "the key expired or another client changed it"
 
 _OUTAGE_PAUSE = 0.25  # before a wait for a lock begins again
 

@@ -73,7 +73,7 @@ class Lock:
             if not lease.remove(deadline) and not was_lost and lease.time_until(1) > 0:
                 self._loss = REPLACED
         except Error as error:
-            log.warning("%r stays until it expires: %s", lease.key, error)
+            log.warning("%r will remain until it expires: %s", lease.key, error)
         if self._loss:
             raise LockLost(f"the lock was lost: {lease.key}: {self._loss}")
 
@@ -81,9 +81,9 @@ class Lock:
         """Raises LockLost if the lock is lost already, and RuntimeError if the block would not run alone."""
         key = self._lease.key
         if not self._lease.is_in_own_process():
-            raise RuntimeError(f"{key} belongs to the process that has taken it: call lock() after the fork")
+            raise RuntimeError(f"{key} belongs to the process that acquired it; call lock() after the fork")
         if not self._entered.acquire(blocking=False) or self._released.locked():
-            raise RuntimeError(f"this Lock for {key} was entered or released before: write 'with db.lock(name):' each time")
+            raise RuntimeError(f"this Lock for {key} was already entered or released; write 'with db.lock(name):' each time")
         if self.lost:
             self.release()
         return self
@@ -113,7 +113,7 @@ class Registration:
                 lease.put(time.monotonic() + DEFAULT_TIMEOUT)
                 lease.keep()
             except Error as error:
-                log.warning("cannot register %r, trying again: %s", lease.key, error)
+                log.warning("cannot register %r, retrying: %s", lease.key, error)
                 lease.stop.sleep(min(lease.ttl * RENEW_AT, 5))
         lease.abandon(lease.cleanup_deadline())  # here, because a put can outlast the wait of release
 
@@ -131,7 +131,7 @@ class Registration:
 
     def __enter__(self) -> Registration:
         if self._lease.is_released():
-            raise RuntimeError(f"the registration of {self._lease.key} was released: call register() again")
+            raise RuntimeError(f"the registration of {self._lease.key} was released; call register() again")
         return self
 
     def __exit__(self, *_: object) -> None:

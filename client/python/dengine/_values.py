@@ -55,7 +55,7 @@ def to_seconds(duration: Duration, name: str) -> float:
     if isinstance(duration, bool) or not isinstance(duration, (int, float)):
         raise TypeError(f"{name} is {type(duration).__name__}: want a number of seconds, or a timedelta")
     if not duration >= 0:  # also NaN
-        raise ValueError(f"{name} is {duration} seconds: want a duration that is not negative")
+        raise ValueError(f"{name} is {duration} seconds: want a non-negative duration")
     return duration
 
 

@@ -63,7 +63,7 @@ func (n *Node) OpenSession(ctx context.Context) (Session, error) {
 // again, so that the cluster can free their responses.
 func (n *Node) RenewSession(ctx context.Context, id SessionID, delivered ...uint64) error {
 	if len(delivered) > kv.Slots {
-		return consensus.NotApplied(fmt.Errorf("delivered: %w: %d numbers, at most %d", ErrTooLarge, len(delivered), kv.Slots))
+		return consensus.NotApplied(fmt.Errorf("delivered: %w: %d numbers (limit %d)", ErrTooLarge, len(delivered), kv.Slots))
 	}
 	return n.changeSession(ctx, id, kv.Command{Op: kv.OpRenewSession, Delivered: delivered})
 }
@@ -94,10 +94,10 @@ func (id *DedupID) validate() error {
 	_, numberInSeries := kv.ParseSeries(id.Key)
 	switch {
 	case numberInSeries == 0 && bytes.HasPrefix(id.Key, []byte(kv.SeriesPrefix)):
-		return fmt.Errorf("idempotency key: %w: %q: want %sID:NUMBER with a number from 1, or another beginning",
+		return fmt.Errorf("idempotency key: %w: %q: want %sID:NUMBER with NUMBER at least 1, or a different prefix",
 			ErrBadInput, id.Key, kv.SeriesPrefix)
 	case id.Sequence != 0 && id.Session == SessionID{}:
-		return fmt.Errorf("sequence: %w: number %d was sent without a session: open a session first", ErrBadInput, id.Sequence)
+		return fmt.Errorf("sequence: %w: number %d was sent without a session; open one first", ErrBadInput, id.Sequence)
 	case id.Sequence == 0 && id.Session != SessionID{}:
 		return fmt.Errorf("sequence: %w: a write in a session needs a sequence number of at least 1", ErrBadInput)
 	case len(id.Key) > MaxIdempotencyKeyBytes:

@@ -11,14 +11,14 @@ import (
 // wraps exactly one of consensus.ErrNotApplied and consensus.ErrUnknown.
 var (
 	// ErrQuotaExceeded means that a write would raise the data beyond Config.MaxDataBytes.
-	ErrQuotaExceeded = errors.New("the quota has no room for this write")
+	ErrQuotaExceeded = errors.New("this write would exceed the quota")
 	// ErrNotANumber means that a transaction adds to a value that is no decimal number, or overflows.
-	ErrNotANumber = errors.New("add needs a decimal number, and a sum that fits in 64 bits")
+	ErrNotANumber = errors.New("add requires a decimal number, and the sum must fit in 64 bits")
 	// ErrNotYet is what the function of a transaction returns to wait for a change of what it has
 	// read.
-	ErrNotYet = errors.New("the transaction waits for a change")
+	ErrNotYet = errors.New("the transaction is waiting for a change")
 	// ErrContended means that a transaction has had conflicts for too long.
-	ErrContended = errors.New("other writes have changed what the transaction read")
+	ErrContended = errors.New("the transaction kept conflicting with other writes")
 	ErrBadInput  = input.ErrBadInput // an argument is invalid; the message names it
 	ErrTooLarge  = input.ErrTooLarge // a key, a value or a list exceeds its limit; the message has both
 )
@@ -28,8 +28,8 @@ var (
 	ErrSessionUnknown    = errors.New("the session has expired, was closed, or never existed")
 	ErrResponseDropped   = errors.New("the cluster no longer has the response to this sequence number")
 	ErrSequenceReused    = errors.New("the sequence number was used for another write")
-	ErrDeduplicationFull = errors.New("the cluster has reached its limit for sessions, idempotency keys or kept responses")
-	ErrKeyReused         = errors.New("the idempotency key was used for another request, or its series has a higher number")
+	ErrDeduplicationFull = errors.New("the cluster has reached its limit for sessions, idempotency keys or stored responses")
+	ErrKeyReused         = errors.New("the idempotency key was used for a different request, or its series has moved on to a higher number")
 )
 
 // Explain returns an error message for clients: msg, followed by the name of this node, its term

@@ -87,13 +87,13 @@ func (r *Range) withoutLimit() kv.Range {
 func (r *Range) Validate() error {
 	switch {
 	case len(r.Prefix) > MaxKeyBytes:
-		return fmt.Errorf("prefix: %w: %d bytes, and keys have at most %d", ErrTooLarge, len(r.Prefix), MaxKeyBytes)
+		return fmt.Errorf("prefix: %w: %d bytes, but keys are limited to %d", ErrTooLarge, len(r.Prefix), MaxKeyBytes)
 	case len(r.Start) > MaxKeyBytes:
-		return fmt.Errorf("start: %w: %d bytes, and keys have at most %d", ErrTooLarge, len(r.Start), MaxKeyBytes)
+		return fmt.Errorf("start: %w: %d bytes, but keys are limited to %d", ErrTooLarge, len(r.Start), MaxKeyBytes)
 	case len(r.Start) > 0 && !bytes.HasPrefix(r.Start, r.Prefix):
-		return fmt.Errorf("start: %w: %q does not begin with the prefix %q", ErrBadInput, r.Start, r.Prefix)
+		return fmt.Errorf("start: %w: %q does not start with the prefix %q", ErrBadInput, r.Start, r.Prefix)
 	case r.Limit < 0 || r.Limit > MaxReadKeys:
-		return fmt.Errorf("limit: %w: %d must be 1 to %d", ErrBadInput, r.Limit, MaxReadKeys)
+		return fmt.Errorf("limit: %w: %d is not between 1 and %d", ErrBadInput, r.Limit, MaxReadKeys)
 	}
 	return nil
 }
@@ -125,13 +125,13 @@ func itemsOf(f *consensus.State, keys [][]byte) Page {
 func checkKeys(keys [][]byte) error {
 	switch {
 	case len(keys) == 0:
-		return fmt.Errorf("keys: %w: there are none", ErrBadInput)
+		return fmt.Errorf("keys: %w: none specified", ErrBadInput)
 	case len(keys) > MaxReadKeys:
 		return fmt.Errorf("keys: %w: %d keys, at most %d", ErrTooLarge, len(keys), MaxReadKeys)
 	}
 	for i, key := range keys {
 		if err := input.CheckKey(key); err != nil {
-			return fmt.Errorf("number %d of the keys: %w", i+1, err)
+			return fmt.Errorf("key number %d: %w", i+1, err)
 		}
 	}
 	return nil

@@ -49,5 +49,5 @@ func plaintextWarnings(s *access.Security) []string {
 		plain = s.API.Plain()
 	}
 	return []string{fmt.Sprintf("tls is both, which does not protect against attackers on the network. "+
-		"The number of plain connections to the HTTP API since the start is %d: change the clients that still use http://, and then set tls to on", plain)}
+		"Plaintext connections to the HTTP API since startup: %d. Update the clients that still use http://, then set tls to on", plain)}
 }

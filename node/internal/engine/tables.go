@@ -25,14 +25,14 @@ const (
 func (t Table) Advice() (consequence, remedy string) {
 	switch t {
 	case TableKeys:
-		return "From 75 %, the client with the most keys gets 503 idempotency_share_exceeded for each write with a new Idempotency-Key.",
+		return "From 75% full, the client with the most keys gets 503 idempotency_share_exceeded for each write with a new Idempotency-Key.",
 			"Send fewer writes with an Idempotency-Key, lower idempotency_window, or give the nodes more memory."
 	case TableSessions:
-		return "At 100 %, a balancer that starts gets no session, and cannot repeat writes after a failover.",
-			"Make programs close their sessions, or use fewer balancers."
+		return "At 100%, a newly started balancer cannot open a session, so it cannot retry writes after a failover.",
+			"Make sure that applications close their sessions, or run fewer balancers."
 	}
-	return "At 100 %, writes with long responses get 503 deduplication_full.",
-		"Make the responses of routes shorter, or give the nodes more memory."
+	return "At 100%, writes with large responses fail with 503 deduplication_full.",
+		"Return smaller responses from your routes, or give the nodes more memory."
 }
 
 // tableFill returns the share of each table's room that is taken.
@@ -61,10 +61,10 @@ func (n *Node) logTables(reported map[Table]bool) {
 			reported[table] = true
 			consequence, remedy := table.Advice()
 			fields = append(fields, zap.String("consequence", consequence), zap.String("remedy", remedy))
-			n.log.Warn("a table is nearly full", fields...)
+			n.log.Warn("deduplication table is nearly full", fields...)
 		case fill[table] < NearlyFull-0.1 && reported[table]: // the gap keeps a table at the limit from filling the log
 			delete(reported, table)
-			n.log.Info("a table has room again", fields...)
+			n.log.Info("deduplication table has free space again", fields...)
 		}
 	}
 }

@@ -30,7 +30,7 @@ func TestNearlyFullTable(t *testing.T) {
 	harness.Until(t, "a refusal of a client without Authorization", func() bool {
 		key++
 		a := c.Do("PUT", c.API(0, "/kv/a"), "v", fmt.Sprint("Idempotency-Key: ", key))
-		return a.Code() == "idempotency_share_exceeded" && isLogged("a table is nearly full")
+		return a.Code() == "idempotency_share_exceeded" && isLogged("deduplication table is nearly full")
 	})
-	harness.Until(t, "room in the table", func() bool { return isLogged("a table has room again") })
+	harness.Until(t, "room in the table", func() bool { return isLogged("deduplication table has free space again") })
 }

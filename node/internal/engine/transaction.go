@@ -97,7 +97,7 @@ type update struct {
 }
 
 // errDeposed means that an attempt may have read an old state, and must be repeated.
-var errDeposed = errors.New("the leader has changed during the transaction")
+var errDeposed = errors.New("the leader changed during the transaction")
 
 // attempt runs the function once, and commits its writes.
 //

@@ -45,10 +45,10 @@ func (r *request) dedupID() (id engine.DedupID, err error) {
 func parseSession(value []byte) (id engine.SessionID, err error) {
 	digits := hex.EncodedLen(len(id))
 	if len(value) != digits {
-		return id, badInput(protocol.HeaderSession, "want the %d hex digits that opened the session", digits)
+		return id, badInput(protocol.HeaderSession, "want the session's ID (%d hex digits)", digits)
 	}
 	if _, err := hex.Decode(id[:], value); err != nil { // the text of err would show the session
-		return id, badInput(protocol.HeaderSession, "not hex digits")
+		return id, badInput(protocol.HeaderSession, "not hexadecimal")
 	}
 	return id, nil
 }
@@ -56,7 +56,7 @@ func parseSession(value []byte) (id engine.SessionID, err error) {
 func parseNumber(name string, value []byte, lowest uint64) (uint64, error) {
 	n, err := strconv.ParseUint(string(value), 10, 64)
 	if err != nil || n < lowest {
-		return 0, badInput(name, "%q: want a whole number from %d", value, lowest)
+		return 0, badInput(name, "%q: want an integer of at least %d", value, lowest)
 	}
 	return n, nil
 }
@@ -102,7 +102,7 @@ var errSessionShare = fmt.Errorf("%w: this client has opened most of the session
 func (a *API) serveOpen(x *httpserver.Exchange, r *request) Response {
 	if string(r.fields[fieldSession]) != protocol.NewSession {
 		return a.Refuse(badInput(protocol.HeaderSession,
-			"want %s; the node makes up the session's id", protocol.NewSession))
+			"want %s; the node generates the session ID", protocol.NewSession))
 	}
 	if !a.owners.allows(x.Client(), a.node.Config().MaxSessions) {
 		return a.Fail(errSessionShare, true)

@@ -28,63 +28,63 @@ const unavailable = http.StatusServiceUnavailable
 // counts.
 var nodeErrors = []nodeError{
 	{engine.ErrSessionUnknown, http.StatusConflict, protocol.CodeSessionUnknown,
-		"the cluster does not know this session: open another one; " +
-			"writes of the old session without a response may have been applied"},
+		"unknown session; open a new one, but note that " +
+			"unanswered writes in the old session may have been applied"},
 	{engine.ErrResponseDropped, http.StatusConflict, "response_dropped",
-		"the response to this number is forgotten, since its slot has a higher number: read the key before writing again"},
+		"the response to this sequence number was discarded because its slot now holds a higher one; read the key before writing again"},
 	{engine.ErrNotANumber, http.StatusConflict, "not_a_number",
 		"nothing was written"},
 	{engine.ErrContended, unavailable, "contended",
-		"other writes change what the route reads before its handler ends: try again; " +
-			"slow transaction in the node's log names the keys"},
+		"other writes keep changing the keys that this route reads; try again, " +
+			"or search the node's log for 'slow transaction' to see which keys"},
 	{engine.ErrSequenceReused, http.StatusUnprocessableEntity, "sequence_reused",
-		"this number was used for another write: use a new number for each write, and the same number only for a retry"},
+		"this sequence number was used for a different write; reuse a number only to retry the same write"},
 	{engine.ErrDeduplicationFull, unavailable, protocol.CodeDeduplicationFull,
-		"the deduplication table is full: try again when some entries have expired"},
+		"the deduplication table is full; try again when some entries have expired"},
 	{consensus.ErrKeyShare, unavailable, "idempotency_share_exceeded",
-		"the remaining room for idempotency keys is for other clients: try again when some entries have expired"},
+		"the remaining space for idempotency keys is reserved for other clients; try again when some entries have expired"},
 	{engine.ErrKeyReused, http.StatusUnprocessableEntity, "idempotency_key_reused",
-		"another request had this Idempotency-Key, or a higher number in its series; " +
-			"it may have been the same order, so read what it has written"},
+		"a different request already used this Idempotency-Key or a higher number in its series; " +
+			"it may have been the same operation, so check what it wrote"},
 	{engine.ErrQuotaExceeded, http.StatusInsufficientStorage, "quota_exceeded",
 		"delete keys, or give the nodes more memory and raise max-data-bytes"},
 	{kv.ErrTooOld, http.StatusGone, "too_old",
-		"the parameter since cannot be used"},
+		"cannot resume from the position in the since parameter"},
 	{engine.ErrTooStale, unavailable, "too_stale",
-		"this node's state may be older than max_staleness: try another node, or a longer one"},
+		"this node's state may be older than max_staleness; try another node or raise max_staleness"},
 	{engine.ErrWeakerRead, http.StatusForbidden, "consistency_forbidden",
-		"leave consistency out, or ask for a stronger one"},
+		"omit the consistency parameter or request a stronger level"},
 	{consensus.ErrUnknown, http.StatusGatewayTimeout, protocol.CodeOutcomeUnknown,
-		"the write may or may not have happened: read the key before writing again"},
+		"the write may or may not have happened; read the key before writing again"},
 	{consensus.ErrOutOfService, unavailable, protocol.CodeOutOfService,
-		"this node no longer serves requests: use another node"},
+		"this node is no longer serving requests; use another node"},
 	{consensus.ErrLeaderUnreachable, unavailable, protocol.CodeLeaderUnreachable,
-		"this node cannot connect to the leader: use another node"},
+		"this node cannot connect to the leader; use another node"},
 	{consensus.ErrNotLeader, unavailable, protocol.CodeNotLeader,
 		"send writes to the leader"},
 	{consensus.ErrNoLeader, unavailable, protocol.CodeNoLeader,
-		"no leader is known at the moment: try again shortly"},
+		"no leader is known at the moment; try again shortly"},
 	{consensus.ErrNoRoom, unavailable, "disk_nearly_full",
-		"the leader's disk is nearly full, and has room again once a snapshot is written: try again shortly"},
+		"the leader's disk is nearly full; try again shortly, once a snapshot has freed some space"},
 	{consensus.ErrOverloaded, unavailable, protocol.CodeOverloaded,
-		"too many writes are waiting: slow down and try again"},
+		"too many writes are waiting; slow down and try again"},
 	{errNoMemory, unavailable, protocol.CodeOverloaded,
-		"this client has used its share of the memory for long responses and request bodies, " +
-			"or all of it is in use: read fewer keys, or try again later"},
+		"this client has used its share of the memory for large requests and responses, " +
+			"or that memory is exhausted; read fewer keys or try again later"},
 	{consensus.ErrClosed, unavailable, protocol.CodeShuttingDown,
-		"this node is shutting down: use another one"},
+		"this node is shutting down; use another node"},
 	{consensus.ErrStarting, unavailable, protocol.CodeStarting,
-		"this node does not serve yet: try again shortly, or another node"},
+		"this node is not serving yet; try again shortly or use another node"},
 	{consensus.ErrBehind, unavailable, "behind",
-		"this node has not caught up to the wanted index: try again, or another node"},
+		"this node has not caught up to the requested index; try again or use another node"},
 	{context.Canceled, unavailable, "timeout",
-		"the request was not executed in time, and will not be executed later: try again"},
+		"the request was not executed in time and will not be executed later; try again"},
 	{context.DeadlineExceeded, unavailable, "timeout",
-		"the request was not executed in time, and will not be executed later: try again"},
+		"the request was not executed in time and will not be executed later; try again"},
 }
 
 // errNoMemory means that the response would exceed the memory for long responses.
-var errNoMemory = errors.New("no memory for a long response")
+var errNoMemory = errors.New("not enough memory for a large response")
 
 // Refuse returns the response to a request that is the client's mistake. The request has changed
 // nothing.
@@ -146,5 +146,5 @@ func classify(err error) nodeError {
 			return known
 		}
 	}
-	return nodeError{nil, http.StatusInternalServerError, "internal", "the node met an error"}
+	return nodeError{nil, http.StatusInternalServerError, "internal", "the node encountered an internal error"}
 }

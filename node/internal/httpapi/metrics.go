@@ -34,7 +34,7 @@ func StatusClass(status int) string { return statusClasses[classOf(status)] }
 func (a *API) Collector() prometheus.Collector { return &a.responseCounts }
 
 var requestsDesc = prometheus.NewDesc("dengine_node_requests_total",
-	"Requests that the HTTP API answered, by class and status.", []string{"class", "code"}, nil)
+	"Requests served by the HTTP API, by class and status.", []string{"class", "code"}, nil)
 
 // Describe implements prometheus.Collector.
 func (r *responseCounts) Describe(out chan<- *prometheus.Desc) { out <- requestsDesc }

@@ -20,7 +20,7 @@ func (a *API) serveMux(x *httpserver.Exchange, _ *request) Response {
 	h.Set("Upgrade", protocol.Mux)
 	if x.Conn() == nil || !http1.EqualFold(x.Head.Upgrade, protocol.Mux) {
 		return a.Refuse(protocol.NewProblem(http.StatusUpgradeRequired, "upgrade_required",
-			"balancers send many requests at once here: GET with Upgrade: "+protocol.Mux))
+			"this is the multiplexing endpoint for balancers; it requires GET with Upgrade: "+protocol.Mux))
 	}
 	h.SetStatusCode(http.StatusSwitchingProtocols)
 	h.Set("Connection", "Upgrade")

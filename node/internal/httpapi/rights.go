@@ -12,11 +12,11 @@ import (
 )
 
 var errKVClosed = protocol.NewProblem(http.StatusForbidden, "kv_closed",
-	"/kv is closed, because the data belong to this program: start its nodes with the setting tokens, or with kv-api; "+
-		"on a node's host, kv --at DIR works without them")
+	"/kv is closed, because the data belongs to this application; to open it, start the nodes with --tokens or --kv-api; "+
+		"on a node's host, kv --at DIR works without either")
 
 var errOtherCluster = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOutOfService,
-	"this node is no member of the cluster in the header "+protocol.HeaderCluster+": use another node")
+	"this node is not a member of the cluster specified in "+protocol.HeaderCluster+"; use another node")
 
 // checkCluster returns errOtherCluster if a request is meant for a cluster that this node does not
 // belong to, or not yet. It is called before the path and the token are checked, because another
@@ -63,7 +63,7 @@ func (a *API) requireBalancer(x *httpserver.Exchange, r *request) error {
 	}
 	if a.security.Tokens == nil && a.security.TLS == certs.On {
 		return protocol.NewProblem(http.StatusForbidden, "forbidden",
-			"only balancers may do this: connect with the certificate of a balancer")
+			"only balancers may do this; connect with a balancer certificate")
 	}
 	return r.token.Check(access.Session, nil)
 }

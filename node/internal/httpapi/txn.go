@@ -21,7 +21,7 @@ func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 		return nil, err
 	}
 	if r.fields[fieldIfMatch] != nil || r.fields[fieldIfNoneMatch] != nil {
-		return nil, badInput("If-Match, If-None-Match", `a transaction has its conditions in "if"`)
+		return nil, badInput("If-Match, If-None-Match", `not supported in a transaction; put conditions in "if"`)
 	}
 	t := new(kv.Txn)
 	err := kvjson.EachField(body, []string{"if", "then"}, func(o *kvjson.Object, name string) error {
@@ -106,7 +106,7 @@ var changeFields = []string{
 }
 
 var errChangeForm = badInput("then",
-	`each element is one of {"put","value"}, {"delete"}, {"add","by"}, {"touch","ttl"} and {"delete_prefix"}`)
+	`each element must be one of {"put","value"}, {"delete"}, {"add","by"}, {"touch","ttl"} and {"delete_prefix"}`)
 
 func (r *request) decodeChange(o *kvjson.Object, t *kv.Txn) error {
 	var c kv.Change
@@ -222,7 +222,7 @@ func txnResponse(t *kv.Txn, result *engine.Result) (int, []byte) {
 // failedChecks returns the body of a 412. numbers has the position and the revision of each check.
 func failedChecks(t *kv.Txn, numbers []int64) []byte {
 	b := []byte(`{"error":"precondition_failed",` +
-		`"message":"nothing was written, because these checks do not hold","failed":[`)
+		`"message":"nothing was written because these checks failed","failed":[`)
 	for i := 0; i+1 < len(numbers); i += 2 {
 		if i > 0 {
 			b = append(b, ',')

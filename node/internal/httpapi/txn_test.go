@@ -38,7 +38,7 @@ func TestTxn(t *testing.T) {
 		{`{"then":[{"put":"a","delete":"b","value":""}]}`, 400, "each element"},
 		{`{"then":[{"delete":"a","by":1}]}`, 400, "each element"},
 		{`{"then":[{"put":"a","value":"","value_base64":""}]}`, 400, "each element"},
-		{`{"then":[{"add":"a","by":1.5}]}`, 400, "whole number"},
+		{`{"then":[{"add":"a","by":1.5}]}`, 400, "64-bit integer"},
 		{`{"then":[{"delete":""}]}`, 400, "empty"},
 		{`{"then":[{"erase":"a"}]}`, 400, "unknown field"},
 		{`{"if":[{"key":"a"}],"then":[{"delete":"a"}]}`, 400, "either"},

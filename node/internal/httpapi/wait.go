@@ -20,7 +20,7 @@ import (
 const rightsCheckInterval = 2 * time.Second
 
 var errTooManyWaits = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
-	"too many reads of this client wait at this node: "+
+	"this client has too many long polls open on this node; "+
 		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
 
 // readFunc reads the present state of this node for a waiting read. If the client would learn nothing
@@ -52,7 +52,7 @@ func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOpti
 	case x.IsInFrame():
 		return sendAlone
 	case x.Head.HasBody():
-		return a.Refuse(protocol.BadRequest("a read with the parameter wait takes no body"))
+		return a.Refuse(protocol.BadRequest("a read with the wait parameter must not have a body"))
 	}
 	w := &stateOf(x).wait
 	if !x.IsResumed() {
@@ -138,7 +138,7 @@ func (r *request) waitTime(opts engine.ReadOptions) (time.Duration, error) {
 		return 0, badInput(protocol.ArgWait, "%q: want a duration from 1ms to %v", text, protocol.MaxWait)
 	case opts.Level == engine.Eventual:
 		return 0, badInput(protocol.ArgWait,
-			"a node that lags would answer with an older value: leave out consistency=eventual")
+			"cannot be combined with consistency=eventual, because a lagging node could return an older value")
 	case r.fields[fieldWaited] == nil:
 		return wait, nil
 	}

@@ -66,7 +66,7 @@ func CheckListen(what, addr string) error {
 // one under which other hosts know it. setting is the name for listen.
 func WarnIfUnreachable(log *zap.Logger, setting, listen, advertised string) {
 	if advertised != "" && access.IsLoopback(listen) && !access.IsLoopback(advertised) {
-		log.Warn("other hosts do not reach this node: have it listen on an address of theirs, or on all (:PORT)",
+		log.Warn("other hosts cannot reach this node; listen on an address they can reach, or on all interfaces (:PORT)",
 			zap.String("setting", setting), zap.String("listen", listen), zap.String("initial_cluster", advertised))
 	}
 }

@@ -10,10 +10,10 @@ import (
 // Errors of a Position.
 var (
 	// ErrTooOld means that this node cannot tell what has changed since a position.
-	ErrTooOld = errors.New("this node does not know the changes since this position: " +
-		"drop the copy of the keys, and start again with an empty position")
+	ErrTooOld = errors.New("this node cannot list the changes since this position; " +
+		"discard your copy of the keys and start again with an empty position")
 	// ErrAhead means that a position comes from a newer state than the one that is read.
-	ErrAhead = errors.New("the position is newer than the state of this node")
+	ErrAhead = errors.New("the position is newer than this node's state")
 )
 
 // stamp names a state of a cluster. Written keys are found by the revision. Removed keys are found by

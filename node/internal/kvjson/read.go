@@ -30,7 +30,7 @@ type Object struct {
 // consume the value with Value or Values. A field whose name is not in known is an error.
 func EachField(data []byte, known []string, read func(o *Object, name string) error) error {
 	if !utf8.Valid(data) {
-		return fmt.Errorf("body: %w: not UTF-8; bytes go in a field whose name ends in _base64", input.ErrBadInput)
+		return fmt.Errorf("body: %w: not UTF-8; send binary data in a field whose name ends in _base64", input.ErrBadInput)
 	}
 	o := &Object{data: data, rest: data}
 	err := o.Fields("body", known, read)
@@ -84,7 +84,7 @@ func (o *Object) Int(name string) (int64, error) {
 	word := o.word()
 	n, err := strconv.ParseInt(word, 10, 64)
 	if err != nil || !json.Valid([]byte(word)) {
-		return 0, o.unexpected(name, "a whole number with 64 bits")
+		return 0, o.unexpected(name, "a 64-bit integer")
 	}
 	return n, nil
 }
@@ -134,7 +134,7 @@ func (o *Object) text(name string) ([]byte, error) {
 	if strings.ContainsRune(text, utf8.RuneError) &&
 		!bytes.ContainsRune(encoded, utf8.RuneError) &&
 		!bytes.Contains(bytes.ToLower(encoded), []byte(`\ufffd`)) {
-		return nil, fmt.Errorf("%s: %w: half of a surrogate pair (RFC 8259, 8.2)", name, input.ErrBadInput)
+		return nil, fmt.Errorf("%s: %w: unpaired surrogate (RFC 8259, 8.2)", name, input.ErrBadInput)
 	}
 	return []byte(text), nil
 }

@@ -171,7 +171,7 @@ func Guard(stdin io.Reader, args []string) error {
 	}
 	id, err := strconv.Atoi(string(text))
 	if err != nil || id <= 1 { // -1 would stand for all processes
-		return fmt.Errorf("%.20q is no process group: only the lock command starts its guard", text)
+		return fmt.Errorf("%.20q is not a process group; only the lock command should start the guard", text)
 	}
 	_ = syscall.Kill(-id, syscall.SIGKILL) // the group may have ended
 	return nil

@@ -34,11 +34,11 @@ func User(ctx context.Context) string {
 
 var (
 	errMiddlewareFailed = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
-		"the middleware of this route has panicked, has called its next handler twice, or has written too much; "+
-			"the node's log has the details")
+		"this route's middleware panicked, called the next handler twice or wrote too much; "+
+			"see the node's log for details")
 	errMiddlewareDeadline = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
-		"the middleware of this route has ended the request, and nothing was written")
-	errResponseDropped = fmt.Errorf("%w: the middleware of this route has not passed the handler's response on",
+		"this route's middleware aborted the request; nothing was written")
+	errResponseDropped = fmt.Errorf("%w: this route's middleware did not pass on the handler's response",
 		consensus.ErrUnknown)
 )
 
@@ -74,7 +74,7 @@ func (c *call) serveMiddleware() httpapi.Response {
 	if err == nil {
 		message, err = w.limitedMessage()
 		if err != nil {
-			c.logMisuse("it has written a response of more than 64 MiB, or not as long as its Content-Length")
+			c.logMisuse("its response exceeded 64 MiB or did not match its Content-Length")
 			err = errPanic
 		}
 	}
@@ -114,7 +114,7 @@ func (c *call) serveMiddleware() httpapi.Response {
 
 // logMisuse logs what the middleware has done wrong.
 func (c *call) logMisuse(cause string) {
-	c.program.node.Log().Error("the middleware of a route failed", zap.String("route", c.route.pattern), zap.String("cause", cause))
+	c.program.node.Log().Error("route middleware failed", zap.String("route", c.route.pattern), zap.String("cause", cause))
 }
 
 // serveNext is the handler inside of all middleware. It runs the transaction, and writes its result.
@@ -122,10 +122,10 @@ func (c *call) logMisuse(cause string) {
 func serveNext(w http.ResponseWriter, req *http.Request) {
 	ch, ok := req.Context().Value(chainKey{}).(*chain)
 	if !ok {
-		panic("node: middleware has replaced the context of a request: derive the new one from r.Context()")
+		panic("node: middleware replaced the request's context; derive the new one from r.Context()")
 	}
 	if ch.nextCalls.Add(1) > 1 {
-		ch.call.logMisuse("it has called its next handler twice")
+		ch.call.logMisuse("it called the next handler twice")
 		writeResponse(w, ch.call.api.Refuse(errMiddlewareFailed))
 		return
 	}

@@ -24,7 +24,7 @@ type program struct {
 
 // errHasSequence tells a balancer to send a write again without a number.
 var errHasSequence = protocol.NewProblem(protocol.StatusSendAlone, "not_once",
-	"this route cannot recognise a repeated request: send it without "+protocol.HeaderSequence)
+	"this route cannot deduplicate retries; send the request without "+protocol.HeaderSequence)
 
 // Serve implements httpapi.Program.
 func (p *program) Serve(a *httpapi.API, x *httpserver.Exchange, r httpapi.ProgramRequest) {
@@ -86,7 +86,7 @@ func (p *program) callHandler(h http.Handler, w http.ResponseWriter, req *http.R
 	defer func() {
 		recovered := recover()
 		if !hasReturned && recovered != http.ErrAbortHandler {
-			p.node.Log().Error("a handler of the program panicked", zap.String("method", req.Method),
+			p.node.Log().Error("application handler panicked", zap.String("method", req.Method),
 				zap.String("pattern", req.Pattern), zap.Any("panic", recovered), zap.Stack("stack"))
 		}
 		finish(hasReturned)
@@ -96,4 +96,4 @@ func (p *program) callHandler(h http.Handler, w http.ResponseWriter, req *http.R
 }
 
 var errPanic = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
-	"the handler of this route has panicked; the node's log has the details")
+	"this route's handler panicked; see the node's log for details")

@@ -125,12 +125,12 @@ func (w *recorder) limitedMessage() ([]byte, error) {
 	message := w.message()
 	if w.isTooLong || len(w.head)+len(w.body) > w.limit {
 		return nil, protocol.NewProblem(http.StatusInternalServerError, "response_too_large",
-			fmt.Sprintf("the response of the handler has more than %d bytes, and nothing was written: "+
-				"respond with less, or use Handle for this route", w.limit))
+			fmt.Sprintf("the handler's response exceeded %d bytes, so nothing was written; "+
+				"send a smaller response or use Handle for this route", w.limit))
 	}
 	if w.isShort() {
 		return nil, protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
-			fmt.Sprintf("the handler has set Content-Length to %d, but its body has %d bytes, and nothing was written",
+			fmt.Sprintf("the handler set Content-Length to %d but sent %d bytes, so nothing was written",
 				w.length, w.written))
 	}
 	return message, nil

@@ -50,14 +50,14 @@ func (*txRoute) ServeHTTP(http.ResponseWriter, *http.Request) {}
 // so that a retry can succeed.
 type serverError string
 
-func (serverError) Error() string { return "the handler has failed" }
+func (serverError) Error() string { return "the handler failed" }
 
 var errSlowHandler = protocol.NewProblem(http.StatusServiceUnavailable, "timeout",
-	"the handler has not returned within "+txTimeout.String()+", and nothing was written")
+	"the handler did not return within "+txTimeout.String()+", so nothing was written")
 
 var errStuck = protocol.NewProblem(http.StatusInternalServerError, "handler_failed",
-	"too many earlier requests to this route have not returned from its handler: "+
-		"correct the program, and restart the node")
+	"too many earlier requests are stuck in this route's handler; "+
+		"fix the application and restart the node")
 
 // errShuttingDown makes a balancer send the request to another node.
 var errShuttingDown = fmt.Errorf("%w: %w", consensus.ErrNotApplied, consensus.ErrClosed)

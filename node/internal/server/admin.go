@@ -120,7 +120,7 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 		if r.Header.Get("Origin") != "" { // any website could make an operator's browser send this request
 			writeJSON(w, http.StatusForbidden, &admin.Error{
 				Code:    "forbidden",
-				Message: "browsers cannot change members: send the request without the header Origin",
+				Message: "browsers cannot change the membership; send the request without an Origin header",
 			})
 			return
 		}
@@ -160,7 +160,7 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 	if !hasRoom {
 		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
 			Code:    protocol.CodeOverloaded,
-			Message: "this node has no memory for another backup beside those that are running: try again later, or ask another node",
+			Message: "not enough memory for another concurrent backup; try again later or use another node",
 		})
 		return
 	}
@@ -174,10 +174,10 @@ func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 	// After a flush, each Write sends its data instead of keeping them in memory.
 	_ = http.NewResponseController(w).Flush()
 	if err := backup.Write(a.node.Context(), w, b.Lineage, b.State); err != nil {
-		a.node.Log().Info("a backup failed", zap.Uint64("index", b.State.Index()), zap.Error(err))
+		a.node.Log().Info("backup failed", zap.Uint64("index", b.State.Index()), zap.Error(err))
 		panic(http.ErrAbortHandler)
 	}
-	a.node.Log().Info("a backup was taken", zap.Uint64("index", b.State.Index()), zap.Int("keys", b.State.Len()))
+	a.node.Log().Info("backup completed", zap.Uint64("index", b.State.Index()), zap.Int("keys", b.State.Len()))
 }
 
 // takeBackup returns a state with every acknowledged write or, if isStale, whatever this node has.
@@ -230,17 +230,17 @@ var changeErrors = map[string]admin.Error{
 	"is_member":        {Status: http.StatusConflict, Message: "nothing was changed"},
 	"last_voter":       {Status: http.StatusConflict, Message: "the last voter cannot be removed"},
 	"no_majority":      {Status: http.StatusConflict, Message: "start the members that are down first"},
-	"change_under_way": {Status: http.StatusConflict, Message: "members change one at a time: try again shortly"},
+	"change_under_way": {Status: http.StatusConflict, Message: "another membership change is in progress; try again shortly"},
 	"old_versions":     {Status: http.StatusConflict, Message: "nothing was changed"},
 	"cannot_lead":      {Status: http.StatusConflict, Message: "leadership was not transferred"},
 	"too_many_names":   {Status: http.StatusConflict, Message: "nothing was changed"},
 	"not_restored":     {Status: http.StatusConflict, Message: "nothing was changed"},
-	"no_leader":        {Status: http.StatusServiceUnavailable, Message: "only the leader can do that, and this node found none in time"},
-	"shutting_down":    {Status: http.StatusServiceUnavailable, Message: "this node is shutting down: ask another node"},
-	"out_of_service":   {Status: http.StatusServiceUnavailable, Message: "this node is out of service: ask another node"},
-	"starting":         {Status: http.StatusServiceUnavailable, Message: "this node is starting: ask another node"},
-	"outcome_unknown":  {Status: http.StatusGatewayTimeout, Message: "the members may have changed: list them before you try again"},
-	"internal":         {Status: http.StatusInternalServerError, Message: "the node failed to change the members"},
+	"no_leader":        {Status: http.StatusServiceUnavailable, Message: "this operation requires a leader, and none was found in time"},
+	"shutting_down":    {Status: http.StatusServiceUnavailable, Message: "this node is shutting down; use another node"},
+	"out_of_service":   {Status: http.StatusServiceUnavailable, Message: "this node is out of service; use another node"},
+	"starting":         {Status: http.StatusServiceUnavailable, Message: "this node is starting; use another node"},
+	"outcome_unknown":  {Status: http.StatusGatewayTimeout, Message: "the membership may have changed; list the members before you try again"},
+	"internal":         {Status: http.StatusInternalServerError, Message: "failed to change the membership"},
 }
 
 // onlyAdmins returns a handler that rejects clients without the right admin. Clients of the socket

@@ -82,7 +82,7 @@ func TestAdminPortWithTLS(t *testing.T) {
 			t.Errorf("tls = %s, without TLS: %+v, want the code %q", mode, a, code)
 		}
 		c.Do("GET", "/kv/a", "")
-		if warns := strings.Contains(fmt.Sprint(c.Node.Status().Warnings), "since the start is 1:"); warns != (mode == certs.Both) {
+		if warns := strings.Contains(fmt.Sprint(c.Node.Status().Warnings), "since startup: 1."); warns != (mode == certs.Both) {
 			t.Errorf("tls = %s: got warnings %q, want the plain request counted in one: %v", mode, c.Node.Status().Warnings, !warns)
 		}
 		err := admin.At(addr, nil).Members(t.Context(), nil)

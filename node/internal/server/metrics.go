@@ -13,12 +13,12 @@ func (s *Server) registerMetrics() error {
 	if s.apiPort != nil && security.Certs != nil {
 		collectors = append(collectors, prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "dengine_plain_connections_total",
-			Help: "Connections of clients without TLS.",
+			Help: "Client connections without TLS.",
 		}, func() float64 { return float64(s.apiPort.Stats().Plain) }))
 	}
 	for _, c := range collectors {
 		if err := s.Metrics.Register(c); err != nil {
-			return fmt.Errorf("a metric of the program has the name of one of the node's: %w", err)
+			return fmt.Errorf("an application metric has the same name as a node metric: %w", err)
 		}
 	}
 	return nil

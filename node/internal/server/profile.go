@@ -37,7 +37,7 @@ func (a *adminServer) serveProfile(w http.ResponseWriter, r *http.Request) {
 		if err := pprof.StartCPUProfile(&profile); err != nil {
 			writeJSON(w, http.StatusConflict, &admin.Error{
 				Code:    "profile_under_way",
-				Message: a.node.Explain("a process takes one cpu profile at a time: try again in 10 s", err),
+				Message: a.node.Explain("a CPU profile is already in progress; try again in 10 s", err),
 			})
 			return
 		}

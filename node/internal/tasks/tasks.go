@@ -52,7 +52,7 @@ func NewGroup(node context.Context, log *zap.Logger) *Group {
 	g.ctx, g.cancel = context.WithCancel(node)
 	g.Failures = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "dengine_node_program_failures_total",
-		Help: "Errors and panics of the program's tasks, and panics of its OnCommit functions.",
+		Help: "Errors and panics in application tasks, plus panics in OnCommit functions.",
 	})
 	return g
 }
@@ -76,16 +76,16 @@ func (g *Group) Go(f func(context.Context)) {
 func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 	for {
 		var err error
-		hasReturned := g.Protect("a task of the program panicked", func() { err = f(ctx) })
+		hasReturned := g.Protect("application task panicked", func() { err = f(ctx) })
 		switch {
 		case !hasReturned:
 		case err == nil:
 			return
 		case ctx.Err() == nil:
-			g.log.Error("a task of the program failed", zap.Error(err))
+			g.log.Error("application task failed", zap.Error(err))
 			g.Failures.Inc()
 		case !errors.Is(err, context.Canceled): // the end of ctx is the likely cause, so this is no failure
-			g.log.Info("a task of the program ended with an error", zap.Error(err))
+			g.log.Info("application task stopped with an error", zap.Error(err))
 		}
 		if !clock.Sleep(ctx, restartPause) {
 			return
@@ -117,7 +117,7 @@ func (g *Group) Protect(message string, f func()) (hasReturned bool) {
 // function.
 func (g *Group) RunOnCommit(functions []func()) {
 	for _, f := range functions {
-		g.Protect("an OnCommit function of the program panicked", f)
+		g.Protect("OnCommit function panicked", f)
 	}
 }
 
@@ -153,7 +153,7 @@ func (g *Group) Finish() {
 }
 
 func (g *Group) warnOfRunningTask() {
-	g.log.Warn("the node stops although a task of the program still runs: tasks must return when their context ends",
+	g.log.Warn("stopping while an application task is still running; tasks must return when their context is cancelled",
 		zap.Duration("waited", time.Since(g.deadline)+StopTimeout))
 }
 

@@ -18,7 +18,7 @@ import (
 const maxTxnKeyBytes = 1 << 20
 
 // ErrReadOnly is the error of a write in a Tx that only reads.
-var ErrReadOnly = errors.New("a View, a Watch and the handler of a GET cannot write")
+var ErrReadOnly = errors.New("cannot write in a View, a Watch or a GET handler")
 
 // Tx is one run of a transaction's function. It reads one state, and collects the ranges that were
 // read and the writes. Package node documents the methods. Only one goroutine may use a Tx.
@@ -213,7 +213,7 @@ func (s *size) addChange(c *kv.Change) error {
 	case s.changes > kv.MaxTxnKeys:
 		return ErrTooManyKeys
 	case s.valueBytes > s.maxValueBytes:
-		return fmt.Errorf("transaction: %w: its values have more than %d bytes: write less at once, or raise max-value-bytes",
+		return fmt.Errorf("transaction: %w: its values exceed %d bytes; split the transaction or raise max-value-bytes",
 			input.ErrTooLarge, s.maxValueBytes)
 	case c.Kind == kv.ChangeDeletePrefix && len(c.Key) == 0: // all keys
 		return nil
@@ -222,12 +222,12 @@ func (s *size) addChange(c *kv.Change) error {
 }
 
 // ErrTooManyKeys is the error for a transaction that exceeds kv.MaxTxnKeys.
-var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, including those of deleted prefixes: write less at once",
+var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, counting those under deleted prefixes; split the transaction",
 	input.ErrTooLarge, kv.MaxTxnKeys)
 
 func (s *size) checkKeyBytes() error {
 	if s.keyBytes > maxTxnKeyBytes {
-		return fmt.Errorf("transaction: %w: its keys have more than %d bytes: use fewer keys at once",
+		return fmt.Errorf("transaction: %w: its keys exceed %d bytes; use fewer keys per transaction",
 			input.ErrTooLarge, maxTxnKeyBytes)
 	}
 	return nil
@@ -236,7 +236,7 @@ func (s *size) checkKeyBytes() error {
 // Check returns an error if a transaction exceeds a limit.
 func Check(t *kv.Txn, maxValueBytes int) error {
 	if len(t.Checks) > kv.MaxTxnKeys {
-		return fmt.Errorf("transaction: %w: it reads more than %d keys or ranges: read less at once",
+		return fmt.Errorf("transaction: %w: it reads more than %d keys or ranges; read fewer per transaction",
 			input.ErrTooLarge, kv.MaxTxnKeys)
 	}
 	s := size{maxValueBytes: maxValueBytes}
