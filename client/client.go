@@ -1,39 +1,39 @@
-// Package client uses the keys of a dengine cluster from another process: reads, transactions,
-// watches, locks and registrations. It needs only the standard library.
+// Package client is the Go client for dengine. It supports reads, transactions, watches, locks and
+// service registration, and depends only on the standard library.
 //
-// Make one [Client] for your program, and share it between goroutines:
+// Create a single [Client] and share it between goroutines:
 //
 //	db, err := client.New(client.Config{URLs: []string{"lb1:8080", "lb2:8080"}})
 //
-// Keys and values are strings, and may have any bytes. The example of the package, in
-// example_service_test.go, is a whole service with live settings, a lock and a counter.
+// Keys and values are strings and may contain arbitrary bytes. The package example
+// (example_service_test.go) is a complete service with live settings, a lock and a counter.
 //
 // # Failures and timeouts
 //
-// After a network error, or a status such as 429 or 503, the client repeats a request at the next
-// address. A write is executed once, however often it is repeated. So the caller sees no error when the
-// leader dies, and needs no retries of its own.
+// After a network error or a status such as 429 or 503, the client retries the request at the next
+// address. A write is executed only once, no matter how often it is retried. Callers therefore see no
+// error when the leader dies, and do not need their own retry logic.
 //
-// A call ends when its context ends, or after [Config.Timeout], whichever comes first. It then returns
-// [ErrUnavailable]. If a write may have been executed nevertheless, the error is also
-// [ErrOutcomeUnknown]. After any other error of the cluster, nothing was written.
+// A call fails with [ErrUnavailable] when its context is done or [Config.Timeout] expires, whichever
+// comes first. If a write may have been executed anyway, the error also matches [ErrOutcomeUnknown].
+// Any other error from the cluster means that nothing was written.
 //
-// The calls that wait have no timeout: [Client.Watch], [Client.Changes], [Client.Wait], [Client.Lock]
-// and [Client.Register]. They outlast outages until their context ends, and report a long outage as a
-// warning to the default logger of package log/slog.
+// The timeout does not apply to calls that block by design: [Client.Watch], [Client.Changes],
+// [Client.Wait], [Client.Lock] and [Client.Register]. They keep retrying through outages until their
+// context is done, and log a warning to the default log/slog logger if an outage persists.
 //
 // # Known limits
 //
-// A Client reads ca.crt once, so restart your program after the cluster has got a new CA.
+// A proxy that retries PUT and DELETE, as nginx does by default, can hide the fact that its first
+// attempt was executed. The write is still executed only once, but if the cluster then stays down, the
+// error may not match [ErrOutcomeUnknown]. Disable such retries; see docs/guides/balancers.md.
 //
-// A proxy that retries PUT and DELETE, as nginx does by default, can hide that its first attempt was
-// executed. The write is still executed only once, but if the cluster then stays down, the error can lack
-// [ErrOutcomeUnknown]. Turn such retries off; see docs/guides/balancers.md.
+// A Client reads ca.crt only once, so restart your application after changing the cluster's CA.
 //
-// The package shares its module with the servers. Your program links none of their dependencies, but
-// their versions take part in the version selection of your module.
+// This package is in the same module as the servers. Their dependencies are not linked into your
+// binary, but they do affect version selection in your module.
 //
-// docs/reference/api.md describes the HTTP API behind this package.
+// See docs/reference/api.md for the underlying HTTP API.
 package client
 
 import (
@@ -52,39 +52,40 @@ import (
 	"time"
 )
 
-// Config has the settings of a Client. The zero value connects to the cluster that the environment
-// names, or to the balancer on this machine.
+// Config configures a [Client]. The zero value connects to the cluster specified in the environment or,
+// failing that, to the balancer on this machine.
 type Config struct {
-	// URLs has addresses of balancers or nodes, each as HOST:PORT or as a URL. The default is the list
-	// in DENGINE_URL, separated by commas, or else 127.0.0.1:8080.
+	// URLs lists the balancers or nodes to connect to, each as HOST:PORT or a URL. It defaults to the
+	// comma-separated list in DENGINE_URL, or to 127.0.0.1:8080 if that is unset.
 	URLs []string
-	// Token is the secret of a token. The default is DENGINE_TOKEN.
+	// Token is the access token's secret. It defaults to DENGINE_TOKEN.
 	Token string
-	// Certs is a directory with ca.crt, whose CAs are trusted beside those of the system. With Certs,
-	// addresses without a scheme use TLS. The default is DENGINE_CERTS, unless Transport is set.
+	// Certs is a directory containing ca.crt, whose CAs are trusted in addition to the system's. If
+	// set, addresses without a scheme use TLS. It defaults to DENGINE_CERTS unless Transport is set.
 	Certs string
-	// Transport sends the requests, if they need another dialer or other settings for TLS. It
-	// excludes Certs. If it has the method CloseIdleConnections, the client calls that after a
-	// connection has failed. It must not retry requests. Writes sent through it cannot be withdrawn,
-	// so a write that times out while waiting for a leader fails with ErrOutcomeUnknown.
+	// Transport, if set, is used to send requests, for example with a custom dialer or TLS
+	// configuration. It cannot be combined with Certs and must not retry requests. If it has a
+	// CloseIdleConnections method, the client calls it after a connection fails. The client cannot
+	// withdraw a pending write through a custom transport, so a write that times out while waiting for
+	// a leader fails with ErrOutcomeUnknown.
 	Transport http.RoundTripper
-	// Timeout limits a call with all of its retries. The default is 15 s, which outlasts a failover
-	// and a slow cluster. A write is repeated for at most 5 minutes, because the cluster forgets it
-	// after 10.
+	// Timeout limits the total duration of a call, including retries. It defaults to 15 s, which is
+	// long enough for a failover or a slow cluster. Writes are never retried for more than 5 minutes,
+	// because the cluster only remembers them for 10.
 	Timeout time.Duration
-	// Consistency is that of Get, GetMany and List. The default is Linearizable, whatever the default
-	// of the cluster is. Locks, registrations, watches and Wait are always linearizable.
+	// Consistency applies to Get, GetMany and List. It defaults to Linearizable, regardless of the
+	// cluster's default. Locks, registrations, watches and Wait are always linearizable.
 	Consistency Consistency
 }
 
-// Consistency says how recent the result of a read is.
+// Consistency specifies how up to date the result of a read must be.
 type Consistency string
 
 const (
-	// Linearizable reads see every write that was acknowledged before they began.
+	// Linearizable reads see every write that was acknowledged before they started.
 	Linearizable Consistency = "linearizable"
-	// Eventual reads are cheaper, but may miss recent writes, also those of the same client. Do not use
-	// them for data that a lock guards.
+	// Eventual reads are cheaper but may miss recent writes, even the client's own. Do not use them for
+	// data protected by a lock.
 	Eventual Consistency = "eventual"
 )
 
@@ -103,7 +104,8 @@ type Client struct {
 	rotation    rotation
 }
 
-// New returns a client, or an error if a setting is invalid. It makes no connection.
+// New returns a client, or an error if the configuration is invalid. It does not connect to the
+// cluster.
 func New(cfg Config) (*Client, error) {
 	c := &Client{
 		token:       strings.TrimSpace(cmp.Or(cfg.Token, os.Getenv("DENGINE_TOKEN"))),

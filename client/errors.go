@@ -8,45 +8,47 @@ import (
 	"net/http"
 )
 
-// These errors are for [errors.Is].
+// Use [errors.Is] to check for these errors.
 var (
 	// ErrNotFound means that a key does not exist.
 	ErrNotFound = errors.New("the key does not exist")
-	// ErrConditionFailed means that a condition does not hold, and nothing was written. The field Failed
-	// of the Error lists the conditions.
+	// ErrConditionFailed means that a condition was not met and nothing was written. The Failed field
+	// of the accompanying Error lists the conditions that failed.
 	ErrConditionFailed = errors.New("a condition failed")
-	// ErrUnavailable means that no server has served the request before the timeout, or before the
-	// context ended. Unless the error is also ErrOutcomeUnknown, nothing was written.
+	// ErrUnavailable means that no server handled the request before the timeout expired or the context
+	// was done. Nothing was written unless the error also matches ErrOutcomeUnknown.
 	ErrUnavailable = errors.New("the cluster is unavailable")
-	// ErrOutcomeUnknown comes with ErrUnavailable, and means that the write may have been executed, or
-	// may still be. Read the key before you repeat a write that must not happen twice.
+	// ErrOutcomeUnknown accompanies ErrUnavailable when the write may have been executed or may yet be.
+	// Read the key before retrying a write that must not happen twice.
 	ErrOutcomeUnknown = errors.New("the outcome of the write is unknown")
-	// ErrLockHeld means that another client, or another goroutine, holds the lock.
+	// ErrLockHeld means that another client or goroutine holds the lock.
 	ErrLockHeld = errors.New("another client holds the lock")
-	// ErrLockLost means that another client may have held the lock before it was released.
+	// ErrLockLost means that the lock was lost before it was released, so another client may have
+	// acquired it.
 	ErrLockLost = errors.New("the lock was lost")
 )
 
 var errTooOld = errors.New("the position of the watch is too old")
 
-// Error is a server's refusal of a request. [errors.As] finds an *Error in the errors of this package.
+// Error is returned when a server rejects a request. Use [errors.As] to extract an *Error from the
+// errors that this package returns.
 type Error struct {
-	Status  int               // of HTTP
-	Code    string            // as in docs/reference/errors.md, such as "forbidden"; empty if the server is not dengine
-	Message string            // for people
-	Failed  []FailedCondition // with ErrConditionFailed: the conditions that do not hold
+	Status  int               // HTTP status code
+	Code    string            // such as "forbidden" (see docs/reference/errors.md); empty if the server is not dengine
+	Message string            // human-readable description
+	Failed  []FailedCondition // the failed conditions, for ErrConditionFailed
 }
 
-// FailedCondition is a condition of a transaction that does not hold.
+// FailedCondition describes a transaction condition that was not met.
 type FailedCondition struct {
 	Key  string
-	ETag uint64 // that the key has instead; 0 if the key does not exist
+	ETag uint64 // the key's actual ETag, or 0 if it does not exist
 }
 
 // Error returns the message, or the code if there is no message.
 func (e *Error) Error() string { return cmp.Or(e.Message, e.Code) }
 
-// Is reports whether target is the error of this package that stands for the code.
+// Is reports whether target is the sentinel error that corresponds to e.Code.
 func (e *Error) Is(target error) bool {
 	switch e.Code {
 	case "key_not_found":

@@ -16,7 +16,7 @@ import (
 	"github.com/dengine/dengine/client"
 )
 
-// A web service with live settings, a counter and a lock, which ends cleanly at SIGTERM.
+// A web service with live settings, a counter and a lock. It shuts down gracefully on SIGTERM.
 func Example() {
 	if err := runShop(); err != nil {
 		log.Fatal(err)
@@ -50,11 +50,11 @@ func runShop() error {
 	if ctx.Err() == nil {
 		return err
 	}
-	// The requests in progress end, and release their locks.
+	// Let in-flight requests finish and release their locks.
 	return server.Shutdown(context.Background())
 }
 
-// followSettings keeps the settings up to date until ctx ends.
+// followSettings keeps the settings up to date until ctx is done.
 func (s *shop) followSettings(ctx context.Context) error {
 	for items, err := range s.db.Watch(ctx, "shop/settings/") {
 		if err != nil {

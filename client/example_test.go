@@ -13,10 +13,10 @@ import (
 	"github.com/dengine/dengine/client"
 )
 
-// db is the program's client in these examples. ExampleNew shows how to make it.
+// db is the client used in these examples. ExampleNew shows how to create it.
 var db *client.Client
 
-// Make one client, and share it between goroutines. Without URLs, it reads DENGINE_URL.
+// Create one client and share it between goroutines. If URLs is empty, New reads DENGINE_URL.
 func ExampleNew() {
 	db, err := client.New(client.Config{URLs: []string{"lb1:8080", "lb2:8080"}, Timeout: 5 * time.Second})
 	if err != nil {
@@ -39,7 +39,7 @@ func ExampleClient_Get() {
 	}
 }
 
-// Both balances come from one state, so a transfer is either seen in both or in neither.
+// Both balances come from the same snapshot, so a transfer shows up in both or in neither.
 func ExampleClient_GetMany() {
 	items, err := db.GetMany(context.Background(), "balance/alice", "balance/bob")
 	if err != nil {
@@ -66,7 +66,7 @@ func ExampleClient_List() {
 	}
 }
 
-// A counter: a request that the client has to repeat counts once.
+// The counter is incremented only once, even if the client has to retry the request.
 func ExampleClient_Add() {
 	visits, err := db.Add(context.Background(), "visits", 1)
 	switch {
@@ -79,7 +79,7 @@ func ExampleClient_Add() {
 	}
 }
 
-// A transaction creates a user and counts it, unless the name or the address is taken.
+// Create a user and increment the user count in one transaction, unless the name or address is taken.
 func ExampleClient_Do() {
 	results, err := db.Do(context.Background(),
 		client.IfAbsent("users/alice"),
@@ -101,7 +101,7 @@ func ExampleClient_Do() {
 	}
 }
 
-// Compare and swap: append to a value, and begin again if another client was faster.
+// Compare-and-swap: append to a value, and start over if another client got there first.
 func ExampleIf() {
 	ctx := context.Background()
 	for {
@@ -119,7 +119,7 @@ func ExampleIf() {
 	}
 }
 
-// With the ETag 0, Wait blocks until the key exists.
+// With an ETag of 0, Wait blocks until the key exists.
 func ExampleClient_Wait() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -131,14 +131,14 @@ func ExampleClient_Wait() {
 	fmt.Println(item.Value)
 }
 
-// Live settings: the loop runs at once, and after each change, until SIGTERM or Ctrl-C. The example of
-// the package shares the settings with other goroutines.
+// Live settings: the loop body runs immediately and then after each change, until SIGTERM or Ctrl-C.
+// See the package example for how to share the settings with other goroutines.
 func ExampleClient_Watch() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	for flags, err := range db.Watch(ctx, "flags/") {
 		if err != nil {
-			log.Print("the watch has ended: ", err)
+			log.Print("watch stopped: ", err)
 			return
 		}
 		fmt.Println("checkout is", flags["flags/checkout"].Value)
@@ -160,7 +160,7 @@ func ExampleClient_Changes() {
 	}
 }
 
-// A job that waits for up to an hour for its turn.
+// A job that waits up to an hour for its turn.
 func ExampleClient_Lock() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
@@ -171,14 +171,15 @@ func ExampleClient_Lock() {
 	}
 	defer lock.Release()
 
-	// lock.Context ends if the lock is lost, and lock.Check keeps a late write from being executed.
+	// lock.Context is cancelled if the lock is lost, and lock.Check prevents a late write from being
+	// applied.
 	today := time.Now().UTC().Format(time.DateOnly)
 	if _, err := db.Do(lock.Context, lock.Check(), client.Put("report/last", today, 0)); err != nil {
 		log.Print(err)
 	}
 }
 
-// A job that is skipped while another process does it.
+// A job that is skipped if another process is already running it.
 func ExampleClient_TryLock() {
 	lock, err := db.TryLock(context.Background(), "cleanup", 10*time.Second)
 	if errors.Is(err, client.ErrLockHeld) {
@@ -194,8 +195,8 @@ func ExampleClient_TryLock() {
 	}
 }
 
-// Service discovery: the key exists until SIGTERM or Ctrl-C. Other programs watch the prefix
-// services/web/.
+// Service discovery: the key exists until SIGTERM or Ctrl-C. Other applications watch the services/web/
+// prefix.
 func ExampleClient_Register() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -205,6 +206,6 @@ func ExampleClient_Register() {
 		return
 	}
 	defer registration.Release()
-	fmt.Println("other programs can find this one now")
+	fmt.Println("registered")
 	<-ctx.Done()
 }

@@ -8,20 +8,20 @@ import (
 	"time"
 )
 
-// These percentages of the TTL count from the moment at which the last renewal was first sent.
+// Percentages of the TTL, measured from when the last renewal was first sent.
 const (
 	renewAt = 33
 	loseAt  = 80
 )
 
-// outagePause is the pause before a call that outlasts outages begins again.
+// outagePause is how long a blocking call waits before starting over during an outage.
 const outagePause = 250 * time.Millisecond
 
 var errReplaced = errors.New("the key expired or another client changed it")
 
-// lease is a key with a TTL that this client writes, renews and deletes: a lock or a registration.
-// Its writes do no harm if they are repeated. They have no Idempotency-Key, so that they go on when
-// the cluster has no room for more of those.
+// lease is a key with a TTL that this client writes, renews and deletes: a lock or a registration. Its
+// writes are safe to retry. They carry no Idempotency-Key, so they keep working when the deduplication
+// table is full.
 type lease struct {
 	client     *Client
 	key, value string
@@ -43,8 +43,8 @@ func (l *lease) timeAt(percent time.Duration) time.Time {
 	return l.renewed.Load().Add(l.ttl / 100 * percent)
 }
 
-// request returns a request with a deadline, and with limits with which a server that hangs leaves
-// time to renew the key at another.
+// request returns a request with the given deadline. Its limits leave time to renew the key at another
+// server if the first one hangs.
 func (l *lease) request(deadline time.Time) request {
 	return request{deadline: deadline, maxSilence: min(l.ttl/6, maxSilence)}
 }
@@ -66,7 +66,7 @@ func (l *lease) put(ctx context.Context, deadline time.Time, conditions ...Op) e
 	r := l.request(l.firstWriteDeadline(deadline))
 	results, err := l.client.transact(ctx, r, append(conditions, Put(l.key, l.value, l.ttl))...)
 	if err != nil {
-		// A repeated put fails its condition if the first one was executed.
+		// A retried put fails its condition if the first attempt was executed.
 		l.isInDoubt = l.isInDoubt || errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrConditionFailed)
 		return err
 	}
@@ -118,7 +118,7 @@ func (l *lease) renew(ctx context.Context) error {
 		case errors.Is(err, ErrConditionFailed):
 			return errReplaced
 		case !sleep(ctx, l.request(deadline).maxSilence/pausesPerLimit):
-			return fmt.Errorf("the key was not renewed in time: %v", err) // a loss is no ErrUnavailable
+			return fmt.Errorf("the key was not renewed in time: %v", err) // a loss must not match ErrUnavailable
 		}
 	}
 }
@@ -153,8 +153,8 @@ func (l *lease) abandon(ctx context.Context) {
 // cleanupTime returns how long the deletion of the key may take.
 func (l *lease) cleanupTime() time.Duration { return min(l.client.timeout, 5*time.Second) }
 
-// withCleanupTime returns a context that ends cleanupTime after ctx. A put that is canceled can still
-// be executed, so only its response tells whether there is a key to delete.
+// withCleanupTime returns a context that is cancelled cleanupTime after ctx is. A put that is canceled
+// can still be executed, so only its response tells whether there is a key to delete.
 func (l *lease) withCleanupTime(ctx context.Context) (context.Context, context.CancelFunc) {
 	late, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	go func() {

@@ -10,43 +10,44 @@ import (
 	"time"
 )
 
-// Lock is a lock that this client has taken. A goroutine renews it after each third of its TTL,
-// until Release. A Lock stands for one acquisition: to take the lock again, or in another goroutine,
-// call [Client.Lock] again. Its methods are safe for concurrent use.
+// Lock is a lock held by this client. A background goroutine renews it every third of its TTL until
+// Release is called. A Lock represents a single acquisition: to acquire the lock again, or from another
+// goroutine, call [Client.Lock] again. Its methods are safe for concurrent use.
 //
-// A process that is paused can go on after it has lost its lock. So add Check to each write that
-// the lock guards, and pass ETag to other systems.
+// A paused process can resume without knowing that it has lost the lock. To guard against this, add
+// Check to every write that the lock protects, and pass ETag to external systems.
 type Lock struct {
-	// ETag is that of the lock's key. It grows with each holder, so it is a fencing token.
-	// Systems that store it need all 64 bits.
+	// ETag is the ETag of the lock's key. It increases with each new holder, so it can be used as a
+	// fencing token. Systems that store it must keep all 64 bits.
 	ETag uint64
-	// Context ends with Release, or when the lock is lost: its cause is then ErrLockLost. A lock is
-	// lost if its key has changed, or was not renewed for 80 % of the TTL. Time in which the machine was
-	// suspended may not count, so after a resume the loss may only be noticed at the next renewal.
+	// Context is cancelled when the lock is released or lost. If it was lost, the cause is ErrLockLost.
+	// A lock is lost if its key changes or it goes unrenewed for 80% of the TTL. Time spent with the
+	// machine suspended may not count, so after a resume the loss may go unnoticed until the next
+	// renewal.
 	Context context.Context
 
 	lease   *lease
 	release func() error
 }
 
-// Lock blocks until it has taken the lock with a name, which is the key locks/NAME. The caller must
-// call [Lock.Release]. If the holder dies, the lock expires after ttl, which is at least a second; 10 s
-// suits most uses. Lock needs the rights to read and to write the key.
+// Lock blocks until it acquires the named lock, which is stored under the key locks/NAME. The caller
+// must call [Lock.Release]. If the holder dies, the lock expires after ttl, which must be at least a
+// second; 10 s suits most uses. Lock requires read and write permission on the key.
 //
-// The lock excludes goroutines of the same process too, and is not reentrant. Waiting clients have no
-// order.
+// The lock is not reentrant, and also excludes other goroutines in the same process. Waiters acquire it
+// in no particular order.
 //
-// Lock outlasts outages. When ctx ends, it returns the context's error, together with [ErrLockHeld]
-// or [ErrUnavailable]. ctx limits only this call, and not the time for which the lock is held. If ctx
-// ends during the write that takes the lock, Lock undoes that write first, for at most 5 s or the
-// client's timeout.
+// Lock keeps retrying through outages. If ctx is done first, it returns the context's error together
+// with [ErrLockHeld] or [ErrUnavailable]. ctx applies only to this call and does not limit how long the
+// lock is held. If ctx is done while the write that acquires the lock is in flight, Lock spends up to 5
+// s (or the client's timeout, if shorter) undoing that write before it returns.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
 	return c.lock(ctx, name, ttl, (*lease).acquire)
 }
 
-// TryLock is [Client.Lock] for a caller that does not wait. It returns [ErrLockHeld] if another client
-// holds the lock. It returns [ErrUnavailable] after the client's timeout, or already after 5 s if it
-// cannot even read the lock's key.
+// TryLock is like [Client.Lock] but returns [ErrLockHeld] instead of waiting if another client holds
+// the lock. It returns [ErrUnavailable] after the client's timeout, or after just 5 s if it cannot even
+// read the lock's key.
 func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
 	return c.lock(ctx, name, ttl, func(l *lease, ctx, late context.Context) error {
 		_, err := l.try(ctx, late, min(c.timeout, maxSilence), c.timeout)
@@ -54,9 +55,10 @@ func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*
 	})
 }
 
-// lock takes a lock with a function, whose puts end with late, and whose other requests end with ctx.
+// lock acquires a lock using the given function, whose puts use late as their context and whose other
+// requests use ctx.
 func (c *Client) lock(ctx context.Context, name string, ttl time.Duration, take func(l *lease, ctx, late context.Context) error) (*Lock, error) {
-	host, _ := os.Hostname() // only for people that read the key
+	host, _ := os.Hostname() // purely informational
 	holder := fmt.Sprintf("process %d on %s (%s)", os.Getpid(), host, rand.Text())
 	l, err := c.newLease("locks/"+name, holder, ttl)
 	if err != nil {
@@ -104,7 +106,7 @@ func (l *lease) acquire(ctx, late context.Context) error {
 	return fmt.Errorf("%w: %w", ctx.Err(), obstacle)
 }
 
-// awaitChange blocks until the key has another ETag. Unlike Client.Wait, it reports an outage.
+// awaitChange blocks until the key has a different ETag. Unlike Client.Wait, it reports an outage.
 func (l *lease) awaitChange(ctx context.Context, etag uint64) error {
 	for {
 		r := request{deadline: time.Now().Add(maxWait + 3*endlessSilence)}
@@ -173,16 +175,16 @@ func hold(ctx context.Context, l *lease) *Lock {
 	return &Lock{ETag: l.etag, Context: held, lease: l, release: sync.OnceValue(release)}
 }
 
-// Check returns the condition for [Client.Do] that this client still holds the lock.
+// Check returns a condition for [Client.Do] that is met only if this client still holds the lock.
 func (l *Lock) Check() Op { return If(l.lease.key, l.lease.etag) }
 
-// Expiry returns the earliest time at which the lock can expire, unless it is renewed again. After a
-// loss, work that has ended by then does not overlap with that of the next holder, unless a client has
+// Expiry returns the earliest time at which the lock can expire if it is not renewed again. Even after
+// the lock is lost, work that finishes by then cannot overlap with the next holder's, unless a client
 // deleted the key.
 func (l *Lock) Expiry() time.Time { return l.lease.timeAt(100) }
 
-// Release ends the renewals and deletes the key, within 5 s or the client's timeout. It returns
-// [ErrLockLost] if the lock was lost before. After any other error, the lock was renewed in time, and
-// its key will expire. No error undoes a write that has succeeded with [Lock.Check]. Further calls
-// return the same result.
+// Release stops renewing the lock and deletes its key, taking at most 5 s or the client's timeout,
+// whichever is shorter. It returns [ErrLockLost] if the lock had already been lost. Any other error
+// means that the lock was renewed in time but its key has been left to expire. Writes that succeeded
+// with [Lock.Check] stand regardless of the error. Subsequent calls return the same result.
 func (l *Lock) Release() error { return l.release() }

@@ -13,11 +13,11 @@ import (
 	"time"
 )
 
-// Item is a key with its value.
+// Item is a key and its value.
 type Item struct {
 	Key, Value string
-	// ETag is the revision of the value, which grows with each write of the cluster. Pass it to If
-	// to write the key only if it has not changed since.
+	// ETag is the value's revision. Revisions increase with every write to the cluster. Pass it to If
+	// to write the key only if it has not changed since it was read.
 	ETag uint64
 }
 
@@ -50,7 +50,7 @@ type page struct {
 	More          bool
 }
 
-// Get reads a key. If the key does not exist, it returns [ErrNotFound], and an item with the ETag 0.
+// Get reads a key. If the key does not exist, it returns [ErrNotFound] and an item whose ETag is 0.
 func (c *Client) Get(ctx context.Context, key string) (Item, error) {
 	return found(c.get(ctx, request{}, c.consistency, key))
 }
@@ -63,8 +63,8 @@ func found(it Item, err error) (Item, error) {
 	return it, err
 }
 
-// GetMany reads up to 1,000 keys from one state of the cluster. The map lacks the keys that do not
-// exist.
+// GetMany reads up to 1,000 keys from a consistent snapshot. Keys that do not exist are omitted from
+// the map.
 func (c *Client) GetMany(ctx context.Context, keys ...string) (map[string]Item, error) {
 	items := make(map[string]Item, len(keys))
 	if len(keys) == 0 {
@@ -111,11 +111,11 @@ func (c *Client) read(ctx context.Context, r request, level Consistency, keys ..
 	return p.Items, nil
 }
 
-// Wait blocks until a key has another ETag than etag, and returns the key as [Client.Get] does: the
-// error is [ErrNotFound] if the key was deleted or has expired. With the ETag 0, Wait blocks until the
-// key exists. It outlasts outages, and returns the context's error when ctx ends.
+// Wait blocks until the key's ETag differs from etag, then returns the key like [Client.Get]. It
+// returns [ErrNotFound] if the key was deleted or expired. If etag is 0, Wait blocks until the key
+// exists. It keeps retrying through outages, and returns the context's error when ctx is done.
 func (c *Client) Wait(ctx context.Context, key string, etag uint64) (Item, error) {
-	// A poll that the deadline ends cannot tell a hung server from a key that stays the same, but a read can.
+	// A poll cut short by the deadline cannot tell a hung server from an unchanged key, but a read can.
 	if end, ok := ctx.Deadline(); ok && time.Until(end) < maxWait+2*endlessSilence {
 		it, err := c.get(ctx, request{deadline: end}, Linearizable, key)
 		if err == nil && it.ETag != etag {
@@ -157,8 +157,9 @@ func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint6
 	return it, nil
 }
 
-// List returns all keys with a prefix, in byte order. It reads them in pages of up to 1,000 keys,
-// each from one state of the cluster. The timeout applies to each page. An error is the last element.
+// List returns an iterator over all keys with the given prefix, in byte order. It fetches them in pages
+// of up to 1,000 keys. Each page is a consistent snapshot, and the timeout applies to each page
+// separately. Iteration stops after the first error.
 func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[Item, error] {
 	return func(yield func(Item, error) bool) {
 		query := "prefix=" + url.QueryEscape(prefix)

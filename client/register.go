@@ -8,26 +8,26 @@ import (
 	"time"
 )
 
-// Registration is a key that a goroutine keeps present, until Release.
+// Registration is a key that a background goroutine keeps alive until Release is called.
 type Registration struct {
 	release func() error
 }
 
-// Register blocks until it has written a key, and then keeps the key present in the background. The
-// caller must call [Registration.Release]. If the process dies, the key expires after ttl, which is at
-// least a second. If the key expires during an outage, or is changed, it is written again. So each
-// process needs a key of its own: two processes would keep replacing each other's value.
+// Register blocks until it has written the key, then keeps it alive in the background. The caller must
+// call [Registration.Release]. If the process dies, the key expires after ttl, which must be at least a
+// second. If the key is modified, or expires during an outage, it is rewritten. Each process therefore
+// needs its own key; two processes sharing one would keep overwriting each other's value.
 //
-// Register outlasts outages. It returns an error if ctx ends first, or if the cluster refuses the key:
-// it needs the rights to read and to write the key. ctx limits only this call, and not the time for
-// which the key is kept. If ctx ends during the write, Register undoes that write first, for at most
-// 5 s or the client's timeout.
+// Register keeps retrying through outages. It returns an error if ctx is done first or the cluster
+// rejects the key. It requires read and write permission on the key. ctx applies only to this call and
+// does not limit how long the key is kept alive. If ctx is done while the write is in flight, Register
+// spends up to 5 s (or the client's timeout, if shorter) undoing that write before it returns.
 func (c *Client) Register(ctx context.Context, key, value string, ttl time.Duration) (*Registration, error) {
 	l, err := c.newLease(key, value, ttl)
 	if err != nil {
 		return nil, err
 	}
-	// Without the right to read, the put would succeed, and each renewal fail.
+	// Without read permission, the put would succeed but every renewal would fail.
 	if _, err := c.get(ctx, request{isEndless: true}, Linearizable, key); err != nil {
 		return nil, err
 	}
@@ -46,7 +46,8 @@ func (c *Client) Register(ctx context.Context, key, value string, ttl time.Durat
 	})}, nil
 }
 
-// register writes the key, and outlasts outages until ctx ends. Its puts end with late.
+// register writes the key, retrying through outages until ctx is done. Its puts use late as their
+// context.
 func (l *lease) register(ctx, late context.Context) error {
 	warned := time.Now()
 	for ctx.Err() == nil {
@@ -77,6 +78,7 @@ func (l *lease) keepRegistered(ctx context.Context) error {
 	return nil
 }
 
-// Release ends the renewals and deletes the key, within 5 s or the client's timeout. After an error, the
-// key will expire. Further calls return the same result.
+// Release stops renewing the key and deletes it, taking at most 5 s or the client's timeout, whichever
+// is shorter. If it returns an error, the key is left to expire. Subsequent calls return the same
+// result.
 func (r *Registration) Release() error { return r.release() }

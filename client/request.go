@@ -14,13 +14,13 @@ import (
 
 // DESIGN.md explains these limits.
 const (
-	maxWait         = 3 * time.Second        // of one read that waits for a change
-	minSilence      = 100 * time.Millisecond // the least time without a byte after which an attempt fails
-	maxSilence      = 5 * time.Second        // the most time for that, in a first attempt
-	endlessSilence  = 3 * time.Second        // that time for an endless request, after its wait
+	maxWait         = 3 * time.Second        // duration of one long poll
+	minSilence      = 100 * time.Millisecond // lower bound on how long an attempt may go without progress
+	maxSilence      = 5 * time.Second        // upper bound on the same, for a first attempt
+	endlessSilence  = 3 * time.Second        // the same limit for an endless request, on top of its wait
 	maxWriteRetry   = 5 * time.Minute        // half of the default idempotency-window
 	firstPause      = 10 * time.Millisecond
-	pausesPerLimit  = 10              // the longest pause between attempts is this part of the limit for silence
+	pausesPerLimit  = 10              // pauses between attempts are capped at the silence limit divided by this
 	warningInterval = 5 * time.Second // between the warnings about an outage, and before the first one
 )
 
@@ -32,8 +32,8 @@ type request struct {
 	idempotencyKey string            // the same for all attempts; may be empty
 	ifNoneMatch    uint64            // an ETag, or 0
 	wait           time.Duration     // how long the server may wait for a change
-	deadline       time.Time         // of all attempts; zero: after the client's timeout
-	isEndless      bool              // the request has no deadline, and is repeated until its context ends
+	deadline       time.Time         // for all attempts; if zero, the client's timeout applies
+	isEndless      bool              // the request has no deadline and is retried until its context is done
 	maxSilence     time.Duration     // caps the first attempt's silence; defaults to maxSilence
 	silence        time.Duration     // how long the next attempt may go without progress
 	transport      http.RoundTripper // for the next attempt
@@ -77,13 +77,13 @@ func (c *Client) withLimits(ctx context.Context, r request) request {
 	return r
 }
 
-// send tries a request at one server after the other, until one decides it. Each status but 200
-// and 304 is an error.
+// send tries each server in turn until one gives a definitive response. Any status other than 200 or
+// 304 is an error.
 func (c *Client) send(ctx context.Context, r request) (response, error) {
 	began := time.Now()
 	r = c.withLimits(ctx, r)
 	maxPause := r.silence / pausesPerLimit
-	minTime := maxPause // of a further attempt
+	minTime := maxPause // the least time that makes another attempt worthwhile
 	warned := began
 	untrusted := 0 // attempts in a row that have met a bad certificate
 	hasAskedAgain := false
@@ -113,7 +113,7 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 			if doubt == nil || settlesWrite(resp) {
 				return resp, err
 			}
-			// A series stores the refusal by the quota, and one more attempt shows whether it has.
+			// In a series, a quota rejection is stored, so one more attempt shows whether it is final.
 			if resp.status != http.StatusInsufficientStorage || hasAskedAgain {
 				break
 			}
@@ -143,7 +143,7 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 		if !pauseBeforeRetry(ctx, r, pause, minTime) {
 			break
 		}
-		// The wall clock goes on while the host sleeps.
+		// The wall clock keeps running while the host sleeps.
 		if mayBeForgotten := r.isWrite && time.Since(began.Round(0)) > maxWriteRetry; mayBeForgotten {
 			break
 		}
@@ -172,7 +172,7 @@ func pauseBeforeRetry(ctx context.Context, r request, pause, minTime time.Durati
 	return false
 }
 
-// unavailable returns the error of a request that no server has decided.
+// unavailable returns the error for a request that got no definitive response.
 func unavailable(ctx context.Context, last, doubt error) error {
 	cause := cmp.Or(doubt, last, ctx.Err())
 	// The message of a later refusal would say that the write was not executed, so only its code is shown.
@@ -220,7 +220,8 @@ func settlesWrite(resp response) bool {
 	return isStored || refusal(resp).Code == "bad_request"
 }
 
-// warn logs an outage that a call outlasts, unless less than warningInterval has passed since last.
+// warn logs that a call is retrying through an outage, unless less than warningInterval has passed
+// since last.
 func warn(ctx context.Context, last *time.Time, err error) {
 	if ctx.Err() == nil && time.Since(*last) >= warningInterval {
 		*last = time.Now()

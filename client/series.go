@@ -7,28 +7,29 @@ import (
 	"sync"
 )
 
-// series gives idempotency keys to writes that follow each other. The cluster remembers only the last
-// write of a series, so a series must have one write at a time.
+// series generates idempotency keys for consecutive writes. The cluster remembers only the last write
+// in a series, so a series must have at most one write in flight.
 type series struct {
 	id     string
 	number uint64 // of the last write
 }
 
-// nextKey returns the idempotency key for a new write. Its random end tells the write from an equal
-// one of a process that was cloned with this series.
+// nextKey returns the idempotency key for a new write. Its random suffix distinguishes the write from
+// an identical one made by a clone of this process.
 func (s *series) nextKey() string {
 	s.number++
 	return "dengine-series:" + s.id + ":" + strconv.FormatUint(s.number, 10) + ":" + rand.Text()[:10]
 }
 
-// seriesPool has the series that no write uses now. A sync.Pool would drop them at garbage
-// collections, and each new series takes room in the cluster.
+// seriesPool holds the idle series. A sync.Pool would drop them during garbage collection, and each new
+// series takes up space in the cluster.
 type seriesPool struct {
 	mu   sync.Mutex
 	idle []*series
 }
 
-// idleSeries belongs to the process, so that a program may also make a Client for each write.
+// idleSeries is process-wide, so series are reused even if an application creates a Client for each
+// write.
 var idleSeries seriesPool
 
 // take returns the series that was used last, or a new one.
@@ -43,8 +44,9 @@ func (p *seriesPool) take() *series {
 	return s
 }
 
-// put returns a series to the pool after its write has ended with err. That includes an unknown outcome,
-// so that an outage starts no new series: the next write makes the cluster refuse late copies.
+// put returns a series to the pool after its write has finished with err. That includes an unknown
+// outcome, so that an outage does not create new series: the next write makes the cluster refuse late
+// copies.
 func (p *seriesPool) put(s *series, err error) {
 	if refused, ok := errors.AsType[*Error](err); ok && refused.Code == "idempotency_key_reused" {
 		return // a clone of this process uses the series too

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// connectTimeout ends a dial or a TLS handshake, which net/http continues after their request has
-	// ended.
+	// connectTimeout limits a dial or TLS handshake, which net/http continues even after the request is
+	// cancelled.
 	connectTimeout = 10 * time.Second
 	// addressDelay is the head start of one address of a name over the next (RFC 8305, section 5).
 	addressDelay = 250 * time.Millisecond
@@ -67,7 +67,7 @@ type conn struct {
 }
 
 // dialFirst dials each address once the previous one has failed or has had addressDelay, and returns
-// the first connection, or else the first error. The other dials end with ctx.
+// the first connection, or else the first error. The other dials are cancelled with ctx.
 func dialFirst(ctx context.Context, network string, addresses []string) (net.Conn, error) {
 	type result struct {
 		conn net.Conn

@@ -13,14 +13,16 @@ import (
 // restartPause keeps a watch from reading all keys in a tight loop, if each position is too old.
 const restartPause = 100 * time.Millisecond
 
-// Watch returns all keys with a prefix: at once, and after each change. Each time, the map is one
-// state of the cluster, but states in between may be skipped. Only changes are transferred.
+// Watch returns an iterator that yields all keys with the given prefix, first immediately and then
+// after each change. Each map is a consistent snapshot, but intermediate states may be skipped. Only
+// the changes are sent over the network.
 //
-// The map is the same one each time, and is updated between the runs of the loop's body. Do not
-// change it, and use [maps.Clone] to keep a state or to pass it to another goroutine.
+// The same map is yielded every time and is updated in place between iterations. Do not modify it. Use
+// [maps.Clone] to keep a snapshot or pass one to another goroutine.
 //
-// Watch outlasts outages, and leaves a server that hangs within about 6 s. Its last element is an
-// error: the context's when ctx ends, or an [Error] if the cluster refuses the read.
+// Watch keeps retrying through outages, and switches away from a hung server within about 6 s. The last
+// element it yields is an error: the context's error when ctx is done, or an [Error] if the cluster
+// rejects the read.
 func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[map[string]Item, error] {
 	return func(yield func(map[string]Item, error) bool) {
 		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}
@@ -28,16 +30,16 @@ func (c *Client) Watch(ctx context.Context, prefix string) iter.Seq2[map[string]
 	}
 }
 
-// Change is a key that differs from the previous state of a watch.
+// Change describes a key that has changed since a watch's previous state.
 type Change struct {
 	Item
-	// Deleted means that the key was deleted or has expired. The item then has only its Key.
+	// Deleted is true if the key was deleted or expired, in which case only Key is set.
 	Deleted bool
 }
 
-// Changes is [Client.Watch] for a caller that needs to know what has changed. It returns all keys
-// with a prefix, and then each time the keys that differ from the previous state, in byte order. The
-// slices belong to the caller.
+// Changes is like [Client.Watch] but reports which keys changed. It first yields all keys with the
+// prefix, and from then on only those that differ from the previous state, in byte order. The caller
+// may keep or modify the slices.
 func (c *Client) Changes(ctx context.Context, prefix string) iter.Seq2[[]Change, error] {
 	return func(yield func([]Change, error) bool) {
 		w := watcher{client: c, prefix: prefix, items: map[string]Item{}}

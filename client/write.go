@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// Op is a condition or a write of a transaction. See [Client.Do].
+// Op is a condition or a write in a transaction. See [Client.Do].
 type Op struct {
 	name  string // of the key's field in POST /kv/txn: "key" for a condition, or the kind of write
 	key   string
@@ -36,16 +36,17 @@ func (op Op) element() string {
 
 func toBase64(text string) string { return base64.StdEncoding.EncodeToString([]byte(text)) }
 
-// Result is the result of one write of a transaction.
+// Result is the result of a single write in a transaction.
 type Result struct {
-	Key     string // the key or the prefix of the write
-	ETag    uint64 // of Put and Add: the key's new ETag; unspecified for other writes
-	Sum     int64  // of Add: the key's new value
-	Deleted int    // of DeletePrefix: the number of keys that were deleted
+	Key     string // the key or prefix that was written
+	ETag    uint64 // for Put and Add, the key's new ETag; unspecified for other writes
+	Sum     int64  // for Add, the key's new value
+	Deleted int    // for DeletePrefix, the number of keys deleted
 }
 
-// If is the condition that a key has an ETag. It needs the right to read the key. With the ETag 0, it
-// is [IfAbsent], so the item from [Client.Get] makes a valid condition also after [ErrNotFound].
+// If returns a condition that the key has the given ETag. It requires read permission on the key. An
+// ETag of 0 is equivalent to [IfAbsent], so the item returned by [Client.Get] makes a valid condition
+// even after [ErrNotFound].
 func If(key string, etag uint64) Op {
 	if etag == 0 {
 		return Op{name: "key", key: key, rest: `,"exists":false`}
@@ -53,52 +54,55 @@ func If(key string, etag uint64) Op {
 	return Op{name: "key", key: key, rest: `,"etag":"` + strconv.FormatUint(etag, 10) + `"`}
 }
 
-// IfAbsent is the condition that a key does not exist. It needs the right to read the key.
+// IfAbsent returns a condition that the key does not exist. It requires read permission on the key.
 func IfAbsent(key string) Op { return If(key, 0) }
 
-// Put stores a value. The key expires after ttl, which is at least a second, or never if ttl is 0.
-// The result has the new ETag.
+// Put returns a write that stores a value. The key expires after ttl, which must be at least a second,
+// or never if ttl is 0. The result contains the new ETag.
 func Put(key, value string, ttl time.Duration) Op {
 	return Op{name: "put", key: key, value: value, ttl: ttl}
 }
 
-// Delete removes a key, if it exists.
+// Delete returns a write that removes a key if it exists.
 func Delete(key string) Op { return Op{name: "delete", key: key} }
 
-// DeletePrefix removes all keys with a prefix. The result has their number.
+// DeletePrefix returns a write that removes all keys with the given prefix. The result contains the
+// number of keys removed.
 func DeletePrefix(prefix string) Op { return Op{name: "delete_prefix", key: prefix} }
 
-// Add adds n to a decimal value. A missing key counts as 0. The result has the sum and the new ETag.
+// Add returns a write that adds n to a key's decimal value. A missing key counts as 0. The result
+// contains the sum and the new ETag.
 func Add(key string, n int64) Op { return AddWithTTL(key, n, 0) }
 
-// AddWithTTL is like [Add], but if it creates the key, the key expires after ttl, which is at least a
-// second, or never if ttl is 0. An existing key keeps its TTL, or stays permanent.
+// AddWithTTL is like [Add], but if it creates the key, the key expires after ttl, which must be at
+// least a second, or never if ttl is 0. An existing key keeps its TTL or stays permanent.
 func AddWithTTL(key string, n int64, ttl time.Duration) Op {
 	return Op{name: "add", key: key, ttl: ttl, rest: `,"by":` + strconv.FormatInt(n, 10)}
 }
 
-// Put stores a value, and returns its ETag. The key expires after ttl, which is at least a second, or
-// never if ttl is 0. The errors are those of [Client.Do].
+// Put stores a value and returns its ETag. The key expires after ttl, which must be at least a second,
+// or never if ttl is 0. See [Client.Do] for possible errors.
 func (c *Client) Put(ctx context.Context, key, value string, ttl time.Duration) (etag uint64, err error) {
 	result, err := c.doOne(ctx, Put(key, value, ttl))
 	return result.ETag, err
 }
 
-// Delete removes a key, if it exists. The errors are those of [Client.Do].
+// Delete removes a key if it exists. See [Client.Do] for possible errors.
 func (c *Client) Delete(ctx context.Context, key string) error {
 	_, err := c.Do(ctx, Delete(key))
 	return err
 }
 
-// DeletePrefix removes all keys with a prefix in one step, and returns their number. The errors are
-// those of [Client.Do].
+// DeletePrefix atomically removes all keys with the given prefix and returns how many there were. See
+// [Client.Do] for possible errors.
 func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted int, err error) {
 	result, err := c.doOne(ctx, DeletePrefix(prefix))
 	return result.Deleted, err
 }
 
-// Add adds n to the decimal value of a key, and returns the sum. A missing key counts as 0. The errors
-// are those of [Client.Do], with the code "not_a_number" for another value or an overflow.
+// Add adds n to a key's decimal value and returns the sum. A missing key counts as 0. If the value is
+// not a number or the sum overflows, Add fails with the code "not_a_number". See [Client.Do] for other
+// errors.
 func (c *Client) Add(ctx context.Context, key string, n int64) (sum int64, err error) {
 	return c.AddWithTTL(ctx, key, n, 0)
 }
@@ -117,15 +121,15 @@ func (c *Client) doOne(ctx context.Context, write Op) (Result, error) {
 	return results[0], nil
 }
 
-// Do executes writes in their order, as one step and once, if all conditions hold. It returns a
-// result for each write, and none for a condition.
+// Do runs a transaction. If all conditions are met, it executes the writes in order, atomically and
+// exactly once. It returns one result per write; conditions do not produce results.
 //
-// If a condition does not hold, the error is [ErrConditionFailed], and its [Error] lists the
-// conditions. After [ErrOutcomeUnknown], the writes may have been executed. After another
-// [ErrUnavailable] or [Error], nothing was written.
+// If a condition is not met, Do returns [ErrConditionFailed], and the [Error] lists the failed
+// conditions. [ErrOutcomeUnknown] means that the writes may have been executed. Any other
+// [ErrUnavailable] or [Error] means that nothing was written.
 //
-// For a bulk import, pass hundreds of writes to each call. That takes far less CPU time per write than
-// calling [Client.Put] for each.
+// For bulk imports, pass hundreds of writes to each call. This uses far less CPU time per write than
+// calling [Client.Put] for each one.
 func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
 	s := idleSeries.take()
 	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey()}, ops...)

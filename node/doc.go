@@ -1,6 +1,6 @@
-// Package node makes a Go program a highly available service. Each copy of the program is a node of
-// a Raft cluster, with a replicated key-value store inside. The program adds HTTP routes that run in
-// transactions:
+// Package node turns a Go program into a highly available service. Each instance of the program is a
+// node in a Raft cluster and embeds a replicated key-value store. The application adds HTTP routes that
+// run in transactions:
 //
 //	func main() { node.Main(routes) }
 //
@@ -10,9 +10,9 @@
 //		})
 //	}
 //
-// "dengine-up --node-cmd ./program" runs three copies behind a balancer. If the leader dies, no
-// client of a [Node.HandleTx] route gets an error, and each request is executed once. A write to an
-// ordinary [Node.Handle] route can end with an unknown outcome instead.
+// "dengine-up --node-cmd ./program" runs three instances behind a balancer. If the leader dies, clients
+// of [Node.HandleTx] routes see no errors, and each request is executed exactly once. Writes to
+// ordinary [Node.Handle] routes, by contrast, can fail with an unknown outcome.
 //
-// docs/guides/go-service.md is the guide, and package nodetest runs a cluster in a test.
+// See docs/guides/go-service.md for a guide, and package nodetest for running a cluster in tests.
 package node

@@ -10,7 +10,7 @@ import (
 	"github.com/dengine/dengine/node"
 )
 
-// open starts a cluster of one node. stop ends the node and removes its data.
+// open starts a single-node cluster. stop shuts the node down and removes its data.
 func open() (n *node.Node, stop func()) {
 	dir, err := os.MkdirTemp("", "example-")
 	if err != nil {
@@ -52,7 +52,7 @@ func ExampleNode_WhileLeading() {
 	n, stop := open()
 	defer stop()
 	n.WhileLeading(func(ctx context.Context) error {
-		return n.Update(ctx, func(tx *node.Tx) error { // after an error, the task runs again
+		return n.Update(ctx, func(tx *node.Tx) error { // if this fails, the task is restarted
 			tx.Put("job/1", "clean up")
 			return nil
 		})

@@ -15,37 +15,40 @@ import (
 	"go.uber.org/zap"
 )
 
-// An error of a transaction is that of its function, or wraps ErrNotApplied or ErrUnknown.
+// A failed transaction returns either its function's error or an error that wraps ErrNotApplied or
+// ErrUnknown.
 var (
-	// ErrNotYet makes Update and View wait if their function returns it. The function runs again
-	// when something that it has read changes, for example when a job arrives.
+	// ErrNotYet can be returned by a transaction's function to make Update or View wait. The function
+	// runs again when something it read changes, for example when a job arrives.
 	ErrNotYet = engine.ErrNotYet
 	// ErrNotApplied means that nothing was written. The message gives the cause.
 	ErrNotApplied = consensus.ErrNotApplied
-	// ErrUnknown means that the writes may still happen: the context has ended during the commit, or
-	// this node has stopped or lost its cluster.
+	// ErrUnknown means that the writes may still be applied: the context was done during the commit, or
+	// this node stopped or lost contact with its cluster.
 	ErrUnknown = consensus.ErrUnknown
-	// ErrInvalid comes with ErrNotApplied if a retry cannot help: the transaction exceeds a limit,
-	// has a bad key or TTL, writes in a View, or adds to a value that is no number.
+	// ErrInvalid accompanies ErrNotApplied when retrying cannot help: the transaction exceeds a limit,
+	// uses an invalid key or TTL, writes in a View, or adds to a value that is not a number.
 	ErrInvalid = errors.New("the transaction is invalid")
-	// ErrQuotaExceeded comes with ErrNotApplied if the data would exceed max-data-bytes.
+	// ErrQuotaExceeded accompanies ErrNotApplied when the data would exceed max-data-bytes.
 	ErrQuotaExceeded = engine.ErrQuotaExceeded
 )
 
-// NotBefore returns ErrNotYet with an alarm: the function also runs again at t, by this node's clock.
+// NotBefore returns an error that acts like [ErrNotYet] but also reruns the function at time t,
+// according to this node's clock.
 func NotBefore(t time.Time) error { return engine.NotBefore{Time: t} }
 
-// Update runs f and commits its writes together and once, on any node, also if the leader changes.
-// If f returns an error, nothing is written. If others have changed what f has read, f runs again,
-// so it must change nothing but tx. All transactions are strictly serializable.
+// Update runs f in a read-write transaction and commits its writes atomically and exactly once, even if
+// the leader changes. It can be called on any node. If f returns an error, nothing is written. If
+// another write changes something that f read, f runs again, so it must have no side effects other than
+// on tx. All transactions are strictly serializable.
 //
-// Update waits until the node has found its cluster. Afterwards, it gives up after 10 s without a
-// leader, or after 10 s of conflicts.
+// Update first waits for the node to connect to its cluster. From then on, it gives up after 10 s
+// without a leader or 10 s of conflicts.
 func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 	if err := n.engine.AwaitStart(ctx); err != nil {
 		return markInvalid(err)
 	}
-	var onCommit []func() // of the last run
+	var onCommit []func() // from the last run
 	result, err := n.engine.Update(ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
 		err := f(&Tx{tx})
 		onCommit = tx.OnCommitFunctions()
@@ -61,8 +64,8 @@ func (n *Node) Update(ctx context.Context, f func(*Tx) error) error {
 	return markInvalid(err)
 }
 
-// View runs f on one state that has all writes that were acknowledged before. It waits as Update
-// does.
+// View runs f in a read-only transaction, on a consistent snapshot that includes all previously
+// acknowledged writes. It waits in the same way as [Node.Update].
 func (n *Node) View(ctx context.Context, f func(*Tx) error) error {
 	if err := n.engine.AwaitStart(ctx); err != nil {
 		return markInvalid(err)
@@ -70,20 +73,20 @@ func (n *Node) View(ctx context.Context, f func(*Tx) error) error {
 	return markInvalid(n.engine.Watch(ctx, true, wrap(f)))
 }
 
-// ViewLocal runs f on this node's state, which may be old. It needs no other node, but fails until
-// the node has caught up once after its start, and while it is out of service. It does not
-// wait after ErrNotYet.
+// ViewLocal is like [Node.View] but reads this node's local state, which may be stale. It does not
+// contact other nodes, but it fails until the node has first caught up after starting, and while the
+// node is out of service. It does not wait if f returns ErrNotYet.
 func (n *Node) ViewLocal(f func(*Tx) error) error { return markInvalid(n.engine.ViewLocal(wrap(f))) }
 
-// Watch runs f as View does, and again whenever something that f has read changes. f sees the newest
-// state, and not each one in between. Watch returns when ctx ends, when the node stops or is out of
-// service (it was removed, or its cluster was replaced), or when f returns another error than
-// ErrNotYet.
+// Watch is like [Node.View] but runs f again whenever something it read changes. f always sees the
+// latest state, so it may skip intermediate ones. Watch returns when ctx is done, when the node stops
+// or goes out of service (because it was removed or its cluster was replaced), or when f returns an
+// error other than ErrNotYet.
 func (n *Node) Watch(ctx context.Context, f func(*Tx) error) error {
 	return markInvalid(n.engine.Watch(ctx, false, wrap(f)))
 }
 
-// invalidCauses has the errors that ErrInvalid stands for. A program cannot make them.
+// invalidCauses lists the errors that ErrInvalid stands for. Applications cannot create them.
 var invalidCauses = []error{engine.ErrBadInput, engine.ErrTooLarge, engine.ErrNotANumber, txn.ErrReadOnly}
 
 // markInvalid adds ErrInvalid to an error if a retry cannot help.
@@ -99,46 +102,47 @@ func wrap(f func(*Tx) error) func(*txn.Tx) error {
 	return func(tx *txn.Tx) error { return f(&Tx{tx}) }
 }
 
-// Tx is one run of a transaction. It reads one state, and sees its own writes. One goroutine at a
-// time may use it, until the function of the transaction returns.
+// Tx is a single run of a transaction. It reads from a consistent snapshot and sees its own writes. It
+// is not safe for concurrent use, and is valid only until the transaction's function returns.
 //
-// A key has 1 to 4,096 bytes. An Update may read 10,000 keys or ranges, and write 10,000 keys. Its
-// keys may have 1 MiB in total, and its values max-value-bytes. If a write exceeds a limit, or is
-// made in a View, the transaction fails with ErrInvalid.
+// Keys are 1 to 4,096 bytes long. An Update can read up to 10,000 keys or ranges and write up to 10,000
+// keys. In total, its keys are limited to 1 MiB and its values to max-value-bytes. A write that exceeds
+// a limit or is made in a View fails the transaction with [ErrInvalid].
 type Tx struct{ tx *txn.Tx }
 
 // Get returns the value of a key.
 func (tx *Tx) Get(key string) (value string, found bool) { return tx.tx.Get(key) }
 
-// Scan returns the keys that begin with prefix and are not less than start, with their values, in
-// byte order. Only the part before a break counts as read. The loop may write.
+// Scan returns an iterator over the keys that have the given prefix and are not less than start, along
+// with their values, in byte order. If the loop exits early, only the range visited so far counts as
+// read. It is safe to write to tx inside the loop.
 func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] { return tx.tx.Scan(prefix, start) }
 
-// ScanBackward is Scan for the keys that are less than before, the greatest first. An empty before
-// is no bound.
+// ScanBackward is like [Tx.Scan] but yields the keys less than before, in descending order. If before
+// is empty, there is no upper bound.
 func (tx *Tx) ScanBackward(prefix, before string) iter.Seq2[string, string] {
 	return tx.tx.ScanBackward(prefix, before)
 }
 
-// Change is the newest state of a key that was written, deleted or has expired.
+// Change is the latest state of a key that was written, was deleted or expired.
 type Change struct {
 	Key, Value string
 	Deleted    bool // the key does not exist, and Value is empty
 }
 
-// ErrTooOld means that Changes cannot continue from a position. The caller drops its copy of the
-// keys, and starts again with an empty position.
+// ErrTooOld means that [Tx.Changes] cannot resume from the given position. The caller should discard
+// its copy of the keys and start again with an empty position.
 var ErrTooOld = kv.ErrTooOld
 
-// Changes returns the keys with a prefix that were written or removed after the position since, in
-// byte order, and the position for the next call. An empty position requests all keys. A deleted key
-// may be one that the caller never saw. Changes ignores the transaction's own writes. The whole
-// prefix counts as read, so Watch runs its function again after each change.
+// Changes returns the keys under prefix that were written or removed after the position given by since,
+// in byte order, along with the position to pass to the next call. If since is empty, it returns all
+// keys. It may report the deletion of a key that the caller never saw, and it ignores the transaction's
+// own writes. The whole prefix counts as read, so Watch reruns its function after every change.
 //
-// A position belongs to one prefix, and works on every node. The error is ErrTooOld if the position
-// is malformed, comes from another or a restored cluster, or is older than this node's last loaded
-// snapshot or its memory of removed keys (8 MiB). ViewLocal and eventual reads get another error if
-// the position is newer than this node's state.
+// A position is specific to one prefix but valid on every node. Changes returns [ErrTooOld] if the
+// position is malformed, comes from a different or restored cluster, or predates either the last
+// snapshot this node loaded or its history of removed keys (8 MiB). In ViewLocal and eventual reads, it
+// returns a different error if the position is ahead of this node's state.
 func (tx *Tx) Changes(prefix, since string) (changes []Change, next string, err error) {
 	next, err = tx.tx.ChangesSince(prefix, since, func(key, value string, isDeleted bool) {
 		changes = append(changes, Change{Key: key, Value: value, Deleted: isDeleted})
@@ -151,30 +155,30 @@ func (tx *Tx) Put(key, value string) {
 	tx.tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte(key), Value: []byte(value)})
 }
 
-// PutWithTTL stores a value that expires after ttl, which is between a second and a year. The key is
-// never removed early, and the time without a leader does not count. Put makes the key permanent
-// again, and Add keeps its TTL.
+// PutWithTTL stores a value that expires after ttl, which must be between a second and a year. The key
+// never expires early, and time during which the cluster has no leader does not count. A later Put
+// makes the key permanent again, whereas Add preserves the TTL.
 func (tx *Tx) PutWithTTL(key, value string, ttl time.Duration) {
 	tx.tx.ChangeWithTTL(kv.Change{Kind: kv.ChangePut, Key: []byte(key), Value: []byte(value)}, ttl)
 }
 
-// Touch gives a key a new TTL, and reports whether the key exists, which counts as a read. For other
-// transactions and for waiting reads, that is no change.
+// Touch sets a new TTL on a key and reports whether the key exists, which counts as a read. Other
+// transactions and long polls do not see this as a change.
 func (tx *Tx) Touch(key string, ttl time.Duration) (found bool) {
 	_, found = tx.Get(key)
 	tx.tx.ChangeWithTTL(kv.Change{Kind: kv.ChangeTouch, Key: []byte(key)}, ttl)
 	return found
 }
 
-// Add adds to a decimal value without reading it, so it causes no conflict. A missing key counts as
-// 0. If the value is no number, or the sum overflows, the transaction fails with ErrInvalid, and
-// the client of a route gets 409.
+// Add adds n to a key's decimal value without reading it, so it never causes a conflict. A missing key
+// counts as 0. If the value is not a number or the sum overflows, the transaction fails with
+// [ErrInvalid], and a route responds with 409.
 func (tx *Tx) Add(key string, n int64) {
 	tx.tx.Change(kv.Change{Kind: kv.ChangeAdd, Key: []byte(key), Delta: n})
 }
 
-// AddWithTTL is like [Tx.Add], but if it creates the key, the key expires after ttl, which is between a
-// second and a year. An existing key keeps its TTL, or stays permanent.
+// AddWithTTL is like [Tx.Add], but if it creates the key, the key expires after ttl, which must be
+// between a second and a year. An existing key keeps its TTL or stays permanent.
 func (tx *Tx) AddWithTTL(key string, n int64, ttl time.Duration) {
 	tx.tx.ChangeWithTTL(kv.Change{Kind: kv.ChangeAdd, Key: []byte(key), Delta: n}, ttl)
 }
@@ -182,12 +186,13 @@ func (tx *Tx) AddWithTTL(key string, n int64, ttl time.Duration) {
 // Delete removes a key, if it exists.
 func (tx *Tx) Delete(key string) { tx.tx.Change(kv.Change{Kind: kv.ChangeDelete, Key: []byte(key)}) }
 
-// DeletePrefix removes all keys that begin with prefix. They count as written.
+// DeletePrefix removes all keys that start with prefix. Each counts as a written key.
 func (tx *Tx) DeletePrefix(prefix string) {
 	tx.tx.Change(kv.Change{Kind: kv.ChangeDeletePrefix, Key: []byte(prefix)})
 }
 
-// OnCommit makes this node call f if this run is committed, before Update returns or the response is
-// sent. That happens at most once: not for a kept response, and not if the node dies or the outcome
-// is unknown. A panic in f is logged. OnCommit counts as a write.
+// OnCommit registers f to be called on this node if this run commits, before Update returns or the
+// response is sent. f is called at most once: it is skipped when a stored response is replayed, when
+// the node dies and when the outcome is unknown. If f panics, the panic is logged. OnCommit counts as a
+// write.
 func (tx *Tx) OnCommit(f func()) { tx.tx.OnCommit(f) }

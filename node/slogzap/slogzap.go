@@ -1,5 +1,4 @@
-// Package slogzap lets programs that log with log/slog use package node, which takes a logger of
-// package zap.
+// Package slogzap adapts a log/slog logger to the zap logger that package node expects.
 package slogzap
 
 import (

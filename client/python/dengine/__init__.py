@@ -6,19 +6,19 @@
     with db.lock("report") as lock:
         db.txn([{"put": "report/last", "value": "today"}], lock.check)
 
-Make one Client for your program. Threads and forked processes may share it.
+Create a single Client for your application. It can be shared by threads and forked processes.
 
-Keys and values are passed as str or bytes. A value comes back as bytes in Item.value, and as str in
-Item.text. A duration is a number of seconds, or a datetime.timedelta.
+Keys and values can be str or bytes. Values are returned as bytes in Item.value and as str in Item.text.
+Durations are given in seconds or as a datetime.timedelta.
 
-After a network error, or a status such as 429 or 503, the client repeats a request at the next
-address. A write is executed once, however often it is repeated. So the caller sees no error when the
-leader dies, and needs no retries of its own. After the client's timeout, a call raises Unavailable,
-or its subclass OutcomeUnknown if a write may have been executed. Calls that wait outlast outages, and
-report a long one as a warning to the logger "dengine".
+After a network error or a status such as 429 or 503, the client retries the request at the next address. A
+write is executed only once, no matter how often it is retried. Callers therefore see no error when the
+leader dies, and do not need their own retry logic. When the client's timeout expires, a call raises
+Unavailable, or its subclass OutcomeUnknown if a write may have been executed. Calls that block by design
+keep retrying through outages, and log a warning to the "dengine" logger if an outage persists.
 
-The package needs Python 3.9, and only the standard library. Its README has a whole web application,
-and explains forks and asyncio.
+The package requires Python 3.9 or later and depends only on the standard library. See its README for a
+complete web application and for notes on forking and asyncio.
 """
 
 from ._client import Client

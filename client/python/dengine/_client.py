@@ -1,4 +1,4 @@
-"""The calls that a program makes."""
+"""The public API."""
 
 from __future__ import annotations
 
@@ -23,31 +23,31 @@ from ._watch import Watch
 
 
 class Client:
-    """Sends requests to one cluster. Threads and forked processes may share it, and it needs no closing.
+    """A client for one cluster. Threads and forked processes can share it, and it does not need to be closed.
 
-    Keys and values (Data) are str or bytes, and a Duration is a number of seconds or a timedelta. Each
-    call raises TypeError for an argument of another type, Error if the cluster refuses the request, and
-    Unavailable after the timeout.
+    Keys and values (Data) are str or bytes, and a Duration is a number of seconds or a timedelta. Every
+    method raises TypeError for an argument of the wrong type, Error if the cluster rejects the request, and
+    Unavailable if the timeout expires.
     """
 
     def __init__(self, url: str | Iterable[str] | None = None, token: str | None = None,
                  certs: str | os.PathLike[str] | None = None, timeout: Duration | None = DEFAULT_TIMEOUT,
                  consistency: Literal["linearizable", "eventual"] = "linearizable"):
-        """Raises TypeError, ValueError or OSError if a setting is invalid. It makes no connection.
+        """Creates a client without connecting. Raises TypeError, ValueError or OSError if a setting is invalid.
 
-        url has addresses of balancers or nodes, as a list or separated by commas. token is the secret
-        of a token. certs is a directory with ca.crt, and makes addresses without a scheme use TLS. The
-        defaults are DENGINE_URL (or 127.0.0.1:8080), DENGINE_TOKEN and DENGINE_CERTS. ca.crt is read
-        once, so restart your program after the cluster has got a new CA.
+        url gives the addresses of balancers or nodes, as a list or a comma-separated string. token is the
+        access token's secret. certs is a directory containing ca.crt; if it is set, addresses without a
+        scheme use TLS. They default to DENGINE_URL (or 127.0.0.1:8080), DENGINE_TOKEN and DENGINE_CERTS.
+        ca.crt is read only once, so restart your application after changing the cluster's CA.
 
-        timeout limits a call with all of its retries, and None means no limit. The default outlasts a
-        failover and a slow cluster. A write is repeated for at most 5 minutes, because the cluster
-        forgets it after 10.
+        timeout limits the total duration of a call, including retries; None means no limit. The default is
+        long enough for a failover or a slow cluster. Writes are never retried for more than 5 minutes,
+        because the cluster only remembers them for 10.
 
-        consistency is that of get, get_many and list, whatever the default of the cluster is. A
-        linearizable read sees every write that was acknowledged before it began. An eventual read is
-        cheaper, but may miss recent writes: do not use it for data that a lock guards. Locks,
-        registrations, watches and wait are always linearizable.
+        consistency applies to get, get_many and list, regardless of the cluster's default. A linearizable
+        read sees every write that was acknowledged before it started. An eventual read is cheaper but may
+        miss recent writes, so do not use it for data protected by a lock. Locks, registrations, watches and
+        wait are always linearizable.
         """
         url = url or os.environ.get("DENGINE_URL") or "127.0.0.1:8080"
         token = token or os.environ.get("DENGINE_TOKEN", "")
@@ -66,20 +66,21 @@ class Client:
         self._consistency = consistency
 
     def get(self, key: Data) -> Item | None:
-        """Returns a key, or None if it does not exist."""
+        """Returns the item for a key, or None if the key does not exist."""
         return self.get_many([key]).get(to_key(key))
 
     def get_many(self, keys: Iterable[Data]) -> dict[str, Item]:
-        """Returns up to 1,000 keys from one state of the cluster. The dict lacks the keys that do not exist."""
+        """Reads up to 1,000 keys from a consistent snapshot. Keys that do not exist are omitted from the dict."""
         if isinstance(keys, (str, bytes)):
             raise TypeError(f"keys is {type(keys).__name__}: want a list of keys")
         return self._cluster.read(keys, Limits(), self._consistency)
 
     def put(self, key: Data, value: Data, ttl: Duration | None = None, etag: int | None = None, if_absent: bool = False) -> int:
-        """Stores a value, and returns its ETag.
+        """Stores a value and returns its ETag.
 
-        The key expires after ttl, which is at least a second, or never if ttl is None or 0. With etag,
-        the key must have that ETag. With if_absent, it must not exist. The errors are those of txn.
+        The key expires after ttl, which must be at least a second, or never if ttl is None or 0. If etag is
+        given, the key must have that ETag. If if_absent is true, the key must not exist. See txn() for
+        possible errors.
         """
         checks: builtins.list[dict[str, Any]] = [] if etag is None else [{"key": key, "etag": etag}]
         if if_absent:
@@ -87,47 +88,51 @@ class Client:
         return self.txn([{"put": key, "value": value, "ttl": ttl}], *checks)[0]["etag"]
 
     def add(self, key: Data, by: int = 1, ttl: Duration | None = None) -> int:
-        """Adds to the decimal value of a key, and returns the sum. A missing key counts as 0.
+        """Adds to a key's decimal value and returns the sum. A missing key counts as 0.
 
-        If this creates the key, the key expires after ttl. An existing key keeps its TTL, or stays permanent.
-        The errors are those of txn, with the code "not_a_number" for another value or an overflow.
+        If this creates the key, it expires after ttl. An existing key keeps its TTL or stays permanent. If
+        the value is not a number or the sum overflows, the call fails with the code "not_a_number". See
+        txn() for other errors.
         """
         return self.txn([{"add": key, "by": by, "ttl": ttl}])[0]["value"]
 
     def delete(self, key: Data, etag: int | None = None) -> None:
-        """Removes a key, if it exists. With etag, the key must have that ETag. The errors are those of txn."""
+        """Removes a key if it exists. If etag is given, the key must have that ETag. See txn() for errors."""
         checks = [] if etag is None else [{"key": key, "etag": etag}]
         self.txn([{"delete": key}], *checks)
 
     def delete_prefix(self, prefix: Data) -> int:
-        """Removes all keys with a prefix in one step, and returns their number. The errors are those of txn."""
+        """Atomically removes all keys with a prefix and returns how many there were. See txn() for errors."""
         return self.txn([{"delete_prefix": prefix}])[0]["deleted"]
 
     def txn(self, writes: Iterable[Mapping[str, Any]], *checks: Mapping[str, Any]) -> builtins.list[dict[str, int]]:
-        """Executes writes in their order, as one step and once, if all checks hold.
+        """Executes the writes in order, atomically and exactly once, if all checks pass.
 
             db.txn([{"put": "users/alice", "value": "Alice"}, {"add": "user-count", "by": 1}],
                    {"key": "users/alice", "exists": False})
 
-        A write is {"put": key, "value": v, "ttl": 60}, {"delete": key}, {"delete_prefix": prefix},
-        {"add": key, "by": 1, "ttl": 60} or {"touch": key, "ttl": 60}. Only touch requires "ttl": it sets a new
-        TTL without changing the value or the ETag, and raises ConditionFailed if the key does not exist.
+        A write is {"put": key, "value": v, "ttl": 60}, {"delete": key}, {"delete_prefix": prefix}, {"add":
+        key, "by": 1, "ttl": 60} or {"touch": key, "ttl": 60}. "by" is required, and "ttl" is optional
+        except for touch. Touch sets a new TTL without changing the value or ETag, and raises
+        ConditionFailed if the key does not exist.
 
-        A check is {"key": key, "etag": 7} or {"key": key, "exists": False}, and
-        needs the right to read the key. Each write has a result: "etag" for put and add, "value" with
-        the sum of add, and "deleted" with the number of keys of delete_prefix. The field "by" is required.
-        A type checker cannot check these dicts: the cluster refuses a wrong field when the call runs.
+        A check is {"key": key, "etag": 7} or {"key": key, "exists": False}, and requires read permission on
+        the key. Type checkers cannot validate these dicts; the cluster rejects invalid fields at run time.
 
-        Raises ConditionFailed, whose field failed lists the checks that do not hold. After
-        OutcomeUnknown, the writes may have been executed. After any other Error, nothing was written.
+        Returns one result per write, containing "etag" for put and add, "value" (the sum) for add, and
+        "deleted" (the number of keys) for delete_prefix.
+
+        Raises ConditionFailed if any checks fail, and lists them in its failed attribute. OutcomeUnknown
+        means that the writes may have been executed. Any other Error means that nothing was written.
         """
         with next_key() as key:
             return self._cluster.transact(writes, checks, Limits(), {"Idempotency-Key": key})
 
     def list(self, prefix: Data = "") -> Iterator[Item]:
-        """Yields all keys with a prefix, in byte order.
+        """Yields all keys with the given prefix, in byte order.
 
-        Each page of up to 1,000 keys is from one state, and the timeout applies to each page.
+        Keys are fetched in pages of up to 1,000. Each page is a consistent snapshot, and the timeout
+        applies to each page separately.
         """
         query: dict[str, Any] = {"prefix": to_bytes(prefix, "prefix")}
         while True:
@@ -138,10 +143,10 @@ class Client:
             query = {"cursor": page["cursor"]}
 
     def wait(self, key: Data, etag: int = 0, timeout: Duration | None = None) -> Item | None:
-        """Blocks until a key has another ETag than etag, and returns the key, or None if it is gone.
+        """Blocks until the key's ETag differs from etag, then returns its item, or None if the key is gone.
 
-        With the ETag 0, this waits until the key exists. It outlasts outages, and the client's timeout
-        does not apply. It raises TimeoutError after its own timeout, if there is one.
+        If etag is 0, this waits until the key exists. It keeps retrying through outages and ignores the
+        client's timeout. If timeout is given, it raises TimeoutError when that expires.
         """
         seconds = to_timeout(timeout)
         name = to_key(key)
@@ -150,7 +155,8 @@ class Client:
         limits = Limits(is_endless=True, stop=Stop(time.monotonic() + seconds))
         etag = to_int(etag, "etag")
         try:
-            # A poll that the timeout ends cannot tell a hung server from a key that stays the same, but a read can.
+            # A poll cut short by the timeout cannot tell a hung server from an unchanged key, but a
+            # read can.
             if seconds < MAX_WAIT + 2 * ENDLESS_SILENCE:
                 item = self._cluster.read([name], Limits(deadline=limits.stop.at)).get(name)
                 if (item.etag if item else 0) != etag:
@@ -160,41 +166,43 @@ class Client:
             raise TimeoutError(f"no change to {name!r} was seen within {seconds} s") from None
 
     def watch(self, prefix: Data) -> Watch[dict[str, Item]]:
-        """Returns an iterator that yields all keys with a prefix: at once, and after each change.
+        """Returns an iterator that yields all keys with a prefix, first immediately and then after each change.
 
             watch = db.watch("flags/")
             for items in watch:  # until another thread calls watch.close()
                 flags = {key: item.text for key, item in items.items()}
 
-        Each time, the dict is one state of the cluster, but states in between may be skipped. Only
-        changes are transferred. The dict is the same one each time, and is updated between the runs of
-        the loop's body. Do not change it, and copy it to keep a state or to pass it to another thread.
+        Each dict is a consistent snapshot, but intermediate states may be skipped. Only the changes are
+        sent over the network. The same dict is yielded every time and is updated in place between
+        iterations. Do not modify it, and copy it if you want to keep a snapshot or pass one to another
+        thread.
 
-        A watch outlasts outages, and the client's timeout does not apply.
+        A watch keeps retrying through outages and ignores the client's timeout.
         """
         return Watch(self._cluster, to_bytes(prefix, "prefix"), lambda items, changed: items)
 
     def changes(self, prefix: Data) -> Watch[builtins.list[Item]]:
-        """Is watch for a caller that needs to know what has changed.
+        """Like watch(), but reports which keys changed.
 
-        It yields all keys with a prefix, and then each time the keys that differ from the previous
-        state, in byte order. A key that was deleted or has expired has the etag 0.
+        It first yields all keys with the prefix, and from then on only those that differ from the previous
+        state, in byte order. Deleted and expired keys have an etag of 0.
         """
         return Watch(self._cluster, to_bytes(prefix, "prefix"), lambda items, changed: changed)
 
     def lock(self, name: Data, ttl: Duration = 10, wait: Duration | None = None) -> Lock:
-        """Takes the lock with a name, which is the key locks/NAME, and returns it for one with statement.
+        """Acquires the named lock (the key locks/NAME) and returns it for use in a single with statement.
 
             with db.lock("report", wait=30) as lock:
                 db.txn([{"put": "report/last", "value": "today"}], lock.check)
 
-        The lock is held as soon as this call returns, so call it for each use. It excludes threads of
-        the same process too, and is not reentrant. If the holder dies, the lock expires after ttl.
+        The lock is held as soon as this method returns, so call it each time you need the lock. The lock is
+        not reentrant, and also excludes other threads in the same process. Waiters acquire it in no
+        particular order. If the holder dies, the lock expires after ttl.
 
-        wait is how long to wait for another holder, or for the end of an outage: None means forever,
-        and 0 means one try. The call then raises LockHeld or Unavailable. However short wait is, the
-        first try may take the client's timeout, or 5 s if it cannot even read the lock's key. Undoing
-        a write with an unknown outcome may take as long as a release. Waiting clients have no order.
+        wait is how long to wait for another holder or an outage before raising LockHeld or Unavailable.
+        None waits forever, and 0 tries once. Even with a short wait, the first attempt can take as long as
+        the client's timeout, or 5 s if it cannot even read the lock's key. Undoing a write with an unknown
+        outcome can take as long as a release.
         """
         seconds = math.inf if wait is None else to_seconds(wait, "wait")
         holder = f"process {os.getpid()} on {socket.gethostname()} ({secrets.token_hex(16)})"
@@ -208,18 +216,19 @@ class Client:
             raise
 
     def register(self, key: Data, value: Data, ttl: Duration = 10) -> Registration:
-        """Writes a key, and keeps it present in the background. Use the result in a with statement.
+        """Writes a key and keeps it alive in the background. Use the result in a with statement.
 
-        If the process dies, the key expires after ttl. The key is written again if it has expired or was
-        changed. So each process needs a key of its own: two would keep replacing each other's value.
+        If the process dies, the key expires after ttl. If the key expires or is modified, it is rewritten.
+        Each process therefore needs its own key; two processes sharing one would keep overwriting each
+        other's value.
 
-        Raises Error if the cluster refuses the key. If the cluster is unavailable, this logs a warning
-        and returns within the timeout, and the key is written once the outage is over.
+        Raises Error if the cluster rejects the key. If the cluster is unavailable, this logs a warning and
+        returns within the timeout, and the key is written once the cluster recovers.
         """
         lease = Lease(self._cluster, key, value, ttl)
         deadline = time.monotonic() + min(self._cluster.timeout, lease.ttl)
         try:
-            lease.get(deadline)  # without the right to read, each renewal would fail
+            lease.get(deadline)  # without read permission, every renewal would fail
             lease.put(deadline)
         except Unavailable as error:
             log.warning("cannot register %r, retrying: %s", lease.key, error)

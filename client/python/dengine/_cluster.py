@@ -1,4 +1,4 @@
-"""The requests of the HTTP API, and the one loop that repeats all of them."""
+"""HTTP API requests and the retry loop that they all share."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ log = logging.getLogger("dengine")
 
 # client/DESIGN.md explains these limits, which are the same as in the client for Go.
 DEFAULT_TIMEOUT = 15.0
-MAX_WAIT = 3.0  # of one read that waits for a change
-MAX_SILENCE = 5.0  # the most time without a byte after which a first attempt fails
-ENDLESS_SILENCE = 3.0  # that time for a request without a deadline, after its wait
+MAX_WAIT = 3.0  # duration of one long poll
+MAX_SILENCE = 5.0  # how long a first attempt may go without progress, at most
+ENDLESS_SILENCE = 3.0  # the same limit for a request without a deadline, on top of its wait
 _MIN_SILENCE = 0.1
 _SUSPECT_SILENCE = 1.0  # how long calls wait for a server, with none served, before the client gives up on it
 _MAX_WRITE_RETRY = 300.0  # half of the default idempotency-window
@@ -31,17 +31,17 @@ _STORED = (409, 412)  # refusals that the cluster stores under the Idempotency-K
 
 
 class Limits(NamedTuple):
-    """Says when a request and its attempts end."""
+    """Deadlines and timeouts for a request and its attempts."""
 
-    deadline: float | None = None  # of all attempts, by time.monotonic; None: after the client's timeout
-    is_endless: bool = False  # the request has no deadline, and is repeated until stop is set
+    deadline: float | None = None  # for all attempts, in time.monotonic; if None, the client's timeout applies
+    is_endless: bool = False  # the request has no deadline and is retried until stop is set
     stop: Stop = NEVER  # makes the request raise Stopped
     wait: float = 0  # how long the server may wait for a change
     silence: float = MAX_SILENCE  # an upper limit for the silence of the first attempt
 
 
 class OutageLog:
-    """Logs an outage that a call outlasts, but not each failure."""
+    """Logs periodically, rather than on every failure, while a call retries through an outage."""
 
     def __init__(self) -> None:
         self._last = time.monotonic()
@@ -112,7 +112,7 @@ class Cluster:
         return {item.key: item for item in map(to_item, page["items"]) if item.etag}
 
     def await_change(self, key: str, etag: int, limits: Limits) -> Item | None:
-        """Blocks until a key has another ETag, and returns it, or None if it is gone. limits apply to each poll."""
+        """Blocks until a key's ETag changes and returns its item, or None if it is gone. limits apply to each poll."""
         # Dots and slashes are encoded too, so that no proxy shortens a path with ".." or "//".
         path = "/kv/" + quote(to_bytes(key), safe="").replace(".", "%2E") + f"?raw&wait={MAX_WAIT}s"
         headers = {"If-None-Match": f'"{etag}"'} if etag else {}
@@ -149,14 +149,14 @@ class Cluster:
         return fields
 
     def send(self, path: str, limits: Limits, body: bytes | None, headers: Mapping[str, str]) -> Attempt:
-        """Repeats a request at one server after the other, until one decides it."""
+        """Tries each server in turn until one gives a definitive response."""
         is_write = path == "/kv/txn"
-        began = time.time()  # by the wall clock, which goes on while the host sleeps
+        began = time.time()  # the wall clock keeps running while the host sleeps
         headers = {**self._headers, **headers}
         deadline, silence = self._first_limits(limits)
         pause = 0.01
         max_pause = silence / 10
-        min_time = max_pause  # of a further attempt
+        min_time = max_pause  # the least time that makes another attempt worthwhile
         outage = OutageLog()
         doubt: Error | None = None  # of the last attempt that may have executed the write
         untrusted = 0  # attempts in a row that have met a bad certificate
@@ -186,7 +186,8 @@ class Cluster:
             if not _is_retried(attempt.status) or untrusted == len(self._servers):
                 if not doubt or _settles_write(attempt, error):
                     raise error from attempt.failure
-                # A series stores the refusal by the quota, and one more attempt shows whether it has.
+                # In a series, a quota rejection is stored, so one more attempt shows whether it is
+                # final.
                 if attempt.status != 507 or has_asked_again:
                     break
                 has_asked_again = True
@@ -261,7 +262,7 @@ def _settles_write(attempt: Attempt, error: Error) -> bool:
 
 
 def _unavailable(last: Error, doubt: Error | None) -> Unavailable:
-    """Returns the error of a request that no server has decided."""
+    """Returns the error for a request that got no definitive response."""
     if doubt is None:
         return Unavailable(f"the cluster is unavailable: {last}", last.status, last.code)
     message = f"the cluster is unavailable, and the outcome of the write is unknown: {doubt}"

@@ -42,7 +42,7 @@ class Silent(OSError):
 
 
 class Watchdog:
-    """Ends an attempt at a deadline, after a time without progress, or when its Stop is set.
+    """Aborts an attempt at a deadline, after a time without progress, or when its Stop is set.
 
     Shortly before a write runs out of time, the watchdog withdraws it by closing the sending half of the
     connection. A node or a balancer that is still holding the write then drops it and says so. If the

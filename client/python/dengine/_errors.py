@@ -6,7 +6,7 @@ from typing import NamedTuple, Sequence
 
 
 class Error(Exception):
-    """A request has failed. For a server's refusal, status and code are those in docs/reference/api.md."""
+    """A request failed. If a server rejected it, status and code are as described in docs/reference/api.md."""
 
     def __init__(self, message: str, status: int = 0, code: str = ""):
         super().__init__(message)
@@ -15,14 +15,14 @@ class Error(Exception):
 
 
 class FailedCheck(NamedTuple):
-    """A check that does not hold. etag is the one that the key has instead, or 0 if the key does not exist."""
+    """A check that failed. etag is the key's actual ETag, or 0 if the key does not exist."""
 
     key: str
     etag: int
 
 
 class ConditionFailed(Error):
-    """A check does not hold, and nothing was written. failed lists those checks."""
+    """A check failed and nothing was written. The failed attribute lists the failed checks."""
 
     def __init__(self, message: str, failed: Sequence[FailedCheck] = ()):
         super().__init__(message, 412, "precondition_failed")
@@ -30,19 +30,19 @@ class ConditionFailed(Error):
 
 
 class LockHeld(ConditionFailed):
-    """Another client, or another thread, has held the lock for all the time that the caller waited."""
+    """Another client or thread held the lock for as long as the caller was willing to wait."""
 
 
 class LockLost(Error):
-    """Another client may have held the lock before it was released."""
+    """The lock was lost before it was released, so another client may have acquired it."""
 
 
 class Unavailable(Error):
-    """No server has served the request in time. Unless this is an OutcomeUnknown, nothing was written."""
+    """No server handled the request in time. Nothing was written unless this is an OutcomeUnknown."""
 
 
 class OutcomeUnknown(Unavailable):
-    """The write may have been executed, or may still be.
+    """The write may have been executed or may yet be.
 
-    Read the key before you repeat a write that must not happen twice.
+    Read the key before retrying a write that must not happen twice.
     """

@@ -13,7 +13,7 @@ from ._errors import ConditionFailed, Error, FailedCheck, LockHeld, OutcomeUnkno
 from ._stop import NEVER, ProcessStop, Stop, Stopped
 from ._values import Data, Duration, Item, to_bytes, to_key, to_seconds
 
-# These parts of the TTL count from the moment at which the last renewal was first sent.
+# Fractions of the TTL, measured from when the last renewal was first sent.
 RENEW_AT = 0.33
 LOSE_AT = 0.8
 
@@ -25,8 +25,8 @@ _OUTAGE_PAUSE = 0.25  # before a wait for a lock begins again
 class Lease:
     """A key with a TTL that this client writes, renews and deletes: a lock or a registration.
 
-    Its writes do no harm if they are repeated. They have no Idempotency-Key, so that they go on when
-    the cluster has no room for more of those. Deadlines are times of time.monotonic.
+    Its writes are safe to retry. They carry no Idempotency-Key, so they keep working when the deduplication
+    table is full. Deadlines are time.monotonic values.
     """
 
     def __init__(self, cluster: Cluster, key: Data, value: Data, ttl: Duration):
@@ -57,7 +57,7 @@ class Lease:
         return time.monotonic() + min(self._cluster.timeout, 5)
 
     def _limits(self, deadline: float, stop: Stop = NEVER) -> Limits:
-        """Returns limits with which a server that hangs leaves time to renew the key at another."""
+        """Returns limits that leave time to renew the key at another server if the first one hangs."""
         return Limits(deadline=deadline, stop=stop, silence=min(self.ttl / 6, MAX_SILENCE))
 
     def _first_write_deadline(self, deadline: float) -> float:
@@ -75,7 +75,7 @@ class Lease:
         try:
             results = self._cluster.transact([write], checks, self._limits(self._first_write_deadline(deadline)))
         except Error as error:
-            # A repeated put fails its check if the first one was executed.
+            # A retried put fails its check if the first attempt was executed.
             self._is_in_doubt = was_in_doubt or isinstance(error, (OutcomeUnknown, ConditionFailed))
             raise
         self.etag = results[0]["etag"]
@@ -83,7 +83,9 @@ class Lease:
         self._renewed = sent
 
     def acquire(self, wait: float) -> None:
-        """Writes the key once no other client has it. The first try is complete, however short wait is."""
+        """Writes the key once no other client has it. The first attempt always runs to completion, however short
+        wait is.
+        """
         waiting = Stop(time.monotonic() + wait)
         outage = OutageLog()
         obstacle = self._try(min(self._cluster.timeout, MAX_SILENCE), self._cluster.timeout, NEVER)
@@ -104,8 +106,8 @@ class Lease:
     def _try(self, read_timeout: float, timeout: float, waiting: Stop) -> LockHeld | Unavailable | None:
         """Writes the key within a timeout, or returns why it could not.
 
-        It gives up after read_timeout, unless a read has shown that the cluster works.
-        waiting ends a read at once. A write gets the time of a cleanup more, because it can still be executed.
+        It gives up after read_timeout, unless a read has shown that the cluster works. waiting aborts a
+        read immediately. A write gets the cleanup time on top, because it can still be executed.
         """
         began = time.monotonic()
         deadline = began + read_timeout
@@ -139,7 +141,8 @@ class Lease:
         except Error:
             raise
         except BaseException:  # such as KeyboardInterrupt
-            # The put can still be executed. Once a copy of it is decided, abandon finds the key.
+            # The put can still be executed. Once a retry gets a definitive response, abandon will find
+            # the key.
             with contextlib.suppress(Error):
                 self.put(self.cleanup_deadline(), check)
             raise

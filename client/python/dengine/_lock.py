@@ -24,14 +24,14 @@ def _start_thread(lease: Lease, name: str, keep: Callable[[], None]) -> threadin
 
 
 class Lock:
-    """A lock that Client.lock has taken. A thread renews it after each third of its TTL, until release.
+    """A lock acquired by Client.lock. A thread renews it every third of its TTL until it is released.
 
-    A Lock stands for one acquisition, and serves one with statement. A second with statement, in the
-    same thread or in another, raises RuntimeError: call Client.lock each time.
+    A Lock represents a single acquisition and can be used in only one with statement. Entering it again,
+    from any thread, raises RuntimeError, so call Client.lock each time.
 
-    A process that is paused can go on after it has lost its lock. So pass check to each txn that the
-    lock guards, and pass etag, which grows with each holder, to other systems as a fencing token.
-    They need 64 bits to store it.
+    A paused process can resume without knowing that it has lost the lock. To guard against this, pass check
+    to every txn that the lock protects, and pass etag to external systems as a fencing token. It increases
+    with each new holder and needs 64 bits of storage.
     """
 
     def __init__(self, lease: Lease):
@@ -39,8 +39,8 @@ class Lock:
         self.check: dict[str, Any] = {"key": lease.key, "etag": lease.etag}
         self._lease = lease
         self._loss = ""  # why the lock was lost
-        self._entered = threading.Lock()  # the first with statement takes it for good
-        self._released = threading.Lock()  # the first release takes it for good
+        self._entered = threading.Lock()  # acquired by the first with statement and never released
+        self._released = threading.Lock()  # acquired by the first release() and never released
         self._thread = _start_thread(lease, "dengine lock", self._keep)
 
     def _keep(self) -> None:
@@ -50,16 +50,16 @@ class Lock:
 
     @property
     def lost(self) -> bool:
-        """Whether the key has changed, or was not renewed for 80 % of its TTL. A long job asks now and then."""
+        """True if the key changed or went unrenewed for 80% of its TTL. Long jobs should check this periodically."""
         if not self._loss and not self._lease.is_released() and self._lease.time_until(LOSE_AT) <= 0:
             self._loss = "the key was not renewed in time"
         return bool(self._loss)
 
     def release(self) -> None:
-        """Ends the renewals and deletes the key, within 5 s or the client's timeout.
+        """Stops renewing the lock and deletes its key, within 5 s or the client's timeout, whichever is shorter.
 
-        Raises LockLost if the lock was lost before. If the cluster is unavailable, this logs a warning,
-        and the key expires. Further calls do nothing, and neither does a call in a forked process.
+        Raises LockLost if the lock had already been lost. If the cluster is unavailable, this logs a
+        warning and leaves the key to expire. Subsequent calls, and calls from a forked process, do nothing.
         """
         lease = self._lease
         if not lease.is_in_own_process() or not self._released.acquire(blocking=False):
@@ -78,7 +78,9 @@ class Lock:
             raise LockLost(f"the lock was lost: {lease.key}: {self._loss}")
 
     def __enter__(self) -> Lock:
-        """Raises LockLost if the lock is lost already, and RuntimeError if the block would not run alone."""
+        """Raises LockLost if the lock is already lost, or RuntimeError if the block would not have exclusive
+        access.
+        """
         key = self._lease.key
         if not self._lease.is_in_own_process():
             raise RuntimeError(f"{key} belongs to the process that acquired it; call lock() after the fork")
@@ -94,11 +96,11 @@ class Lock:
         except LockLost as error:
             if kind is None:
                 raise
-            log.warning("%s", error)  # the block's own exception goes on
+            log.warning("%s", error)  # let the block's own exception propagate
 
 
 class Registration:
-    """A key that a thread keeps present, until release. A with statement releases it at its end."""
+    """A key that a thread keeps alive until it is released, either explicitly or by leaving a with block."""
 
     def __init__(self, lease: Lease):
         self._lease = lease
@@ -118,10 +120,10 @@ class Registration:
         lease.abandon(lease.cleanup_deadline())  # here, because a put can outlast the wait of release
 
     def release(self) -> None:
-        """Ends the renewals and deletes the key, within 5 s or the client's timeout.
+        """Stops renewing the key and deletes it, within 5 s or the client's timeout, whichever is shorter.
 
-        If the cluster is unavailable, the key expires. Further calls do nothing, and neither does a call
-        in a forked process.
+        If the cluster is unavailable, the key is left to expire. Subsequent calls, and calls from a forked
+        process, do nothing.
         """
         lease = self._lease
         if not lease.is_in_own_process() or lease.stop.is_set():

@@ -9,9 +9,9 @@ from typing import Iterator
 
 from ._errors import Error
 
-# By process: the series that no write uses now, each with its id and the number of its last write.
-# They belong to no Client, so that a program may also make a Client for each write. Threads need no
-# lock, because setdefault, pop and append are atomic.
+# The idle series of each process, each with its ID and the number of its last write. They are not tied
+# to a Client, so they are reused even if an application creates a Client for each write. No lock is
+# needed because setdefault, pop and append are atomic.
 _idle: dict[int, list[tuple[str, int]]] = {}
 
 # The process id also covers a fork that runs no hooks, and the hook covers a process id that is used again.
@@ -21,11 +21,11 @@ if hasattr(os, "register_at_fork"):
 
 @contextlib.contextmanager
 def next_key() -> Iterator[str]:
-    """Yields the idempotency key for one write, whose series no other write uses meanwhile.
+    """Yields the idempotency key for one write, which has exclusive use of the series until it finishes.
 
-    The key's random end tells the write from an equal one of a process that was cloned with the series.
-    The series is used again after an unknown outcome too, so that an outage starts no new series: the
-    next write makes the cluster refuse late copies.
+    The key's random suffix distinguishes the write from an identical one made by a clone of this process.
+    The series is reused even after an unknown outcome, so that an outage does not create new series: the
+    next write makes the cluster reject late copies.
     """
     idle = _idle.setdefault(os.getpid(), [])
     try:

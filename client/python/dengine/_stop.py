@@ -1,4 +1,4 @@
-"""Ends a request or a pause from another thread, or at a time."""
+"""Interrupts a request or a pause, either from another thread or at a deadline."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import time
 
 
 class Stopped(Exception):
-    """A request has ended because of its Stop. No caller of the package sees this exception."""
+    """A request was interrupted by its Stop. This exception never escapes the package."""
 
 
 class Stop:

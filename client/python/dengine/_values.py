@@ -15,11 +15,11 @@ _BYTE_FIELDS = ("key", "value", "put", "delete", "delete_prefix", "add", "touch"
 
 
 class Item(NamedTuple):
-    """A key with its value.
+    """A key and its value.
 
-    value has the stored bytes, and text is the same as str. etag is the revision of the value, which
-    grows with each write of the cluster. Bytes of a key that are not UTF-8 appear as with
-    errors="surrogateescape", so the key can be passed to any call.
+    value holds the stored bytes, and text is the same value as a str. etag is the value's revision;
+    revisions increase with every write to the cluster. Keys are decoded with errors="surrogateescape", so
+    even a key that is not valid UTF-8 can be passed back to any method.
     """
 
     key: str
@@ -28,7 +28,7 @@ class Item(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The value, decoded as UTF-8. Raises UnicodeDecodeError if the value is no such text."""
+        """The value, decoded as UTF-8. Raises UnicodeDecodeError if it is not valid UTF-8."""
         return self.value.decode()
 
 
@@ -96,7 +96,7 @@ def to_element(step: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def to_check(check: Mapping[str, Any]) -> dict[str, Any]:
-    """Is like to_element but rejects fields that a check cannot have, under the names that the caller used."""
+    """Like to_element, but rejects fields that a check cannot have, under the names that the caller used."""
     element = to_element(check)
     for name in check:
         if name not in ("key", "etag", "exists"):
@@ -120,7 +120,7 @@ def parse_etag(text: str) -> int:
 
 
 def parse_object(text: bytes) -> dict[str, Any]:
-    """Returns a JSON object, or an empty one for another text, such as the error of a proxy."""
+    """Parses a JSON object. Returns an empty one for anything else, such as a proxy's error page."""
     try:
         fields = json.loads(text)
     except ValueError:

@@ -16,11 +16,11 @@ _T = TypeVar("_T")
 
 
 class Watch(Iterator[_T]):
-    """The iterator that Client.watch and Client.changes return. It ends only after close.
+    """The iterator returned by Client.watch and Client.changes. It runs until it is closed.
 
-    A watch has no thread of its own: it blocks the thread that iterates over it. It outlasts outages,
-    and leaves a server that hangs within about 6 s. It raises Error if the cluster refuses the read.
-    A with statement closes the watch at its end.
+    A watch has no background thread; it blocks the thread that iterates over it. It keeps retrying through
+    outages, and switches away from a hung server within about 6 s. It raises Error if the cluster rejects
+    the read. When used in a with statement, it is closed on exit.
     """
 
     def __init__(self, cluster: Cluster, prefix: bytes, show: Callable[[dict[str, Item], list[Item]], _T]):
@@ -33,9 +33,9 @@ class Watch(Iterator[_T]):
         self._stop = Stop()
 
     def close(self) -> None:
-        """Ends the loop over the watch within a quarter of a second, also during an outage.
+        """Stops the iteration within a quarter of a second, even during an outage.
 
-        close does not block, so any thread, coroutine or signal handler may call it.
+        close does not block, so it is safe to call from any thread, coroutine or signal handler.
         """
         self._stop.set()
 
