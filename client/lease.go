@@ -95,7 +95,7 @@ func (l *lease) touch(ctx context.Context, deadline time.Time) error {
 	return nil
 }
 
-// keep renews the key until ctx ends, and then returns nil. If the key is lost, it returns the reason.
+// keep renews the key until ctx is done, and then returns nil. If the key is lost, it returns the reason.
 func (l *lease) keep(ctx context.Context) error {
 	for sleep(ctx, time.Until(l.timeAt(renewAt))) {
 		if err := l.renew(ctx); err != nil && ctx.Err() == nil {

@@ -61,7 +61,7 @@ func (l *lease) register(ctx, late context.Context) error {
 	return ctx.Err()
 }
 
-// keepRegistered keeps a key that was just written present until ctx ends, and then deletes it.
+// keepRegistered keeps a key that was just written present until ctx is done, and then deletes it.
 func (l *lease) keepRegistered(ctx context.Context) error {
 	late, cancel := l.withCleanupTime(ctx)
 	defer cancel()

@@ -111,8 +111,8 @@ class Client:
             db.txn([{"put": "users/alice", "value": "Alice"}, {"add": "user-count", "by": 1}],
                    {"key": "users/alice", "exists": False})
 
-        A write is {"put": key, "value": v, "ttl": 60}, {"delete": key}, {"delete_prefix": prefix}, {"add":
-        key, "by": 1, "ttl": 60} or {"touch": key, "ttl": 60}. "by" is required, and "ttl" is optional
+        A write is {"put": key, "value": v, "ttl": 60}, {"delete": key}, {"delete_prefix": prefix},
+        {"add": key, "by": 1, "ttl": 60} or {"touch": key, "ttl": 60}. "by" is required, and "ttl" is optional
         except for touch. Touch sets a new TTL without changing the value or ETag, and raises
         ConditionFailed if the key does not exist.
 

@@ -1,6 +1,6 @@
-// Package clock provides the time on which a node bases its decisions. Decisions may depend only on
-// the monotonic reading of a time, never on the wall clock, which administrators and NTP can change.
-// To test this, builds with the tag faults can make the wall clock jump.
+// Package clock provides the time on which a node bases its decisions. Decisions may depend only on the
+// monotonic reading of a time, never on the wall clock, which administrators and NTP can change. To
+// test this, builds with the faults tag can make the wall clock jump.
 package clock
 
 import (
@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Sleep blocks for d or until ctx ends. It returns false if ctx has ended.
+// Sleep blocks for d or until ctx is done. It returns false if ctx is done.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -7,10 +7,10 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// Batch has writes that share log entries, which is much faster than one entry for each. Each write
-// has its own condition, deduplication id and outcome: a batch is no transaction. The writes are
-// executed in the order in which they were added. NewBatch makes a Batch. Only one goroutine at a
-// time can use it. Only the leader executes a batch.
+// Batch is a set of writes that share log entries, which is much faster than one entry per write. A
+// batch is not a transaction: each write has its own condition, deduplication id and outcome. The
+// writes are executed in the order they were added, and only by the leader. Create a Batch with
+// NewBatch. It is not safe for concurrent use.
 type Batch struct {
 	node     *Node
 	commands consensus.Batch
@@ -56,7 +56,7 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 	return b.outcomes
 }
 
-// commitAsLeader executes a command that is no write, if this node leads.
+// commitAsLeader executes a command other than a write, if this node is the leader.
 func (n *Node) commitAsLeader(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
 	b := n.Group.NewBatch()
 	if err := b.Add(cmd); err != nil {

@@ -13,7 +13,7 @@ import (
 type Changes struct {
 	Page              // its Next is nil, and its Summary covers the whole prefix
 	Since kv.Position // where the next page continues
-	More  bool        // the client's copy is no state of the cluster before it has read more pages
+	More  bool        // the client's copy is not consistent until it has read more pages
 }
 
 // Changes returns the first changes in a valid range without a Start. A page has at most r.Limit

@@ -31,13 +31,13 @@ type Session struct {
 // DedupID lets the cluster recognise the retries of a write. It executes the write once, and each
 // retry gets the same Result. A deduplication id is a sequence number in a session, an idempotency
 // key, or both. Either of them is enough to recognise a retry. A write without a deduplication id is
-// executed each time that it is sent.
+// executed each time it is sent.
 type DedupID struct {
 	Session  SessionID
 	Sequence uint64 // number of the write in the session, from 1 (see kv.Slots); 0: the write belongs to no session
 	// Key is an idempotency key of 1 to 255 bytes, which the cluster remembers for
-	// Config.IdempotencyWindow. A failed condition is stored under the key, but ErrQuotaExceeded
-	// and ErrDeduplicationFull are not. Empty: the write has no such key. Keys that begin with
+	// Config.IdempotencyWindow. A failed condition is stored under the key, but ErrQuotaExceeded and
+	// ErrDeduplicationFull are not. If empty, the write has no such key. Keys that begin with
 	// kv.SeriesPrefix share one record, which also stores ErrQuotaExceeded.
 	Key []byte
 	// Scope separates the keys of different clients, for example by their credentials. The cluster
@@ -69,7 +69,7 @@ func (n *Node) RenewSession(ctx context.Context, id SessionID, delivered ...uint
 }
 
 // CloseSession closes a session. The cluster rejects all later writes in this session. Closing an
-// unknown or expired session is no error.
+// unknown or expired session is not an error.
 func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
 	return n.changeSession(ctx, id, kv.Command{Op: kv.OpCloseSession})
 }
@@ -130,7 +130,8 @@ func (id *DedupID) addTo(c *kv.Command, request []byte) {
 	}
 	c.ID.Fingerprint = sum
 	if bytes.HasPrefix(id.Key, []byte(kv.SeriesPrefix)) {
-		// The record of a series lacks the text after the number, which tells equal writes apart.
+		// A series' record omits the text after the number, which distinguishes otherwise identical
+		// writes.
 		withKey := sha256.Sum256(append(sum[:], id.Key...))
 		c.ID.Fingerprint = kv.Fingerprint(withKey[:])
 	}

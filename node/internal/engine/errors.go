@@ -12,10 +12,9 @@ import (
 var (
 	// ErrQuotaExceeded means that a write would raise the data beyond Config.MaxDataBytes.
 	ErrQuotaExceeded = errors.New("this write would exceed the quota")
-	// ErrNotANumber means that a transaction adds to a value that is no decimal number, or overflows.
+	// ErrNotANumber means that a transaction adds to a value that is not a decimal number, or overflows.
 	ErrNotANumber = errors.New("add requires a decimal number, and the sum must fit in 64 bits")
-	// ErrNotYet is what the function of a transaction returns to wait for a change of what it has
-	// read.
+	// ErrNotYet is returned by a transaction's function to wait until something it read changes.
 	ErrNotYet = errors.New("the transaction is waiting for a change")
 	// ErrContended means that a transaction has had conflicts for too long.
 	ErrContended = errors.New("the transaction kept conflicting with other writes")

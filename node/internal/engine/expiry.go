@@ -18,10 +18,9 @@ const (
 	maxTickInterval = 900 * time.Millisecond
 )
 
-// expireKeys proposes ticks on an idle leader. Only log entries move the cluster clock, and so
-// remove expired keys. Until then, reads still find these keys. expireKeys proposes nothing while
-// no key has a TTL and no table is nearly full. It also logs such tables, and returns when the node
-// ends.
+// expireKeys proposes ticks on an idle leader. Only log entries move the cluster clock, and so remove
+// expired keys. Until then, reads still find these keys. expireKeys proposes nothing while no key has a
+// TTL and no table is nearly full. It also logs such tables, and returns when the node stops.
 func (n *Node) expireKeys() {
 	reported := make(map[Table]bool)
 	for clock.Sleep(n.Context(), minTickInterval) {
@@ -45,7 +44,7 @@ func (n *Node) needsTick(isTableFull bool) bool {
 	// keys.
 	isDue := untilNext == 0 || sinceEntry >= interval
 	// The leader refuses idempotency keys before they enter the log. Without ticks, their table would
-	// then stay full for good.
+	// then stay full permanently.
 	needsRoom := sinceEntry >= maxTickInterval && isTableFull
 	hasExpiry := hasTTL && isDue
 	return (hasExpiry || needsRoom) && n.Group.Check(consensus.Leading) == nil

@@ -4,7 +4,7 @@ package engine
 
 import "github.com/dengine/dengine/node/internal/kv"
 
-// Only builds with the tag faults have these faults for tests: see faults.go.
+// These test faults exist only in builds with the faults tag; see faults.go.
 
 func faultDropDedupID(*kv.Command) {}
 

@@ -11,8 +11,8 @@ import (
 	"github.com/dengine/dengine/node/internal/input"
 )
 
-// WaitReady waits until the node serves requests, as the leader or as a follower that has caught
-// up. If ctx or the node ends before, the error has the reason why the node is not ready.
+// WaitReady waits until the node serves requests, as the leader or as a follower that has caught up. If
+// ctx is done or the node stops first, the error says why the node is not ready.
 func (n *Node) WaitReady(ctx context.Context) error {
 	if err := input.CheckContext(ctx); err != nil {
 		return err
@@ -34,7 +34,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 }
 
 // AwaitStart blocks until the node has caught up once since its start. Unlike WaitReady, it returns
-// at once from then on, even without a leader. An error wraps ErrNotApplied.
+// immediately from then on, even without a leader. An error wraps ErrNotApplied.
 func (n *Node) AwaitStart(ctx context.Context) error {
 	if n.Group.HasWritesBefore(time.Time{}) {
 		return nil
@@ -45,8 +45,9 @@ func (n *Node) AwaitStart(ctx context.Context) error {
 	return nil
 }
 
-// WhileLeading calls f each time that this node becomes the primary, with a context that ends with
-// that role. It returns when running ends, which must happen no later than the node's end.
+// WhileLeading calls f each time this node becomes the primary, with a context that is cancelled when
+// it loses that role. It returns when running is done, which must happen no later than when the node
+// stops.
 func (n *Node) WhileLeading(running context.Context, f func(context.Context)) {
 	for running.Err() == nil {
 		r := n.Group.Report()
@@ -63,11 +64,11 @@ func (n *Node) WhileLeading(running context.Context, f func(context.Context)) {
 			cancel()
 		})
 		f(ctx)
-		watching.Wait() // f runs once each time that this node becomes primary, maybe twice in a term
+		watching.Wait() // f runs once each time this node becomes primary, maybe twice in a term
 	}
 }
 
-// awaitReport blocks until the node's report has another epoch, or ctx ends.
+// awaitReport blocks until the node's report has a different epoch, or ctx is done.
 func (n *Node) awaitReport(ctx context.Context, epoch string) {
 	select {
 	case <-n.Group.Changed(epoch):

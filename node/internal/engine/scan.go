@@ -23,16 +23,16 @@ const (
 // Range selects keys in byte order.
 type Range struct {
 	Prefix []byte // the keys begin with Prefix; empty: all keys
-	// Start is the first key, whether it exists or not. It must begin with Prefix. Empty: the first
-	// key with Prefix.
+	// Start is the first key, whether it exists or not. It must begin with Prefix. If empty, the range
+	// starts at the first key with Prefix.
 	Start []byte
-	Limit int // maximum number of keys, up to MaxReadKeys; 0: 100
+	Limit int // maximum number of keys, up to MaxReadKeys; defaults to 100
 }
 
 // Page is the result of Scan or GetMany. All values come from one state.
 type Page struct {
 	Items   []Item
-	Summary kv.Summary // of the whole range of a Scan, also beyond the page
+	Summary kv.Summary // covers a Scan's whole range, not just this page
 	Next    []byte     // Start of the next page of a Scan; nil if this is the last page
 	// Index is the log index of the state. Use it as MinIndex for the next page, so that no page
 	// shows an older state than the one before.

@@ -41,7 +41,7 @@ func (c *hashCache) compute(v *kv.View) {
 }
 
 // StateHash returns a hash of the whole state, and the log index of this state. Nodes with the same
-// index have the same hash. Hashes use at most a twentieth of one processor, so the result may be that
+// index have the same hash. Hashes use at most a twentieth of one CPU, so the result may be that
 // of an earlier call.
 func (n *Node) StateHash() (hash string, index uint64) {
 	if n.Group.Term() == 0 {
@@ -56,9 +56,9 @@ func (n *Node) StateHash() (hash string, index uint64) {
 	return last.hash, last.index
 }
 
-// StateHashAt is StateHash for the state at a present or future log index, so that nodes can be
-// compared while clients write. If the node has passed the index, or does not reach it within two
-// seconds, StateHashAt returns no hash, and the index that the node has applied.
+// StateHashAt is like StateHash but hashes the state at a present or future log index, so that nodes
+// can be compared while clients write. If the node has passed the index, or does not reach it within
+// two seconds, StateHashAt returns no hash, and the index that the node has applied.
 //
 // A comparison may need several attempts, and callers of StateHash must not prevent it. So StateHashAt
 // may postpone the pauses of some hashes. Beyond that, and while another hash is being computed, it
@@ -76,7 +76,7 @@ func (n *Node) StateHashAt(wanted uint64) (hash string, index uint64) {
 			last.compute(view)
 		}
 	} else {
-		last.mu.Lock() // without the view, which would keep overwritten values in memory meanwhile
+		last.mu.Lock() // without the view, which would keep overwritten values in memory in the meantime
 	}
 	defer last.mu.Unlock()
 	return last.hash, last.index

@@ -7,8 +7,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// NearlyFull is the share of its room from which a table is reported. It is below the three quarters
-// at which the first client's idempotency keys are refused. deploy/alerts.yml has the same number.
+// NearlyFull is the fill ratio at which a table is reported. It is below the 75% at which the heaviest
+// client's idempotency keys start to be rejected. deploy/alerts.yml uses the same number.
 const NearlyFull = 0.6
 
 // Table names a table in which the cluster remembers writes, so that it can recognise their retries.
@@ -62,7 +62,7 @@ func (n *Node) logTables(reported map[Table]bool) {
 			consequence, remedy := table.Advice()
 			fields = append(fields, zap.String("consequence", consequence), zap.String("remedy", remedy))
 			n.log.Warn("deduplication table is nearly full", fields...)
-		case fill[table] < NearlyFull-0.1 && reported[table]: // the gap keeps a table at the limit from filling the log
+		case fill[table] < NearlyFull-0.1 && reported[table]: // hysteresis keeps a table near the threshold from flooding the log
 			delete(reported, table)
 			n.log.Info("deduplication table has free space again", fields...)
 		}

@@ -130,8 +130,8 @@ func (u *update) attempt(ctx context.Context) (kv.Result, error) {
 	return kv.Result{Index: state.Index(), Response: string(u.command.Txn.Response)}, err
 }
 
-// confirmState returns an error unless the state that the attempt has read was linearizable. It
-// asks a majority at most once for each attempt, and the caller must pass an error on.
+// confirmState returns an error unless the state that the attempt has read was linearizable. It asks a
+// majority at most once for each attempt, so the caller must propagate any error.
 func (u *update) confirmState(ctx context.Context) error {
 	term := u.unconfirmedTerm
 	if term == 0 {
@@ -251,11 +251,11 @@ func (n *Node) view(f func(*txn.Tx) error) (*txn.Tx, error) {
 	return tx, err
 }
 
-// Watch runs f on a linearizable state, and again whenever what f has read changes. It ends when f
-// returns another error than ErrNotYet.
+// Watch runs f on a linearizable state, and again whenever what f has read changes. It returns when f
+// returns an error other than ErrNotYet.
 //
-// With isOnce, Watch also ends when f returns nil, or when there is no leader for
-// Config.WriteTimeout. Without isOnce, it outlasts any time without a leader.
+// With isOnce, Watch also returns when f returns nil, or when there is no leader for
+// Config.WriteTimeout. Without isOnce, it waits for a leader indefinitely.
 func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) error {
 	for {
 		err := n.awaitLinearizable(ctx)
@@ -276,7 +276,7 @@ func (n *Node) Watch(ctx context.Context, isOnce bool, f func(*txn.Tx) error) er
 	}
 }
 
-// NotBefore is ErrNotYet with an alarm: the function of the transaction also runs again at Time.
+// NotBefore is like ErrNotYet but also reruns the transaction's function at Time.
 type NotBefore struct{ Time time.Time }
 
 func (e NotBefore) Error() string {
@@ -286,7 +286,7 @@ func (e NotBefore) Error() string {
 // Unwrap returns ErrNotYet.
 func (NotBefore) Unwrap() error { return ErrNotYet }
 
-// awaitNextRun is awaitChangeInService for a function that has returned result. If that is a
+// awaitNextRun is like awaitChangeInService, for a function that has returned result. If that is a
 // NotBefore, the wait also ends at its time.
 func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, result error) error {
 	alarm, hasAlarm := errors.AsType[NotBefore](result)
@@ -302,7 +302,7 @@ func (n *Node) awaitNextRun(ctx context.Context, checks []kv.Check, result error
 	return err
 }
 
-// awaitChangeInService is AwaitChange, but fails once the node is out of service, because its state
+// awaitChangeInService is like AwaitChange but fails once the node is out of service, because its state
 // may then never change again.
 func (n *Node) awaitChangeInService(ctx context.Context, checks []kv.Check) error {
 	for {

@@ -12,7 +12,7 @@ import (
 
 const argSince = "since"
 
-// serveChanges reads a page of the keys that have changed after the position in the parameter since.
+// serveChanges reads a page of the keys that have changed after the position in the since parameter.
 func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range, opts engine.ReadOptions) Response {
 	prefix := string(scan.Prefix)
 	parse := func() (kv.Position, error) {

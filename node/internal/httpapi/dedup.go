@@ -33,8 +33,8 @@ func (r *request) dedupID() (id engine.DedupID, err error) {
 	if key := r.fields[fieldIdempotencyKey]; key != nil {
 		id.Scope = r.fields[fieldAuthorization]
 		if r.token.Name != access.Anonymous {
-			// The secret of a token can change between two copies of a write, so the name counts.
-			// No header has a line break, so no other client can have this scope.
+			// A token's secret can change between retries, so the scope uses its name. Headers cannot
+			// contain a line break, so no other client can have this scope.
 			id.Scope = []byte("\n" + r.token.Name)
 		}
 		id.Key, err = parseIdempotencyKey(key)

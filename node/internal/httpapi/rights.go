@@ -28,8 +28,8 @@ func (a *API) checkCluster(h *http1.Head) error {
 	return nil
 }
 
-// parseAndAuthorize reads what a request asks for, and finds its token. It checks the right for a
-// key in the path. All other rights are checked when the body is decoded, since it may have the
+// parseAndAuthorize reads what a request asks for, and finds its token. It checks the permission for a
+// key in the path. All other permissions are checked when the body is decoded, since it may have the
 // keys.
 func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 	errParse := r.parse(h)
@@ -50,7 +50,7 @@ func (a *API) parseAndAuthorize(r *request, h *http1.Head) (err error) {
 }
 
 // requireBalancer returns an error unless the client may send writes for other clients: it has the
-// certificate of a balancer or the right session. Without TLS and tokens, every client may. If
+// certificate of a balancer or the session permission. Without TLS and tokens, every client may. If
 // balancers need no certificate, the proof that a client has the tokens file is enough.
 func (a *API) requireBalancer(x *httpserver.Exchange, r *request) error {
 	if c := x.Conn(); c != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/dengine/dengine/node/internal/kvjson"
 )
 
-// decodeTxn reads the body of POST /kv/txn, and checks the client's rights.
+// decodeTxn reads the body of POST /kv/txn, and checks the client's permissions.
 func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 	if err := r.requireJSON("POST /kv/txn takes application/json"); err != nil {
 		return nil, err

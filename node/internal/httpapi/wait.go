@@ -16,18 +16,18 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// rightsCheckInterval is how often a waiting read checks that its token still has the right.
+// rightsCheckInterval is how often a long poll checks that its token still has the permission.
 const rightsCheckInterval = 2 * time.Second
 
 var errTooManyWaits = protocol.NewProblem(http.StatusServiceUnavailable, protocol.CodeOverloaded,
 	"this client has too many long polls open on this node; "+
 		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
 
-// readFunc reads the present state of this node for a waiting read. If the client would learn nothing
+// readFunc reads the present state of this node for a long poll. If the client would learn nothing
 // from the response, isUnchanged is true, and seen is what must change.
 type readFunc func(engine.Reader) (resp Response, seen kv.Check, isUnchanged bool)
 
-// waitingRead is what a read with the parameter wait keeps while its request is suspended.
+// waitingRead is what a read with the wait parameter keeps while its request is suspended.
 type waitingRead struct {
 	options         engine.ReadOptions
 	authorization   []byte
@@ -42,7 +42,7 @@ type waitingRead struct {
 // suspended is the response to a request that is suspended. No client gets it.
 var suspended = sendAlone
 
-// serveWait answers a read with the parameter wait, as soon as its result is new to the client.
+// serveWait answers a read with the wait parameter, as soon as its result is new to the client.
 // Until then, it suspends the request, and is called again whenever the result may have changed.
 func (a *API) serveWait(x *httpserver.Exchange, r *request, opts engine.ReadOptions, read readFunc) Response {
 	wait, err := r.waitTime(opts)
@@ -105,7 +105,7 @@ func (a *API) awaitReadIndex(ctx context.Context, w *waitingRead) {
 	w.state, w.err = a.node.Reader(ctx, w.options)
 }
 
-// awaitChange returns nil when the range has changed, or the token has lost its right. It returns
+// awaitChange returns nil when the range has changed, or the token has lost its permission. It returns
 // consensus.ErrInterrupted if the state must be confirmed.
 func (a *API) awaitChange(ctx context.Context, w *waitingRead, seen kv.Check) error {
 	for {
@@ -166,7 +166,7 @@ type sharedList struct {
 	builtAt  time.Time
 }
 
-// join returns the list for a query. The caller must call leave when its read ends.
+// join returns the list for a query. The caller must call leave when its read completes.
 func (s *sharedLists) join(r engine.Range) (l *sharedList, leave func()) {
 	q := listQuery{string(r.Prefix), string(r.Start), r.Limit}
 	s.mu.Lock()

@@ -21,8 +21,8 @@ func (t Items) Changes(prefix string, since Position, visit func(key string, it 
 	return t.position(), nil
 }
 
-// ChangesPage is Changes with the limits of Scan. If more is false, a client that has applied this page
-// and the earlier ones has a copy of these items.
+// ChangesPage is like Changes but has the limits of Scan. If more is false, a client that has applied
+// this page and the earlier ones has a copy of these items.
 func (t Items) ChangesPage(
 	prefix string, since Position, limit, maxBytes int, visit func(key string, it Item),
 ) (next Position, more bool, err error) {
@@ -59,7 +59,7 @@ func (t Items) checkPosition(p Position) error {
 	return nil
 }
 
-// changedBehindPages returns the changes among the keys that earlier pages of a round have covered.
+// changedBehindPages returns the changes to keys that earlier pages in this round already covered.
 func (t Items) changedBehindPages(prefix string, p Position) iter.Seq2[string, Item] {
 	return func(yield func(string, Item) bool) {
 		if p.next == "" {
@@ -112,7 +112,7 @@ func (v version) newerRecords(rev uint64, prefix, start string) iter.Seq[record]
 	}
 }
 
-// ascendNewer is ascend for the records whose revision is above rev. It skips each page whose summary
+// ascendNewer is like ascend, for the records whose revision is above rev. It skips each page whose summary
 // shows no such record, so its cost depends on the number of changes and not on the number of keys.
 func (p *page) ascendNewer(from string, rev uint64, visit func(record) bool) (more bool) {
 	if p.summary.Rev <= rev {

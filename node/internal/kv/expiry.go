@@ -1,7 +1,7 @@
 package kv
 
 // expirePerEntry is how many expired keys, results and idempotency keys each entry removes. The limit
-// keeps the time for one entry short when many records expire at once.
+// keeps the time for one entry short when many records expire at the same time.
 const expirePerEntry = 1024
 
 // expireItems removes at most budget keys whose deadline has come.

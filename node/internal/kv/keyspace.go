@@ -83,7 +83,7 @@ func (s *keyspace) notify(key []byte) {
 
 // change executes a change with a revision at a time of the cluster clock. number is the new value
 // for ChangeAdd, and how many keys were removed for ChangeDeletePrefix. If ok is false, ChangeAdd
-// has met a value that is no number, or an overflow.
+// has met a value that is not a number, or an overflow.
 func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
 	if c.Kind == ChangeDeletePrefix {
 		return s.removePrefix(stringOf(c.Key)), true

@@ -80,9 +80,8 @@ func (p *page) find(key string) (i int, found bool) {
 	return low + i, found
 }
 
-// countLess returns how many heads are less than h. It first looks at every eighth head, and then
-// at the eight heads in question. The compiler makes no branches of these loops, which the
-// processor would mispredict.
+// countLess returns how many heads are less than h. It first looks at every eighth head, and then at
+// the eight heads in question. These loops compile to branch-free code, which avoids mispredictions.
 func (p *page) countLess(h uint64) (n int) {
 	for i := 7; i < len(p.records); i += 8 {
 		if p.heads[i] < h {

@@ -17,7 +17,8 @@ var (
 )
 
 // stamp names a state of a cluster. Written keys are found by the revision. Removed keys are found by
-// the log index, because an expiry takes no revision. The zero value is the state without keys.
+// the log index, because an expiry does not consume a revision. The zero value is the state without
+// keys.
 type stamp struct{ rev, index uint64 }
 
 // Position describes a client's copy of the keys with one prefix. The zero value is an empty copy.
@@ -40,7 +41,7 @@ var positionText = base64.RawURLEncoding.Strict()
 const positionChecksumBytes = 6
 
 // positionChecksum returns a checksum that ties an encoded position to its cluster and its prefix. It
-// detects mistakes, and is no secret: a forged position shows only keys that its client may list
+// detects mistakes, and is not a secret: a forged position shows only keys that its client may list
 // anyway.
 func positionChecksum(encoded []byte, cluster, prefix string) []byte {
 	b := appendBytes(nil, cluster)

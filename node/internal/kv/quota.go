@@ -16,7 +16,7 @@ const (
 	idempotencyDivisor = 16
 )
 
-// keyOverhead is the memory that a key takes beside its own bytes and its value, if its page is
+// keyOverhead is the memory that a key takes in addition to its own bytes and its value, if its page is
 // nearly empty. Without it, many short keys could take any amount of memory.
 const keyOverhead = 128
 
@@ -52,7 +52,7 @@ func (c *Command) growth(old Item, found bool) (bytes int64) {
 }
 
 // Keys with a TTL of at most maxReserveTTL may exceed the quota by reserveBytes. So a worker can still
-// take the lock that it needs to delete a job. Other numbers need a new format.
+// take the lock that it needs to delete a job. Changing these numbers requires a new format.
 const (
 	reserveBytes  = 64 << 10
 	maxReserveTTL = 5 * 60 * 1e9

@@ -21,7 +21,7 @@ func (r Range) Bounds() (from, to string) {
 	return max(r.Key, r.Start), to
 }
 
-// Summary changes exactly if a key in a range does. Revisions only grow, so a put into the range
+// Summary changes if and only if a key in a range does. Revisions only grow, so a put into the range
 // raises Rev, and deletions alone lower Count. It is the same on all nodes.
 type Summary struct {
 	Count uint64 // number of keys

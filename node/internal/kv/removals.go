@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// A node remembers maxRemovalBytes of removed keys. Each counts removalOverhead beside its own bytes.
+// A node remembers maxRemovalBytes of removed keys. Each counts removalOverhead in addition to its own bytes.
 const (
 	maxRemovalBytes = 8 << 20
 	removalOverhead = 32

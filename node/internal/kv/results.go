@@ -1,8 +1,8 @@
 package kv
 
-// Slots is how many writes of a session may be in progress, as in NFS 4.1 (RFC 8881, 2.10.6.1).
-// The sequence number n uses slot n % Slots. A higher number in a slot shows that the client needs
-// the result of the lower one no longer, so a slow write delays no other.
+// Slots is how many writes of a session may be in progress, as in NFS 4.1 (RFC 8881, 2.10.6.1). The
+// sequence number n uses slot n % Slots. A higher number in a slot shows that the client no longer
+// needs the lower one's result, so a slow write does not delay any other.
 const Slots = 1024
 
 // slot has the newest write of one slot of a session.

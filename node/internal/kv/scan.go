@@ -14,8 +14,8 @@ type Items struct {
 	removals removals
 }
 
-// Items returns the current keys and their items, in constant time. Several goroutines may call it at
-// once, but not while the Machine applies an entry.
+// Items returns the current keys and their items, in constant time. Several goroutines may call it
+// concurrently, but not while the Machine applies an entry.
 func (m *Machine) Items() Items {
 	return Items{m.keys.items.view(), m.index, m.clock.now, m.rev, m.keys.removals}
 }
@@ -35,8 +35,8 @@ func (t Items) All(prefix, start string) iter.Seq2[string, Item] {
 	}
 }
 
-// Backward returns the keys that begin with prefix and are less than before, the greatest first. An
-// empty before is no bound.
+// Backward returns the keys that begin with prefix and are less than before, the greatest first. If
+// before is empty, there is no upper bound.
 func (t Items) Backward(prefix, before string) iter.Seq2[string, Item] {
 	end := prefixEnd(prefix)
 	endsEarlier := before != "" && (end == "" || before < end)

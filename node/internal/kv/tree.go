@@ -6,12 +6,11 @@ import (
 	"unsafe"
 )
 
-// tree is a B+ tree that has records in the byte order of their keys. It is copied on write: taking
-// a view takes constant time, and afterwards the tree copies each page, a few KiB, before it
-// changes the page for the first time. So a view can be read for a long time without delaying
-// writes.
+// tree is a B+ tree that has records in the byte order of their keys. It is copied on write: taking a
+// view takes constant time, and afterwards the tree copies each page, a few KiB, before it changes the
+// page for the first time. So a view can be read for a long time without delaying writes.
 //
-// Several goroutines may take views at once, but not while the tree is changed.
+// Several goroutines may take views concurrently, but not while the tree is changed.
 type tree struct {
 	version
 	views atomic.Uint64 // number of views that were taken
@@ -76,7 +75,7 @@ func (p *page) ascend(from string, visit func(record) bool) (more bool) {
 }
 
 // descend calls visit for the records below p whose keys are less than end, the greatest first, until
-// visit returns false. An empty end is no bound.
+// visit returns false. If end is empty, there is no upper bound.
 func (p *page) descend(end string, visit func(record) bool) (more bool) {
 	count := len(p.records)
 	if end != "" {

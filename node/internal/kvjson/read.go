@@ -89,7 +89,7 @@ func (o *Object) Int(name string) (int64, error) {
 	return n, nil
 }
 
-// word consumes a value that is no string, array or object.
+// word consumes a value that is not a string, array or object.
 func (o *Object) word() string {
 	rest := o.skipSpace()
 	end := max(0, bytes.IndexAny(rest, ",}] \t\r\n"))

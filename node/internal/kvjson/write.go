@@ -70,9 +70,9 @@ const (
 	notASCII = eachByte << 7      // the highest bit of each byte
 )
 
-// unescapedLen returns how many bytes at the beginning of s need no escape sequence in a JSON
-// string. With notASCII, it stops at other characters than those of ASCII too; otherwise, stop is
-// 0. It checks 32 bytes at a time, and then eight.
+// unescapedLen returns how many bytes at the beginning of s need no escape sequence in a JSON string.
+// With notASCII, it stops at non-ASCII characters too; otherwise, stop is 0. It checks 32 bytes at a
+// time, and then eight.
 func unescapedLen(s []byte, stop uint64) int {
 	rest := s
 	for len(rest) >= 32 {

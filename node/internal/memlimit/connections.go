@@ -15,7 +15,7 @@ func ClientConns(memory uint64, hasTLS bool) int {
 	return int(max(minConns, conns))
 }
 
-// minConns is what every port needs to work, for example for the handshakes of all members at once.
+// minConns is what every port needs to work, for example for the handshakes of all members at the same time.
 const minConns = 64
 
 // OtherConns returns how many connections the health port may have, and the Raft port before their
@@ -24,7 +24,7 @@ func OtherConns(memory uint64) int {
 	return min(int(max(minConns, memory/64/connBytes)), connlimit.ForOthers(connlimit.Files()))
 }
 
-// AdminConns is OtherConns for the admin port, and for each socket in the data directory.
+// AdminConns is like OtherConns, for the admin port, and for each socket in the data directory.
 func AdminConns(memory uint64) int {
 	return min(OtherConns(memory), connlimit.ForAdmins(connlimit.Files()))
 }

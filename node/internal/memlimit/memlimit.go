@@ -36,7 +36,7 @@ func cgroupLimit(root fs.FS) uint64 {
 		if controller != "" && controller != "memory" {
 			continue
 		}
-		// A container may see its own group at the top, so missing directories are no error.
+		// A container may see its own group at the top, so missing directories are not errors.
 		dir := "sys/fs/cgroup/" + controller
 		for name := range strings.SplitSeq(group, "/") {
 			dir = path.Join(dir, name)

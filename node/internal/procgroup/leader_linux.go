@@ -7,10 +7,10 @@ import (
 )
 
 // prepareLeader returns the attributes of the command, and makes this process the parent of its
-// orphans: the first process of a container often collects no zombies. Pdeathsig ends the command if
-// this process dies together with the guard.
+// orphans: PID 1 in a container often does not reap zombies. Pdeathsig kills the command if this
+// process dies together with the guard.
 func prepareLeader() *syscall.SysProcAttr {
-	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // without it, zombies delay the end until SIGKILL
+	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) // without it, zombies delay the exit until SIGKILL
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 

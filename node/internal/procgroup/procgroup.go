@@ -1,7 +1,7 @@
-// Package procgroup runs a command as the leader of a process group that does not outlive this
-// process. It is for "dengine-node lock", which must know when all of its command has ended.
+// Package procgroup runs a command as the leader of a process group that does not outlive this process.
+// It is for "dengine-node lock", which must know when all of its command's processes have exited.
 //
-// A process that calls Start must not wait for other children, because a Group collects them all.
+// A process that calls Start must not wait for other children, because a Group reaps them all.
 package procgroup
 
 import (
@@ -20,16 +20,16 @@ import (
 )
 
 const (
-	// pollInterval is how often a group without its leader is checked for other processes. They
-	// need not be children of this process, so no signal reports their end.
+	// pollInterval is how often a group without its leader is checked for other processes. They need
+	// not be children of this process, so no signal reports their exit.
 	pollInterval = 10 * time.Millisecond
 	// zombieTime is how long after SIGKILL a group counts as alive. What remains then runs no more
-	// code: a zombie stays in its group for as long as its parent does not collect it.
+	// code: a zombie stays in its group for as long as its parent does not reap it.
 	zombieTime = time.Second
 )
 
-// Group is a command with those descendants that have stayed in its process group. One goroutine
-// owns the guard and collects the children, and has done so when Ended is closed.
+// Group is a command with those descendants that have stayed in its process group. One goroutine owns
+// the guard and reaps the children, and has done so when Ended is closed.
 type Group struct {
 	id          int
 	status      int
@@ -45,7 +45,7 @@ func Start(cmd *exec.Cmd, guardArg string) (*Group, error) {
 	started := make(chan error)
 	go func() {
 		defer close(g.ended)
-		// Linux sends the signal for a parent's death when the thread that started the child ends.
+		// Linux sends the signal for a parent's death when the thread that started the child exits.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		guard, orders, err := startGuard(guardArg)
@@ -146,7 +146,7 @@ func becomeCommand(ordersFD, resultFD int, path string, args []string) {
 	keepParentDeathSignal()
 	syscall.CloseOnExec(ordersFD)
 	syscall.CloseOnExec(resultFD)
-	_, _ = syscall.Write(ordersFD, fmt.Append(nil, os.Getpid())) // if the guard was killed, the parent still ends the group
+	_, _ = syscall.Write(ordersFD, fmt.Append(nil, os.Getpid())) // if the guard was killed, the parent still kills the group
 	err := syscall.Exec(path, args, os.Environ())
 	_, _ = syscall.Write(resultFD, fmt.Appendf(nil, "%s: %v", path, err))
 }
@@ -173,7 +173,7 @@ func Guard(stdin io.Reader, args []string) error {
 	if err != nil || id <= 1 { // -1 would stand for all processes
 		return fmt.Errorf("%.20q is not a process group; only the lock command should start the guard", text)
 	}
-	_ = syscall.Kill(-id, syscall.SIGKILL) // the group may have ended
+	_ = syscall.Kill(-id, syscall.SIGKILL) // the group may have exited
 	return nil
 }
 
@@ -195,7 +195,7 @@ func (g *Group) await(children <-chan os.Signal) {
 	}
 }
 
-// collect collects all children that have ended, and reports whether the leader was among them.
+// collect reaps all children that have exited, and reports whether the leader was among them.
 func (g *Group) collect() (hasLeader bool) {
 	for {
 		var status syscall.WaitStatus
@@ -214,14 +214,14 @@ func (g *Group) collect() (hasLeader bool) {
 	}
 }
 
-// LeaderEnded returns a channel that is closed when the command itself has ended.
+// LeaderEnded returns a channel that is closed when the command itself has exited.
 func (g *Group) LeaderEnded() <-chan struct{} { return g.leaderEnded }
 
-// Ended returns a channel that is closed when all processes of the group have ended.
+// Ended returns a channel that is closed when all processes of the group have exited.
 func (g *Group) Ended() <-chan struct{} { return g.ended }
 
-// Status returns the exit status of a command that has ended. As in a shell, it is 128 plus the
-// number of the signal that has killed the command.
+// Status returns the exit status of a command that has exited. As in a shell, it is 128 plus the number
+// of the signal that has killed the command.
 func (g *Group) Status() int { return g.status }
 
 // Terminate sends SIGTERM to the group, and continues its stopped processes, so that they handle it.

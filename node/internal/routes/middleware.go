@@ -42,11 +42,11 @@ var (
 		consensus.ErrUnknown)
 )
 
-// chain is the way of one call through the middleware of its route. Middleware may call its next
+// chain tracks one call's path through the middleware of its route. Middleware may call its next
 // handler in any goroutine and at any time, also after the node has responded.
 type chain struct {
 	call *call
-	ctx  context.Context // of the middleware; it ends with the call's, or when the middleware has returned
+	ctx  context.Context // the middleware's context; cancelled with the call's, or when the middleware returns
 
 	nextCalls atomic.Int64
 	// isTaken is set by serveNext to begin the transaction, or by serveMiddleware to rule it out.
@@ -94,7 +94,7 @@ func (c *call) serveMiddleware() httpapi.Response {
 	case hasResult && result.Message == "":
 		return result // balancers must be able to read the node's refusal
 	case hasResult && !hasWaited && !c.isRead:
-		return a.Fail(errResponseDropped, true) // a balancer's retry gets the kept response
+		return a.Fail(errResponseDropped, true) // a balancer's retry gets the stored response
 	case !hasResult && c.program.node.Group.IsStopping():
 		return a.Fail(errShuttingDown, true) // the middleware may have failed only because of the stop
 	case err != nil:

@@ -8,7 +8,7 @@ import (
 )
 
 // appendComparableBody appends a request's body in a form that is the same for all of its retries.
-// Clients choose a new boundary each time that they send a multipart body (RFC 2046, section 5.1.1),
+// Clients choose a new boundary each time they send a multipart body (RFC 2046, section 5.1.1),
 // so the text between the boundaries stands for such a body.
 func appendComparableBody(b []byte, contentType string, body []byte) []byte {
 	mediaType, parameters, err := mime.ParseMediaType(contentType)

@@ -15,7 +15,7 @@ import (
 // requestBody is the body of a request to an ordinary route. The handler can read it in any
 // goroutine until the response has ended.
 type requestBody struct {
-	exchange *httpserver.Exchange // is another request's after end
+	exchange *httpserver.Exchange // belongs to another request once end has been called
 	limit    int                  // in bytes
 	reads    deadline
 	isClosed atomic.Bool

@@ -19,7 +19,7 @@ import (
 )
 
 // streamer is the http.ResponseWriter of an ordinary route. fasthttp sends a response after its
-// handler has returned, so the program's handler has a goroutine of its own. It collects a short
+// handler has returned, so the program's handler has its own goroutine. It collects a short
 // response, and passes any other one through a pipe. docs/guides/go-service.md lists how it differs from
 // package net/http.
 type streamer struct {
@@ -41,7 +41,7 @@ type responseStart struct {
 	message   httpapi.Message // the head, and the whole body unless rest is set
 	rest      *io.PipeReader  // the rest of the body
 	length    int             // of a body with a rest; negative if it is not known
-	isLast    bool            // the handler has asked for the end of the connection
+	isLast    bool            // the handler asked to close the connection
 	hijack    chan<- net.Conn // receives the connection
 	hasFailed bool            // the handler has panicked
 }
@@ -203,10 +203,10 @@ func (w *streamer) recordedStart() responseStart {
 	return responseStart{message: httpapi.Message(message), length: w.recorder.length, isLast: w.recorder.isLast}
 }
 
-// Flush implements http.Flusher. After the first call, each Write is sent at once.
+// Flush implements http.Flusher. After the first call, each Write is sent immediately.
 func (w *streamer) Flush() { _ = w.FlushError() }
 
-// FlushError is Flush for http.ResponseController.
+// FlushError is like Flush, for http.ResponseController.
 func (w *streamer) FlushError() error {
 	switch {
 	case w.isHijacked:
@@ -238,7 +238,7 @@ func (w *streamer) SetWriteDeadline(t time.Time) error {
 // EnableFullDuplex is for http.ResponseController. A handler can always read while it writes.
 func (*streamer) EnableFullDuplex() error { return nil }
 
-// CloseNotify implements http.CloseNotifier, which some routers take for granted.
+// CloseNotify implements http.CloseNotifier, which some routers require.
 func (w *streamer) CloseNotify() <-chan bool {
 	closed := make(chan bool, 1)
 	context.AfterFunc(w.ctx, func() { closed <- true })

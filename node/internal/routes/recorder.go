@@ -67,7 +67,7 @@ func (w *recorder) WriteHeader(status int) {
 	w.head = head.Bytes()
 }
 
-// count completes the head, and returns an error if the head allows no n more bytes in the body.
+// count finalises the headers, and returns an error if they do not allow n more body bytes.
 func (w *recorder) count(n int) error {
 	w.WriteHeader(http.StatusOK)
 	w.written += n

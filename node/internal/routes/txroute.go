@@ -46,7 +46,7 @@ type txRoute struct {
 // ServeHTTP does nothing. It lets http.ServeMux find the route, and set the path values of a request.
 func (*txRoute) ServeHTTP(http.ResponseWriter, *http.Request) {}
 
-// serverError is the message of a response with a status from 500 on. The cluster does not keep it,
+// serverError is the message of a response with a status of 500 or above. The cluster does not keep it,
 // so that a retry can succeed.
 type serverError string
 
@@ -139,7 +139,7 @@ func (c *call) record(status int, took time.Duration) {
 }
 
 // transact runs the handler in a transaction, or finds the response that the cluster has kept. The
-// handler gets copies of req with ctx and body. transact returns soon after ctx has ended.
+// handler gets copies of req with ctx and body. transact returns soon after ctx is done.
 func (c *call) transact(ctx context.Context, req *http.Request, body []byte) httpapi.Response {
 	if c.isRead {
 		return c.view(ctx, req, body)
@@ -187,7 +187,7 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 	})
 	c.route.conflicts.Add(float64(result.Conflicts.Count))
 	c.conflict = result.Conflicts.Prefix()
-	if hasTimedOut { // Update may report only that ctx has ended
+	if hasTimedOut { // Update may report only that ctx is done
 		return c.api.Refuse(errSlowHandler)
 	}
 	if failure, ok := errors.AsType[serverError](err); ok {
@@ -204,7 +204,7 @@ func (c *call) update(ctx context.Context, req *http.Request, body []byte) httpa
 }
 
 // identify returns the deduplication id of a write, and all that two copies of its request have in
-// common. A client whose request differs never gets the kept response. user is the name that
+// common. A client whose request differs never gets the stored response. user is the name that
 // middleware has given to the client, or "".
 func (c *call) identify(user string) (id engine.DedupID, fingerprint []byte) {
 	id = c.id
@@ -254,7 +254,7 @@ func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, err
 	return w.limitedMessage()
 }
 
-// run calls the handler or the middleware in a goroutine of its own. If the context of the request
+// run calls the handler or the middleware in its own goroutine. If the context of the request
 // ends first, run abandons the goroutine with w.
 func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 	if c.route.stuck.Load() >= maxStuck {

@@ -141,7 +141,7 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 	}
 }
 
-// awaitLeader blocks until the node knows a leader, or ctx ends. It knows none for a moment after a
+// awaitLeader blocks until the node knows a leader, or ctx is done. It knows none for a moment after a
 // transfer of leadership, or the removal of the leader.
 func (a *adminServer) awaitLeader(ctx context.Context) {
 	for r := a.node.Group.Report(); r.Leader.ID == ""; r = a.node.Group.Report() {
@@ -243,7 +243,7 @@ var changeErrors = map[string]admin.Error{
 	"internal":         {Status: http.StatusInternalServerError, Message: "failed to change the membership"},
 }
 
-// onlyAdmins returns a handler that rejects clients without the right admin. Clients of the socket
+// onlyAdmins returns a handler that rejects clients without the admin permission. Clients of the socket
 // in the data directory need no token, because only the owner of the directory can connect to it.
 func onlyAdmins(tokens *access.Tokens, next fasthttp.RequestHandler) fasthttp.RequestHandler {
 	return func(ctx *fasthttp.RequestCtx) {

@@ -12,7 +12,7 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// cpuProfileDuration is how long the profile cpu takes samples.
+// cpuProfileDuration is how long the CPU profile takes samples.
 const cpuProfileDuration = 10 * time.Second
 
 // serveProfile responds with a profile for "go tool pprof". It does not use net/http/pprof, whose

@@ -39,7 +39,7 @@ type Config struct {
 	// addresses; empty for all.
 	AllowedHosts []string
 	KVAPI        bool // serve /kv in a program with a Setup, even without tokens
-	// Setup, if it is not nil, adds a program's routes before the ports open. The data then belong
+	// Setup, if it is not nil, adds a program's routes before the ports open. The data then belongs
 	// to the program, whether it has routes or not, so /kv is closed unless tokens or KVAPI open it.
 	Setup func(*Server)
 }
@@ -70,12 +70,12 @@ type Server struct {
 	Metrics *prometheus.Registry
 
 	apiPort *httpserver.Server // nil if the API has no port
-	socket  *httpserver.Server // see openSocket; nil if Open has failed before
+	socket  *httpserver.Server // see openSocket; nil if Open failed early
 	health  *httpserver.Server // nil if there is no health port
-	admin   *adminServer       // nil if Open has failed before
+	admin   *adminServer       // nil if Open failed early
 
-	// When serving ends, handlers of the program are abandoned, and each mux ends as soon as its
-	// requests have their responses.
+	// Once serving is done, application handlers are abandoned, and each mux closes as soon as its
+	// requests have been answered.
 	serving    context.Context
 	endServing context.CancelFunc
 
@@ -211,7 +211,7 @@ func listen(addr, port string) (net.Listener, error) {
 	return ln, nil
 }
 
-// serve serves a port in a goroutine. If that fails, the node ends, so that others take over.
+// serve serves a port in a goroutine. If that fails, the node stops, so that others take over.
 func (s *Server) serve(port string, server *httpserver.Server, h httpserver.Handler) {
 	s.group.Go(func() {
 		if err := server.Serve(h); err != nil {
@@ -237,24 +237,24 @@ func (s *Server) HealthAddr() string {
 }
 
 // These are the times for which Close waits for clients. If the node has failed, the time is short,
-// because other nodes cannot replace it before it has ended.
+// because other nodes cannot replace it until it has stopped.
 const (
 	closeTimeout = 5 * time.Second
 	failTimeout  = 200 * time.Millisecond
 )
 
 // Close closes the ports and the node. It can be called more than once. First, the program's tasks
-// end, while the node still serves them. Then the node is drained (see consensus.Group.Drain), the API
-// and the admin ports send their last responses and close, the node closes, and the tasks of the last
-// requests end: requests can start tasks until the API port has closed. The health port is last, so
-// that it reports the state until the end.
+// finish while the node still serves them. Then the node is drained (see consensus.Group.Drain), the
+// API and the admin ports send their last responses and close, the node closes, and the tasks of the
+// last requests finish: requests can start tasks until the API port has closed. The health port is
+// last, so that it reports the state until the end.
 func (s *Server) Close() error {
 	s.once.Do(func() { s.closeErr = s.close() })
 	return s.closeErr
 }
 
-// Crash ends the node as the death of its process would: requests in progress get no response, tasks
-// cannot finish their writes, and the leadership is not transferred. The error is that of Close.
+// Crash stops the node as if its process had died: requests in progress get no response, tasks cannot
+// finish their writes, and the leadership is not transferred. The error is that of Close.
 func (s *Server) Crash() error {
 	if s.apiPort != nil {
 		s.apiPort.Abort()

@@ -4,7 +4,7 @@ import "sync"
 
 // Mutex is a mutex whose holder may wait for a timer, a channel or the network. The virtual time of
 // testing/synctest stands still while a goroutine waits for a sync.Mutex, so such a holder would
-// wait for ever in the simulator. The zero value is unlocked.
+// wait forever in the simulator. The zero value is unlocked.
 type Mutex struct {
 	once  sync.Once
 	token chan struct{}

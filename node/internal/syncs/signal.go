@@ -50,8 +50,8 @@ func (s *Signal) Subscribe(woken chan struct{}) (unsubscribe func()) {
 	}
 }
 
-// Await blocks until isDone returns true or ctx ends, and reports whether isDone did. It calls isDone
-// at once, and after each Notify of a signal. So the signals must cover all that isDone depends on.
+// Await blocks until isDone returns true or ctx is done, and reports whether isDone did. It calls isDone
+// immediately, and after each Notify of a signal. So the signals must cover all that isDone depends on.
 func Await(ctx context.Context, isDone func() bool, signals ...*Signal) bool {
 	woken := make(chan struct{}, 1)
 	for _, s := range signals {
@@ -68,7 +68,7 @@ func Await(ctx context.Context, isDone func() bool, signals ...*Signal) bool {
 	return true
 }
 
-// AwaitFor is Await with a time limit.
+// AwaitFor is like Await but with a timeout.
 func AwaitFor(ctx context.Context, limit time.Duration, isDone func() bool, signals ...*Signal) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -1,8 +1,8 @@
 // Package tasks runs the background functions of a program that embeds a node. It keeps their errors
-// and panics from ending the process, and lets them finish before the node stops.
+// and panics from crashing the process, and lets them finish before the node stops.
 //
-// A panic must not end the process, because its cause is often in the data. Each new leader would
-// then meet the same record, until no majority is left to delete it.
+// A panic must not crash the process, because its cause is often in the data. Each new leader would
+// then hit the same record, until no majority is left to delete it.
 package tasks
 
 import (
@@ -32,8 +32,8 @@ type Group struct {
 	// Failures counts the errors and panics.
 	Failures prometheus.Counter
 
-	node   context.Context // ends when the node no longer serves
-	ctx    context.Context // of the tasks: it also ends when Stop begins
+	node   context.Context // cancelled when the node stops serving
+	ctx    context.Context // the tasks' context; also cancelled by Stop
 	cancel context.CancelFunc
 	log    *zap.Logger
 
@@ -43,10 +43,10 @@ type Group struct {
 	running map[task]struct{}
 }
 
-// task is closed when its goroutine ends.
+// task is closed when its goroutine exits.
 type task chan struct{}
 
-// NewGroup returns a group for a node that serves until the context ends.
+// NewGroup returns a group for a node that serves until the context is done.
 func NewGroup(node context.Context, log *zap.Logger) *Group {
 	g := &Group{node: node, log: log, running: make(map[task]struct{})}
 	g.ctx, g.cancel = context.WithCancel(node)
@@ -57,8 +57,9 @@ func NewGroup(node context.Context, log *zap.Logger) *Group {
 	return g
 }
 
-// Go calls f in a goroutine, with a context that ends when the stop begins. After that, f is still
-// called, with the context that has ended. f must call the program's functions through Supervise.
+// Go calls f in a goroutine, with a context that is cancelled when Stop is called. If Stop was already
+// called, f still runs, with the cancelled context. f must call application functions through
+// Supervise.
 func (g *Group) Go(f func(context.Context)) {
 	ended := make(task)
 	g.mu.Lock()
@@ -71,7 +72,7 @@ func (g *Group) Go(f func(context.Context)) {
 	}()
 }
 
-// Supervise calls f, also if ctx has ended, and then again until f returns nil or ctx ends. It logs
+// Supervise calls f, even if ctx is done, and then again until f returns nil or ctx is done. It logs
 // and counts each failure.
 func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 	for {
@@ -84,7 +85,7 @@ func (g *Group) Supervise(ctx context.Context, f func(context.Context) error) {
 		case ctx.Err() == nil:
 			g.log.Error("application task failed", zap.Error(err))
 			g.Failures.Inc()
-		case !errors.Is(err, context.Canceled): // the end of ctx is the likely cause, so this is no failure
+		case !errors.Is(err, context.Canceled): // the end of ctx is the likely cause, so this is not a failure
 			g.log.Info("application task stopped with an error", zap.Error(err))
 		}
 		if !clock.Sleep(ctx, restartPause) {
@@ -113,7 +114,7 @@ func (g *Group) Protect(message string, f func()) (hasReturned bool) {
 	return hasReturned
 }
 
-// RunOnCommit calls the OnCommit functions of a transaction in order. A panic ends only its own
+// RunOnCommit calls the OnCommit functions of a transaction in order. A panic aborts only its own
 // function.
 func (g *Group) RunOnCommit(functions []func()) {
 	for _, f := range functions {
@@ -121,10 +122,10 @@ func (g *Group) RunOnCommit(functions []func()) {
 	}
 }
 
-// Stop ends the context of the tasks, and waits for them, and then for the tasks that have started
-// meanwhile. It leaves later ones to Finish, because a busy node may never be without a task. Stop
-// waits up to StopTimeout in all. It does not wait for the tasks of a node that has failed, because
-// the others cannot replace the node before its end.
+// Stop cancels the tasks' context, and waits for them, and then for the tasks that have started
+// in the meantime. It leaves later ones to Finish, because a busy node may never be without a task. Stop
+// waits up to StopTimeout in all. It does not wait for the tasks of a node that has failed, because the
+// others cannot replace the node until it has stopped.
 func (g *Group) Stop() {
 	g.cancel()
 	g.deadline = time.Now().Add(StopTimeout)
@@ -173,7 +174,7 @@ func (g *Group) forget(tasks ...task) {
 	}
 }
 
-// await reports whether the tasks have ended before ctx.
+// await reports whether the tasks finished before ctx was done.
 func await(ctx context.Context, tasks []task) bool {
 	for _, ended := range tasks {
 		select {

@@ -84,7 +84,7 @@ func (tx *Tx) Scan(prefix, start string) iter.Seq2[string, string] {
 		tx.reads = append(tx.reads, kv.Range{Key: prefix, IsPrefix: true, Start: start})
 		for key, it := range tx.current().All(prefix, start) {
 			if !yield(key, valueString(it)) {
-				tx.reads[i].Last = key // later keys were not read, so their changes are no conflict
+				tx.reads[i].Last = key // later keys were not read, so their changes do not conflict
 				return
 			}
 		}
