@@ -96,7 +96,7 @@ func (c *Cluster) changeNetwork(cause, action, target string, delay time.Duratio
 	}
 	undo := "\nundo this with: " + c.cfg.Command + " heal"
 	if action == "slow" {
-		effect := fmt.Sprintf("each round trip to %s now takes %v longer", joinWords(names), delay)
+		effect := fmt.Sprintf("each round trip to %s takes %v longer", joinWords(names), delay)
 		c.cfg.Emit(report.Event{Time: time.Now(), Kind: report.EventSlow, Message: cause + ": " + effect})
 		return effect + undo, nil
 	}
