@@ -32,7 +32,7 @@ func TestInvalidSettings(t *testing.T) {
 		{client.Config{Consistency: "weak"}, "want linearizable or eventual"},
 		{client.Config{Certs: "missing"}, "missing/ca.crt"},
 		{client.Config{Certs: "client.go"}, "specify the directory"},
-		{client.Config{Certs: ".", Transport: http.DefaultTransport}, "both"},
+		{client.Config{Certs: ".", Transport: http.DefaultTransport}, "mutually exclusive"},
 	} {
 		if _, err := client.New(c.cfg); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: got %v, want an error with %q", c.cfg, err, c.want)
