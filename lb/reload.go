@@ -33,7 +33,6 @@ func (b *Balancer) Reload(cfg Config) error {
 	b.registry.Reload(b.routingConfig(&cfg))
 	b.server.SetLimits(cfg.limits())
 	b.stream.Configure(cfg.stream())
-	b.sessions.Enable(cfg.tuning.NumberWrites)
 	b.log.Info("settings reloaded")
 	return nil
 }

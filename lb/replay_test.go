@@ -156,14 +156,14 @@ func TestHoldTimeBeginsWithTheDoubt(t *testing.T) {
 func TestBreakingOffSparesOtherWrites(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		change func(*lb.Config)
-		method string
-		elect  func(*keepers)
+		change       func(*lb.Config)
+		deduplicates bool
+		elect        func(*keepers)
 	}{
-		"without a number":   {func(cfg *lb.Config) { lb.Tune(cfg).NumberWrites = false }, "PUT", func(k *keepers) { k.nodes[1].lead(3) }},
-		"streamed":           {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, "PUT", func(k *keepers) { k.nodes[1].lead(3) }},
-		"the same leader":    {func(*lb.Config) {}, "PUT", func(k *keepers) { k.nodes[0].lead(3) }},
-		"no leader for once": {func(*lb.Config) {}, "PUT", func(k *keepers) { k.nodes[0].follow(3); k.nodes[0].lead(4) }},
+		"without a number":   {func(*lb.Config) {}, false, func(k *keepers) { k.nodes[1].lead(3) }},
+		"streamed":           {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 0 }, true, func(k *keepers) { k.nodes[1].lead(3) }},
+		"the same leader":    {func(*lb.Config) {}, true, func(k *keepers) { k.nodes[0].lead(3) }},
+		"no leader for once": {func(*lb.Config) {}, true, func(k *keepers) { k.nodes[0].follow(3); k.nodes[0].lead(4) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -171,14 +171,17 @@ func TestBreakingOffSparesOtherWrites(t *testing.T) {
 			release := make(chan struct{})
 			var hung atomic.Int64
 			k.fail(k.nodes[0], fault{before: func(*fasthttp.RequestCtx) bool { hung.Add(1); <-release; return false }})
+			for _, n := range k.nodes {
+				n.set(func(r *healthcheck.Report) { r.Deduplicates = c.deduplicates })
+			}
 			cfg := config(k.nodes...)
 			c.change(&cfg)
 			p := start(t, cfg)
 			p.settled(t, 3, "n1")
-			if lb.Tune(&cfg).NumberWrites {
+			if c.deduplicates {
 				p.session(t, "open")
 			}
-			answer := async(client(t), c.method, p.url("/kv/a"), "x")
+			answer := async(client(t), "PUT", p.url("/kv/a"), "x")
 			eventually(t, "the write to hang", func() bool { return hung.Load() == 1 })
 			c.elect(k)
 			eventually(t, "the election to be seen", func() bool { return p.Status().Term > 2 })
@@ -200,8 +203,7 @@ func TestDoubtWithoutANumberIsNotSentAgain(t *testing.T) {
 		config  func(*lb.Config)
 		cluster func(*keepers)
 	}{
-		"switched off": {func(cfg *lb.Config) { lb.Tune(cfg).NumberWrites = false }, func(*keepers) {}},
-		"streamed":     {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 1 }, func(*keepers) {}},
+		"streamed": {func(cfg *lb.Config) { lb.Tune(cfg).BufferBody = 1 }, func(*keepers) {}},
 		"not kept": {func(*lb.Config) {}, func(k *keepers) {
 			for _, n := range k.nodes {
 				n.set(func(r *healthcheck.Report) { r.Deduplicates = false })

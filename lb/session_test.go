@@ -170,36 +170,6 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 	}
 }
 
-func TestDeduplicationCanBeSwitchedOff(t *testing.T) {
-	t.Parallel()
-	k := startKeepers(t)
-	cfg := config(k.nodes...)
-	p := k.start(t, cfg)
-	write := func(path string) {
-		t.Helper()
-		if r := do(t, client(t), "PUT", p.url(path), "x"); r.status != 200 {
-			t.Fatalf("got %+v, want status 200", r)
-		}
-	}
-	lb.Tune(&cfg).NumberWrites = false
-	if err := p.Reload(cfg); err != nil {
-		t.Fatal(err)
-	}
-	p.session(t, "off")
-	write("/kv/off")
-	lb.Tune(&cfg).NumberWrites = true
-	if err := p.Reload(cfg); err != nil {
-		t.Fatal(err)
-	}
-	p.session(t, "open")
-	write("/kv/on")
-	k.locked(func() {
-		if k.plain["/kv/off"] != 1 || len(k.numbers["/kv/on"]) != 1 || len(k.opened) != 2 {
-			t.Errorf("off: %d plain; on: %v; %d opened, want 1 plain, one number and 2 opened", k.plain["/kv/off"], k.numbers["/kv/on"], len(k.opened))
-		}
-	})
-}
-
 // If a session has expired, its write was not executed. The write moves to the next session, unless
 // an earlier attempt is in doubt.
 func TestSessionExpires(t *testing.T) {

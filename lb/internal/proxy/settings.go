@@ -13,10 +13,6 @@ type Settings struct {
 	Limits    httpserver.Limits
 	ReadPaths policy.ReadPaths
 
-	// NumberWrites gives writes to /kv and to routes a sequence number, so that they can be sent
-	// again after the loss of their leader. Streamed bodies get no number, because they cannot be
-	// sent again. Other services get none, because they would ignore it.
-	NumberWrites bool
 	// MuxFrom is how many requests to a node must be in progress before they use its muxes. A single
 	// request is faster on a connection of its own. 0: no mux is opened.
 	MuxFrom int

@@ -20,7 +20,10 @@ func TestPickLeader(t *testing.T) {
 		{false, true, true, false},
 	} {
 		v := &routing.View{Nodes: []routing.Node{{Report: healthcheck.Report{Deduplicates: c.keepsNumbers}, Backend: new(routing.Backend)}}}
-		x := exchange{api: policy.APIWrite, settings: &Settings{NumberWrites: c.mayHaveNumber}}
+		x := exchange{settings: new(Settings)}
+		if c.mayHaveNumber {
+			x.api = policy.APIWrite
+		}
 		x.numbering.isInDoubt = c.isInDoubt
 		if got := x.pickBackend(v) != nil; got != c.wantsLeader {
 			t.Errorf("%+v: got the leader = %v, want %v", c, got, c.wantsLeader)

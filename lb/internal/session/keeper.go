@@ -57,7 +57,7 @@ func (s *schedule) retry(most time.Duration) {
 type State string
 
 const (
-	Off     State = "off"     // disabled by the settings
+	Off     State = "off"     // the balancer is shutting down
 	None    State = "none"    // there is no leader that supports sequence numbers
 	Opening State = "opening" // writes wait, unless a request for a session has failed
 	Open    State = "open"
@@ -70,7 +70,6 @@ const (
 type Keeper struct {
 	registry *routing.Registry
 	log      *zap.Logger
-	enabled  atomic.Bool
 	wake     chan struct{}           // makes Run call step
 	Waits    atomic.Uint64           // writes that had to wait for a number
 	current  atomic.Pointer[session] // nil if there is none; mu protects changes
@@ -86,22 +85,14 @@ type Keeper struct {
 }
 
 // New returns a Keeper of sessions with the cluster of registry.
-func New(registry *routing.Registry, enabled bool, log *zap.Logger) *Keeper {
-	k := &Keeper{
+func New(registry *routing.Registry, log *zap.Logger) *Keeper {
+	return &Keeper{
 		registry: registry,
 		log:      log,
 		state:    None,
 		wake:     make(chan struct{}, 1),
 		changed:  make(chan struct{}),
 	}
-	k.enabled.Store(enabled)
-	return k
-}
-
-// Enable switches sessions on or off.
-func (k *Keeper) Enable(on bool) {
-	k.enabled.Store(on)
-	k.recheck()
 }
 
 // recheck makes Run check immediately what is due.
@@ -188,18 +179,14 @@ func (k *Keeper) NoteExpired(id Sequence) {
 
 // NewCluster removes the session, because the balancer serves another cluster now. That cluster may
 // have the old one's state, and must not execute its writes again.
-func (k *Keeper) NewCluster() { k.drop(None, true) }
-
-// drop removes the session, and leaves it to expire, because writes in progress still need it. If
-// isVoid is true, they must not be sent again under their numbers.
-func (k *Keeper) drop(why State, isVoid bool) {
+func (k *Keeper) NewCluster() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if s := k.current.Swap(nil); s != nil {
-		s.isFromOldCluster.Store(isVoid)
+		s.isFromOldCluster.Store(true)
 		s.end()
 	}
-	k.setStateLocked(why)
+	k.setStateLocked(None)
 }
 
 // Run keeps a session open until ctx is done. Then it closes it, and no write may use it any more.
@@ -235,10 +222,6 @@ func (k *Keeper) step(ctx context.Context, view *routing.View) time.Duration {
 	const idle = time.Minute // each change wakes Run
 	leader := view.Leader()
 	switch {
-	case !k.enabled.Load():
-		k.drop(Off, false)
-		k.opening = schedule{}
-		return idle
 	case leader == nil || !view.Deduplicates(leader):
 		if k.current.Load() == nil {
 			k.setState(None)

@@ -41,8 +41,8 @@ func TestSlots(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if wrong := k.Audit(); wrong != nil {
-		t.Errorf("Audit: got %v, want no finding", wrong)
+	if _, _, inUse := k.Report(); inUse != 0 {
+		t.Errorf("%d slots are in use, want none", inUse)
 	}
 }
 
