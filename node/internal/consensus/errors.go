@@ -1,9 +1,7 @@
 package consensus
 
 import (
-	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/fsm"
-	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/outcome"
 	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
 	"github.com/dengine/dengine/node/internal/disk/storage"
@@ -57,11 +55,5 @@ var (
 	ErrNoRoom = storage.ErrNoRoom
 )
 
-// Reasons why the members, or the leader, cannot be changed.
-var (
-	ErrNotMember  = membership.ErrNotMember  // no member has this name
-	ErrLastVoter  = membership.ErrLastVoter  // the cluster would have no voter
-	ErrNoMajority = membership.ErrNoMajority // too few voters would be running
-	ErrCannotLead = election.ErrCannotLead   // the member cannot become the leader now
-	ErrHasData    = roster.ErrHasData        // Restore needs an empty node
-)
+// ErrHasData means that Restore was called on a node that is not empty.
+var ErrHasData = roster.ErrHasData

@@ -54,8 +54,8 @@ func (g *Group) AddMember(ctx context.Context, name string) error {
 // this name until AddMember allows it again. If the member is the leader, it transfers leadership
 // first. RemoveMember can be called on any node.
 //
-// An error wraps ErrNotMember, ErrLastVoter, ErrNoMajority, or one
-// of the errors of AddMember.
+// An error has the ChangeCode not_a_member, last_voter or no_majority, or is one of the errors of
+// AddMember.
 func (g *Group) RemoveMember(ctx context.Context, name string) error {
 	if err := input.CheckName(name); err != nil {
 		return err
@@ -66,8 +66,8 @@ func (g *Group) RemoveMember(ctx context.Context, name string) error {
 // TransferLeadership transfers leadership to the named member. If the name is empty, the leader
 // chooses the voter with the longest log. TransferLeadership can be called on any node.
 //
-// An error wraps ErrCannotLead if the member is a learner, is down, hangs, lacks a part of
-// the log or cannot connect to a majority, or one of the errors of RemoveMember.
+// An error has the ChangeCode cannot_lead if the member is a learner, is down, hangs, lacks a part of
+// the log or cannot connect to a majority. Otherwise it is one of the errors of RemoveMember.
 func (g *Group) TransferLeadership(ctx context.Context, name string) error {
 	return g.changeMembers(ctx, roster.Change{TransferTo: name})
 }

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -241,7 +240,7 @@ func (s *schedule) remove(host int) {
 				ctx, cancel := context.WithTimeout(s.ctx, 5*time.Second)
 				defer cancel()
 				err := n.Group.RemoveMember(ctx, name(host))
-				s.hasLeft.Store(err == nil || errors.Is(err, consensus.ErrNotMember))
+				s.hasLeft.Store(err == nil || consensus.ChangeCode(err) == "not_a_member")
 			}
 		})
 	})

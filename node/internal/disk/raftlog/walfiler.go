@@ -37,7 +37,7 @@ func (f *walFiler) path(info types.SegmentInfo) string {
 }
 
 // Create implements types.SegmentFiler. The size in info can exceed the limit: it may have been
-// recorded by an earlier version or on a larger disk, before creating the segment failed.
+// recorded on a larger disk, before creating the segment failed.
 func (f *walFiler) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
 	info.SizeLimit = min(info.SizeLimit, f.maxSegmentBytes)
 	w, err := f.SegmentFiler.Create(info)

@@ -37,12 +37,6 @@ func (s *Store) checkEntries(snapshot uint64, visit func(*raft.Log)) error {
 	for index := first; index <= last && last > 0; index++ {
 		l := new(raft.Log)
 		err := s.logDisk.GetLog(index, l)
-		if errors.Is(err, raft.ErrLogNotFound) && index <= snapshot {
-			// Earlier builds left such a gap in raft-boltdb. The entries before it may be uncommitted.
-			s.damage.entry.Store(index)
-			index = snapshot // the snapshot covers the missing entries
-			continue
-		}
 		if err != nil && index <= snapshot && index < last {
 			s.giveUpEntry(index, err)
 			continue

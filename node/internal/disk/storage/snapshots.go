@@ -197,7 +197,7 @@ func (s *Snapshots) readHeader(meta *raft.SnapshotMeta, state io.Reader) error {
 	want := snapshotHeader(*meta)
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(state, got); err != nil || string(got) != string(want) {
-		return errors.New("the metadata in the two files differs, or the snapshot was written by an earlier version")
+		return errors.New("the metadata in the two files differs")
 	}
 	info, err := os.Stat(filepath.Join(s.path, meta.ID, snapshotState))
 	if err != nil {

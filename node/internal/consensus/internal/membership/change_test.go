@@ -176,10 +176,7 @@ func TestAddress(t *testing.T) {
 			t.Errorf("ParseServer(%q) = %+v, %v, want %+v", s.Address(), again, err, s)
 		}
 	}
-	if attrs, err := membership.ParseAddress("n1", "host:1"); err != nil || attrs != (membership.Attributes{Name: "n1", Raft: "host:1"}) {
-		t.Errorf("ParseAddress of an earlier version's address: got %+v, %v, want n1 at host:1", attrs, err)
-	}
-	for _, bad := range []string{"", "m2 a a:1 - -", "m1 a a:1", "m1 a a:1 b c d"} {
+	for _, bad := range []string{"", "host:1", "m2 a a:1 - -", "m1 a a:1", "m1 a a:1 b c d"} {
 		if attrs, err := membership.ParseAddress("m1", bad); err == nil {
 			t.Errorf("ParseAddress(%q) = %+v, want an error", bad, attrs)
 		}

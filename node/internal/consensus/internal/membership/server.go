@@ -17,7 +17,7 @@ type Attributes struct {
 
 // Server is a member as it is in the replicated configuration.
 type Server struct {
-	ID string // the member id: 32 hexadecimal digits, or the name in clusters that are older than member ids
+	ID string // the member id: 32 hexadecimal digits
 	Attributes
 	Voter bool
 }
@@ -36,13 +36,9 @@ func (s Server) Address() string {
 	return strings.Join(fields, " ")
 }
 
-// ParseAddress parses a string that Address returned. A single host:port is the Raft address of a
-// server whose id is its name: earlier versions stored no attributes.
+// ParseAddress parses a string that Address returned.
 func ParseAddress(id, address string) (Attributes, error) {
 	fields := strings.Fields(address)
-	if len(fields) == 1 {
-		return Attributes{Name: id, Raft: address}, nil
-	}
 	if len(fields) != 5 || fields[0] != id {
 		return Attributes{}, fmt.Errorf("server %s has invalid address %q: expected an id, a name and three addresses", id, address)
 	}

@@ -234,15 +234,6 @@ func (p *Port) testSpares(member string) {
 	}
 }
 
-// Reach returns nil if this node has a connection to a member, or can open one before ctx is done.
-func (p *Port) Reach(ctx context.Context, member string) error {
-	c, err := p.awaitSpare(ctx, member)
-	if err == nil {
-		c.release()
-	}
-	return err
-}
-
 // KeepConnected keeps spare connections to all members open, until ctx is done. isUpToDate reports whether
 // this node has caught up with a leader, so that members returns the present members.
 func (p *Port) KeepConnected(ctx context.Context, members func() []string, isUpToDate func() bool) {

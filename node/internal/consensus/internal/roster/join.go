@@ -32,18 +32,17 @@ type Joiner struct {
 
 // JoinerConfig has the dependencies and settings of a Joiner.
 type JoinerConfig struct {
-	Dir              *datadir.Dir
-	Own              membership.Server       // this node as an entry of a configuration
-	ListedNodes      []membership.Attributes // the nodes in the settings, including this one
-	InitialCount     int                     // the first ListedNodes bootstrap a cluster; the rest join later
-	MayBootstrap     bool                    // an empty directory may bootstrap a cluster; otherwise it only joins one
-	Incarnation      string                  // random id of this start of the process
-	Ctx              context.Context         // cancelled when the node stops
-	Timeout          time.Duration           // for each step of a discovery request
-	HeartbeatTimeout time.Duration
-	SetWaitReason    func(string)   // called with a text for operators: what this node is waiting for
-	Roster           func() *Roster // returns nil until raft runs
-	Log              *zap.Logger
+	Dir           *datadir.Dir
+	Own           membership.Server       // this node as an entry of a configuration
+	ListedNodes   []membership.Attributes // the nodes in the settings, including this one
+	InitialCount  int                     // the first ListedNodes bootstrap a cluster; the rest join later
+	MayBootstrap  bool                    // an empty directory may bootstrap a cluster; otherwise it only joins one
+	Incarnation   string                  // random id of this start of the process
+	Ctx           context.Context         // cancelled when the node stops
+	Timeout       time.Duration           // for each step of a discovery request
+	SetWaitReason func(string)            // called with a text for operators: what this node is waiting for
+	Roster        func() *Roster          // returns nil until raft runs
+	Log           *zap.Logger
 }
 
 // NewJoiner returns the Joiner of a data directory. It also opens the Raft port, whose Node it is: the
