@@ -50,7 +50,7 @@ func FirstStep(self Directory, others map[string]Directory, mayBootstrap bool) (
 		switch {
 		case other.Empty || isUnrelated || name == self.Name:
 		case withData.Cluster != "" && withData.Cluster != other.Cluster:
-			return Wait, fmt.Sprintf("%s belongs to cluster %s but %s belongs to cluster %s; list members of one cluster only",
+			return Wait, fmt.Sprintf("%s belongs to cluster %s but %s belongs to cluster %s; after a restore or recovery, stop the node that still has the old data; otherwise, list members of one cluster only",
 				withData.Name, withData.Cluster, other.Name, other.Cluster)
 		default:
 			withData = other
