@@ -29,8 +29,7 @@ func newUser(t *testing.T) user {
 		harness.Skip(t, "only root can run programs as another user")
 	}
 	u := user{t: t, uid: 100_000 + harness.LauncherOffset(t), dir: harness.ShortTempDir(t)}
-	sockets := fmt.Sprintf("/tmp/dengine-%d", u.uid)
-	t.Cleanup(func() { os.RemoveAll(sockets) })
+	t.Cleanup(func() { os.RemoveAll(u.socketDir()) })
 	for _, path := range []string{harness.Programs(t), u.dir} {
 		if err := os.Chmod(path, 0o755); err != nil {
 			t.Fatal(err)
@@ -40,6 +39,10 @@ func newUser(t *testing.T) user {
 		t.Fatal(err)
 	}
 	return u
+}
+
+func (u user) socketDir() string {
+	return fmt.Sprintf("/tmp/dengine-%d%s", u.uid, harness.SocketSuffix)
 }
 
 func (u user) command(args ...string) *exec.Cmd {
@@ -188,7 +191,7 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 	u.runs("down")
 	harness.Until(t, "an empty socket directory", func() bool { // after init has reaped the killed process
 		u.fails("no dengine-up is running", "status")
-		left, err := os.ReadDir(fmt.Sprintf("/tmp/dengine-%d", u.uid))
+		left, err := os.ReadDir(u.socketDir())
 		return err == nil && len(left) == 0
 	})
 }
@@ -229,12 +232,12 @@ func TestStartsAtTheSameTime(t *testing.T) {
 func TestSocketDirectoryOfAnotherUser(t *testing.T) {
 	t.Parallel()
 	u, other := newUser(t), newUser(t)
-	dir := fmt.Sprintf("/tmp/dengine-%d", u.uid)
+	dir := u.socketDir()
 	other.up()
-	if err := os.Rename(fmt.Sprintf("/tmp/dengine-%d", other.uid), dir); err != nil {
+	if err := os.Rename(other.socketDir(), dir); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { os.Rename(dir, fmt.Sprintf("/tmp/dengine-%d", other.uid)) })
+	t.Cleanup(func() { os.Rename(dir, other.socketDir()) })
 	if out, err := exec.Command("sh", "-c", "chmod 755 "+dir+" && chmod 666 "+dir+"/*").CombinedOutput(); err != nil {
 		t.Fatalf("chmod %s: %v\n%s", dir, err, out)
 	}

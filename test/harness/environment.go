@@ -22,10 +22,15 @@ func Test(m interface{ Run() int }) int {
 			os.Unsetenv(name)
 		}
 	}
+	os.Setenv("DENGINE_TEST_SOCKET_SUFFIX", SocketSuffix)
 	syscall.Umask(0o022)
 	defer Cleanup()
 	return m.Run()
 }
+
+// SocketSuffix is appended to the directory in which dengine-up looks for running clusters. Without
+// it, "make down" would find the clusters of a test run as well as the user's own.
+const SocketSuffix = "-test"
 
 // userEnv is the environment that this process started with. The go command needs it to download
 // modules through the user's proxy.

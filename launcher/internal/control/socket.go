@@ -28,7 +28,11 @@ import (
 	"github.com/dengine/dengine/launcher/internal/process"
 )
 
-func userDir(uid int) string { return fmt.Sprintf("/tmp/dengine-%d", uid) }
+// userDir returns the directory of a user's sockets. dengine's tests add a suffix, so that their
+// clusters and the user's own never see each other.
+func userDir(uid int) string {
+	return fmt.Sprintf("/tmp/dengine-%d%s", uid, os.Getenv("DENGINE_TEST_SOCKET_SUFFIX"))
+}
 
 func directoryName(dir os.FileInfo) string {
 	stat := dir.Sys().(*syscall.Stat_t)
