@@ -34,7 +34,7 @@ GOTEST := $(GO) test -count=1 -vet=off -timeout=30m -p=4 -parallel=4 -exec="'$(C
 export GORACE ?= atexit_sleep_ms=0
 
 # "make test" leaves these packages to "make test-slow", except for the essential tests below.
-SLOW := ./test/... ./node/internal/consensus/sim ./launcher ./examples/... ./bench/...
+SLOW := ./test/... ./cmd/... ./node/internal/consensus/sim ./launcher ./examples/... ./bench/...
 QUICK = $(filter-out $(shell $(GO) list $(SLOW)),$(shell $(GO) list ./...))
 
 # The README's walk-through, the checks that keep the docs current, and the main simulator scenarios.

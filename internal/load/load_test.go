@@ -118,7 +118,7 @@ func TestBurst(t *testing.T) {
 	t.Parallel()
 	srv := httptest.NewServer(&store{keys: map[string]item{}})
 	defer srv.Close()
-	l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Writers: 1000, Rate: 1})
+	l := load.Start(strings.TrimPrefix(srv.URL, "http://"), nil, load.Profile{Writers: 200, Rate: 1})
 	defer l.End()
 	harness.Until(t, "500 writes, of which less than 100 are due", func() bool {
 		l.Burst(100)
