@@ -217,7 +217,7 @@ func TestStatusAndLogs(t *testing.T) {
 	p := harness.Up(t)
 	harness.Until(t, "a status with a leader", func() bool { // a busy machine may have no leader for a moment
 		out, _, code := p.Ask("status")
-		return code == 0 && strings.HasPrefix(out, "NAME ") && strings.Count(out, "running") == 4 && strings.Contains(out, "3 of 3 voters running")
+		return code == 0 && strings.HasPrefix(out, "NAME ") && strings.Count(out, "  running  ") == 4 && strings.Contains(out, "3 of 3 voters running")
 	})
 	if out, _, code := p.Ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `"node":"n1"`) {
 		t.Errorf("logs: got exit %d, want exit 0 and a line of n1:\n%s", code, out)
@@ -290,7 +290,7 @@ func TestSecondStartAndStoppedProcess(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
 	_, errs, code := p.Ask()
-	if code != 1 || !regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, or start another one with --port-offset \d+, .*\nyour running clusters:\n`).MatchString(errs) {
+	if code != 1 || !regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, or start another one with --port-offset \d+ .*\nyour running clusters:\n`).MatchString(errs) {
 		t.Errorf("a second one: got exit %d, %q, want exit 1, advice about the ports in use and the running clusters", code, errs)
 	}
 	p.Signal(syscall.SIGSTOP) // like Ctrl-Z
