@@ -80,6 +80,8 @@ func haproxyConfig(p Plan) string {
 	b.WriteString(`# Written by dengine-up, which overwrites changes at the next start.
 global
     maxconn 4096
+    # Warn, instead of refusing to start, if the open file limit is too low for maxconn.
+    no strict-limits
     hard-stop-after 5s
 `)
 	certificate := ""
