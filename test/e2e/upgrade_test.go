@@ -113,7 +113,7 @@ func addIsRejected(c *harness.Cluster, older []*harness.Process) {
 	harness.Eventually(c.T, `"add" to be rejected`, func() error {
 		err := admin.At(c.Nodes[0].Dir, nil).Add(c.T.(*testing.T).Context(), "n4", nil)
 		var refused *admin.Error
-		if err == nil || !errors.As(err, &refused) || refused.Code == "old_versions" && !strings.Contains(err.Error(), ": "+strings.Join(names, ", ")+": ") {
+		if err == nil || !errors.As(err, &refused) || refused.Code == "old_versions" && !strings.Contains(err.Error(), ": "+strings.Join(names, ", ")+"; ") {
 			c.T.Fatalf("older members: %q; add n4: %v", names, err)
 		}
 		if refused.Code != "old_versions" { // a busy machine may have lost its leader
