@@ -113,8 +113,9 @@ func TestGrowthOfARealProcessIsDetected(t *testing.T) {
 	}
 	opened := 0
 	notes, bad := watch(func(samples int) {
-		// The medians are 20 samples apart, so they differ by three times the slack, at any speed.
-		for ; opened < 6*samples; opened++ {
+		// The medians are 20 samples apart, so they differ by three times the slack, at any speed. Starting
+		// halfway keeps the total below the 200 or so connections that one client gets under ulimit -n 1024.
+		for ; opened < 6*(samples-minSamples/2); opened++ {
 			conn, err := net.Dial("tcp", c.Front)
 			if err != nil {
 				t.Fatal(err)
