@@ -56,7 +56,7 @@ func TestOneLineOnEachHost(t *testing.T) {
 		h.run(name, "rm -r /var/lib/dengine")
 		start(name, "DENGINE_INITIAL_CLUSTER_STATE=existing")
 	}
-	await("d-0", "members", "run restore at d-0")
+	await("d-0", "members", "run restore on d-0")
 	h.run("d-0", "dengine-node restore <backup")
 	await("other", "kv get colour", "blue")
 }
