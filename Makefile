@@ -61,7 +61,7 @@ test-slow: ## run the tests that "make test" skips (4 minutes)
 	@$(GOTEST) -skip=$(ESSENTIAL_PATTERN) $(SLOW)
 	@sort -u "$$DENGINE_TEST_SKIPS"
 
-test-all: test test-slow ## run every test once (7 minutes)
+test-all: test test-slow ## run every test once (6 to 7 minutes)
 
 # The race detector needs cgo, and therefore a C compiler.
 race: ## run all tests and binaries under the race detector (15 minutes)
