@@ -214,8 +214,10 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	}
 	defer silent.Close()
 	p := openPort(t, "a", "1")
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	// With a deadline instead, the dialer's own timer could fire before the context's.
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+	time.AfterFunc(20*time.Millisecond, cancel)
 	if _, err := p.connectTo(ctx, StreamLiveness, "b", silent.Addr().String()); err == nil || ctx.Err() == nil {
 		t.Errorf("connectTo a silent peer: got error %v and context error %v, want both to be set", err, ctx.Err())
 	}
