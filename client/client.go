@@ -122,7 +122,7 @@ func New(cfg Config) (*Client, error) {
 	case strings.ContainsFunc(c.token, func(r rune) bool { return r < ' ' || r > '~' }):
 		return nil, errors.New("the token contains a line break or other special character; pass only the secret")
 	case cfg.Transport != nil && cfg.Certs != "":
-		return nil, errors.New("Transport and Certs are mutually exclusive; configure the CAs in the transport")
+		return nil, errors.New("the Transport and Certs settings are mutually exclusive; configure the CAs in the transport")
 	}
 	scheme := "http://"
 	if c.transport == nil {

@@ -66,7 +66,7 @@ func guardCommand() *cli.Command {
 func runLock(c *cli.Context) error {
 	args := c.Args().Slice()
 	if len(args) < 3 || args[1] != "--" {
-		return errors.New("usage: dengine-node lock NAME -- COMMAND...")
+		return errors.New("usage: dengine-node lock NAME -- COMMAND [ARG...]")
 	}
 	cmd := exec.Command(args[2], args[3:]...)
 	if cmd.Err != nil {
