@@ -10,7 +10,7 @@ import (
 // you therefore need to understand only the packages before it, and can break only those after it.
 var layers = map[string][]string{
 	"node": {
-		"clock", "syncs", "input", "memlimit", "metric", "procgroup", "kv", "consensus/internal/membership", "disk",
+		"clock", "syncs", "input", "memlimit", "procgroup", "kv", "consensus/internal/membership", "disk",
 		"consensus/internal/outcome", "consensus/internal/hclogzap", // the packages up to here import none of the others
 		"kvjson", "disk/datadir", "disk/backup", "disk/raftlog", "disk/storage",
 		"consensus/internal/offline", "consensus/internal/fsm", "consensus/internal/replica", "consensus/internal/transport", "consensus/internal/peer",

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/healthcheck"
-	"github.com/dengine/dengine/node/internal/metric"
+	"github.com/dengine/dengine/internal/program/metric"
 	"github.com/hashicorp/raft"
 )
 
@@ -31,9 +31,9 @@ func (g *Group) Collect(out metric.Sink) {
 				max(0, float64(p.raft.LastIndex())-float64(index)), "peer", m.ID)
 		}
 	}
-	p.store.Disk.WriteDuration.Collect(out)
-	p.proposer.CommitDuration.Collect(out)
-	g.fsm.ApplyDuration.Collect(out)
+	p.store.Disk.WriteDuration.Collect(out.To)
+	p.proposer.CommitDuration.Collect(out.To)
+	g.fsm.ApplyDuration.Collect(out.To)
 	out.Gauge("snapshot_seconds", "Time taken to write the latest snapshot or receive it from the leader; 0 if it predates this process.",
 		p.store.Snapshots.LastDuration().Seconds())
 	out.Gauge("timers_late_seconds", "Longest timer delay in the last minute. Long delays mean that the process was paused or starved of CPU.",

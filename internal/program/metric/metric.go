@@ -1,11 +1,14 @@
-// Package metric makes the metrics that a node computes at the moment when they are collected.
+// Package metric builds metrics whose values are computed at collection time.
 package metric
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// Sink is the channel of a prometheus.Collector. Its methods put dengine_node_ before each name. Their
-// labels have the names of all labels, and then all values: "a", "b", valueOfA, valueOfB.
-type Sink chan<- prometheus.Metric
+// Sink sends metrics to the channel of a prometheus.Collector. The labels of its methods list all
+// names first, and then all values: "a", "b", valueOfA, valueOfB.
+type Sink struct {
+	To     chan<- prometheus.Metric
+	Prefix string // of all metric names
+}
 
 // Gauge sends a gauge.
 func (s Sink) Gauge(name, help string, v float64, labels ...string) {
@@ -19,8 +22,8 @@ func (s Sink) Counter(name, help string, v float64, labels ...string) {
 
 func (s Sink) send(kind prometheus.ValueType, name, help string, v float64, labels []string) {
 	count := len(labels) / 2
-	desc := prometheus.NewDesc("dengine_node_"+name, help, labels[:count], nil)
-	s <- prometheus.MustNewConstMetric(desc, kind, v, labels[count:]...)
+	desc := prometheus.NewDesc(s.Prefix+name, help, labels[:count], nil)
+	s.To <- prometheus.MustNewConstMetric(desc, kind, v, labels[count:]...)
 }
 
 // OneIf returns 1 for true, and 0 for false.
