@@ -75,12 +75,15 @@ func (p *Problem) TryElsewhere() bool {
 }
 
 // Body returns the body of the response.
-func (p *Problem) Body() []byte {
-	body, err := json.Marshal(p)
-	if err != nil { // two strings always marshal
+func (p *Problem) Body() []byte { return append(MustJSON(p), '\n') }
+
+// MustJSON encodes a plain struct or map. It panics if that fails, which is a programming error.
+func MustJSON(v any) []byte {
+	body, err := json.Marshal(v)
+	if err != nil {
 		panic(err)
 	}
-	return append(body, '\n')
+	return body
 }
 
 // Fill makes p the response r. It keeps the headers that r already has.

@@ -6,15 +6,15 @@ package page
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
 	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
 	"github.com/dengine/dengine/lb/internal/policy"
 	"github.com/dengine/dengine/lb/internal/proxy"
 	"github.com/dengine/dengine/lb/internal/routing"
@@ -52,13 +52,12 @@ type Page struct {
 }
 
 // New returns the page of a balancer whose admin port has the address addr.
-func New(p *proxy.Proxy, clients *httpserver.Server, addr net.Addr, version string, c Control, log *zap.Logger) *Page {
-	tcp, ok := addr.(*net.TCPAddr)
+func New(p *proxy.Proxy, clients *httpserver.Server, addr, version string, c Control, log *zap.Logger) *Page {
 	page := &Page{
 		proxy:   p,
 		server:  clients,
 		version: version,
-		isLocal: ok && tcp.IP.IsLoopback(),
+		isLocal: access.IsLoopback(addr),
 		control: c,
 		log:     log,
 		record:  record{before: counters{at: time.Now()}, up: make(map[string]bool)},
@@ -185,9 +184,5 @@ func stateOf(v *routing.View, conditions []routing.Condition) state {
 
 // frame returns a message of an event stream. For the event "message", v is a state.
 func frame(event string, v any) []byte {
-	body, err := json.Marshal(v)
-	if err != nil { // only a programming error can get here: all values are plain structs
-		panic(err)
-	}
-	return fmt.Appendf(nil, "event: %s\ndata: %s\n\n", event, body)
+	return fmt.Appendf(nil, "event: %s\ndata: %s\n\n", event, protocol.MustJSON(v))
 }

@@ -189,8 +189,8 @@ func (r *record) compare(before, now state) (out []event) {
 
 // keep appends item. If the list then has more than limit elements, keep removes the oldest one.
 func keep[T any](list []T, item T, limit int) []T {
-	if len(list) >= limit {
-		list = append(list[:0], list[len(list)-limit+1:]...)
+	if len(list) == limit {
+		list = slices.Delete(list, 0, 1)
 	}
 	return append(list, item)
 }

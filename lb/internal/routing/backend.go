@@ -166,20 +166,14 @@ func (be *Backend) checkHTTPPort() error {
 	return nil
 }
 
-// IsScarce reports whether long requests use half of the connections, and at most an eighth is
-// free. Only then, Accepts depends on the client.
-func (be *Backend) IsScarce() bool {
-	if !be.Pool.IsHalfLong() {
-		return false
-	}
-	most := int64(be.Pool.MaxConns())
-	return be.InFlight.Load() >= most-most/8
-}
-
 // Accepts reports whether a client may begin another request. If its long requests use half of the
-// connections, the last free ones are for other clients.
+// connections, the last eighth is for other clients.
 func (be *Backend) Accepts(client netip.Addr) bool {
-	return !be.IsScarce() || !be.Pool.HasHalf(client)
+	if !be.Pool.IsHalfLong() {
+		return true
+	}
+	most := be.Pool.MaxConns()
+	return be.InFlight.Load() < most-most/8 || !be.Pool.HasHalf(client)
 }
 
 // outlier is what requests have shown of a backend that passes its checks. If it responds to no

@@ -113,7 +113,7 @@ func (ch choice) next(given []Address, seen []nodeReport, all []clusterState, is
 	if c := findCluster(all, ch.id); c != nil {
 		ch.clusterState = *c
 	}
-	if !ch.isFinal && len(all) > 0 {
+	if !ch.isFinal {
 		id, isCertain := majorityCluster(given, seen)
 		c := findCluster(all, id)
 		mustChoose := isLate && ch.id == ""

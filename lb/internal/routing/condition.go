@@ -27,9 +27,9 @@ const (
 
 // Condition is the state of a backend, with its beginning and its reason.
 type Condition struct {
-	State  State     `json:"state"`
-	Since  time.Time `json:"since"`
-	Reason string    `json:"reason"` // empty in StateUp
+	State  State
+	Since  time.Time
+	Reason string // empty in StateUp
 }
 
 // conditionOf returns the state of a node of v, and the reason.

@@ -42,8 +42,7 @@ func (l *link) note(why string) {
 		l.reason = why
 		l.endedAfterResponse = l.backendSentLast.Load()
 		if why == ByBackend && l.isOld() {
-			now := time.Now() // with the monotonic clock, which is never set back
-			l.backend.Ended.Store(&now)
+			l.backend.Ended.Store(new(time.Now())) // with the monotonic clock, which is never set back
 		}
 	})
 }
