@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/internal/files/durable"
@@ -62,7 +63,7 @@ func Open(path, tempDir string, log *zap.Logger) (*Dir, error) {
 	if isNode(path) {
 		return nil, fmt.Errorf("%s is the data directory of a single node; use its parent directory", path)
 	}
-	lock, err := process.LockFile(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
+	lock, err := tryLock(path, os.O_CREATE|os.O_RDWR)
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
@@ -91,7 +92,7 @@ func openTemporary(parent string, log *zap.Logger) (*Dir, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create temporary directory: %w", err)
 	}
-	lock, err := process.LockFile(filepath.Join(path, lockName), os.O_CREATE|os.O_RDWR)
+	lock, err := tryLock(path, os.O_CREATE|os.O_RDWR)
 	if err == nil {
 		// From now on, only the lock protects the directory from sweep.
 		err = durable.WriteFile(filepath.Join(path, temporaryName), nil, 0o600)
@@ -112,7 +113,7 @@ func sweep(parent string, log *zap.Logger) {
 		if err != nil || !info.IsDir() || process.FileOwner(info) != os.Getuid() {
 			continue
 		}
-		lock, err := process.LockFile(filepath.Join(path, lockName), os.O_RDWR)
+		lock, err := tryLock(path, os.O_RDWR)
 		if err != nil {
 			continue // in use
 		}
@@ -226,4 +227,22 @@ func (d *Dir) Close() error {
 		return fmt.Errorf("remove temporary directory: %w", err)
 	}
 	return nil
+}
+
+// tryLock opens the lock file in dir with these flags of os.OpenFile, and locks it without waiting.
+// filelock.Close releases the lock. If another process holds it, the error is filelock.ErrLocked.
+func tryLock(dir string, flags int) (*os.File, error) {
+	f, err := os.OpenFile(filepath.Join(dir, lockName), flags|syscall.O_NOFOLLOW, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	err = filelock.Try(f)
+	if err == nil {
+		return f, nil
+	}
+	f.Close()
+	if errors.Is(err, filelock.ErrLocked) {
+		return nil, err
+	}
+	return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
 }

@@ -1,6 +1,6 @@
 // Package process runs programs as child processes that do not outlive this one. It tracks whether
 // a process exited on its own or because of a command, and sends its output to a log file. It also
-// detects ports and lock files held by other processes.
+// detects ports held by other processes.
 package process
 
 import (
