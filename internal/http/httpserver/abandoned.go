@@ -50,8 +50,8 @@ func (c *Conn) isSilent() bool {
 	return false
 }
 
-// isWrite reports whether the method of the request is one that changes data.
-func (x *Exchange) isWrite() bool {
+// IsWrite reports whether the method of the request is one that changes data.
+func (x *Exchange) IsWrite() bool {
 	switch string(x.Head.Method) {
 	case fasthttp.MethodGet, fasthttp.MethodHead, fasthttp.MethodOptions:
 		return false
@@ -64,7 +64,7 @@ func (x *Exchange) isWrite() bool {
 // client that has left: its rest arrives when the server reads, and so looks new.
 func (b *bodyReader) isAbandoned() bool {
 	x := b.exchange
-	if !x.isWrite() {
+	if !x.IsWrite() {
 		return false
 	}
 	b.hasWaited = b.hasWaited || b.total > maxUnstalledBytes || x.conn.isSilent()

@@ -217,11 +217,16 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // HasConn reports whether a connection is open that is not a tunnel, and for whose time of opening
 // matches returns true. It also ends the connections that have been idle for Config.IdleGrace, so
 // call it only after Drain.
-func (s *Server) HasConn(matches func(opened time.Time) bool) bool {
-	return s.visit(func(c *Conn) bool {
+func (s *Server) HasConn(matches func(opened time.Time) bool) (isFound bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
 		c.endIfIdle()
-		return !c.isTunnel.Load() && matches(processStart.Add(c.opened))
-	})
+		if !c.isTunnel.Load() && matches(processStart.Add(c.opened)) {
+			isFound = true
+		}
+	}
+	return isFound
 }
 
 // AwaitTunnels blocks after Shutdown until all connections have ended, or ctx has.
@@ -232,11 +237,7 @@ func (s *Server) AwaitTunnels(ctx context.Context) error {
 // Close closes the port and all connections. It returns when no handler is running any more.
 func (s *Server) Close() error {
 	err := s.ClosePort()
-	closeConn := func(c *Conn) bool {
-		c.CloseSoon()
-		return true
-	}
-	_ = await(context.Background(), func() bool { return s.visit(closeConn) }) // fails only if the context is done
+	_ = await(context.Background(), s.closeConns) // fails only if the context is done
 	return err
 }
 
@@ -244,11 +245,17 @@ func (s *Server) Close() error {
 // wait for the handlers: call Close for that.
 func (s *Server) Abort() {
 	_ = s.ClosePort() // Close tries again, and returns the error
+	s.closeConns()
+}
+
+// closeConns cuts all open connections, and reports whether there were any.
+func (s *Server) closeConns() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
 		c.CloseSoon()
 	}
+	return len(s.conns) > 0
 }
 
 // ClosePort closes the port after Serve has accepted the connections that arrived before.
@@ -265,25 +272,12 @@ func (s *Server) ClosePort() error {
 	return nil
 }
 
-// visit calls f for each open connection, and reports whether it has returned true for any.
-func (s *Server) visit(f func(*Conn) bool) (isFound bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for c := range s.conns {
-		if f(c) {
-			isFound = true
-		}
-	}
-	return isFound
-}
-
 // await blocks until mustWait returns false, or ctx is done.
 func await(ctx context.Context, mustWait func() bool) error {
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
+	tick := time.Tick(5 * time.Millisecond)
 	for mustWait() {
 		select {
-		case <-tick.C:
+		case <-tick:
 		case <-ctx.Done():
 			return ctx.Err()
 		}

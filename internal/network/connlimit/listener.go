@@ -315,11 +315,9 @@ func (l *Listener) Release(c *Client) {
 // wait blocks until a connection is released, or timeout has passed. It returns false if the port
 // was closed.
 func (l *Listener) wait(timeout time.Duration) bool {
-	t := time.NewTimer(timeout)
-	defer t.Stop()
 	select {
 	case <-l.released:
-	case <-t.C:
+	case <-time.After(timeout):
 	case <-l.closed:
 		return false
 	}

@@ -116,15 +116,14 @@ const (
 // An error is logged only if the next call returns it too: while files are being copied, they may
 // not match for a moment.
 func watch(ctx context.Context, log *zap.Logger, check func() error) {
-	ticker := time.NewTicker(reloadInterval)
-	defer ticker.Stop()
+	tick := time.Tick(reloadInterval)
 	var previous, logged string
 	var loggedAt time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
+		case <-tick:
 		}
 		current := ""
 		if err := check(); err != nil {

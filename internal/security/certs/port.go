@@ -2,6 +2,7 @@ package certs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -27,12 +28,10 @@ func (m Mode) Resolve(dir string) (Mode, error) {
 		return m, fmt.Errorf("tls %q: must be %s, %s or %s", m, Off, Both, On)
 	case dir == "" && (m == Both || m == On):
 		return m, fmt.Errorf("tls %q requires certificates; set certs to their directory", m)
-	case dir == "" || m == Off:
+	case dir == "":
 		return Off, nil
-	case m == "":
-		return On, nil
 	}
-	return m, nil
+	return cmp.Or(m, On), nil
 }
 
 // RecordType is the first byte of a TLS connection. It begins neither an HTTP request nor a stream
