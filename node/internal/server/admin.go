@@ -4,12 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -33,40 +31,38 @@ import (
 type adminServer struct {
 	node    *engine.Node
 	servers []*httpserver.Server
-	serving sync.WaitGroup
 
 	backupBytes atomic.Int64 // the memory that running backups may come to need
 }
 
 // openAdmin opens the admin ports and starts to serve them.
-func openAdmin(n *engine.Node) (*adminServer, error) {
-	socket, err := admin.Listen(n.Config().DataDir, admin.Socket)
+func (s *Server) openAdmin(log *zap.Logger) error {
+	n := s.Node
+	cfg := n.Config()
+	socket, err := admin.Listen(cfg.DataDir, admin.Socket)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	log := n.Log().Named("admin")
-	config := httpserver.OperatorConfig{Conns: memlimit.AdminConns(n.Config().MemoryBytes)}
-	a := &adminServer{node: n, servers: []*httpserver.Server{httpserver.NewForOperators(socket, config, log)}}
-	if n.Config().AdminListen != "" {
-		port, err := net.Listen("tcp", n.Config().AdminListen)
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("open the admin port: %w", err), socket.Close())
-		}
-		config.Hosts = n.Security().API.Hosts // no website can reach the socket
-		config.TLS = n.Security().Certs.Server()
-		config.Mode = n.Security().TLS
-		a.servers = append(a.servers, httpserver.NewForOperators(port, config, log))
+	port, err := listen(cfg.AdminListen, "admin")
+	if err != nil {
+		return errors.Join(err, socket.Close())
 	}
-	routes := fasthttpadaptor.NewFastHTTPHandler(a.routes())
-	handler := httpserver.OperatorHandler(onlyAdmins(n.Security().Tokens, routes))
-	for _, server := range a.servers {
-		a.serving.Go(func() {
-			if err := server.Serve(handler); err != nil {
-				n.Group.Fail(fmt.Errorf("the admin port failed: %w", err))
-			}
-		})
+	config := httpserver.OperatorConfig{Conns: memlimit.AdminConns(cfg.MemoryBytes)}
+	servers := []*httpserver.Server{httpserver.NewForOperators(socket, config, log)}
+	security := n.Security()
+	if port != nil {
+		config.Hosts = security.API.Hosts // no website can reach the socket
+		config.TLS = security.Certs.Server()
+		config.Mode = security.TLS
+		servers = append(servers, httpserver.NewForOperators(port, config, log))
 	}
-	return a, nil
+	s.admin = &adminServer{node: n, servers: servers}
+	routes := fasthttpadaptor.NewFastHTTPHandler(s.admin.routes())
+	handler := httpserver.OperatorHandler(onlyAdmins(security.Tokens, routes))
+	for _, server := range servers {
+		s.serve("admin", server, handler)
+	}
+	return nil
 }
 
 // routes returns the handler for all requests of package admin.
@@ -110,7 +106,6 @@ func (a *adminServer) close(limit time.Duration) {
 		_ = server.Shutdown(ctx) // the clients that remain lose their connections
 		_ = server.Close()
 	}
-	a.serving.Wait()
 	_ = os.Remove(filepath.Join(a.node.Config().DataDir, admin.Socket)) // if this fails, the next start removes the socket
 }
 
@@ -118,10 +113,8 @@ func (a *adminServer) close(limit time.Duration) {
 func (a *adminServer) serveChange(do func(context.Context, *http.Request) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Origin") != "" { // any website could make an operator's browser send this request
-			writeJSON(w, http.StatusForbidden, &admin.Error{
-				Code:    "forbidden",
-				Message: "browsers cannot change the membership; send the request without an Origin header",
-			})
+			writeError(w, http.StatusForbidden, "forbidden",
+				"browsers cannot change the membership; send the request without an Origin header")
 			return
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), a.node.Config().WriteTimeout)
@@ -129,9 +122,7 @@ func (a *adminServer) serveChange(do func(context.Context, *http.Request) error)
 		if err := do(ctx, r); err != nil {
 			code := consensus.ChangeCode(err)
 			refused := changeErrors[code]
-			refused.Code = code
-			refused.Message = a.node.Explain(refused.Message, err)
-			writeJSON(w, refused.Status, &refused)
+			writeError(w, refused.status, code, a.node.Explain(refused.message, err))
 			return
 		}
 		ctx, cancel = context.WithTimeout(ctx, a.node.Config().HeartbeatTimeout)
@@ -158,16 +149,14 @@ func (a *adminServer) awaitLeader(ctx context.Context) {
 func (a *adminServer) serveBackup(w http.ResponseWriter, r *http.Request) {
 	release, hasRoom := a.reserveForBackup()
 	if !hasRoom {
-		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{
-			Code:    protocol.CodeOverloaded,
-			Message: "not enough memory for another concurrent backup; try again later or use another node",
-		})
+		writeError(w, http.StatusServiceUnavailable, protocol.CodeOverloaded,
+			"not enough memory for another concurrent backup; try again later or use another node")
 		return
 	}
 	defer release()
 	b, err := a.takeBackup(r.URL.Query().Get("stale") == "true")
 	if err != nil {
-		writeJSON(w, http.StatusServiceUnavailable, &admin.Error{Code: "not_ready", Message: err.Error()})
+		writeError(w, http.StatusServiceUnavailable, "not_ready", err.Error())
 		return
 	}
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -223,24 +212,32 @@ func writeJSON(w http.ResponseWriter, status int, v any) {
 	_ = json.NewEncoder(w).Encode(v)
 }
 
+// writeError rejects a request.
+func writeError(w http.ResponseWriter, status int, code, message string) {
+	writeJSON(w, status, protocol.NewProblem(status, code, message))
+}
+
 // changeErrors has the response for each error code of a change (consensus.ChangeCode).
-var changeErrors = map[string]admin.Error{
-	"bad_request":      {Status: http.StatusBadRequest, Message: "the request is invalid"},
-	"not_a_member":     {Status: http.StatusNotFound, Message: "there is no such member"},
-	"is_member":        {Status: http.StatusConflict, Message: "nothing was changed"},
-	"last_voter":       {Status: http.StatusConflict, Message: "the last voter cannot be removed"},
-	"no_majority":      {Status: http.StatusConflict, Message: "start the members that are down first"},
-	"change_under_way": {Status: http.StatusConflict, Message: "another membership change is in progress; try again shortly"},
-	"old_versions":     {Status: http.StatusConflict, Message: "nothing was changed"},
-	"cannot_lead":      {Status: http.StatusConflict, Message: "leadership was not transferred"},
-	"too_many_names":   {Status: http.StatusConflict, Message: "nothing was changed"},
-	"not_restored":     {Status: http.StatusConflict, Message: "nothing was changed"},
-	"no_leader":        {Status: http.StatusServiceUnavailable, Message: "this operation requires a leader, and none was found in time"},
-	"shutting_down":    {Status: http.StatusServiceUnavailable, Message: "this node is shutting down; use another node"},
-	"out_of_service":   {Status: http.StatusServiceUnavailable, Message: "this node is out of service; use another node"},
-	"starting":         {Status: http.StatusServiceUnavailable, Message: "this node is starting; use another node"},
-	"outcome_unknown":  {Status: http.StatusGatewayTimeout, Message: "the membership may have changed; list the members before you try again"},
-	"internal":         {Status: http.StatusInternalServerError, Message: "failed to change the membership"},
+var changeErrors = map[string]struct {
+	status  int
+	message string
+}{
+	"bad_request":      {http.StatusBadRequest, "the request is invalid"},
+	"not_a_member":     {http.StatusNotFound, "there is no such member"},
+	"is_member":        {http.StatusConflict, "nothing was changed"},
+	"last_voter":       {http.StatusConflict, "the last voter cannot be removed"},
+	"no_majority":      {http.StatusConflict, "start the members that are down first"},
+	"change_under_way": {http.StatusConflict, "another membership change is in progress; try again shortly"},
+	"old_versions":     {http.StatusConflict, "nothing was changed"},
+	"cannot_lead":      {http.StatusConflict, "leadership was not transferred"},
+	"too_many_names":   {http.StatusConflict, "nothing was changed"},
+	"not_restored":     {http.StatusConflict, "nothing was changed"},
+	"no_leader":        {http.StatusServiceUnavailable, "this operation requires a leader, and none was found in time"},
+	"shutting_down":    {http.StatusServiceUnavailable, "this node is shutting down; use another node"},
+	"out_of_service":   {http.StatusServiceUnavailable, "this node is out of service; use another node"},
+	"starting":         {http.StatusServiceUnavailable, "this node is starting; use another node"},
+	"outcome_unknown":  {http.StatusGatewayTimeout, "the membership may have changed; list the members before you try again"},
+	"internal":         {http.StatusInternalServerError, "failed to change the membership"},
 }
 
 // onlyAdmins returns a handler that rejects clients without the admin permission. Clients of the socket

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
@@ -28,17 +27,13 @@ func (a *adminServer) serveProfile(w http.ResponseWriter, r *http.Request) {
 		for _, p := range pprof.Profiles() {
 			names = append(names, p.Name())
 		}
-		writeJSON(w, http.StatusBadRequest, &admin.Error{
-			Code:    "bad_request",
-			Message: fmt.Sprintf("there is no profile %q: want %s", name, strings.Join(names, ", ")),
-		})
+		writeError(w, http.StatusBadRequest, "bad_request",
+			fmt.Sprintf("there is no profile %q: want %s", name, strings.Join(names, ", ")))
 		return
 	default:
 		if err := pprof.StartCPUProfile(&profile); err != nil {
-			writeJSON(w, http.StatusConflict, &admin.Error{
-				Code:    "profile_under_way",
-				Message: a.node.Explain("a CPU profile is already in progress; try again in 10 s", err),
-			})
+			writeError(w, http.StatusConflict, "profile_under_way",
+				a.node.Explain("a CPU profile is already in progress; try again in 10 s", err))
 			return
 		}
 		clock.Sleep(a.node.Context(), cpuProfileDuration)

@@ -79,9 +79,8 @@ type Server struct {
 	serving    context.Context
 	endServing context.CancelFunc
 
-	group    sync.WaitGroup // of the servers
-	once     sync.Once
-	closeErr error // result of Close
+	group     sync.WaitGroup // of the servers
+	closeOnce func() error   // calls close, and returns its result from then on
 
 	flushLog func() // logs the last counts of repeated messages
 }
@@ -106,6 +105,7 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 		Metrics:  prometheus.NewRegistry(),
 		flushLog: flushLog,
 	}
+	s.closeOnce = sync.OnceValue(s.close)
 	s.serving, s.endServing = context.WithCancel(context.Background())
 	apiConfig := httpapi.Config{Security: n.Security()}
 	if cfg.Setup != nil {
@@ -115,9 +115,6 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 	apiConfig.Program = s.Routes.Seal(s.serving, n, s.Tasks)
 	s.API = httpapi.New(s.serving, n, apiConfig)
 	err = s.open(cfg, n.Log())
-	if err == nil {
-		s.admin, err = openAdmin(n)
-	}
 	if err == nil {
 		err = n.Start()
 	}
@@ -131,7 +128,8 @@ func Open(nodeConfig engine.Config, cfg Config, log *zap.Logger) (*Server, error
 func (s *Server) open(cfg Config, log *zap.Logger) error {
 	security := s.Node.Security()
 	security.API = access.API{Listen: cfg.Listen, Hosts: cfg.AllowedHosts}
-	self, _ := s.Node.Config().Member(s.Node.Config().ID)
+	nodeConfig := s.Node.Config()
+	self, _ := nodeConfig.Member(nodeConfig.ID)
 	input.WarnIfUnreachable(log, "http-listen", cfg.Listen, self.HTTP)
 	input.WarnIfUnreachable(log, "health-listen", cfg.HealthListen, self.Health)
 	healthLn, err := listen(cfg.HealthListen, "health")
@@ -143,7 +141,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 		// The port also accepts plain connections, because Kubernetes and cloud balancers have no
 		// certificates.
 		s.health = httpserver.NewForOperators(healthLn, httpserver.OperatorConfig{
-			Conns: memlimit.OtherConns(s.Node.Config().MemoryBytes),
+			Conns: memlimit.OtherConns(nodeConfig.MemoryBytes),
 			Hosts: cfg.AllowedHosts,
 			TLS:   tlsConfig,
 			Mode:  certs.Both,
@@ -154,12 +152,12 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 		return err
 	}
 	if apiLn != nil {
-		limits := httpapi.DefaultLimits(s.Node.Config())
+		limits := httpapi.DefaultLimits(nodeConfig)
 		limits.Hosts = cfg.AllowedHosts
 		room := connlimit.ForClients(connlimit.Files())
 		conns := cfg.Connections
 		if conns == 0 {
-			conns = defaultConns(s.Node.Config().MemoryBytes, tlsConfig != nil, log)
+			conns = defaultConns(nodeConfig.MemoryBytes, tlsConfig != nil, log)
 		}
 		limits.Conns = connlimit.Fit(conns, room, "max-connections", log)
 		s.apiPort = s.API.NewServer(apiLn, httpserver.Config{
@@ -181,7 +179,7 @@ func (s *Server) open(cfg Config, log *zap.Logger) error {
 		handler := healthHandler(s.Node, log.Named("health"), uncheckedCollector{s.Metrics})
 		s.serve("health", s.health, httpserver.OperatorHandler(handler.Serve))
 	}
-	return nil
+	return s.openAdmin(log.Named("admin"))
 }
 
 // defaultConns returns the default of Config.Connections for a memory limit, and logs it if the memory
@@ -248,10 +246,7 @@ const (
 // API and the admin ports send their last responses and close, the node closes, and the tasks of the
 // last requests finish: requests can start tasks until the API port has closed. The health port is
 // last, so that it reports the state until the end.
-func (s *Server) Close() error {
-	s.once.Do(func() { s.closeErr = s.close() })
-	return s.closeErr
-}
+func (s *Server) Close() error { return s.closeOnce() }
 
 // Crash stops the node as if its process had died: requests in progress get no response, tasks cannot
 // finish their writes, and the leadership is not transferred. The error is that of Close.

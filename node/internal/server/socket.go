@@ -13,13 +13,14 @@ import (
 // connect, and can read all data there anyway. So the socket needs no token, and is never closed to
 // /kv. It has none of the program's routes.
 func (s *Server) openSocket(log *zap.Logger) error {
-	ln, err := admin.Listen(s.Node.Config().DataDir, admin.KVSocket)
+	cfg := s.Node.Config()
+	ln, err := admin.Listen(cfg.DataDir, admin.KVSocket)
 	if err != nil {
 		return err
 	}
 	api := httpapi.New(s.serving, s.Node, httpapi.Config{Security: new(access.Security)})
-	limits := httpapi.DefaultLimits(s.Node.Config())
-	limits.Conns = memlimit.AdminConns(s.Node.Config().MemoryBytes)
+	limits := httpapi.DefaultLimits(cfg)
+	limits.Conns = memlimit.AdminConns(cfg.MemoryBytes)
 	s.socket = api.NewServer(ln, httpserver.Config{Limits: limits}, log)
 	s.serve("socket", s.socket, api)
 	return nil
