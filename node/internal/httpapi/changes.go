@@ -1,11 +1,9 @@
 package httpapi
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/dengine/dengine/internal/http/httpserver"
-	"github.com/dengine/dengine/internal/protocol"
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -22,7 +20,7 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 	if since, err := parse(); err == nil {
 		opts.MinIndex = max(opts.MinIndex, since.Index())
 	}
-	read := func(state engine.Reader) (Response, kv.Check, bool) {
+	return a.serveRange(x, r, opts, func(state engine.Reader) (Response, kv.Check, bool) {
 		since, err := parse()
 		if err != nil {
 			return a.Fail(err, false), kv.Check{}, false
@@ -35,14 +33,5 @@ func (a *API) serveChanges(x *httpserver.Exchange, r *request, scan engine.Range
 		seen := kv.Check{Range: kv.Range{Key: prefix, IsPrefix: true}, Summary: changes.Summary}
 		isUnchanged := len(changes.Items) == 0 && !since.IsPartial()
 		return a.pageResponse(x, &changes.Page, true, fields), seen, isUnchanged
-	}
-	if r.query.value(protocol.ArgWait) != nil {
-		return a.serveWait(x, r, opts, read)
-	}
-	state, err := a.node.Reader(context.Background(), opts)
-	if err != nil {
-		return a.Fail(err, false)
-	}
-	resp, _, _ := read(state)
-	return resp
+	})
 }

@@ -23,8 +23,8 @@ var errTooManyWaits = protocol.NewProblem(http.StatusServiceUnavailable, protoco
 	"this client has too many long polls open on this node; "+
 		"wait for a prefix instead of many keys, or raise max-connections, which by default grows with the node's memory")
 
-// readFunc reads the present state of this node for a long poll. If the client would learn nothing
-// from the response, isUnchanged is true, and seen is what must change.
+// readFunc reads the present state of this node. If the client would learn nothing from the response,
+// isUnchanged is true, and seen is what must change before a long poll is answered.
 type readFunc func(engine.Reader) (resp Response, seen kv.Check, isUnchanged bool)
 
 // waitingRead is what a read with the wait parameter keeps while its request is suspended.

@@ -47,10 +47,11 @@ type responseStart struct {
 }
 
 // servePlain answers a request to an ordinary route.
-func (p *program) servePlain(a *httpapi.API, x *httpserver.Exchange, r httpapi.ProgramRequest, req *http.Request) {
+func (p *program) servePlain(r httpapi.ProgramRequest, req *http.Request) {
+	x := r.Exchange
 	ctx, cancel := x.Conn().WhileOpen(p.node.Context())
 	req = req.WithContext(context.WithValue(ctx, http.LocalAddrContextKey, x.Conn().LocalAddr()))
-	body := newRequestBody(x, a.Limits().BodyBytes)
+	body := newRequestBody(x, r.API.Limits().BodyBytes)
 	req.Body = http.NoBody
 	if x.Head.HasBody() {
 		req.Body = body
@@ -62,9 +63,7 @@ func (p *program) servePlain(a *httpapi.API, x *httpserver.Exchange, r httpapi.P
 		started:   make(chan responseStart),
 		abandoned: p.serving.Done(),
 	}
-	go func() {
-		p.callHandler(&p.table.mux, w, req, w.finish)
-	}()
+	go p.callHandler(&p.table.mux, w, req, w.finish)
 	start := w.awaitStart(x)
 	if start.rest == nil {
 		body.end()
@@ -78,7 +77,7 @@ func (p *program) servePlain(a *httpapi.API, x *httpserver.Exchange, r httpapi.P
 	}
 	resp := start.message.Response(p.node.AppliedIndex())
 	if start.hasFailed {
-		resp = a.Refuse(errPanic)
+		resp = r.API.Refuse(errPanic)
 		resp.Outcome = protocol.OutcomeUnknown
 	}
 	r.Respond(resp)

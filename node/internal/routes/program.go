@@ -27,19 +27,19 @@ var errHasSequence = protocol.NewProblem(protocol.StatusSendAlone, "not_once",
 	"this route cannot deduplicate retries; send the request without "+protocol.HeaderSequence)
 
 // Serve implements httpapi.Program.
-func (p *program) Serve(a *httpapi.API, x *httpserver.Exchange, r httpapi.ProgramRequest) {
-	req := newRequest(x, r.URL)
+func (p *program) Serve(r httpapi.ProgramRequest) {
+	req := newRequest(r.Exchange, r.URL)
 	handler, pattern := p.table.mux.Handler(req)
 	req.Pattern = pattern
 	route, isTx := handler.(*txRoute)
 	switch {
 	case isTx:
-		r.Respond(p.serveTx(a, x, r, req, route))
+		r.Respond(p.serveTx(r, req, route))
 	case r.HasSequence():
-		_ = x.BufferAll() // an unread body would cost the balancer its connection
-		r.Respond(a.Refuse(errHasSequence))
+		_ = r.Exchange.BufferAll() // an unread body would cost the balancer its connection
+		r.Respond(r.API.Refuse(errHasSequence))
 	default:
-		p.servePlain(a, x, r, req)
+		p.servePlain(r, req)
 	}
 }
 

@@ -116,9 +116,6 @@ func (w *recorder) message() []byte {
 	return append(b, w.body...)
 }
 
-// guessNoType keeps message from adding a Content-Type.
-func (w *recorder) guessNoType() { w.hasType = true }
-
 // limitedMessage returns the message, or an error if the head and the body exceed the limit, or if
 // the body is incomplete.
 func (w *recorder) limitedMessage() ([]byte, error) {

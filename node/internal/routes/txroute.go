@@ -84,10 +84,10 @@ type call struct {
 }
 
 // serveTx answers a request to a txRoute.
-func (p *program) serveTx(a *httpapi.API, x *httpserver.Exchange, r httpapi.ProgramRequest, req *http.Request, route *txRoute) httpapi.Response {
-	c := &call{program: p, api: a, route: route, conn: x.Conn(), req: req, token: r.TokenName(), isRead: r.IsRead()}
-	if err := c.readRequest(x, r); err != nil {
-		resp := a.Refuse(err)
+func (p *program) serveTx(r httpapi.ProgramRequest, req *http.Request, route *txRoute) httpapi.Response {
+	c := &call{program: p, api: r.API, route: route, conn: r.Exchange.Conn(), req: req, token: r.TokenName(), isRead: r.IsRead()}
+	if err := c.readRequest(r); err != nil {
+		resp := c.api.Refuse(err)
 		c.record(resp.Status, 0)
 		return resp
 	}
@@ -109,7 +109,8 @@ func (p *program) serveTx(a *httpapi.API, x *httpserver.Exchange, r httpapi.Prog
 
 // readRequest reads the body, and the options or the deduplication id. An error is the client's
 // mistake.
-func (c *call) readRequest(x *httpserver.Exchange, r httpapi.ProgramRequest) error {
+func (c *call) readRequest(r httpapi.ProgramRequest) error {
+	x := r.Exchange
 	isWhole, err := x.Buffer(protocol.MaxRouteRequest)
 	if err != nil {
 		limits := c.api.Limits()
@@ -249,7 +250,7 @@ func (c *call) runHandler(tx *txn.Tx, req *http.Request, limit int) ([]byte, err
 		return nil, err
 	}
 	if c.route.middleware != nil {
-		w.guessNoType() // the middleware may set the type
+		w.hasType = true // the middleware may set the type, so it must not be guessed
 	}
 	return w.limitedMessage()
 }
@@ -262,9 +263,7 @@ func (c *call) run(h http.Handler, w *recorder, req *http.Request) error {
 	}
 	ctx := req.Context() // the handler may change req
 	ended := make(chan bool, 1)
-	go func() {
-		c.program.callHandler(h, w, req, func(hasReturned bool) { ended <- hasReturned })
-	}()
+	go c.program.callHandler(h, w, req, func(hasReturned bool) { ended <- hasReturned })
 	select {
 	case hasReturned := <-ended:
 		if !hasReturned {
