@@ -40,7 +40,7 @@ func memberCommand(out io.Writer, name, operands string, use purpose, action mem
 		Flags: []cli.Flag{
 			atFlag(use),
 			&cli.DurationFlag{Name: "timeout", Usage: "give up after `DURATION`", Value: 15 * time.Second},
-			&cli.BoolFlag{Name: "json", Usage: "print JSON"},
+			jsonFlag,
 			certsFlag,
 		},
 		Action: func(c *cli.Context) error {
@@ -59,13 +59,14 @@ func memberCommand(out io.Writer, name, operands string, use purpose, action mem
 			if err != nil {
 				return err
 			}
+			m = doctor.FromLeader(ctx, m)
 			if c.Bool("json") {
-				return printJSON(out, doctor.FromLeader(ctx, m))
+				return printJSON(out, m)
 			}
 			if message != "" {
 				fmt.Fprintln(out, message)
 			}
-			return printMembers(out, doctor.FromLeader(ctx, m))
+			return printMembers(out, m)
 		},
 	}
 }
@@ -118,6 +119,9 @@ func redundancyWarning(m healthcheck.Membership) string {
 	}
 	return fmt.Sprintf("\nThe cluster cannot tolerate another failure: writes need %d of %d voters, with %d available. Add a member or start the voters that are down.", majority, voters, running)
 }
+
+// jsonFlag is for commands that can print their result with printJSON.
+var jsonFlag = &cli.BoolFlag{Name: "json", Usage: "print JSON"}
 
 // printJSON writes v as indented JSON.
 func printJSON(out io.Writer, v any) error {

@@ -1,10 +1,8 @@
 package doctor
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -35,19 +33,6 @@ func Print(out io.Writer, checks []Check) error {
 	return err
 }
 
-// PrintJSON is like Print but writes a JSON array.
-func PrintJSON(out io.Writer, checks []Check) error {
-	checks = slices.Clone(checks)
-	for i := range checks {
-		if len(checks[i].Findings) > 0 {
-			checks[i].Summary = ""
-		}
-	}
-	enc := json.NewEncoder(out)
-	enc.SetIndent("", "  ")
-	return enc.Encode(checks)
-}
-
 // CountFindings returns the number of findings in all checks.
 func CountFindings(checks []Check) (count int) {
 	for _, c := range checks {
@@ -68,15 +53,16 @@ func dropControl(r rune) rune {
 // wrap breaks text into indented lines.
 func wrap(text string) string {
 	var b strings.Builder
+	margin := strings.Repeat(" ", indent)
 	column := 0
 	for word := range strings.FieldsSeq(text) {
 		n := utf8.RuneCountInString(word)
 		switch {
 		case column == 0:
-			b.WriteString(strings.Repeat(" ", indent))
+			b.WriteString(margin)
 			column = indent
 		case column+1+n > width:
-			b.WriteString("\n" + strings.Repeat(" ", indent))
+			b.WriteString("\n" + margin)
 			column = indent
 		default:
 			b.WriteByte(' ')

@@ -11,7 +11,6 @@ import (
 	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/internal/admin"
 	"github.com/dengine/dengine/node/internal/clock"
-	"github.com/dengine/dengine/node/internal/engine"
 )
 
 // This file compares the states of the members. Only hashes of the same log index are comparable, and
@@ -96,14 +95,13 @@ func askReplicas(ctx context.Context, replicas []*replica, query string, limit t
 		}
 		all.Go(func() {
 			s, err := statusOf(ctx, r.node, query)
-			r.isSilent = err != nil || !isSameMember(s, r.response.Status)
+			expected := r.response.Status
+			r.isSilent = err != nil || s.Cluster != expected.Cluster || s.Member != expected.Member
 			r.last = StateHash{s.Applied, s.StateHash}
 		})
 	}
 	all.Wait()
 }
-
-func isSameMember(a, b *engine.Status) bool { return a.Cluster == b.Cluster && a.Member == b.Member }
 
 // indexAhead estimates the log index that the fastest replica will have applied after the time lead.
 // It takes that time to measure the rate of entries.
@@ -197,8 +195,6 @@ func (c cluster) checkReplicas() Check {
 				fmt.Sprintf("Replace %s (one member at a time): stop the node, move its data directory aside and restart it with an empty one. %s", names(differing), manual))
 			return out
 		}
-	}
-	for _, agreeing := range byHash {
 		groups = append(groups, "one on "+names(agreeing))
 	}
 	slices.Sort(groups)

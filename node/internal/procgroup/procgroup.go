@@ -233,6 +233,5 @@ func (g *Group) Terminate() {
 // Kill sends SIGKILL to the group.
 func (g *Group) Kill() {
 	_ = syscall.Kill(-g.id, syscall.SIGKILL)
-	now := time.Now()
-	g.killed.CompareAndSwap(nil, &now)
+	g.killed.CompareAndSwap(nil, new(time.Now()))
 }
