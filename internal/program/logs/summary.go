@@ -101,3 +101,10 @@ func (r *repeats) flush() {
 		}
 	}
 }
+
+// OncePerMinute returns a logger that writes each message at most once a minute.
+func OncePerMinute(log *zap.Logger) *zap.Logger {
+	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
+		return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0)
+	}))
+}

@@ -8,6 +8,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/election"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/peer"
+	"github.com/dengine/dengine/node/internal/disk/datadir"
 	"github.com/dengine/dengine/node/internal/disk/raftlog"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -122,7 +123,7 @@ type LogStore string
 
 // DefaultLogStore is the format of the log in a new data directory. raft-wal writes a seventh of
 // the bytes that raft-boltdb writes, and is faster with any number of clients.
-const DefaultLogStore LogStore = raftlog.Default
+const DefaultLogStore LogStore = datadir.DefaultLogStore
 
 // LogStores returns the names of all formats.
 func LogStores() []string { return raftlog.Names() }

@@ -84,7 +84,8 @@ func (g *Group) reportFence(p *parts) {
 	}
 	reason := fmt.Sprintf("%v: the node at %s reports that cluster %s was recovered or restored to replace cluster %s. ",
 		errSuperseded, f.Witness, f.Successor.Cluster, f.Cluster)
-	if g.hasEntriesAfter(p, f.Successor) {
+	index, term := p.store.LastEntry()
+	if index > f.Successor.Index || term > f.Successor.Term { // the successor lacks, or may lack, these entries
 		reason += "This node may have acknowledged writes that are missing from the new cluster; " +
 			"save them first by running the backup command on this node. "
 	}
@@ -93,12 +94,6 @@ func (g *Group) reportFence(p *parts) {
 		"delete %s from each old data directory, start the nodes and restart the balancers",
 		g.dir.Path, fenceFile)
 	g.role.SetOutOfService(role.Superseded, reason)
-}
-
-// hasEntriesAfter reports whether this node's log has entries that a successor lacks, or may lack.
-func (g *Group) hasEntriesAfter(p *parts, s peer.Succession) bool {
-	index, term := p.store.LastEntry()
-	return index > s.Index || term > s.Term
 }
 
 // successor returns the cluster that has succeeded this node's cluster, or nil.

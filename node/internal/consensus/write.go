@@ -46,7 +46,14 @@ func WithRetryCheck(ctx context.Context, check func() error) context.Context {
 	return forward.WithRetryCheck(ctx, check)
 }
 
-// proposeOne appends a command to the log of this leader, for the forwarder.
+// CommitAsLeader executes a command other than a write, if this node is the leader.
+func (g *Group) CommitAsLeader(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, g.cfg.WriteTimeout)
+	defer cancel()
+	return g.proposeOne(ctx, cmd)
+}
+
+// proposeOne appends a command to the log of this leader.
 func (g *Group) proposeOne(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
 	if err := cmp.Or(g.Check(Leading), g.checkKeyShare(cmd)); err != nil {
 		return kv.Result{}, NotApplied(err)

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/dengine/dengine/node/internal/consensus"
-	"github.com/dengine/dengine/node/internal/kv"
 )
 
 // Batch is a set of writes that share log entries, which is much faster than one entry per write. A
@@ -54,17 +53,4 @@ func (b *Batch) Do(ctx context.Context) []Outcome {
 		b.outcomes = append(b.outcomes, o)
 	}
 	return b.outcomes
-}
-
-// commitAsLeader executes a command other than a write, if this node is the leader.
-func (n *Node) commitAsLeader(ctx context.Context, cmd *kv.Command) (kv.Result, error) {
-	b := n.Group.NewBatch()
-	if err := b.Add(cmd); err != nil {
-		return kv.Result{}, err
-	}
-	results, err := b.Commit(ctx)
-	if err != nil {
-		return kv.Result{}, err
-	}
-	return results[0], nil
 }

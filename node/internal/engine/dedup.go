@@ -77,7 +77,7 @@ func (n *Node) CloseSession(ctx context.Context, id SessionID) error {
 // changeSession executes a command that opens, renews or closes a session.
 func (n *Node) changeSession(ctx context.Context, id SessionID, cmd kv.Command) error {
 	cmd.ID.Session = kv.SessionID(id)
-	res, err := n.commitAsLeader(ctx, &cmd)
+	res, err := n.Group.CommitAsLeader(ctx, &cmd)
 	switch {
 	case err != nil:
 		return err

@@ -26,7 +26,7 @@ func (n *Node) expireKeys() {
 	for clock.Sleep(n.Context(), minTickInterval) {
 		n.logTables(reported)
 		for n.needsTick(len(reported) > 0) {
-			if _, err := n.commitAsLeader(n.Context(), &kv.Command{Op: kv.OpTick}); err != nil {
+			if _, err := n.Group.CommitAsLeader(n.Context(), &kv.Command{Op: kv.OpTick}); err != nil {
 				break
 			}
 		}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/dengine/dengine/node/internal/consensus"
 	"github.com/dengine/dengine/node/internal/input"
 	"github.com/dengine/dengine/node/internal/kv"
 )
@@ -107,19 +106,14 @@ func (n *Node) GetMany(ctx context.Context, keys [][]byte, o ReadOptions) (Page,
 	if err := n.awaitState(ctx, o); err != nil {
 		return Page{}, err
 	}
-	return itemsOf(n.state, keys), nil
-}
-
-// itemsOf returns an item for each key.
-func itemsOf(f *consensus.State, keys [][]byte) Page {
-	items := f.Items()
-	now := items.Now() + f.SinceLastEntry()
+	items := n.state.Items()
+	now := items.Now() + n.state.SinceLastEntry()
 	page := Page{Items: make([]Item, len(keys)), Index: items.Index()}
 	for i, key := range keys {
 		it, ok := items.Get(key)
 		page.Items[i] = itemOf(string(key), it, ok, now)
 	}
-	return page
+	return page, nil
 }
 
 func checkKeys(keys [][]byte) error {

@@ -61,7 +61,7 @@ func (s *keyspace) store(r record, oldDeadline uint64) {
 
 // remove removes a key, if it exists.
 func (s *keyspace) remove(key []byte) {
-	old, found := s.items.item(key)
+	old, found := s.items.Get(key)
 	if !found {
 		return
 	}
@@ -88,7 +88,7 @@ func (s *keyspace) change(c *Change, rev, now uint64) (number int64, ok bool) {
 	if c.Kind == ChangeDeletePrefix {
 		return s.removePrefix(stringOf(c.Key)), true
 	}
-	old, found := s.items.item(c.Key)
+	old, found := s.items.Get(c.Key)
 	next := Item{Value: c.Value, Rev: rev, Writes: old.Writes + 1}
 	if c.TTL != 0 {
 		next.Deadline = now + c.TTL

@@ -36,7 +36,7 @@ func (s *Summary) add(other Summary) {
 // Summarize returns the summary of a range. Its cost does not depend on the number of keys.
 func (v version) Summarize(r Range) Summary {
 	if !r.IsPrefix {
-		it, found := v.item([]byte(r.Key))
+		it, found := v.Get([]byte(r.Key))
 		return Summary{Count: uint64(boolByte(found)), Rev: it.Rev}
 	}
 	from, to := r.Bounds()

@@ -52,9 +52,6 @@ func (t Items) Backward(prefix, before string) iter.Seq2[string, Item] {
 	}
 }
 
-// Get returns the item of a key. The caller must not change the value.
-func (t Items) Get(key []byte) (Item, bool) { return t.item(key) }
-
 // Scan calls visit for the keys that begin with prefix and are not less than start, in byte order.
 // It stops before it exceeds limit keys, or maxBytes of keys and values together, but visits at
 // least one key if there is any. more reports whether keys are left, and next is the first of them.

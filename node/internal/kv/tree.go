@@ -29,8 +29,8 @@ func (t *tree) view() version {
 	return t.version
 }
 
-// item returns the item of a key.
-func (v version) item(key []byte) (Item, bool) {
+// Get returns the item of a key. The caller must not change the value.
+func (v version) Get(key []byte) (Item, bool) {
 	if v.root == nil {
 		return Item{}, false
 	}
@@ -167,7 +167,7 @@ func (t *tree) split(p *page, i int) {
 
 // delete removes the record of a key, if there is one.
 func (t *tree) delete(key []byte) {
-	old, found := t.item(key)
+	old, found := t.Get(key)
 	if !found {
 		return
 	}

@@ -86,11 +86,11 @@ func (v version) holds(t *testing.T, want map[string]string) {
 		t.Fatalf("it has %d keys, and visits %d; want %d", v.count, len(got), len(want))
 	}
 	for i := 0; i < len(keys); i += 1 + len(keys)/20 {
-		if it, ok := v.item([]byte(keys[i])); !ok || string(it.Value) != want[keys[i]] {
+		if it, ok := v.Get([]byte(keys[i])); !ok || string(it.Value) != want[keys[i]] {
 			t.Fatalf("%q is %q (%v), want %q", keys[i], it.Value, ok, want[keys[i]])
 		}
 		behind := keys[i] + "\x00"
-		if _, ok := v.item([]byte(behind)); ok != (i+1 < len(keys) && keys[i+1] == behind) {
+		if _, ok := v.Get([]byte(behind)); ok != (i+1 < len(keys) && keys[i+1] == behind) {
 			t.Fatalf("lookup of the key right behind %q: got found %v, want %v", keys[i], ok, !ok)
 		}
 		rest := 0

@@ -24,8 +24,6 @@ import (
 const (
 	Bolt = "bolt" // raft-boltdb: a B+tree in a single file, two fsyncs for each append
 	WAL  = "wal"  // raft-wal: segment files, one fsync for each append
-	// Default is the log store of a new data directory if the settings name none.
-	Default = datadir.DefaultLogStore
 )
 
 var backends = map[string]struct {

@@ -73,9 +73,6 @@ func (f *Forwarder) grantLock(ctx context.Context, q *LockRequest) LockResponse 
 
 // ReleaseLock releases a lock that the caller does not use. It does not wait for the leader.
 func (f *Forwarder) ReleaseLock(token LockToken) {
-	if token == 0 {
-		return
-	}
 	f.locks.release(token)
 	term := f.cfg.Replica.Raft.CurrentTerm()
 	if leader, isOther := f.cfg.Replica.OtherLeader(); isOther {

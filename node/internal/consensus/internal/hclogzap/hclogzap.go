@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
+	"github.com/dengine/dengine/internal/program/logs"
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"go.uber.org/zap"
@@ -25,10 +25,7 @@ func New(log *zap.Logger) hclog.Logger {
 	log = log.Named("raft")
 	// The level does not apply to sinks.
 	l := hclog.NewInterceptLogger(&hclog.LoggerOptions{Output: io.Discard, Level: hclog.Off})
-	failures := log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
-		return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0)
-	}))
-	l.RegisterSink(&sink{log: log, failures: failures})
+	l.RegisterSink(&sink{log: log, failures: logs.OncePerMinute(log)})
 	return l
 }
 

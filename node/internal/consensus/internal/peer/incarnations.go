@@ -345,21 +345,22 @@ func (s *Incarnations) save(members ...string) error {
 	return nil
 }
 
-// histories returns the latest known incarnations of some members, by member id.
-func (s *Incarnations) histories(isWanted func(member string) bool) map[string]incarnationHistory {
+// histories returns the latest known incarnations of the members, by member id.
+func (s *Incarnations) histories() map[string]incarnationHistory {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	out := make(map[string]incarnationHistory, len(s.Stored.Histories))
 	for member, history := range s.Stored.Histories {
 		out[member] = incarnationHistory{Number: history.Number, IDs: history.IDs}
 	}
-	s.mu.Unlock()
-	maps.DeleteFunc(out, func(member string, _ incarnationHistory) bool { return !isWanted(member) })
 	return out
 }
 
 // incarnationsFor returns what this node passes on to a member: the incarnations of the other ones.
 func (p *Port) incarnationsFor(member string) map[string]incarnationHistory {
-	return p.Incarnations.histories(func(id string) bool { return id != member && p.Node.NameOf(id) != "" })
+	others := p.Incarnations.histories()
+	maps.DeleteFunc(others, func(id string, _ incarnationHistory) bool { return id == member || p.Node.NameOf(id) == "" })
+	return others
 }
 
 // isNews reports whether a history of a member is later than the one that this node knows, and

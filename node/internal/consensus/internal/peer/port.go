@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
+	"github.com/dengine/dengine/internal/program/logs"
 	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/disk/datadir"
@@ -191,7 +192,7 @@ func Listen(cfg Config) (*Port, error) {
 		dialled:    make(map[*Outbound]bool),
 		remotes:    make(map[string]*remote),
 		secret:     newNonce(),
-		tlsLog:     oncePerMinute(cfg.Log),
+		tlsLog:     logs.OncePerMinute(cfg.Log),
 
 		slowHandshakes: make(map[netip.Addr]int),
 	}, nil

@@ -3,11 +3,9 @@ package peer
 import (
 	"crypto/tls"
 	"errors"
-	"time"
 
 	"github.com/dengine/dengine/internal/security/certs"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 )
 
 // encrypt performs the TLS handshake of an accepted connection. It returns the names of the nodes in
@@ -30,13 +28,6 @@ func (p *Port) encrypt(c *inbound) (caller certs.Names, err error) {
 
 // errTLSOff closes a connection on which the caller starts a TLS handshake, although this node has no TLS.
 var errTLSOff = errors.New("the caller uses TLS, but TLS is off on this node")
-
-// oncePerMinute returns a logger that writes each message at most once a minute.
-func oncePerMinute(log *zap.Logger) *zap.Logger {
-	return log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
-		return zapcore.NewSamplerWithOptions(c, time.Minute, 1, 0)
-	}))
-}
 
 // warnOfTLSMismatch logs err if this node has refused the TLS setup of the other side, which itself sees
 // little more than a closed connection. Other errors are ignored, because nodes restart and ports get probed.
