@@ -211,25 +211,75 @@ func TestPausingLeaderCausesFewElections(t *testing.T) {
 	})
 }
 
-// A voter supports an election, and then acknowledges a heartbeat of the old leader before it is asked for its
-// vote. The next leader must not be primary while that heartbeat counts.
+// renewLeaseAfterSupport makes a voter support an election and then acknowledge a heartbeat from the old leader
+// before the vote request arrives. It leaves the old leader primary, but cut off from both followers.
+func (c *cluster) renewLeaseAfterSupport() (old, candidate, voter int) {
+	old = c.leader()
+	candidate = c.rankedFollowers()[0]
+	voter = c.rankedFollowers()[1]
+	c.slowDisks(400*ms, candidate) // its request for the vote waits for the write of its term
+	c.separate(old, candidate)
+	c.pause(old, 450*ms)
+	c.awaitCandidate(450*ms, candidate)
+	c.slowDisks(0, candidate)
+	time.Sleep(330 * ms)
+	if !c.node(old).Group.Report().Primary {
+		c.t.Fatal("the old leader has not become primary again")
+	}
+	c.separate(old, voter)
+	return old, candidate, voter
+}
+
+// The candidate must not become primary while the late heartbeat still counts towards the old leader's lease.
 func TestHeartbeatBetweenSupportAndVote(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: lan}, func(c *cluster) {
-		old := c.leader()
-		candidate := c.rankedFollowers()[0]
-		voter := c.rankedFollowers()[1]
-		c.slowDisks(400*ms, candidate) // its request for the vote waits for the write of its term
+		old, candidate, _ := c.renewLeaseAfterSupport()
+		c.within(2*heartbeatTimeout, "the next primary", func() bool { return c.node(candidate).Group.Report().Primary })
+		if c.node(old).Group.Report().Primary {
+			c.t.Error("the old leader is still primary too")
+		}
+	})
+}
+
+// The vote request makes the voter forget the old leader. If that election fails, the voter must still
+// wait for the lease to expire before it takes part in another one.
+func TestVoterThatDelaysItsVoteJoinsNoOtherElection(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: lan}, func(c *cluster) {
+		old, candidate, voter := c.renewLeaseAfterSupport()
+		term := c.node(old).Group.Report().Term
+		c.within(heartbeatTimeout, "the vote request", func() bool { return c.node(voter).Group.Report().Term > term })
+		c.kill(candidate)
+		c.start(candidate)
+		c.within(3*heartbeatTimeout, "the next primary", func() bool { return len(without(c.primaries(), old)) > 0 })
+		if c.node(old).Group.Report().Primary {
+			c.t.Error("the old leader is still primary too")
+		}
+	})
+}
+
+// A voter that missed an election supports the next one, and only then hears from the current leader. Its support
+// still counts, although its term has changed since.
+func TestHeartbeatOfAMissedTermDelaysTheVote(t *testing.T) {
+	t.Parallel()
+	simulate(t, setup{slow: lan}, func(c *cluster) {
+		candidate := c.leader()
+		old := c.followers()[0]
+		voter := c.followers()[1]
+		c.kill(voter)
+		c.check(c.node(candidate).Group.TransferLeadership(context.Background(), name(old)))
+		c.within(3*heartbeatTimeout, "the leader timeout to shrink", func() bool { return c.leaderTimeoutOf(candidate) == leaderTimeout })
+		time.Sleep(heartbeatTimeout) // the earlier, longer timeouts expire
 		c.separate(old, candidate)
 		c.pause(old, 450*ms)
+		c.slowDisks(400*ms, candidate) // its request for the vote waits for the write of its term
+		c.start(voter)
 		c.awaitCandidate(450*ms, candidate)
 		c.slowDisks(0, candidate)
-		time.Sleep(330 * ms)
-		if !c.node(old).Group.Report().Primary {
-			c.t.Fatal("the old leader has not become primary again")
-		}
+		c.within(400*ms, "the old leader to be primary again", func() bool { return c.node(old).Group.Report().Primary })
 		c.separate(old, voter)
-		c.within(2*heartbeatTimeout, "the next primary", func() bool { return c.node(candidate).Group.Report().Primary })
+		c.within(3*heartbeatTimeout, "the next primary", func() bool { return len(without(c.primaries(), old)) > 0 })
 		if c.node(old).Group.Report().Primary {
 			c.t.Error("the old leader is still primary too")
 		}

@@ -69,7 +69,9 @@ type Transport interface {
 	// NoteAbility tells MayWin whether a voter whose vote is outstanding can vote at present.
 	NoteAbility(voter raft.ServerID, canVote bool, grace time.Duration)
 	// NoteSupport records that this node supports an election, so that its vote cannot cut a later lease short.
-	NoteSupport()
+	NoteSupport(lastLogTerm uint64)
+	// IsDelayingVote reports whether this node's vote is waiting for such a lease to expire.
+	IsDelayingVote() bool
 	// NotePause records that this process has not run for some time, which raises its leader timeout.
 	NotePause(time.Duration)
 	// IsUnreachable reports whether the last replication to a member failed.

@@ -67,7 +67,7 @@ func (e *Elections) HandleSupport(from membership.Self, req SupportRequest) (res
 		resp.Supports = false
 	}
 	if resp.Supports {
-		e.cfg.Transport.NoteSupport()
+		e.cfg.Transport.NoteSupport(req.Rank.Term)
 	}
 	return resp, nil
 }

@@ -92,6 +92,10 @@ func (e *Elections) stillHolds(s *Suspicion) bool {
 	if leader != "" && e.raft.CurrentTerm() != s.Term {
 		return false
 	}
+	// A vote request has made raft forget a leader whose lease still relies on this node.
+	if leader == "" && e.cfg.Transport.IsDelayingVote() {
+		return false
+	}
 	// The last appends of a crashed leader may still be in a socket. They would change this
 	// node's rank, so the suspicion counts only once raft has read those connections to their end.
 	hasUnreadAppends := s.isCrash && e.cfg.Port.HasRaftStreamsOf(s.Leader)

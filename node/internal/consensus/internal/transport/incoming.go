@@ -39,7 +39,7 @@ func (t *Transport) handle(rpc raft.RPC) {
 	case *raft.RequestVoteRequest:
 		t.noteAsked(req)
 		t.voteByLogAlone(&req.RPCHeader)
-		t.deliver(t.delayVote(rpc))
+		t.deliver(t.delayVote(rpc, req))
 	}
 }
 

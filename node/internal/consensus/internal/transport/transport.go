@@ -39,6 +39,7 @@ type Transport struct {
 	tally        tally
 	askedInTerm  atomic.Uint64            // see AskedInTerm; only dispatch changes it
 	support      atomic.Pointer[support]  // nil if there was none
+	pendingVotes atomic.Int32             // the requests that delayVote has not answered yet
 	handover     atomic.Pointer[handover] // the last one, unless it has failed
 	lastLeader   atomic.Value             // the leadership that noteLeader has recorded last
 	staleLeader  atomic.Value             // see localState.staleLeader
