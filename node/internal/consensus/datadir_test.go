@@ -123,8 +123,8 @@ func TestNodeEndsWhenItsFilesAreGone(t *testing.T) {
 			for i := range 30 {
 				c.Put(0, fmt.Sprint("k", i), "v")
 			}
-			harness.Eventually(t, "a snapshot", func() error {
-				if s := c.Nodes[0].Status().Snapshot; s.Index == 0 {
+			harness.Eventually(t, "a complete snapshot", func() error {
+				if s := c.Nodes[0].Status().Snapshot; s.Took == "" { // Index is set as soon as the files exist
 					return fmt.Errorf("%+v", s)
 				}
 				return nil
