@@ -78,6 +78,44 @@ func TestAbandonedWriteIsDropped(t *testing.T) {
 	}
 }
 
+// idleEnder is a listener whose connections were ended as idle just as their request arrived, which is
+// what can happen during a shutdown.
+type idleEnder struct{ *net.TCPListener }
+
+func (l idleEnder) Accept() (net.Conn, error) {
+	c, err := l.AcceptTCP()
+	if err != nil {
+		return nil, err
+	}
+	return c, c.CloseRead()
+}
+
+// The server must not mistake its own half-close for the client's, and must still notice the client's.
+func TestWriteOnAConnectionThatTheServerIsEnding(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		harness.Skip(t, "only Linux reports the state of a connection")
+	}
+	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &testServer{t: t, addr: ln.Addr().String()}
+	s.Server = httpserver.New(idleEnder{ln}, httpserver.Config{Limits: httpserver.DefaultLimits()}, testLog(t))
+	defer s.Close()
+	stays := s.dial(t)
+	stays.send(putAbc)
+	leaves := s.dial(t)
+	leaves.send(putAbc)
+	_ = leaves.CloseWrite() // a failure shows in the response
+	<-time.After(longWait)
+	go func() { _ = s.Serve((*handler)(s)) }() // a failure shows in the responses
+	stays.want("served /put abc")
+	if got, _ := io.ReadAll(leaves.in); !strings.Contains(string(got), `"client_left"`) {
+		t.Errorf("got %.200q, want client_left for the client that left", got)
+	}
+}
+
 // A client such as "nc -N" closes its sending half right after its write, and waits for the response.
 func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
 	t.Parallel()

@@ -13,7 +13,8 @@ func IsClosed(c net.Conn) bool {
 	// endOfStream is POLLRDHUP on Linux. Other systems ignore it, and report POLLHUP instead.
 	const endOfStream = 0x2000
 	isSet, err := hasEvent(c, unix.POLLHUP|endOfStream)
-	return isSet || err != nil
+	// A local CloseRead raises the same event, but leaves the connection established.
+	return err != nil || (isSet && !isEstablished(c))
 }
 
 // IsReadable reports whether a connection waits in the accept queue of a listener.

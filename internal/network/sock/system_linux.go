@@ -19,17 +19,30 @@ func call(trap, fd uintptr, p []byte, flags uintptr) (n uintptr, errno syscall.E
 // were read or not. The resolution is a few milliseconds. isKnown is false for any other connection,
 // and for a closed one.
 func Silence(c net.Conn) (silence time.Duration, isKnown bool) {
+	info := tcpInfo(c)
+	if info == nil {
+		return 0, false
+	}
+	return time.Duration(info.Last_data_recv) * time.Millisecond, true
+}
+
+// isEstablished reports whether c is a TCP connection on which neither side has sent a FIN or a reset.
+func isEstablished(c net.Conn) bool {
+	info := tcpInfo(c)
+	return info != nil && info.State == unix.BPF_TCP_ESTABLISHED
+}
+
+// tcpInfo returns the kernel's view of a TCP connection, or nil if c is closed or does not use TCP.
+func tcpInfo(c net.Conn) (info *unix.TCPInfo) {
 	tcp, isTCP := c.(*net.TCPConn)
 	if !isTCP {
-		return 0, false
+		return nil
 	}
 	raw, _ := tcp.SyscallConn() // fails only for a nil connection
 	_ = raw.Control(func(fd uintptr) {
-		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-		if err == nil {
-			silence = time.Duration(info.Last_data_recv) * time.Millisecond
-			isKnown = true
+		if got, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			info = got
 		}
 	})
-	return silence, isKnown
+	return info
 }

@@ -25,3 +25,6 @@ func call(trap, fd uintptr, p []byte, _ uintptr) (uintptr, syscall.Errno) {
 
 // Silence reports that it does not know when the last data of a connection arrived. Only Linux tells.
 func Silence(net.Conn) (silence time.Duration, isKnown bool) { return 0, false }
+
+// isEstablished returns false, because only Linux reports the state of a connection.
+func isEstablished(net.Conn) bool { return false }
