@@ -60,6 +60,11 @@ var scenarios = map[string]func(*stage){
 	"write that is not resent":        writeThatIsNotResent,
 	"value that is too large":         valueThatIsTooLarge,
 	"tokens and TLS":                  tokensAndTLS,
+
+	"proxy answers withdrawal with 200": proxyAnswersWithdrawal(http.StatusOK),
+	"proxy answers withdrawal with 400": proxyAnswersWithdrawal(http.StatusBadRequest),
+	"proxy answers withdrawal with 499": proxyAnswersWithdrawal(499),
+	"proxy answers retry":               proxyAnswersRetry,
 }
 
 func TestScenarios(t *testing.T) {

@@ -122,6 +122,9 @@ func (c *Client) attempt(parent context.Context, server string, r request) (resp
 		return c.attempt(parent, server, r) // net/http has now discarded that connection
 	case err != nil && (context.Cause(ctx) == errSilent || resp.isWithdrawn):
 		return resp, errSilent
+	case resp.isWithdrawn && !resp.fromDengine():
+		// A proxy mistook the half-close for a disconnect, possibly after forwarding the write.
+		return response{delivery: resp.delivery}, errSilent
 	case err != nil, resp.status == http.StatusOK, resp.status == http.StatusNotModified:
 		return resp, err
 	}

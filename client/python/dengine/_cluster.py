@@ -177,6 +177,9 @@ class Cluster:
                 raise
             if not _is_retried(attempt.status):
                 self._rotation.served(index, has_failed_over)
+                if doubt and not attempt.from_dengine:
+                    # A proxy cannot know the outcome of the earlier attempt.
+                    raise _unavailable(_to_error(server.url, attempt), doubt)
             if attempt.status in (200, 304):
                 return attempt
             error = _to_error(server.url, attempt)

@@ -138,6 +138,14 @@ class Attempt(NamedTuple):
     body: bytes = b""
     is_withdrawn: bool = False  # the response has arrived after a withdrawal
 
+    @property
+    def from_dengine(self) -> bool:
+        """Whether the response to a write came from a node or balancer rather than from a proxy.
+
+        A proxy that is configured to set Dengine-Outcome is trusted too.
+        """
+        return "Dengine-Index" in self.headers or "Dengine-Outcome" in self.headers
+
 
 class Server:
     """One address, with its idle connections."""
@@ -183,7 +191,12 @@ class Server:
             if not response.will_close and not watchdog.is_withdrawn:
                 on_failure.pop_all()
                 self._idle.append(_Idle(sock, os.getpid(), socket.socket, time.monotonic()))
-        return Attempt(True, None, response.status, response.headers, text, watchdog.is_withdrawn)
+
+        attempt = Attempt(True, None, response.status, response.headers, text, watchdog.is_withdrawn)
+        if attempt.is_withdrawn and not attempt.from_dengine:
+            # A proxy mistook the half-close for a disconnect, possibly after forwarding the write.
+            return Attempt(True, Silent("no response in time"))
+        return attempt
 
     def close_idle(self) -> None:
         _close_all(self._idle)

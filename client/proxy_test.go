@@ -1,0 +1,70 @@
+package client_test
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"sync/atomic"
+	"time"
+
+	"github.com/dengine/dengine/client"
+)
+
+// This file contains the scenarios with third-party proxies. TestScenarios runs them.
+
+// interceptingProxy starts a proxy that forwards its first request to the cluster but discards the
+// response and lets first respond instead. Later requests go to rest, or to the cluster if rest is
+// nil. It returns the proxy's URL.
+func (s *stage) interceptingProxy(first, rest http.HandlerFunc) string {
+	target, _ := url.Parse(s.url)
+	cluster := httputil.NewSingleHostReverseProxy(target)
+	if rest == nil {
+		rest = cluster.ServeHTTP
+	}
+
+	var requests atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if requests.Add(1) > 1 {
+			rest(w, r)
+			return
+		}
+		cluster.ServeHTTP(httptest.NewRecorder(), r.WithContext(context.WithoutCancel(r.Context())))
+		first(w, r)
+	}))
+	s.t.Cleanup(server.Close)
+	return server.URL
+}
+
+// respondWith returns a handler that responds with status and none of dengine's headers.
+func respondWith(status int) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		w.WriteHeader(status)
+	}
+}
+
+// proxyAnswersWithdrawal returns a scenario in which a proxy forwards a write and then responds to
+// the client's half-close itself. The client must retry to learn the outcome.
+func proxyAnswersWithdrawal(status int) func(*stage) {
+	return func(s *stage) {
+		proxy := s.interceptingProxy(func(w http.ResponseWriter, r *http.Request) {
+			<-r.Context().Done()
+			w.WriteHeader(status)
+		}, nil)
+
+		c := s.connectWith(client.Config{URLs: []string{proxy, proxy}, Timeout: 6 * time.Second})
+		c.want("add @n 1", "1")
+		c.want("get @n", "1")
+	}
+}
+
+// These statuses would settle a write that is in doubt if they came from dengine.
+func proxyAnswersRetry(s *stage) {
+	for _, status := range []int{http.StatusOK, http.StatusConflict, http.StatusPreconditionFailed} {
+		proxy := s.interceptingProxy(respondWith(http.StatusBadGateway), respondWith(status))
+		s.connect(proxy).want("add @n 1", "outcome unknown")
+	}
+}
