@@ -90,6 +90,32 @@ func (c clusterState) succeeds(old clusterState) bool {
 	return isProven || (isLater && sharesAddress)
 }
 
+// majorityPresent reports whether a majority of c's members report to the balancer.
+func (c clusterState) majorityPresent() bool {
+	return countDistinct(c.nodes) > countDistinct(c.members)/2
+}
+
+func countDistinct(addrs []string) int {
+	return len(slices.Compact(slices.Sorted(slices.Values(addrs))))
+}
+
+// isStray reports whether c, an apparent successor of served, may instead be a separate deployment
+// that was restored from a backup and has picked up a member's address, as pods do. served is nil if
+// none of its nodes respond. started means that startWait has elapsed.
+func (c clusterState) isStray(served *clusterState, started bool) bool {
+	if served == nil || served.successor != "" {
+		return false
+	}
+	if !c.majorityPresent() {
+		// Counting the nodes keeps the served cluster protected during an election.
+		return served.hasLeader || served.majorityPresent()
+	}
+
+	// A one-node cluster is also what a real recovery looks like. Trust it at startup, or restarting
+	// a balancer would send it back to the old nodes.
+	return started && served.hasLeader && countDistinct(c.nodes) == 1
+}
+
 // isCopyOf reports whether c began with the data of old at other addresses, for example to try a
 // backup.
 func (c clusterState) isCopyOf(old clusterState) bool {
@@ -126,9 +152,11 @@ func (ch choice) next(given []Address, seen []nodeReport, all []clusterState, is
 		}
 	}
 	for range all { // at most one step to each cluster
+		served := findCluster(all, ch.id)
 		i := slices.IndexFunc(all, func(c clusterState) bool {
 			isLiveOriginal := c.hasLeader && ch.isCopyOf(c)
-			return c.succeeds(ch.clusterState) || isLiveOriginal
+			isSuccessor := c.succeeds(ch.clusterState) && !c.isStray(served, isLate)
+			return isSuccessor || isLiveOriginal
 		})
 		if i < 0 {
 			break

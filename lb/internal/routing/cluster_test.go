@@ -44,7 +44,7 @@ func TestChoice(t *testing.T) {
 
 		"recovered, the others are lost":  {"a b c", []string{"a=X! b=X! c=X! -> X", "late: -> X", "late: a=Z<X!a -> Z"}},
 		"recovered, the others return":    {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X!a b=X? c=X? -> Z", "late: a=Z<X!a b=X! c=X! -> Z", "late: b=X! c=X! -> Z"}},
-		"recovered twice":                 {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X?a,b b=W<Z,X!b c=X! -> W", "late: a=Z<X?a,b c=X! -> W"}},
+		"recovered twice":                 {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X?a,b b=W<Z,X!b c=X? -> W", "late: a=Z<X?a,b c=X! -> W"}},
 		"recovered, and others joined":    {"a b c", []string{"b=Z!a,b c=X>Z -> ", "late: b=Z!a,b c=X>Z -> Z"}},
 		"restored, the balancer starts":   {"a b", []string{"a=Z<X!a b=X! -> Z"}},
 		"restored, in another order":      {"b a", []string{"b=X! -> ", "a=Z<X!a b=X! -> Z"}},
@@ -59,6 +59,14 @@ func TestChoice(t *testing.T) {
 		"the first restore's disk returns": {"a b c", []string{"a=Z<X@2! b=Z<X@2! -> Z", "late: a=Y<X@1!a b=Z<X@2! c=Z<X@2! -> Z"}},
 		"a trial after the restore":        {"d a b c", []string{"a=Y<X@1! b=Y<X@1! c=Y<X@1! -> Y", "late: d=D<X@2!d a=Y<X@1! -> Y", "late: d=D<X@2!d -> Y"}},
 		"a trial before the restore":       {"d a b c", []string{"a=Y<X@2! b=Y<X@2! c=Y<X@2! -> Y", "late: d=D<X@1!d a=Y<X@2! -> Y"}},
+
+		"stray node":                    {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=X! b=X! c=S<X! -> X"}},
+		"stray node at startup":         {"a b c", []string{"c=S<X! -> ", "a=X! b=X! c=S<X! -> X"}},
+		"stray node during an election": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=X? b=X? c=S<X! -> X"}},
+		"stray one-node cluster":        {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=S<X!a b=X! c=X! -> X"}},
+		"one new node and a fence":      {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X!a b=X>Z c=X! -> Z"}},
+		"one new node, no old majority": {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X!a,d,e b=X? -> Z"}},
+		"majority of new nodes":         {"a b c", []string{"a=X! b=X! c=X! -> X", "late: a=Z<X! b=Z<X! c=X! -> Z"}},
 
 		"a copy beside the cluster":           {"d a b c", []string{"a=X! b=X! c=X! -> X", "late: d=D<X!d a=X! b=X! c=X! -> X", "late: d=D<X!d a=X? -> X", "late: d=D<X!d -> X"}},
 		"a copy, then the balancer starts":    {"d a", []string{"d=D<X!d a=X! -> X"}},
