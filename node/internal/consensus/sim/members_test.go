@@ -126,6 +126,21 @@ func TestRemovedNameIsClosed(t *testing.T) {
 	})
 }
 
+func TestNodeCanRemoveItself(t *testing.T) {
+	t.Parallel()
+	for _, role := range []string{"follower", "leader"} {
+		run(t, role, setup{}, func(c *cluster) {
+			host := c.leader()
+			if role == "follower" {
+				host = c.followers()[0]
+			}
+
+			c.check(c.node(host).Group.RemoveMember(c.changeContext(), name(host)))
+			c.awaitReason(askPause+2*checkPause, host, "removed from the cluster")
+		})
+	}
+}
+
 // A removed node reports that it was removed, whether or not it ran at that time. It does not disturb
 // the cluster.
 func TestRemovedNodeReportsIt(t *testing.T) {

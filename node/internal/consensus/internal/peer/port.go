@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/dengine/dengine/internal/network/connlimit"
@@ -230,6 +231,8 @@ type inbound struct {
 	raw      net.Conn
 	port     *Port
 	member   string // id of the caller; empty unless the handshake has shown that it is a member
+
+	responding atomic.Bool // an RPC is in progress; see Port.Recheck
 }
 
 // CloseSoon implements connlimit.Holder. The port may close a connection during the handshake to

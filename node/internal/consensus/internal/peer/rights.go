@@ -83,11 +83,15 @@ func (p *Port) Disconnect() {
 	}
 }
 
-// Recheck closes the connections from and to nodes that are no longer members.
+// Recheck closes the connections from and to nodes that are no longer members. An inbound RPC in
+// progress is allowed to finish first, because it may be the request that removed its sender.
 func (p *Port) Recheck() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for c, group := range p.open {
+		if c.responding.Load() {
+			continue // serveRPCs checks the sender after responding
+		}
 		if group.process.Member != "" && p.Node.Excludes(group.process.Member) {
 			c.raw.Close()
 		}

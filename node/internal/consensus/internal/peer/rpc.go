@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"net"
 	"sync"
 
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
@@ -127,7 +126,7 @@ func callAll[Resp any](to []string, call func(string) (Resp, error), handle func
 
 // serveRPCs responds to the requests of a connection, until the caller sends the first byte of
 // another kind of stream in place of a frame. It returns that kind. The first byte of a frame is 0.
-func (p *Port) serveRPCs(c net.Conn, from caller) (next byte, err error) {
+func (p *Port) serveRPCs(c *inbound, from caller) (next byte, err error) {
 	for {
 		first := make([]byte, 1)
 		if _, err := io.ReadFull(c, first); err != nil || first[0] != 0 {
@@ -137,11 +136,18 @@ func (p *Port) serveRPCs(c net.Conn, from caller) (next byte, err error) {
 		if err := ReadFrame(io.MultiReader(bytes.NewReader(first), c), &request); err != nil {
 			return 0, err
 		}
-		response := p.Handlers().respond(from, request)
-		if err := WriteFrame(c, response); err != nil {
+
+		c.responding.Store(true)
+		err := WriteFrame(c, p.Handlers().respond(from, request))
+		c.responding.Store(false)
+		if err != nil {
 			return 0, err
 		}
+
 		if from.sender != Member { // the caller may be a member by the time of its next request
+			return 0, errNoRight
+		}
+		if p.Node.Excludes(c.member) { // removed during the request
 			return 0, errNoRight
 		}
 	}
