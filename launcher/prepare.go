@@ -3,6 +3,8 @@ package launcher
 import (
 	"context"
 	"fmt"
+	"io"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -69,14 +71,20 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 }
 
 // restore runs the program of the first node to put a backup into its new data directory. The other
-// nodes copy the data from that node.
+// nodes copy the data from that node. The cluster is always a copy, so that it cannot supersede the
+// original.
 func restore(ctx context.Context, p plan.Plan, backup string) error {
-	backup, err := filepath.Abs(backup) // a shell command may change its directory
-	if err != nil {
+	var stdin io.Reader
+	var err error
+	if backup == "-" {
+		stdin = os.Stdin
+	} else if backup, err = filepath.Abs(backup); err != nil { // a shell command may change its directory
 		return fmt.Errorf("restore: %w", err)
 	}
+
 	n := p.Nodes[0]
-	cmd := exec.CommandContext(ctx, n.Path, p.ArgsWith(n, "restore", "--", backup)...)
+	cmd := exec.CommandContext(ctx, n.Path, p.ArgsWith(n, "restore", "--copy", "--", backup)...)
+	cmd.Stdin = stdin
 	cmd.Env = append(cmd.Environ(), n.Env...)
 	out, err := cmd.CombinedOutput()
 	if err != nil && ctx.Err() == nil {

@@ -44,10 +44,16 @@ func startStalled(t *testing.T, args ...string) (*exec.Cmd, *os.File) {
 // Logs that are not read stop no request, and their lines are written before the program ends.
 func TestStalledLogs(t *testing.T) {
 	t.Parallel()
+	for _, accessLog := range []string{"stdout", "-"} {
+		t.Run(accessLog, func(t *testing.T) { testStalledLogs(t, accessLog) })
+	}
+}
+
+func testStalledLogs(t *testing.T, accessLog string) {
 	app := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer app.Close()
 	listen := freeAddr(t)
-	cmd, out := startStalled(t, "--listen", listen, "--admin-listen", "127.0.0.1:0", "--access-log", "stdout", app.URL)
+	cmd, out := startStalled(t, "--listen", listen, "--admin-listen", "127.0.0.1:0", "--access-log", accessLog, app.URL)
 	c := http.Client{Timeout: deadline, Transport: &http.Transport{DisableKeepAlives: true}}
 	served := 0
 	harness.Until(t, "ten responses", func() bool {

@@ -44,6 +44,9 @@ func (a *app) startDetached(ctx context.Context) error {
 	cmd := exec.Command(self, a.args[1:]...)
 	cmd.Args[0] = a.args[0] // for the commands that the new process shows
 	cmd.Env = append(os.Environ(), detachedEnv+"=1")
+	if a.config.Restore == "-" {
+		cmd.Stdin = os.Stdin
+	}
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
 	cmd.ExtraFiles = []*os.File{readyWriter}

@@ -78,6 +78,28 @@ func TestDetachKeepsNoDescriptor(t *testing.T) {
 	}
 }
 
+func TestRestoreFromStdinMakesCopy(t *testing.T) {
+	t.Parallel()
+	const backup = `{"dengine_backup":1,"keys":1,"lineage":[{"cluster":"production","key":"production-key"}]}
+{"key":"colour","value":"blue"}`
+	dir := t.TempDir()
+	p := notStarted(t)
+	cmd := p.Command("--detach", "--nodes", "1", "--data-dir", dir, "--restore", "-")
+	cmd.Stdin = strings.NewReader(backup)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("--restore -: %v: %s", err, out)
+	}
+	defer p.Ask("down")
+
+	identity, err := os.ReadFile(filepath.Join(dir, "n1", "node.json"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if strings.Contains(string(identity), "production") {
+		t.Errorf("node.json = %s, want no trace of the original cluster", identity)
+	}
+}
+
 func TestDetachedStartThatFails(t *testing.T) {
 	t.Parallel()
 	p := notStarted(t)

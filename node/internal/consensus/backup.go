@@ -83,9 +83,9 @@ func (g *Group) applyWholeLog(p *parts) (*kv.View, error) {
 
 // Restore makes an empty node the only member of a new cluster, with the backup that a client has put
 // into its data directory (admin.BackupFile). The other nodes then join. An error has the ChangeCode
-// not_restored.
-func (g *Group) Restore() error {
-	if err := g.joiner.Restore(); err != nil {
+// not_restored. If asCopy is set, the new cluster is unrelated to the one that was backed up.
+func (g *Group) Restore(asCopy bool) error {
+	if err := g.joiner.Restore(asCopy); err != nil {
 		return fmt.Errorf("%w: %w", roster.ErrNotRestored, err)
 	}
 	return nil

@@ -84,8 +84,9 @@ func (a *adminServer) routes() http.Handler {
 	mux.HandleFunc("POST "+admin.PathTransfer, a.serveChange(func(ctx context.Context, r *http.Request) error {
 		return n.Group.TransferLeadership(ctx, r.URL.Query().Get("to"))
 	}))
-	mux.HandleFunc("POST "+admin.PathRestore, a.serveChange(func(context.Context, *http.Request) error {
-		return n.Group.Restore()
+	mux.HandleFunc("POST "+admin.PathRestore, a.serveChange(func(_ context.Context, r *http.Request) error {
+		// Any value counts, so that copy=1 cannot create a successor by accident.
+		return n.Group.Restore(r.URL.Query().Has("copy"))
 	}))
 	mux.HandleFunc("GET "+admin.PathBackup, a.serveBackup)
 	mux.HandleFunc("GET "+admin.PathProfile+"{name}", a.serveProfile)

@@ -72,8 +72,11 @@ func CopyBackup(dst io.Writer, src io.Reader, asJSON bool) (BackupInfo, error) {
 // Restored describes the cluster that Restore created.
 type Restored struct {
 	Cluster string
+	// Supersedes reports whether the cluster is a successor of the one that was backed up. It is
+	// false for a copy, and for a JSON backup without a header.
+	Supersedes bool
 	// Replaced names the other initial members, which must not start with their old data. It is empty
-	// if their cluster is still running, since the restore is then only a trial.
+	// for a copy, or if their cluster is still running.
 	Replaced []string
 }
 
@@ -84,9 +87,18 @@ type Restored struct {
 // The new cluster succeeds the one that the backup was taken from, and any earlier restore or
 // recovery of it. Once the new member answers at an old member's address, the old members stop
 // accepting writes. Restore therefore returns ErrMemberAnswers while a running node has this member
-// in its settings or its log. To try a backup next to the running cluster, use a name and an address
-// that no member has.
+// in its settings or its log. To try a backup next to the running cluster, use RestoreCopy.
 func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, error) {
+	return restore(cfg, from, false, log)
+}
+
+// RestoreCopy is like Restore but creates an unrelated cluster. The copy has none of the original's
+// secret keys, so it can neither fence the original's nodes nor take over its balancers.
+func RestoreCopy(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, error) {
+	return restore(cfg, from, true, log)
+}
+
+func restore(cfg engine.Config, from io.Reader, asCopy bool, log *zap.Logger) (Restored, error) {
 	if err := input.CheckName(cfg.ID); err != nil {
 		return Restored{}, err
 	}
@@ -117,12 +129,16 @@ func Restore(cfg engine.Config, from io.Reader, log *zap.Logger) (Restored, erro
 	if err != nil {
 		return Restored{}, err
 	}
-	replaced, err := replacedNodes(cfg)
-	if err != nil {
+
+	var replaced []string
+	if asCopy {
+		info.Lineage = nil
+	} else if replaced, err = replacedNodes(cfg); err != nil {
 		return Restored{}, err
 	}
+
 	cluster, err := beginNewCluster(d, m, attrs, string(cfg.LogStore), info.Lineage, cmp.Or(log, zap.NewNop()))
-	return Restored{Cluster: cluster, Replaced: replaced}, err
+	return Restored{Cluster: cluster, Supersedes: len(info.Lineage) > 0, Replaced: replaced}, err
 }
 
 // replacedNodes returns Restored.Replaced, or an error if the restore would replace a running cluster.
@@ -134,7 +150,7 @@ func replacedNodes(cfg engine.Config) (names []string, err error) {
 	for _, n := range running {
 		if slices.Contains(slices.AppendSeq(n.Names, maps.Values(n.Members)), cfg.ID) {
 			return nil, fmt.Errorf("%w: the restored %s would replace its cluster. Stop the old nodes first; "+
-				"to test the backup alongside them, use a different name and address", n.asError(), cfg.ID)
+				"to test the backup alongside them, use --copy with a different name and address", n.asError(), cfg.ID)
 		}
 	}
 	if len(running) > 0 {

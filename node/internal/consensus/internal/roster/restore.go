@@ -28,8 +28,8 @@ const restoreTimeout = 45 * time.Second
 // Restore bootstraps a cluster from the file admin.BackupFile in the data directory. This node is its
 // only member, and the others join as usual. The same rule applies as for any new cluster: this node is
 // the first initial member, and all initial members respond that they are empty. So Restore cannot
-// replace data.
-func (j *Joiner) Restore() error {
+// replace data. If asCopy is set, the new cluster is unrelated to the one that was backed up.
+func (j *Joiner) Restore(asCopy bool) error {
 	if first := slices.Min(j.initialNames()); first != j.Own.Name {
 		return fmt.Errorf("only %s can bootstrap the cluster; run restore there", first)
 	}
@@ -39,7 +39,7 @@ func (j *Joiner) Restore() error {
 		step, why, _ := j.firstStep(true)
 		switch {
 		case step == membership.Bootstrap:
-			return j.bootstrapFromBackup()
+			return j.bootstrapFromBackup(asCopy)
 		case step == membership.Join:
 			return ErrHasData
 		case !clock.Sleep(ctx, time.Second):
@@ -50,7 +50,7 @@ func (j *Joiner) Restore() error {
 
 // bootstrapFromBackup writes the backup's state, and then the identity that makes it count. After a
 // crash in between, the directory is still empty: see storage.RemoveInterruptedRestore.
-func (j *Joiner) bootstrapFromBackup() error {
+func (j *Joiner) bootstrapFromBackup(asCopy bool) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.Identity().Cluster != "" {
@@ -67,6 +67,9 @@ func (j *Joiner) bootstrapFromBackup() error {
 	}
 	if err := storage.RemoveInterruptedRestore(j.Dir); err != nil {
 		return err
+	}
+	if asCopy {
+		info.Lineage = nil
 	}
 	after := datadir.EndedAt(info.Lineage, state.Index(), state.Term())
 	if err := offline.WriteFirstState(j.Dir, state, j.Own.Attributes, j.Log); err != nil {

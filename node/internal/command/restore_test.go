@@ -1,0 +1,162 @@
+package command
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/dengine/dengine/internal/admin"
+	"github.com/dengine/dengine/node/internal/disk/backup"
+	"github.com/dengine/dengine/test/harness"
+)
+
+// pipeThrough runs dengine-node in an empty directory with the given stdin and returns its stdout.
+func pipeThrough(t *testing.T, stdin string, args ...string) (string, error) {
+	t.Helper()
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	cmd := exec.CommandContext(t.Context(), self, args...)
+	cmd.Dir = t.TempDir()
+	cmd.Env = append(os.Environ(), "DENGINE_NODE_TEST_AS_PROGRAM=1")
+	cmd.Stdin = strings.NewReader(stdin)
+	cmd.Stderr = t.Output()
+	out, err := cmd.Output()
+	return string(out), err
+}
+
+func mustPipeThrough(t *testing.T, stdin string, args ...string) string {
+	t.Helper()
+	out, err := pipeThrough(t, stdin, args...)
+	if err != nil {
+		t.Fatalf("dengine-node %q: %v", args, err)
+	}
+	return out
+}
+
+// singleNode holds the settings of a one-node cluster.
+type singleNode struct {
+	dir   string
+	flags []string
+}
+
+func newSingleNode(t *testing.T) singleNode {
+	dir := t.TempDir()
+	ports := harness.FreePorts(t, 3)
+	return singleNode{dir, []string{
+		"--data-dir", dir, "--id", "n1",
+		"--raft-listen", ports[0], "--http-listen", ports[1], "--health-listen", ports[2],
+		"--initial-cluster", fmt.Sprintf("id=n1,raft=%s,http=%s,health=%s", ports[0], ports[1], ports[2]),
+	}}
+}
+
+// start runs the node for the rest of the test and waits for its sockets.
+func (n singleNode) start(t *testing.T, extraFlags ...string) {
+	t.Helper()
+	args := append([]string{"dengine-node"}, n.flags...)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { done <- run(ctx, append(args, extraFlags...), io.Discard, io.Discard, nil) }()
+	t.Cleanup(func() {
+		cancel()
+		if err := <-done; err != nil {
+			t.Errorf("node failed: %v", err)
+		}
+	})
+
+	harness.Eventually(t, "the node's sockets", func() error {
+		if _, err := os.Stat(filepath.Join(n.dir, admin.KVSocket)); err != nil {
+			return err
+		}
+		return admin.At(n.dir, nil).Members(ctx, nil)
+	})
+}
+
+func TestRestoreSupersedesUnlessCopying(t *testing.T) {
+	t.Parallel()
+	original := newSingleNode(t)
+	original.start(t)
+	mustPipeThrough(t, "", "kv", "put", "--at", original.dir, "--ttl", "1h", "colour", "blue")
+
+	for _, tt := range []struct {
+		name, format    string
+		asCopy, running bool
+		wantOutput      string
+	}{
+		{"successor", "binary", false, false, "--copy"},
+		{"successor on a running node", "json", false, true, "supersedes"},
+		{"copy", "binary", true, false, "independent copy"},
+		{"copy from JSON", "json", true, false, "independent copy"},
+		{"copy on a running node", "binary", true, true, "independent copy"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			saved := mustPipeThrough(t, "", "backup", "--at", original.dir, "--format", tt.format, "--out", "-")
+			_, info, err := backup.ReadState(strings.NewReader(saved))
+			if err != nil {
+				t.Fatalf("read the output of backup --out -: %v", err)
+			}
+
+			n := newSingleNode(t)
+			if tt.running {
+				n.start(t, "--initial-cluster-state", "existing")
+			}
+			args := append([]string{"restore", fmt.Sprint("--copy=", tt.asCopy), "-"}, n.flags...)
+			if out := mustPipeThrough(t, saved, args...); !strings.Contains(out, tt.wantOutput) {
+				t.Errorf("output = %q, want it to contain %q", out, tt.wantOutput)
+			}
+			if !tt.running {
+				n.start(t)
+			}
+
+			if got := mustPipeThrough(t, "", "kv", "get", "--at", n.dir, "colour"); strings.TrimSpace(got) != "blue" {
+				t.Errorf("value = %q, want blue", got)
+			}
+			if got := mustPipeThrough(t, "", "backup", "--at", n.dir, "--format", "json"); !strings.Contains(got, `"ttl":`) {
+				t.Errorf("restored data = %s, want a key with a TTL", got)
+			}
+
+			identity, err := os.ReadFile(filepath.Join(n.dir, "node.json"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			for what, text := range map[string]string{"ID": info.Cluster, "key": info.Lineage[0].Key} {
+				if got, want := bytes.Contains(identity, []byte(text)), !tt.asCopy; got != want {
+					t.Errorf("node.json contains the original's %s = %t, want %t", what, got, want)
+				}
+			}
+		})
+	}
+}
+
+func TestDoctorTreatsDashAsStdio(t *testing.T) {
+	t.Parallel()
+	n := newSingleNode(t)
+	n.start(t)
+	mustPipeThrough(t, "", "kv", "put", "--at", n.dir, "colour", "blue") // waits for the election
+
+	// Ignore the exit status, which depends on what doctor finds on this machine.
+	saved, _ := pipeThrough(t, "", "doctor", "--at", n.dir, "--save", "-")
+	if !json.Valid([]byte(saved)) {
+		t.Fatalf("doctor --save - printed %q, want only JSON", saved)
+	}
+	report, _ := pipeThrough(t, saved, "doctor", "--from", "-")
+	if !strings.Contains(report, "members") {
+		t.Errorf("doctor --from - printed %q, want a report", report)
+	}
+}
+
+func TestCertsRejectsDashAsDirectory(t *testing.T) {
+	t.Parallel()
+	if _, err := pipeThrough(t, "", "certs", "--out", "-", "n1=127.0.0.1"); err == nil {
+		t.Error("certs --out - succeeded, want an error")
+	}
+}
