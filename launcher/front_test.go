@@ -41,6 +41,16 @@ func TestHAProxyInFront(t *testing.T) {
 		resp.Body.Close()
 		return resp.StatusCode == http.StatusOK
 	})
+
+	// HAProxy may have retried a batch, so it must not claim that a rejected write was never applied.
+	resp, err := harness.Ask(http.DefaultClient, "POST", "http://"+s.Balancer.HTTP+"/kv/batch", `{"writes":[{}]}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := resp.Header.Get("Dengine-Outcome"); got != "" {
+		t.Errorf("outcome of a batch = %q (status %d), want none", got, resp.Status)
+	}
+
 	c.do("restart", "lb")
 	c.cancel()
 	if err := c.waitEnd(); err != nil {

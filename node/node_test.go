@@ -161,7 +161,7 @@ func TestKVIsClosed(t *testing.T) {
 	t.Parallel()
 	for name, setup := range map[string]func(*node.Node){"no setup": nil, "no routes": func(*node.Node) {}, "routes": counter} {
 		_, url := alone(t, node.Config{}, setup)
-		for _, request := range []string{"GET /kv/n", "PUT /kv/n", "DELETE /kv/n", "GET /kv", "POST /kv", "POST /kv/txn", "POST /kv/get"} {
+		for _, request := range []string{"GET /kv/n", "PUT /kv/n", "DELETE /kv/n", "GET /kv", "POST /kv", "POST /kv/txn", "POST /kv/batch", "POST /kv/get"} {
 			method, path, _ := strings.Cut(request, " ")
 			if a := ask(t, method, url+path); a.Code() != "kv_closed" {
 				t.Errorf("%s: %s = %+v, want kv_closed", name, request, a)

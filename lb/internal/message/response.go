@@ -42,6 +42,7 @@ type Response struct {
 	IsFromNode bool
 	Outcome    protocol.Outcome
 	Sequence   uint64 // of the write that the state machine has decided; 0: none
+	Operations int    // number of reads or writes in a batch; 0 for other requests
 
 	parsed  fasthttp.ResponseHeader
 	chunks  http1.ChunkReader
@@ -186,6 +187,7 @@ func (r *Response) readFields() error {
 	r.IsFromNode = false
 	r.Outcome = ""
 	r.Sequence = 0
+	r.Operations = 0
 	for name, value := range r.parsed.All() {
 		switch {
 		case http1.EqualFold(name, fasthttp.HeaderConnection):
@@ -199,6 +201,10 @@ func (r *Response) readFields() error {
 			r.IsFromNode = true
 		case http1.EqualFold(name, protocol.HeaderOutcome):
 			r.Outcome = protocol.ParseOutcome(value)
+		case http1.EqualFold(name, protocol.HeaderOperations):
+			if n, err := fasthttp.ParseUint(value); err == nil {
+				r.Operations = n
+			}
 		case http1.EqualFold(name, protocol.HeaderSequence):
 			if n, err := fasthttp.ParseUint(value); err == nil {
 				r.Sequence = uint64(n)

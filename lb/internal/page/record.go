@@ -49,7 +49,7 @@ type node struct {
 	Streams  int64  `json:"streams"`  // open TCP connections of clients
 }
 
-// sample has the requests of about a second, or the new TCP connections: those to replicas are
+// sample has the operations of about a second, or the new TCP connections: those to replicas are
 // Reads, those to the primary are Writes, and those that got no backend are Errors. Durations are
 // milliseconds.
 type sample struct {
@@ -79,7 +79,7 @@ type event struct {
 // counters has the balancer's counters at one moment.
 type counters struct {
 	at            time.Time
-	responses     [2]uint64        // by class
+	operations    [2]uint64        // by class
 	slowest       [2]time.Duration // since the last counters
 	slow          [2]*traffic.Record
 	errors        uint64
@@ -103,8 +103,8 @@ func (r *record) sample(now counters) *sample {
 	s := sample{
 		At:           now.at.UnixMilli(),
 		Span:         now.at.Sub(before.at).Milliseconds(),
-		Reads:        now.responses[policy.Read] - before.responses[policy.Read],
-		Writes:       now.responses[policy.Write] - before.responses[policy.Write],
+		Reads:        now.operations[policy.Read] - before.operations[policy.Read],
+		Writes:       now.operations[policy.Write] - before.operations[policy.Write],
 		Errors:       now.errors - before.errors,
 		Held:         now.held - before.held,
 		Replays:      now.replays - before.replays,

@@ -50,7 +50,7 @@ func TestSample(t *testing.T) {
 	began := time.Now()
 	r := record{before: counters{at: began, held: 1}}
 	now := counters{at: began.Add(time.Second), held: 3, errors: 1}
-	now.responses[policy.Write], now.slowest[policy.Write] = 4, 5*time.Millisecond
+	now.operations[policy.Write], now.slowest[policy.Write] = 4, 5*time.Millisecond
 	want := sample{At: now.at.UnixMilli(), Span: 1000, Writes: 4, Errors: 1, SlowestWrite: 5, Held: 2}
 	if got := r.sample(now); *got != want {
 		t.Errorf("%+v, want %+v", *got, want)

@@ -22,6 +22,7 @@ var errClientGone = errors.New("the client disconnected")
 func (x *exchange) deliver() (isStreamed bool) {
 	response := &x.buffers.response
 	x.record.Status = response.Status
+	x.record.Operations = response.Operations
 	response.Fill(&x.client.Response.Header, message.Changes{
 		HasSequence: x.hasNumber(),
 		IsInDoubt:   x.numbering.isInDoubt,

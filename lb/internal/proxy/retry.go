@@ -21,7 +21,7 @@ func (x *exchange) tryBackends() bool {
 	}
 	now := time.Now() // the time that the client took for a buffered body does not count
 	x.holding.readDeadline = now.Add(x.timeout())
-	x.holding.holdUntil = now.Add(x.settings.HoldTimeout)
+	x.holding.holdUntil = now.Add(x.holdTimeout())
 
 	backend := x.pickBackend(x.view()) // nil: the next attempt has to wait for a backend
 	needsNewConn := false
@@ -113,7 +113,7 @@ func (x *exchange) decide(result policy.Attempt) policy.Verdict {
 		// The write begins to wait for a leader only now. Only the first loss extends the time, or a
 		// backend that breaks every response would extend it without end. A timeout extends nothing,
 		// because the write has already spent that time waiting for its leader.
-		x.holding.holdUntil = time.Now().Add(x.settings.HoldTimeout)
+		x.holding.holdUntil = time.Now().Add(x.holdTimeout())
 		x.holding.isExtended = true
 	}
 	if result.Succeeded() { // the common case needs neither the clock nor another backend

@@ -77,5 +77,6 @@ func (a *AccessLog) write(r *Record) {
 		zap.String("client", r.client), zap.String("method", r.Method), zap.String("path", r.Path),
 		zap.Int("status", r.Status), zap.Int64("bytes", r.Bytes), zap.Duration("duration", r.Took),
 		zap.String("class", r.Class.String()), zap.String("backend", r.Backend), zap.Int("attempts", r.Attempts),
-		zap.Duration("held", r.Held), zap.Objects("tries", r.Tries), zap.String("note", r.Note))
+		zap.Duration("held", r.Held), zap.Objects("tries", r.Tries), zap.String("note", r.Note),
+		zap.Int("operations", r.Operations))
 }

@@ -20,14 +20,15 @@ const StatusClientLeft = 499
 
 // Traffic counts requests, and logs why they fail.
 type Traffic struct {
-	log       *zap.Logger
-	Access    *AccessLog
-	InFlight  atomic.Int64
-	Responses [2][6]atomic.Uint64 // by class and by status / 100; 0: the client has left
-	Duration  [2]prometheus.Histogram
-	longest   [2]atomic.Int64 // nanoseconds of the slowest request since the last call of Slowest
-	slow      [2]atomic.Pointer[Record]
-	Retries   [policy.Fail]atomic.Uint64 // by verdict
+	log        *zap.Logger
+	Access     *AccessLog
+	InFlight   atomic.Int64
+	Responses  [2][6]atomic.Uint64 // by class and by status / 100; 0: the client has left
+	Operations [2]atomic.Uint64    // by class
+	Duration   [2]prometheus.Histogram
+	longest    [2]atomic.Int64 // nanoseconds of the slowest request since the last call of Slowest
+	slow       [2]atomic.Pointer[Record]
+	Retries    [policy.Fail]atomic.Uint64 // by verdict
 
 	UnknownOutcomes   atomic.Uint64 // writes whose clients got an unknown outcome
 	InterruptedWrites atomic.Uint64 // writes that were in doubt at some time; a replay may have ended that
@@ -58,6 +59,7 @@ type Record struct {
 	Took       time.Duration // until the response was complete
 	Held       time.Duration // how long the request waited for a backend
 	Attempts   int
+	Operations int    // number of reads or writes in the request; Finish defaults it to 1
 	Backend    string // of the last attempt; empty: there was none
 	IsLongPoll bool   // the request has waited for a change, so its duration is no latency
 	Streamed   bool   // the duration depended on the client and the backend
@@ -81,6 +83,8 @@ func (t *Traffic) Finish(r *Record, client net.Conn, head *http1.Head, id []byte
 		statusClass = 0
 	}
 	t.Responses[r.Class][statusClass].Add(1)
+	r.Operations = max(1, r.Operations)
+	t.Operations[r.Class].Add(uint64(r.Operations))
 	if !r.IsLongPoll {
 		t.Duration[r.Class].Observe(r.Took.Seconds())
 	}

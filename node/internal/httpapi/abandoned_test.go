@@ -1,6 +1,7 @@
 package httpapi_test
 
 import (
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -27,6 +28,7 @@ func TestAbandonedWriteWithoutALeader(t *testing.T) {
 		cfg.DataDir = t.TempDir()
 		cfg.RaftListen = m.Raft
 		cfg.InitialCluster = members
+		cfg.WriteTimeout = 2 * harness.Patience
 		s, err := server.Open(cfg, server.Config{Listen: "127.0.0.1:0", Connections: 10}, nil)
 		if err != nil {
 			t.Fatal(err)
@@ -44,6 +46,16 @@ func TestAbandonedWriteWithoutALeader(t *testing.T) {
 	c := clustertest.Dial(t, nodes[0].Addr())
 	_, _ = io.WriteString(c, "PUT /kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
 	clustertest.Leave(t, c, func() {})
+
+	// The same goes for a batch.
+	batch := batchOf(`"put":"a","value":"x"`, `"delete":"b"`)
+	c = clustertest.Dial(t, nodes[0].Addr())
+	fmt.Fprintf(c, "POST /kv/batch HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(batch), batch)
+	clustertest.Leave(t, c, func() {})
+
+	// With failfast, the node gives up even though the client is still connected.
+	resp := clustertest.ClientOf(t, nodes[0]).Do("POST", "/kv/batch?failfast", batch)
+	wantNotApplied(t, resp, http.StatusServiceUnavailable)
 }
 
 // The writes of a mux are dropped if the balancer has closed it while they waited. Here, the mux waits

@@ -31,15 +31,20 @@ func (r *request) dedupID() (id engine.DedupID, err error) {
 		}
 	}
 	if key := r.fields[fieldIdempotencyKey]; key != nil {
-		id.Scope = r.fields[fieldAuthorization]
-		if r.token.Name != access.Anonymous {
-			// A token's secret can change between retries, so the scope uses its name. Headers cannot
-			// contain a line break, so no other client can have this scope.
-			id.Scope = []byte("\n" + r.token.Name)
-		}
+		id.Scope = r.idempotencyScope()
 		id.Key, err = parseIdempotencyKey(key)
 	}
 	return id, err
+}
+
+// idempotencyScope returns the namespace of the client's idempotency keys.
+func (r *request) idempotencyScope() []byte {
+	if r.token.Name == access.Anonymous {
+		return r.fields[fieldAuthorization]
+	}
+	// A token's secret can change between retries, so the scope uses its name. Headers cannot
+	// contain a line break, so no other client can have this scope.
+	return []byte("\n" + r.token.Name)
 }
 
 func parseSession(value []byte) (id engine.SessionID, err error) {

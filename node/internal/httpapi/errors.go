@@ -37,6 +37,8 @@ var nodeErrors = []nodeError{
 	{engine.ErrContended, unavailable, "contended",
 		"other writes keep changing the keys that this route reads; try again, " +
 			"or search the node's log for 'slow transaction' to see which keys"},
+	{consensus.ErrHeld, unavailable, "key_held",
+		"this write would delay the rest of its batch; send it in a separate request"},
 	{engine.ErrSequenceReused, http.StatusUnprocessableEntity, "sequence_reused",
 		"this sequence number was used for a different write; reuse a number only to retry the same write"},
 	{engine.ErrDeduplicationFull, unavailable, protocol.CodeDeduplicationFull,

@@ -26,8 +26,8 @@ func (a *API) Waits() int64 { return a.waits.Used() }
 // ResponseCounts returns the number of responses by class and by status / 100.
 func (a *API) ResponseCounts() (out [classWrite + 1][6]uint64) {
 	for of := range a.responseCounts {
-		for i := range a.responseCounts[of] {
-			out[of][i] = a.responseCounts[of][i].Load()
+		for i := range a.responseCounts[of].requests {
+			out[of][i] = a.responseCounts[of].requests[i].Load()
 		}
 	}
 	return out

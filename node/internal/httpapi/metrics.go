@@ -15,11 +15,16 @@ const (
 	classWrite
 )
 
-// responseCounts counts the responses of the API by class and by status / 100. It is a
-// prometheus.Collector.
-type responseCounts [classWrite + 1][6]atomic.Uint64
+// responseCounts counts the API's requests and operations by class. It is a prometheus.Collector.
+type responseCounts [classWrite + 1]struct {
+	requests   [6]atomic.Uint64 // by status / 100
+	operations atomic.Uint64
+}
 
-func (r *responseCounts) count(c class, status int) { r[c][classOf(status)].Add(1) }
+func (r *responseCounts) count(c class, status, operations int) {
+	r[c].requests[classOf(status)].Add(1)
+	r[c].operations.Add(uint64(operations))
+}
 
 // statusClasses has the values of the label "code", by the result of classOf.
 var statusClasses = [...]string{1: "1xx", "2xx", "3xx", "4xx", "5xx"}
@@ -36,15 +41,24 @@ func (a *API) Collector() prometheus.Collector { return &a.responseCounts }
 var requestsDesc = prometheus.NewDesc("dengine_node_requests_total",
 	"Requests served by the HTTP API, by class and status.", []string{"class", "code"}, nil)
 
+var operationsDesc = prometheus.NewDesc("dengine_node_operations_total",
+	"Like requests_total, but counts each key in POST /kv/get and each write in POST /kv/batch.",
+	[]string{"class"}, nil)
+
 // Describe implements prometheus.Collector.
-func (r *responseCounts) Describe(out chan<- *prometheus.Desc) { out <- requestsDesc }
+func (r *responseCounts) Describe(out chan<- *prometheus.Desc) {
+	out <- requestsDesc
+	out <- operationsDesc
+}
 
 // Collect implements prometheus.Collector.
 func (r *responseCounts) Collect(out chan<- prometheus.Metric) {
 	for c, name := range []string{"other", "read", "write"} {
-		for digit := 1; digit < len(r[c]); digit++ {
-			count := float64(r[c][digit].Load())
+		for digit := 1; digit < len(r[c].requests); digit++ {
+			count := float64(r[c].requests[digit].Load())
 			out <- prometheus.MustNewConstMetric(requestsDesc, prometheus.CounterValue, count, name, statusClasses[digit])
 		}
+		operations := float64(r[c].operations.Load())
+		out <- prometheus.MustNewConstMetric(operationsDesc, prometheus.CounterValue, operations, name)
 	}
 }

@@ -90,6 +90,8 @@ func (b *batch) serve(stream uint32) {
 		resp = a.Refuse(err)
 	case r.route.class == classWrite && len(x.Body) > maxMuxedTxn && string(r.key) == "txn":
 		resp = sendAlone
+	case !r.route.isKeyed && string(r.key) == "batch": // its results may not fit in a frame
+		resp = sendAlone
 	case r.route.class == classWrite:
 		w, err := r.parseWrite(x.Body)
 		if err != nil {

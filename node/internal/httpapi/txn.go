@@ -25,23 +25,33 @@ func (r *request) decodeTxn(body []byte) (*kv.Txn, error) {
 	}
 	t := new(kv.Txn)
 	err := kvjson.EachField(body, []string{"if", "then"}, func(o *kvjson.Object, name string) error {
-		return o.Elements(name, func() (err error) {
-			if len(t.Checks)+len(t.Changes) > 2*kv.MaxTxnKeys {
-				return fmt.Errorf("%s: %w: at most %d elements", name, engine.ErrTooLarge, kv.MaxTxnKeys)
-			}
-			if name == "if" {
-				return r.decodeCheck(o, t)
-			}
-			return r.decodeChange(o, t)
-		})
+		return r.decodeTxnField(o, name, t)
 	})
 	if err != nil {
 		return nil, err
 	}
+	return t, validateTxn(t)
+}
+
+// decodeTxnField adds the elements of "if" or "then" to t.
+func (r *request) decodeTxnField(o *kvjson.Object, name string, t *kv.Txn) error {
+	return o.Elements(name, func() (err error) {
+		if len(t.Checks)+len(t.Changes) > 2*kv.MaxTxnKeys {
+			return fmt.Errorf("%s: %w: at most %d elements", name, engine.ErrTooLarge, kv.MaxTxnKeys)
+		}
+		if name == "if" {
+			return r.decodeCheck(o, t)
+		}
+		return r.decodeChange(o, t)
+	})
+}
+
+// validateTxn rejects a transaction that is empty or writes a key twice.
+func validateTxn(t *kv.Txn) error {
 	if len(t.Checks)+len(t.Changes) == 0 {
-		return nil, badInput("body", `"if" and "then" are empty`)
+		return badInput("body", `"if" and "then" are empty`)
 	}
-	return t, checkOverlaps(t.Changes)
+	return checkOverlaps(t.Changes)
 }
 
 var errCheckForm = badInput("if", `each element needs one "key", and either "etag" or "exists"`)

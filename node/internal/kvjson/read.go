@@ -21,9 +21,10 @@ import (
 // differently. It is also faster, since it uses encoding/json only for strings with escape
 // sequences, and for errors.
 type Object struct {
-	data  []byte
-	rest  []byte // the end of data, which has not been read yet
-	known []string
+	data   []byte
+	rest   []byte // the end of data, which has not been read yet
+	known  []string
+	trying bool // a call to Try is in progress
 }
 
 // EachField parses data, a JSON object, and calls read with the name of each field. read must
@@ -68,6 +69,25 @@ func (o *Object) Fields(what string, known []string, read func(o *Object, name s
 // Elements consumes a value that must be an array, and calls read to consume each element.
 func (o *Object) Elements(name string, read func() error) error {
 	return o.each('[', ']', name, "a list", read)
+}
+
+// Try calls read to consume a value. If read fails, Try skips the value and returns the failure as
+// readErr, so that parsing can continue. It returns err only if the value is not valid JSON.
+func (o *Object) Try(name string, read func() error) (readErr, err error) {
+	start := o.rest
+	o.trying = true
+	readErr = read()
+	o.trying = false
+	if readErr == nil {
+		return nil, nil
+	}
+
+	dec := json.NewDecoder(bytes.NewReader(start))
+	if dec.Decode(new(json.RawMessage)) != nil {
+		return nil, o.unexpected(name, "valid JSON")
+	}
+	o.rest = start[dec.InputOffset():]
+	return readErr, nil
 }
 
 // Bool consumes a value that must be true or false.
@@ -173,7 +193,9 @@ func (o *Object) each(first, last byte, name, want string, read func() error) er
 
 // skipSpace skips white space, and returns the rest of the data.
 func (o *Object) skipSpace() []byte {
-	o.rest = bytes.TrimLeft(o.rest, " \t\r\n")
+	if len(o.rest) > 0 && o.rest[0] <= ' ' { // compact JSON skips the call
+		o.rest = bytes.TrimLeft(o.rest, " \t\r\n")
+	}
 	return o.rest
 }
 
@@ -195,8 +217,11 @@ func (o *Object) unexpected(name, want string) error {
 	if want == wantObject {
 		want += strings.Join(o.known, ", ")
 	}
-	if err := json.Unmarshal(o.data, new(json.RawMessage)); err != nil {
-		return fmt.Errorf("%s: %w: must be %s: the body is not JSON: %w", name, input.ErrBadInput, want, err)
+	// Try checks the syntax itself. Rescanning the body for each bad value would take quadratic time.
+	if !o.trying {
+		if err := json.Unmarshal(o.data, new(json.RawMessage)); err != nil {
+			return fmt.Errorf("%s: %w: must be %s: the body is not JSON: %w", name, input.ErrBadInput, want, err)
+		}
 	}
 	return fmt.Errorf("%s: %w: must be %s", name, input.ErrBadInput, want)
 }

@@ -1,0 +1,326 @@
+package httpapi
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/dengine/dengine/internal/http/httpserver"
+	"github.com/dengine/dengine/internal/protocol"
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/dengine/dengine/node/internal/input"
+	"github.com/dengine/dengine/node/internal/kv"
+	"github.com/dengine/dengine/node/internal/kvjson"
+)
+
+// Limits of POST /kv/batch.
+const (
+	maxBatchWrites = 1000
+	maxBatchBytes  = 1 << 20
+)
+
+// Approximate sizes of one write's result, in bytes.
+const (
+	putResultBytes   = 48
+	errorResultBytes = 256
+)
+
+// batchItem is one write of a POST /kv/batch request, together with its outcome.
+type batchItem struct {
+	write   engine.Write
+	invalid error // if set, the write is malformed or forbidden and must not be executed
+	engine.Outcome
+}
+
+// serveWriteMany serves POST /kv/batch, which executes independent writes. Every write has its own
+// idempotency key, so a client or proxy can safely resend the batch or any part of it.
+func (a *API) serveWriteMany(x *httpserver.Exchange, r *request) Response {
+	if len(r.query.value(protocol.ArgFailFast)) > 0 {
+		return a.Refuse(badInput(protocol.ArgFailFast, "it does not take a value"))
+	}
+	id, err := r.dedupID()
+	if err != nil {
+		return a.Refuse(err)
+	}
+	items, err := r.decodeBatch(x.Body)
+	if err != nil {
+		return a.Refuse(err)
+	}
+	if size := len(items) * errorResultBytes; size > LongBody && !x.Reserve(size) {
+		return a.Fail(consensus.NotApplied(errNoMemory), true)
+	}
+
+	// A sequence number means that the batch comes from a balancer, which finds the leader itself.
+	if id.Sequence != 0 || a.node.Group.Check(consensus.Leading) == nil {
+		a.commitItems(items)
+	} else {
+		a.forwardItems(batchContext(x, r), items)
+	}
+
+	resp := a.batchResponse(items, id.Sequence)
+	resp.operations = len(items)
+	return resp
+}
+
+// commitItems executes the valid writes on the leader, using as few log entries as possible. It
+// stops early if the batch is bound to fail as a whole.
+func (a *API) commitItems(items []*batchItem) {
+	writes := a.node.NewBatch()
+	pending := make([]*batchItem, 0, len(items))
+	flush := func() error {
+		for i, outcome := range writes.Do(context.Background()) {
+			pending[i].Outcome = outcome
+		}
+		err := batchError(pending)
+		pending = pending[:0]
+		return err
+	}
+
+	for _, item := range items {
+		if item.invalid != nil {
+			continue
+		}
+		err := writes.Add(item.write)
+		if errors.Is(err, consensus.ErrBatchFull) {
+			if flush() != nil {
+				return
+			}
+			err = writes.Add(item.write)
+		}
+
+		switch {
+		case errors.Is(err, consensus.ErrHeld):
+			item.Err = consensus.NotApplied(err)
+		case err != nil:
+			item.Err = err
+		default:
+			pending = append(pending, item)
+		}
+	}
+	_ = flush() // the error is recorded in the items
+}
+
+// batchContext is like writeContext, but also applies the failfast parameter.
+func batchContext(x *httpserver.Exchange, r *request) context.Context {
+	if r.query.value(protocol.ArgFailFast) == nil {
+		return writeContext(x)
+	}
+
+	start := time.Now()
+	return consensus.WithRetryCheck(context.Background(), func() error {
+		if time.Since(start) >= protocol.FailFastHold {
+			return consensus.ErrNoLeader
+		}
+		return x.Conn().CheckClient()
+	})
+}
+
+// forwardItems sends the valid writes to the leader concurrently, as if each had arrived alone.
+func (a *API) forwardItems(ctx context.Context, items []*batchItem) {
+	var wg sync.WaitGroup
+	for _, item := range items {
+		if item.invalid == nil {
+			wg.Go(func() { item.Result, item.Err = a.node.Do(ctx, item.write) })
+		}
+	}
+	wg.Wait()
+}
+
+// batchError returns an error if a write failed because of the node or the cluster, such as a lost
+// leader. That fails the whole request, because proxies look only at its status to decide whether
+// to retry. The error's outcome is true of every write in the batch.
+func batchError(items []*batchItem) error {
+	var cause error
+	mayBeApplied := false
+	for _, item := range items {
+		if errors.Is(item.Err, consensus.ErrUnknown) && item.Result.Index == 0 {
+			return item.Err
+		}
+		if item.Result.Index != 0 {
+			mayBeApplied = true
+		} else if item.Err != nil && !isSpecificToWrite(item.Err) {
+			cause = item.Err
+		}
+	}
+
+	if cause != nil && mayBeApplied {
+		// Don't wrap the cause, which claims that nothing was applied.
+		return consensus.Unknown(errors.New("only part of the batch reached the log"))
+	}
+	return cause
+}
+
+// isSpecificToWrite reports whether err kept a write out of the log for a reason that does not
+// affect other writes.
+func isSpecificToWrite(err error) bool {
+	return errors.Is(err, engine.ErrBadInput) || errors.Is(err, engine.ErrTooLarge) ||
+		errors.Is(err, consensus.ErrHeld) || errors.Is(err, consensus.ErrKeyShare)
+}
+
+// batchResponse returns the response to an executed batch, with one result per line.
+func (a *API) batchResponse(items []*batchItem, sequence uint64) Response {
+	if err := batchError(items); err != nil {
+		return a.Fail(err, true)
+	}
+
+	resp := a.succeed(make([]byte, 0, (len(items)+1)*putResultBytes))
+	resp.Sequence = sequence
+	resp.Body = append(resp.Body, "{\"results\":[\n"...)
+	for i, item := range items {
+		var result Response
+		if item.invalid != nil {
+			result = a.Refuse(item.invalid)
+		} else {
+			result = a.writeResponse(0, item.write.Txn, &item.Result, item.Err)
+		}
+		if result.Status != http.StatusOK {
+			resp.partlyFailed = true
+		}
+		resp.Index = max(resp.Index, result.Index)
+
+		if i > 0 {
+			resp.Body = append(resp.Body, ",\n"...)
+		}
+		resp.Body = appendResult(resp.Body, &result)
+	}
+	resp.Body = append(resp.Body, "\n]}\n"...)
+	return resp
+}
+
+// appendResult appends the JSON form of the response that a write would have received alone.
+func appendResult(b []byte, resp *Response) []byte {
+	b = append(b, `{"status":`...)
+	b = strconv.AppendInt(b, int64(resp.Status), 10)
+	if resp.etag != 0 {
+		var text [24]byte
+		b = appendNextField(b, "etag", resp.etag.AppendTo(text[:0]))
+	}
+	if resp.isReplayed {
+		b = append(b, `,"replayed":true`...)
+	}
+
+	// "not-applied" goes only in the header, where a proxy that has retried can retract it.
+	if resp.Outcome == protocol.OutcomeUnknown {
+		b = append(b, `,"outcome":"unknown"`...)
+	}
+
+	body := resp.Body
+	if resp.Problem != nil {
+		body = resp.Problem.Body()
+	}
+	if !bytes.Equal(body, emptyObject) {
+		b = append(b, `,"body":`...)
+		b = append(b, bytes.TrimSpace(body)...)
+	}
+	return append(b, '}')
+}
+
+// decodeBatch parses the body of POST /kv/batch and checks each write's permissions. A bad write is
+// marked invalid; an error means that the request as a whole is unusable.
+func (r *request) decodeBatch(body []byte) ([]*batchItem, error) {
+	if err := r.requireJSON("POST /kv/batch takes application/json"); err != nil {
+		return nil, err
+	}
+	if r.fields[fieldIfMatch] != nil || r.fields[fieldIfNoneMatch] != nil {
+		return nil, badInput("If-Match, If-None-Match", `not supported in a batch; put conditions in "if"`)
+	}
+	if len(body) > maxBatchBytes {
+		return nil, fmt.Errorf("body: %w: %d bytes, at most %d; split the batch",
+			engine.ErrTooLarge, len(body), maxBatchBytes)
+	}
+
+	var items []*batchItem
+	scope := r.idempotencyScope()
+	err := kvjson.EachField(body, []string{"writes"}, func(o *kvjson.Object, name string) error {
+		return o.Elements(name, func() (err error) {
+			if len(items) == maxBatchWrites {
+				return fmt.Errorf("writes: %w: at most %d elements; split the batch",
+					engine.ErrTooLarge, maxBatchWrites)
+			}
+			item := new(batchItem)
+			item.write.DedupID.Scope = scope
+			items = append(items, item)
+			item.invalid, err = o.Try(name, func() error { return r.decodeBatchWrite(o, &item.write) })
+			return err
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	if len(items) == 0 {
+		return nil, badInput("writes", "it is missing or empty")
+	}
+	return items, nil
+}
+
+var batchWriteFields = []string{
+	"idempotency_key", "put", "value", argTTL, "delete", "if", "then",
+	"put_base64", "value_base64", "delete_base64",
+}
+
+var errBatchWriteForm = badInput("writes",
+	`each element must be one of {"put","value"}, {"delete"} and {"if","then"}`)
+
+// decodeBatchWrite parses an element of "writes" into the same Write as the equivalent PUT, DELETE
+// or POST /kv/txn, so that the cluster recognises such a request as a retry.
+func (r *request) decodeBatchWrite(o *kvjson.Object, w *engine.Write) error {
+	var keys, values int
+	err := o.Fields("writes", batchWriteFields, func(o *kvjson.Object, name string) error {
+		if name == "if" || name == "then" {
+			if w.Txn == nil {
+				w.Txn = new(kv.Txn)
+			}
+			return r.decodeTxnField(o, name, w.Txn)
+		}
+
+		text, err := o.Value(name)
+		if err != nil {
+			return err
+		}
+		switch name {
+		case "idempotency_key":
+			w.DedupID.Key, err = parseIdempotencyKey(text)
+		case argTTL:
+			w.TTL, err = parseTTL(text)
+		case "value", "value_base64":
+			values++
+			w.Value = text
+		default:
+			keys++
+			w.Key = text
+			w.Delete = name == "delete" || name == "delete_base64"
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if w.DedupID.Key == nil {
+		return badInput("idempotency_key", "it is missing; every write in a batch needs its own")
+	}
+
+	hasPutFields := values > 0 || w.TTL != 0
+	if w.Txn != nil {
+		if keys > 0 || hasPutFields {
+			return errBatchWriteForm
+		}
+		return validateTxn(w.Txn)
+	}
+
+	isPut := keys == 1 && !w.Delete && values == 1
+	isDelete := keys == 1 && w.Delete && !hasPutFields
+	if !isPut && !isDelete {
+		return errBatchWriteForm
+	}
+	if err := input.CheckKey(w.Key); err != nil {
+		return err
+	}
+	return r.token.Check(access.Write, w.Key)
+}

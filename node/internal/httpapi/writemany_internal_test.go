@@ -1,0 +1,83 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"errors"
+	"testing"
+
+	"github.com/dengine/dengine/internal/security/access"
+	"github.com/dengine/dengine/node/internal/consensus"
+	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/google/go-cmp/cmp"
+)
+
+func TestFailedBatchReportsTrueOutcome(t *testing.T) {
+	t.Parallel()
+	item := func(index uint64, err error) *batchItem {
+		return &batchItem{Outcome: engine.Outcome{Result: engine.Result{Index: index}, Err: err}}
+	}
+	applied := item(7, nil)
+	reused := item(7, consensus.Unknown(engine.ErrKeyReused))
+	overShare := item(0, consensus.NotApplied(consensus.ErrKeyShare))
+	rejected := item(0, consensus.NotApplied(consensus.ErrNotLeader))
+	lost := item(0, consensus.Unknown(consensus.ErrClosed))
+
+	for name, tt := range map[string]struct {
+		items []*batchItem
+		want  error
+	}{
+		"individual failures":    {[]*batchItem{applied, reused, overShare}, nil},
+		"all rejected":           {[]*batchItem{rejected, overShare}, consensus.ErrNotApplied},
+		"applied, then rejected": {[]*batchItem{applied, rejected}, consensus.ErrUnknown},
+		"rejected, then applied": {[]*batchItem{rejected, applied}, consensus.ErrUnknown},
+		"one lost":               {[]*batchItem{rejected, lost, rejected}, consensus.ErrUnknown},
+	} {
+		err := batchError(tt.items)
+		if !errors.Is(err, tt.want) {
+			t.Errorf("%s: error = %v, want %v", name, err, tt.want)
+		}
+		if errors.Is(err, consensus.ErrUnknown) && errors.Is(err, consensus.ErrNotApplied) {
+			t.Errorf("%s: error = %v, want only one outcome", name, err)
+		}
+	}
+}
+
+// FuzzBatch checks that the parser splits a batch as encoding/json does, and that no write affects
+// how another is parsed.
+func FuzzBatch(f *testing.F) {
+	f.Add(`{"writes":[{"idempotency_key":"1","put":"a","value":"\n","ttl":"1s"},{"idempotency_key":"2","delete_base64":"/w=="}]}`)
+	f.Add(`{"writes":[{"x":["]}"]}, 1 ,{"idempotency_key":"1","if":[{"key":"a","exists":true}],"then":[{"add":"a","by":1}]}]}`)
+	f.Add(`{"writes":[{"put":}]}`)
+	token, err := new(access.Security).Tokens.Find(nil)
+	if err != nil {
+		f.Fatal(err)
+	}
+	r := &request{token: token}
+
+	f.Fuzz(func(t *testing.T, body string) {
+		items, err := r.decodeBatch([]byte(body))
+		if err != nil {
+			return
+		}
+		var want struct{ Writes []json.RawMessage }
+		if err := json.Unmarshal([]byte(body), &want); err != nil {
+			t.Fatalf("accepted invalid JSON: %v", err)
+		}
+		if len(items) != len(want.Writes) {
+			t.Fatalf("got %d writes, want %d", len(items), len(want.Writes))
+		}
+
+		for i, item := range items {
+			alone, err := r.decodeBatch([]byte(`{"writes":[` + string(want.Writes[i]) + `]}`))
+			if err != nil {
+				t.Fatalf("write %d alone: %v", i, err)
+			}
+			if (item.invalid == nil) != (alone[0].invalid == nil) {
+				t.Errorf("write %d: error = %v, want %v", i, item.invalid, alone[0].invalid)
+			}
+			if diff := cmp.Diff(alone[0].write, item.write, cmp.AllowUnexported(engine.Condition{})); diff != "" {
+				t.Errorf("write %d (-alone +batched):\n%s", i, diff)
+			}
+		}
+	})
+}
