@@ -119,6 +119,7 @@ type Elections struct {
 	electedAt atomic.Pointer[time.Time] // see ElectedAt
 	askedAt   atomic.Pointer[time.Time] // see AskedAt
 	delays    delayMeter
+	backlog   backlogMeter
 
 	timerRestarts int // each adds a nanosecond to raft's election timeout: see restartRaftTimer
 

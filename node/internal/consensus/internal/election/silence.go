@@ -41,6 +41,7 @@ func (e *Elections) watchSilence(ctx context.Context) {
 		now := clock.Now()
 		e.cfg.Transport.NotePause(e.delays.tick(now))
 		e.restartRaftTimer()
+		e.measureBacklog()
 		leader, lastHeard, isVoter := e.leaderContact()
 		hasNewLeader := leader != "" && leader != lastLeader
 		// A leader whose disk is stuck causes the silence itself. If it called an election as soon as

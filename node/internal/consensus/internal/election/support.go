@@ -93,8 +93,8 @@ type Rank struct {
 	ID    string `json:"id"`
 	Term  uint64 `json:"term"`  // of the last log entry
 	Index uint64 `json:"index"` // of the last log entry
-	// Unready means that the voter is stopping, or has not caught up since it started. As the
-	// leader, it would have to replay its log before it could serve.
+	// Unready means that the voter is stopping, or would have to work through a backlog of entries
+	// before it could serve as the leader.
 	Unready bool `json:"unready,omitempty"`
 	// DiskStall is the result of Config.DiskStall, in ns.
 	DiskStall time.Duration `json:"disk_stall,omitempty"`
@@ -142,7 +142,7 @@ func (e *Elections) rank() Rank {
 		ID:          string(e.self),
 		Term:        number("last_log_term"),
 		Index:       number("last_log_index"),
-		Unready:     !e.cfg.HasCaughtUp() || e.cfg.Closing(),
+		Unready:     e.checkCaughtUp() != nil || e.cfg.Closing(),
 		DiskStall:   e.cfg.DiskStall(),
 		MayWin:      e.mayStillWin(),
 		HasMajority: e.hasMajority.Load(),

@@ -258,14 +258,14 @@ func (e *Elections) awaitLog(ctx context.Context, target raft.ServerID) error {
 }
 
 // ConnectedRPC asks whether a voter can connect to a majority of the voters, without which it would
-// win no election. The response is an error if it cannot, or if it has not caught up since it started.
+// win no election. The response is an error if it cannot, or if it is still catching up.
 var ConnectedRPC = peer.RPC[struct{}, struct{}]{Name: "connected", ResponseField: "connected"}
 
 // HandleConnected responds to ConnectedRPC. It opens new connections, because a leader needs more
 // than the spare ones that are open already.
 func (e *Elections) HandleConnected(membership.Self, struct{}) (none struct{}, err error) {
-	if !e.cfg.HasCaughtUp() {
-		return none, errors.New("it has not caught up since it started")
+	if err := e.checkCaughtUp(); err != nil {
+		return none, err
 	}
 	others, needed := e.replica.OtherVoters()
 	results := make(chan error, len(others))
