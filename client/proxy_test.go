@@ -68,3 +68,29 @@ func proxyAnswersRetry(s *stage) {
 		s.connect(proxy).want("add @n 1", "outcome unknown")
 	}
 }
+
+// Some proxies reject %2F, so a wait encodes slashes only if a proxy might normalize the path.
+func waitPaths(s *stage) {
+	var sent atomic.Value
+	c := s.connect(s.proxy(func(r *http.Request, _ string) fate {
+		sent.Store(r.URL.EscapedPath())
+		return forward
+	}))
+
+	encodedPrefix := url.PathEscape(s.prefix)
+	for key, want := range map[string]string{
+		"locks/a.b": s.prefix + "locks/a.b",
+		"a b/é?":    s.prefix + "a%20b/%C3%A9%3F",
+		"a%2Fb":     s.prefix + "a%252Fb",
+		"dir/":      s.prefix + "dir/",
+		"a//b":      encodedPrefix + "a%2F%2Fb",
+		"a/./b":     encodedPrefix + "a%2F%2E%2Fb",
+		"a/..":      encodedPrefix + "a%2F%2E%2E",
+	} {
+		s.do(s.put("@"+key, "1"))
+		c.want("wait @"+escape(key)+" 0", "1")
+		if got := sent.Load(); got != "/kv/"+want {
+			s.t.Errorf("path for key %q = %s, want /kv/%s", key, got, want)
+		}
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
+	"path"
 	"strconv"
 	"strings"
 	"time"
@@ -136,9 +137,7 @@ func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint6
 	if key == "" {
 		return Item{}, errors.New("the key is empty; keys must be at least one byte long")
 	}
-	// Dots and slashes are encoded too, so that no proxy shortens a path with ".." or "//".
-	path := "/kv/" + strings.ReplaceAll(url.PathEscape(key), ".", "%2E")
-	r.path = path + "?raw&wait=" + maxWait.String()
+	r.path = keyPath(key) + "?raw&wait=" + maxWait.String()
 	r.wait = maxWait
 	r.ifNoneMatch = etag
 	resp, err := c.send(ctx, r)
@@ -155,6 +154,17 @@ func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint6
 		return Item{}, unexpected("no ETag")
 	}
 	return it, nil
+}
+
+// keyPath returns the URL path for key. Some proxies reject %2F, so slashes and dots are encoded
+// only if a proxy might otherwise normalize the path into that of a different key.
+func keyPath(key string) string {
+	escaped := "/kv/" + url.PathEscape(key)
+	plain := strings.ReplaceAll(escaped, "%2F", "/")
+	if path.Clean(plain) != strings.TrimSuffix(plain, "/") {
+		return strings.ReplaceAll(escaped, ".", "%2E")
+	}
+	return plain
 }
 
 // List returns an iterator over all keys with the given prefix, in byte order. It fetches them in pages

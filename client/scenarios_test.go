@@ -65,6 +65,7 @@ var scenarios = map[string]func(*stage){
 	"proxy answers withdrawal with 400": proxyAnswersWithdrawal(http.StatusBadRequest),
 	"proxy answers withdrawal with 499": proxyAnswersWithdrawal(499),
 	"proxy answers retry":               proxyAnswersRetry,
+	"wait paths":                        waitPaths,
 }
 
 func TestScenarios(t *testing.T) {

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import math
+import posixpath
 import ssl
 import time
 from typing import Any, Iterable, Mapping, NamedTuple, Sequence
@@ -113,8 +114,7 @@ class Cluster:
 
     def await_change(self, key: str, etag: int, limits: Limits) -> Item | None:
         """Blocks until a key's ETag changes and returns its item, or None if it is gone. limits apply to each poll."""
-        # Dots and slashes are encoded too, so that no proxy shortens a path with ".." or "//".
-        path = "/kv/" + quote(to_bytes(key), safe="").replace(".", "%2E") + f"?raw&wait={MAX_WAIT}s"
+        path = f"{_key_path(key)}?raw&wait={MAX_WAIT}s"
         headers = {"If-None-Match": f'"{etag}"'} if etag else {}
         while True:
             deadline = time.monotonic() + MAX_WAIT + 3 * ENDLESS_SILENCE
@@ -241,6 +241,19 @@ class Cluster:
         if has_lost_connection:
             for server in self._servers:
                 server.close_idle()
+
+
+def _key_path(key: str) -> str:
+    """Returns the URL path for a key.
+
+    Some proxies reject %2F, so slashes and dots are encoded only if a proxy might otherwise
+    normalize the path into that of a different key.
+    """
+    escaped = "/kv/" + quote(to_bytes(key), safe="")
+    plain = escaped.replace("%2F", "/")
+    if posixpath.normpath(plain) != plain.removesuffix("/"):
+        return escaped.replace(".", "%2E")
+    return plain
 
 
 def _is_retried(status: int) -> bool:
