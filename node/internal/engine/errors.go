@@ -13,7 +13,8 @@ var (
 	// ErrQuotaExceeded means that a write would raise the data beyond Config.MaxDataBytes.
 	ErrQuotaExceeded = errors.New("this write would exceed the quota")
 	// ErrNotANumber means that a transaction adds to a value that is not a decimal number, or overflows.
-	ErrNotANumber = errors.New("add requires a decimal number, and the sum must fit in 64 bits")
+	ErrNotANumber = errors.New("add requires a decimal number without spaces or a trailing line break, " +
+		"and the sum must fit in 64 bits")
 	// ErrNotYet is returned by a transaction's function to wait until something it read changes.
 	ErrNotYet = errors.New("the transaction is waiting for a change")
 	// ErrContended means that a transaction has had conflicts for too long.

@@ -83,3 +83,30 @@ func TestRawJSON(t *testing.T) {
 		t.Errorf("got %+v, want %s", a, document)
 	}
 }
+
+func TestErrorsSuggestAFix(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Serving(t)
+	c.Write("echoed", "5\n")
+
+	// Store one more key than delete_prefix can remove.
+	c.Write("dir/extra", "")
+	puts := make([]string, 10_000)
+	for i := range puts {
+		puts[i] = fmt.Sprintf(`{"put":"dir/%d","value":""}`, i)
+	}
+	if resp := c.Do("POST", "/kv/txn", `{"then":[`+strings.Join(puts, ",")+`]}`); resp.Status != 200 {
+		t.Fatalf("storing keys: status = %d, want 200", resp.Status)
+	}
+
+	for _, tt := range []struct{ method, path, body, want string }{
+		{"POST", "/kv/txn", `{"then":[{"add":"echoed","by":1}]}`, "line break"},
+		{"POST", "/kv/txn", `{"then":[{"delete_prefix":"dir/"}]}`, "in pages"},
+		{"GET", "/kv/dir/?recurse", "", "/kv?prefix="},
+		{"DELETE", "/kv/dir/?recurse=true", "", "delete_prefix"},
+	} {
+		if got := c.Do(tt.method, tt.path, tt.body).Body; !strings.Contains(got, tt.want) {
+			t.Errorf("%s %s %s = %s, want it to contain %q", tt.method, tt.path, tt.body, got, tt.want)
+		}
+	}
+}

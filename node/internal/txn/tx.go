@@ -222,7 +222,8 @@ func (s *size) addChange(c *kv.Change) error {
 }
 
 // ErrTooManyKeys is the error for a transaction that exceeds kv.MaxTxnKeys.
-var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, counting those under deleted prefixes; split the transaction",
+var ErrTooManyKeys = fmt.Errorf("transaction: %w: it writes more than %d keys, counting those under deleted prefixes; "+
+	"use smaller transactions, and for a large prefix, list its keys and delete them in pages",
 	input.ErrTooLarge, kv.MaxTxnKeys)
 
 func (s *size) checkKeyBytes() error {

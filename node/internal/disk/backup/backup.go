@@ -24,7 +24,10 @@ import (
 // A backup begins with a line that has magic and the Info as JSON. Then come the state, encoded as
 // in a snapshot, and the SHA-256 of everything before, in 32 bytes. So a damaged or truncated
 // backup is always recognised.
-const magic = "dengine backup 1 "
+const magic = magicPrefix + "1 "
+
+// magicPrefix is common to all versions of the binary format.
+const magicPrefix = "dengine backup "
 
 // ErrBad says that the input is not a backup, or is incomplete or damaged.
 var ErrBad = errors.New("not a complete backup")
@@ -84,6 +87,11 @@ func Open(r io.Reader) (*Reader, error) {
 	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, bufio.ErrBufferFull) {
 		return nil, err
 	}
+	if !bytes.HasPrefix(head, []byte(magicPrefix)) {
+		return nil, fmt.Errorf("%w: it does not start with a dengine backup header; to import other data, "+
+			`convert it to one JSON object per line, such as {"key":"a","value":"1"}`, ErrBad)
+	}
+
 	info, found := bytes.CutPrefix(head, []byte(magic))
 	if !found || err != nil || json.Unmarshal(info, &b.Info) != nil {
 		return nil, fmt.Errorf("%w: its first line is not a backup header that this version can read", ErrBad)

@@ -102,3 +102,16 @@ func TestAdviceForAnEditedBackupKeepsItsLineage(t *testing.T) {
 		t.Errorf("lineage = %v, error = %v, want cluster c", info.Lineage, err)
 	}
 }
+
+func TestForeignFileIsNotReportedAsVersionMismatch(t *testing.T) {
+	t.Parallel()
+	for input, want := range map[string]string{
+		`[{"key":"a","flags":0,"value":"MQ=="}]`: "one JSON object per line", // a Consul export
+		"dengine backup 2 {}\n":                  "this version",
+	} {
+		_, _, err := backup.ReadState(strings.NewReader(input))
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("ReadState(%q) = %v, want an error containing %q", input, err, want)
+		}
+	}
+}
