@@ -67,7 +67,7 @@ func Put(key, value string, ttl time.Duration) Op {
 func Delete(key string) Op { return Op{name: "delete", key: key} }
 
 // DeletePrefix returns a write that removes all keys with the given prefix. The result contains the
-// number of keys removed.
+// number of keys removed. An empty prefix matches every key. See [Client.DeletePrefix] for limits.
 func DeletePrefix(prefix string) Op { return Op{name: "delete_prefix", key: prefix} }
 
 // Add returns a write that adds n to a key's decimal value. A missing key counts as 0. The result
@@ -95,6 +95,9 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 
 // DeletePrefix atomically removes all keys with the given prefix and returns how many there were. See
 // [Client.Do] for possible errors.
+//
+// An empty prefix matches every key. If more than 10,000 keys match, DeletePrefix fails and removes
+// nothing; use [Client.List] and delete the keys in pages instead.
 func (c *Client) DeletePrefix(ctx context.Context, prefix string) (deleted int, err error) {
 	result, err := c.doOne(ctx, DeletePrefix(prefix))
 	return result.Deleted, err

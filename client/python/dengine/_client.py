@@ -102,7 +102,11 @@ class Client:
         self.txn([{"delete": key}], *checks)
 
     def delete_prefix(self, prefix: Data) -> int:
-        """Atomically removes all keys with a prefix and returns how many there were. See txn() for errors."""
+        """Atomically removes all keys with a prefix and returns how many there were. See txn() for errors.
+
+        An empty prefix matches every key. If more than 10,000 keys match, the call fails and
+        removes nothing; use list() and delete the keys in pages instead.
+        """
         return self.txn([{"delete_prefix": prefix}])[0]["deleted"]
 
     def txn(self, writes: Iterable[Mapping[str, Any]], *checks: Mapping[str, Any]) -> builtins.list[dict[str, int]]:
