@@ -111,6 +111,35 @@ func TestWriteWaitsForTheSession(t *testing.T) {
 	})
 }
 
+func TestWriteKeepsDeduplicationAfterTransientSessionFailure(t *testing.T) {
+	t.Parallel()
+	for _, status := range []int{408, 429, 500, 502, 503, 504} {
+		t.Run(fmt.Sprint(status), func(t *testing.T) {
+			t.Parallel()
+			k := startKeepers(t)
+			var failed atomic.Bool
+			k.nodes[0].answer(func(ctx *fasthttp.RequestCtx) {
+				if string(ctx.Path()) == "/dengine/session" && !failed.Swap(true) {
+					ctx.SetStatusCode(status)
+					return
+				}
+				k.serve(k.nodes[0], ctx)
+			})
+			p := start(t, config(k.nodes...))
+			eventually(t, "the first session request to fail", failed.Load)
+
+			if resp := do(t, client(t), "PUT", p.url("/kv/a"), "x"); resp.status != 200 {
+				t.Fatalf("status = %d, want 200", resp.status)
+			}
+			k.locked(func() {
+				if got := k.plain["/kv/a"]; got != 0 {
+					t.Errorf("writes without a sequence number = %d, want 0", got)
+				}
+			})
+		})
+	}
+}
+
 // If there is no session when the hold timeout is over, or none is to be expected, writes are sent
 // without a number.
 func TestWriteGoesWithoutASession(t *testing.T) {

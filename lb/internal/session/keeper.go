@@ -289,13 +289,15 @@ func (k *Keeper) ask(
 	return k.registry.RequestLeader(ctx, view, request, time.Now().Add(timeout))
 }
 
-// refuses reports whether a cluster opens no session, because it has too many or does not support
-// them.
+// refuses reports whether the cluster has rejected a session for a lasting reason: it has too many,
+// does not support them, or does not trust this balancer. Timeouts and other server errors are
+// transient, and must not turn off deduplication.
 func refuses(reply routing.Response) bool {
-	if reply.Status == fasthttp.StatusServiceUnavailable { // other causes of this status pass soon
-		return reply.Code() == protocol.CodeDeduplicationFull
+	switch reply.Status {
+	case fasthttp.StatusOK, fasthttp.StatusRequestTimeout, fasthttp.StatusTooManyRequests:
+		return false
 	}
-	return reply.Status > fasthttp.StatusOK
+	return reply.Status < fasthttp.StatusInternalServerError || reply.Code() == protocol.CodeDeduplicationFull
 }
 
 // renew keeps a session alive, and reports the responses that were delivered.
@@ -339,10 +341,11 @@ func readSession(body []byte) (*session, error) {
 	if err != nil || len(id) != 16 {
 		return nil, errors.New("read the new session: its id must have 32 hexadecimal digits")
 	}
-	timeout := time.Duration(min(opened.TimeoutMS, maxTimeout.Milliseconds())) * time.Millisecond
-	if opened.Slots == 0 || opened.Slots > maxSlots || timeout < time.Millisecond {
+	if opened.Slots == 0 || opened.Slots > maxSlots || opened.TimeoutMS <= 0 {
 		return nil, errors.New("read the new session: the number of slots or the timeout is invalid")
 	}
+
+	timeout := time.Duration(min(opened.TimeoutMS, maxTimeout.Milliseconds())) * time.Millisecond
 	return &session{
 		id:        opened.ID,
 		timeout:   timeout,

@@ -6,6 +6,16 @@ import (
 	"time"
 )
 
+func TestReadSessionRejectsNonPositiveTimeout(t *testing.T) {
+	// The last value overflows to 292 years when it is converted to nanoseconds.
+	for _, ms := range []string{"0", "-1", "-9223372036855"} {
+		body := `{"session":"00112233445566778899aabbccddeeff","slots":1,"timeout_ms":` + ms + `}`
+		if s, err := readSession([]byte(body)); err == nil {
+			t.Errorf("timeout_ms %s: got timeout %v, want an error", ms, s.timeout)
+		}
+	}
+}
+
 // readSession returns an error, or a session whose id is safe in a header and whose timeout can be
 // used.
 func FuzzReadSession(f *testing.F) {
