@@ -39,8 +39,8 @@ func (c *Config) validateTCP() error {
 			return fmt.Errorf("backend %q: tcp forwards all bytes unchanged; use HOST:PORT, and health=https://HOST:PORT if the health port uses TLS",
 				be.HTTP)
 		}
-		if c.TCP && health == be.HTTP {
-			return fmt.Errorf("backend %q: tcp requires a separate health port that serves /primary and /replica; "+
+		if c.TCP && be.Health == "" && c.HealthPort == 0 {
+			return fmt.Errorf("backend %q: tcp requires a health port that answers HTTP checks; "+
 				"set health-port, or health= in each backend",
 				be.HTTP)
 		}

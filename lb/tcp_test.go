@@ -161,6 +161,18 @@ func TestTCPSwitchover(t *testing.T) {
 	}
 }
 
+func TestTCPHealthPortMayBeTheServicePort(t *testing.T) {
+	t.Parallel()
+	addr := newDatabase(t, "a", 200, 503).health
+	p := startTCP(t, func(cfg *lb.Config) {
+		cfg.Backends = []lb.Backend{{ID: "a", HTTP: addr, Health: addr}}
+	})
+
+	if resp := do(t, client(t), "GET", p.url("/"), ""); resp.status != 200 {
+		t.Errorf("status = %d, want 200", resp.status)
+	}
+}
+
 // A health port that does not answer ends no session. A later claim of another database does.
 func TestTCPSilence(t *testing.T) {
 	t.Parallel()
