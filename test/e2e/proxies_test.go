@@ -24,11 +24,13 @@ type sample struct {
 	// closesClients: if a node breaks a connection during a request, the proxy closes the client's connection without a
 	// response, unless the request was the first on this connection. HAProxy has no setting for this.
 	closesClients bool
+	// hidesMembers is true if the proxy blocks /primary, which lists the members' addresses.
+	hidesMembers bool
 }
 
 var samples = []sample{
 	{Front: failover.Front{Name: "haproxy-plain", Program: "haproxy", File: "testdata/haproxy.cfg", Run: []string{"-f", "FILE"}}, closesClients: true},
-	{Front: failover.Front{Name: "haproxy-best", Program: "haproxy", File: "deploy/proxies/haproxy.cfg", Run: []string{"-f", "FILE"}}, repeatsWrites: true},
+	{Front: failover.Front{Name: "haproxy-best", Program: "haproxy", File: "deploy/proxies/haproxy.cfg", Run: []string{"-f", "FILE"}}, repeatsWrites: true, hidesMembers: true},
 	{Front: failover.Front{Name: "nginx", Program: "nginx", File: "deploy/proxies/nginx.conf", Run: []string{"-e", "stderr", "-p", "DIR", "-c", "FILE"}}, isTuned: true},
 	{Front: failover.Front{Name: "caddy", Program: "caddy", File: "deploy/proxies/Caddyfile", Run: []string{"run", "--adapter", "caddyfile", "--config", "FILE"}}, isTuned: true},
 	{Front: failover.Front{Name: "envoy", Program: "envoy", File: "deploy/proxies/envoy.yaml", Run: []string{"-c", "FILE", "--disable-hot-restart", "--concurrency", "1"}}, isTuned: true},
@@ -67,6 +69,9 @@ func TestProxies(t *testing.T) {
 			everyNodeReads(c, front)
 			passesUnchanged(c, front)
 			ignoresTLSUpgrade(c, front)
+			if s.hidesMembers {
+				becomes(c, http.MethodGet, "http://"+front+"/primary", "", http.StatusNotFound, "")
+			}
 			if s.isTuned {
 				otherMethodsGoToLeader(c, front)
 			}

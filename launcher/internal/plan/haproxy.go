@@ -25,6 +25,7 @@ defaults
 
 frontend service
     bind %s
+    http-request deny deny_status 404 if { path /primary }
     default_backend nodes
 
 backend nodes
