@@ -87,6 +87,58 @@ func TestFailoverOnThePage(t *testing.T) {
 	}
 }
 
+func TestLatencyChartShowsIsolatedRequest(t *testing.T) {
+	t.Parallel()
+	b, api := openCluster(t)
+
+	if _, err := harness.Ask(http.DefaultClient, http.MethodPut, api+"/kv/a", "x"); err != nil {
+		t.Fatal(err)
+	}
+
+	// Hit testing finds only painted shapes, unlike a path that consists of a single point.
+	b.waitFor(`[...document.querySelectorAll(".chart:nth-child(2) svg .write")].some(shape => {
+		shape.scrollIntoView({block: "center"});
+		const box = shape.getBoundingClientRect();
+		const hits = document.elementsFromPoint(box.x + box.width / 2, box.y + box.height / 2);
+		return box.width >= 4 && hits.includes(shape);
+	})`)
+	b.shoot("isolated")
+}
+
+func TestPageExplainsMissingMajority(t *testing.T) {
+	t.Parallel()
+	b, _ := openCluster(t)
+
+	// Use the keyboard, because the buttons move while the nodes change state.
+	press := func(label string) {
+		b.do(chromedp.Focus(`[aria-label="`+label+`"]`), chromedp.KeyEvent(kb.Enter))
+	}
+
+	press("Kill n1")
+	press("Kill n2")
+	b.waitFor(`document.querySelector("#subline").textContent.includes("needs a majority: 2 of its 3 voters")`)
+	b.waitFor(`document.querySelector("#nodes").textContent.includes("Not ready")`)
+	b.waitFor(`document.querySelector('[aria-label="Bring back n3"]').hidden`)
+	b.shoot("minority")
+
+	press("Bring back n1")
+	b.waitFor(`document.querySelector("#subline").textContent.startsWith("2 of 3 nodes are serving. Term")`)
+}
+
+// openCluster starts a cluster and opens its live page. It also returns the API's base URL.
+func openCluster(t *testing.T) (b *browser, api string) {
+	t.Helper()
+	chromium, err := harness.Find("chromium")
+	if err != nil {
+		t.Skipf("NOT TESTED: %v", err)
+	}
+
+	page, api := startUp(t)
+	b = open(t, chromium, page)
+	b.waitFor(`document.querySelector("#subline").textContent.startsWith("All 3 nodes are serving")`)
+	return b, api
+}
+
 // The page of a balancer in front of a web application mentions no terms or nodes, and long values in requests do not break
 // the layout on a phone.
 func TestPageOfAnyService(t *testing.T) {
@@ -101,7 +153,7 @@ func TestPageOfAnyService(t *testing.T) {
 		}
 	}))
 	defer service.Close()
-	page, api := startBalancer(t, service.Listener.Addr().String())
+	page, api := startBalancer(t, "--primary-path", "/primary", service.Listener.Addr().String())
 	harness.Eventually(t, "a long request", func() error {
 		req, err := http.NewRequest(http.MethodGet, "http://"+api+"/"+strings.Repeat("long", 1500), nil)
 		if err != nil {

@@ -27,6 +27,7 @@ type state struct {
 	Gap      float64 `json:"gap"`   // how long no node took writes before that
 	Draining bool    `json:"draining"`
 	Waiting  int64   `json:"waiting"` // requests, or TCP connections, that wait for a backend
+	Voters   int     `json:"voters"`  // zero if no node has reported the membership
 	Nodes    []node  `json:"nodes"`
 	Events   []event `json:"events,omitempty"` // since the last state
 	Sample   *sample `json:"sample,omitempty"` // nil if this is between two samples
