@@ -75,7 +75,8 @@ func readAlerts(t *testing.T) (a alerts) {
 }
 
 var (
-	span      = regexp.MustCompile(`\[\w+\]`)
+	span      = regexp.MustCompile(`\[\$?\w+\]`)
+	stringArg = regexp.MustCompile(`, "[^"]*"`)
 	grouping  = regexp.MustCompile(`\b(?:by|without|on) ?\(([^)]*)\)`)
 	selector  = regexp.MustCompile(`([a-z_]+)(?:\{([^}]*)\})?( *\()?`)
 	matcher   = regexp.MustCompile(`(\w+)(=~|=)"([^"]*)"`)
@@ -87,9 +88,10 @@ var (
 // parses only the parts of PromQL that deploy/ uses.
 func lacks(all []series, expr, text string) error {
 	expr = span.ReplaceAllString(expr, "")
+	expr = stringArg.ReplaceAllString(expr, "")
 	var labels []string
 	for _, m := range grouping.FindAllStringSubmatch(expr, -1) {
-		labels = append(labels, strings.Split(m[1], ", ")...)
+		labels = append(labels, strings.Fields(strings.ReplaceAll(m[1], ",", " "))...)
 	}
 	for _, m := range shown.FindAllStringSubmatch(text, -1) {
 		labels = append(labels, m[1])
@@ -250,7 +252,7 @@ func TestAlerts(t *testing.T) {
 	queries := "groups:\n- name: dashboard\n  rules:\n"
 	for _, panel := range readPanels(t) {
 		for i, target := range panel.Targets {
-			queries += fmt.Sprintf("  - { record: panel, labels: { is: %q }, expr: %q }\n", fmt.Sprint(panel.Title, i), target.Expr)
+			queries += fmt.Sprintf("  - { record: panel, labels: { is: %q }, expr: %q }\n", fmt.Sprint(panel.Title, i), expandVariables(target.Expr))
 		}
 	}
 	file := filepath.Join(t.TempDir(), "dashboard.yml")
@@ -267,5 +269,50 @@ func TestAlerts(t *testing.T) {
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("promtool %v: %v\n%s", args, err, out)
 		}
+	}
+}
+
+// expandVariables replaces the dashboard's variables in a query, as Grafana would.
+func expandVariables(expr string) string {
+	return strings.NewReplacer("$cluster", "main", "$__rate_interval", "1m").Replace(expr)
+}
+
+// tileTests is a promtool test for the queries of the Leader and Failed requests tiles. The cluster
+// has a leader and traffic for two minutes, and then neither.
+const tileTests = `
+tests:
+  - interval: 15s
+    input_series:
+      - { series: 'dengine_node_primary{cluster="main",instance="n1"}', values: '1+0x8 0+0x8' }
+      - { series: 'dengine_lb_requests_total{cluster="main",code="2xx"}', values: '0+15x8 120+0x8' }
+      - { series: 'dengine_lb_requests_total{cluster="main",code="5xx"}', values: '0+15x8 120+0x8' }
+    promql_expr_test:
+      - { expr: %[1]q, eval_time: 2m, exp_samples: [{ labels: 'dengine_node_primary{cluster="main",instance="n1"}', value: 1 }] }
+      - { expr: %[1]q, eval_time: 4m, exp_samples: [{ labels: '{instance="No leader"}', value: 0 }] }
+      - { expr: %[2]q, eval_time: 2m, exp_samples: [{ labels: '{}', value: 0.5 }] }
+      - { expr: %[2]q, eval_time: 4m, exp_samples: [{ labels: '{}', value: 0 }] }
+`
+
+func TestDashboardTilesHaveValuesWithoutLeaderOrTraffic(t *testing.T) {
+	t.Parallel()
+	promtool, err := harness.Find("promtool")
+	if err != nil {
+		harness.Skip(t, err)
+	}
+
+	queries := make(map[string]string)
+	for _, panel := range readPanels(t) {
+		if len(panel.Targets) > 0 {
+			queries[panel.Title] = expandVariables(panel.Targets[0].Expr)
+		}
+	}
+	file := filepath.Join(t.TempDir(), "tiles.yml")
+	tests := fmt.Appendf(nil, tileTests, queries["Leader"], queries["Failed requests"])
+	if err := os.WriteFile(file, tests, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	if out, err := exec.Command(promtool, "test", "rules", file).CombinedOutput(); err != nil {
+		t.Errorf("promtool: %v\n%s", err, out)
 	}
 }
