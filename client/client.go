@@ -22,7 +22,17 @@
 // [Client.Wait], [Client.Lock] and [Client.Register]. They keep retrying through outages until their
 // context is done, and log a warning to the default log/slog logger if an outage persists.
 //
+// # Concurrent calls
+//
+// When four or more goroutines call [Client.Get] or make small writes at the same time, the client
+// automatically batches their calls into shared requests, which multiplies its throughput. Each call
+// keeps its own result, error and deadline, but may wait up to 10 ms for the previous batch. Calls
+// with less than 450 ms left or with a net/http/httptrace trace in their context are sent alone.
+//
 // # Known limits
+//
+// A write cannot be taken out of a batch that is being sent. If it is cancelled or times out by then,
+// it may still be executed along with the batch, and its error matches [ErrOutcomeUnknown].
 //
 // A proxy that retries PUT and DELETE, as nginx does by default, can hide the fact that its first
 // attempt was executed. The write is still executed only once, but if the cluster then stays down, the
@@ -67,7 +77,7 @@ type Config struct {
 	// configuration. It cannot be combined with Certs and must not retry requests. If it has a
 	// CloseIdleConnections method, the client calls it after a connection fails. The client cannot
 	// withdraw a pending write through a custom transport, so a write that times out while waiting for
-	// a leader fails with ErrOutcomeUnknown.
+	// a leader fails with ErrOutcomeUnknown. A custom transport also disables batching.
 	Transport http.RoundTripper
 	// Timeout limits the total duration of a call, including retries. It defaults to 15 s, which is
 	// long enough for a failover or a slow cluster. Writes are never retried for more than 5 minutes,
@@ -102,6 +112,9 @@ type Client struct {
 	timeout     time.Duration
 	consistency Consistency
 	rotation    rotation
+
+	// The batchers are nil with a custom transport, which may depend on each call's context.
+	reads, writes *batcher
 }
 
 // New returns a client, or an error if the configuration is invalid. It does not connect to the
@@ -139,6 +152,8 @@ func New(cfg Config) (*Client, error) {
 		unpooled.DisableKeepAlives = true
 		c.transport = transport
 		c.unpooled = unpooled
+		c.reads = &batcher{format: readFormat{c.consistency}, delay: maxBatchDelay}
+		c.writes = &batcher{format: writeFormat{}, delay: maxBatchDelay}
 		runtime.AddCleanup(c, (*http.Transport).CloseIdleConnections, transport)
 	}
 	addresses := cfg.URLs

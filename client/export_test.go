@@ -1,3 +1,44 @@
 package client
 
+import (
+	"net/http"
+	"net/url"
+	"sync/atomic"
+	"time"
+)
+
 var DialFirst = dialFirst
+
+// HoldBatches makes an idle client batch every eligible call, and keeps its next batches open until
+// release is called. waiting returns the number of calls in them.
+func (c *Client) HoldBatches() (waiting func() int, release func()) {
+	gate := make(chan struct{})
+	batchers := []*batcher{c.reads, c.writes}
+	for _, b := range batchers {
+		b.active.Store(minConcurrency)
+		b.previous = gate
+		b.delay = time.Hour
+	}
+
+	waiting = func() (n int) {
+		for _, b := range batchers {
+			b.mu.Lock()
+			if b.open != nil {
+				n += len(b.open.calls)
+			}
+			b.mu.Unlock()
+		}
+		return n
+	}
+	return waiting, func() { close(gate) }
+}
+
+// CountRequests counts the requests that a new client sends on pooled connections.
+func (c *Client) CountRequests() *atomic.Int32 {
+	var count atomic.Int32
+	c.transport.(*http.Transport).Proxy = func(*http.Request) (*url.URL, error) {
+		count.Add(1)
+		return nil, nil
+	}
+	return &count
+}

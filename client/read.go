@@ -53,7 +53,7 @@ type page struct {
 
 // Get reads a key. If the key does not exist, it returns [ErrNotFound] and an item whose ETag is 0.
 func (c *Client) Get(ctx context.Context, key string) (Item, error) {
-	return found(c.get(ctx, request{}, c.consistency, key))
+	return found(c.get(ctx, request{batcher: c.reads, op: Op{key: key}}, c.consistency, key))
 }
 
 // found turns the item of a missing key into ErrNotFound.
@@ -94,22 +94,35 @@ func (c *Client) get(ctx context.Context, r request, level Consistency, key stri
 
 // read returns an item for each distinct key, and at least one.
 func (c *Client) read(ctx context.Context, r request, level Consistency, keys ...string) ([]wireItem, error) {
-	names := make([][]byte, len(keys))
-	for i, key := range keys {
-		names[i] = []byte(key)
-	}
-	r.path = "/kv/get?consistency=" + string(level)
-	body, _ := json.Marshal(map[string]any{"keys_base64": names}) // bytes always have an encoding
-	r.method = http.MethodPost
-	r.body = string(body)
-	var p page
-	if err := c.call(ctx, r, &p); err != nil {
+	resp, err := c.send(ctx, r.reading(level, keys))
+	if err != nil {
 		return nil, err
+	}
+	if resp.items != nil {
+		return resp.items, nil
+	}
+
+	var p page
+	if err := json.Unmarshal(resp.body, &p); err != nil {
+		return nil, unexpected("no JSON")
 	}
 	if len(p.Items) == 0 {
 		return nil, unexpected("no item")
 	}
 	return p.Items, nil
+}
+
+// reading returns r as a request that reads one or more keys.
+func (r request) reading(level Consistency, keys []string) request {
+	encoded := make([]string, len(keys))
+	for i, key := range keys {
+		encoded[i] = toBase64(key)
+	}
+
+	r.method = http.MethodPost
+	r.path = "/kv/get?consistency=" + string(level)
+	r.body = `{"keys_base64":["` + strings.Join(encoded, `","`) + `"]}`
+	return r
 }
 
 // Wait blocks until the key's ETag differs from etag, then returns the key like [Client.Get]. It
@@ -149,7 +162,7 @@ func (c *Client) waitOnce(ctx context.Context, r request, key string, etag uint6
 	case resp.status == http.StatusNotModified:
 		return Item{Key: key, ETag: etag}, nil
 	}
-	it := Item{Key: key, Value: string(resp.body), ETag: parseETag(resp.header.Get("ETag"))}
+	it := Item{Key: key, Value: string(resp.body), ETag: parseETag(resp.etag)}
 	if it.ETag == 0 {
 		return Item{}, unexpected("no ETag")
 	}

@@ -37,13 +37,28 @@ type request struct {
 	maxSilence     time.Duration     // caps the first attempt's silence; defaults to maxSilence
 	silence        time.Duration     // how long the next attempt may go without progress
 	transport      http.RoundTripper // for the next attempt
+	batcher        *batcher          // if nil, the request is always sent alone
+	op             Op                // for batching: the key of a Get, or a plain PUT or DELETE
+}
+
+// size returns roughly how many bytes the request adds to a batch, before encoding.
+func (r *request) size() int { return len(r.path) + len(r.body) }
+
+// firstAttempt is the result of an attempt that was made as part of a batch.
+type firstAttempt struct {
+	server int // index into Client.urls
+	start  time.Time
+	resp   response
+	err    error
 }
 
 type response struct {
 	delivery
 	status int // 0 if no complete response has arrived
 	header http.Header
+	etag   string
 	body   []byte
+	items  []wireItem // replaces the body of a batched read, which is already decoded
 }
 
 // fromDengine reports whether the response to a write came from a node or balancer, as opposed to
@@ -86,8 +101,21 @@ func (c *Client) withLimits(ctx context.Context, r request) request {
 // send tries each server in turn until one gives a definitive response. Any status other than 200 or
 // 304 is an error.
 func (c *Client) send(ctx context.Context, r request) (response, error) {
-	began := time.Now()
 	r = c.withLimits(ctx, r)
+	if r.batcher != nil {
+		return r.batcher.send(ctx, c, r)
+	}
+	return c.sendAlone(ctx, r, nil)
+}
+
+// sendAlone is the retry loop for a request whose limits are set. If first is not nil, it takes the
+// place of the first attempt, so nothing is sent if its result is definitive.
+func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) (response, error) {
+	i, began := c.rotation.first(), time.Now()
+	if first != nil {
+		i, began = first.server, first.start
+	}
+
 	maxPause := r.silence / pausesPerLimit
 	minTime := maxPause // the least time that makes another attempt worthwhile
 	warned := began
@@ -95,9 +123,16 @@ func (c *Client) send(ctx context.Context, r request) (response, error) {
 	hasAskedAgain := false
 	var last, doubt error // of the last attempt, and of the last one that may have executed the write
 	r.transport = c.transport
-	i := c.rotation.first()
-	for pause := firstPause; ctx.Err() == nil; pause = min(2*pause, maxPause) {
-		resp, err := c.attempt(ctx, c.urls[i], r)
+	for pause := firstPause; first != nil || ctx.Err() == nil; pause = min(2*pause, maxPause) {
+		var resp response
+		var err error
+		if first != nil {
+			resp, err = first.resp, first.err
+			first = nil
+		} else {
+			resp, err = c.attempt(ctx, c.urls[i], r)
+		}
+
 		if !isRetried(resp.status) {
 			c.rotation.served(i, last != nil)
 		}

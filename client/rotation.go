@@ -16,6 +16,7 @@ type rotation struct {
 	mu        sync.Mutex
 	current   int
 	hasServed bool          // since it became the current address
+	gaveUp    bool          // see failing
 	silence   time.Duration // how long calls have waited for it since it last served one
 	counted   time.Time     // waits before this time are already accounted for
 }
@@ -24,6 +25,13 @@ func (r *rotation) first() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.current
+}
+
+// failing reports whether the client has given up on an address and has not been served since.
+func (r *rotation) failing() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.gaveUp
 }
 
 // served records that address i served a call. The client switches to i if the call had to fail over
@@ -58,6 +66,7 @@ func (r *rotation) failed(i int, ranOutOfTime bool, silentSince time.Time) bool 
 func (r *rotation) moveTo(i int, hasServed bool) {
 	r.current = i
 	r.hasServed = hasServed
+	r.gaveUp = !hasServed
 	r.silence = 0
 	r.counted = time.Now()
 }

@@ -162,7 +162,7 @@ func (c *Client) exchange(ctx context.Context, server string, r request, progres
 	if err != nil {
 		return response{}, err
 	}
-	return response{status: resp.StatusCode, header: resp.Header, body: body}, nil
+	return response{status: resp.StatusCode, header: resp.Header, etag: resp.Header.Get("Etag"), body: body}, nil
 }
 
 type progressReader struct {

@@ -15,6 +15,8 @@ const (
 	// balancer checks for withdrawals every 100 ms.
 	minWithdrawLead = 150 * time.Millisecond
 	maxWithdrawLead = time.Second
+	// minWithdrawTime is the shortest attempt that leaves time for a withdrawal.
+	minWithdrawTime = minWithdrawLead * 3 / 2
 	// uploadCheck is how often a watchdog checks on a request that has not been delivered yet.
 	uploadCheck = 50 * time.Millisecond
 )
@@ -124,7 +126,7 @@ func (w *watchdog) check() {
 		w.cancel(errSilent)
 	case !w.isWritten || queued > 0:
 		w.timer.Reset(min(left, uploadCheck))
-	case !w.canWithdraw || !isOwn || total < minWithdrawLead*3/2:
+	case !w.canWithdraw || !isOwn || total < minWithdrawTime:
 		w.timer.Reset(left)
 	case left > lead:
 		w.timer.Reset(left - lead)

@@ -135,7 +135,7 @@ func (c *Client) doOne(ctx context.Context, write Op) (Result, error) {
 // calling [Client.Put] for each one.
 func (c *Client) Do(ctx context.Context, ops ...Op) ([]Result, error) {
 	s := idleSeries.take()
-	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey()}, ops...)
+	results, err := c.transact(ctx, request{idempotencyKey: s.nextKey(), batcher: c.writes}, ops...)
 	idleSeries.put(s, err)
 	return results, err
 }
@@ -150,6 +150,7 @@ func (op Op) isPlain() bool {
 
 // writePlain sends op as a PUT or DELETE, which costs client and server less than a transaction.
 func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, error) {
+	r.op = op
 	r.method = strings.ToUpper(op.name)
 	r.path = "/kv/" + op.key
 	r.body = cmp.Or(op.value, "{}") // net/http, also in a proxy, silently resends a write without a body
@@ -163,7 +164,7 @@ func (c *Client) writePlain(ctx context.Context, r request, op Op) ([]Result, er
 	if resp.header.Get("Dengine-Index") == "" {
 		return nil, unexpected("no Dengine-Index header")
 	}
-	return []Result{{Key: op.key, ETag: parseETag(resp.header.Get("ETag"))}}, nil
+	return []Result{{Key: op.key, ETag: parseETag(resp.etag)}}, nil
 }
 
 // transact sends a transaction with the idempotency key and the limits in r.

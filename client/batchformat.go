@@ -1,0 +1,124 @@
+package client
+
+import (
+	"encoding/json"
+	"net/http"
+	"strings"
+)
+
+// batchFormat translates between calls and the request and response that they share.
+type batchFormat interface {
+	// combine returns the request for one or more calls.
+	combine(calls []*batchedCall) request
+	// split stores each call's part of a successful response in the call.
+	split(resp response, calls []*batchedCall) error
+}
+
+// readFormat batches reads with POST /kv/get?partial.
+type readFormat struct{ level Consistency }
+
+func (f readFormat) combine(calls []*batchedCall) request {
+	keys := make([]string, len(calls))
+	for i, call := range calls {
+		keys[i] = call.op.key
+	}
+
+	r := request{}.reading(f.level, keys)
+	r.path += "&partial"
+	return r
+}
+
+func (readFormat) split(resp response, calls []*batchedCall) error {
+	var p page
+	if err := json.Unmarshal(resp.body, &p); err != nil {
+		return unexpected("no JSON")
+	}
+
+	byKey := make(map[string][]wireItem, len(p.Items))
+	for i, w := range p.Items {
+		byKey[w.Key+string(w.KeyBytes)] = p.Items[i : i+1]
+	}
+	for _, call := range calls {
+		if items, ok := byKey[call.op.key]; ok {
+			call.resp = response{status: http.StatusOK, items: items}
+		}
+	}
+	return nil
+}
+
+// writeFormat batches writes with POST /kv/batch.
+type writeFormat struct{}
+
+func (writeFormat) combine(calls []*batchedCall) request {
+	parts := make([]string, 0, 4*len(calls)+1)
+	opening := `{"writes":[{"idempotency_key":"`
+	for _, call := range calls {
+		// The form must match the call's own request, or a retry would count as a different write.
+		object := call.body
+		if call.method != http.MethodPost {
+			object = call.op.element()
+		}
+		parts = append(parts, opening, call.idempotencyKey, `",`, object[1:])
+		opening = `,{"idempotency_key":"`
+	}
+
+	return request{
+		method:  http.MethodPost,
+		path:    "/kv/batch?failfast",
+		body:    strings.Join(append(parts, "]}"), ""),
+		isWrite: true,
+		// Nodes ignore this key, but it tells proxies that the request is safe to retry.
+		idempotencyKey: calls[0].idempotencyKey,
+	}
+}
+
+func (writeFormat) split(resp response, calls []*batchedCall) error {
+	var body struct{ Results []writeResult }
+	body.Results = make([]writeResult, 0, len(calls))
+	if err := json.Unmarshal(resp.body, &body); err != nil {
+		return unexpected("no JSON")
+	}
+	if len(body.Results) != len(calls) {
+		return unexpected("wrong number of results")
+	}
+
+	for i, call := range calls {
+		own := body.Results[i].response(resp)
+		switch {
+		case own.status == http.StatusOK:
+			call.resp = own
+		case isRetried(own.status) && !mayHaveExecuted(own):
+			// The write has to wait, for example for a held key. The server itself is healthy.
+		default:
+			call.resp, call.err = own, refusal(own)
+		}
+	}
+	return nil
+}
+
+// writeResult is an element of the response to POST /kv/batch.
+type writeResult struct {
+	Status   int             `json:"status"`
+	ETag     string          `json:"etag"`
+	Replayed bool            `json:"replayed"`
+	Outcome  string          `json:"outcome"`
+	Body     json.RawMessage `json:"body"`
+}
+
+// response returns the response that the write would have received alone, given the batch's.
+func (w writeResult) response(resp response) response {
+	resp.status, resp.etag, resp.body = w.Status, w.ETag, w.Body
+	if w.Status == http.StatusOK {
+		return resp
+	}
+
+	resp.header = resp.header.Clone()
+	resp.header.Del("Idempotency-Replayed")
+	if w.Replayed {
+		resp.header.Set("Idempotency-Replayed", "true")
+	}
+	if w.Outcome != "" {
+		resp.header.Set("Dengine-Outcome", w.Outcome)
+	}
+	return resp
+}
