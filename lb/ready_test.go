@@ -1,6 +1,7 @@
 package lb_test
 
 import (
+	"encoding/json"
 	"net"
 	"net/http"
 	"regexp"
@@ -8,13 +9,21 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/healthcheck"
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/harness"
+	"github.com/valyala/fasthttp"
 )
 
 func (p *proxy) readyz(t testing.TB) reply {
 	t.Helper()
 	return do(t, client(t), "GET", "http://"+p.AdminAddr()+"/readyz", "")
+}
+
+// awaitReady waits until /readyz passes.
+func (p *proxy) awaitReady(t testing.TB) {
+	t.Helper()
+	eventually(t, "the balancer to be ready", func() bool { return p.Problem() == "" })
 }
 
 // awaitNotReady waits until /readyz fails for the given reason.
@@ -38,6 +47,7 @@ func TestReadyDuringAFailover(t *testing.T) {
 	}
 	nodes[0].lead(2)
 	p.settled(t, 3, "n1")
+	p.awaitReady(t)
 	lost := time.Now()
 	nodes[0].follow(3)
 	p.awaitNotReady(t, "no leader")
@@ -89,11 +99,17 @@ func TestNotReadyWhileAServiceRefusesConnections(t *testing.T) {
 			cfg := foreign(t, addr)
 			cfg.TCP = isTCP
 			cfg.HoldTimeout = 100 * time.Millisecond
+			ln, err := net.Listen("tcp", addr)
+			if err != nil {
+				t.Fatal(err)
+			}
 			p := start(t, cfg)
-			p.settled(t, 1, addr)
+			p.awaitReady(t)
+
+			_ = ln.Close()
 			raw(t, p.Addr(), "GET / HTTP/1.0\r\n\r\n")
 			p.awaitNotReady(t, "the health port is responding but the client port is not")
-			ln, err := net.Listen("tcp", addr)
+			ln, err = net.Listen("tcp", addr)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -101,6 +117,63 @@ func TestNotReadyWhileAServiceRefusesConnections(t *testing.T) {
 			eventually(t, "the balancer to be ready again", func() bool { return p.Problem() == "" })
 		})
 	}
+}
+
+func TestNotReadyUntilClientPortResponds(t *testing.T) {
+	t.Parallel()
+	leader := startNode(t, "n1")
+	leader.lead(2)
+	leader.http = silentPort(t)
+
+	for name, cfg := range map[string]lb.Config{"node": config(leader), "another service": foreign(t, silentPort(t))} {
+		p := start(t, cfg)
+		p.hasReaders(t, 1)
+		if got := p.readyz(t).status; got != http.StatusServiceUnavailable {
+			t.Errorf("%s: /readyz = %d, want 503", name, got)
+		}
+	}
+}
+
+func TestNotReadyUntilDiscoveredHealthPortResponds(t *testing.T) {
+	t.Parallel()
+	leader := startNode(t, "n1")
+	leader.health = silentPort(t)
+	belong("x", leader)
+	leader.lead(2)
+	leader.answer(func(ctx *fasthttp.RequestCtx) { _ = json.NewEncoder(ctx).Encode(leader.Report()) })
+
+	cfg := config()
+	cfg.Backends = []lb.Backend{{HTTP: leader.http}}
+	p := start(t, cfg)
+	eventually(t, "the health port to be discovered", func() bool { return p.Status().Backends[0].Health == leader.health })
+
+	if got := p.Status().Backends[0].State; got != "unchecked" {
+		t.Errorf("state = %q, want unchecked", got)
+	}
+	if got := p.readyz(t).status; got != http.StatusServiceUnavailable {
+		t.Errorf("/readyz = %d, want 503", got)
+	}
+}
+
+func TestNotReadyOnceNodesRequireTLS(t *testing.T) {
+	t.Parallel()
+	leader := startNode(t, "n1")
+	leader.lead(2)
+	leader.http = startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
+		if leader.Report().TLS {
+			problem(ctx, http.StatusBadRequest, "https_only", "not-applied")
+		}
+	}}, nil)
+	p := start(t, config(leader))
+	p.awaitReady(t)
+
+	// Keep sending requests, because their rejections must not count as proof that the port works.
+	leader.set(func(r *healthcheck.Report) { r.TLS = true })
+	c := client(t)
+	eventually(t, "/readyz to ask for certificates", func() bool {
+		do(t, c, "GET", p.url("/kv/a"), "")
+		return strings.Contains(p.Problem(), "set certs")
+	})
 }
 
 // Attempts to connect count towards the hold timeout, and the error reports the real wait.

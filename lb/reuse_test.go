@@ -33,7 +33,9 @@ func withAndWithoutTLS(t *testing.T, test func(t *testing.T, front func(serve fu
 						c = tls.Server(c, configOf("n1"))
 						r = bufio.NewReader(c)
 					}
-					serve(c, r)
+					if _, err := r.Peek(1); err == nil { // the port check sends nothing
+						serve(c, r)
+					}
 				})
 				cfg := foreign(t, addr)
 				if hasTLS {

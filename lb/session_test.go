@@ -186,6 +186,7 @@ func TestWriteGoesWithoutASession(t *testing.T) {
 			if s := p.Status().Session; s.State != c.state {
 				t.Errorf("session: got %+v, want state %s", s, c.state)
 			}
+			p.awaitReady(t)
 			ready := do(t, client(t), "OPTIONS", "http://"+p.AdminAddr()+"/readyz", "")
 			if ready.status != 200 || strings.Contains(ready.body, "refuse to open a session") != (c.state == "refused") {
 				t.Errorf("/readyz: got %+v, want 200, with a warning exactly if the session is refused", ready)

@@ -63,6 +63,12 @@ func (d *database) become(primary, replica int32) {
 	d.replica.Store(replica)
 }
 
+// awaitPortCheck waits for the balancer's initial connection, and excludes it from the session count.
+func (d *database) awaitPortCheck(t testing.TB) {
+	t.Helper()
+	eventually(t, "the port check", func() bool { return d.sessions.CompareAndSwap(1, 0) })
+}
+
 // startTCP runs a balancer for TCP in front of databases.
 func startTCP(t testing.TB, change func(*lb.Config), all ...*database) *proxy {
 	cfg := config()
@@ -120,6 +126,7 @@ func TestTCPSwitchover(t *testing.T) {
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
 	p := startTCP(t, nil, a, b)
 	p.settled(t, 2, "a")
+	b.awaitPortCheck(t)
 	next := watchPage(t, p)
 	if m := next(); !m.TCP {
 		t.Errorf("the page gets %+v, want TCP mode", m)
@@ -279,6 +286,7 @@ func TestTCPLimits(t *testing.T) {
 	t.Parallel()
 	a := newDatabase(t, "a", 200, 503)
 	p := startTCP(t, func(cfg *lb.Config) { cfg.BackendConns = 1 }, a)
+	a.awaitPortCheck(t)
 	first := connect(t, p.Addr())
 	first.ask()
 	second, left := connect(t, p.Addr()), connect(t, p.Addr())
@@ -330,8 +338,9 @@ func TestTCPServerClosesItsHalf(t *testing.T) {
 	a.addr = tcpBackend(t, func(c net.Conn, r *bufio.Reader) {
 		_, _ = io.WriteString(c, "go\n")
 		_ = c.(*net.TCPConn).CloseWrite()
-		all, _ := io.ReadAll(r)
-		received <- string(all)
+		if all, _ := io.ReadAll(r); len(all) > 0 { // the port check sends nothing
+			received <- string(all)
+		}
 	})
 	p := startTCP(t, nil, a)
 	s := connect(t, p.Addr())
@@ -410,7 +419,7 @@ func TestTCPHungPrimary(t *testing.T) {
 	t.Parallel()
 	a, b := newDatabase(t, "a", 200, 503), newDatabase(t, "b", 503, 200)
 	received := make(chan struct{})
-	a.addr = tcpBackend(t, func(_ net.Conn, r *bufio.Reader) {
+	a.addr = rawBackend(t, func(_ net.Conn, r *bufio.Reader) {
 		_, _ = r.ReadString('\n')
 		close(received)
 		_, _ = io.Copy(io.Discard, r)

@@ -53,7 +53,7 @@ func testStalledLogs(t *testing.T, accessLog string) {
 	app := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer app.Close()
 	listen := freeAddr(t)
-	cmd, out := startStalled(t, "--listen", listen, "--admin-listen", "127.0.0.1:0", "--access-log", accessLog, app.URL)
+	cmd, out := startStalled(t, "--listen", listen, "--admin-listen", "127.0.0.1:0", "--access-log", accessLog, "--primary-path", "/primary", app.URL)
 	c := http.Client{Timeout: deadline, Transport: &http.Transport{DisableKeepAlives: true}}
 	served := 0
 	harness.Until(t, "ten responses", func() bool {

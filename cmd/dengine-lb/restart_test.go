@@ -127,7 +127,7 @@ func TestRestartRefusesNoClient(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
 			addrs := harness.FreePorts(t, 2)
-			args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--backend", primary(t)}
+			args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--primary-path", "/primary", primary(t)}
 			if mode == "tcp" {
 				addrs = append(addrs, freeAddr(t))
 				_, healthPort, _ := net.SplitHostPort(primary(t))
@@ -162,7 +162,7 @@ func TestRestartRefusesNoClient(t *testing.T) {
 func TestRestartWithAProgramThatCannotStart(t *testing.T) {
 	t.Parallel()
 	addrs := harness.FreePorts(t, 2)
-	args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--backend", primary(t)}
+	args := []string{"--listen", addrs[0], "--admin-listen", addrs[1], "--primary-path", "/primary", primary(t)}
 	m := newManager(t)
 	m.startAndStop(2, args...)
 	broken := m.start(append(args, "--removed-setting")...)
@@ -199,7 +199,7 @@ func TestPodAcceptsAfterSIGTERM(t *testing.T) {
 			t.Parallel()
 			addr, admin := freeAddr(t), freeAddr(t)
 			listen := tc.host + strings.TrimPrefix(addr, "127.0.0.1")
-			cmd := exec.Command(os.Args[0], "--listen", listen, "--admin-listen", admin, backend.Listener.Addr().String())
+			cmd := exec.Command(os.Args[0], "--listen", listen, "--admin-listen", admin, "--primary-path", "/primary", backend.Listener.Addr().String())
 			cmd.Env = append(os.Environ(), "KUBERNETES_SERVICE_HOST="+tc.apiServer)
 			p := launch(t, cmd)
 			client := &http.Client{Timeout: deadline, Transport: &http.Transport{}}

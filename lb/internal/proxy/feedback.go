@@ -46,7 +46,7 @@ func (x *exchange) reportAttempt(result *policy.Attempt) {
 			}
 		}
 	case policy.Broken, policy.TimedOut:
-		if isAnyOf(err, errCannotServe, errDraining) { // the registry knows the cause
+		if isAnyOf(err, errCannotServe, errStranded, errDraining) { // the registry knows the cause
 			return
 		}
 		x.attempt.wasLost = result.Sent

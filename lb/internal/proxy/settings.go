@@ -30,6 +30,9 @@ type Settings struct {
 	// waiting reads go to another node. Reads do not leave a node that is slow with some requests.
 	// A node that has responded slowly of late gets more time.
 	ReadAttemptTimeout time.Duration
+	// StrandedTimeout is how long an app request waits before it gives up on a backend that has
+	// stopped answering its checks, provided that another backend has taken over.
+	StrandedTimeout time.Duration
 	// MuxReadTimeout is how long a read waits on a mux that brings no response at all. Then it is
 	// sent again over a connection of its own, because the network may have dropped only the mux.
 	MuxReadTimeout time.Duration

@@ -1,0 +1,105 @@
+package healthcheck
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+)
+
+// serviceReport derives the Report of another service from status codes, given its response on the
+// primary path.
+func (p *Prober) serviceReport(ctx context.Context, primary response) (Report, error) {
+	if err := p.checkStopping(primary); err != nil {
+		return Report{}, err
+	}
+
+	// A widely used check script for PostgreSQL answers 206 on a standby.
+	if primary.isSuccess() && primary.StatusCode != http.StatusPartialContent {
+		return p.leaderReport(ctx, primary)
+	}
+	return p.followerReport(ctx, primary)
+}
+
+// leaderReport returns the Report of a backend that claims to be the leader. Replica is also set for
+// a database that is still being promoted.
+func (p *Prober) leaderReport(ctx context.Context, primary response) (Report, error) {
+	r := Report{Role: RoleLeader, Primary: true, Ready: true, Reason: primary.String()}
+	if !p.checks.IsDatabase || p.checks.ReplicaPath == "" {
+		return r, nil
+	}
+
+	// The configured replica path is no use here: Patroni's /read-only keeps passing on a primary.
+	replica, err := p.getReplica(ctx, PathReplica)
+	if err != nil {
+		return Report{}, err
+	}
+	r.Replica = replica.isSuccess()
+	r.Reason += ", " + replica.String()
+	return r, nil
+}
+
+// followerReport returns the Report of a backend that is not the leader, or a NoRole if it must not
+// receive reads.
+func (p *Prober) followerReport(ctx context.Context, primary response) (Report, error) {
+	if p.checks.ReplicaPath == "" {
+		return Report{}, explainNoRole(primary, primary.String())
+	}
+
+	replica, err := p.getReplica(ctx, p.checks.ReplicaPath)
+	if err != nil {
+		return Report{}, err
+	}
+	statuses := primary.String() + ", " + replica.String()
+	if replica.isServerError() {
+		return Report{}, NoRole(statuses)
+	}
+	follower := Report{Role: RoleFollower, Replica: true, Ready: true, Reason: statuses}
+
+	// With custom paths, a 503 can mean anything, such as a sealed Vault.
+	if cmp.Or(p.checks.PrimaryPath, PathPrimary) != PathPrimary || p.checks.ReplicaPath != PathReplica {
+		if !replica.isSuccess() {
+			return Report{}, explainNoRole(primary, statuses)
+		}
+		return follower, nil
+	}
+
+	// On /primary, it means "follower" by convention. The service may not reserve /replica, so it must
+	// not matter whether a page exists there.
+	switch {
+	case primary.StatusCode == http.StatusServiceUnavailable, primary.StatusCode == http.StatusPartialContent:
+		return follower, nil
+	case primary.isServerError():
+		return Report{}, NoRole(statuses)
+	}
+	return Report{}, fmt.Errorf("%w: %w", NoRole(primary.String()), ErrNoPrimaryPath)
+}
+
+// explainNoRole returns the NoRole for a backend without a working replica path, with the most likely
+// fix if there is one.
+func explainNoRole(primary response, statuses string) error {
+	switch {
+	case primary.StatusCode == http.StatusNotFound:
+		return fmt.Errorf("%w: %w", NoRole(primary.String()), ErrNoPrimaryPath)
+	case primary.isServerError() && primary.StatusCode != http.StatusServiceUnavailable:
+		return NoRole(statuses)
+	}
+	return fmt.Errorf("%w: %w", NoRole(statuses), ErrNoReplicaPath)
+}
+
+// getReplica requests a replica path.
+func (p *Prober) getReplica(ctx context.Context, path string) (response, error) {
+	resp, err := p.get(ctx, p.scheme, path, p.checks.Timeout)
+	if err != nil {
+		return response{}, err
+	}
+	return resp, p.checkStopping(resp)
+}
+
+// checkStopping returns errStopping if resp is from a database that is shutting down.
+func (p *Prober) checkStopping(resp response) error {
+	if p.checks.IsDatabase && resp.isStopping() {
+		return fmt.Errorf("check %s: %w", p.addr, errStopping)
+	}
+	return nil
+}

@@ -1,0 +1,121 @@
+package healthcheck_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/healthcheck"
+)
+
+// checkOnce runs a single check with the given settings.
+func checkOnce(t *testing.T, addr string, checks healthcheck.Checks) (healthcheck.Report, error) {
+	checks.Timeout = patience
+	prober := healthcheck.NewProber(addr, checks)
+	defer prober.Close()
+	return prober.Check(t.Context(), "", 0)
+}
+
+func TestCustomPrimaryPathRequiresReplicaPathForReads(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name             string
+		primary, replica int
+		wantErr          error
+	}{
+		{"sealed Vault", 503, 404, healthcheck.ErrNoReplicaPath},
+		{"standby without a replica path", 429, 404, healthcheck.ErrNoReplicaPath},
+		{"standby with a replica path", 429, 200, nil},
+		{"standby that answers 206", 206, 206, nil},
+		{"misspelt path", 404, 404, healthcheck.ErrNoPrimaryPath},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := newBackend(t)
+			b.statuses(map[string]int{"/health": tt.primary, "/replica": tt.replica})
+
+			report, err := checkOnce(t, b.addr, healthcheck.Checks{PrimaryPath: "/health", ReplicaPath: "/replica"})
+			if !errors.Is(err, tt.wantErr) {
+				t.Errorf("error = %v, want %v", err, tt.wantErr)
+			}
+			if want := tt.wantErr == nil; report.Replica != want {
+				t.Errorf("Replica = %v, want %v", report.Replica, want)
+			}
+		})
+	}
+}
+
+func TestReadOnlyPathDoesNotDelayPromotion(t *testing.T) {
+	t.Parallel()
+	b := newBackend(t)
+	checks := healthcheck.Checks{IsDatabase: true, PrimaryPath: "/primary", ReplicaPath: "/read-only"}
+
+	for status, promoting := range map[int]bool{200: true, 503: false} {
+		b.statuses(map[string]int{"/primary": 200, "/read-only": 200, "/replica": status})
+		report, err := checkOnce(t, b.addr, checks)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if report.Replica != promoting {
+			t.Errorf("with %d from /replica, Replica = %v, want %v", status, report.Replica, promoting)
+		}
+	}
+}
+
+func TestCheckWithTruncatedBodyCounts(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", "100")
+		_, _ = io.WriteString(w, "primary")
+	}))
+	defer server.Close()
+
+	report, err := checkOnce(t, server.Listener.Addr().String(), healthcheck.Checks{PrimaryPath: "/primary"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !report.Primary {
+		t.Error("Primary = false, want true")
+	}
+}
+
+func TestTLSFailureDoesNotSuggestPrimaryPath(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+
+	_, err := checkOnce(t, healthcheck.HTTPS+server.Listener.Addr().String(), healthcheck.DefaultChecks())
+	if err == nil || strings.Contains(err.Error(), "primary-path") {
+		t.Errorf("error = %v, want a TLS failure that does not mention primary-path", err)
+	}
+}
+
+func TestLongPollsWaitForValidReport(t *testing.T) {
+	t.Parallel()
+	requests := make(chan struct{}, 1024)
+	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { requests <- struct{}{} }))
+	defer server.Close()
+
+	checks := healthcheck.DefaultChecks()
+	checks.Interval = time.Millisecond
+	checks.Timeout = patience
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+
+	const want = 10
+	observed := 0
+	healthcheck.NewWatcher(server.Listener.Addr().String(), checks, func(healthcheck.Observation) {
+		observed++
+		if observed == want {
+			cancel()
+		}
+	}).Run(ctx)
+
+	if got := len(requests); got != want {
+		t.Errorf("the backend received %d requests, want only the %d checks", got, want)
+	}
+}

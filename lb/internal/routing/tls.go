@@ -1,0 +1,63 @@
+package routing
+
+import (
+	"cmp"
+	"crypto/tls"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/dengine/dengine/healthcheck"
+	"github.com/dengine/dengine/internal/security/certs"
+)
+
+// chooseTLS decides how new connections to a backend are encrypted. Reports can be forged, so they
+// cannot turn off TLS that the settings require. The lock is held.
+func (g *Registry) chooseTLS(be *Backend) {
+	switch {
+	case g.cfg.TLSOnly, g.cfg.Nodes != nil && be.observation.Report.TLS:
+		be.Pool.TLS.Store(g.cfg.Nodes.Client(certs.Node, be.reportedID()))
+	case g.cfg.encryptsRequests():
+		be.Pool.TLS.Store(g.cfg.tlsOf(withHTTPS(be.HTTP)))
+	case be.observation.Up || be.Pool.TLS.Load() == nil:
+		be.Pool.TLS.Store(g.cfg.tlsOf(be.HTTP))
+	}
+}
+
+// healthEndpoint returns the address and the TLS configuration for a backend's checks. The registry's
+// lock is held.
+func (c *Config) healthEndpoint(be *Backend) (string, *tls.Config) {
+	addr := be.health
+	if c.encryptsChecks() || isHTTPS(be.Health) {
+		addr = withHTTPS(addr)
+	}
+
+	// An explicit https:// address is verified against its host. For other addresses we prefer the
+	// cluster's own rules, because a node's certificate need not list the host that it advertises.
+	return addr, cmp.Or(c.tlsOf(be.health), c.Nodes.Client(certs.Node, ""), c.tlsOf(addr))
+}
+
+// encryptsRequests reports whether requests to all backends, including discovered ones, use TLS.
+func (c *Config) encryptsRequests() bool {
+	return c.TLSOnly || !slices.ContainsFunc(c.Backends, func(a Address) bool { return !isHTTPS(a.HTTP) })
+}
+
+// encryptsChecks is like encryptsRequests, but for health checks.
+func (c *Config) encryptsChecks() bool {
+	return c.TLSOnly || !slices.ContainsFunc(c.Backends, func(a Address) bool { return !isHTTPS(a.Health) })
+}
+
+// tlsOf returns the TLS configuration for an address, or nil if the address does not begin with
+// https://. The certificate may be for the host in the address, or for the name of the site.
+func (c *Config) tlsOf(addr string) *tls.Config {
+	if !isHTTPS(addr) {
+		return nil
+	}
+	host := hostOf(addr)
+	site := url.URL{Host: c.Checks.Host}
+	return c.Servers.HostClient(cmp.Or(site.Hostname(), host), host)
+}
+
+func isHTTPS(addr string) bool { return strings.HasPrefix(addr, healthcheck.HTTPS) }
+
+func withHTTPS(addr string) string { return healthcheck.HTTPS + hostPort(addr) }

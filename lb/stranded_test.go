@@ -1,0 +1,139 @@
+package lb_test
+
+import (
+	"bufio"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/dengine/dengine/lb"
+	"github.com/valyala/fasthttp"
+)
+
+// takeover is a service whose first leader, "old", holds each request until it is released. Its other
+// backend, "new", is out of rotation until it takes over.
+type takeover struct {
+	*proxy
+	oldStatus atomic.Int64 // of its checks, or noAnswer
+	newStatus atomic.Int64
+	received  atomic.Bool // the old leader has a request
+	release   func()
+}
+
+const noAnswer = 0
+
+func startTakeover(t *testing.T) *takeover {
+	released := make(chan struct{})
+	s := &takeover{release: sync.OnceFunc(func() { close(released) })}
+	s.oldStatus.Store(http.StatusOK)
+	s.newStatus.Store(http.StatusServiceUnavailable)
+
+	health := func(status *atomic.Int64) string {
+		return startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
+			code := int(status.Load())
+			if code == noAnswer {
+				_ = ctx.Conn().Close()
+			}
+			ctx.SetStatusCode(code)
+		}}, nil)
+	}
+	oldAddr := rawBackend(t, func(c net.Conn, _ *bufio.Reader) {
+		s.received.Store(true)
+		<-released
+		_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nold")
+	})
+	newAddr := startServer(t, &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) { ctx.SetBodyString("new") }}, nil)
+
+	cfg := config()
+	cfg.Checks.PrimaryPath = "/primary"
+	cfg.Backends = []lb.Backend{
+		{ID: "old", HTTP: oldAddr, Health: health(&s.oldStatus)},
+		{ID: "new", HTTP: newAddr, Health: health(&s.newStatus)},
+	}
+	lb.Tune(&cfg).StrandedTimeout = time.Millisecond
+	lb.Tune(&cfg).BufferBody = 1024
+	s.proxy = start(t, cfg)
+	t.Cleanup(s.release)
+	s.settled(t, 1, "old")
+	return s
+}
+
+// replaceLeader waits until the old leader has a request, and then lets the new one take over.
+func (s *takeover) replaceLeader(t *testing.T, oldStatus int64) {
+	t.Helper()
+	eventually(t, "the request to arrive", s.received.Load)
+	s.oldStatus.Store(oldStatus)
+	s.newStatus.Store(http.StatusOK)
+	s.settled(t, 1, "new")
+}
+
+func checkUnknownOutcome(t *testing.T, status int, header http.Header) {
+	t.Helper()
+	if status != http.StatusGatewayTimeout {
+		t.Errorf("status = %d, want 504", status)
+	}
+	if got := header.Get("Dengine-Outcome"); got != "unknown" {
+		t.Errorf("outcome = %q, want unknown", got)
+	}
+}
+
+func TestStrandedReadMoves(t *testing.T) {
+	t.Parallel()
+	s := startTakeover(t)
+	pending := async(client(t), "GET", s.url("/a"), "")
+	s.replaceLeader(t, noAnswer)
+
+	if got := await(t, pending).body; got != "new" {
+		t.Errorf("body = %q, want new", got)
+	}
+}
+
+func TestStrandedWriteFails(t *testing.T) {
+	t.Parallel()
+	for name, status := range map[string]int64{"leader dies": noAnswer, "leader steps down and then dies": 503} {
+		t.Run(name, func(t *testing.T) {
+			s := startTakeover(t)
+			pending := async(client(t), "PUT", s.url("/a"), "x")
+			s.replaceLeader(t, status)
+			s.oldStatus.Store(noAnswer)
+
+			resp := await(t, pending)
+			checkUnknownOutcome(t, resp.status, resp.header)
+		})
+	}
+}
+
+func TestStrandedUploadFails(t *testing.T) {
+	t.Parallel()
+	s := startTakeover(t)
+	conn := dial(t, s.Addr())
+	write(t, conn, "PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: 300000\r\n\r\n"+strings.Repeat("x", 100_000))
+	s.replaceLeader(t, noAnswer)
+
+	resp := readResponse(t, bufio.NewReader(conn), "PUT")
+	checkUnknownOutcome(t, resp.status, resp.header)
+}
+
+func TestWriteCompletesOnLeaderThatSteppedDown(t *testing.T) {
+	t.Parallel()
+	s := startTakeover(t)
+	pending := async(client(t), "PUT", s.url("/a"), "x")
+	s.replaceLeader(t, http.StatusServiceUnavailable)
+
+	// Waiting requests are checked at least once a second.
+	select {
+	case resp := <-pending:
+		t.Fatalf("the write was aborted: %+v", resp)
+	case <-time.After(time.Second):
+	}
+
+	s.release()
+	if got := await(t, pending).body; got != "old" {
+		t.Errorf("body = %q, want old", got)
+	}
+}
