@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -167,7 +168,12 @@ func TestRequestStreams(t *testing.T) {
 func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 	t.Parallel()
 	result := make(chan error, 1)
+	var forwarded atomic.Bool
 	addr := rawBackend(t, func(_ net.Conn, r *bufio.Reader) {
+		if _, err := r.Peek(1); err != nil {
+			return
+		}
+		forwarded.Store(true)
 		_, _, err := readRequest(r)
 		result <- err
 	})
@@ -177,6 +183,9 @@ func TestAbandonedStreamIsNotCompleted(t *testing.T) {
 	p.settled(t, 1, addr)
 	conn := dial(t, p.Addr())
 	write(t, conn, "POST /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n6\r\nfirst \r\n")
+
+	// If the client disconnected any earlier, the balancer could drop the request altogether.
+	eventually(t, "the request to reach the backend", forwarded.Load)
 	_ = conn.Close()
 	select {
 	case err := <-result:

@@ -38,12 +38,20 @@ func (t *Tunnel) CheckClient() error { return t.conn.CheckClient() }
 // isSilent reports whether the kernel has received no data of the client for maxSilence. It also
 // returns true if the kernel does not tell.
 func (c *Conn) isSilent() bool {
+	if c.ageUnknown.Load() {
+		return true
+	}
+
 	now := time.Since(processStart)
 	if now < time.Duration(c.presentUntil.Load()) {
 		return false
 	}
 	silence, isKnown := sock.Silence(c.socket.Conn)
-	if !isKnown || silence >= maxSilence {
+	if !isKnown {
+		c.ageUnknown.Store(true)
+		return true
+	}
+	if silence >= maxSilence {
 		return true
 	}
 	c.presentUntil.Store(int64(now - silence + maxSilence))

@@ -78,6 +78,7 @@ type Conn struct {
 	isTunnel  atomic.Bool
 	// presentUntil is maxSilence after data of the client have arrived, in nanoseconds since processStart.
 	presentUntil atomic.Int64
+	ageUnknown   atomic.Bool // the kernel does not report when data arrived
 }
 
 // processStart is the origin of the times that are kept as numbers, so that they are monotonic.
@@ -226,7 +227,7 @@ func (c *Conn) CloseSoon() { _ = c.socket.Close() }
 
 // HasLeft reports whether the client has closed the connection. A client that has only closed its
 // sending half counts as gone: it cannot be distinguished, and HTTP gives it no reason to do so.
-func (c *Conn) HasLeft() bool { return sock.IsClosed(c.socket.Conn) }
+func (c *Conn) HasLeft() bool { return c.socket.PeerClosed() }
 
 // WhileOpen returns a context that ends within a second after the client has left.
 func (c *Conn) WhileOpen(parent context.Context) (context.Context, context.CancelFunc) {

@@ -7,12 +7,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// hangupEvents signal the end of the stream. 0x2000 is POLLRDHUP on Linux; other systems ignore it
+// and report POLLHUP instead.
+const hangupEvents = unix.POLLHUP | 0x2000
+
+// PeerClosed is like [IsClosed] but does not allocate while a TCP connection is open. Any goroutine
+// may call it.
+func (c *Conn) PeerClosed() bool {
+	if s := c.socket; s != nil {
+		if err := s.raw.Control(s.checkHangup); err == nil && !s.hungUp.Load() {
+			return false
+		}
+	}
+	return IsClosed(c.Conn)
+}
+
 // IsClosed reports whether the other side has closed a TCP connection, or at least its sending
 // half. Peeking at the data would not show that behind pipelined requests.
 func IsClosed(c net.Conn) bool {
-	// endOfStream is POLLRDHUP on Linux. Other systems ignore it, and report POLLHUP instead.
-	const endOfStream = 0x2000
-	isSet, err := hasEvent(c, unix.POLLHUP|endOfStream)
+	isSet, err := hasEvent(c, hangupEvents)
 	// A local CloseRead raises the same event, but leaves the connection established.
 	return err != nil || (isSet && !isEstablished(c))
 }
@@ -33,13 +46,16 @@ func hasEvent(socket any, events int16) (isSet bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	err = raw.Control(func(fd uintptr) {
-		fds := []unix.PollFd{{Fd: int32(fd), Events: events}}
-		n, err := unix.Poll(fds, 0)
-		for err == syscall.EINTR {
-			n, err = unix.Poll(fds, 0)
-		}
-		isSet = n > 0
-	})
+	err = raw.Control(func(fd uintptr) { isSet = poll(fd, events) })
 	return isSet, err
+}
+
+// poll reports whether any of the events is pending on fd, without blocking.
+func poll(fd uintptr, events int16) bool {
+	fds := []unix.PollFd{{Fd: int32(fd), Events: events}}
+	for {
+		if n, err := unix.Poll(fds, 0); err != syscall.EINTR {
+			return n > 0
+		}
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"io"
 	"net"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -27,6 +28,9 @@ type socket struct {
 	in, out       []byte // buffers of the current Read and Write
 	nIn, nOut     int    // number of bytes that were received into in, and sent from out
 	errIn, errOut error
+
+	checkHangup func(fd uintptr) // sets hungUp
+	hungUp      atomic.Bool      // one of hangupEvents has occurred
 }
 
 // newSocket returns nil unless c is a *net.TCPConn. Other types, such as wrappers, may do more than
@@ -57,6 +61,11 @@ func newSocket(c net.Conn) *socket {
 			return false
 		}
 		return true
+	}
+	s.checkHangup = func(fd uintptr) {
+		if poll(fd, hangupEvents) {
+			s.hungUp.Store(true)
+		}
 	}
 	return s
 }

@@ -17,10 +17,16 @@ func call(trap, fd uintptr, p []byte, flags uintptr) (n uintptr, errno syscall.E
 
 // Silence returns how long ago the kernel received the last data of a TCP connection, whether they
 // were read or not. The resolution is a few milliseconds. isKnown is false for any other connection,
-// and for a closed one.
+// for a closed one, and if the kernel does not keep track.
 func Silence(c net.Conn) (silence time.Duration, isKnown bool) {
 	info := tcpInfo(c)
 	if info == nil {
+		return 0, false
+	}
+
+	// Some kernels, such as gVisor, leave the receiver's statistics at zero, which would make every
+	// request look fresh. Zero is a valid age, but never a valid segment size.
+	if info.Rcv_mss == 0 {
 		return 0, false
 	}
 	return time.Duration(info.Last_data_recv) * time.Millisecond, true
