@@ -1,33 +1,26 @@
 package harness
 
 import (
-	"fmt"
 	"math/rand/v2"
-	"net"
 	"slices"
-	"syscall"
+
+	"github.com/dengine/dengine/internal/network/freeport"
 )
 
-// Listening ports are below the range from which the kernel takes the ports of outgoing connections (32768 to 60999).
-// Otherwise, an outgoing connection could occupy the port of a program while it restarts. Package nodetest, which reserves
-// no ports, uses those below firstPort.
-const firstPort, lastPort = 20000, 32000
-
-// FreePorts returns n free loopback addresses. Until t ends, no other call returns them, in this process or another: a
-// Unix socket in the abstract namespace reserves each port.
+// FreePorts returns n free loopback addresses. Until t finishes, no other call returns them, in
+// this process or another.
 func FreePorts(t T, n int) []string {
 	t.Helper()
-	var out []string
-	for tries := 0; len(out) < n; tries++ {
-		addr, err := reserve(t, firstPort+rand.IntN(lastPort-firstPort))
-		switch {
-		case err == nil:
-			out = append(out, addr)
-		case tries > 100*n:
-			t.Fatalf("find %d free ports from %d to %d: %v", n, firstPort, lastPort, err)
+	var addrs []string
+	for range n {
+		addr, release, err := freeport.Any()
+		if err != nil {
+			t.Fatal(err)
 		}
+		t.Cleanup(release)
+		addrs = append(addrs, addr)
 	}
-	return out
+	return addrs
 }
 
 // FreeOffset returns an offset such that n ports from each base plus offset are free. They are reserved as by
@@ -37,7 +30,7 @@ func FreeOffset(t T, n int, bases ...int) int {
 	lowest, highest := slices.Min(bases), slices.Max(bases)+n
 	var err error
 	for range 1000 {
-		offset := firstPort - lowest + rand.IntN(lastPort-highest-(firstPort-lowest))
+		offset := freeport.Min - lowest + rand.IntN(freeport.Max-highest-(freeport.Min-lowest))
 		if err = reserveAll(t, offset, n, bases); err == nil {
 			return offset
 		}
@@ -46,33 +39,26 @@ func FreeOffset(t T, n int, bases ...int) int {
 	return 0
 }
 
+// reserveAll reserves n ports from each base plus offset, or none if any of them is taken.
 func reserveAll(t T, offset, n int, bases []int) error {
-	for _, base := range bases {
-		for i := range n {
-			if _, err := reserve(t, base+i+offset); err != nil {
-				return err
-			}
+	var releases []func()
+	releaseAll := func() {
+		for _, release := range releases {
+			release()
 		}
 	}
+
+	for _, base := range bases {
+		for i := range n {
+			_, release, err := freeport.Reserve(base + i + offset)
+			if err != nil {
+				releaseAll()
+				return err
+			}
+			releases = append(releases, release)
+		}
+	}
+
+	t.Cleanup(releaseAll)
 	return nil
 }
-
-// reserve reserves a port if it is free and not reserved yet.
-func reserve(t T, port int) (addr string, err error) {
-	reservation, err := net.Listen("unix", fmt.Sprintf("@dengine-port-%d", port))
-	if err != nil {
-		return "", err
-	}
-	// A child that is forked meanwhile would keep the port until it executes its program.
-	syscall.ForkLock.RLock()
-	defer syscall.ForkLock.RUnlock()
-	ln, err := net.Listen("tcp", loopback(port))
-	if err != nil {
-		reservation.Close()
-		return "", err
-	}
-	t.Cleanup(func() { reservation.Close() })
-	return loopback(port), ln.Close()
-}
-
-func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }

@@ -1,8 +1,11 @@
 package harness
 
 import (
+	"fmt"
 	"net"
 	"testing"
+
+	"github.com/dengine/dengine/internal/network/freeport"
 )
 
 // Ports at an offset are free, and no other caller gets them before the test ends.
@@ -11,10 +14,10 @@ func TestOffsetIsReserved(t *testing.T) {
 	offset := FreeOffset(t, 3, 8080, 9080)
 	for _, base := range []int{8080, 9080} {
 		for port := base + offset; port < base+offset+3; port++ {
-			if _, err := reserve(t, port); err == nil {
+			if _, _, err := freeport.Reserve(port); err == nil {
 				t.Errorf("port %d was reserved twice", port)
 			}
-			ln, err := net.Listen("tcp", loopback(port))
+			ln, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 			if err != nil {
 				t.Error(err)
 				continue
