@@ -12,7 +12,7 @@ build: ## build the three programs into bin/
 	@$(GO) build -o $(BIN)/ ./cmd/...
 
 help: ## list the targets
-	@sed -n 's/^\([a-z0-9-]*\):.*## /\1\t/p' Makefile | expand --tabs=18
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-18s%s\n", $$1, $$2 }' Makefile
 
 up: build ## run three nodes and the balancer until Ctrl-C
 	@$(BIN)/dengine-up
@@ -93,7 +93,7 @@ lint: ## check formatting, run the linters and check the macOS build
 	$(GO) -C bench/compare vet ./...
 	$(GO) -C test/browser vet ./...
 	$(GO) tool -modfile=tools/go.mod staticcheck ./...
-	$(GO) test -count=1 -v -run=TestMacOS ./test/rules
+	GOOS=darwin $(GO) vet ./...
 
 
 ## Measurements

@@ -105,6 +105,7 @@ func shortCallOnADeadConnection(s *stage) {
 // An upload that takes more than half of the timeout is not restarted, even though the client's
 // kernel accepts all of it immediately.
 func slowUpload(s *stage) {
+	harness.RequireSendQueueSize(s.t)
 	const uploadTime = 2500 * time.Millisecond
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVBUF, 4096) })

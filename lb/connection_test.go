@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 )
 
 const plainGet = "GET /plain HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -221,11 +222,13 @@ func TestClosedConnectionIsNotReused(t *testing.T) {
 			t.Fatalf("write %d: got %+v, want body ok", i, a)
 		}
 		mu.Lock()
-		for _, one := range open {
-			_ = one.Close()
-		}
+		idle := open
 		open = nil
 		mu.Unlock()
+		for _, conn := range idle {
+			_ = conn.Close()
+			harness.WaitForDelivery(t, conn)
+		}
 	}
 }
 

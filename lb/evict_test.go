@@ -33,7 +33,7 @@ func TestIdleClientsMakeRoom(t *testing.T) {
 	for range 10 {
 		warm(t, works)
 		for range 2 {
-			warm(t, dialAs(t, newClient(), p.Addr()))
+			warm(t, dialAs(t, newClient(t), p.Addr()))
 			warm(t, works)
 		}
 	}

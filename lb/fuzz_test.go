@@ -18,6 +18,7 @@ import (
 
 	"github.com/dengine/dengine/lb"
 	"github.com/dengine/dengine/test/fuzzing"
+	"github.com/dengine/dengine/test/harness"
 )
 
 // fuzzed starts a balancer with short waits and one backend, which always leads.
@@ -122,16 +123,19 @@ func FuzzForward(f *testing.F) {
 var dialed atomic.Uint32
 
 // newClient returns a dialer with a client address of its own.
-func newClient() *net.Dialer {
+func newClient(t testing.TB) *net.Dialer {
+	t.Helper()
 	n := dialed.Add(1)
-	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 1, byte(n>>8), byte(n))}}
+	ip := net.IPv4(127, 1, byte(n>>8), byte(n))
+	harness.RequireAddress(t, ip.String())
+	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: ip}}
 }
 
 // exchange sends bytes to a balancer over a new connection, and returns all that comes back. Each
 // connection has a client address of its own, because the ports of an address are not free again
 // for a minute.
 func exchange(t testing.TB, p *proxy, in []byte) []byte {
-	c, err := newClient().Dial("tcp", p.Addr())
+	c, err := newClient(t).Dial("tcp", p.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}

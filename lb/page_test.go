@@ -158,7 +158,7 @@ func TestViewersAreLimited(t *testing.T) {
 	if r := do(t, client(t), "GET", "http://"+p.AdminAddr()+"/events", ""); r.status != 503 || r.code() != "too_many_viewers" {
 		t.Errorf("one more: got %+v, want 503 too_many_viewers", r)
 	}
-	other := dialAs(t, newClient(), p.AdminAddr())
+	other := dialAs(t, newClient(t), p.AdminAddr())
 	write(t, other, "GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
 	if a, err := http.ReadResponse(bufio.NewReader(other), nil); err != nil || a.StatusCode != http.StatusOK {
 		t.Errorf("another client got %+v, %v, want 200", a, err)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/lb"
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
 
@@ -78,11 +79,13 @@ func TestConnectionWithUnreadDataIsNotReused(t *testing.T) {
 			_, _ = io.WriteString(c, head)
 			<-hasResponded
 			_, _ = io.WriteString(c, forged)
+			harness.WaitForDelivery(t, c)
 		},
 		"the end of the stream, with TLS only as close_notify": func(c net.Conn, hasResponded <-chan struct{}) {
 			_, _ = io.WriteString(c, head)
 			<-hasResponded
 			_ = c.(interface{ CloseWrite() error }).CloseWrite()
+			harness.WaitForDelivery(t, c)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

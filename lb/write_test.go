@@ -287,6 +287,7 @@ func TestStaleConnectionDoesNotFailAWrite(t *testing.T) {
 		}
 		_, _ = io.WriteString(c, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
 		_ = c.Close() // without Connection: close
+		harness.WaitForDelivery(t, c)
 		closed <- struct{}{}
 	})
 	p := start(t, foreign(t, addr))

@@ -192,6 +192,7 @@ func TestProfilesAreForAdmins(t *testing.T) {
 func TestOpenWithCluster(t *testing.T) {
 	t.Parallel()
 	host := fmt.Sprintf("127.52.%d.%d", os.Getpid()>>8&0xff, 1+os.Getpid()%250) // of this test alone
+	harness.RequireAddress(t, host)
 	n, err := node.Open(node.Config{Cluster: host, DataDir: filepath.Join(t.TempDir(), "data")}, counter)
 	if err != nil {
 		t.Fatal(err)

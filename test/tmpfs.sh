@@ -8,11 +8,11 @@
 # The files stay where they would be without this script
 #   - for the packages below node/internal/disk, whose subject is the disk,
 #   - if TMPDIR is set, as in "TMPDIR=/var/tmp make test", and
-#   - if /dev/shm is missing, has less than 2 GiB free, or allows no programs.
+#   - if /dev/shm is missing or not writable, has less than 2 GiB free, or allows no programs.
 
 case $PWD in */node/internal/disk | */node/internal/disk/*) exec "$@" ;; esac
 free_kib=$(df -Pk /dev/shm 2>/dev/null | awk 'NR == 2 { print $4 }')
-if [ -n "${TMPDIR-}" ] || [ "${free_kib:-0}" -lt 2097152 ] || grep -q ' /dev/shm .*noexec' /proc/mounts; then
+if [ -n "${TMPDIR-}" ] || [ ! -w /dev/shm ] || [ "${free_kib:-0}" -lt 2097152 ] || grep -q ' /dev/shm .*noexec' /proc/mounts; then
 	exec "$@"
 fi
 

@@ -33,3 +33,19 @@ jobs:
         with:
           go-version: "1.26"
       - run: make lint
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+      - run: make help build
+      - name: Follow the README's walk-through
+        run: go test -v -run='^TestREADME$' ./test/e2e
+      - name: Test a service with nodetest
+        run: go test -v -run='^TestWaitingReadsSurviveTheLeader$' ./node

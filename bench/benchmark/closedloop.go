@@ -3,7 +3,6 @@ package benchmark
 import (
 	"fmt"
 	"runtime"
-	"syscall"
 	"time"
 
 	"github.com/dengine/dengine/test/harness"
@@ -146,14 +145,14 @@ func (o *OpenStream) push(conn int, out []byte) error {
 }
 
 // serve handles an event of a connection.
-func (o *OpenStream) serve(e syscall.EpollEvent, s Span) error {
+func (o *OpenStream) serve(e pollEvent, s Span) error {
 	conn := int(e.Fd)
-	if e.Events&syscall.EPOLLOUT != 0 {
+	if e.Events&pollWritable != 0 {
 		if err := o.push(conn, o.conns[conn].unsent); err != nil {
 			return err
 		}
 	}
-	if e.Events&^syscall.EPOLLOUT == 0 {
+	if e.Events&^pollWritable == 0 {
 		return nil
 	}
 	return o.receive(conn, s)

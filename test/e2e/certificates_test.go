@@ -21,6 +21,7 @@ import (
 // and no process ends.
 func TestCertificatesAreReplaced(t *testing.T) {
 	t.Parallel()
+	harness.RequireAddress(t, "127.0.0.3")
 	c := harness.Start(t, harness.Options{NodeArgs: patient, TLS: true, Faults: true})
 	w := startLoad(c, c.Front, 0)
 	n3 := c.Nodes[2]

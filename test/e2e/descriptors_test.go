@@ -17,6 +17,7 @@ func TestFewDescriptors(t *testing.T) {
 	t.Parallel()
 	const files = 200
 	c := harness.Start(t, harness.Options{Files: files})
+	harness.RequireAddress(t, "127.0.0.2")
 	hostile := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
 	c.Put("k", "v")
 	withoutReuse := &http.Client{Timeout: harness.Patience, Transport: &http.Transport{DisableKeepAlives: true}}

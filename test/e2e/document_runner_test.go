@@ -153,6 +153,15 @@ func (d *document) background(host, command string) *harness.Process {
 
 // enter runs a command and compares its output. A command that only reads is repeated until the output is as shown.
 func (d *document) enter(host, command string, seen []string) {
+	if strings.Contains(command, "curl ") {
+		if _, err := harness.Find("curl"); err != nil {
+			harness.Skip(d.t, err)
+		}
+	}
+	if strings.Contains(command, "--faults") {
+		harness.RequireAddress(d.t, "127.0.0.2")
+	}
+
 	d.t.Logf("%s$ %s", host, command)
 	run := func() (string, error) {
 		out, err := d.shell(host, command).CombinedOutput()

@@ -16,6 +16,7 @@ import (
 // old leader is told that there is no leader.
 func TestUpFaultsUnderLoad(t *testing.T) {
 	t.Parallel()
+	harness.RequireAddress(t, "127.0.0.2")
 	u := startUp(t, "--faults")
 	u.pasted("write")
 	load := u.Command("load", "--json", "--rate", "200")

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/dengine/dengine/test/harness"
-	"golang.org/x/sys/unix"
 )
 
 // probePause is the time between two writes of a diskProbe. It is shorter than any stall that is worth an explanation.
@@ -66,7 +65,7 @@ func (p *diskProbe) sync(f *os.File) error {
 	if _, err := f.WriteAt(make([]byte, 4096), 0); err != nil {
 		return err
 	}
-	return unix.Fdatasync(int(f.Fd()))
+	return harness.SyncData(f)
 }
 
 // longest returns the duration of the longest sync that overlaps a period.

@@ -3,8 +3,6 @@ package harness
 import (
 	"bytes"
 	"errors"
-	"os"
-	"strconv"
 	"sync"
 	"syscall"
 )
@@ -23,12 +21,7 @@ func Until(t T, what string, is func() bool) {
 // Lives reports whether any thread of a process is left. The first thread of a process that exits
 // may become a zombie while others still hold its sockets and locks.
 func Lives(pid int) bool {
-	if pid == 0 || syscall.Kill(pid, 0) != nil {
-		return false
-	}
-	status, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
-	hasEnded := bytes.Contains(status, []byte("\nState:\tZ")) && bytes.Contains(status, []byte("\nThreads:\t1\n"))
-	return err == nil && !hasEnded
+	return pid != 0 && syscall.Kill(pid, 0) == nil && !exited(pid)
 }
 
 // Buffer collects the output of a process. It may be read while the process writes.

@@ -26,10 +26,7 @@ func EnterNamespace() {
 	go func() {
 		defer close(failed)
 		runtime.LockOSThread() // only this thread is in the namespace, and it ends with the goroutine
-		if syscall.Unshare(syscall.CLONE_NEWNS) != nil {
-			return
-		}
-		if syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, "") != nil {
+		if unshareMounts() != nil {
 			return
 		}
 		_ = syscall.Exec(self, os.Args, append(os.Environ(), namespaceVariable+"=1")) // returns only if it fails
@@ -68,7 +65,7 @@ func (d *SmallDisks) Mount(path string, kib int) {
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		d.t.Fatal(err)
 	}
-	err := syscall.Mount("tmpfs", path, "tmpfs", 0, size(kib))
+	err := mountTmpfs(path, size(kib))
 	if errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES) {
 		Skip(d.t, "a test with a full disk mounts a small file system, which this machine does not allow:", err)
 	}
@@ -81,31 +78,49 @@ func (d *SmallDisks) Mount(path string, kib int) {
 // Grow sets the size of a disk to kib KiB.
 func (d *SmallDisks) Grow(path string, kib int) {
 	d.t.Helper()
-	if err := syscall.Mount("tmpfs", path, "tmpfs", syscall.MS_REMOUNT, size(kib)); err != nil {
-		d.t.Fatal("resize the file system: ", err)
+	d.remount(path, size(kib))
+}
+
+// remount changes a disk's limits, or skips the test if the kernel ignores such changes.
+func (d *SmallDisks) remount(path, options string) {
+	d.t.Helper()
+	if !d.canResize() {
+		Skip(d.t, "this kernel cannot change the limits of a mounted tmpfs")
 	}
+	if err := remountTmpfs(path, options); err != nil {
+		d.t.Fatalf("remount %s with %s: %v", path, options, err)
+	}
+}
+
+// canResize reports whether remounting a scratch disk changes its size.
+func (d *SmallDisks) canResize() bool {
+	d.t.Helper()
+	path := d.t.TempDir()
+	d.Mount(path, 64)
+	before := d.stat(path).Blocks
+	return remountTmpfs(path, size(128)) == nil && d.stat(path).Blocks > before
+}
+
+func (d *SmallDisks) stat(path string) (st syscall.Statfs_t) {
+	d.t.Helper()
+	if err := syscall.Statfs(path, &st); err != nil {
+		d.t.Fatal(err)
+	}
+	return st
 }
 
 // UseUpInodes leaves a disk no inode for another file.
 func (d *SmallDisks) UseUpInodes(path string) {
 	d.t.Helper()
-	var st syscall.Statfs_t
-	if err := syscall.Statfs(path, &st); err != nil {
-		d.t.Fatal(err)
-	}
-	if err := syscall.Mount("tmpfs", path, "tmpfs", syscall.MS_REMOUNT, fmt.Sprint("nr_inodes=", st.Files-st.Ffree)); err != nil {
-		d.t.Fatal("limit the inodes of the file system: ", err)
-	}
+	st := d.stat(path)
+	d.remount(path, fmt.Sprint("nr_inodes=", st.Files-st.Ffree))
 }
 
 // Leave shrinks a disk so that kib KiB are free.
 func (d *SmallDisks) Leave(path string, kib int) {
 	d.t.Helper()
-	var st syscall.Statfs_t
-	if err := syscall.Statfs(path, &st); err != nil {
-		d.t.Fatal(err)
-	}
-	d.Grow(path, int(int64(st.Blocks-st.Bfree)*st.Bsize>>10)+kib)
+	st := d.stat(path)
+	d.Grow(path, int(int64(st.Blocks-st.Bfree)*int64(st.Bsize)>>10)+kib)
 }
 
 func (d *SmallDisks) unmount() {
@@ -114,6 +129,6 @@ func (d *SmallDisks) unmount() {
 		if err == nil {
 			continue
 		}
-		d.t.Errorf("unmount %s: %v", path, errors.Join(err, syscall.Unmount(path, syscall.MNT_DETACH)))
+		d.t.Errorf("unmount %s: %v", path, errors.Join(err, ForceUnmount(path)))
 	}
 }

@@ -80,8 +80,7 @@ func (p *Process) Start() {
 	cmd.Dir = p.dir
 	w := &tee{p: p}
 	cmd.Stdout, cmd.Stderr = w, w
-	// The program has a process group of its own, so that Ctrl-C does not reach it. It dies with this process.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = childAttr()
 	started, done, began := make(chan error, 1), make(chan struct{}), p.log.Len()
 	go func() {
 		defer close(done)

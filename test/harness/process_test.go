@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -20,6 +21,9 @@ const parentOf = "HARNESS_TEST_PARENT"
 
 // The kernel kills a child when its parent is killed.
 func TestChildrenDieWithTheirParent(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		harness.Skip(t, "only Linux kills a child when its parent exits")
+	}
 	if dir := os.Getenv(parentOf); dir != "" {
 		harness.Foreign(t, dir, "/bin/sh", []string{"-c", "echo $$ >child; exec sleep 600"})
 		select {}

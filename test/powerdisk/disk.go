@@ -90,7 +90,7 @@ func mount(t harness.T) (*Disk, error) {
 			err = server.Unmount()
 		}
 		if err != nil {
-			t.Errorf("unmount %s: %v", d.path, errors.Join(err, syscall.Unmount(d.path, syscall.MNT_DETACH)))
+			t.Errorf("unmount %s: %v", d.path, errors.Join(err, harness.ForceUnmount(d.path)))
 		}
 	})
 	return d, nil

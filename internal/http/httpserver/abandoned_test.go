@@ -119,9 +119,7 @@ func TestWriteOnAConnectionThatTheServerIsEnding(t *testing.T) {
 // A client such as "nc -N" closes its sending half right after its write, and waits for the response.
 func TestHalfClosedWriteIsServedAtOnce(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		harness.Skip(t, "only Linux tells how long a request has waited")
-	}
+	harness.RequireArrivalTimes(t)
 	s := start(t, httpserver.DefaultLimits(), func(s *testServer) {
 		s.serve = func(x *httpserver.Exchange) {
 			for !x.Conn().HasLeft() {

@@ -10,7 +10,6 @@ import (
 	"io"
 	"net"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -50,17 +49,22 @@ type testServer struct {
 	tlsOnly   bool
 }
 
-// smallBuffer makes the kernel buffer less than bigBytes of a response. Accepted connections
-// inherit the option.
-func smallBuffer(_, _ string, c syscall.RawConn) error {
-	var set error
-	err := c.Control(func(fd uintptr) { set = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_SNDBUF, 64<<10) })
-	return errors.Join(err, set)
+// smallBufferListener makes the kernel buffer less than bigBytes of a response. It configures each
+// connection because not every kernel passes on the listener's buffer size.
+type smallBufferListener struct{ *net.TCPListener }
+
+func (l smallBufferListener) Accept() (net.Conn, error) {
+	c, err := l.AcceptTCP()
+	if err != nil {
+		return nil, err
+	}
+	_ = c.SetWriteBuffer(64 << 10) // fails only if the client has already reset the connection
+	return c, nil
 }
 
 func start(t testing.TB, l httpserver.Limits, change ...func(*testServer)) *testServer {
 	t.Helper()
-	ln, err := (&net.ListenConfig{Control: smallBuffer}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	ln, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +72,7 @@ func start(t testing.TB, l httpserver.Limits, change ...func(*testServer)) *test
 	for _, f := range change {
 		f(s)
 	}
-	s.Server = httpserver.New(ln, httpserver.Config{Limits: l, WantsBody: s.wantsBody, TLS: s.tls, TLSOnly: s.tlsOnly}, testLog(t))
+	s.Server = httpserver.New(smallBufferListener{ln}, httpserver.Config{Limits: l, WantsBody: s.wantsBody, TLS: s.tls, TLSOnly: s.tlsOnly}, testLog(t))
 	go func() { s.ended <- s.Serve((*handler)(s)) }()
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
@@ -130,7 +134,9 @@ func (s *testServer) dialFrom(t testing.TB, host byte) *client {
 	// The first address is the default. A bound socket cannot reuse a port in TIME_WAIT, so the
 	// fuzzer would run out of ports.
 	if host != 1 {
-		dialer.LocalAddr = &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}
+		ip := net.IPv4(127, 0, 0, host)
+		harness.RequireAddress(t, ip.String())
+		dialer.LocalAddr = &net.TCPAddr{IP: ip}
 	}
 	c, err := dialer.Dial("tcp", s.addr)
 	if err != nil {

@@ -7,10 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dengine/dengine/test/harness"
 	"go.uber.org/zap"
 )
 
 func TestClientThatReadsNothingHoldsLittleMemory(t *testing.T) {
+	harness.RequireUnsentLimit(t)
 	port, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

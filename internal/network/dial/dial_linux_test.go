@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"strings"
+	"regexp"
 	"syscall"
 	"testing"
 
@@ -46,11 +46,15 @@ func TestDialRepeatsAnUnansweredSYN(t *testing.T) {
 		}
 		dialed <- err
 	}()
-	const synSent = "02" // the state, which follows the remote port in /proc/net/tcp
-	unanswered := fmt.Sprintf(":%04X %s ", ln.Addr().(*net.TCPAddr).Port, synSent)
+
+	// In /proc/net/tcp, the state follows the remote port. Some kernels report that port as zero
+	// until the handshake completes.
+	const synSent = "02"
+	port := ln.Addr().(*net.TCPAddr).Port
+	unanswered := regexp.MustCompile(fmt.Sprintf(":(%04X|0000) %s ", port, synSent))
 	harness.Eventually(t, "three attempts at the same time", func() error {
 		sockets, err := os.ReadFile("/proc/net/tcp")
-		if n := strings.Count(string(sockets), unanswered); err == nil && n < 3 {
+		if n := len(unanswered.FindAll(sockets, -1)); err == nil && n < 3 {
 			return fmt.Errorf("%d so far", n)
 		}
 		return err

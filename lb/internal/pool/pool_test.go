@@ -125,8 +125,10 @@ func TestPoolShrinks(t *testing.T) {
 // AbortWrites closes the connection.
 func TestClaimOrBreak(t *testing.T) {
 	t.Parallel()
-	addr, far := acceptor(t), time.Now().Add(time.Hour)
+	far := time.Now().Add(time.Hour)
 	for round := range 300 {
+		// Each round needs its own listener, because some kernels queue only 128 connections.
+		addr := acceptor(t)
 		p := New(addr, Limits{Open: 1, Idle: 1, IdleFor: time.Minute, BufferSize: 4096}, func(run func()) { go run() }, zap.NewNop())
 		u, err := p.Get(context.Background(), netip.Addr{}, far, false)
 		if err != nil {

@@ -122,6 +122,7 @@ func TestFullTablesOverHTTP(t *testing.T) {
 // A client that has opened most of the sessions gets no more, and another one gets its session.
 func TestOneClientCannotTakeAllSessions(t *testing.T) {
 	t.Parallel()
+	harness.RequireAddress(t, "127.0.0.2")
 	c := clustertest.Serving(t, func(cfg *engine.Config) { cfg.MaxSessions = 8 })
 	open := func(c *clustertest.Client) int {
 		return c.Do("POST", protocol.PathSession, "", "Dengine-Session: new").Status

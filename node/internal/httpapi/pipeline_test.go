@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"strings"
 	"testing"
@@ -28,12 +29,20 @@ func TestEventualReadAllocatesNothing(t *testing.T) { // not parallel, because o
 	response := make([]byte, 4096)
 	for _, accept := range []string{"*/*", httpapi.BinaryType} {
 		request := []byte("GET /kv/quoted?consistency=eventual HTTP/1.1\r\nHost: x\r\nUser-Agent: y\r\nAccept: " + accept + "\r\n\r\n")
-		if got := testing.AllocsPerRun(1000, func() {
+		read := func() {
 			_, _ = c.Write(request)
 			if _, err := c.Read(response); err != nil || !bytes.HasPrefix(response, []byte("HTTP/1.1 200")) {
 				t.Fatalf("eventual GET: got %.40q, %v, want 200", response, err)
 			}
-		}); got >= 1 { // other goroutines allocate a little meanwhile
+		}
+
+		// The node's timers allocate too, which adds up where system calls are slow. Take the best
+		// of many short samples: an allocation in the read path would show up in all of them.
+		got := math.Inf(1)
+		for i := 0; i < 200 && got > 0; i++ {
+			got = min(got, testing.AllocsPerRun(5, read))
+		}
+		if got >= 1 {
 			t.Errorf("Accept %s: got %v allocations, want less than 1", accept, got)
 		}
 	}

@@ -1,0 +1,105 @@
+package benchmark
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"syscall"
+	"time"
+	"unsafe"
+)
+
+// pollEvent reports that a connection is ready.
+type pollEvent = syscall.EpollEvent
+
+// pollWritable is set in pollEvent.Events if the connection can accept more data.
+const pollWritable = syscall.EPOLLOUT
+
+// poller waits for sockets with a precision of microseconds. All calls must come from one thread.
+type poller struct {
+	fd     int
+	events []syscall.EpollEvent
+	buf    []byte // for received bytes
+}
+
+func (p *poller) open(connections int) error {
+	const timerSlack, nanosecond = 29, 1 // PR_SET_TIMERSLACK in prctl(2): how late the kernel may wake this thread
+	if _, _, e := syscall.RawSyscall(syscall.SYS_PRCTL, timerSlack, nanosecond, 0); e != 0 {
+		return os.NewSyscallError("prctl", e)
+	}
+	fd, err := syscall.EpollCreate1(syscall.EPOLL_CLOEXEC)
+	if err != nil {
+		return os.NewSyscallError("epoll_create1", err)
+	}
+	*p = poller{fd: fd, events: make([]syscall.EpollEvent, connections), buf: make([]byte, 64<<10)}
+	return nil
+}
+
+// dial opens a connection whose events have this number as their Fd.
+func (p *poller) dial(addr string, number int) (*conn, error) {
+	c, err := dialConn(addr)
+	if err != nil {
+		return nil, fmt.Errorf("connection %d to %s: %w", number, addr, err)
+	}
+	event := syscall.EpollEvent{Events: syscall.EPOLLIN, Fd: int32(number)}
+	if err := syscall.EpollCtl(p.fd, syscall.EPOLL_CTL_ADD, c.fd, &event); err != nil {
+		c.close()
+		return nil, os.NewSyscallError("epoll_ctl", err)
+	}
+	return c, nil
+}
+
+// watchWrites starts or stops reporting that the kernel has room for more bytes.
+func (p *poller) watchWrites(c *conn, number int, watch bool) error {
+	event := syscall.EpollEvent{Events: syscall.EPOLLIN, Fd: int32(number)}
+	if watch {
+		event.Events |= syscall.EPOLLOUT
+	}
+	return os.NewSyscallError("epoll_ctl", syscall.EpollCtl(p.fd, syscall.EPOLL_CTL_MOD, c.fd, &event))
+}
+
+// wait waits for events, but not longer than limit. It returns no events at the end of that time,
+// and after a signal.
+func (p *poller) wait(limit time.Duration) ([]syscall.EpollEvent, error) {
+	const epollPwait2 = 441 // since Linux 5.11, the same number on all architectures; epoll_wait counts in milliseconds
+	timeout := syscall.NsecToTimespec(int64(max(limit, 0)))
+	n, _, e := syscall.Syscall6(epollPwait2, uintptr(p.fd), uintptr(unsafe.Pointer(&p.events[0])), uintptr(len(p.events)),
+		uintptr(unsafe.Pointer(&timeout)), 0, 0)
+	if e != 0 && e != syscall.EINTR {
+		return nil, os.NewSyscallError("epoll_pwait2", e)
+	}
+	if e != 0 {
+		n = 0
+	}
+	return p.events[:n], nil
+}
+
+func (p *poller) close() {
+	if p.events != nil {
+		_ = syscall.Close(p.fd)
+	}
+}
+
+// dialConn connects to an IPv4 address with a port.
+func dialConn(addr string) (*conn, error) {
+	to, err := netip.ParseAddrPort(addr)
+	if err != nil {
+		return nil, err
+	}
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, os.NewSyscallError("socket", err)
+	}
+	c := &conn{fd: fd, rest: -1}
+	err = errors.Join(
+		os.NewSyscallError("connect", syscall.Connect(fd, &syscall.SockaddrInet4{Port: int(to.Port()), Addr: to.Addr().As4()})),
+		os.NewSyscallError("TCP_NODELAY", syscall.SetsockoptInt(fd, syscall.IPPROTO_TCP, syscall.TCP_NODELAY, 1)),
+		os.NewSyscallError("non-blocking", syscall.SetNonblock(fd, true)),
+	)
+	if err != nil {
+		c.close()
+		return nil, err
+	}
+	return c, nil
+}

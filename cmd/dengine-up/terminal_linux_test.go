@@ -1,0 +1,77 @@
+package main_test
+
+import (
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/dengine/dengine/test/harness"
+	"golang.org/x/sys/unix"
+)
+
+// terminal returns a pseudo terminal, and everything that is written to it.
+func terminal(t *testing.T) (tty *os.File, shown *harness.Buffer) {
+	t.Helper()
+	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
+	if err != nil {
+		harness.Skip(t, "no pseudo terminals here: ", err)
+	}
+	t.Cleanup(func() { master.Close() })
+	if err := unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0); err != nil {
+		t.Fatal(err)
+	}
+	n, err := unix.IoctlGetInt(int(master.Fd()), unix.TIOCGPTN)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tty, err = os.OpenFile("/dev/pts/"+strconv.Itoa(n), os.O_RDWR|syscall.O_NOCTTY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { tty.Close() })
+	shown = &harness.Buffer{}
+	go func() {
+		b := make([]byte, 4096)
+		for n, err := master.Read(b); err == nil; n, err = master.Read(b) {
+			shown.Write(b[:n])
+		}
+	}()
+	return tty, shown
+}
+
+// On a terminal, the status has colours, and each one overwrites the previous one.
+func TestTerminal(t *testing.T) {
+	t.Parallel()
+	p := harness.Up(t)
+	p.Ask("kill", "n2")
+	const red, home = "\x1b[31m", "\x1b[H"
+	for _, tt := range []struct {
+		env     string
+		colours bool
+	}{{"NO_COLOR=", true}, {"NO_COLOR=1", false}} {
+		tty, shown := terminal(t)
+		watch := p.Command("status", "--watch")
+		watch.Env = append(watch.Env, "TERM=xterm", tt.env)
+		watch.Stdout = tty
+		if err := watch.Start(); err != nil {
+			t.Fatal(err)
+		}
+		harness.Until(t, "the status twice", func() bool { return strings.Count(shown.String(), "NAME ") >= 2 })
+		watch.Process.Signal(os.Interrupt)
+		if err := watch.Wait(); err != nil {
+			t.Error(err)
+		}
+		text := shown.String()
+		if got := strings.Contains(text, red+"n2"); got != tt.colours {
+			t.Errorf("%s: got colours %t, want %t\n%q", tt.env, got, tt.colours, text)
+		}
+		if strings.Count(text, "\x1b[2J") != 1 || strings.Count(text, home) < 2 {
+			t.Errorf("it does not overwrite the previous status: %q", text)
+		}
+	}
+	if out, _, _ := p.Ask("status"); strings.Contains(out, "\x1b") {
+		t.Errorf("without a terminal: got %q, want no escape sequences", out)
+	}
+}

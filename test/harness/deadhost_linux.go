@@ -1,0 +1,87 @@
+package harness
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+)
+
+// silenceSockets waits until the program has stopped, and then silences copies of its TCP sockets.
+func (p *Process) silenceSockets() error {
+	pid := p.PID()
+	var info unix.Siginfo
+	if err := unix.Waitid(unix.P_PID, pid, &info, unix.WSTOPPED|unix.WNOWAIT, nil); err != nil {
+		return fmt.Errorf("wait until it stops: %w", err)
+	}
+	files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
+	if err != nil {
+		return err
+	}
+	process, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return fmt.Errorf("open the process: %w", err)
+	}
+	defer unix.Close(process)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, file := range files {
+		number, _ := strconv.Atoi(file.Name()) // the directory has only numbers
+		fd, err := unix.PidfdGetfd(process, number, 0)
+		if err != nil {
+			return fmt.Errorf("copy descriptor %d: %w", number, err)
+		}
+		protocol, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL) // 0 for other files
+		if protocol != unix.IPPROTO_TCP && protocol != unix.IPPROTO_MPTCP {
+			unix.Close(fd)
+			continue
+		}
+		p.silenced = append(p.silenced, fd)
+		if protocol == unix.IPPROTO_MPTCP {
+			err = p.replaceListener(fd)
+		} else {
+			err = silence(fd)
+		}
+		if err != nil {
+			return fmt.Errorf("descriptor %d: %w", number, err)
+		}
+	}
+	return nil
+}
+
+// replaceListener puts a silent TCP socket in the place of a listener for Multipath TCP. Go creates
+// such listeners by default, and they lack the options of silence. The caller holds the lock.
+func (p *Process) replaceListener(old int) error {
+	addr, err := unix.Getsockname(old)
+	if err != nil {
+		return err
+	}
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	p.silenced = append(p.silenced, fd)
+	if err := errors.Join(silence(fd), unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)); err != nil {
+		return err
+	}
+	if err := unix.Shutdown(old, unix.SHUT_RDWR); err != nil {
+		return fmt.Errorf("stop listening: %w", err)
+	}
+	if err := unix.Bind(fd, addr); err != nil {
+		return fmt.Errorf("bind: %w", err)
+	}
+	return unix.Listen(fd, 1)
+}
+
+// silence makes a TCP socket drop all packets, never time out, and reset its connection at the end.
+func silence(fd int) error {
+	const highestTTL = 255 // packets are sent with 64; unlike a socket filter, this limit needs no root
+	return errors.Join(
+		unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MINTTL, highestTTL),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 0),
+		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 0),
+		unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1}),
+	)
+}
