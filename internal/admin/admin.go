@@ -24,9 +24,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"path/filepath"
-	"runtime"
-	"syscall"
 
 	"github.com/dengine/dengine/internal/protocol"
 )
@@ -184,53 +181,4 @@ func (c *Client) send(ctx context.Context, method, path string) (*http.Response,
 		rejection.Message = c.target + " requires TLS; add --certs with the directory that contains ca.crt"
 	}
 	return nil, rejection
-}
-
-// Listen opens a socket in a data directory. Only the owner of the directory can connect to the
-// socket. Closing the listener does not remove the file.
-func Listen(directory, name string) (net.Listener, error) {
-	dir, err := os.Open(directory)
-	if err != nil {
-		return nil, err
-	}
-	defer dir.Close()
-	path := filepath.Join(directory, name)
-	// The previous run has left its socket.
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
-	}
-	ln, err := net.Listen("unix", socketPath(dir, name))
-	if err != nil {
-		return nil, fmt.Errorf("open the socket %s: %w", path, err)
-	}
-	ln.(*net.UnixListener).SetUnlinkOnClose(false) // the name below /proc no longer works then
-	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, errors.Join(err, ln.Close())
-	}
-	return ln, nil
-}
-
-// Dial connects to a socket in a data directory.
-func Dial(ctx context.Context, directory, name string) (net.Conn, error) {
-	dir, err := os.Open(directory)
-	if err != nil {
-		return nil, err
-	}
-	defer dir.Close()
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", socketPath(dir, name))
-	if errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED) {
-		return nil, errNotRunning
-	}
-	return conn, err
-}
-
-var errNotRunning = errors.New("no node is running with this data directory")
-
-// socketPath returns a path for a socket in an open directory. Linux allows only 107 bytes
-// for the path of a socket, and macOS 103. On Linux, the path is short for every directory.
-func socketPath(dir *os.File, name string) string {
-	if runtime.GOOS != "linux" {
-		return filepath.Join(dir.Name(), name)
-	}
-	return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), name)
 }
