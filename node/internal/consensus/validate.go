@@ -49,7 +49,7 @@ func (c Config) Validate() error {
 
 func (c Config) validateNames() error {
 	if c.ID == "" {
-		return errors.New("id is missing; set either cluster, or id and initial-cluster")
+		return errors.New("id is missing; set either cluster, or id and initial-cluster; for a single node, use --cluster localhost --data-dir data")
 	}
 	if err := input.CheckName(c.ID); err != nil {
 		return fmt.Errorf("id: %w", err)

@@ -39,6 +39,12 @@ func (s *sink) Accept(name string, level hclog.Level, msg string, args ...any) {
 		"heartbeat timeout reached, starting election", "entering candidate state",
 		"pre-vote campaign failed, waiting for election timeout", "Election timeout reached, restarting election":
 		zapLevel = zap.DebugLevel
+	case "appendEntries rejected, sending older logs": // routine whenever a follower catches up
+		zapLevel = zap.InfoLevel
+	case "failed to get previous log":
+		if strings.Contains(fmt.Sprint(args...), raft.ErrLogNotFound.Error()) { // likewise
+			zapLevel = zap.InfoLevel
+		}
 	case "failed to decode incoming command":
 		if strings.Contains(fmt.Sprint(args...), raft.ErrTransportShutdown.Error()) { // this node is stopping
 			zapLevel = zap.DebugLevel
