@@ -5,11 +5,14 @@
 BIN := bin
 GO  ?= go
 
-.PHONY: help build up down test test-slow test-all race race-short sim fuzz reference lint failover hostile restart steady soak chaos chaos-broken compare upgrade bench patroni redraw dist
+.PHONY: help build install up down test test-slow test-all race race-short sim fuzz reference lint failover hostile restart steady soak chaos chaos-broken compare upgrade bench patroni redraw dist
 
 build: ## build the three programs into bin/
 	@[ -e $(BIN)/dengine-up ] || echo "Compiling dengine. The first build takes about a minute."
 	@$(GO) build -o $(BIN)/ ./cmd/...
+
+install: ## install the three programs into GOBIN (~/go/bin by default)
+	$(GO) install ./cmd/...
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-18s%s\n", $$1, $$2 }' Makefile

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"time"
 
 	"github.com/dengine/dengine/internal/load/noretry"
@@ -32,15 +33,26 @@ var ErrNoWrites = errors.New("the cluster is not accepting writes")
 // n2, …, lb, leader or follower. The partition, slow and heal actions take several nodes and
 // require a cluster started with Config.Faults. If no name is given, add uses the lowest free name
 // and heal applies to every node. delay is the time that slow adds to each round trip. The down
-// action stops the whole cluster.
+// action stops the whole cluster, and succeeds if it is not running. The start action also accepts
+// several names, or "all".
 func SendCommand(ctx context.Context, cfg Config, out io.Writer, command string, names []string, delay time.Duration) error {
-	return cfg.withClient(ctx, func(c *control.Client) error {
-		message, err := c.Send(ctx, command, names, delay)
-		if err != nil {
+	var message string
+	client, err := cfg.client(ctx)
+	if err == nil {
+		message, err = client.Send(ctx, command, names, delay)
+	}
+
+	if command == "down" && errors.Is(err, control.ErrNotRunning) {
+		// Another user's cluster is invisible to us, so don't claim that it has stopped.
+		if _, err := os.ReadDir(cfg.DataDir); errors.Is(err, os.ErrPermission) {
 			return err
 		}
-		return cfg.writeMessage(out, message)
-	})
+		return cfg.writeMessage(out, fmt.Sprintf("nothing to stop: %v with %s%s", err, cfg.selection(), describeRunning(ctx)))
+	}
+	if err != nil {
+		return cfg.explain(ctx, err)
+	}
+	return cfg.writeMessage(out, message)
 }
 
 func (c Config) writeMessage(out io.Writer, message string) error {
@@ -60,7 +72,7 @@ func Wait(ctx context.Context, cfg Config, out io.Writer, limit time.Duration) e
 	missing := errors.New("no response")
 	for {
 		var s report.Status
-		client, err := cfg.client()
+		client, err := cfg.client(waiting)
 		if err == nil {
 			s, err = client.Status(waiting)
 		}

@@ -20,8 +20,8 @@ func TestInvalidConfig(t *testing.T) {
 		{func(c *Config) { c.Nodes = 4 }, "4 nodes"},
 		{func(c *Config) { c.Nodes = 9 }, "9 nodes: must be 1, 3, 5 or 7"},
 		{func(c *Config) { c.Nodes = -1 }, "-1 nodes"},
-		{func(c *Config) { c.PortOffset = -1 }, "port offset -1"},
-		{func(c *Config) { c.PortOffset = plan.MaxPortOffset + 1 }, "must be between 0 and"},
+		{func(c *Config) { c.PortOffset = new(-1) }, "port offset -1"},
+		{func(c *Config) { c.PortOffset = new(plan.MaxPortOffset + 1) }, "must be between 0 and"},
 		{func(c *Config) { c.Wait = 0 }, "wait 0s"},
 		{func(c *Config) { c.Grace = 0 }, "grace 0s"},
 		{func(c *Config) { c.Balancer = "nginx" }, `balancer "nginx"`},
@@ -77,5 +77,21 @@ func TestShell(t *testing.T) {
 		if got := plan.QuoteShell(in); got != want {
 			t.Errorf("%q: %s, want %s", in, got, want)
 		}
+	}
+}
+
+func TestFaultsReportMissingLoopbackAlias(t *testing.T) {
+	t.Parallel()
+	p := plan.Plan{
+		Options: plan.Options{Faults: true},
+		Nodes:   []plan.Node{{Listen: plan.Ports{HTTP: "192.0.2.1:8081"}}},
+	}
+
+	err := DefaultConfig().checkPorts(p, nil)
+	if err == nil {
+		t.Fatal("checkPorts succeeded, want an error")
+	}
+	if want := "ifconfig lo0 alias 192.0.2.1"; !strings.Contains(err.Error(), want) {
+		t.Errorf("error = %q, want it to contain %q", err, want)
 	}
 }

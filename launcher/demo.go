@@ -87,7 +87,7 @@ func demo(ctx context.Context, cfg Config, p load.Profile, kills int, out io.Wri
 	}
 	cfg.DataDir = s.Dir
 	encryption, err := clientTLS(s.Certs, "")
-	client, findErr := cfg.client()
+	client, findErr := cfg.client(ctx)
 	err = errors.Join(err, findErr)
 	if err == nil {
 		clients := load.Start(s.API(), encryption, p)

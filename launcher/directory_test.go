@@ -43,7 +43,7 @@ func TestDataDirectoryRemembers(t *testing.T) {
 	c.waitEnd()
 	for change, says := range map[*launcher.Config]string{
 		{Nodes: 3, PortOffset: c.cfg.PortOffset}: "contains a cluster of 5 nodes, not 3",
-		{PortOffset: c.cfg.PortOffset + 1}:       "contains a cluster with --port-offset " + itoa(c.cfg.PortOffset),
+		{PortOffset: new(*c.cfg.PortOffset + 1)}: "contains a cluster with --port-offset " + itoa(*c.cfg.PortOffset),
 	} {
 		cfg := c.cfg
 		cfg.Nodes, cfg.PortOffset = change.Nodes, change.PortOffset
@@ -144,7 +144,7 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
 	cfg.DataDir = filepath.Join(filepath.Dir(cfg.Socket), "data")
-	l, err := net.Listen("tcp", "127.0.0.1:"+itoa(8081+cfg.PortOffset))
+	l, err := net.Listen("tcp", "127.0.0.1:"+itoa(8081+*cfg.PortOffset))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,7 +156,7 @@ func TestRefusedStartIsNotRemembered(t *testing.T) {
 		t.Errorf("the directory remembers the failed start (%v)", err)
 	}
 	// If the directory already has a cluster, the error does not suggest other ports.
-	memory := fmt.Sprintf(`{"names":["n1","n2","n3"],"port_offset":%d}`, cfg.PortOffset)
+	memory := fmt.Sprintf(`{"names":["n1","n2","n3"],"port_offset":%d}`, *cfg.PortOffset)
 	if err := os.WriteFile(filepath.Join(cfg.DataDir, "dengine-up.json"), []byte(memory), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -7,42 +7,81 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/dengine/dengine/internal/files/filelock"
+	"github.com/dengine/dengine/internal/files/sockdir"
 	"github.com/dengine/dengine/launcher/internal/control"
 	"github.com/dengine/dengine/launcher/internal/plan"
-	"github.com/dengine/dengine/launcher/internal/process"
+	"github.com/dengine/dengine/launcher/internal/report"
 )
 
 // listTimeout limits the time for a list of running clusters. A cluster that has just been started
 // may not answer yet.
 const listTimeout = 10 * time.Second
 
-var errSeveral = errors.New("several clusters are running")
+var (
+	errSeveral  = errors.New("several clusters are running")
+	errMismatch = errors.New("these flags do not select the same cluster")
+)
 
-// client returns a client for the running cluster that Socket, DataDir or PortOffset select. If
-// none of them is set, that is the only running cluster of the user.
-func (c Config) client() (*control.Client, error) {
-	if c.Socket != "" {
-		return control.NewClient(c.Socket), nil
+// client returns a client for the running cluster that matches all of Socket, DataDir and
+// PortOffset. If none of them is set, the user must have exactly one running cluster.
+func (c Config) client(ctx context.Context) (*control.Client, error) {
+	var found []string
+	switch {
+	case c.Socket != "":
+		found = []string{c.Socket}
+	case c.DataDir != "":
+		found = findByDir(ctx, c.DataDir)
+	case c.PortOffset != nil:
+		found = control.FindByOffset(*c.PortOffset)
+	default:
+		found = control.FindAll()
 	}
-	switch found := control.Find(c.DataDir, c.PortOffset); len(found) {
-	case 0:
+	if len(found) == 0 {
 		return nil, control.ErrNotRunning
-	case 1:
-		return control.NewClient(found[0]), nil
 	}
-	return nil, errSeveral
+	if len(found) > 1 {
+		return nil, errSeveral
+	}
+
+	client := control.NewClient(found[0])
+	socket := client.Socket()
+	wrongOffset := c.PortOffset != nil && !control.HasOffset(socket, *c.PortOffset)
+	wrongDir := c.Socket != "" && c.DataDir != "" && !slices.Contains(findByDir(ctx, c.DataDir), socket)
+	if !wrongOffset && !wrongDir {
+		return client, nil
+	}
+	if !client.IsRunning() {
+		return nil, control.ErrNotRunning
+	}
+	return nil, errMismatch
+}
+
+// findByDir is like control.FindByDir but also finds a cluster whose directory has been deleted.
+func findByDir(ctx context.Context, dir string) []string {
+	if found := control.FindByDir(dir); len(found) > 0 {
+		return found
+	}
+
+	var found []string
+	for _, r := range listRunning(ctx) {
+		if r.err == nil && sockdir.Canonical(r.status.Dir) == sockdir.Canonical(dir) {
+			found = append(found, r.socket)
+		}
+	}
+	return found
 }
 
 // withClient calls command with a client for the selected cluster. Its errors say what the user can
 // do.
 func (c Config) withClient(ctx context.Context, command func(*control.Client) error) error {
-	client, err := c.client()
+	client, err := c.client(ctx)
 	if err == nil {
 		err = command(client)
 	}
@@ -56,47 +95,90 @@ func (c Config) explain(ctx context.Context, err error) error {
 		return fmt.Errorf("interrupted; the command may still take effect; check with: %s status", c.command())
 	case errors.Is(err, errSeveral):
 		err = fmt.Errorf("%w; select one with the flag shown below", err)
+	case errors.Is(err, errMismatch):
+		err = fmt.Errorf("%s: %w; specify only one of them", c.selection(), err)
 	case errors.Is(err, control.ErrNotRunning):
-		flags := c.flags()
-		selection := cmp.Or(plan.QuoteShell(flags...), "user id "+strconv.Itoa(os.Getuid()))
-		err = fmt.Errorf("%w with %s; start one with: %s", err, selection, c.commandLine(flags))
-	case errors.Is(err, filelock.ErrLocked):
-		o := plan.Options{BalancerKind: c.Balancer, LogLevel: c.LogLevel, Faults: c.Faults}
-		other := cmp.Or(process.FreeOffset(o, c.Nodes), "another --port-offset")
-		err = fmt.Errorf("%w; stop the running cluster with the down command, or start another one with %s and its own --data-dir and --socket",
-			err, other)
+		err = fmt.Errorf("%w with %s; start one with: %s", err, c.selection(), c.commandLine(c.flags()))
 	default:
 		return err
 	}
 	return fmt.Errorf("%w%s", err, describeRunning(ctx))
 }
 
-// describeRunning describes the running clusters of the user. Each line starts with the flag that
-// selects the cluster.
-func describeRunning(ctx context.Context) string {
+// explainLocked suggests a command if err means that another cluster has the ports, the data
+// directory or the socket link. dirUsable says whether that command can keep its --data-dir.
+func (c Config) explainLocked(ctx context.Context, err error, o plan.Options, dirUsable bool) error {
+	if !errors.Is(err, filelock.ErrLocked) {
+		return err
+	}
+
+	other := "another one"
+	var omit []string
+	if !dirUsable {
+		other = "a separate, temporary one"
+		omit = append(omit, "data-dir")
+	}
+	if c.Socket != "" && control.NewClient(c.Socket).IsRunning() {
+		omit = append(omit, "socket")
+	}
+	return fmt.Errorf("%w; stop the running cluster with the down command, or start %s:\n  %s%s",
+		err, other, c.commandOnFreePorts(o, omit...), describeRunning(ctx))
+}
+
+// runningCluster is a cluster's response to a status request.
+type runningCluster struct {
+	socket string
+	status report.Status
+	err    error
+}
+
+// listRunning queries the user's clusters concurrently, so that a hung one cannot hide the others.
+func listRunning(ctx context.Context) []runningCluster {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	sockets := control.Find("", 0)
-	texts := make([]string, len(sockets))
-	var asking sync.WaitGroup
+
+	sockets := control.FindAll()
+	clusters := make([]runningCluster, len(sockets))
+	var wg sync.WaitGroup
 	for i, socket := range sockets {
-		asking.Go(func() { // a cluster that hangs must not use up the time of the others
-			s, err := control.NewClient(socket).Status(ctx)
-			if err != nil {
-				texts[i] = fmt.Sprintf("\n  --socket %s  %v", socket, err)
-			} else {
-				texts[i] = fmt.Sprintf("\n  %s  ports %s  since %s  pid %d",
-					plan.QuoteShell("--data-dir", s.Dir), strings.Join(s.Ports(), " "),
-					s.Started.Local().Format(time.DateTime), s.PID)
-			}
+		wg.Go(func() {
+			status, err := control.NewClient(socket).Status(ctx)
+			clusters[i] = runningCluster{socket, status, err}
 		})
 	}
-	asking.Wait()
-	lines := strings.Join(texts, "")
-	if lines != "" {
-		lines = "\nyour running clusters:" + lines
+	wg.Wait()
+	return clusters
+}
+
+// describeRunning lists the user's running clusters, each with a flag that selects it.
+func describeRunning(ctx context.Context) string {
+	clusters := listRunning(ctx)
+	if len(clusters) == 0 {
+		return ""
 	}
-	return lines
+
+	text := "\nyour running clusters:"
+	for _, r := range clusters {
+		selector := plan.QuoteShell("--socket", r.socket)
+		if r.err != nil {
+			text += fmt.Sprintf("\n  %s  %v", selector, r.err)
+			continue
+		}
+
+		// If the directory was deleted, its path may now belong to another cluster.
+		s := r.status
+		if slices.Contains(control.FindByDir(s.Dir), r.socket) {
+			selector = plan.QuoteShell("--data-dir", s.Dir)
+		}
+		text += fmt.Sprintf("\n  %s  ports %s  since %s  pid %d",
+			selector, strings.Join(s.Ports(), " "), s.Started.Local().Format(time.DateTime), s.PID)
+	}
+	return text
+}
+
+// selection describes how the cluster was selected, for use in messages.
+func (c Config) selection() string {
+	return cmp.Or(plan.QuoteShell(c.flags()...), "user id "+strconv.Itoa(os.Getuid()))
 }
 
 // command returns how the user calls dengine-up for this cluster, for the commands in the output.
@@ -119,8 +201,8 @@ func (c Config) flags() (flags []string) {
 			flags = append(flags, f[0], path)
 		}
 	}
-	if c.PortOffset != 0 {
-		flags = append(flags, "--port-offset", strconv.Itoa(c.PortOffset))
+	if c.PortOffset != nil {
+		flags = append(flags, "--port-offset", strconv.Itoa(*c.PortOffset))
 	}
 	return flags
 }

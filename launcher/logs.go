@@ -4,15 +4,20 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math"
+	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/dengine/dengine/launcher/internal/control"
+	"github.com/dengine/dengine/launcher/internal/plan"
 	"github.com/dengine/dengine/launcher/internal/process"
+	"github.com/dengine/dengine/launcher/internal/report"
 )
 
 // logInterval is how often Logs looks for new lines.
@@ -20,55 +25,102 @@ const logInterval = 100 * time.Millisecond
 
 // Logs writes the most recent output of the named process, or of all processes if name is empty. If
 // follow is set, it keeps writing new lines until the cluster stops or ctx is done, neither of
-// which is an error.
+// which is an error. The cluster does not have to be running if cfg.DataDir is set.
 func Logs(ctx context.Context, cfg Config, out io.Writer, name string, lines int, follow bool) error {
-	return cfg.withClient(ctx, func(c *control.Client) error {
-		s, err := c.Status(ctx)
+	src, err := cfg.findLogs(ctx)
+	if err != nil {
+		return cfg.explain(ctx, err)
+	}
+
+	names := src.names
+	if name == "leader" {
+		name = cmp.Or(src.leader, name)
+	}
+	switch {
+	case slices.Contains(names, name):
+		names = []string{name}
+	case name == "leader":
+		return fmt.Errorf("there is no leader; specify one of %s", strings.Join(names, ", "))
+	case name != "":
+		return fmt.Errorf("unknown process %q: must be one of %s, leader", name, strings.Join(names, ", "))
+	}
+
+	var logs []processLog
+	for _, name := range names {
+		log, err := process.OpenLog(logPath(src.dir, name), 0)
 		if err != nil {
 			return err
 		}
-		if name == "leader" {
-			name = cmp.Or(s.Leader, name)
-		}
-		var names []string
-		var logs []processLog
-		for _, p := range s.Processes() {
-			names = append(names, p.Name)
-			if name != "" && name != p.Name {
-				continue
-			}
-			// The directory may have been moved since the process was started.
-			log, err := process.OpenLog(filepath.Join(s.Dir, "logs", filepath.Base(p.Log)), 0)
-			if err != nil {
-				return err
-			}
-			defer log.Close()
-			logs = append(logs, processLog{log, p.Name})
-		}
-		if logs == nil {
-			return fmt.Errorf("unknown process %q: must be one of %s, leader", name, strings.Join(names, ", "))
-		}
-		for limit := lines; ; limit = math.MaxInt {
-			isLast := !follow || !c.IsRunning()
-			for _, log := range logs {
-				lines := log.file.Next()
-				for _, line := range lines[max(0, len(lines)-limit):] {
-					if err := cfg.writeLine(out, log.process, line, len(logs) > 1); err != nil {
-						return err
-					}
+		defer log.Close()
+		logs = append(logs, processLog{log, name})
+	}
+
+	for limit := lines; ; limit = math.MaxInt {
+		last := !follow || src.client == nil || !src.client.IsRunning()
+		for _, log := range logs {
+			lines := log.file.Next()
+			for _, line := range lines[max(0, len(lines)-limit):] {
+				if err := cfg.writeLine(out, log.process, line, len(logs) > 1); err != nil {
+					return err
 				}
 			}
-			if isLast {
-				return nil
-			}
-			select {
-			case <-time.After(logInterval):
-			case <-ctx.Done():
-				return nil
-			}
 		}
-	})
+		if last {
+			return nil
+		}
+
+		select {
+		case <-time.After(logInterval):
+		case <-ctx.Done():
+			return nil
+		}
+	}
 }
+
+// logSource describes where a cluster's logs are.
+type logSource struct {
+	dir    string
+	names  []string
+	leader string
+	client *control.Client // nil if the cluster is not running
+}
+
+// findLogs locates the logs of the selected cluster, whether or not it is running.
+func (c Config) findLogs(ctx context.Context) (logSource, error) {
+	client, err := c.client(ctx)
+	if errors.Is(err, control.ErrNotRunning) && c.DataDir != "" {
+		return findSavedLogs(c.DataDir)
+	}
+	if err != nil {
+		return logSource{}, err
+	}
+
+	s, err := client.Status(ctx)
+	if err != nil {
+		return logSource{}, err
+	}
+	src := logSource{dir: s.Dir, leader: s.Leader, client: client}
+	for _, p := range s.Processes() {
+		src.names = append(src.names, p.Name)
+	}
+	return src, nil
+}
+
+// findSavedLogs locates the logs that a stopped cluster left in dir.
+func findSavedLogs(dir string) (logSource, error) {
+	src := logSource{dir: dir}
+	for _, name := range append(plan.GrowNames(nil, plan.MaxNodes), plan.BalancerName) {
+		if _, err := os.Stat(logPath(dir, name)); err == nil {
+			src.names = append(src.names, name)
+		}
+	}
+	if len(src.names) == 0 {
+		return src, control.ErrNotRunning
+	}
+	return src, nil
+}
+
+func logPath(dir, name string) string { return filepath.Join(dir, "logs", name+".log") }
 
 type processLog struct {
 	file    *process.Log
@@ -84,9 +136,9 @@ func (c Config) writeLine(out io.Writer, process, line string, named bool) (err 
 			Line    string `json:"line"`
 		}{process, line})
 	case named:
-		_, err = fmt.Fprintf(out, "%s | %s\n", process, line)
+		_, err = fmt.Fprintf(out, "%s | %s\n", process, report.FormatLogLine(line))
 	default:
-		_, err = fmt.Fprintln(out, line)
+		_, err = fmt.Fprintln(out, report.FormatLogLine(line))
 	}
 	return err
 }

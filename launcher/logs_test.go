@@ -20,7 +20,7 @@ func TestLogs(t *testing.T) {
 	if err := launcher.Logs(t.Context(), plain, &b, "n2", 5, false); err != nil {
 		t.Fatal(err)
 	}
-	if got := b.String(); strings.Count(got, "\n") != 5 || strings.Count(got, `"node":"n2"`) != 5 {
+	if got := b.String(); strings.Count(got, "\n") != 5 || strings.Count(got, `node="n2"`) != 5 {
 		t.Errorf("logs of n2: got %q, want 5 lines of n2", got)
 	}
 	b.Reset()
@@ -51,7 +51,7 @@ func TestLogs(t *testing.T) {
 	go func() { done <- launcher.Logs(ctx, plain, followed, "n2", 1, true) }()
 	harness.Until(t, "the last line", func() bool { return strings.Count(followed.String(), "\n") > 0 })
 	c.do("restart", "n2")
-	harness.Until(t, "the lines of the new process", func() bool { return strings.Contains(followed.String(), `"msg":"node is up"`) })
+	harness.Until(t, "the lines of the new process", func() bool { return strings.Contains(followed.String(), "node is up") })
 	cancel()
 	if err := <-done; err != nil {
 		t.Errorf("after the end of the context: got %v, want no error", err)

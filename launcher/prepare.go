@@ -13,14 +13,13 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 	"github.com/dengine/dengine/launcher/internal/clusterdir"
 	"github.com/dengine/dengine/launcher/internal/plan"
-	"github.com/dengine/dengine/launcher/internal/process"
 	"go.uber.org/zap"
 )
 
 // prepare plans the cluster, checks that its ports are free, and makes its directories. It also
 // returns the names of the nodes that the cluster in the data directory does not have yet.
 func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Dir, log *zap.Logger) (p plan.Plan, added []string, err error) {
-	names, added, err := dir.Nodes(cfg.Nodes, cfg.PortOffset)
+	names, added, err := dir.Nodes(cfg.Nodes, o.PortOffset)
 	if err != nil {
 		return p, nil, err
 	}
@@ -28,15 +27,8 @@ func prepare(ctx context.Context, cfg Config, o plan.Options, dir *clusterdir.Di
 	if err != nil {
 		return p, nil, err
 	}
-	if conflict := process.CheckPorts(p.Addresses("", true)); conflict != nil {
-		conflict.Hint = "Stop the processes that are using them"
-		if dir.HasCluster() {
-			conflict.Hint += ": the cluster in " + dir.Path + " cannot use other ports"
-		} else if free := process.FreeOffset(o, cfg.Nodes); free != "" {
-			conflict.Hint += ", or use other ports: " + free + " is free now"
-		}
-		conflict.Hint += "."
-		return p, nil, conflict
+	if err := cfg.checkPorts(p, dir); err != nil {
+		return p, nil, err
 	}
 	for _, name := range added { // a removed node of the same name may have left a directory
 		old, err := clusterdir.SetAside(p.Node(name).DataDir, time.Now())

@@ -46,11 +46,14 @@ func Run(ctx context.Context, cfg Config, out io.Writer, log *zap.Logger) (err e
 
 	dir, err := clusterdir.Open(cfg.DataDir, cfg.TempDir, log)
 	if err != nil {
-		return cfg.explain(ctx, err)
+		return cfg.explainLocked(ctx, err, options, false)
 	}
-	socket, err := control.Listen(dir.Path, cfg.PortOffset, cfg.Socket)
+	if cfg.PortOffset == nil {
+		options.PortOffset = dir.PortOffset()
+	}
+	socket, err := control.Listen(dir.Path, options.PortOffset, cfg.Socket)
 	if err != nil {
-		return errors.Join(cfg.explain(ctx, err), dir.Close())
+		return errors.Join(cfg.explainLocked(ctx, err, options, !dir.HasCluster()), dir.Close())
 	}
 	var server *control.Server
 	defer func() {

@@ -191,7 +191,7 @@ func TestNodeThatDoesNotStart(t *testing.T) {
 		t.Fatalf("Run gives %v, want the node that exited and its last lines, with -bogus", err)
 	}
 	gone(t, cfg, nil)
-	if left := children(t, filepath.Join(harness.Programs(t), "dengine-node"), cfg.PortOffset); len(left) > 0 {
+	if left := children(t, filepath.Join(harness.Programs(t), "dengine-node"), *cfg.PortOffset); len(left) > 0 {
 		t.Errorf("processes %v are left", left)
 	}
 }
@@ -262,7 +262,7 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 	cfg := config(t)
 	var held []string
 	for _, base := range []int{8080, 8082, 9083, 10001} {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+cfg.PortOffset))
+		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", base+*cfg.PortOffset))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -280,7 +280,7 @@ func TestEveryPortConflictIsListed(t *testing.T) {
 			t.Errorf("conflict %d: %q and %q are not in:\n%v", i, want, me, err)
 		}
 	}
-	if !strings.Contains(err.Error(), "nothing was started") || !regexp.MustCompile(`or use other ports: --port-offset \d+ is free now\.$`).MatchString(err.Error()) {
+	if !strings.Contains(err.Error(), "nothing was started") || !regexp.MustCompile(`or use other ports:\n  dengine-up --port-offset \d+$`).MatchString(err.Error()) {
 		t.Errorf("Run gives %q, want it to say that nothing was started and to name a free offset", err)
 	}
 	gone(t, cfg, nil)

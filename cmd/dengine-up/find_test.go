@@ -124,7 +124,7 @@ func TestCommandsReachTheRightCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{"copy", long, "link"} {
-		if out := u.fails("no dengine-up is running with --data-dir "+path(dir), "--data-dir", dir, "down"); !strings.Contains(out, "--data-dir "+path("moved")+" ") {
+		if out := u.fails("no dengine-up is running with --data-dir "+path(dir), "--data-dir", dir, "kill", "lb"); !strings.Contains(out, "--data-dir "+path("moved")+" ") {
 			t.Errorf("it does not list the running cluster: %s", out)
 		}
 	}
@@ -160,9 +160,9 @@ func TestCommandsOfSeveralClusters(t *testing.T) {
 	other, root := newUser(t), u
 	root.uid = 0
 	dir := filepath.Join(u.dir, "my data")
-	other.fails("no dengine-up is running with user id", "down")
-	other.fails("no dengine-up is running with --data-dir", "--data-dir", dir, "down")
-	other.fails("no dengine-up is running with --port-offset", "--port-offset", first, "down")
+	other.fails("no dengine-up is running with user id", "kill", "lb")
+	other.fails("permission denied", "--data-dir", dir, "down")
+	other.fails("no dengine-up is running with --port-offset", "--port-offset", first, "kill", "lb")
 	if out, _ := root.command("--port-offset", first, "down").CombinedOutput(); strings.Contains(string(out), u.dir) {
 		t.Errorf("root sees the clusters of another user: %s", out)
 	}
@@ -241,7 +241,7 @@ func TestSocketDirectoryOfAnotherUser(t *testing.T) {
 	if out, err := exec.Command("sh", "-c", "chmod 755 "+dir+" && chmod 666 "+dir+"/*").CombinedOutput(); err != nil {
 		t.Fatalf("chmod %s: %v\n%s", dir, err, out)
 	}
-	for _, command := range []string{"down", "status"} {
+	for _, command := range []string{"logs", "status"} {
 		u.fails("no dengine-up is running with user id", command)
 	}
 	u.fails("socket directory "+dir+": must be owned by you", "--data-dir", "data")

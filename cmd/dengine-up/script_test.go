@@ -117,8 +117,8 @@ func TestDetachedStartThatIsEnded(t *testing.T) {
 		starting <- code
 	}()
 	harness.Until(t, "a cluster that can be ended", func() bool {
-		_, _, code := p.Ask("down")
-		return code == 0
+		out, _, _ := p.Ask("down")
+		return out == "cluster stopped\n"
 	})
 	if code := <-starting; code != 1 {
 		t.Errorf("detached start that is ended: got exit %d, want exit 1", code)

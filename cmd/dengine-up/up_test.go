@@ -114,9 +114,9 @@ func TestDown(t *testing.T) {
 	if code := p.Wait(); code != 0 {
 		t.Errorf("dengine-up after down: got exit %d, want exit 0", code)
 	}
-	_, errs, code := p.Ask("down")
+	_, errs, code := p.Ask("status")
 	if want := fmt.Sprintf("dengine-up: no dengine-up is running with --port-offset %d; start one with: %s --port-offset %[1]d\n", p.Offset, p.Path); code != 1 || !strings.HasPrefix(errs, want) {
-		t.Errorf("a second down: got exit %d, %q, want exit 1 and %q", code, errs, want)
+		t.Errorf("status after down: got exit %d, %q, want exit 1 and %q", code, errs, want)
 	}
 }
 
@@ -219,7 +219,7 @@ func TestStatusAndLogs(t *testing.T) {
 		out, _, code := p.Ask("status")
 		return code == 0 && strings.HasPrefix(out, "NAME ") && strings.Count(out, "  running  ") == 4 && strings.Contains(out, "3 of 3 voters running")
 	})
-	if out, _, code := p.Ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `"node":"n1"`) {
+	if out, _, code := p.Ask("logs", "n1", "-n", "1"); code != 0 || !strings.Contains(out, `node="n1"`) {
 		t.Errorf("logs: got exit %d, want exit 0 and a line of n1:\n%s", code, out)
 	}
 	watch := p.Command("status", "--watch")
@@ -290,7 +290,7 @@ func TestSecondStartAndStoppedProcess(t *testing.T) {
 	t.Parallel()
 	p := harness.Up(t)
 	_, errs, code := p.Ask()
-	if code != 1 || !regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, or start another one with --port-offset \d+ .*\nyour running clusters:\n`).MatchString(errs) {
+	if code != 1 || !regexp.MustCompile(`the ports are in use by another process; stop the running cluster with the down command, or start another one:\n  .*dengine-up.* --port-offset \d+\nyour running clusters:\n`).MatchString(errs) {
 		t.Errorf("a second one: got exit %d, %q, want exit 1, advice about the ports in use and the running clusters", code, errs)
 	}
 	p.Signal(syscall.SIGSTOP) // like Ctrl-Z
@@ -320,7 +320,7 @@ func TestClientsThatDisconnect(t *testing.T) {
 	if err := follow.Start(); err != nil {
 		t.Fatal(err)
 	}
-	harness.Until(t, "a line", func() bool { return strings.Contains(seen.String(), `"msg":"`) })
+	harness.Until(t, "a line", func() bool { return strings.Contains(seen.String(), " info ") })
 	follow.Process.Signal(os.Interrupt)
 	if err := follow.Wait(); err != nil {
 		t.Errorf("logs -f after Ctrl-C: got %v, want exit 0", err)
@@ -389,7 +389,7 @@ func TestInvalidCommandLines(t *testing.T) {
 		{[]string{"load", "--writers", "0"}, "0 writers: must be between 1"},
 		{[]string{"load", "--for", "-1s"}, "--for -1s: must not be negative"},
 		{[]string{"demo", "--json"}, "load --json"},
-		{[]string{"down", "--data-dir", "x"}, "no dengine-up is running with --data-dir "},
+		{[]string{"logs", "--data-dir", "x"}, "no dengine-up is running with --data-dir "},
 		{[]string{"--nodes", "5", "status"}, `--nodes does not apply to "status"`},
 		{[]string{"--lb-bin", "/nowhere/lb"}, "--lb-bin /nowhere/lb"},
 		{[]string{"--socket", "/"}, "--socket /: "},

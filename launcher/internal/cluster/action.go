@@ -33,7 +33,7 @@ var (
 )
 
 // RunAction does something to a process, and returns what was done once the effect is there. target
-// is the name of a process, leader or follower; network actions also take several names separated
+// is the name of a process, leader or follower; start and network actions take several names separated
 // by commas. The events that follow name the cause. delay is how much longer the action slow makes
 // each round trip.
 func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, delay time.Duration) (string, error) {
@@ -45,6 +45,9 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 	}
 	if slices.Contains(networkActions, action) {
 		return c.changeNetwork(cause, action, target, delay)
+	}
+	if action == "start" && (target == "all" || strings.Contains(target, ",")) {
+		return c.startSeveral(ctx, cause, target)
 	}
 	changesMembers := slices.Contains(memberActions, action)
 	p, _ := c.current()
@@ -61,6 +64,10 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 		if path := c.dir.Locate(); path != p.Dir {
 			return "", reject("moved", "the data directory was moved from %s to %s; stop the cluster with the down command and start it with --data-dir %s",
 				p.Dir, path, path)
+		}
+		// Another cluster may be using the path by now.
+		if c.dir.Deleted() {
+			return "", reject("deleted", "the data directory %s was deleted or replaced; stop the cluster with the down command", p.Dir)
 		}
 	}
 	if action == "add" {
@@ -107,6 +114,35 @@ func (c *Cluster) RunAction(ctx context.Context, cause, action, target string, d
 		return stopped + "\n" + started, err
 	}
 	return c.pause(ch, run, action == "pause")
+}
+
+// startSeveral starts the processes in target, which is "all" or a comma-separated list of names.
+// It skips those that are already running, and a failure does not keep the rest from starting.
+func (c *Cluster) startSeveral(ctx context.Context, cause, target string) (string, error) {
+	_, children := c.current()
+	if target != "all" {
+		children = nil
+		for name := range strings.SplitSeq(target, ",") {
+			ch, err := c.find("start", name)
+			if err != nil {
+				return "", err
+			}
+			children = append(children, ch)
+		}
+	}
+
+	var messages []string
+	var errs []error
+	for _, ch := range children {
+		if _, err := ch.Running(); err == nil {
+			messages = append(messages, ch.Name+" is already running")
+			continue
+		}
+		message, err := c.RunAction(ctx, cause, "start", ch.Name, 0)
+		messages = append(messages, message)
+		errs = append(errs, err)
+	}
+	return strings.Join(messages, "\n"), errors.Join(errs...)
 }
 
 // checkNotCanceled returns an error if an action must not begin any more, because it had to wait for

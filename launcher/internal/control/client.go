@@ -60,6 +60,9 @@ func (c *Client) Send(ctx context.Context, action string, names []string, delay 
 	return r.Message, err
 }
 
+// Socket returns the path of the control socket, even if the client was created from a link.
+func (c *Client) Socket() string { return c.socket }
+
 // IsRunning reports whether dengine-up listens on the socket.
 func (c *Client) IsRunning() bool { return accepts(c.socket) }
 

@@ -25,19 +25,8 @@ import (
 	"syscall"
 
 	"github.com/dengine/dengine/internal/files/filelock"
-	"github.com/dengine/dengine/launcher/internal/process"
+	"github.com/dengine/dengine/internal/files/sockdir"
 )
-
-// userDir returns the directory of a user's sockets. dengine's tests add a suffix, so that their
-// clusters and the user's own never see each other.
-func userDir(uid int) string {
-	return fmt.Sprintf("/tmp/dengine-%d%s", uid, os.Getenv("DENGINE_TEST_SOCKET_SUFFIX"))
-}
-
-func directoryName(dir os.FileInfo) string {
-	stat := dir.Sys().(*syscall.Stat_t)
-	return fmt.Sprintf("%x-%x", stat.Dev, stat.Ino)
-}
 
 func portsName(offset int) string {
 	namespace, _ := os.Readlink("/proc/self/ns/net") // exists on Linux only
@@ -50,36 +39,44 @@ func pid(socket string) int {
 	return pid
 }
 
-// Find returns the sockets of the selected running clusters. If dataDir is set, it selects the
-// cluster in that directory, which may be another user's if this user is root. Otherwise,
-// portOffset selects one of this user's clusters, and 0 selects them all.
-func Find(dataDir string, portOffset int) []string {
-	uid := os.Getuid()
-	switch {
-	case dataDir == "" && portOffset == 0:
-		return running(uid, "*")
-	case dataDir == "":
-		return running(uid, "*."+portsName(portOffset)+".*")
-	}
+// FindAll returns the sockets of all of the user's running clusters.
+func FindAll() []string {
+	return running(os.Getuid(), "*.*.*") // excludes node sockets, whose names have only one dot
+}
+
+// FindByOffset returns the socket of the user's cluster at a port offset, if one is running in this
+// network namespace.
+func FindByOffset(offset int) []string {
+	return running(os.Getuid(), "*."+portsName(offset)+".*")
+}
+
+// FindByDir returns the socket of the cluster in dataDir, if one is running. Root can also find
+// other users' clusters.
+func FindByDir(dataDir string) []string {
 	info, err := os.Stat(dataDir)
 	if err != nil {
 		return nil
 	}
-	pattern := directoryName(info) + ".*"
-	found := running(uid, pattern)
-	if owner := process.FileOwner(info); owner != uid {
-		found = append(found, running(owner, pattern)...)
+
+	var found []string
+	for _, uid := range sockdir.Users(info) {
+		found = append(found, running(uid, sockdir.Key(info)+".*")...)
 	}
 	return found
+}
+
+// HasOffset reports whether the cluster that owns socket uses the given port offset.
+func HasOffset(socket string, offset int) bool {
+	return strings.Contains(filepath.Base(socket), fmt.Sprintf(".%d-", offset))
 }
 
 // running returns a user's sockets that match the pattern and accept connections. It removes the
 // sockets of killed processes.
 func running(uid int, pattern string) []string {
-	if checkPrivate(userDir(uid), uid) != nil {
+	if sockdir.CheckPrivate(sockdir.Path(uid), uid) != nil {
 		return nil // another user may have put sockets there
 	}
-	paths, _ := filepath.Glob(filepath.Join(userDir(uid), pattern)) // fails only for a malformed pattern
+	paths, _ := filepath.Glob(filepath.Join(sockdir.Path(uid), pattern)) // fails only for a malformed pattern
 	return slices.DeleteFunc(paths, func(path string) bool {
 		if accepts(path) {
 			return false
@@ -99,20 +96,6 @@ func accepts(socket string) bool {
 	return err == nil
 }
 
-// checkPrivate returns an error unless the directory belongs to the user and no other user can
-// replace files in it.
-func checkPrivate(dir string, uid int) error {
-	info, err := os.Lstat(dir)
-	if err != nil {
-		return err
-	}
-	isShared := info.Mode().Perm()&0o022 != 0
-	if !info.IsDir() || process.FileOwner(info) != uid || isShared {
-		return fmt.Errorf("socket directory %s: must be owned by you and not writable by other users", dir)
-	}
-	return nil
-}
-
 // Socket is the control socket of a cluster.
 type Socket struct {
 	Listener net.Listener
@@ -130,16 +113,15 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 	}
 	uid := os.Getuid()
 	ports := portsName(portOffset)
-	unlock, err := lockDir(userDir(uid))
+	unlock, err := lockDir(sockdir.Path(uid))
 	if err != nil {
 		return nil, err
 	}
 	defer unlock() // until then, no other cluster of this user can start
-	others := running(uid, "*."+ports+".*")
-	if len(others) > 0 {
+	if len(FindByOffset(portOffset)) > 0 {
 		return nil, fmt.Errorf("the ports are %w", filelock.ErrLocked)
 	}
-	s := &Socket{Path: fmt.Sprintf("%s/%s.%s.%d", userDir(uid), directoryName(info), ports, os.Getpid()), link: link}
+	s := &Socket{Path: fmt.Sprintf("%s/%s.%s.%d", sockdir.Path(uid), sockdir.Key(info), ports, os.Getpid()), link: link}
 	_ = os.Remove(s.Path) // in a container, a killed process may have had the same process id
 	l, err := net.Listen("unix", s.Path)
 	if err != nil {
@@ -156,7 +138,7 @@ func Listen(dataDir string, portOffset int, link string) (*Socket, error) {
 
 // lockDir makes a private directory if necessary, and waits until no other process holds its lock.
 func lockDir(path string) (unlock func() error, err error) {
-	if err := errors.Join(os.MkdirAll(path, 0o700), checkPrivate(path, os.Getuid())); err != nil {
+	if err := sockdir.Make(path); err != nil {
 		return nil, err
 	}
 	dir, err := os.Open(path)
@@ -175,7 +157,7 @@ func (s *Socket) makeLink() error {
 		return fmt.Errorf("--socket %s is %w", s.link, filelock.ErrLocked)
 	}
 	dir := filepath.Dir(s.link)
-	if err := errors.Join(os.MkdirAll(dir, 0o700), checkPrivate(dir, os.Getuid())); err != nil {
+	if err := sockdir.Make(dir); err != nil {
 		return fmt.Errorf("--socket %s: %w", s.link, err)
 	}
 	if info, err := os.Lstat(s.link); err == nil && info.Mode()&(os.ModeSymlink|os.ModeSocket) != 0 {

@@ -1,9 +1,11 @@
 package process
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/dengine/dengine/launcher/internal/plan"
@@ -14,12 +16,14 @@ import (
 func TestFreeOffset(t *testing.T) {
 	t.Parallel()
 	o := plan.Options{BalancerKind: plan.Dengine, LogLevel: "info"}
+	unclaimed := func(int) bool { return false }
 	for range 5 { // another test may take the port meanwhile
-		first := FreeOffset(o, 0)
-		taken := o
-		if _, err := fmt.Sscanf(first, "--port-offset %d", &taken.PortOffset); err != nil {
-			t.Fatalf("%q: got %v, want --port-offset and a number", first, err)
+		first, ok := FreeOffset(o, 0, unclaimed)
+		if !ok {
+			t.Fatal("found no free offset")
 		}
+		taken := o
+		taken.PortOffset = first
 		p, err := plan.New(taken, plan.GrowNames(nil, 3))
 		if err != nil {
 			t.Fatal(err)
@@ -29,8 +33,8 @@ func TestFreeOffset(t *testing.T) {
 			continue
 		}
 		defer l.Close()
-		if second := FreeOffset(o, 0); second == first || second == "" {
-			t.Errorf("%s again, although %s is taken", first, p.Nodes[2].Advertised.Raft)
+		if second, ok := FreeOffset(o, 0, unclaimed); second == first || !ok {
+			t.Errorf("%d again, although %s is taken", first, p.Nodes[2].Advertised.Raft)
 		}
 		return
 	}
@@ -49,5 +53,29 @@ func TestPortOfLocalhostOnIPv6(t *testing.T) {
 	conflict := CheckPorts([]plan.Address{{Purpose: "HTTP", Addr: "127.0.0.1:" + port}})
 	if conflict == nil || !strings.Contains(conflict.Error(), "[::1]:"+port) {
 		t.Errorf("conflict = %v, want one that names [::1]:%s", conflict, port)
+	}
+}
+
+func TestProbeFindsListenerThatDoesNotBlockBind(t *testing.T) {
+	t.Parallel()
+	other, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+
+	// Simulate macOS, where the bind succeeds.
+	listen := func(network, _ string) (net.Listener, error) { return net.Listen(network, "127.0.0.1:0") }
+	if err := probe(other.Addr().String(), listen); !errors.Is(err, syscall.EADDRINUSE) {
+		t.Errorf("probe = %v, want EADDRINUSE", err)
+	}
+}
+
+func TestConflictSaysHowToFindUnknownProcess(t *testing.T) {
+	t.Parallel()
+	// No process can hold an invalid port, so none is identified.
+	got := fmt.Sprint(CheckPorts([]plan.Address{{Purpose: "HTTP", Addr: "127.0.0.1:99999"}}))
+	if want := "lsof -nP -sTCP:LISTEN -iTCP:99999"; !strings.Contains(got, want) {
+		t.Errorf("conflict = %q, want it to contain %q", got, want)
 	}
 }

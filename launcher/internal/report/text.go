@@ -84,6 +84,9 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 		kept = "temporary, removed on exit"
 	}
 	fmt.Fprintf(b, "\nData and logs: %s (%s)\n\n", s.Dir, kept)
+	if env := clientEnv(s); env != "" {
+		fmt.Fprintf(b, "For dengine-node kv and the client libraries:\n  export %s\n\n", env)
+	}
 	url := "localhost:" + port(s.API())
 	curl := "curl "
 	if s.Certs != "" {
@@ -126,6 +129,31 @@ func (t Text) writeReady(b *bytes.Buffer, e Event) {
 	row("stop the cluster", end)
 	table.Flush()
 	fmt.Fprintln(b)
+}
+
+// clientEnv returns the variable assignments that point dengine's clients at the cluster, or "" if
+// their defaults work or the cluster runs another service.
+func clientEnv(s *Status) string {
+	if s.Command != "" && s.Quorum.Voters == 0 {
+		return ""
+	}
+
+	url := s.API()
+	if s.Balancer == nil {
+		var addrs []string
+		for _, n := range s.Nodes {
+			addrs = append(addrs, n.HTTP)
+		}
+		url = strings.Join(addrs, ",")
+	}
+
+	if s.Certs != "" {
+		return "DENGINE_URL=" + url + " DENGINE_CERTS=" + plan.QuoteShell(s.Certs)
+	}
+	if url == "127.0.0.1:8080" {
+		return ""
+	}
+	return "DENGINE_URL=" + url
 }
 
 // WriteStatus writes the status as a table, followed by a summary and the problems of each node.
