@@ -116,6 +116,9 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 		i, began = first.server, first.start
 	}
 
+	// The wall clock keeps running while the host sleeps.
+	mayBeForgotten := func() bool { return r.isWrite && time.Since(began.Round(0)) > maxWriteRetry }
+
 	maxPause := r.silence / pausesPerLimit
 	minTime := maxPause // the least time that makes another attempt worthwhile
 	warned := began
@@ -126,7 +129,8 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 	for pause := firstPause; first != nil || ctx.Err() == nil; pause = min(2*pause, maxPause) {
 		var resp response
 		var err error
-		if first != nil {
+		batched := first != nil
+		if batched {
 			resp, err = first.resp, first.err
 			first = nil
 		} else {
@@ -164,6 +168,17 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 			}
 			hasAskedAgain = true
 		}
+
+		// A server that rejects a batch may only be waiting for an election, and would have held a
+		// lone write. Stay with it, because the next address may be the leader that has just hung.
+		if batched && r.isWrite && resp.fromDengine() && !resp.isWithdrawn {
+			c.rotation.markFailing()
+			if !pauseBeforeRetry(ctx, r, 0, minTime) || mayBeForgotten() {
+				break
+			}
+			continue
+		}
+
 		// Running out of time may be the caller's fault, so on its own it only moves this call.
 		ranOutOfTime := errors.Is(err, errSilent) || resp.isWithdrawn || ctx.Err() != nil
 		hasMoved := c.rotation.failed(i, ranOutOfTime, resp.silentSince)
@@ -185,11 +200,7 @@ func (c *Client) sendAlone(ctx context.Context, r request, first *firstAttempt) 
 			r.silence = min(r.silence, 2*maxSilence)
 			warn(ctx, &warned, err)
 		}
-		if !pauseBeforeRetry(ctx, r, pause, minTime) {
-			break
-		}
-		// The wall clock keeps running while the host sleeps.
-		if mayBeForgotten := r.isWrite && time.Since(began.Round(0)) > maxWriteRetry; mayBeForgotten {
+		if !pauseBeforeRetry(ctx, r, pause, minTime) || mayBeForgotten() {
 			break
 		}
 	}

@@ -27,7 +27,15 @@ func (r *rotation) first() int {
 	return r.current
 }
 
-// failing reports whether the client has given up on an address and has not been served since.
+// markFailing records that a batch was rejected, without switching addresses.
+func (r *rotation) markFailing() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.gaveUp = true
+}
+
+// failing reports whether the client has given up on an address or a batch, and has not been served
+// since.
 func (r *rotation) failing() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
