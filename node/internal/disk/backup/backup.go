@@ -29,6 +29,9 @@ const magic = magicPrefix + "1 "
 // magicPrefix is common to all versions of the binary format.
 const magicPrefix = "dengine backup "
 
+// gzipMagic identifies a gzip file (RFC 1952, section 2.3.1).
+const gzipMagic = "\x1f\x8b"
+
 // ErrBad says that the input is not a backup, or is incomplete or damaged.
 var ErrBad = errors.New("not a complete backup")
 
@@ -86,6 +89,9 @@ func Open(r io.Reader) (*Reader, error) {
 	head, err := b.br.ReadSlice('\n')
 	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, bufio.ErrBufferFull) {
 		return nil, err
+	}
+	if bytes.HasPrefix(head, []byte(gzipMagic)) {
+		return nil, fmt.Errorf("%w: it is compressed with gzip; decompress it first with gunzip", ErrBad)
 	}
 	if !bytes.HasPrefix(head, []byte(magicPrefix)) {
 		return nil, fmt.Errorf("%w: it does not start with a dengine backup header; to import other data, "+

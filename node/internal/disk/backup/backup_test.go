@@ -115,3 +115,10 @@ func TestForeignFileIsNotReportedAsVersionMismatch(t *testing.T) {
 		}
 	}
 }
+
+func TestCompressedBackupErrorSuggestsGunzip(t *testing.T) {
+	_, _, err := backup.ReadState(strings.NewReader("\x1f\x8b\x08\x00"))
+	if err == nil || !strings.Contains(err.Error(), "gunzip") {
+		t.Errorf("ReadState error = %v, want a suggestion to use gunzip", err)
+	}
+}
