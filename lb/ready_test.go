@@ -164,7 +164,9 @@ func TestNotReadyOnceNodesRequireTLS(t *testing.T) {
 			problem(ctx, http.StatusBadRequest, "https_only", "not-applied")
 		}
 	}}, nil)
-	p := start(t, config(leader))
+	cfg := config(leader)
+	cfg.HoldTimeout = 100 * time.Millisecond // requests are held once the node is out of rotation
+	p := start(t, cfg)
 	p.awaitReady(t)
 
 	// Keep sending requests, because their rejections must not count as proof that the port works.

@@ -3,6 +3,7 @@ package routing
 import (
 	"cmp"
 	"crypto/tls"
+	"errors"
 	"net/url"
 	"slices"
 	"strings"
@@ -11,6 +12,10 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 )
 
+// errHTTPSOnly indicates that a node's client port has rejected a plaintext probe.
+var errHTTPSOnly = errors.New("it accepts only HTTPS; set certs to the directory that contains the balancer's certificates, " +
+	"and if tls is off, start every backend with https://")
+
 // chooseTLS decides how new connections to a backend are encrypted. Reports can be forged, so they
 // cannot turn off TLS that the settings require. The lock is held.
 func (g *Registry) chooseTLS(be *Backend) {
@@ -18,10 +23,32 @@ func (g *Registry) chooseTLS(be *Backend) {
 	case g.cfg.TLSOnly, g.cfg.Nodes != nil && be.observation.Report.TLS:
 		be.Pool.TLS.Store(g.cfg.Nodes.Client(certs.Node, be.reportedID()))
 	case g.cfg.encryptsRequests():
-		be.Pool.TLS.Store(g.cfg.tlsOf(withHTTPS(be.HTTP)))
+		be.Pool.TLS.Store(g.cfg.requestTLS(be.HTTP))
 	case be.observation.Up || be.Pool.TLS.Load() == nil:
 		be.Pool.TLS.Store(g.cfg.tlsOf(be.HTTP))
 	}
+}
+
+// requestTLS returns the TLS configuration for requests to addr, given that all configured backends
+// use https://.
+func (c *Config) requestTLS(addr string) *tls.Config {
+	configured := slices.ContainsFunc(c.Backends, func(a Address) bool { return a.HTTP == addr })
+	if configured || c.encryptsChecks() {
+		return c.tlsOf(withHTTPS(addr))
+	}
+
+	// The address came from a plaintext report, and a forger can get a public certificate for a
+	// host of their own. Require an identity that the settings vouch for instead.
+	if c.Servers.Authorities() != nil {
+		return c.Servers.Client(certs.Node, "")
+	}
+	return c.tlsOf(c.Backends[0].HTTP)
+}
+
+// mayRequireTLS reports whether the node has TLS although our requests to it are in plaintext. The
+// registry's lock is held.
+func (be *Backend) mayRequireTLS() bool {
+	return be.observation.Report.TLS && be.Pool.TLS.Load() == nil
 }
 
 // healthEndpoint returns the address and the TLS configuration for a backend's checks. The registry's
