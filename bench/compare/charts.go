@@ -45,7 +45,7 @@ const (
 )
 
 func writeChart(r benchmark.Result) benchmark.Chart {
-	chart := benchmark.Chart{Title: "Durable writes per second (more is better)"}
+	chart := benchmark.Chart{Title: "Server capacity: durable writes per second (more is better)"}
 	for _, n := range []int{1, 16, 64, 256} {
 		chart.Panels = append(chart.Panels, speedPanel(r, benchmark.ClientsHeading(n), []series{
 			{directLabel, writeKey(storeSystem(bestStore), atLeader, n), true},
@@ -57,7 +57,7 @@ func writeChart(r benchmark.Result) benchmark.Chart {
 }
 
 func readChart(r benchmark.Result) benchmark.Chart {
-	chart := benchmark.Chart{Title: "Linearizable reads per second at three nodes (more is better)"}
+	chart := benchmark.Chart{Title: "Server capacity: linearizable reads/s at three nodes (more is better)"}
 	for _, n := range readers {
 		chart.Panels = append(chart.Panels, speedPanel(r, benchmark.ClientsHeading(n), []series{
 			{directLabel, readKey("linearizable", atAll, n), true},

@@ -2,66 +2,142 @@ package main
 
 import (
 	"context"
+	"errors"
+	"sync"
+	"time"
 
 	"github.com/dengine/dengine/bench/benchmark"
-	"github.com/dengine/dengine/client"
 	"github.com/dengine/dengine/test/harness"
 )
 
-// clientWriters are the numbers of goroutines that write.
-var clientWriters = [...]int{64, 256}
+// goroutineCounts are the numbers of concurrent callers to measure.
+var goroutineCounts = []int{1, 64, 256}
 
-// The systems of the part.
+// Names of the client setups in the results.
 const (
-	ourClient  = "dengine, Go client"
-	etcdClient = "etcd, Go client"
+	ourShared    = "dengine, one shared client"
+	ourSeparate  = "dengine, a client per goroutine"
+	ourCancelled = ourShared + ", 3% cancelled"
+	ourInvalid   = ourShared + ", 0.1% invalid"
+	etcdShared   = "etcd, one shared client"
+	etcdPooled   = "etcd, four shared clients"
+	etcdSeparate = "etcd, a client per goroutine"
+	etcdFastest  = "etcd, fastest setup"
 )
 
-// clientPart compares the writes of package client with those of etcd's client. Unlike the other
-// parts, it includes all the CPU time that a Go program spends on a write to dengine.
+// clientPart compares our Go client, through the balancer, with etcd's client at its leader. Unlike
+// the other parts, it includes all the CPU time that a Go program spends on a call to dengine.
 func clientPart() part {
-	return part{
-		name: "clients", seconds: 3, groups: []group{{"go-clients", measureClients}}, promises: clientPromises,
+	p := part{
+		name: "clients", seconds: 3, promises: clientPromises,
 		look: lookForWriters, tables: benchmark.Result.Tables,
 	}
+	for _, op := range clientOps {
+		p.groups = append(p.groups, group{"client-" + op.name, op.measure})
+	}
+	return p
 }
 
-func clientPromises() (out []benchmark.Promise) {
-	add := func(what, at string, target float64) {
-		for _, n := range clientWriters {
-			out = append(out, benchmark.Promise{
-				What: what, Of: writeKey(ourClient, at, n), To: writeKey(etcdClient, atLeader, n),
-				Figure: benchmark.PerSecond, AtLeast: target,
-			})
+func clientPromises() (promises []benchmark.Promise) {
+	for _, op := range clientOps {
+		for _, n := range goroutineCounts {
+			promises = append(promises, op.promises(n)...)
 		}
 	}
-	add("writes at the leader, dengine / etcd", atLeader, 2)
-	add("writes through the balancer / etcd at its leader", atBalancer, 0)
-	return out
+	return promises
 }
 
-func measureClients(b *bench, t harness.T) {
+// promises returns the ratios to report for n goroutines. Those that weren't measured are ignored.
+func (op clientOp) promises(n int) []benchmark.Promise {
+	ratio := func(what, of, to string, atLeast float64) benchmark.Promise {
+		return benchmark.Promise{
+			What: op.name + ", " + what, Of: op.key(of, n), To: op.key(to, n),
+			Figure: benchmark.PerSecond, AtLeast: atLeast,
+		}
+	}
+
+	throughput := ratio("one shared client / etcd", ourShared, etcdFastest, 0)
+	latency := ratio("p99 of one shared client / etcd", ourShared, etcdFastest, 0)
+	latency.Figure = benchmark.P99
+	if op.hasTarget && n > 1 {
+		throughput.AtLeast = 3
+		latency.AtMost = 1
+	}
+
+	return []benchmark.Promise{
+		throughput,
+		latency,
+		ratio("a client per goroutine / etcd", ourSeparate, etcdFastest, 0),
+		ratio("3% cancelled / none", ourCancelled, ourShared, 0.9),
+		ratio("0.1% invalid / none", ourInvalid, ourShared, 0.9),
+	}
+}
+
+func (op clientOp) key(setup string, goroutines int) benchmark.Key {
+	return benchmark.Key{System: setup, What: op.name, Connections: goroutines}
+}
+
+// measure runs one round of the operation in every setup.
+func (op clientOp) measure(b *bench, t harness.T) {
+	// callLoad has already opened the connections, so a short warm-up is enough.
+	b.window.WarmUp = 250 * time.Millisecond
+
 	e := startEtcd(t)
 	d := startDengine(t, harness.Options{})
-	for _, n := range clientWriters {
-		b.inTurn(t, n,
-			way{e, func(n int) request { return e.write(t, writeKey(etcdClient, atLeader, n)) }},
-			way{d, func(n int) request { return clientWrites(t, writeKey(ourClient, atLeader, n), d.leader.HTTP) }},
-			way{balanced{d}, func(n int) request { return clientWrites(t, writeKey(ourClient, atBalancer, n), d.Front) }},
-		)
+	ours := func(setup string, clients int, newCall dengineCaller) way {
+		return way{balanced{d}, func(n int) request { return d.clientLoad(t, op.key(setup, n), clients, newCall) }}
+	}
+	theirs := func(setup string, clients int) way {
+		return way{e, func(n int) request { return e.clientLoad(t, op.key(setup, n), clients, op.etcd) }}
+	}
+
+	for _, n := range goroutineCounts {
+		ways := []way{theirs(etcdShared, 1), ours(ourShared, 1, op.dengine)}
+		if n > 1 && op.hasTarget {
+			ways = append(ways, ours(ourCancelled, 1, op.sometimesCancelled), ours(ourInvalid, 1, op.sometimesInvalid))
+		}
+		if n > 1 {
+			ways = append(ways, ours(ourSeparate, n, op.dengine), theirs(etcdSeparate, n), theirs(etcdPooled, etcdClients))
+		}
+		b.inTurn(t, n, ways...)
+		op.recordFastestEtcd(b, n)
 	}
 }
 
-// clientWrites returns a load of k.Connections goroutines that share one client with its defaults.
-func clientWrites(t harness.T, k benchmark.Key, addr string) request {
+// recordFastestEtcd records the current round's fastest etcd setup as the baseline for the ratios.
+func (op clientOp) recordFastestEtcd(b *bench, goroutines int) {
+	var fastest benchmark.Sample
+	for _, setup := range []string{etcdShared, etcdPooled, etcdSeparate} {
+		if s, ok := b.book.Find(b.round, op.key(setup, goroutines)); ok && s.PerSecond > fastest.PerSecond {
+			fastest = s
+		}
+	}
+	if fastest.PerSecond > 0 {
+		b.book.Record(b.round, op.key(etcdFastest, goroutines), fastest)
+	}
+}
+
+// callLoad returns a load with one goroutine per call. It first makes each call once, so that
+// connecting is not measured. Every call gets its own cancellable context, as in an HTTP handler.
+func callLoad(t harness.T, calls []call) benchmark.Load {
 	t.Helper()
-	db, err := client.New(client.Config{URLs: []string{addr}})
-	if err != nil {
+	run := func(worker int) error {
+		ctx, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		return calls[worker](ctx)
+	}
+
+	errs := make([]error, len(calls))
+	var wg sync.WaitGroup
+	for worker := range calls {
+		wg.Go(func() { errs[worker] = run(worker) })
+	}
+	wg.Wait()
+	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
 	}
-	put := func() error {
-		_, err := db.Put(context.Background(), benchmark.RandomKey(), benchmark.Value, 0)
-		return err
-	}
-	return request{k, benchmark.Clients(k.Connections, func(int) func() error { return put }), func() {}}
+
+	return benchmark.Clients(len(calls), func(worker int) func() error {
+		return func() error { return run(worker) }
+	})
 }

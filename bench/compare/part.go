@@ -19,6 +19,7 @@ import (
 // part is a subject with its own results, tables and chart in bench/results.
 type part struct {
 	name     string // also the name of the files
+	intro    string // Markdown that precedes the tables; may be empty
 	seconds  int    // default length of each measurement
 	groups   []group
 	partial  bool // some groups are left out, so that the results do not replace the complete ones
@@ -28,6 +29,10 @@ type part struct {
 	tables func(benchmark.Result) string          // as Markdown
 	chart  func(benchmark.Result) benchmark.Chart // nil: the part has no chart
 }
+
+// serverCapacity introduces the parts that compare our load generator with etcd's full client.
+const serverCapacity = "**Server capacity.** dengine is driven by a minimal load generator and etcd by its Go client. " +
+	"For what a Go program gets, see [the client comparison](clients.md).\n\n"
 
 // group is a set of measurements that share their servers. Each round starts new servers.
 type group struct {
@@ -116,7 +121,7 @@ func reasons(problem string, failures []string) (out []string) {
 
 // page returns the tables of a result, with a heading.
 func (part part) page(r benchmark.Result) string {
-	return "# make bench: " + part.name + "\n\n" + r.Provenance() + "\n" + part.tables(r)
+	return "# make bench: " + part.name + "\n\n" + part.intro + r.Provenance() + "\n" + part.tables(r)
 }
 
 // generate returns the tables and the chart of a result.

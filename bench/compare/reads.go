@@ -21,7 +21,7 @@ const (
 // readPart compares reads with those of etcd.
 func readPart() part {
 	return part{
-		name: "reads", seconds: 5, groups: []group{{"levels", measureReads}}, promises: readPromises,
+		name: "reads", intro: serverCapacity, seconds: 5, groups: []group{{"levels", measureReads}}, promises: readPromises,
 		look:   func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
 		tables: benchmark.Result.Tables, chart: readChart,
 	}

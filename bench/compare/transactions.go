@@ -26,7 +26,7 @@ var (
 // transactionPart compares transactions and routes with PUT, and with the transactions of etcd.
 func transactionPart() part {
 	return part{
-		name: "transactions", seconds: 3, groups: []group{{"txns", measureTransactions}},
+		name: "transactions", intro: serverCapacity, seconds: 3, groups: []group{{"txns", measureTransactions}},
 		promises: transactionPromises, tables: benchmark.Result.Tables,
 		look: func() (map[string]string, []string) { return map[string]string{"etcd": version.Version}, nil },
 	}

@@ -15,7 +15,7 @@ var logStores = [...]string{"bolt", "wal"}
 // writePart compares durable writes with those of etcd.
 func writePart() part {
 	return part{
-		name: "writes", seconds: 3, groups: []group{{"durable", measureWrites}}, promises: writePromises,
+		name: "writes", intro: serverCapacity, seconds: 3, groups: []group{{"durable", measureWrites}}, promises: writePromises,
 		look: lookForWriters, tables: benchmark.Result.Tables, chart: writeChart,
 	}
 }
