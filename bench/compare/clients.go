@@ -16,12 +16,12 @@ var goroutineCounts = []int{1, 64, 256}
 // Names of the client setups in the results.
 const (
 	ourShared    = "dengine, one shared client"
-	ourSeparate  = "dengine, a client per goroutine"
+	ourSeparate  = "dengine, per-goroutine clients"
 	ourCancelled = ourShared + ", 3% cancelled"
 	ourInvalid   = ourShared + ", 0.1% invalid"
 	etcdShared   = "etcd, one shared client"
 	etcdPooled   = "etcd, four shared clients"
-	etcdSeparate = "etcd, a client per goroutine"
+	etcdSeparate = "etcd, per-goroutine clients"
 	etcdFastest  = "etcd, fastest setup"
 )
 
