@@ -12,17 +12,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// wantBroken checks that steps break an invariant first.
+// wantViolation runs steps and checks that want is the first invariant reported as broken.
 func wantBroken(t *testing.T, want invariant, steps func(*invariants)) {
 	t.Helper()
 	var reports []string
 	steps(newInvariants(func(report string) { reports = append(reports, report) }))
+
 	if len(reports) == 0 || !strings.Contains(reports[0], string(want)) {
 		t.Errorf("reports = %q, want first that it is broken that %s", reports, want)
 	}
 }
 
-// Three voters have applied their configuration, and then do what no correct node does.
+// Each case starts with three voters that have applied their initial configuration, and then makes
+// one of them misbehave.
 func TestLedgerFindsFaults(t *testing.T) {
 	t.Parallel()
 	voters := func(index uint64, ids ...raft.ServerID) []*raft.Log {
@@ -39,6 +41,7 @@ func TestLedgerFindsFaults(t *testing.T) {
 		}
 		l.applies(members[0], logs[0].Index-1, logs)
 	}
+
 	for want, steps := range map[invariant]func(l *ledger, a, b, c *member){
 		oneVote: func(l *ledger, a, b, c *member) {
 			l.wroteBallot(a, ballot{2, 2, b.id})
@@ -89,18 +92,20 @@ func TestLedgerFindsFaults(t *testing.T) {
 				l.loaded(m, new(kv.Machine).View())
 			}
 			commit(l, voters(1, "a", "b", "c"), members...)
+
 			steps(l, members[0], members[1], members[2])
 		})
 	}
 }
 
-// The log has executed a put, and then something happens that contradicts it.
+// Each case executes a put and then reports something that is inconsistent with it.
 func TestModelFindsFaults(t *testing.T) {
 	t.Parallel()
 	returns := func(err error) func() (engine.Result, error) {
 		return func() (engine.Result, error) { return engine.Result{}, err }
 	}
 	key := query{key: modelPrefix + "a"}
+
 	for want, steps := range map[invariant]func(m *model, w *write, executeAgain func()){
 		executedOnce:   func(_ *model, _ *write, executeAgain func()) { executeAgain() },
 		truthfulResult: func(m *model, w *write, _ func()) { _, _ = m.call(w, 0, returns(nil)) },
@@ -116,12 +121,14 @@ func TestModelFindsFaults(t *testing.T) {
 			in := &intent{write: new(write), holds: always}
 			put := kv.Command{Op: kv.OpPut, Key: []byte(key.key), Value: tagged(m.register(in), 0)}
 			in.changes = []kv.Change{{Kind: kv.ChangePut, Key: put.Key, Value: put.Value}}
+
 			var machine kv.Machine
 			execute := func() {
 				e := &kv.Entry{Commands: []kv.Command{put}}
 				results := machine.Apply(machine.Index()+1, 1, e, nil)
 				v.onCommit(e.Commands, results, &machine)
 			}
+
 			execute()
 			steps(m, in.write, execute)
 		})

@@ -32,50 +32,54 @@ import (
 const (
 	ms       = time.Millisecond
 	raftPort = 9081
-	// slowLimit is the time within which a majority takes a write, however slow it is.
+	// slowLimit is the maximum time a majority may take to acknowledge a write, even under the
+	// slowest conditions.
 	slowLimit = 30 * time.Second
-	// logLines is how much of the logs a test prints if it fails.
+	// logLines is the number of log lines printed when a test fails.
 	logLines = 300
 )
 
-// setup describes a cluster. The zero value has three nodes with default settings.
+// options configures a simulated cluster. The zero value means three nodes with default settings.
 type setup struct {
 	nodes int
-	seed  uint64 // also chooses the log store
+	seed  uint64 // also selects the log store
 	tls   bool
-	slow  conditions // from the first start on
+	slow  conditions // applied before the nodes first start
 	tune  func(*engine.Config)
 }
 
-// cluster is a cluster in virtual time. Hosts are numbered from 0, and host 0 runs n1. There is one
-// more host than there are initial members, for a node that joins later. Only the goroutine of the test
-// may start and end nodes.
+// A cluster is a set of nodes running in virtual time. Hosts are numbered from 0, so host 0 runs
+// n1. In addition to the initial members, there is one spare host for a node that joins later.
+//
+// Nodes may only be started and stopped from the test's goroutine.
 type cluster struct {
 	*network
 	t      *testing.T
 	random *rand.Rand
 	hosts  []*host
 	logs   logBuffer
-	// invariants checks all nodes, in every scenario.
+
+	// invariants monitors every node in every scenario.
 	invariants *invariants
-	trap       atomic.Pointer[trap] // nil unless a fault waits for an event
-	// lastEnd is when a process has last ended, in Unix nanoseconds.
+	trap       atomic.Pointer[trap] // set while a fault is waiting for its trigger event
+	// lastExit is the time of the most recent process exit, in Unix nanoseconds.
 	lastEnd atomic.Int64
 }
 
-// host is a machine with a data directory, on which at most one node runs.
+// A host is a simulated machine. It has one data directory and runs at most one node.
 type host struct {
 	config  engine.Config
-	node    atomic.Pointer[engine.Node] // nil while no node runs
+	node    atomic.Pointer[engine.Node] // nil if the node is not running
 	process *process
 	probe   *probe
 	closing sync.WaitGroup
-	fsync   atomic.Int64 // the duration of a write to the disk
-	isHung  atomic.Bool  // writes to the disk do not end
+
+	fsync  atomic.Int64 // latency of each disk write, as a time.Duration
+	isHung atomic.Bool  // while set, disk writes block
 }
 
-// simulate calls scenario with a cluster that has just taken a write, and whose members are all
-// connected.
+// simulate starts a cluster, waits until it has acknowledged a write and all members are connected,
+// and then runs scenario.
 func simulate(t *testing.T, s setup, scenario func(*cluster)) {
 	t.Helper()
 	simulateUnstarted(t, s, func(c *cluster) {
@@ -87,25 +91,29 @@ func simulate(t *testing.T, s setup, scenario func(*cluster)) {
 	})
 }
 
-// realTimeLimit ends a simulation that hangs. Virtual time passes only while all goroutines wait, so
-// a busy loop in a node stops it, and with it every limit in a scenario.
+// realTimeLimit is the wall-clock timeout for a simulation. Virtual time only advances when all
+// goroutines are blocked, so a busy loop in a node would prevent the scenario's own timeouts from
+// ever firing.
 const realTimeLimit = 5 * time.Minute
 
-// simulateUnstarted calls scenario with hosts on which no node has run yet.
+// simulateUnstarted is like simulate but leaves it to scenario to start the nodes.
 func simulateUnstarted(t *testing.T, s setup, scenario func(*cluster)) {
 	t.Helper()
 	dir := t.TempDir()
+
 	watchdog := time.AfterFunc(realTimeLimit, func() {
 		debug.SetTraceback("all")
-		panic(fmt.Sprintf("%s has not ended within %v of real time: look for goroutines that never wait", t.Name(), realTimeLimit))
+		panic(fmt.Sprintf("%s did not finish within %v of real time; look for a busy loop", t.Name(), realTimeLimit))
 	})
 	defer watchdog.Stop()
+
 	var bubble string
 	defer func() {
 		if problem := recover(); problem != nil && !waitsOnlyForRaft(bubble) {
 			panic(problem)
 		}
 	}()
+
 	synctest.Test(t, func(t *testing.T) {
 		bubble = bubbleName.FindString(string(debug.Stack()))
 		c := newCluster(t, s, dir)
@@ -115,15 +123,17 @@ func simulateUnstarted(t *testing.T, s setup, scenario func(*cluster)) {
 	})
 }
 
-// bubbleName finds the bubble of synctest in the stack trace of a goroutine.
+// bubbleName matches the synctest bubble's name in a goroutine's stack trace.
 var bubbleName = regexp.MustCompile(`synctest bubble \d+\]`)
 
-// waitsOnlyForRaft reports whether goroutines of a bubble are left, and all wait for a future of raft.
-// raft never completes the futures that are queued at its shutdown (docs/internals/upstream.md). Any other
-// goroutine that outlasts its node is a fault, and synctest panics.
+// leakedOnlyRaftFutures reports whether the bubble has leaked goroutines and all of them are
+// blocked on raft futures. We tolerate these because raft never completes futures that are still
+// queued at shutdown (see docs/internals/upstream.md). Any other leak is a bug, and synctest's
+// panic should propagate.
 func waitsOnlyForRaft(bubble string) bool {
 	stacks := make([]byte, 64<<20)
 	stacks = stacks[:runtime.Stack(stacks, true)]
+
 	left := 0
 	for stack := range strings.SplitSeq(string(stacks), "\n\n") {
 		if !strings.Contains(stack, bubble) {
@@ -141,7 +151,7 @@ func waitsOnlyForRaft(bubble string) bool {
 func run(t *testing.T, name string, s setup, scenario func(*cluster)) {
 	t.Run(name, func(t *testing.T) {
 		t.Parallel()
-		s.seed += *firstSeed * uint64(len(consensus.LogStores())) // the remainder chooses the log store
+		s.seed += *firstSeed * uint64(len(consensus.LogStores())) // preserves the remainder, which selects the log store
 		simulate(t, s, scenario)
 	})
 }
@@ -152,6 +162,7 @@ func newCluster(t *testing.T, s setup, dir string) *cluster {
 		c.note("%s", report)
 		t.Error(report)
 	})
+
 	initialMembers := cmp.Or(s.nodes, 3)
 	var members []consensus.Member
 	var certified []certs.Host
@@ -159,10 +170,12 @@ func newCluster(t *testing.T, s setup, dir string) *cluster {
 		members = append(members, consensus.Member{ID: name(i), Raft: addressOf(i, raftPort), HTTP: addressOf(i, 8081)})
 		certified = append(certified, certs.Host{Kind: certs.Node, Name: name(i)})
 	}
+
 	if s.tls {
 		_, err := certs.Issue(filepath.Join(dir, "certs"), time.Now(), false, certified...)
 		c.check(err)
 	}
+
 	stores := consensus.LogStores()
 	for i := range members {
 		cfg := engine.DefaultConfig()
@@ -180,28 +193,32 @@ func newCluster(t *testing.T, s setup, dir string) *cluster {
 		}
 		c.hosts = append(c.hosts, &host{config: cfg})
 	}
+
 	return c
 }
 
 func name(host int) string { return fmt.Sprint("n", host+1) }
 
-// close ends all nodes, and prints the logs if the test has failed.
+// close kills all nodes. If the test has failed, it prints the logs first.
 func (c *cluster) close() {
 	if c.t.Failed() || *logLevel == zapcore.DebugLevel {
-		c.t.Logf("the faults and the logs:\n%s", c.logs.last(logLines))
+		c.t.Logf("faults and logs:\n%s", c.logs.last(logLines))
 		for _, i := range c.running() {
 			r := c.node(i).Group.Report()
-			c.t.Logf("at the end, %s is %s in term %d, has applied entry %d, and reports %q and the error %v", name(i), r.Role, r.Term, r.Applied, r.Reason, c.node(i).Err())
+			c.t.Logf("final state of %s: role %s, term %d, applied index %d, reason %q, error %v",
+				name(i), r.Role, r.Term, r.Applied, r.Reason, c.node(i).Err())
 		}
 	}
+
 	c.set(conditions{})
 	c.kill(c.running()...)
 	for _, h := range c.hosts {
 		h.closing.Wait()
 	}
-	time.Sleep(2 * time.Minute) // until the goroutines of the libraries have ended
+	time.Sleep(2 * time.Minute) // give library goroutines time to exit
 }
 
+// must fails the test immediately if err is not nil.
 func (c *cluster) check(err error) {
 	c.t.Helper()
 	if err != nil {
@@ -209,18 +226,18 @@ func (c *cluster) check(err error) {
 	}
 }
 
-// between returns a random duration.
+// randDuration returns a random duration in [lo, hi).
 func (c *cluster) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(c.random.Int64N(int64(most-least)))
 }
 
-// pick returns a random one of some hosts.
+// pick returns a random element of hosts.
 func (c *cluster) pick(hosts []int) int { return hosts[c.random.IntN(len(hosts))] }
 
-// initialMembers returns the hosts of the first members.
+// initialMembers returns every host except the spare.
 func (c *cluster) initialMembers() []int { return c.everyHost()[:len(c.hosts)-1] }
 
-// newcomer returns the host whose node may join later.
+// spareHost returns the host reserved for a node that joins later.
 func (c *cluster) newcomer() int { return len(c.hosts) - 1 }
 
 func (c *cluster) everyHost() (hosts []int) {
@@ -230,7 +247,7 @@ func (c *cluster) everyHost() (hosts []int) {
 	return hosts
 }
 
-// running returns the hosts on which a node runs.
+// running returns the hosts that have a running node.
 func (c *cluster) running() []int {
 	return slices.DeleteFunc(c.everyHost(), func(i int) bool { return c.node(i) == nil })
 }
@@ -239,27 +256,31 @@ func without(hosts []int, dropped ...int) []int {
 	return slices.DeleteFunc(slices.Clone(hosts), func(i int) bool { return slices.Contains(dropped, i) })
 }
 
-// node returns the node that runs on a host, or nil.
+// node returns the node running on host, or nil if there is none.
 func (c *cluster) node(host int) *engine.Node { return c.hosts[host].node.Load() }
 
-// note records an event of the scenario in the logs.
+// logf records a scenario event in the combined log.
 func (c *cluster) note(format string, args ...any) {
 	fmt.Fprintf(&c.logs, "%s\t===== %s\n", time.Now().Format(timeLayout), fmt.Sprintf(format, args...))
 }
 
 var errKilled = errors.New("the process was killed")
 
-// configOf returns the settings for a new process on a host. It waits until the last one has ended.
+// prepareProcess waits for the previous process on host i to exit, sets up a new one and returns
+// its config.
 func (c *cluster) configOf(i int) engine.Config {
 	h := c.hosts[i]
 	h.closing.Wait()
+
 	p := &process{net: c.network, host: i}
 	h.process = p
-	h.isHung.Store(false) // the start would not end otherwise
+	h.isHung.Store(false) // otherwise startup would block forever
+
 	cfg := h.config
 	cfg.Network = p
 	h.probe = &probe{invariants: c.invariants, process: p, happens: func(e event) { c.happens(e, p) }}
 	cfg.Probe = h.probe
+
 	cfg.BeforeDiskWrite = func() error {
 		end := time.Now().Add(time.Duration(h.fsync.Load()))
 		for !p.hasEnded() {
@@ -272,20 +293,22 @@ func (c *cluster) configOf(i int) engine.Config {
 				return nil
 			}
 		}
-		return errKilled // so a leader loses the entries that it has sent, but not written
+		return errKilled // a killed leader loses entries it has sent but not yet written
 	}
 	return cfg
 }
 
-// start starts the nodes of several hosts at the same time.
+// start starts nodes on the given hosts concurrently and waits for their Start calls to return.
 func (c *cluster) start(hosts ...int) {
 	var started sync.WaitGroup
 	defer started.Wait()
+
 	for _, i := range hosts {
 		cfg := c.configOf(i)
 		c.note("start %s", name(i))
 		n, err := engine.New(cfg, c.logs.logger(c.hosts[i].process))
 		c.check(err)
+
 		started.Go(func() {
 			if err := n.Start(); err != nil {
 				n.Group.Fail(err)
@@ -295,7 +318,7 @@ func (c *cluster) start(hosts ...int) {
 	}
 }
 
-// kill ends the processes on some hosts, as SIGKILL does.
+// kill simulates SIGKILL on the given hosts.
 func (c *cluster) kill(hosts ...int) {
 	for _, i := range hosts {
 		c.note("kill %s", name(i))
@@ -303,8 +326,8 @@ func (c *cluster) kill(hosts ...int) {
 	}
 }
 
-// pause stops a process for some time, as SIGSTOP does: it receives, sends, writes and applies nothing,
-// and loses nothing. But its timers go on.
+// pause simulates SIGSTOP for duration d. The process's network traffic, disk writes and state
+// machine are delayed, but nothing is lost. Unlike with a real SIGSTOP, its timers keep running.
 func (c *cluster) pause(i int, d time.Duration) {
 	c.note("pause %s for %v", name(i), d)
 	p := c.hosts[i].process
@@ -314,7 +337,8 @@ func (c *cluster) pause(i int, d time.Duration) {
 	p.pausedTill = time.Now().Add(d)
 }
 
-// killHost ends a process with its host, which then responds to nothing until heal is called.
+// killHost simulates a machine failure. The process dies, and the host is unreachable until heal is
+// called.
 func (c *cluster) killHost(i int) {
 	c.note("the host of %s dies", name(i))
 	c.separate(i, c.everyHost()...)
@@ -328,12 +352,13 @@ func (c *cluster) end(i int, hostDies bool) {
 	if n == nil {
 		return
 	}
+
 	h.process.end(hostDies)
 	n.Group.Fail(errKilled)
 	h.closing.Go(func() { _ = n.Close() })
 }
 
-// stop ends a node as SIGTERM does, and returns the error of its Close.
+// stop shuts a node down gracefully, as on SIGTERM, and returns the error from Close.
 func (c *cluster) stop(i int) error {
 	c.note("stop %s", name(i))
 	err := c.node(i).Close()
@@ -341,26 +366,25 @@ func (c *cluster) stop(i int) error {
 	return err
 }
 
-// dataDir returns the data directory of a host on which no node runs any more.
+// dataDir returns host i's data directory, first waiting for any killed node to finish closing.
 func (c *cluster) dataDir(i int) string {
 	c.hosts[i].closing.Wait()
 	return c.hosts[i].config.DataDir
 }
 
-// empty deletes the data directory of a host.
 func (c *cluster) empty(i int) {
-	c.note("empty the directory of %s", name(i))
+	c.note("remove the data directory of %s", name(i))
 	c.check(os.RemoveAll(c.dataDir(i)))
 }
 
-// slowDisks makes each write to the disks of some hosts take so long.
+// setDiskLatency sets how long each disk write takes on the given hosts.
 func (c *cluster) slowDisks(fsync time.Duration, hosts ...int) {
 	for _, i := range hosts {
 		c.hosts[i].fsync.Store(int64(fsync))
 	}
 }
 
-// leader returns the host of the node that leads in the highest term, or -1.
+// leader returns the host of the leader with the highest term, or -1 if there is no leader.
 func (c *cluster) leader() int {
 	leader := -1
 	var term uint64
@@ -373,10 +397,10 @@ func (c *cluster) leader() int {
 	return leader
 }
 
-// followers returns the hosts of the running nodes that do not lead.
+// followers returns all running hosts other than the leader.
 func (c *cluster) followers() []int { return without(c.running(), c.leader()) }
 
-// term returns the highest term of the running nodes.
+// term returns the highest term among the running nodes.
 func (c *cluster) term() (term uint64) {
 	for _, i := range c.running() {
 		term = max(term, c.node(i).Group.Report().Term)
@@ -384,12 +408,13 @@ func (c *cluster) term() (term uint64) {
 	return term
 }
 
-// gauge returns a metric of a node.
+// gauge returns the current value of the named gauge on host.
 func (c *cluster) gauge(host int, metric string) float64 {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(c.node(host))
 	families, err := registry.Gather()
 	c.check(err)
+
 	for _, f := range families {
 		if f.GetName() == metric {
 			return f.GetMetric()[0].GetGauge().GetValue()
@@ -399,33 +424,34 @@ func (c *cluster) gauge(host int, metric string) float64 {
 	return 0
 }
 
-// await ends the test unless isDone returns true within limit.
+// await polls cond until it returns true. It fails the test if that takes longer than limit.
 func (c *cluster) await(limit time.Duration, what string, isDone func() bool) {
 	c.t.Helper()
 	for end := time.Now().Add(limit); !isDone(); time.Sleep(50 * ms) {
 		if time.Now().After(end) {
-			c.t.Fatalf("waited %v in vain for %s", limit, what)
+			c.t.Fatalf("timed out after %v waiting for %s", limit, what)
 		}
 	}
 }
 
-// awaitReady waits until each of some nodes has been ready as a voter.
+// awaitReady waits for each of the given nodes in turn to become a ready voter.
 func (c *cluster) awaitReady(limit time.Duration, hosts ...int) {
 	c.t.Helper()
 	for _, i := range hosts {
-		c.await(limit, name(i)+" to be a voter that is ready", func() bool {
+		c.await(limit, name(i)+" to become a ready voter", func() bool {
 			r := c.node(i).Group.Report()
 			return r.Ready && r.Role != healthcheck.RoleLearner
 		})
 	}
 }
 
-// nextWrite sends writes to all running nodes, and returns how long it took until one was
-// acknowledged. ok is false if none was within limit.
+// timeNextWrite keeps sending writes to all running nodes and returns the time until the first
+// acknowledgement. If none arrives within limit, ok is false.
 func (c *cluster) nextWrite(limit time.Duration) (took time.Duration, ok bool) {
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
+
 	acknowledged := make(chan time.Duration, len(c.hosts))
 	var writers sync.WaitGroup
 	for _, i := range c.running() {
@@ -440,13 +466,14 @@ func (c *cluster) nextWrite(limit time.Duration) (took time.Duration, ok bool) {
 		})
 	}
 	writers.Wait()
+
 	if len(acknowledged) == 0 {
 		return limit, false
 	}
 	return <-acknowledged, true
 }
 
-// mustWrite ends the test unless a write is acknowledged within limit. It returns how long that took.
+// mustWrite is like timeNextWrite but fails the test on timeout.
 func (c *cluster) mustWrite(limit time.Duration, when string) time.Duration {
 	c.t.Helper()
 	took, ok := c.nextWrite(limit)
@@ -457,7 +484,7 @@ func (c *cluster) mustWrite(limit time.Duration, when string) time.Duration {
 	return took
 }
 
-// put writes a key at a node, and ends the test if that fails.
+// put writes a key through the given host, failing the test on error.
 func (c *cluster) put(host int, key string, value []byte) {
 	c.t.Helper()
 	_, err := c.node(host).Do(context.Background(), engine.Write{Key: []byte(key), Value: value})
@@ -466,7 +493,7 @@ func (c *cluster) put(host int, key string, value []byte) {
 
 const timeLayout = "04:05.0000"
 
-// logBuffer has the logs of all nodes, and the notes of the scenario.
+// A logBuffer collects the logs of all nodes, interleaved with the scenario's events.
 type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -484,7 +511,7 @@ func (b *logBuffer) String() string {
 	return b.text.String()
 }
 
-// logger returns the logger of a process, which is silent once the process has ended.
+// logger returns a logger for p that discards anything logged after p has exited.
 func (b *logBuffer) logger(p *process) *zap.Logger {
 	format := zap.NewDevelopmentEncoderConfig()
 	format.EncodeTime = zapcore.TimeEncoderOfLayout(timeLayout)
@@ -492,25 +519,28 @@ func (b *logBuffer) logger(p *process) *zap.Logger {
 	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(format), zapcore.AddSync(b), isEnabled))
 }
 
-// routineLine matches what raft logs about each snapshot, which would crowd out all else.
+// routineLine matches raft's routine snapshot messages, which would drown out everything else.
 var routineLine = regexp.MustCompile(`\traft\t(starting snapshot up to|creating new snapshot|reaping snapshot|compacting logs|snapshot complete up to)\t`)
 
-// last returns all notes of the scenario, and the last lines of the logs. It ends with the first broken
-// invariant.
+// tail returns the last count log lines, preceded by all earlier scenario events. Anything after
+// the first broken invariant is omitted. At debug level, it returns the entire log.
 func (b *logBuffer) last(count int) string {
 	if *logLevel == zapcore.DebugLevel {
 		return b.String()
 	}
+
 	lines := slices.DeleteFunc(strings.SplitAfter(b.String(), "\n"), routineLine.MatchString)
 	if i := slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, brokenPrefix) }); i >= 0 {
 		lines = lines[:i+1]
 	}
+
 	split := max(0, len(lines)-count)
 	notes := slices.DeleteFunc(slices.Clone(lines[:split]), func(l string) bool { return !strings.Contains(l, "=====") })
 	return strings.Join(append(notes, lines[split:]...), "")
 }
 
-// writeInBackground sends a write to a node. The channel is closed when the write has an outcome.
+// writeInBackground starts a write on host and returns a channel that is closed when the write
+// returns.
 func (c *cluster) writeInBackground(host int) <-chan struct{} {
 	n := c.node(host)
 	done := make(chan struct{})

@@ -14,17 +14,20 @@ import (
 
 const (
 	segmentBytes = 16 << 10
-	// A write blocks while unsentBytes wait for the link (connlimit.LimitUnsent), or while windowBytes
-	// wait for the reader.
+
+	// Writes block if more than unsentBytes are queued for the link (see connlimit.LimitUnsent) or
+	// more than windowBytes have not been read by the peer.
 	unsentBytes = 256 << 10
 	windowBytes = 1 << 20
-	// Short messages pass the long ones of other connections, after at most maxQueueDelay.
+
+	// A message under smallMessageBytes waits at most maxQueueDelay behind large messages on other
+	// connections.
 	shortBytes    = 1 << 10
 	maxQueueDelay = 200 * time.Millisecond
-	// minRetransmit is Linux's shortest time before a lost packet is sent again. The time doubles
-	// with each loss.
+
+	// minRetransmit is Linux's minimum retransmission timeout. The timeout doubles after each loss.
 	minRetransmit = 200 * time.Millisecond
-	writePause    = 10 * time.Millisecond // between two attempts of a write that blocks
+	writePause    = 10 * time.Millisecond // how often a blocked write is retried
 )
 
 // address implements net.Addr.
@@ -37,31 +40,32 @@ func addressOf(host, port int) string { return fmt.Sprintf("10.0.0.%d:%d", host+
 
 func hostOf(addr string) int { return int(netip.MustParseAddrPort(addr).Addr().As4()[3]) - 1 }
 
-// segment is data on its way. Without data, it is the end of the stream.
+// A segment is a chunk of data in flight. A segment with nil data signals EOF.
 type segment struct {
 	data   []byte
 	due    time.Time
 	losses int
 }
 
-// conn is one end of a connection. The mutex of the network guards it.
+// A conn is one end of a simulated TCP connection. Its fields are guarded by net.mu.
 type conn struct {
 	net     *network
 	owner   *process
-	route   route // of the data that this end writes
+	route   route // direction of outgoing data
 	other   *conn
 	changed chan struct{} // wakes Read
 	closed  chan struct{} // wakes Write
 
 	incoming      []segment
 	unread        int       // bytes in incoming
-	sendsTill     time.Time // when the last segment of this end has left its host
+	sendsTill     time.Time // when the last outgoing segment leaves the host
 	readDeadline  time.Time
 	writeDeadline time.Time
-	isDialled     bool // this end has opened the connection
-	isClosed      bool
-	hasSentEnd    bool
-	isForgotten   bool // see network.forget
+
+	isDialled   bool // this end initiated the connection
+	isClosed    bool
+	hasSentEnd  bool
+	isForgotten bool // see network.blackhole
 }
 
 func newConn(owner *process, way route) *conn {
@@ -81,6 +85,7 @@ func (c *conn) Read(b []byte) (int, error) {
 		if wait == 0 {
 			return n, err
 		}
+
 		timer := time.NewTimer(wait)
 		select {
 		case <-c.changed:
@@ -90,10 +95,12 @@ func (c *conn) Read(b []byte) (int, error) {
 	}
 }
 
-// tryRead reads what has arrived. If nothing has, it returns how long to wait before the next attempt.
+// tryRead is a non-blocking Read. If no data has arrived, it returns how long to wait before trying
+// again.
 func (c *conn) tryRead(b []byte) (n int, wait time.Duration, err error) {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
+
 	wait = time.Hour
 	if !c.readDeadline.IsZero() {
 		wait = time.Until(c.readDeadline)
@@ -106,6 +113,7 @@ func (c *conn) tryRead(b []byte) (n int, wait time.Duration, err error) {
 	case len(c.incoming) == 0 || c.isForgotten:
 		return 0, wait, nil
 	}
+
 	first := &c.incoming[0]
 	first.due = clock.Later(first.due, c.owner.pausedTill)
 	isLost := c.net.isCut[c.other.route] || (c.net.dropsLarge[c.other.route] && isLarge(*first))
@@ -116,6 +124,7 @@ func (c *conn) tryRead(b []byte) (n int, wait time.Duration, err error) {
 	if early := time.Until(first.due); early > 0 {
 		return 0, min(wait, early), nil
 	}
+
 	if first.data == nil {
 		return 0, 0, io.EOF
 	}
@@ -145,11 +154,12 @@ func (c *conn) Write(b []byte) (sent int, err error) {
 	return sent, nil
 }
 
-// tryWrite sends b, or returns 0 if the buffers are full.
+// tryWrite is a non-blocking Write. It returns 0 if the buffers are full.
 func (c *conn) tryWrite(b []byte) (int, error) {
 	n := c.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	isLinkBusy := n.mbit > 0 && time.Until(c.sendsTill) > n.sendTime(unsentBytes)
 	switch {
 	case c.isClosed:
@@ -161,14 +171,15 @@ func (c *conn) tryWrite(b []byte) (int, error) {
 	case len(b) >= shortBytes && (isLinkBusy || c.other.unread > windowBytes):
 		return 0, nil
 	}
+
 	c.send(slices.Clone(b))
-	if c.other.isClosed { // a host that has restarted resets the connections that it does not know
+	if c.other.isClosed { // a rebooted host resets connections it doesn't recognise
 		c.other.sendEnd()
 	}
 	return len(b), nil
 }
 
-// sendTime returns how long a host needs to send so many bytes. The caller holds the lock.
+// sendTime returns the time needed to transmit the given number of bytes. n.mu must be held.
 func (n *network) sendTime(bytes int) time.Duration {
 	return time.Duration(float64(8*bytes) / n.mbit * float64(time.Microsecond))
 }
@@ -179,6 +190,7 @@ func (c *conn) send(data []byte) {
 	if n.tap != nil {
 		n.tap(c.route, data)
 	}
+
 	leaves := n.compute(1)
 	if host := c.route.from; n.mbit > 0 {
 		queued := clock.Later(leaves, n.sendsTill[host]).Add(n.sendTime(len(data)))
@@ -189,6 +201,7 @@ func (c *conn) send(data []byte) {
 		leaves = queued
 	}
 	c.sendsTill = clock.Later(c.sendsTill, leaves)
+
 	leaves = clock.Later(leaves, c.owner.pausedTill)
 	c.other.incoming = append(c.other.incoming, segment{data: data, due: leaves.Add(n.travelTime())})
 	c.other.unread += len(data)

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// A follower takes its leader for crashed if the leader's port refuses connections, and no appends
-// arrive. The scenarios in this file have faults that look similar.
+// A follower concludes that the leader has crashed when the leader's port refuses connections and
+// appends stop arriving. The tests in this file inject faults that could be mistaken for a crash.
 
-// pastRaftTimers is when raft's own timeout has passed at the latest. raft checks for a silence of two
-// heartbeat timeouts at intervals of up to four.
+// maxRaftTimeout is the longest raft itself can take to notice a missing leader. It requires two
+// heartbeat timeouts without contact, and its checks are up to four heartbeat timeouts apart.
 const pastRaftTimers = 6 * heartbeatTimeout
 
 func (c *cluster) suspicions(hosts ...int) int {
@@ -20,21 +20,23 @@ func (c *cluster) suspicions(hosts ...int) int {
 func (c *cluster) checkNoSuspicion(hosts ...int) {
 	c.t.Helper()
 	if got := c.suspicions(hosts...); got != 0 {
-		c.t.Errorf("a crash was suspected %d times, want never", got)
+		c.t.Errorf("nodes suspected a leader crash %d times, want 0", got)
 	}
 }
 
-// killLeader kills the leader, and checks that one election replaces it at once.
+// killLeader kills the leader and checks that it is replaced promptly, in a single election.
 func (c *cluster) killLeader() {
 	c.t.Helper()
 	term := c.term()
+
 	c.kill(c.leader())
 	c.mustWrite(afterCrash, "after the kill")
+
 	if now := c.term(); now != term+1 {
 		c.t.Errorf("term = %d, want %d", now, term+1)
 	}
 	if got := c.counter("dengine_node_crash_elections_total", c.running()...); got != 1 {
-		c.t.Errorf("%d elections were called because of the crash, want 1", got)
+		c.t.Errorf("the crash triggered %d elections, want 1", got)
 	}
 }
 
@@ -45,15 +47,18 @@ func TestCrashIsDetected(t *testing.T) {
 	}
 }
 
-// A firewall resets the connections of a follower. The follower connects to its leader again.
+// If a firewall resets a follower's connections, the follower should simply reconnect to the
+// leader.
 func TestResetLivenessConnectionIsNoCrash(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		follower := c.followers()[0]
+
 		c.resetFrom(follower, leader)
 		time.Sleep(pastRaftTimers)
+
 		if c.gauge(follower, "dengine_node_liveness_connected") != 1 {
 			c.t.Error("the follower has no liveness connection to its leader")
 		}
@@ -63,8 +68,8 @@ func TestResetLivenessConnectionIsNoCrash(t *testing.T) {
 	})
 }
 
-// Dropped packets do not look like a port that refuses connections, even if the liveness connection
-// was reset.
+// Packet loss must not be mistaken for a refused connection, even if the liveness connection was
+// reset.
 func TestDroppedPacketsAreNoCrash(t *testing.T) {
 	t.Parallel()
 	for _, isReset := range []bool{false, true} {
@@ -74,51 +79,57 @@ func TestDroppedPacketsAreNoCrash(t *testing.T) {
 			if isReset {
 				c.reset(leader)
 			}
-			c.mustWrite(heartbeatTimeout+afterReturn, "after the cut")
+
+			c.mustWrite(heartbeatTimeout+afterReturn, "after the partition")
 			c.checkNoSuspicion(c.running()...)
 		})
 	}
 }
 
-// The leader's port refuses some followers or all, but its appends arrive.
+// Followers whose connections are refused must not suspect a crash as long as appends keep
+// arriving.
 func TestAppendsShowThatTheLeaderIsAlive(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct{ nodes, refused int }{{3, 1}, {5, 4}} {
 		run(t, fmt.Sprintf("nodes=%d,refused=%d", s.nodes, s.refused), setup{nodes: s.nodes}, func(c *cluster) {
 			leader := c.leader()
 			term := c.term()
+
 			for _, i := range c.followers()[:s.refused] {
 				c.refuse(i, leader)
 				c.resetFrom(i, leader)
 			}
 			time.Sleep(2 * heartbeatTimeout)
+
 			c.checkLeader(leader, term)
 			c.checkNoSuspicion(c.running()...)
 		})
 	}
 }
 
-// The leader looks crashed to one follower. The voters that hear the leader support no election.
+// Only one follower thinks the leader has crashed. The others are still in contact with the leader,
+// so they must not support an election.
 func TestOneSuspicionDeposesNoLeader(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		follower := c.rankedFollowers()[0]
+
 		c.refuse(follower, leader)
 		c.refuse(leader, follower)
 		c.resetFrom(follower, leader)
 		c.resetFrom(leader, follower)
 		time.Sleep(pastRaftTimers)
+
 		if c.suspicions(follower) == 0 {
-			c.t.Error("the follower has suspected no crash")
+			c.t.Error("the follower did not suspect a crash")
 		}
 		c.checkLeader(leader, term)
 	})
 }
 
-// A leader may crash before all followers have a liveness connection to it, for example right after
-// its election.
+// A newly elected leader can crash before every follower has opened a liveness connection to it.
 func TestCrashBeforeTheLivenessConnection(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -128,21 +139,23 @@ func TestCrashBeforeTheLivenessConnection(t *testing.T) {
 		c.makeLeader(next)
 		time.Sleep(heartbeatTimeout / 2)
 		if c.gauge(late, "dengine_node_liveness_connected") != 0 {
-			c.t.Fatal("the follower that is refused has a liveness connection")
+			c.t.Fatal("the follower opened a liveness connection despite the firewall")
 		}
+
 		c.killLeader()
 		if c.suspicions(late) == 0 {
-			c.t.Error("the follower without a liveness connection has suspected no crash")
+			c.t.Error("the follower without a liveness connection did not suspect a crash")
 		}
 	})
 }
 
-// Another service that responds at the leader's port does not prove that the leader has crashed.
+// A response from an unrelated service on the leader's port is not proof of a crash.
 func TestOtherServiceAtTheLeadersPort(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		c.kill(leader)
+
 		service := &process{net: c.network, host: leader}
 		port, err := service.Listen(addressOf(leader, raftPort))
 		c.check(err)
@@ -157,12 +170,13 @@ func TestOtherServiceAtTheLeadersPort(t *testing.T) {
 				caller.Close()
 			}
 		}()
+
 		c.mustWrite(heartbeatTimeout+afterReturn, "after the kill")
 		c.checkNoSuspicion(c.running()...)
 	})
 }
 
-// A learner does not suspect its leader, and takes no part in the election.
+// Learners neither suspect the leader nor take part in elections.
 func TestLearnerDoesNotSuspect(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -170,7 +184,7 @@ func TestLearnerDoesNotSuspect(t *testing.T) {
 		c.killLeader()
 		c.checkNoSuspicion(learner)
 		if c.leader() == learner {
-			c.t.Error("the learner leads")
+			c.t.Error("the learner became the leader")
 		}
 	})
 }

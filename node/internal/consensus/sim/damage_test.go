@@ -11,20 +11,22 @@ import (
 	"github.com/dengine/dengine/test/harness"
 )
 
-// flipBitAfter flips a bit in the byte that follows a text, wherever the files of a host that match a
-// pattern have that text.
+// flipBitAfter corrupts the byte after each occurrence of text in the host's files that match
+// pattern.
 func (c *cluster) flipBitAfter(host int, pattern, text string) {
 	c.t.Helper()
-	c.note("damage %s of %s", pattern, name(host))
+	c.note("corrupt %s on %s", pattern, name(host))
 	files, err := filepath.Glob(filepath.Join(c.hosts[host].config.DataDir, pattern))
 	c.check(err)
+
 	flipped := 0
 	for _, file := range files {
 		f, err := os.Open(file)
 		c.check(err)
-		content := make([]byte, 4<<20) // a segment of raft-wal is long, and mostly empty
+		content := make([]byte, 4<<20) // raft-wal segments are large but mostly empty
 		_, _ = f.Read(content)
 		c.check(f.Close())
+
 		parts := bytes.SplitAfter(content, []byte(text))
 		offset := 0
 		for _, part := range parts[:len(parts)-1] {
@@ -33,20 +35,21 @@ func (c *cluster) flipBitAfter(host int, pattern, text string) {
 			flipped++
 		}
 	}
+
 	if flipped == 0 {
-		c.t.Fatalf("no file %s has %q", pattern, text)
+		c.t.Fatalf("no file matching %s contains %q", pattern, text)
 	}
 }
 
-// flipBitInLog is flipBitAfter for the log of either store.
+// flipBitInLog calls flipBitAfter on the log files of whichever store the host uses.
 func (c *cluster) flipBitInLog(host int, text string) {
 	c.t.Helper()
 	patterns := map[string]string{"bolt": "raft.db", "wal": "wal/*.wal"}
 	c.flipBitAfter(host, patterns[string(c.hosts[host].config.LogStore)], text)
 }
 
-// replaceFollowerAndRestart checks that an emptied follower gets the data from a leader with a damaged
-// file, and that the leader can start again afterwards.
+// replaceFollowerAndRestart checks that a wiped follower can catch up from a leader that has a
+// corrupt file, and that the leader can be restarted afterwards.
 func (c *cluster) replaceFollowerAndRestart(leader int) {
 	c.t.Helper()
 	follower := c.followers()[0]
@@ -54,14 +57,15 @@ func (c *cluster) replaceFollowerAndRestart(leader int) {
 	c.start(follower)
 	c.awaitVoter(2*joinLimit, follower)
 	c.check(c.node(leader).Err())
+
 	c.kill(leader)
 	c.start(leader)
 	c.check(c.node(leader).Err())
-	c.mustWrite(leaderLimit, "after the restart of the leader")
+	c.mustWrite(leaderLimit, "after the leader restarted")
 	c.awaitEqualStates(catchUpLimit)
 }
 
-// A leader that finds its snapshot damaged writes a new one from its memory.
+// If the leader finds that its snapshot is corrupt, it writes a new one from its in-memory state.
 func TestLeaderReplacesADamagedSnapshot(t *testing.T) {
 	t.Parallel()
 	for file, text := range map[string]string{"state.bin": "marked", "meta.json": `"Term":`} {
@@ -70,28 +74,31 @@ func TestLeaderReplacesADamagedSnapshot(t *testing.T) {
 			c.put(leader, "a", []byte("marked value"))
 			c.putKeys(leader, 20)
 			c.awaitSnapshot(leader, c.node(leader).AppliedIndex()-9)
+
 			c.flipBitAfter(leader, "snapshots/*/"+file, text)
 			c.replaceFollowerAndRestart(leader)
 		})
 	}
 }
 
-// A leader that finds an applied entry damaged sends a new snapshot in its place.
+// If the leader finds that an applied entry is corrupt, it sends a new snapshot instead.
 func TestLeaderReplacesADamagedEntry(t *testing.T) {
 	t.Parallel()
 	const memory = 256 << 20
 	runOnEachStore(t, setup{tune: func(cfg *engine.Config) { cfg.MemoryBytes = memory }}, func(c *cluster) {
 		leader := c.leader()
 		c.put(leader, "a", []byte("marked value"))
-		for range memory/32>>20 + 1 { // the entry leaves the cache
+		for range memory/32>>20 + 1 { // evict the entry from the cache
 			c.put(leader, "large", make([]byte, 1<<20))
 		}
+
 		c.flipBitInLog(leader, "marked")
 		c.replaceFollowerAndRestart(leader)
 	})
 }
 
-// The only node of a cluster starts although an entry is damaged that its snapshot covers.
+// A single-node cluster can start with a corrupt log entry, provided its snapshot covers that
+// entry.
 func TestDamagedEntryBehindTheSnapshot(t *testing.T) {
 	t.Parallel()
 	keepsItsLog := func(cfg *engine.Config) {
@@ -104,12 +111,14 @@ func TestDamagedEntryBehindTheSnapshot(t *testing.T) {
 		c.putKeys(0, 20)
 		c.awaitSnapshot(0, damaged)
 		c.check(c.stop(0))
+
 		c.flipBitInLog(0, "marked")
 		c.start(0)
+
 		c.check(c.node(0).Err())
 		c.wantValue(0, "a", "marked value")
 		if first := c.node(0).Status().Log.First; first != damaged+1 {
-			c.t.Errorf("the log begins with entry %d, want %d", first, damaged+1)
+			c.t.Errorf("first log index = %d, want %d", first, damaged+1)
 		}
 	})
 }

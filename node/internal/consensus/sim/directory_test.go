@@ -17,8 +17,8 @@ import (
 	"github.com/dengine/dengine/node/internal/disk/backup"
 )
 
-// A member that has missed a start of n3 meets an older copy of n3's directory, while no other member
-// can reach it. It must refuse the copy, and later accept the newest directory.
+// n3 starts from an older copy of its directory and can only reach a member that missed its most
+// recent start. That member must reject the copy and still accept the current directory later.
 func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
 	t.Parallel()
 	const victim = 2
@@ -28,6 +28,7 @@ func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
 		c.start(victim)
 		time.Sleep(3 * time.Second)
 		c.kill(victim)
+
 		c.heal()
 		c.swapDir(victim, older)
 		c.start(victim)
@@ -40,7 +41,8 @@ func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		c.kill(victim)
 	}
-	run(t, "has just joined", setup{}, func(c *cluster) {
+
+	run(t, "member has just joined", setup{}, func(c *cluster) {
 		c.kill(victim)
 		older := c.copyDir(victim)
 		runOnce(c)
@@ -49,18 +51,20 @@ func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
 		time.Sleep(time.Second)
 		meetCopy(c, c.newcomer(), older)
 	})
-	run(t, "could not call a member yet", setup{}, func(c *cluster) {
+
+	run(t, "member cannot connect to its peers yet", setup{}, func(c *cluster) {
 		c.kill(victim)
 		older := c.copyDir(victim)
 		runOnce(c)
 		time.Sleep(time.Second)
 		c.start(c.newcomer())
-		c.within(joinLimit, "the key", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
+		c.within(joinLimit, "the new node to receive the cluster key", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
 		c.refuse(c.newcomer(), 0, 1)
-		c.within(joinLimit, "the members", func() bool { return c.node(c.newcomer()).AppliedIndex() > 0 })
+		c.within(joinLimit, "the new node to receive the member list", func() bool { return c.node(c.newcomer()).AppliedIndex() > 0 })
 		meetCopy(c, c.newcomer(), older)
 	})
-	run(t, "was down", setup{nodes: 5}, func(c *cluster) {
+
+	run(t, "member was down", setup{nodes: 5}, func(c *cluster) {
 		c.kill(victim, 3)
 		older := c.copyDir(victim)
 		runOnce(c)
@@ -70,7 +74,7 @@ func TestOlderCopyMeetsAMemberThatMissedAStart(t *testing.T) {
 	})
 }
 
-// recover makes the directory of a host that of the only member of a new cluster.
+// recover turns the host's data directory into a new single-member cluster.
 func (c *cluster) recover(host int) {
 	c.note("recover %s", name(host))
 	survivor, err := recovery.OpenSurvivor(c.configOf(host), nil)
@@ -79,7 +83,7 @@ func (c *cluster) recover(host int) {
 	c.check(errors.Join(err, survivor.Close()))
 }
 
-// restoreOnTrial starts a cluster of one node on a host, from a backup and under a new name.
+// trialRestore restores a backup on host under a new name and starts it as a single-node cluster.
 func (c *cluster) restoreOnTrial(host int, saved []byte) {
 	c.note("restore a backup at the address of %s", name(host))
 	c.empty(host)
@@ -87,12 +91,13 @@ func (c *cluster) restoreOnTrial(host int, saved []byte) {
 	cfg.ID = "trial"
 	cfg.InitialCluster = []consensus.Member{{ID: cfg.ID, Raft: addressOf(host, raftPort)}}
 	cfg.FutureMembers = nil
+
 	_, err := recovery.Restore(c.configOf(host), bytes.NewReader(saved), nil)
 	c.check(err)
 	c.start(host)
 }
 
-// backup returns a backup of a node.
+// backup takes a backup from the node on host.
 func (c *cluster) backup(host int) []byte {
 	b, err := c.node(host).Group.Backup(context.Background())
 	c.check(err)
@@ -113,11 +118,12 @@ func (c *cluster) awaitFence(hosts ...int) {
 func (c *cluster) mustNotWrite(when string) {
 	c.t.Helper()
 	if _, ok := c.nextWrite(10 * time.Second); ok {
-		c.t.Fatal("a write was acknowledged", when)
+		c.t.Fatal("a write was unexpectedly acknowledged", when)
 	}
 }
 
-// Old members that have met the recovered node stay fenced, although it is away when they restart.
+// Once the old members have seen the recovered node, they stay fenced even if they restart while it
+// is down.
 func TestFenceOutlastsARestart(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -126,17 +132,19 @@ func TestFenceOutlastsARestart(t *testing.T) {
 		c.start(0)
 		c.start(1, 2)
 		c.awaitFence(1, 2)
+
 		c.kill(0, 1, 2)
 		c.start(1, 2)
+
 		c.mustNotWrite("by the old members")
 		if reason := c.node(1).Group.Report().Reason; strings.Contains(reason, "backup") {
-			c.t.Errorf("a node without later entries advises a backup: %s", reason)
+			c.t.Errorf("reason = %q, want no advice to take a backup, since the node has no newer entries", reason)
 		}
 	})
 }
 
-// Only one old member reaches the recovered node. The others learn of it from that member, although
-// they have a majority without it, and are connected to it already.
+// Only one old member can reach the recovered node, and it must tell the others. This has to work
+// even though they are already connected to it and don't need it for a majority.
 func TestFenceIsPassedOn(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
@@ -147,21 +155,24 @@ func TestFenceIsPassedOn(t *testing.T) {
 		c.mustWrite(slowLimit, "before any old member knows of the recovery")
 		c.check(c.node(1).Group.TransferLeadership(context.Background(), "n2"))
 		time.Sleep(time.Second)
+
 		c.start(0)
 		c.awaitFence(1)
 		began := time.Now()
 		c.awaitFence(2, 3, 4)
-		// They first wait a second for n1, which they ask whether n2 is still a member.
+		// The others first ask n1 whether n2 is still a member, which takes a second to time out.
 		if took := time.Since(began); took > 1300*ms {
 			c.t.Errorf("the others were fenced %v later, want at most 1.3s", took)
 		}
+
 		c.kill(0)
 		c.mustNotWrite("by the old members")
 	})
 }
 
-// A fenced node that has acknowledged writes after the recovery says so, and its backup has them. That
-// also holds after a restart, when no leader tells it which entries are committed.
+// A fenced node that acknowledged writes after the recovery must report that and include them in
+// its backup. This also applies after a restart, when there is no leader to tell it which entries
+// are committed.
 func TestFencedNodeGivesABackup(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -169,8 +180,10 @@ func TestFencedNodeGivesABackup(t *testing.T) {
 		c.recover(0)
 		c.start(1, 2)
 		c.put(1, "late", []byte("v"))
+
 		c.start(0)
 		c.awaitFence(1, 2)
+
 		for _, when := range []string{"before a restart", "after a restart"} {
 			if reason := c.node(1).Group.Report().Reason; !strings.Contains(reason, "may have acknowledged writes") {
 				c.t.Errorf("%s: the reason does not mention later writes: %s", when, reason)
@@ -178,16 +191,17 @@ func TestFencedNodeGivesABackup(t *testing.T) {
 			state, _, err := backup.ReadState(bytes.NewReader(c.backup(1)))
 			c.check(err)
 			if _, isFound := state.Get([]byte("late")); !isFound {
-				c.t.Errorf("%s: the backup lacks an acknowledged write", when)
+				c.t.Errorf("%s: the backup is missing an acknowledged write", when)
 			}
+
 			c.kill(1)
 			c.start(1)
 		}
 	})
 }
 
-// A trial restore at the address of a dead member looks like a recovery, and fences the cluster. The
-// advice in the error lifts the fence.
+// A trial restore at a dead member's address looks like a recovery, so it fences the cluster.
+// Following the instructions in the error message should lift the fence.
 func TestFenceCanBeLifted(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -195,10 +209,12 @@ func TestFenceCanBeLifted(t *testing.T) {
 		c.kill(2)
 		c.restoreOnTrial(2, saved)
 		c.awaitFence(0, 1)
+
 		const file = "succeeded.json"
 		if reason := c.node(0).Group.Report().Reason; !strings.Contains(reason, "delete "+file) {
 			c.t.Errorf("the reason does not say how to lift the fence: %s", reason)
 		}
+
 		c.kill(0, 1, 2)
 		c.check(os.Remove(filepath.Join(c.dataDir(0), file)))
 		c.check(os.Remove(filepath.Join(c.dataDir(1), file)))
@@ -207,30 +223,34 @@ func TestFenceCanBeLifted(t *testing.T) {
 	})
 }
 
-// n4 and n5 are removed while n3 is away. A trial restore then runs at the address of n5, and fences n4.
-// Neither of them may fence the cluster, not even through n3, whose log still lists them.
+// n4 and n5 are removed while n3 is down. A trial restore at n5's address then fences n4. The fence
+// must not spread to the remaining members, even though n3's log still lists both removed nodes.
 func TestRemovedNodesFenceNoMember(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
 		saved := c.backup(0)
 		c.kill(2, 4)
-		c.mustWrite(slowLimit, "without two nodes")
+		c.mustWrite(slowLimit, "with two nodes down")
 		c.check(c.node(0).Group.TransferLeadership(context.Background(), "n1"))
-		stale := c.hosts[3].config.DataDir + ".copy" // n4 without the entries about the removals
+
+		stale := c.hosts[3].config.DataDir + ".copy" // n4's state before the removals
 		c.check(os.CopyFS(stale, os.DirFS(c.hosts[3].config.DataDir)))
 		c.check(c.node(0).Group.RemoveMember(context.Background(), "n5"))
 		c.check(c.node(0).Group.RemoveMember(context.Background(), "n4"))
 		c.mustWrite(time.Second, "after the removals")
+
 		c.kill(3)
 		c.swapDir(3, stale)
 		c.restoreOnTrial(4, saved)
 		c.separate(3, 0, 1)
 		c.start(3)
 		c.awaitFence(3)
+
 		c.heal()
 		c.start(2)
 		c.awaitReady(5*time.Second, 0, 1, 2)
 		time.Sleep(5 * time.Second)
+
 		for _, i := range []int{0, 1, 2} {
 			if c.isFenced(i) {
 				c.t.Errorf("%s is fenced: %s", name(i), c.node(i).Group.Report().Reason)
@@ -239,22 +259,26 @@ func TestRemovedNodesFenceNoMember(t *testing.T) {
 	})
 }
 
-// n5 is removed while n3 is away, and a trial restore runs at its address. n3 meets it before any node
-// that knows of the removal. Its fence must not spread, nor slow the others down.
+// n5 is removed while n3 is down, and a trial restore takes over its address. n3 contacts the
+// restored node before learning of the removal and is fenced by mistake. This must not fence or
+// disrupt the other members.
 func TestMisledMemberFencesNoOther(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
 		saved := c.backup(0)
 		c.kill(2, 4)
-		c.mustWrite(slowLimit, "without two nodes")
+		c.mustWrite(slowLimit, "with two nodes down")
 		c.check(c.node(0).Group.RemoveMember(context.Background(), "n5"))
+
 		c.restoreOnTrial(4, saved)
 		c.separate(2, 0, 1, 3)
 		c.start(2)
 		c.awaitFence(2)
+
 		term := c.node(0).Group.Report().Term
 		c.heal()
 		time.Sleep(5 * time.Second)
+
 		for _, i := range []int{0, 1, 3} {
 			if r := c.node(i).Group.Report(); !r.Ready || r.Term != term {
 				c.t.Errorf("%s is in term %d, want it ready in term %d: %s", name(i), r.Term, term, r.Reason)
@@ -263,7 +287,8 @@ func TestMisledMemberFencesNoOther(t *testing.T) {
 	})
 }
 
-// The leader cannot store the new start of one member. It still connects to the other one.
+// If the leader fails to record one member's restart, it must still be able to connect to the other
+// member.
 func TestUnstoredStartConcernsOneMember(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -271,10 +296,12 @@ func TestUnstoredStartConcernsOneMember(t *testing.T) {
 		restarted := c.followers()[0]
 		partial := filepath.Join(c.hosts[leader].config.DataDir, peer.IncarnationsFile+durable.PartialSuffix)
 		c.check(os.MkdirAll(filepath.Join(partial, "obstacle"), 0o700))
+
 		c.kill(restarted)
 		c.start(restarted)
 		time.Sleep(time.Second)
 		c.kill(restarted)
+
 		c.reset(leader)
 		c.mustWrite(2*time.Second, "after the connections were reset")
 	})

@@ -14,14 +14,14 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// diskTimeout is the default.
+// diskTimeout is the default value of Config.DiskTimeout.
 const diskTimeout = time.Second
 
-// toleratesHungDisks keeps a node in Raft while its disk hangs.
+// tolerateHungDisks lets a node keep participating in Raft while its disk is hung.
 func toleratesHungDisks(cfg *engine.Config) { cfg.DiskTimeout = time.Hour }
 
-// writeMany sends many writes to a leader, one after the other, without waiting for their results. So each
-// write has an entry of its own until raft accepts no more.
+// writeMany starts a series of writes on the leader without waiting for the results. They are
+// spaced out so that each gets its own log entry until raft stops accepting entries.
 func (c *cluster) writeMany(leader int) (results []<-chan error) {
 	n := c.node(leader)
 	for i := range 64 {
@@ -31,16 +31,18 @@ func (c *cluster) writeMany(leader int) (results []<-chan error) {
 	return results
 }
 
-// raft goes on sending heartbeats while a leader's disk hangs. The followers must elect another leader
-// nevertheless.
+// raft keeps sending heartbeats while the leader's disk is hung, but the followers still need to
+// elect a new leader.
 func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		old := c.leader()
 		n := c.node(old)
+
 		c.hosts[old].isHung.Store(true)
 		results := c.writeMany(old)
-		c.mustWrite(diskTimeout+heartbeatTimeout+afterReturn, "after the leader's disk began to hang")
+		c.mustWrite(diskTimeout+heartbeatTimeout+afterReturn, "after the leader's disk hung")
+
 		if r := n.Group.Report(); r.Primary || r.Ready || !strings.Contains(r.Reason, "the disk is not responding") {
 			c.t.Errorf("the hung node reports %+v, want its disk as the reason why it is not ready", r)
 		}
@@ -48,60 +50,65 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 			c.t.Errorf("the hung disk has the status %+v, want stuck, with a duration", disk)
 		}
 		if err := writeAsLeader(n, engine.Write{Key: []byte("a")}); !errors.Is(err, consensus.ErrNotApplied) {
-			c.t.Errorf("a write at the hung node = %v, want ErrNotApplied", err)
+			c.t.Errorf("write on the hung node returned %v, want ErrNotApplied", err)
 		}
 
 		c.hosts[old].isHung.Store(false)
 		c.settle(pastRaftTimers)
+
 		if disk := n.Status().Disk; disk.Stuck || disk.Stalls == 0 {
 			c.t.Errorf("the disk has the status %+v afterwards, want not stuck, with a stall counted", disk)
 		}
 		for _, result := range results {
 			if err := <-result; err != nil && !errors.Is(err, consensus.ErrUnknown) && !errors.Is(err, consensus.ErrNotApplied) {
-				c.t.Errorf("a write in progress = %v, want nil, ErrUnknown or ErrNotApplied", err)
+				c.t.Errorf("in-flight write returned %v, want nil, ErrUnknown or ErrNotApplied", err)
 			}
 		}
 	})
 }
 
-// A write that waits for a place in the log behind a disk that hangs was not executed. It is rejected
-// after the disk timeout, and not after its own.
+// Writes that are still queued when the disk hangs have not been executed. They should be rejected
+// after the disk timeout rather than waiting for their own timeout.
 func TestWaitingWritesAreRejected(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 1}, func(c *cluster) {
 		c.hosts[0].isHung.Store(true)
 		results := c.writeMany(0)
+
 		err := c.resultWithin(diskTimeout+heartbeatTimeout/4, "the last write", results[len(results)-1])
 		if !errors.Is(err, consensus.ErrNotApplied) || !errors.Is(err, consensus.ErrDiskStuck) {
 			c.t.Errorf("the last write = %v, want ErrNotApplied and ErrDiskStuck", err)
 		}
+
 		c.hosts[0].isHung.Store(false)
-		c.mustWrite(afterReturn, "after the disk's recovery")
+		c.mustWrite(afterReturn, "after the disk recovered")
 	})
 }
 
-// Close returns even if the disk hangs. The outcome of a write in progress is then unknown.
+// Close must return even if the disk is hung. In-flight writes fail with an unknown outcome.
 func TestCloseOfLeaderWithHungDisk(t *testing.T) {
 	t.Parallel()
-	compactsOften := func(cfg *engine.Config) { cfg.SnapshotInterval = 100 * ms } // the compaction then hangs too
+	compactsOften := func(cfg *engine.Config) { cfg.SnapshotInterval = 100 * ms } // so that compaction hangs too
 	simulate(t, setup{tune: compactsOften}, func(c *cluster) {
 		leader := c.leader()
 		written := c.hangAndWrite(leader)
 		time.Sleep(300 * ms)
-		// Close waits a heartbeat timeout for the writes, and five seconds each for a transfer and for raft.
+
+		// Close waits one heartbeat timeout for writes to finish, 5s for a transfer and another 5s
+		// for raft.
 		err := c.resultWithin(heartbeatTimeout+10*time.Second, "Close", inBackground(c.node(leader).Close))
 		if err == nil || strings.Count(err.Error(), "the disk is stalled") != 1 {
-			c.t.Errorf("Close = %v, want an error that names the hung disk once", err)
+			c.t.Errorf("Close = %v, want an error that mentions the stalled disk exactly once", err)
 		}
 		if err := <-written; !errors.Is(err, consensus.ErrUnknown) {
-			c.t.Errorf("the write in progress = %v, want ErrUnknown", err)
+			c.t.Errorf("in-flight write returned %v, want ErrUnknown", err)
 		}
 	})
 }
 
-// raft goes on responding to heartbeats while a follower's disk hangs. The follower must not report that
-// it is a replica, and gets the missing entries after each stall. The longer stalls outlast the
-// connections on which the leader waits.
+// raft keeps answering heartbeats while a follower's disk is hung. The follower must stop reporting
+// itself as a replica during each stall and catch up afterwards. The longer stalls also cause the
+// leader's connections to time out.
 func TestFollowerWithHungDisk(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{tune: toleratesHungDisks}, func(c *cluster) {
@@ -114,17 +121,19 @@ func TestFollowerWithHungDisk(t *testing.T) {
 				c.put(leader, "a", nil)
 				time.Sleep(stall / 20)
 			}
+
 			if r := c.node(follower).Group.Report(); r.Replica || !strings.Contains(r.Reason, "not receiving appends") || r.Applied > applied {
 				c.t.Errorf("the follower reports %+v, want no replica, because no append reaches it after entry %d", r, applied)
 			}
+
 			c.hosts[follower].isHung.Store(false)
 			c.settle(heartbeatTimeout)
 		}
 	})
 }
 
-// The leader changes twice while a follower's disk hangs, so heartbeats of two terms wait for that disk.
-// The one of the earlier term arrives last.
+// The leader changes twice while a follower's disk is hung, leaving heartbeats from two terms
+// blocked on that disk. The older heartbeat arrives last.
 func TestTermNeverGoesBack(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
@@ -134,14 +143,16 @@ func TestTermNeverGoesBack(t *testing.T) {
 		c.cut(followers[1], hung)
 		for _, next := range followers[1:3] {
 			c.check(c.node(c.leader()).Group.TransferLeadership(context.Background(), name(next)))
-			time.Sleep(heartbeatTimeout / 2) // for a heartbeat
+			time.Sleep(heartbeatTimeout / 2) // wait for a heartbeat
 		}
+
 		c.heal()
-		time.Sleep(2 * heartbeatTimeout) // until the lost packets have been sent again
-		c.slowDisks(5*ms, hung)          // so that each term can be seen
+		time.Sleep(2 * heartbeatTimeout) // wait for retransmissions
+		c.slowDisks(5*ms, hung)          // slow enough to observe every term
 		c.hosts[hung].isHung.Store(false)
+
 		var highest uint64
-		c.within(pastRaftTimers, "the follower to be ready in the last term", func() bool {
+		c.within(pastRaftTimers, "the follower to be ready in the latest term", func() bool {
 			r := c.node(hung).Group.Report()
 			if r.Term < highest {
 				c.t.Fatalf("the follower's term went back from %d to %d", highest, r.Term)
@@ -153,30 +164,33 @@ func TestTermNeverGoesBack(t *testing.T) {
 	})
 }
 
-// checkWaitsForDisk checks that a write does not end while a leader's disk hangs, and succeeds afterwards.
+// checkWaitsForDisk checks that a write blocks while the leader's disk is hung and succeeds once it
+// recovers.
 func (c *cluster) checkWaitsForDisk(leader int, written <-chan error) {
 	c.t.Helper()
 	applied := c.node(leader).Group.Report().Applied
 	time.Sleep(heartbeatTimeout / 2)
+
 	if len(written) > 0 {
-		c.t.Fatalf("the write has ended with %v while the leader's disk hangs", <-written)
+		c.t.Fatalf("write returned %v while the leader's disk was hung, want it to block", <-written)
 	}
 	if now := c.node(leader).Group.Report().Applied; now != applied {
-		c.t.Errorf("the leader has applied entry %d, although no majority has the entries after %d", now, applied)
+		c.t.Errorf("leader's applied index = %d, want %d until a majority has stored the write", now, applied)
 	}
+
 	c.hosts[leader].isHung.Store(false)
-	c.check(c.resultWithin(heartbeatTimeout, "the write after the disk's recovery", written))
+	c.check(c.resultWithin(heartbeatTimeout, "the write after the disk recovered", written))
 }
 
-// hangAndWrite makes a leader's disk hang, and sends it a write.
+// hangAndWrite hangs the leader's disk and then starts a write in the background.
 func (c *cluster) hangAndWrite(leader int) <-chan error {
 	c.hosts[leader].isHung.Store(true)
 	n := c.node(leader)
 	return inBackground(func() error { return writeAsLeader(n, engine.Write{Key: []byte("a")}) })
 }
 
-// A leader sends entries before they are on its own disk. It acknowledges a write only after that,
-// because the disk of one follower is no majority of three.
+// The leader replicates entries before they reach its own disk. It must not acknowledge the write
+// that early, because one follower's copy is not a majority in a three-node cluster.
 func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -185,16 +199,18 @@ func TestLeaderRunsAheadOfItsDiskAndAcknowledgesNothing(t *testing.T) {
 		down := c.followers()[1]
 		c.kill(down)
 		last := c.node(follower).Status().Log.Last
+
 		written := c.hangAndWrite(leader)
 		c.within(10*ms, "the entry to reach the follower", func() bool { return c.node(follower).Status().Log.Last > last })
 		c.checkWaitsForDisk(leader, written)
+
 		c.start(down)
 		c.settle(afterReturn)
 	})
 }
 
-// The only voter commits alone, so it must wait for its own disk. That begins with the entry that makes
-// it the only voter.
+// A sole voter commits on its own, so it has to wait for its disk. This includes the entry that
+// removes the other voter.
 func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 	t.Parallel()
 	run(t, "from the start", setup{nodes: 1}, func(c *cluster) { c.checkWaitsForDisk(0, c.hangAndWrite(0)) })
@@ -203,7 +219,8 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 		other := c.followers()[0]
 		c.slowDisks(200*ms, leader)
 		c.check(c.node(leader).Group.RemoveMember(context.Background(), name(other)))
-		c.kill(leader, other) // the leader loses what it has not written yet
+
+		c.kill(leader, other) // discards anything the leader hasn't written yet
 		c.slowDisks(0, leader)
 		c.start(leader)
 		c.mustWrite(afterReturn, "without the removed member")
@@ -211,8 +228,8 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 	})
 }
 
-// A slow follower gets its missing entries from the log, even if the leader must keep a longer log
-// than usual. That needs responses to heartbeats within the heartbeat timeout.
+// The leader retains more of its log than usual so that a slow follower can catch up from it. This
+// only applies while the follower answers heartbeats within the heartbeat timeout.
 func TestLogIsKeptForASlowFollower(t *testing.T) {
 	t.Parallel()
 	tune := func(cfg *engine.Config) {
@@ -223,21 +240,24 @@ func TestLogIsKeptForASlowFollower(t *testing.T) {
 		leader := c.leader()
 		slow := c.followers()[0]
 		has := c.node(slow).Status().Log.Last
+
 		c.hosts[slow].isHung.Store(true)
 		for range 24 {
 			c.put(leader, "k", make([]byte, 256<<10))
 		}
+
 		c.await(slowLimit, "a snapshot", func() bool { return c.node(leader).Status().Snapshot.Index >= has+12 })
 		if first := c.node(leader).Status().Log.First; first > has+1 {
-			c.t.Errorf("the follower has entry %d, and the leader's log begins at %d, want it to keep the next entry", has, first)
+			c.t.Errorf("the leader discarded entries that the follower needs: follower's last index = %d, leader's first index = %d", has, first)
 		}
+
 		c.hosts[slow].isHung.Store(false)
 		c.awaitEqualStates(slowLimit)
 	})
 }
 
-// The leader's disk is fast enough, but each commit needs a follower whose disk is slow, and which also
-// compacts its log. Writes then queue behind several appends, and must still get their results.
+// The leader's disk is fast enough, but every commit depends on a follower that has a slow disk and
+// is also compacting its log. Writes must succeed even though they queue up behind several appends.
 func TestWritesOutlastASlowFollower(t *testing.T) {
 	t.Parallel()
 	runOnEachStore(t, setup{nodes: 5, tune: snapshotsOften}, func(c *cluster) {
@@ -249,6 +269,7 @@ func TestWritesOutlastASlowFollower(t *testing.T) {
 		c.slowDisks(800*ms, followers[0])
 		c.slowDisks(2*time.Second, followers[1])
 		c.mustWrite(slowLimit, "on slow disks")
+
 		var clients sync.WaitGroup
 		var longest atomic.Int64
 		for i := range 200 {
@@ -263,23 +284,26 @@ func TestWritesOutlastASlowFollower(t *testing.T) {
 			time.Sleep(300 * ms)
 		}
 		clients.Wait()
-		c.t.Log("the longest write:", time.Duration(longest.Load()))
+		c.t.Log("slowest write:", time.Duration(longest.Load()))
 	})
 }
 
-// Commits are slow mostly because of the distance. Entries that are full must not wait for each other.
+// When commit time is dominated by network latency, full entries should be pipelined instead of
+// being committed one at a time.
 func TestLargeWritesShareSlowRoundTrips(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.node(c.leader())
 		c.set(conditions{roundTrip: 600 * ms})
 		c.slowDisks(450*ms, c.followers()...)
-		c.mustWrite(slowLimit, "far away")
+		c.mustWrite(slowLimit, "on a high-latency network")
+
 		var results []<-chan error
 		for range 12 {
 			large := engine.Write{Key: []byte("k"), Value: make([]byte, 600<<10)}
 			results = append(results, inBackground(func() error { return writeAsLeader(leader, large) }))
 		}
+
 		began := time.Now()
 		for _, result := range results {
 			c.check(c.resultWithin(8*time.Second-time.Since(began), "a large write", result))

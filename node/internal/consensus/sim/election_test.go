@@ -11,17 +11,20 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// patientCandidates makes a wait for an election timeout fail the scenario.
+// longElectionTimeout raises the election timeout so that a scenario fails if it ever has to wait
+// for one.
 func patientCandidates(cfg *engine.Config) { cfg.ElectionTimeout = time.Minute }
 
-// awaitCandidate waits until the raft of a node asks for votes.
+// awaitCandidate waits until raft enters the candidate state on host.
 func (c *cluster) awaitCandidate(limit time.Duration, host int) {
 	c.t.Helper()
-	c.await(limit, name(host)+" to ask for votes", func() bool { return c.node(host).Group.Report().Role == healthcheck.RoleCandidate })
+	c.await(limit, name(host)+" to become a candidate", func() bool {
+		return c.node(host).Group.Report().Role == healthcheck.RoleCandidate
+	})
 }
 
-// Any two of three voters elect a leader as soon as both run, whatever each of them knew about the
-// last leader.
+// Any two out of three voters should elect a leader as soon as both are running, regardless of what
+// they knew about the previous leader.
 func TestMajorityElectsAtOnce(t *testing.T) {
 	t.Parallel()
 	for title, interrupt := range map[string]func(c *cluster, leader, away int){
@@ -34,7 +37,7 @@ func TestMajorityElectsAtOnce(t *testing.T) {
 			c.kill(leader)
 			c.start(away)
 		},
-		"both start again": func(c *cluster, _, _ int) {
+		"both voters restart": func(c *cluster, _, _ int) {
 			both := c.running()
 			c.kill(both...)
 			c.start(both...)
@@ -51,12 +54,11 @@ func TestMajorityElectsAtOnce(t *testing.T) {
 			away := c.followers()[0]
 			c.kill(away)
 			interrupt(c, c.leader(), away)
-			c.mustWrite(afterReturn, "with a majority")
+			c.mustWrite(afterReturn, "with a majority running")
 		})
 	}
 }
 
-// A candidate without a majority wins as soon as a voter returns.
 func TestCandidateWinsWhenAVoterReturns(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{tune: patientCandidates}, func(c *cluster) {
@@ -67,15 +69,16 @@ func TestCandidateWinsWhenAVoterReturns(t *testing.T) {
 		c.put(leader, "a", nil) // so that only the survivor can win
 		c.kill(leader)
 		c.awaitCandidate(pastRaftTimers, survivor)
+
 		c.start(away)
-		c.mustWrite(afterReturn, "after the return")
+		c.mustWrite(afterReturn, "after the voter returned")
 		if now := c.leader(); now != survivor {
-			c.t.Errorf("%s leads, want %s, which has the longer log", name(now), name(survivor))
+			c.t.Errorf("leader = %s, want %s, which has the longer log", name(now), name(survivor))
 		}
 	})
 }
 
-// The voters wait for a candidate, which crashes before it asks for their votes.
+// The voters must stop waiting for a candidate that crashes before requesting their votes.
 func TestCrashedCandidateIsNotAwaited(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5, tune: patientCandidates}, func(c *cluster) {
@@ -83,18 +86,19 @@ func TestCrashedCandidateIsNotAwaited(t *testing.T) {
 		c.hosts[candidate].isHung.Store(true)
 		c.kill(c.leader())
 		c.awaitCandidate(afterCrash, candidate)
-		time.Sleep(200 * ms) // until its next polls have told the others
+		time.Sleep(200 * ms) // let the others learn of the candidate from its polls
+
 		c.kill(candidate)
 		c.mustWrite(afterReturn, "after the candidate's crash")
 	})
 }
 
-// A voter that is stopping calls no election, so the other one must not leave the election to it.
+// A voter that is shutting down won't call an election, so the other voter must not defer to it.
 func TestStoppingVoterDoesNotDelayTheElection(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		stopping := c.rankedFollowers()[0]
-		c.writeInBackground(stopping) // the stop waits for the outcome of this write
+		c.writeInBackground(stopping) // shutdown blocks until this write completes
 		synctest.Wait()
 		go c.node(stopping).Group.Drain()
 		synctest.Wait()
@@ -102,44 +106,49 @@ func TestStoppingVoterDoesNotDelayTheElection(t *testing.T) {
 	})
 }
 
-// A node that has led keeps connections in raft's pool. They are broken once a peer has restarted, but
-// the node must still get the peer's vote.
+// A former leader still has connections in raft's pool. They go stale when a peer restarts, which
+// must not prevent the node from getting that peer's vote.
 func TestVoteOverAnEndedConnection(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		former := c.rankedFollowers()[0]
 		restarted := c.rankedFollowers()[1]
+
 		c.makeLeader(former)
-		time.Sleep(heartbeatTimeout) // heartbeats fill the pool
+		time.Sleep(heartbeatTimeout) // let heartbeats fill the pool
 		c.makeLeader(leader)
 		c.kill(restarted)
 		c.start(restarted)
 		c.settle(afterReturn)
-		time.Sleep(heartbeatTimeout) // for the liveness connection
+		time.Sleep(heartbeatTimeout) // wait for the liveness connection
+
 		term := c.term()
 		c.killLeader()
 		c.checkLeader(former, term+1)
 	})
 }
 
-// Nodes that start, and followers whose leader is silent, agree on one election before raft's own
-// timeouts. One line of the log gives the reason.
+// At startup, and when the leader goes silent, the voters should agree on a single election before
+// raft's own timers fire. The cause is logged in one line.
 func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		const atStart = "no contact with a leader since this node started"
 		before := c.logged("election called")
 		if len(before) == 0 || before[0]["cause"] != atStart {
-			c.t.Errorf("the elections at the start are %v, want the cause %q", before, atStart)
+			c.t.Errorf("elections logged at startup = %v, want the first to have cause %q", before, atStart)
 		}
+
 		leader := c.leader()
 		term := c.term()
 		c.separate(leader, c.followers()...)
-		c.mustWrite(heartbeatTimeout+afterReturn, "after the cut")
+		c.mustWrite(heartbeatTimeout+afterReturn, "after the partition")
+
 		if now := c.term(); now != term+1 {
 			c.t.Errorf("term = %d, want %d", now, term+1)
 		}
+
 		called := c.logged("election called")[len(before):]
 		if len(called) != 1 {
 			c.t.Fatalf("%d elections were called, want 1: %v", len(called), called)
@@ -153,17 +162,18 @@ func TestSilentLeaderIsReplacedByAgreement(t *testing.T) {
 			"late":   "0s",
 		} {
 			if got := called[0][field]; got != want {
-				c.t.Errorf("the log has %s = %v, want %v", field, got, want)
+				c.t.Errorf("log field %s = %v, want %v", field, got, want)
 			}
 		}
+
 		if silence, _ := time.ParseDuration(fmt.Sprint(called[0]["silence"])); silence < leaderTimeout {
-			c.t.Errorf("the log has a silence of %v, want at least %v", silence, leaderTimeout)
+			c.t.Errorf("log field silence = %v, want at least %v", silence, leaderTimeout)
 		}
 	})
 }
 
-// A follower that was down for long hears from its leader as soon as it is back. raft alone would
-// pause for a second between its heartbeats, and for longer between its appends.
+// After a long outage, a follower should hear from the leader as soon as it returns. Left to
+// itself, raft would back off for a second between heartbeats and even longer between appends.
 func TestLeaderReachesAFollowerThatReturns(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -172,14 +182,14 @@ func TestLeaderReachesAFollowerThatReturns(t *testing.T) {
 			c.kill(follower)
 			time.Sleep(c.between(5*time.Second, 6*time.Second))
 			c.start(follower)
-			c.awaitReady(200*ms, follower) // a heartbeat is repeated every 50 ms
+			c.awaitReady(200*ms, follower) // heartbeats are retried every 50 ms
 		}
 	})
 }
 
-// A candidate has written its term, and is cut off before it asks for votes. The old leader goes on. When
-// the candidate returns, the leader must learn of that term, which raft ignores in the response to a
-// heartbeat.
+// A candidate stores a new term but is partitioned before it can request votes, so the old leader
+// stays in place. The leader must find out about the new term when the candidate returns, even
+// though raft ignores the term in heartbeat responses.
 func TestMemberReturnsInALaterTerm(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -189,13 +199,15 @@ func TestMemberReturnsInALaterTerm(t *testing.T) {
 		c.slowDisks(2*afterCrash, candidate)
 		c.feignCrash(leader)
 		c.awaitCandidate(afterCrash, candidate)
+
 		c.heal()
 		c.feignCrash(candidate)
-		c.await(heartbeatTimeout, "the later term", func() bool { return c.term() > term })
+		c.await(heartbeatTimeout, "the term to increase", func() bool { return c.term() > term })
+
 		c.kill(candidate)
 		c.slowDisks(0, candidate)
 		c.heal()
-		time.Sleep(heartbeatTimeout) // until an append to the candidate has failed
+		time.Sleep(heartbeatTimeout) // wait for an append to the candidate to fail
 		c.checkLeader(leader, term)
 
 		c.start(candidate)
@@ -203,8 +215,8 @@ func TestMemberReturnsInALaterTerm(t *testing.T) {
 	})
 }
 
-// The poll of a voter takes so long that raft's own timeout makes it a candidate meanwhile, and makes it
-// forget the leader that it suspects. The voter still calls its election at the end of that poll.
+// A poll takes so long that raft's own timer fires, making the voter a candidate and clearing the
+// leader it suspected. The voter should still call an election when the poll completes.
 func TestSlowCampaignIsFinished(t *testing.T) {
 	t.Parallel()
 	const leader, candidate, voter = 0, 1, 2
@@ -212,38 +224,43 @@ func TestSlowCampaignIsFinished(t *testing.T) {
 	tune := func(cfg *engine.Config) {
 		patientCandidates(cfg)
 		cfg.RPCTimeout = 2 * time.Second
-		cfg.HeartbeatTimeout = roundTrip / 10 // raft's timeout then passes during the first poll
+		cfg.HeartbeatTimeout = roundTrip / 10 // raft's timer fires during the first poll
 		if cfg.ID == name(voter) {
-			cfg.HeartbeatTimeout = 2 * time.Second // so that its raft stays a follower
+			cfg.HeartbeatTimeout = 2 * time.Second // keeps raft in the follower state
 		}
 	}
+
 	simulate(t, setup{tune: tune}, func(c *cluster) {
 		c.makeLeader(leader)
-		time.Sleep(heartbeatTimeout) // for the liveness connections
+		time.Sleep(heartbeatTimeout) // wait for the liveness connections
+
 		term := c.term()
 		c.cut(leader, voter)
 		c.put(leader, "a", nil) // so that the candidate ranks first
 		c.kill(leader)
 		c.reset(leader)
 		c.heal()
-		synctest.Wait() // the dials that prove the crash are still fast
+		synctest.Wait() // let crash detection dial while the network is still fast
 		c.set(conditions{roundTrip: roundTrip})
+
 		c.awaitCandidate(roundTrip, candidate)
-		// One term ends raft's candidacy, and the next one is that of the election.
+		// Ending raft's candidacy uses one term, and the election uses another.
 		c.await(roundTrip+roundTrip/2, "the election after the poll", func() bool { return c.term() == term+2 })
 		c.set(lan)
 		c.mustWrite(2*roundTrip+afterReturn, "after the election")
 	})
 }
 
-// A candidate does not wait for the stall timeout of its request for a vote that cannot come.
+// If a vote can no longer arrive, the candidate should give up on it without waiting for the
+// request's stall timeout.
 func TestCandidateGivesUpAVoteThatCannotCome(t *testing.T) {
 	t.Parallel()
-	// A poll that fails, or that stalls on a forgotten connection, counts after the RPC timeout. Then the
-	// next poll may have to open a connection, and the election follows.
+	// A poll that fails or hangs on a blackholed connection is only counted after the RPC timeout.
+	// Allow additional time for the next poll to reconnect and for the election itself.
 	limit := func(c *cluster, candidate int) time.Duration {
 		return 2*c.node(candidate).Config().RPCTimeout + heartbeatTimeout + afterReturn
 	}
+
 	run(t, "the voter's disk hangs", setup{}, func(c *cluster) {
 		leader := c.leader()
 		candidate := c.rankedFollowers()[0]
@@ -253,23 +270,26 @@ func TestCandidateGivesUpAVoteThatCannotCome(t *testing.T) {
 		c.start(leader)
 		c.mustWrite(limit(c, candidate), "after the old leader's return")
 	})
+
 	run(t, "the request is lost", setup{slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
 		term := c.term()
 		followers := c.rankedFollowers()
 		candidate := followers[0]
 		c.kill(c.leader())
 		c.within(afterReturn, "the election", func() bool { return c.term() > term })
-		synctest.Wait() // the request is on its way
+		synctest.Wait() // the request is now in flight
+
 		c.forgetBusy(candidate, followers[1])
-		c.mustWrite(limit(c, candidate), "after the loss of the request")
+		c.mustWrite(limit(c, candidate), "after the request was lost")
 		if now := c.term(); now == term+1 {
-			c.t.Error("the first request has arrived")
+			c.t.Error("the first election succeeded, but its vote request should have been lost")
 		}
 	})
 }
 
-// A busy machine stops the candidate right after it has asked for the votes, and before its next poll. The
-// others are a majority without a leader, but do not discard their votes.
+// The candidate is paused between requesting votes and its next poll, as can happen on a busy
+// machine. The others form a leaderless majority, but must not throw their votes away by starting
+// another election.
 func TestVotersAwaitTheirCandidate(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5, slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
@@ -277,83 +297,93 @@ func TestVotersAwaitTheirCandidate(t *testing.T) {
 		candidate := c.rankedFollowers()[0]
 		c.kill(c.leader())
 		c.within(afterReturn, "the election", func() bool { return c.term() > term })
-		synctest.Wait() // the requests are on their way
+		synctest.Wait() // the requests are now in flight
+
 		c.pause(candidate, 600*ms)
 		c.mustWrite(600*ms+afterReturn, "after the candidate's pause")
 		c.checkLeader(candidate, term+1)
 	})
 }
 
-// A voter was cut off just as it called an election, and so has voted for itself in the next term. The leader
-// goes on, and falls silent before it has learned of that term. The other follower then loses its first
-// election, and must not wait for the vote of the silent leader.
+// A voter is partitioned just as it calls an election, having already voted for itself in the next
+// term. The leader carries on and later goes silent without ever seeing that term. The other
+// follower therefore loses its first election, and must retry without waiting for the silent
+// leader's vote.
 func TestLostVoteCostsNoTimeout(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: lan}, func(c *cluster) {
 		leader := c.leader()
 		followers := c.rankedFollowers()
 		spent := followers[0]
+
 		c.slowDisks(5*ms, spent)
 		c.separate(leader, followers...)
-		c.within(time.Second, "the call", func() bool { return c.node(spent).Group.Report().Role == "candidate" })
+		c.within(time.Second, "the election to start", func() bool { return c.node(spent).Group.Report().Role == "candidate" })
+
 		c.heal()
 		c.separate(spent, leader, followers[1])
 		time.Sleep(3300 * ms)
 		c.put(leader, "a", nil)
+
 		c.heal()
 		c.separate(leader, followers...)
 		c.t.Log(c.mustWrite(heartbeatTimeout+afterReturn, "after the leader was cut off"))
 	})
 }
 
-// A voter must end an old candidacy before it calls its election, and that takes a write to its slow disk.
-// raft's timeouts pass at the other voters meanwhile, but they begin no election of their own, behind
-// whose writes this one would wait.
+// Before it can call an election, a voter has to end its previous candidacy, which requires a write
+// to its slow disk. raft's timers fire on the other voters in the meantime. They must not start
+// their own elections, because the extra disk writes would delay this one.
 func TestSlowEndOfACandidacyIsNotDisturbed(t *testing.T) {
 	t.Parallel()
 	const candidate = 4
-	const fsync = 4 * time.Second // raft's first timeout after a start is at most this long
+	const fsync = 4 * time.Second // upper bound on raft's first timeout after startup
 	tune := func(cfg *engine.Config) {
 		toleratesHungDisks(cfg)
 		if cfg.ID == name(candidate) {
-			patientCandidates(cfg) // so that its first candidacy lasts
+			patientCandidates(cfg) // keep its first candidacy from timing out
 		}
 	}
+
 	simulate(t, setup{nodes: 5, tune: tune}, func(c *cluster) {
 		term := c.term()
 		c.kill(0, 1, 2, 3)
 		c.awaitCandidate(pastRaftTimers, candidate)
+
 		c.slowDisks(fsync, candidate)
 		c.start(1, 2, 3)
 		c.slowDisks(fsync, 1, 2, 3)
-		// The candidate writes two terms, and then the voters write the term and their votes.
-		c.await(4*fsync+afterReturn, "the candidate to lead", func() bool { return c.leader() == candidate })
+
+		// Allow four writes: two terms on the candidate, then a term and a vote on each voter.
+		c.await(4*fsync+afterReturn, "the candidate to win", func() bool { return c.leader() == candidate })
 		if now := c.term(); now != term+2 {
 			c.t.Errorf("term = %d, want %d", now, term+2)
 		}
 	})
 }
 
-// Only the voter that ranks last reaches a majority, so it passes the others over. Its writes of the
-// term and the vote take longer than raft's election timer.
+// Only the lowest-ranked voter can reach a majority, so it skips the others. It must win even
+// though storing its term and vote takes longer than raft's election timeout.
 func TestLastVoterWinsOnASlowDisk(t *testing.T) {
 	t.Parallel()
-	for range 2 { // raft's timers are random
+	for range 2 { // repeat, since raft's timers are randomised
 		run(t, "star", setup{nodes: 4}, func(c *cluster) {
 			const fsync = 2 * time.Second
 			spokes := c.rankedFollowers()[:2]
 			c.slowDisks(fsync, c.rankedFollowers()[2])
-			c.put(c.leader(), "a", nil) // shows the hub that its disk is slow
+			c.put(c.leader(), "a", nil) // let the hub notice that its disk is slow
 			time.Sleep(fsync)
 			c.settle(heartbeatTimeout)
+
 			term := c.term()
 			for _, i := range spokes {
 				c.separate(i, spokes...)
 			}
 			c.kill(c.leader())
+
 			c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
-			// raft's timeout may pass just before the election, and the end of that candidacy takes a term.
-			// A second election would take two more.
+			// If raft's timer fires just before the election, ending that candidacy uses an extra
+			// term. A second election would use two more.
 			if now := c.term(); now > term+2 {
 				c.t.Errorf("term = %d, want at most %d", now, term+2)
 			}
@@ -361,17 +391,18 @@ func TestLastVoterWinsOnASlowDisk(t *testing.T) {
 	}
 }
 
-// The two voters that rank first cannot reach each other, so each finds a majority in which it is the first.
-// Their votes may be split once, and then only the better one calls another election.
+// The two top-ranked voters cannot reach each other, so each one ranks first within its own
+// majority. They may split the vote once, but only the higher-ranked one should try again.
 func TestRivalsThatCannotReachEachOther(t *testing.T) {
 	t.Parallel()
 	for seed, fsync := range []time.Duration{0, 5 * ms, 300 * ms, 900 * ms} {
 		for _, roundTrip := range []time.Duration{lan.roundTrip, 200 * ms} {
 			run(t, fmt.Sprintf("fsync=%v,rtt=%v", fsync, roundTrip), setup{nodes: 5, seed: uint64(seed), slow: conditions{roundTrip: roundTrip}}, func(c *cluster) {
-				time.Sleep(20 * roundTrip) // for the spare connections
+				time.Sleep(20 * roundTrip) // wait for the spare connections to open
 				rivals := c.rankedFollowers()[:2]
 				c.separate(rivals[0], rivals[1])
 				c.slowDisks(fsync, c.followers()...)
+
 				c.kill(c.leader())
 				c.t.Log(c.mustWrite(heartbeatTimeout+16*(fsync+roundTrip), "after the kill"))
 			})
@@ -379,33 +410,36 @@ func TestRivalsThatCannotReachEachOther(t *testing.T) {
 	}
 }
 
-// A node without a majority logs when that begins, with the causes, and when it ends. raft's repeated
-// messages in between have the level debug.
+// A node logs once when it loses its majority, including the causes, and again when it recovers.
+// raft's repetitive messages in between are demoted to debug level.
 func TestLogOfANodeWithoutAMajority(t *testing.T) {
 	t.Parallel()
 	const began = "no known leader with a majority; this node cannot accept writes"
 	const ended = "found a leader with a majority again"
-	for survivor := range 2 { // n1 leads, and n2 follows
+	for survivor := range 2 { // n1 is the leader and n2 is a follower
 		run(t, name(survivor), setup{}, func(c *cluster) {
 			c.makeLeader(0)
 			down := without(c.initialMembers(), survivor)
 			c.kill(down...)
 			before := len(c.logs.String())
-			time.Sleep(pastRaftTimers + 5*4*heartbeatTimeout) // five of raft's longest election timeouts
+			time.Sleep(pastRaftTimers + 5*4*heartbeatTimeout) // five times raft's maximum election timeout
+
 			outages := c.logged(began)
 			if len(outages) != 1 {
 				c.t.Fatalf("the outage was logged %d times, want once", len(outages))
 			}
 			causes, _ := outages[0]["unreachable"].(map[string]any)
 			if causes[name(down[0])] == nil || causes[name(down[1])] == nil {
-				c.t.Errorf("the log gives the causes %v, want one for each node that is down", causes)
+				c.t.Errorf("logged causes = %v, want one for each node that is down", causes)
 			}
+
 			text := c.logs.String()[before:]
 			if lines := strings.Count(text, "\n") - strings.Count(text, "\tDEBUG\t"); lines > 15 {
-				c.t.Errorf("the log has %d lines about one outage, want at most 15", lines)
+				c.t.Errorf("the outage produced %d log lines, want at most 15", lines)
 			}
+
 			c.start(down[0])
-			c.await(heartbeatTimeout, "the end of the outage in the log", func() bool { return len(c.logged(ended)) > 0 })
+			c.await(heartbeatTimeout, "the end of the outage to be logged", func() bool { return len(c.logged(ended)) > 0 })
 		})
 	}
 }

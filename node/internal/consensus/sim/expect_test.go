@@ -14,28 +14,34 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// Limits for the default settings, on a fast network with fast disks.
+// These time limits assume default settings, a fast network and fast disks.
 const (
-	// leaderLimit is the time within which a majority that has just started has a leader. It is
-	// longer than raft's own timer, which takes up to four heartbeat timeouts.
+	// leaderLimit is the time allowed for a newly started majority to elect a leader. It exceeds
+	// raft's own timeout, which is up to four heartbeat timeouts.
 	leaderLimit = 4*time.Second + 500*ms
-	// askPause is the longest pause between two requests of a node that wants to join, or that wants
-	// to know whether it was removed.
+
+	// discoveryInterval is the maximum interval between a node's requests to join, or to find out
+	// whether it has been removed.
 	askPause = time.Second
-	// checkPause is the time between two checks of the members.
+
+	// checkInterval is the interval between membership checks.
 	checkPause = 250 * ms
-	// joinLimit is the time within which an empty node becomes a voter, if the cluster has a leader.
-	// After the node's request, there are up to three changes: its admission, the removal of the member
-	// that it replaces, and its promotion.
+
+	// joinLimit is the time allowed for an empty node to become a voter in a cluster that has a
+	// leader. It covers the join request and up to three membership changes: admitting the node,
+	// removing the member it replaces and promoting it.
 	joinLimit = askPause + 3*checkPause
-	// spreadLimit is the time within which all members apply a committed entry. raft sends the commit
-	// index after at most 200 ms.
+
+	// applyLimit is the time allowed for all members to apply a committed entry. raft propagates
+	// the commit index within 200 ms.
 	spreadLimit = 300 * ms
-	// catchUpLimit is the time within which a member that has just started has the leader's state. The
-	// leader finds it with the next heartbeat, which raft sends after at most 400 ms.
+
+	// catchUpLimit is the time allowed for a newly started member to catch up. The leader notices
+	// the member on its next heartbeat, which raft sends within 400 ms.
 	catchUpLimit = 400*ms + spreadLimit
-	// quietTime is how long a scenario watches for something that must not happen. All timeouts of an
-	// election end twice in this time.
+
+	// quietPeriod is how long to watch for something that must not happen. It is long enough for
+	// every election timeout to expire twice.
 	quietTime = 2 * leaderLimit
 )
 
@@ -53,15 +59,15 @@ func runOnEachStore(t *testing.T, s setup, scenario func(*cluster)) {
 	}
 }
 
-// changeContext returns the context for a change of the members, which would otherwise wait for a leader
-// for ever.
+// changeContext returns a context with a timeout, so that a membership change cannot wait forever
+// for a leader.
 func (c *cluster) changeContext() context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), slowLimit)
 	c.t.Cleanup(cancel)
 	return ctx
 }
 
-// wipe kills the nodes of some hosts, and deletes their data directories.
+// wipe kills the nodes on the given hosts and deletes their data directories.
 func (c *cluster) wipe(hosts ...int) {
 	c.kill(hosts...)
 	for _, i := range hosts {
@@ -69,7 +75,7 @@ func (c *cluster) wipe(hosts ...int) {
 	}
 }
 
-// listing returns the entry for a name in the members that the node on a host reports.
+// findMember looks up id in the member list reported by host.
 func (c *cluster) listing(host int, id string) (m healthcheck.Member, isListed bool) {
 	members := c.node(host).Group.Report().Members
 	i := slices.IndexFunc(members, func(m healthcheck.Member) bool { return m.ID == id })
@@ -79,11 +85,11 @@ func (c *cluster) listing(host int, id string) (m healthcheck.Member, isListed b
 	return members[i], true
 }
 
-// awaitVoter waits until the node on a host is ready, and all running nodes list its data directory as a
-// voter.
+// awaitVoter waits until the node on host is ready and every running node lists it as a voter under
+// its current member id.
 func (c *cluster) awaitVoter(limit time.Duration, host int) {
 	c.t.Helper()
-	c.await(limit, "all nodes to list "+name(host)+" as a voter that is ready", func() bool {
+	c.await(limit, "all nodes to list "+name(host)+" as a ready voter", func() bool {
 		own := c.node(host).Group.Report()
 		return own.Ready && !slices.ContainsFunc(c.running(), func(i int) bool {
 			m, _ := c.listing(i, own.ID)
@@ -92,7 +98,7 @@ func (c *cluster) awaitVoter(limit time.Duration, host int) {
 	})
 }
 
-// awaitReason waits until the reason that a node reports contains all texts.
+// awaitReason waits until the node's Report.Reason contains all the given substrings.
 func (c *cluster) awaitReason(limit time.Duration, host int, texts ...string) {
 	c.t.Helper()
 	c.await(limit, fmt.Sprintf("%s to report %q", name(host), texts), func() bool {
@@ -104,10 +110,10 @@ func containsAll(text string, parts ...string) bool {
 	return !slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(text, part) })
 }
 
-// awaitEqualStates waits until all running nodes have the same state, byte for byte.
+// awaitEqualStates waits until all running nodes have byte-identical state.
 func (c *cluster) awaitEqualStates(limit time.Duration) {
 	c.t.Helper()
-	c.await(limit, "the same state on all nodes", func() bool {
+	c.await(limit, "all nodes to reach the same state", func() bool {
 		states := make(map[string]bool)
 		for _, i := range c.running() {
 			c.check(c.node(i).Err())
@@ -117,7 +123,7 @@ func (c *cluster) awaitEqualStates(limit time.Duration) {
 	})
 }
 
-// mustNotHappen ends the test if happens returns true within quietTime.
+// mustNotHappen fails the test if cond returns true at any point during quietPeriod.
 func (c *cluster) mustNotHappen(what string, happens func() bool) {
 	c.t.Helper()
 	for end := time.Now().Add(quietTime); time.Now().Before(end); time.Sleep(50 * ms) {
@@ -127,7 +133,7 @@ func (c *cluster) mustNotHappen(what string, happens func() bool) {
 	}
 }
 
-// putKeys writes the value "v" to so many keys, from "key0" on.
+// putKeys writes count keys, named key0, key1 and so on, each with the value "v".
 func (c *cluster) putKeys(host, count int) {
 	c.t.Helper()
 	for i := range count {
@@ -135,7 +141,7 @@ func (c *cluster) putKeys(host, count int) {
 	}
 }
 
-// wantValue checks the value that a linearizable read at a node returns.
+// wantValue checks that a linearizable read of key on host returns want.
 func (c *cluster) wantValue(host int, key, want string) {
 	c.t.Helper()
 	got, err := c.node(host).Get(context.Background(), []byte(key), engine.ReadOptions{Level: engine.Linearizable})
@@ -144,7 +150,7 @@ func (c *cluster) wantValue(host int, key, want string) {
 	}
 }
 
-// wantError checks that err wraps target, and that its text contains all texts.
+// wantError checks that err wraps target and that its message contains all the given substrings.
 func (c *cluster) wantError(err, target error, texts ...string) {
 	c.t.Helper()
 	if !errors.Is(err, target) || !containsAll(err.Error(), texts...) {

@@ -8,19 +8,19 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus"
 )
 
-// fault is something that may happen to a cluster. victim is a running member.
+// A fault is a failure that a schedule can inject. The victim is always a running member.
 type fault struct {
 	name   string
 	strike func(s *schedule, victim int)
 }
 
-// suddenFaults take no time, so they can also strike at an event.
+// instantFaults take no virtual time to inject, so they can also be triggered by an event.
 var suddenFaults = []fault{
 	{"kill", func(s *schedule, victim int) { s.kill(victim) }},
 	{"kill all", func(s *schedule, _ int) { s.kill(s.running()...) }},
 	{"dead host", func(s *schedule, victim int) { s.killHost(victim) }},
 	{"pause", func(s *schedule, victim int) { s.pause(victim, s.between(0, 4*time.Second)) }},
-	{"cut off", func(s *schedule, victim int) { s.separate(victim, s.members...) }},
+	{"isolate", func(s *schedule, victim int) { s.separate(victim, s.members...) }},
 	{"cut one link", func(s *schedule, victim int) { s.separate(victim, s.pick(without(s.members, victim))) }},
 	{"cut one way", func(s *schedule, victim int) { s.cut(victim, s.members...) }},
 	{"split", func(s *schedule, victim int) {
@@ -29,7 +29,8 @@ var suddenFaults = []fault{
 			s.separate(i, majority...)
 		}
 	}},
-	// The majority takes the others for crashed, and elects a leader while the old one still leads.
+	// To the majority this looks like a crash, so it elects a new leader while the old one is still
+	// active.
 	{"split by a firewall", func(s *schedule, victim int) {
 		s.lastEnd.Store(time.Now().UnixNano())
 		minority, majority := s.split(victim)
@@ -44,25 +45,26 @@ var suddenFaults = []fault{
 	}},
 	{"lose large packets", func(s *schedule, victim int) { s.dropLarge(victim, s.members...) }},
 	{"reset connections", func(s *schedule, victim int) { s.reset(victim) }},
-	{"forget connections", func(s *schedule, victim int) { s.forget(victim) }},
+	{"blackhole connections", func(s *schedule, victim int) { s.forget(victim) }},
 	{"hung disk", func(s *schedule, victim int) { s.hosts[victim].isHung.Store(true) }},
 	{"transfer", (*schedule).transfer},
 }
 
-// faults may happen at any moment.
+// faults can be injected at any time.
 var faults = slices.Concat(suddenFaults, []fault{
-	{"restart at once", (*schedule).restart},
+	{"immediate restart", (*schedule).restart},
 	{"restart loop", func(s *schedule, victim int) {
 		for range 2 + s.random.IntN(4) {
 			s.restart(victim)
 			time.Sleep(s.between(0, 300*ms))
 		}
 	}},
-	{"stop", func(s *schedule, victim int) { _ = s.stop(victim) }}, // fails if its disk hangs
+	{"stop", func(s *schedule, victim int) { _ = s.stop(victim) }}, // returns an error if the disk is hung
 	{"slow state machine", func(s *schedule, victim int) { s.hosts[victim].process.delayApply(s.between(0, 3*time.Second)) }},
 })
 
-// faultsUnderLoad strike while many writes are on their way. They begin in a cluster that takes writes.
+// faultsUnderLoad are injected while many writes are in flight. They expect a cluster that is
+// accepting writes.
 var faultsUnderLoad = []fault{
 	{"burst of writes", (*schedule).burst},
 	{"burst of writes and a fault", func(s *schedule, victim int) {
@@ -89,17 +91,19 @@ var faultsUnderLoad = []fault{
 	}},
 }
 
-// strikeUnderLoad repairs the cluster, and causes one of faultsUnderLoad. Meanwhile, each fast disk has
-// another speed, so that entries are on their way for a while.
+// injectUnderLoad repairs the cluster and injects one of faultsUnderLoad. It temporarily gives each
+// fast disk a random latency so that entries stay in flight for a while.
 func (s *schedule) strikeUnderLoad() {
 	s.endCutsAndHangs()
 	s.start(without(s.members, s.running()...)...)
 	s.nextWrite(2 * time.Second)
+
 	for _, i := range s.members {
 		before := time.Duration(s.hosts[i].fsync.Load())
 		defer s.slowDisks(before, i)
 		s.slowDisks(max(before, s.between(0, 200*ms)), i)
 	}
+
 	s.strikeOneOf(faultsUnderLoad)
 	time.Sleep(500 * ms)
 }
@@ -120,7 +124,8 @@ func (s *schedule) burst(host int) {
 	s.background.Go(func() { c.burst(host, n) })
 }
 
-// split returns the largest minority of the members, with a certain host in it, and the others.
+// split divides the members into a majority and the largest possible minority, with host in the
+// minority.
 func (s *schedule) split(host int) (minority, majority []int) {
 	minority = []int{host}
 	for len(minority) < (len(s.members)-1)/2 {
@@ -129,27 +134,27 @@ func (s *schedule) split(host int) (minority, majority []int) {
 	return minority, without(s.members, minority...)
 }
 
-// event is a step of a node after which a fault is most likely to do harm.
+// An event is a point in a node's execution where a fault is especially likely to do harm.
 type event string
 
 const (
 	wroteVote         event = "a vote"
 	wonElection       event = "an election"
 	storedEntries     event = "an append"
-	storedMembers     event = "a change of members"
+	storedMembers     event = "a membership change"
 	committedEntries  event = "a commit"
-	removesEntries    event = "a removal of entries"
+	removesEntries    event = "a log truncation"
 	installedSnapshot event = "a snapshot"
 )
 
-// trap holds the first node at which an event happens, until a fault has struck.
+// A trap blocks the first node to reach an event until a fault has been injected.
 type trap struct {
 	event    event
-	caught   chan int // receives the host
+	caught   chan int // receives the blocked node's host
 	released chan struct{}
 }
 
-// happens is called by a process at an event.
+// onEvent is called when p reaches e. It blocks if a trap is set for that event.
 func (c *cluster) happens(e event, p *process) {
 	t := c.trap.Load()
 	if t != nil && t.event == e && !p.hasEnded() && c.trap.CompareAndSwap(t, nil) {
@@ -158,14 +163,14 @@ func (c *cluster) happens(e event, p *process) {
 	}
 }
 
-// ambushes bring about an event, and strike the node at which it happens.
+// triggeredFaults provoke an event and then inject a fault on the node where it occurs.
 var ambushes = []fault{
-	{"ambush at a vote", func(s *schedule, _ int) { s.ambush(wroteVote, s.replaceLeader) }},
-	{"ambush at an election", func(s *schedule, _ int) { s.ambush(wonElection, s.replaceLeader) }},
-	{"ambush at an append", func(s *schedule, victim int) { s.ambush(storedEntries, func() { s.burst(victim) }) }},
-	{"ambush at a commit", func(s *schedule, victim int) { s.ambush(committedEntries, func() { s.burst(victim) }) }},
-	{"ambush at a removal of entries", func(s *schedule, _ int) { s.ambush(removesEntries, s.endCutsAndHangs) }},
-	{"ambush at a snapshot", func(s *schedule, victim int) {
+	{"triggered by a vote", func(s *schedule, _ int) { s.ambush(wroteVote, s.replaceLeader) }},
+	{"triggered by an election", func(s *schedule, _ int) { s.ambush(wonElection, s.replaceLeader) }},
+	{"triggered by an append", func(s *schedule, victim int) { s.ambush(storedEntries, func() { s.burst(victim) }) }},
+	{"triggered by a commit", func(s *schedule, victim int) { s.ambush(committedEntries, func() { s.burst(victim) }) }},
+	{"triggered by a log truncation", func(s *schedule, _ int) { s.ambush(removesEntries, s.endCutsAndHangs) }},
+	{"triggered by a snapshot", func(s *schedule, victim int) {
 		s.separate(victim, s.members...)
 		time.Sleep(4 * time.Second)
 		s.ambush(installedSnapshot, s.endCutsAndHangs)
@@ -183,12 +188,14 @@ func (s *schedule) replaceLeader() {
 	}
 }
 
-// ambush calls provoke, and lets a fault strike at the next event of a kind, if that comes soon. A node
-// that it kills often starts again at once, so that it meets the rest of the same election or append.
+// injectOnEvent calls provoke and injects a fault at the next occurrence of e, giving up if there
+// is none soon. The victim is often killed and restarted immediately, so that it is back in time
+// for the rest of the same election or append.
 func (s *schedule) ambush(e event, provoke func()) {
 	provoke()
 	t := &trap{event: e, caught: make(chan int, 1), released: make(chan struct{})}
 	s.trap.Store(t)
+
 	var victim int
 	select {
 	case victim = <-t.caught:
@@ -198,28 +205,31 @@ func (s *schedule) ambush(e event, provoke func()) {
 		}
 		victim = <-t.caught
 	}
+
 	s.note("caught %s at %s", name(victim), e)
-	s.covered.add("faults that struck at "+string(e), 1)
+	s.covered.add("faults triggered by "+string(e), 1)
 	if s.random.IntN(3) > 0 {
 		s.strikeAt(victim, suddenFaults)
 		close(t.released)
 		return
 	}
+
 	s.kill(victim)
 	close(t.released)
 	s.start(victim)
 }
 
-// changesAmidFaults do not wait for their end. finishChange does that after the faults.
+// changesDuringFaults start a membership change without waiting for it. finishChange waits once the
+// faults are over.
 var changesAmidFaults = []fault{
-	{"grow amid faults", func(s *schedule, _ int) { s.ambush(storedMembers, s.addNewcomer) }},
-	{"remove amid faults", func(s *schedule, victim int) { s.ambush(storedMembers, func() { s.remove(victim) }) }},
-	{"grow and remove amid faults", func(s *schedule, victim int) {
+	{"grow during faults", func(s *schedule, _ int) { s.ambush(storedMembers, s.addNewcomer) }},
+	{"remove during faults", func(s *schedule, victim int) { s.ambush(storedMembers, func() { s.remove(victim) }) }},
+	{"grow and remove during faults", func(s *schedule, victim int) {
 		s.addNewcomer()
 		time.Sleep(s.between(0, time.Second))
 		s.ambush(storedMembers, func() { s.remove(victim) })
 	}},
-	{"emptied directory amid faults", func(s *schedule, victim int) {
+	{"wiped directory during faults", func(s *schedule, victim int) {
 		s.wipe(victim)
 		s.ambush(storedMembers, func() { s.start(victim) })
 	}},
@@ -230,7 +240,8 @@ func (s *schedule) addNewcomer() {
 	s.members = append(s.members, s.newcomer())
 }
 
-// remove asks one node after the other to remove a member, until that has succeeded. The member goes on running.
+// remove tries to remove a member in the background, retrying on random nodes until it succeeds.
+// The removed node is left running.
 func (s *schedule) remove(host int) {
 	s.leaving = []int{host}
 	c := s.client.fork()
@@ -246,7 +257,7 @@ func (s *schedule) remove(host int) {
 	})
 }
 
-// finishChange waits for the removal of a member, and ends its node.
+// finishChange waits for any pending removal to complete and kills the removed node.
 func (s *schedule) finishChange() {
 	for _, host := range s.leaving {
 		s.await(slowLimit, "the removal of "+name(host), s.hasLeft.Load)

@@ -1,17 +1,17 @@
 package sim
 
-// The faults in this file concern the connections that one host opens to another one. Those that the
-// other host opens still work, in both directions.
+// The faults in this file only affect connections that one host initiates to another. Connections
+// initiated by the other host continue to carry data in both directions.
 
-// rule is what a firewall does with a new connection. The zero value lets it pass.
+// A firewallRule determines what happens to new connections. The zero value allows them.
 type rule int
 
 const (
-	refuses rule = iota + 1 // as a host does without a process on the port
+	refuses rule = iota + 1 // as if nothing were listening on the port
 	drops
 )
 
-// refuse refuses the new connections from one host to others, until heal is called.
+// refuse makes dials from one host to the others fail with ECONNREFUSED until heal is called.
 func (n *network) refuse(from int, to ...int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -20,8 +20,8 @@ func (n *network) refuse(from int, to ...int) {
 	}
 }
 
-// block drops the packets of the connections from one host to another one. After heal, new
-// connections work.
+// block drops all packets on connections initiated by one host to another. Calling heal allows new
+// connections but does not revive existing ones.
 func (n *network) block(from, to int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -31,7 +31,7 @@ func (n *network) block(from, to int) {
 	}
 }
 
-// resetFrom closes the connections from one host to another one.
+// resetFrom resets the connections initiated by one host to another.
 func (n *network) resetFrom(from, to int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -41,8 +41,8 @@ func (n *network) resetFrom(from, to int) {
 	}
 }
 
-// forgetBusy drops all further packets of those connections from one host to another one that have data
-// on its way. The other connections still work.
+// blackholeBusy drops all further packets on the connections from one host to another that
+// currently have data in flight. Idle connections are unaffected.
 func (n *network) forgetBusy(from, to int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -53,7 +53,7 @@ func (n *network) forgetBusy(from, to int) {
 	}
 }
 
-// endsOf returns both ends of the connections that were opened on a route. The caller holds the lock.
+// connsOn returns both ends of every connection that was dialled along r. n.mu must be held.
 func (n *network) endsOf(way route) (ends []*conn) {
 	for _, c := range n.conns {
 		if c.isDialled && c.route == way {
@@ -63,10 +63,10 @@ func (n *network) endsOf(way route) (ends []*conn) {
 	return ends
 }
 
-// feignCrash makes a node look crashed to the others, and them to it, until heal is called. If the
-// node leads, it believes so until its heartbeat timeout.
+// fakeCrash makes a node and its peers appear crashed to each other until heal is called. A leader
+// won't notice that it has been replaced until its heartbeat timeout expires.
 func (c *cluster) feignCrash(host int) {
-	c.note("%s seems to crash", name(host))
+	c.note("fake a crash of %s", name(host))
 	for _, other := range without(c.everyHost(), host) {
 		c.refuse(host, other)
 		c.refuse(other, host)

@@ -16,18 +16,21 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// busy is a network on which a client's writes are nearly always under way, and yet few.
+// wan has enough latency that a client almost always has a write in flight, while keeping the total
+// number of writes low.
 var busy = conditions{roundTrip: 10 * ms}
 
-// addDuring makes clients at some nodes add 1 to a key, without a deduplication id, while disturb runs.
-// Each write must succeed, and must be executed once. disturb can wait for further writes of all clients.
+// incrementDuring runs disrupt while clients on the given hosts increment a counter without
+// deduplication ids. It checks that every increment succeeds and is executed exactly once. disrupt
+// can call awaitWrites to wait for each client to complete another write.
 func (c *cluster) addDuring(hosts []int, disturb func(awaitWrites func(limit time.Duration))) {
 	c.t.Helper()
-	var added [6]atomic.Int64 // by client
+	var added [6]atomic.Int64 // indexed by client
 	var clients sync.WaitGroup
 	running, stop := context.WithCancel(context.Background())
 	defer clients.Wait()
 	defer stop()
+
 	for i := range added {
 		n := c.node(hosts[i%len(hosts)])
 		clients.Go(func() {
@@ -41,15 +44,17 @@ func (c *cluster) addDuring(hosts []int, disturb func(awaitWrites func(limit tim
 			}
 		})
 	}
+
 	disturb(func(limit time.Duration) {
 		c.t.Helper()
 		for i := range added {
 			before := added[i].Load()
-			c.within(limit, fmt.Sprint("a write of client ", i), func() bool { return added[i].Load() > before })
+			c.within(limit, fmt.Sprint("a write from client ", i), func() bool { return added[i].Load() > before })
 		}
 	})
 	stop()
 	clients.Wait()
+
 	var sum int64
 	for i := range added {
 		sum += added[i].Load()
@@ -57,8 +62,8 @@ func (c *cluster) addDuring(hosts []int, disturb func(awaitWrites func(limit tim
 	c.mustRead(hosts[0], "n", linearizable, fmt.Sprint(sum))
 }
 
-// A follower's connection breaks while the leader stays. The follower finds out what became of each
-// write.
+// When its connection to the leader breaks, a follower must still determine the outcome of every
+// write it forwarded.
 func TestForwardingOverBrokenConnections(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: busy}, func(c *cluster) {
@@ -74,7 +79,7 @@ func TestForwardingOverBrokenConnections(t *testing.T) {
 	})
 }
 
-// Writes at any node are executed once while the leadership is transferred.
+// Writes sent to any node are executed exactly once, even during leadership transfers.
 func TestForwardingAcrossLeaders(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: busy}, func(c *cluster) {
@@ -87,8 +92,8 @@ func TestForwardingAcrossLeaders(t *testing.T) {
 	})
 }
 
-// A leader that is cut off has writes in its log that are never committed. It learns that from the next
-// leader's entries, and sends the writes there.
+// A partitioned leader appends writes that are never committed. When the new leader's entries
+// reveal that they were lost, it should forward them to the new leader.
 func TestForwardingAfterLostEntries(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: busy}, func(c *cluster) {
@@ -97,31 +102,36 @@ func TestForwardingAfterLostEntries(t *testing.T) {
 		c.addDuring([]int{old, followers[0]}, func(awaitWrites func(time.Duration)) {
 			awaitWrites(afterReturn)
 			c.separate(old, followers...)
-			c.await(heartbeatTimeout+afterReturn, "the next leader", func() bool { return c.leader() != old && c.leader() >= 0 })
+			c.await(heartbeatTimeout+afterReturn, "the next leader", func() bool {
+				return c.leader() != old && c.leader() >= 0
+			})
+
 			c.heal()
-			c.reset(old) // sooner than the packets would be sent again
+			c.reset(old) // faster than waiting for retransmissions
 			awaitWrites(heartbeatTimeout)
 		})
 	})
 }
 
-// Transactions of all nodes on one key all succeed, and the nodes take turns.
+// When all nodes contend for one key, every transaction should succeed and no node should be
+// starved.
 func TestHotKey(t *testing.T) {
 	t.Parallel()
 	const total = 120
 	errEnough := errors.New("enough")
 	increment := func(tx *txn.Tx) error {
 		text, _ := tx.Get("n")
-		n, _ := strconv.Atoi(text) // 0 at first
+		n, _ := strconv.Atoi(text) // a missing key counts as 0
 		if n == total {
 			return errEnough
 		}
 		tx.Change(kv.Change{Key: []byte("n"), Value: fmt.Append(nil, n+1)})
 		return nil
 	}
+
 	simulate(t, setup{slow: lan}, func(c *cluster) {
 		c.slowDisks(ms, c.initialMembers()...)
-		var commits [3]atomic.Int64 // by host
+		var commits [3]atomic.Int64 // indexed by host
 		var clients sync.WaitGroup
 		for i := range 12 {
 			clients.Go(func() {
@@ -138,6 +148,7 @@ func TestHotKey(t *testing.T) {
 			})
 		}
 		clients.Wait()
+
 		got := []int64{commits[0].Load(), commits[1].Load(), commits[2].Load()}
 		if got[0]+got[1]+got[2] != total || min(got[0], got[1], got[2]) < total/8 {
 			c.t.Errorf("commits by node = %v, want %d in total, and about a third each", got, total)
@@ -145,7 +156,7 @@ func TestHotKey(t *testing.T) {
 	})
 }
 
-// A write that is sent again gets its stored result, and does not undo a later write.
+// A retried write returns its original result and does not overwrite a later write.
 func TestRepeatedWriteGetsItsResult(t *testing.T) {
 	t.Parallel()
 	for title, interrupt := range map[string]func(c *cluster){
@@ -156,7 +167,7 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 				c.put(c.leader(), "other", nil)
 			}
 			for _, i := range c.initialMembers() {
-				c.await(slowLimit, "a log without the writes", func() bool {
+				c.await(slowLimit, "the writes to be compacted out of the log", func() bool {
 					c.put(i, "other", nil)
 					return c.node(i).Status().Log.First > last
 				})
@@ -182,6 +193,7 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 				c.check(err)
 				return result
 			}
+
 			first := make(map[string]engine.Result)
 			for key := range writes {
 				first[key] = send(key)
@@ -190,8 +202,10 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 				}
 				c.put(c.leader(), key, []byte("new"))
 			}
+
 			interrupt(c)
 			c.mustWrite(afterReturn, "after the interruption")
+
 			for key, want := range first {
 				want.Replayed = true
 				if got := send(key); !reflect.DeepEqual(got, want) {

@@ -19,26 +19,26 @@ import (
 
 const (
 	clients = 4
-	// maxUnknown is how many writes to a key may have an unknown outcome. Then the clients go on with
-	// a new key, because each such write can double the work of the checker.
+	// maxUnknown limits the number of writes with an unknown outcome per key. Each one can double
+	// the checker's work, so the clients move on to a new key when the limit is reached.
 	maxUnknown = 5
 )
 
-// request is a read or a write of a key. Each write has a value of its own.
+// A request reads or writes one key. Every write uses a unique value.
 type request struct {
 	key     string
 	isWrite bool
 	value   string
 }
 
-// register is the state of a key. writes counts the writes to it, so a history in which a write was
-// executed twice, or a refused one was executed at all, is not linearizable.
+// A register models a single key. Including the write count makes a history non-linearizable if a
+// write was executed twice, or was executed despite being rejected.
 type register struct {
 	value  string
 	writes uint64
 }
 
-// unknown is the response to a write that may have been executed.
+// unknown is the response recorded for a write that may or may not have been executed.
 type unknown struct{}
 
 var registerModel = porcupine.Model{
@@ -52,17 +52,17 @@ var registerModel = porcupine.Model{
 	},
 }
 
-// history records what clients have seen.
+// A history records the requests and responses observed by clients.
 type history struct {
 	mu       sync.Mutex
 	byKey    map[string][]porcupine.Operation
-	unknowns int   // writes with an unknown outcome; the key is numbered by unknowns/maxUnknown
-	events   int64 // orders calls and returns, also within one virtual moment
+	unknowns int   // number of writes with an unknown outcome; determines the current key
+	events   int64 // logical clock, to order calls and returns at the same virtual time
 }
 
 func newHistory() *history { return &history{byKey: make(map[string][]porcupine.Operation)} }
 
-// begin returns the key for a request, and the moment of its call.
+// begin returns the key to use for a new request and the request's logical start time.
 func (h *history) begin() (key string, call int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -73,6 +73,7 @@ func (h *history) begin() (key string, call int64) {
 func (h *history) record(req request, call int64, response any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	h.events++
 	op := porcupine.Operation{Input: req, Call: call, Output: response, Return: h.events}
 	if response == (unknown{}) {
@@ -82,12 +83,13 @@ func (h *history) record(req request, call int64, response any) {
 	h.byKey[req.key] = append(h.byKey[req.key], op)
 }
 
-// runClient sends requests to random nodes until ctx ends. If it has idempotency keys, it repeats a
-// write whose outcome is unknown.
+// runClient sends requests to random nodes until ctx is done. Clients that use idempotency keys
+// retry writes whose outcome is unknown.
 func (h *history) runClient(ctx context.Context, c *cluster, id int, random *rand.Rand) {
-	// The retries must end before the cluster forgets the key.
+	// Retrying is only safe if the idempotency key won't expire in the meantime.
 	hasIdempotencyKeys := id%2 == 0 && c.hosts[0].config.IdempotencyWindow > time.Minute
 	anyNode := func() *engine.Node { return c.node(random.IntN(len(c.hosts))) }
+
 	for number := 0; ctx.Err() == nil; number++ {
 		time.Sleep(time.Duration(random.Int64N(int64(300 * ms))))
 		n := anyNode()
@@ -101,6 +103,7 @@ func (h *history) runClient(ctx context.Context, c *cluster, id int, random *ran
 			if hasIdempotencyKeys {
 				w.DedupID.Key = w.Value
 			}
+
 			res, err := n.Do(ctx, w)
 			if errors.Is(err, consensus.ErrNotApplied) {
 				continue
@@ -111,6 +114,7 @@ func (h *history) runClient(ctx context.Context, c *cluster, id int, random *ran
 					res, err = n.Do(ctx, w)
 				}
 			}
+
 			var response any = unknown{}
 			if err == nil {
 				response = register{string(w.Value), res.Writes}
@@ -120,7 +124,7 @@ func (h *history) runClient(ctx context.Context, c *cluster, id int, random *ran
 	}
 }
 
-// read records a linearizable read of the present key, unless it fails.
+// read performs a linearizable read of the current key and records it if it succeeds.
 func (h *history) read(ctx context.Context, n *engine.Node) {
 	key, _ := h.begin()
 	_ = h.readKey(ctx, n, key)
@@ -135,7 +139,7 @@ func (h *history) readKey(ctx context.Context, n *engine.Node, key string) error
 	return err
 }
 
-// check fails the test unless the history of each key is linearizable. It returns the number of
+// check verifies that every key's history is linearizable and returns the total number of
 // operations.
 func (h *history) check(t *testing.T) (operations int) {
 	for key, ops := range h.byKey {
@@ -143,6 +147,7 @@ func (h *history) check(t *testing.T) (operations int) {
 		if porcupine.CheckOperations(registerModel, ops) {
 			continue
 		}
+
 		var text strings.Builder
 		slices.SortFunc(ops, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })
 		for _, op := range ops {
@@ -153,13 +158,14 @@ func (h *history) check(t *testing.T) (operations int) {
 	return operations
 }
 
-// The checker accepts a correct history, and finds each kind of fault.
+// The checker should accept a correct history and reject each kind of anomaly.
 func TestCheckerFindsFaults(t *testing.T) {
 	t.Parallel()
 	type step struct {
-		written  string // "" for a read
+		written  string // empty for a read
 		response any
 	}
+
 	for name, s := range map[string]struct {
 		steps        []step
 		isLinearized bool
@@ -174,6 +180,7 @@ func TestCheckerFindsFaults(t *testing.T) {
 			key, call := h.begin()
 			h.record(request{key, step.written != "", step.written}, call, step.response)
 		}
+
 		if got := porcupine.CheckOperations(registerModel, h.byKey["key0"]); got != s.isLinearized {
 			t.Errorf("%s: linearizable = %v, want %v", name, got, s.isLinearized)
 		}

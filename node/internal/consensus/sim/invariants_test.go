@@ -13,38 +13,39 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// invariant is a statement that must hold at every moment. A report names it.
+// An invariant is a property that must always hold. Its text appears in failure messages.
 type invariant string
 
-// The invariants of Raft (figures 2 and 3 of the paper, and chapter 4 of Ongaro's thesis). Each is checked
-// where it would break first, because its consequence for clients needs further rare faults.
+// Raft's invariants, from figures 2 and 3 of the paper and chapter 4 of Ongaro's thesis. Each is
+// checked at the earliest point where it could be violated, because it would take more rare faults
+// for clients to notice.
 const (
-	oneVote          invariant = "a node has one vote in each term"
-	voteOnDisk       invariant = "a vote is on the disk before it counts"
-	voteForNewerLog  invariant = "a node votes only for a log that is at least as new as its own"
-	termOnDisk       invariant = "a node's term is on its disk, and never goes back"
-	oneLeader        invariant = "each term has one leader"
+	oneVote          invariant = "a node votes at most once per term"
+	voteOnDisk       invariant = "a vote is on disk before it is counted"
+	voteForNewerLog  invariant = "a node only votes for a candidate whose log is at least as up to date as its own"
+	termOnDisk       invariant = "a node's term is on disk and never decreases"
+	oneLeader        invariant = "each term has at most one leader"
 	electedLeader    invariant = "a leader has the votes of a majority"
 	completeLeader   invariant = "a leader has all committed entries"
-	matchingLogs     invariant = "logs with the same entry are equal up to that entry"
-	acknowledgedDisk invariant = "an append is on the disks of the follower and the leader before it counts"
-	majorityOnDisk   invariant = "each committed entry is on the disks of a majority"
-	keepsCommitted   invariant = "a committed entry leaves a log only for a snapshot"
-	keepsItsDisk     invariant = "a node starts with all that it has stored"
-	equalEntries     invariant = "all nodes apply equal entries at equal indexes"
-	appliedInOrder   invariant = "a node applies each committed entry once, and in order"
-	equalStates      invariant = "all nodes have equal states at equal indexes"
+	matchingLogs     invariant = "logs that share an entry are identical up to that entry"
+	acknowledgedDisk invariant = "an append is on both the follower's and the leader's disk before it is counted"
+	majorityOnDisk   invariant = "every committed entry is stored by a majority"
+	keepsCommitted   invariant = "a committed entry is only deleted once a snapshot covers it"
+	keepsItsDisk     invariant = "stored data survives a restart"
+	equalEntries     invariant = "all nodes apply the same entry at each index"
+	appliedInOrder   invariant = "a node applies each committed entry exactly once, in order"
+	equalStates      invariant = "all nodes have the same state at each index"
 	oneChange        invariant = "the voters change one at a time"
 )
 
-// invariants checks the nodes of a simulation as they run. A probe reports what each node does.
+// invariants checks a running simulation, based on what each node's probe reports.
 type invariants struct {
 	mu          sync.Mutex // also guards the ledgers
 	report      func(string)
 	isReported  map[invariant]bool
-	ledgers     map[string]*ledger // by the id of the cluster
-	isExchanged map[int]bool       // the hosts that have got another directory since their last start
-	model       *model             // nil unless a workload runs
+	ledgers     map[string]*ledger // keyed by cluster id
+	isExchanged map[int]bool       // hosts whose data directory was swapped since they last started
+	model       *model             // nil unless a workload is running
 }
 
 func newInvariants(report func(string)) *invariants {
@@ -58,7 +59,7 @@ func newInvariants(report func(string)) *invariants {
 
 const brokenPrefix = "broken invariant: "
 
-// broken reports the first breach of an invariant. The caller holds the lock.
+// violated reports a violation, at most once per invariant. v.mu must be held.
 func (v *invariants) broken(which invariant, format string, args ...any) {
 	if !v.isReported[which] {
 		v.isReported[which] = true
@@ -66,8 +67,8 @@ func (v *invariants) broken(which invariant, format string, args ...any) {
 	}
 }
 
-// waive ends the checks of some invariants. It is for a scenario that breaks an assumption of Raft on
-// purpose, for example by giving older copies of their directories to a majority.
+// waive disables the given invariants. It is used by scenarios that deliberately break Raft's
+// assumptions, such as by rolling back the data directories of a majority.
 func (v *invariants) waive(waived ...invariant) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -76,7 +77,7 @@ func (v *invariants) waive(waived ...invariant) {
 	}
 }
 
-// noteExchange notes that the next node on a host need not have what its member has stored.
+// markDirSwapped allows the next node on host to start without data that it had previously stored.
 func (v *invariants) noteExchange(host int) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -111,7 +112,8 @@ func idOf(l *raft.Log) entryID { return entryID{l.Index, l.Term} }
 
 func (id entryID) String() string { return fmt.Sprintf("entry %d of term %d", id.index, id.term) }
 
-// compare orders the ends of two logs, the older one first.
+// compare orders entries by term and then by index, which is how Raft decides which log is more up
+// to date.
 func (id entryID) compare(other entryID) int {
 	return cmp.Or(cmp.Compare(id.term, other.term), cmp.Compare(id.index, other.index))
 }
@@ -121,37 +123,38 @@ type entry struct {
 	id           entryID
 	kind         raft.LogType
 	checksum     uint32
-	previousTerm uint64          // of the entry before it; 0 while that is unknown
-	voters       []raft.ServerID // of a configuration
-	storedBy     []raft.ServerID // the members whose disks have had it
-	committedBy  uint64          // the term of the node that has applied it first; 0 before that
+	previousTerm uint64          // term of the preceding entry, or 0 if not yet known
+	voters       []raft.ServerID // only set for configuration entries
+	storedBy     []raft.ServerID // members that have ever stored this entry
+	committedBy  uint64          // term of the first node to apply it, or 0 if none has
 }
 
-// isApplied reports whether raft passes such an entry to the state machine.
+// reachesFSM reports whether raft passes entries of this type to the state machine.
 func (e *entry) isApplied() bool { return e.kind == raft.LogCommand || e.kind == raft.LogConfiguration }
 
-// ballot is the term and the last vote of a member.
+// A ballot holds a member's current term and most recent vote.
 type ballot struct {
 	term, voteTerm uint64
 	candidate      raft.ServerID
 }
 
-// vote is a vote that has reached the disk.
+// A vote records a vote that has been written to disk.
 type vote struct {
 	candidate raft.ServerID
-	logEnd    entryID // of the voter at that moment
+	logEnd    entryID // the voter's last entry when it voted
 }
 
-// member is the disk of a member. It outlasts the member's processes.
+// A member mirrors the contents of one member's disk. It persists across restarts.
 type member struct {
 	id       raft.ServerID
 	name     string
 	ballot   ballot
-	log      map[uint64]*entry // by index
+	log      map[uint64]*entry // keyed by index
 	snapshot entryID
 
-	// A response may arrive after the disk has changed again, so these fields never forget.
-	votes           map[uint64]vote // by term
+	// These fields are cumulative, because the disk may have changed again by the time a response
+	// arrives.
+	votes           map[uint64]vote // keyed by term
 	highestTerm     uint64
 	highestSnapshot uint64
 }
@@ -173,27 +176,29 @@ func (m *member) logEnd() entryID {
 	return end
 }
 
-// diskContent is what a node finds in its data directory.
+// diskContent is the state of a data directory at startup.
 type diskContent struct {
 	ballot   ballot
 	snapshot entryID
 	entries  []*raft.Log
 }
 
-// ledger has all that the members of one cluster have stored and applied.
+// A ledger records everything that the members of one cluster have stored and applied.
 type ledger struct {
-	broken         func(which invariant, format string, args ...any)
-	onCommit       func([]kv.Command, []kv.Result, *kv.Machine) // called when the reference has applied an entry
-	members        map[raft.ServerID]*member
-	leaders        map[uint64]*member // by term
-	entries        map[entryID]*entry
-	configurations []*entry          // committed or not
-	committed      map[uint64]*entry // by index; only those that raft passes to the state machine
+	// Callbacks supplied by invariants.ledgerFor.
+	broken   func(which invariant, format string, args ...any)
+	onCommit func([]kv.Command, []kv.Result, *kv.Machine) // called after reference applies an entry
 
-	// reference applies each committed entry when the first node does. It never restarts, and loads no
-	// snapshot.
+	members        map[raft.ServerID]*member
+	leaders        map[uint64]*member // keyed by term
+	entries        map[entryID]*entry
+	configurations []*entry          // includes uncommitted ones
+	committed      map[uint64]*entry // keyed by index; only entries that reach the state machine
+
+	// reference is the state machine that all nodes are compared with. It applies each entry as
+	// soon as any node does, and never restarts or installs a snapshot.
 	reference *kv.Machine
-	states    map[uint64]*kv.View // of reference, by index
+	states    map[uint64]*kv.View // the reference state at each index
 }
 
 func (l *ledger) memberOf(id raft.ServerID) *member {
@@ -203,7 +208,8 @@ func (l *ledger) memberOf(id raft.ServerID) *member {
 	return l.members[id]
 }
 
-// entryOf returns the record of an entry that a member has.
+// entryFor returns the ledger's record for log, creating it if necessary, and checks that m's copy
+// matches.
 func (l *ledger) entryOf(m *member, log *raft.Log) *entry {
 	checksum := crc32.ChecksumIEEE(log.Data)
 	e := l.entries[idOf(log)]
@@ -215,8 +221,9 @@ func (l *ledger) entryOf(m *member, log *raft.Log) *entry {
 			l.configurations = append(l.configurations, e)
 		}
 	}
+
 	if e.kind != log.Type || e.checksum != checksum {
-		l.broken(matchingLogs, "%v has another content at %s than it had before", e.id, m.name)
+		l.broken(matchingLogs, "%v on %s differs from an earlier copy", e.id, m.name)
 	}
 	return e
 }
@@ -230,7 +237,8 @@ func votersOf(configuration *raft.Log) (voters []raft.ServerID) {
 	return voters
 }
 
-// opened notes what a member's disk has at a start. It returns something that the disk has lost, or "".
+// opened records the contents of a member's disk at startup. If previously stored data is missing,
+// it returns a description of one missing item.
 func (l *ledger) opened(m *member, found diskContent) (lost string) {
 	before := *m
 	m.log = make(map[uint64]*entry)
@@ -238,6 +246,7 @@ func (l *ledger) opened(m *member, found diskContent) (lost string) {
 	m.noteSnapshot(found.snapshot)
 	l.stored(m, found.entries)
 	l.wroteBallot(m, found.ballot)
+
 	if m.ballot.term < before.ballot.term || m.ballot.voteTerm < before.ballot.voteTerm {
 		return fmt.Sprintf("its term %d or its vote in term %d", before.ballot.term, before.ballot.voteTerm)
 	}
@@ -252,22 +261,24 @@ func (l *ledger) opened(m *member, found diskContent) (lost string) {
 	return ""
 }
 
-// wroteBallot notes the term and the vote that a member's disk has.
+// wroteBallot records the term and vote that are now on a member's disk.
 func (l *ledger) wroteBallot(m *member, b ballot) {
-	if b.term == 0 { // the directory is new, or the scenario has removed it
+	if b.term == 0 { // the directory is new or was deleted by the scenario
 		m.ballot = b
 		return
 	}
+
 	if b.term < m.ballot.term {
-		l.broken(termOnDisk, "%s has written term %d after term %d", m.name, b.term, m.ballot.term)
+		l.broken(termOnDisk, "%s wrote term %d after term %d", m.name, b.term, m.ballot.term)
 	}
 	m.ballot = b
 	m.highestTerm = max(m.highestTerm, b.term)
+
 	earlier, hasVoted := m.votes[b.voteTerm]
 	if !hasVoted {
 		m.votes[b.voteTerm] = vote{b.candidate, m.logEnd()}
 	} else if earlier.candidate != b.candidate {
-		l.broken(oneVote, "%s has voted for %s and for %s in term %d",
+		l.broken(oneVote, "%s voted for both %s and %s in term %d",
 			m.name, l.memberOf(earlier.candidate).name, l.memberOf(b.candidate).name, b.voteTerm)
 	}
 }
@@ -278,44 +289,49 @@ func (l *ledger) granted(voter, candidate *member, req *raft.RequestVoteRequest)
 	candidateEnd := entryID{req.LastLogIndex, req.LastLogTerm}
 	switch {
 	case !isWritten:
-		l.broken(voteOnDisk, "%s has voted for %s in term %d, and the last vote on its disk is of term %d",
+		l.broken(voteOnDisk, "%s voted for %s in term %d, but its last stored vote is from term %d",
 			voter.name, candidate.name, req.Term, voter.ballot.voteTerm)
 	case written.candidate != candidate.id:
-		l.broken(oneVote, "%s has voted for %s and for %s in term %d", voter.name, l.memberOf(written.candidate).name, candidate.name, req.Term)
+		l.broken(oneVote, "%s voted for both %s and %s in term %d",
+			voter.name, l.memberOf(written.candidate).name, candidate.name, req.Term)
 	case candidateEnd.compare(written.logEnd) < 0:
-		l.broken(voteForNewerLog, "%s has %v, and has voted in term %d for %s, whose log ends with %v",
+		l.broken(voteForNewerLog, "%s has %v but voted in term %d for %s, whose log ends with %v",
 			voter.name, written.logEnd, req.Term, candidate.name, candidateEnd)
 	}
 }
 
-// leads checks a member that sends an append in a term.
+// actsAsLeader is called when m sends an append, and checks that m is the legitimate leader of
+// term.
 func (l *ledger) leads(m *member, term uint64) {
 	if leader := l.leaders[term]; leader != nil {
 		if leader != m {
-			l.broken(oneLeader, "%s and %s lead in term %d", leader.name, m.name, term)
+			l.broken(oneLeader, "%s and %s are both leaders in term %d", leader.name, m.name, term)
 		}
 		return
 	}
 	l.leaders[term] = m
-	if m.ballot.term > term { // it is deposed already, and its log may have changed
+
+	if m.ballot.term > term { // already deposed, so its log may have changed
 		return
 	}
 	for _, e := range l.committed {
 		if e.committedBy < term && !m.has(e) {
-			l.broken(completeLeader, "%s leads in term %d without %v", m.name, term, e.id)
+			l.broken(completeLeader, "%s is the leader in term %d but is missing %v", m.name, term, e.id)
 		}
 	}
+
 	voters := l.lastConfiguration(func(e *entry) bool {
 		return e.id.term < term && (m.log[e.id.index] == e || e.committedBy != 0 && m.has(e))
 	})
 	votedForIt := func(id raft.ServerID) bool { return l.memberOf(id).votes[term].candidate == m.id }
 	if voters != nil && !isMajority(voters, votedForIt) {
-		l.broken(electedLeader, "%s leads in term %d, and the disks of most of %v have no vote for it", m.name, term, l.names(voters))
+		l.broken(electedLeader, "%s is the leader in term %d without stored votes from a majority of %v",
+			m.name, term, l.names(voters))
 	}
 }
 
-// lastConfiguration returns the voters of the last configuration that matches. It returns nil if there
-// is none, as in a cluster that began with a snapshot.
+// lastConfiguration returns the voters in the latest matching configuration. It returns nil if
+// there is none, which can happen if the cluster was created from a snapshot.
 func (l *ledger) lastConfiguration(matches func(*entry) bool) (voters []raft.ServerID) {
 	var index uint64
 	for _, e := range l.configurations {
@@ -344,7 +360,7 @@ func (l *ledger) names(ids []raft.ServerID) (names []string) {
 	return names
 }
 
-// stored notes entries that have reached a member's disk.
+// stored records that entries have been written to a member's disk.
 func (l *ledger) stored(m *member, logs []*raft.Log) {
 	for _, log := range logs {
 		e := l.entryOf(m, log)
@@ -355,39 +371,43 @@ func (l *ledger) stored(m *member, logs []*raft.Log) {
 		if !slices.Contains(e.storedBy, m.id) {
 			e.storedBy = append(e.storedBy, m.id)
 		}
-		if log.Index-1 <= m.snapshot.index { // the snapshot replaces what the log has before
+
+		if log.Index-1 <= m.snapshot.index { // the preceding entry is covered by the snapshot
 			continue
 		}
 		previous := m.log[log.Index-1]
 		if previous == nil {
-			l.broken(matchingLogs, "%s has stored %v after a gap", m.name, e.id)
+			l.broken(matchingLogs, "%s stored %v after a gap", m.name, e.id)
 			continue
 		}
 		e.previousTerm = cmp.Or(e.previousTerm, previous.id.term)
 		if e.previousTerm != previous.id.term {
-			l.broken(matchingLogs, "%s has stored %v after %v, and another node after term %d", m.name, e.id, previous.id, e.previousTerm)
+			l.broken(matchingLogs, "%s stored %v after %v, but on another node it follows an entry of term %d",
+				m.name, e.id, previous.id, e.previousTerm)
 		}
 	}
 }
 
-// deleted notes that a member removes entries from its disk. A leader that was deposed before an entry
-// was committed may still replace it on a member that knows no later term (figure 8 of the paper).
+// deleted records that a member is deleting entries from its disk. Note that a leader deposed
+// before an entry was committed can legitimately overwrite it on a member that has not seen a later
+// term (figure 8 of the paper).
 func (l *ledger) deleted(m *member, from, to uint64) {
 	for index := from; index <= to; index++ {
 		e := m.log[index]
 		delete(m.log, index)
 		isCommitted := e != nil && e.committedBy != 0 && e.committedBy <= m.ballot.term
 		if isCommitted && index > m.snapshot.index {
-			l.broken(keepsCommitted, "%s removes %v, and its snapshot ends with %v", m.name, e.id, m.snapshot)
+			l.broken(keepsCommitted, "%s deleted %v, but its snapshot ends with %v", m.name, e.id, m.snapshot)
 		}
 	}
 }
 
-// acknowledged checks a successful response to an append, which the leader is about to count. raft has
-// counted the leader's own copy already.
+// acknowledged checks a successful append response before the leader counts it. By this point raft
+// has already counted the leader's own copy.
 func (l *ledger) acknowledged(follower, leader *member, req *raft.AppendEntriesRequest) {
 	if follower.highestTerm < req.Term {
-		l.broken(termOnDisk, "%s follows %s in term %d, and its disk has term %d", follower.name, leader.name, req.Term, follower.highestTerm)
+		l.broken(termOnDisk, "%s acknowledged %s in term %d, but its stored term is %d",
+			follower.name, leader.name, req.Term, follower.highestTerm)
 	}
 	if n := len(req.Entries); n > 0 {
 		l.mustHaveStored(follower, idOf(req.Entries[n-1]))
@@ -399,45 +419,52 @@ func (l *ledger) mustHaveStored(m *member, id entryID) {
 	e := l.entries[id]
 	isStored := e != nil && slices.Contains(e.storedBy, m.id)
 	if !isStored && id.index > m.highestSnapshot {
-		l.broken(acknowledgedDisk, "the leader counts %v for %s, whose disk ends with %v", id, m.name, m.logEnd())
+		l.broken(acknowledgedDisk, "the leader counted %v as stored on %s, whose log ends with %v", id, m.name, m.logEnd())
 	}
 }
 
-// applies checks the entries that a member is about to apply to a state that ends at an index.
+// applying checks the entries that a member is about to apply. index is the member's last applied
+// index.
 func (l *ledger) applies(m *member, index uint64, logs []*raft.Log) {
 	for _, log := range logs {
 		if log.Index <= index {
-			l.broken(appliedInOrder, "%s applies entry %d after entry %d", m.name, log.Index, index)
+			l.broken(appliedInOrder, "%s applied entry %d after entry %d", m.name, log.Index, index)
 		}
 		for index++; index < log.Index; index++ {
 			isInLog := index > m.snapshot.index && m.log[index] != nil && m.log[index].isApplied()
 			if isInLog || l.committed[index] != nil {
-				l.broken(appliedInOrder, "%s applies entry %d without entry %d", m.name, log.Index, index)
+				l.broken(appliedInOrder, "%s applied entry %d but skipped entry %d", m.name, log.Index, index)
 			}
 		}
+
 		e := l.entryOf(m, log)
 		if log.Index > l.reference.Index() {
 			l.commit(m, e, log)
 		} else if first := l.committed[log.Index]; first != e {
-			l.broken(equalEntries, "%s applies %v, and another node has applied another entry at this index", m.name, e.id)
+			l.broken(equalEntries, "%s applied %v, but another node applied a different entry at that index", m.name, e.id)
 		}
 	}
 }
 
-// commit checks an entry that a member is the first to apply, and applies it to the reference.
+// commit checks an entry the first time any member applies it, and then applies it to the reference
+// state machine.
 func (l *ledger) commit(m *member, e *entry, log *raft.Log) {
 	voters := l.lastConfiguration(func(c *entry) bool { return c.committedBy != 0 })
 	hasStored := func(id raft.ServerID) bool { return slices.Contains(e.storedBy, id) }
-	// A leader counts by the last configuration in its log, even if that follows the entry.
+	// A leader computes the majority from the latest configuration in its log, which may come after
+	// e.
 	isLaterMajority := func(c *entry) bool { return c.id.index >= e.id.index && isMajority(c.voters, hasStored) }
 	if voters != nil && !isMajority(voters, hasStored) && !slices.ContainsFunc(l.configurations, isLaterMajority) {
-		l.broken(majorityOnDisk, "%s applies %v, which only %v of the voters %v have stored", m.name, e.id, l.names(e.storedBy), l.names(voters))
+		l.broken(majorityOnDisk, "%s applied %v, which is only stored on %v out of the voters %v",
+			m.name, e.id, l.names(e.storedBy), l.names(voters))
 	}
 	if voters != nil && e.voters != nil && differences(voters, e.voters) > 1 {
-		l.broken(oneChange, "%v changes them from %v to %v", e.id, l.names(voters), l.names(e.voters))
+		l.broken(oneChange, "%v changed the voters from %v to %v", e.id, l.names(voters), l.names(e.voters))
 	}
+
 	e.committedBy = max(m.ballot.term, e.id.term)
 	l.committed[log.Index] = e
+
 	var decoded kv.Entry
 	var results []kv.Result
 	if log.Type == raft.LogCommand && kv.DecodeEntry(log.Data, &decoded) == nil {
@@ -449,7 +476,7 @@ func (l *ledger) commit(m *member, e *entry, log *raft.Log) {
 	l.onCommit(decoded.Commands, results, l.reference)
 }
 
-// differences returns how many members are in only one of two lists.
+// countDifferences returns the size of the symmetric difference of a and b.
 func differences(a, b []raft.ServerID) int {
 	all := make(map[raft.ServerID]bool)
 	for _, id := range slices.Concat(a, b) {
@@ -459,36 +486,38 @@ func differences(a, b []raft.ServerID) int {
 	return len(all)
 }
 
-// loaded checks the state with which a member starts. The first state of a cluster, which is not empty
-// after a recovery, becomes that of the reference.
+// loaded checks a member's state at startup. The first state loaded in a cluster initialises the
+// reference, since a recovered cluster does not start out empty.
 func (l *ledger) loaded(m *member, state *kv.View) {
 	if l.reference != nil {
 		l.compare(m, state)
 		return
 	}
+
 	var encoded bytes.Buffer
-	_, _ = state.WriteTo(&encoded) // a buffer never fails
+	_, _ = state.WriteTo(&encoded) // writes to a bytes.Buffer cannot fail
 	l.reference = new(kv.Machine)
 	if state.Index() > 0 {
-		l.reference, _ = kv.ReadSnapshot(&encoded) // the node has just read the same state
+		l.reference, _ = kv.ReadSnapshot(&encoded) // cannot fail, since the node just loaded the same state
 	}
 	l.states[state.Index()] = l.reference.View()
 }
 
-// restored checks the state of a snapshot that has replaced a state that ended at an index.
+// restored checks a member's state after it installs a snapshot. index is its applied index before
+// the install.
 func (l *ledger) restored(m *member, index uint64, state *kv.View) {
 	if state.Index() < index {
-		l.broken(appliedInOrder, "a snapshot takes %s back from entry %d to entry %d", m.name, index, state.Index())
+		l.broken(appliedInOrder, "a snapshot rolled %s back from entry %d to entry %d", m.name, index, state.Index())
 	}
 	l.compare(m, state)
 }
 
-// compare checks that a member's state is that of the reference at the same index.
+// compare checks a member's state against the reference state at the same index.
 func (l *ledger) compare(m *member, state *kv.View) {
 	if state.Index() == 0 {
 		return
 	}
 	if want := l.states[state.Index()]; want == nil || want.Hash() != state.Hash() {
-		l.broken(equalStates, "the state of %s at entry %d is not the result of the committed entries", m.name, state.Index())
+		l.broken(equalStates, "the state of %s at entry %d differs from the reference state", m.name, state.Index())
 	}
 }

@@ -17,7 +17,8 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// A new cluster starts once all of its nodes run. Until then, each node reports which ones it waits for.
+// A new cluster is only bootstrapped once all its nodes are running. Until then, each node reports
+// which ones are missing.
 func TestFirstStartWaitsForAll(t *testing.T) {
 	t.Parallel()
 	simulateUnstarted(t, setup{}, func(c *cluster) {
@@ -25,9 +26,11 @@ func TestFirstStartWaitsForAll(t *testing.T) {
 		c.awaitReason(askPause, 2, "waiting for n1 and n2")
 		c.start(0)
 		c.awaitReason(askPause, 0, "waiting for n2")
-		c.kill(2) // n1 has seen this node, and waits for it again
+
+		c.kill(2) // n1 has already seen n3 but must wait for it again
 		c.start(1)
 		c.awaitReason(askPause, 0, "waiting for n3")
+
 		c.start(2)
 		c.mustWrite(askPause+leaderLimit, "after the last initial member has started")
 		c.awaitEqualStates(checkPause + catchUpLimit)
@@ -42,7 +45,8 @@ func TestSevenNodes(t *testing.T) {
 	})
 }
 
-// With StateExisting, nodes bootstrap no cluster, so no data is lost if their disks are missing at a start.
+// StateExisting prevents bootstrapping, so no data is lost if the nodes are started without their
+// disks.
 func TestExistingClusterIsNotBootstrappedAnew(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -54,12 +58,14 @@ func TestExistingClusterIsNotBootstrappedAnew(t *testing.T) {
 			disks = append(disks, c.copyDir(i))
 			c.empty(i)
 		}
+
 		c.start(c.initialMembers()...)
 		time.Sleep(quietTime)
 		for _, i := range c.initialMembers() {
 			c.awaitReason(0, i, "waiting for a node that has data")
 			c.kill(i)
 		}
+
 		for i, disk := range disks {
 			c.swapDir(i, disk)
 		}
@@ -69,7 +75,7 @@ func TestExistingClusterIsNotBootstrappedAnew(t *testing.T) {
 	})
 }
 
-// A cluster of one node grows if all nodes get the same list of members.
+// A single-node cluster can be expanded by giving every node the same member list.
 func TestOneNodeGrowsToThree(t *testing.T) {
 	t.Parallel()
 	simulateUnstarted(t, setup{}, func(c *cluster) {
@@ -77,9 +83,10 @@ func TestOneNodeGrowsToThree(t *testing.T) {
 		all := first.InitialCluster
 		first.InitialCluster = all[:1]
 		c.start(0)
-		c.awaitReady(checkPause, 0) // the only voter waits for no timeout
+		c.awaitReady(checkPause, 0) // a sole voter doesn't wait for a timeout
 		c.put(0, "a", []byte("from before"))
 		c.check(c.stop(0))
+
 		first.InitialCluster = all
 		c.start(c.initialMembers()...)
 		for _, i := range c.initialMembers() {
@@ -90,8 +97,8 @@ func TestOneNodeGrowsToThree(t *testing.T) {
 	})
 }
 
-// Nodes that continue the pattern of names bootstrap nothing, join without being added, can lead, and stay
-// out after their removal.
+// Nodes whose names continue the naming pattern play no part in bootstrapping, but can join without
+// being added and can become the leader. Once removed, they cannot rejoin on their own.
 func TestPatternGrowsAndShrinks(t *testing.T) {
 	t.Parallel()
 	threeInitialMembers := func(cfg *engine.Config) {
@@ -103,8 +110,9 @@ func TestPatternGrowsAndShrinks(t *testing.T) {
 		c.awaitReason(askPause, 0, "waiting for n3")
 		c.start(2)
 		c.awaitVoter(askPause+leaderLimit+joinLimit, 3)
+
 		c.check(c.node(0).Group.TransferLeadership(c.changeContext(), "n4"))
-		c.start(4) // finds the leader, although that is no initial member
+		c.start(4) // must find the leader even though it isn't an initial member
 		c.awaitVoter(joinLimit, 4)
 		if leader := c.leader(); leader != 3 {
 			c.t.Errorf("the leader is %s, want n4", name(leader))
@@ -119,7 +127,7 @@ func TestPatternGrowsAndShrinks(t *testing.T) {
 	})
 }
 
-// A node that has lost its data directory returns without help, and its vote counts.
+// A node that has lost its data directory rejoins automatically as a full voter.
 func TestEmptiedNodeComesBack(t *testing.T) {
 	t.Parallel()
 	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
@@ -127,17 +135,20 @@ func TestEmptiedNodeComesBack(t *testing.T) {
 		other := c.followers()[1]
 		c.putKeys(c.leader(), 30)
 		c.awaitSnapshot(c.leader(), 30)
+
 		c.wipe(emptied)
 		c.start(emptied)
 		c.awaitVoter(joinLimit, emptied)
 		c.awaitEqualStates(spreadLimit)
+
 		c.kill(other)
-		c.mustWrite(100*ms, "with the vote of the emptied node")
+		c.mustWrite(100*ms, "when the majority depended on the wiped node")
 		c.awaitEqualStates(spreadLimit)
 	})
 }
 
-// The silence of a new member counts from its admission, not from the leader's election.
+// The leader should measure how long a new member has been unresponsive from when it was admitted,
+// not from the start of the term.
 func TestNewMemberIsNotLoggedAsSilent(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: conditions{roundTrip: 50 * ms}}, func(c *cluster) {
@@ -145,18 +156,20 @@ func TestNewMemberIsNotLoggedAsSilent(t *testing.T) {
 		c.start(c.newcomer())
 		c.awaitVoter(10*time.Second, c.newcomer())
 		if strings.Contains(c.logs.String(), "member is not responding") {
-			c.t.Error("the leader has logged a silent member")
+			c.t.Error("the leader logged a healthy member as not responding")
 		}
 	})
 }
 
-// The settings of a node can be older than the member that leads. The other members name that leader.
+// A node's config may predate the current leader, in which case the other members tell it where the
+// leader is.
 func TestEmptiedNodeFindsALeaderThatItsSettingsLack(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		c.start(c.newcomer())
 		c.awaitVoter(joinLimit, c.newcomer())
 		c.check(c.node(0).Group.TransferLeadership(c.changeContext(), name(c.newcomer())))
+
 		c.wipe(0)
 		c.hosts[0].config.FutureMembers = nil
 		c.start(0)
@@ -164,16 +177,17 @@ func TestEmptiedNodeFindsALeaderThatItsSettingsLack(t *testing.T) {
 	})
 }
 
-// The leader is killed twice while a node with an empty data directory returns. With these disks, the
-// kills fall on different steps of the return.
+// The leader is killed twice while a wiped node is rejoining. The disk latency is chosen so that
+// the kills hit different steps of the process.
 func TestEmptiedNodeComesBackWhileTheLeaderChanges(t *testing.T) {
 	t.Parallel()
 	for _, pause := range []time.Duration{0, 30 * ms, 150 * ms} {
-		run(t, fmt.Sprint("pause=", pause), setup{nodes: 5}, func(c *cluster) {
+		run(t, fmt.Sprint("delay=", pause), setup{nodes: 5}, func(c *cluster) {
 			emptied := c.followers()[0]
 			c.slowDisks(20*ms, c.initialMembers()...)
 			c.wipe(emptied)
 			c.start(emptied)
+
 			for range 2 {
 				time.Sleep(pause)
 				leader := c.leader()
@@ -181,28 +195,31 @@ func TestEmptiedNodeComesBackWhileTheLeaderChanges(t *testing.T) {
 				c.mustWrite(leaderLimit, "after the kill")
 				c.start(leader)
 			}
+
 			c.awaitVoter(catchUpLimit+joinLimit, emptied)
 			c.awaitEqualStates(catchUpLimit)
 		})
 	}
 }
 
-// Two nodes have the latest write. One of them is down, and the directory of the other one is emptied.
-// The nodes that run must not elect a leader before the one with the write is back.
+// Of the two nodes that stored the latest write, one is down and the other has been wiped. No
+// leader may be elected until the node that still has the write returns.
 func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 	t.Parallel()
-	for emptied := range 2 { // n1 is the node that bootstraps a cluster
-		run(t, "emptied="+name(emptied), setup{}, func(c *cluster) {
+	for emptied := range 2 { // include n1, since it is the node that bootstraps clusters
+		run(t, "wiped="+name(emptied), setup{}, func(c *cluster) {
 			const behind = 2
 			holder := 1 - emptied
 			c.kill(behind)
 			c.put(holder, "a", []byte("precious"))
 			c.kill(holder)
 			c.wipe(emptied)
+
 			c.start(emptied, behind)
-			c.mustNotHappen("a node leads or is ready without the write", func() bool {
+			c.mustNotHappen("a node became the leader or ready without the latest write", func() bool {
 				return c.leader() >= 0 || c.node(emptied).Group.Report().Ready || c.node(behind).Group.Report().Ready
 			})
+
 			c.start(holder)
 			for _, i := range c.initialMembers() {
 				c.awaitVoter(leaderLimit+joinLimit, i)
@@ -212,7 +229,7 @@ func TestEmptyDirectoryElectsNoLeader(t *testing.T) {
 	}
 }
 
-// A node with an empty data directory bootstraps no cluster with members that are still reading their logs.
+// A wiped node must not bootstrap a new cluster with members that are still loading their logs.
 func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -220,9 +237,11 @@ func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 		cluster := c.node(0).Group.Cluster()
 		c.kill(c.initialMembers()...)
 		c.empty(0)
+
 		c.slowDisks(3*askPause, 1, 2)
 		c.start(0, 1, 2)
 		c.slowDisks(0, 1, 2)
+
 		c.awaitVoter(leaderLimit+joinLimit, 0)
 		if got := c.node(0).Group.Cluster(); got != cluster {
 			c.t.Errorf("cluster = %s, want %s", got, cluster)
@@ -231,20 +250,23 @@ func TestEmptiedNodeMeetsMembersThatStart(t *testing.T) {
 	})
 }
 
-// If the first start of a node is interrupted before Raft runs, the next start continues.
+// If a node's first start is interrupted before Raft is running, the next start should finish the
+// job.
 func TestInterruptedStart(t *testing.T) {
 	t.Parallel()
-	for kind, nodes := range map[string]int{"of an initial member": 1, "of a node that joins": 3} {
+	for kind, nodes := range map[string]int{"initial member": 1, "joining node": 3} {
 		run(t, kind, setup{nodes: nodes}, func(c *cluster) {
 			last := nodes - 1
 			c.kill(last)
-			// The log has more entries than at a first start, which makes no difference. The node
-			// discards them, although they are committed.
+
+			// The log is longer than it would be on a real first start. That doesn't affect the
+			// test, but it does mean that the node discards committed entries.
 			c.invariants.waive(keepsCommitted, matchingLogs, equalEntries, equalStates, termOnDisk, appliedInOrder)
 			dir, err := datadir.Open(c.dataDir(last), name(last), "")
 			c.check(err)
 			err = dir.Change(func(i *datadir.Identity) { i.Joined = false })
 			c.check(errors.Join(err, dir.Close()))
+
 			c.start(last)
 			c.awaitVoter(joinLimit, last)
 			c.putKeys(last, 1)
@@ -253,8 +275,9 @@ func TestInterruptedStart(t *testing.T) {
 	}
 }
 
-// A leader admits a node, and dies before any other node has this entry. The node runs Raft, but no member
-// knows it. So it asks to join again, even another cluster. Once its log has an entry, it stays there.
+// The leader admits a node and dies before replicating the entry. The node is now running Raft but
+// is unknown to the members, so it should ask to join again, even if it ends up in a different
+// cluster. Once its log has an entry, it can no longer switch clusters.
 func TestForgottenMemberJoinsAgain(t *testing.T) {
 	t.Parallel()
 	admitAndForget := func(c *cluster) (leader int) {
@@ -263,7 +286,8 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 		for _, i := range c.followers() {
 			c.hosts[i].isHung.Store(true)
 		}
-		c.await(joinLimit, "the admission", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
+		c.await(joinLimit, "the new node to be admitted", func() bool { return c.node(c.newcomer()).Group.Cluster() != "" })
+
 		c.kill(c.initialMembers()...)
 		c.hosts[c.newcomer()].isHung.Store(false)
 		c.await(askPause, "the new node to run Raft", func() bool {
@@ -271,13 +295,15 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 		})
 		return leader
 	}
+
 	run(t, "the same cluster", setup{}, func(c *cluster) {
 		leader := admitAndForget(c)
 		c.start(without(c.initialMembers(), leader)...)
 		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
 		c.awaitEqualStates(catchUpLimit)
 	})
-	// With a log, the node would take itself for a member that was removed.
+
+	// If the node had received the log, it would conclude that it had been removed.
 	run(t, "the leader had time to send its log", setup{tune: toleratesHungDisks}, func(c *cluster) {
 		leader := c.leader()
 		for _, i := range c.followers() {
@@ -285,10 +311,12 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 		}
 		c.start(c.newcomer())
 		time.Sleep(joinLimit)
+
 		c.kill(c.initialMembers()...)
 		c.start(without(c.initialMembers(), leader)...)
 		c.awaitVoter(leaderLimit+joinLimit, c.newcomer())
 	})
+
 	run(t, "another cluster", setup{}, func(c *cluster) {
 		leader := admitAndForget(c)
 		first := c.copyDir(leader)
@@ -310,7 +338,7 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 	})
 }
 
-// If a node's data directory belongs to another cluster than its peers, the node reports both clusters.
+// If a node and its peers belong to different clusters, the error should include both cluster ids.
 func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 2}, func(c *cluster) {
@@ -320,9 +348,11 @@ func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 		c.wipe(0, 1)
 		c.start(0, 1)
 		c.mustWrite(leaderLimit, "in the second cluster")
+
 		c.kill(0)
 		c.swapDir(0, ofFirst)
 		c.start(0)
+
 		second := c.node(1).Group.Cluster()
 		if cause := c.node(0).Group.Unreachable()["n2"]; !containsAll(cause, first, second) {
 			c.t.Errorf("cause = %q, want the clusters %s and %s", cause, first, second)
@@ -330,8 +360,8 @@ func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 	})
 }
 
-// relocate gives the spare host the name and the settings of an initial member, with its own addresses. It
-// returns that host.
+// relocate copies an initial member's name and settings to the spare host, substituting the spare's
+// addresses. It returns the spare host.
 func (c *cluster) relocate(member int) int {
 	spare := c.newcomer()
 	cfg := c.hosts[member].config
@@ -348,8 +378,8 @@ func (c *cluster) relocate(member int) int {
 	return spare
 }
 
-// A new node replaces a member that is down only if it has an address that the cluster knows for this
-// member. It reports why it cannot join, also if the member's host responds to nothing.
+// A new node can only replace a failed member from an address that the cluster already has for that
+// member. Otherwise it should report why it cannot join, even if the member's host is unreachable.
 func TestOtherHostCannotReplaceAMember(t *testing.T) {
 	t.Parallel()
 	for kind, end := range map[string]func(*cluster, int){
@@ -360,19 +390,22 @@ func TestOtherHostCannotReplaceAMember(t *testing.T) {
 			leader := c.leader()
 			down := c.followers()[0]
 			before := c.node(leader).Group.Report().Members
+
 			end(c, down)
 			stranger := c.relocate(down)
 			c.start(stranger)
-			c.awaitReason(askPause, stranger, "has refused to admit it", "is already a member", addressOf(down, raftPort), "remove "+name(down))
-			c.mustNotHappen("the members have changed", func() bool {
+
+			c.awaitReason(askPause, stranger,
+				"has refused to admit it", "is already a member", addressOf(down, raftPort), "remove "+name(down))
+			c.mustNotHappen("the membership changed", func() bool {
 				return !slices.Equal(c.node(leader).Group.Report().Members, before)
 			})
 		})
 	}
 }
 
-// Any program can ask to join. The leader connects only to addresses that it knows for the name, so
-// that many such requests do not keep its port busy.
+// Anyone can send a join request. To keep a flood of them from tying up its port, the leader only
+// dials addresses that it already has for the requested name.
 func TestJoinFromAnUnknownAddress(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -382,31 +415,35 @@ func TestJoinFromAnUnknownAddress(t *testing.T) {
 		c.check(err)
 		conn, err := stranger.Dial(ctx, addressOf(c.leader(), raftPort))
 		c.check(err)
+
 		join := fmt.Sprintf("new %s %s - -", name(c.followers()[0]), claimed.Addr())
 		resp, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{Join: join}, slowLimit)
 		if err != nil || !resp.Leads || !containsAll(resp.Refused, "is already a member") {
 			c.t.Errorf("response = %+v (error %v), want the leader to refuse a name that is a member already", resp, err)
 		}
+
 		time.AfterFunc(joinLimit, func() { claimed.Close() })
 		if _, err := claimed.Accept(); err == nil {
-			c.t.Error("the leader has connected to the address")
+			c.t.Error("the leader dialled the unknown address")
 		}
 	})
 }
 
-// The cluster finds a member that returns at another address.
+// The cluster should update the addresses of a member that comes back on a different host.
 func TestMemberMoves(t *testing.T) {
 	t.Parallel()
-	const moveAfter = 3 * time.Second // for which the member must have been silent at its old address
+	const moveAfter = 3 * time.Second // how long the old address must be unresponsive
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		from := c.followers()[0]
+
 		c.kill(from)
 		to := c.relocate(from)
 		c.check(os.Rename(c.dataDir(from), c.dataDir(to)))
 		c.start(to)
+
 		want := c.hosts[to].config.InitialCluster[from]
-		c.await(moveAfter+2*checkPause, "the new addresses in the list of members", func() bool {
+		c.await(moveAfter+2*checkPause, "the member list to show the new addresses", func() bool {
 			m, _ := c.listing(leader, want.ID)
 			return m.Raft == want.Raft && m.HTTP == want.HTTP && m.Health == want.Health
 		})

@@ -11,20 +11,21 @@ import (
 )
 
 const (
-	// leaderTimeout is what a leader announces on a quiet network.
+	// leaderTimeout is the timeout that a leader announces when there are no delays.
 	leaderTimeout = 250 * ms
-	// silentStall is the longest stall if the leader falls silent on a quiet network.
+	// silentFailoverLimit is the time allowed to replace a silent leader when there are no other
+	// delays.
 	silentStall = 400 * ms
-	// forgetTime is the time after which a leader has forgotten a delay.
+	// delayWindow is how long a delay can continue to affect the leader timeout.
 	forgetTime = 2*time.Minute + 2*heartbeatTimeout
 )
 
-// leaderTimeoutOf returns the gauge of a node.
+// currentLeaderTimeout returns the leader timeout reported in host's metrics.
 func (c *cluster) leaderTimeoutOf(host int) time.Duration {
 	return time.Duration(c.gauge(host, "dengine_node_leader_timeout_seconds") * float64(time.Second))
 }
 
-// primaries returns the hosts of the nodes that report that they are primary.
+// primaries returns the hosts that currently report themselves as primary.
 func (c *cluster) primaries() (hosts []int) {
 	for _, i := range c.running() {
 		if c.node(i).Group.Report().Primary {
@@ -34,7 +35,8 @@ func (c *cluster) primaries() (hosts []int) {
 	return hosts
 }
 
-// keepWritingAt writes at a node again and again, and fails the test if a write fails. The result ends the writes.
+// startWriter writes to host at the given interval until stop is called. Any write error fails the
+// test.
 func (c *cluster) keepWritingAt(host int, pause time.Duration) (end func()) {
 	n := c.node(host)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -44,23 +46,24 @@ func (c *cluster) keepWritingAt(host int, pause time.Duration) (end func()) {
 		}
 		return err
 	})
+
 	return func() {
 		cancel()
 		if err := <-written; err != nil {
-			c.t.Errorf("a write at %s: %v", name(host), err)
+			c.t.Errorf("write on %s: %v", name(host), err)
 		}
 	}
 }
 
-// A write and a read that are on their way to the silent leader go on at the next one. Neither the failover
-// nor the return of the old leader slows the next failover.
+// Reads and writes in flight to a leader that goes silent should complete on the new leader.
+// Neither the failover nor the old leader's return should slow down the next failover.
 func TestSilentLeaderStallsBriefly(t *testing.T) {
 	t.Parallel()
 	const away = 3 * time.Second
 	for title, strike := range map[string]func(c *cluster, leader int){
-		"dead host": func(c *cluster, leader int) { c.killHost(leader) },
-		"hung":      func(c *cluster, leader int) { c.pause(leader, away) },
-		"cut off":   func(c *cluster, leader int) { c.separate(leader, c.followers()...) },
+		"dead host":   func(c *cluster, leader int) { c.killHost(leader) },
+		"hung":        func(c *cluster, leader int) { c.pause(leader, away) },
+		"partitioned": func(c *cluster, leader int) { c.separate(leader, c.followers()...) },
 	} {
 		for _, nodes := range []int{3, 5} {
 			run(t, fmt.Sprintf("%s/nodes=%d", title, nodes), setup{nodes: nodes, slow: lan}, func(c *cluster) {
@@ -68,6 +71,7 @@ func TestSilentLeaderStallsBriefly(t *testing.T) {
 					leader := c.leader()
 					follower := c.node(c.pick(c.followers()))
 					term := c.term()
+
 					strike(c, leader)
 					began := time.Now()
 					read := inBackground(func() error {
@@ -77,24 +81,27 @@ func TestSilentLeaderStallsBriefly(t *testing.T) {
 					_, err := follower.Do(context.Background(), engine.Write{Key: []byte("k")})
 					c.check(err)
 					c.check(<-read)
+
 					if took := time.Since(began); took > silentStall || c.term() != term+1 {
 						c.t.Errorf("the failover took %v and %d terms, want at most %v and one term", took, c.term()-term, silentStall)
 					}
+
 					time.Sleep(away - time.Since(began))
 					c.heal()
 					if c.node(leader) == nil {
 						c.start(leader)
 					}
 					c.settle(pastRaftTimers)
-					time.Sleep(c.between(1500*ms, 1600*ms)) // until the first announcements have ended
+					time.Sleep(c.between(1500*ms, 1600*ms)) // let the initially announced timeouts expire
 				}
 			})
 		}
 	}
 }
 
-// The leader timeout grows with the round trips, and shrinks once they are forgotten. A leader that is cut off
-// at any moment of that is no longer primary when the next one is.
+// The leader timeout grows with the round-trip time and shrinks again as old samples expire. If the
+// leader is partitioned at any point in this process, it must stop being primary before its
+// successor takes over.
 func TestOnePrimaryWhileTheLeaderTimeoutChanges(t *testing.T) {
 	t.Parallel()
 	for after := time.Duration(0); after < heartbeatTimeout; after += 170 * ms {
@@ -106,20 +113,23 @@ func TestOnePrimaryWhileTheLeaderTimeoutChanges(t *testing.T) {
 			c.within(heartbeatTimeout+afterReturn+200*ms, "the next primary", func() bool {
 				primaries := c.primaries()
 				if len(primaries) > 1 {
-					c.t.Fatalf("the hosts %v are primary at once", primaries)
+					c.t.Fatalf("hosts %v are primary at the same time", primaries)
 				}
 				return len(primaries) == 1 && primaries[0] != old
 			})
 		}
+
 		run(t, fmt.Sprint("grows/after=", after), setup{slow: lan}, func(c *cluster) {
 			c.set(conditions{roundTrip: 150 * ms})
 			cutOff(c)
 		})
+
 		run(t, fmt.Sprint("shrinks/after=", after), setup{slow: lan}, func(c *cluster) {
 			leader := c.leader()
-			c.slowDisks(600*ms, leader) // a write raises the timeout only while it lasts
+			c.slowDisks(600*ms, leader) // the timeout is only raised while the write is in progress
 			c.put(leader, "k", nil)
-			// A heartbeat after 240 ms of the write announces 720 ms, and the next one is due only at its end.
+			// The heartbeat sent 240 ms into the write announces 720 ms, and the next isn't due
+			// until the write completes.
 			if got, want := c.leaderTimeoutOf(c.followers()[0]), 700*ms; got < want {
 				c.t.Errorf("the leader timeout is %v after a slow write, want at least %v", got, want)
 			}
@@ -134,20 +144,24 @@ func TestLeaderTimeoutFollowsTheDelays(t *testing.T) {
 		c.t.Helper()
 		for _, i := range c.running() {
 			if got := c.leaderTimeoutOf(i); got < least || got > most {
-				c.t.Errorf("the leader timeout of %s is %v, want %v to %v", name(i), got, least, most)
+				c.t.Errorf("leader timeout on %s = %v, want %v to %v", name(i), got, least, most)
 			}
 		}
 	}
+
 	run(t, "default", setup{slow: lan}, func(c *cluster) {
 		want(c, leaderTimeout, leaderTimeout)
 		c.set(conditions{roundTrip: 150 * ms})
 		time.Sleep(time.Second)
+
 		c.set(lan)
 		time.Sleep(55 * time.Second)
 		want(c, 450*ms, 480*ms)
+
 		time.Sleep(forgetTime - 55*time.Second)
 		want(c, leaderTimeout, leaderTimeout)
 	})
+
 	for _, timeout := range []time.Duration{100 * ms, 3 * time.Second} {
 		tune := func(cfg *engine.Config) { cfg.HeartbeatTimeout = timeout }
 		run(t, fmt.Sprint("fixed=", timeout), setup{slow: lan, tune: tune}, func(c *cluster) {
@@ -157,7 +171,8 @@ func TestLeaderTimeoutFollowsTheDelays(t *testing.T) {
 	}
 }
 
-// A cluster that is slow but steady has no election, and its leader is primary all the time.
+// A slow but stable cluster should have no elections, and its leader should remain primary
+// throughout.
 func TestSteadyClusterDoesNotFlap(t *testing.T) {
 	t.Parallel()
 	for title, s := range map[string]struct {
@@ -178,13 +193,15 @@ func TestSteadyClusterDoesNotFlap(t *testing.T) {
 			if s.strike != nil {
 				s.strike(c)
 			}
+
 			watch := func() {
 				for end := time.Now().Add(8 * time.Second); time.Now().Before(end) && !c.t.Failed(); time.Sleep(5 * ms) {
 					if !c.node(leader).Group.Report().Primary {
-						c.t.Errorf("the leader reports %+v, want it to be primary", c.node(leader).Group.Report())
+						c.t.Errorf("the leader stopped being primary; report: %+v", c.node(leader).Group.Report())
 					}
 				}
 			}
+
 			watch()
 			defer c.keepWritingAt(leader, 100*ms)()
 			watch()
@@ -193,7 +210,8 @@ func TestSteadyClusterDoesNotFlap(t *testing.T) {
 	}
 }
 
-// Whichever node leads pauses again and again. Each node learns from its first pause.
+// The current leader is paused repeatedly. Each node should adapt its timeout after its first
+// pause.
 func TestPausingLeaderCausesFewElections(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: lan}, func(c *cluster) {
@@ -201,12 +219,14 @@ func TestPausingLeaderCausesFewElections(t *testing.T) {
 		for _, i := range c.running() {
 			defer c.keepWritingAt(i, 700*ms)()
 		}
-		for range 20 { // longer than forgetTime
+
+		for range 20 { // runs for longer than delayWindow
 			c.pause(c.leader(), 400*ms)
 			time.Sleep(c.between(9900*ms, 10100*ms))
 		}
+
 		if elections := c.term() - term; elections > 3 {
-			c.t.Errorf("there were %d elections, want at most one for each of 3 nodes", elections)
+			c.t.Errorf("got %d elections, want at most 3 (one per node)", elections)
 		}
 	})
 }
@@ -217,14 +237,16 @@ func (c *cluster) renewLeaseAfterSupport() (old, candidate, voter int) {
 	old = c.leader()
 	candidate = c.rankedFollowers()[0]
 	voter = c.rankedFollowers()[1]
-	c.slowDisks(400*ms, candidate) // its request for the vote waits for the write of its term
+
+	c.slowDisks(400*ms, candidate) // delays the vote request, since the term is stored first
 	c.separate(old, candidate)
 	c.pause(old, 450*ms)
 	c.awaitCandidate(450*ms, candidate)
 	c.slowDisks(0, candidate)
+
 	time.Sleep(330 * ms)
 	if !c.node(old).Group.Report().Primary {
-		c.t.Fatal("the old leader has not become primary again")
+		c.t.Fatal("the old leader did not become primary again")
 	}
 	c.separate(old, voter)
 	return old, candidate, voter
@@ -237,7 +259,7 @@ func TestHeartbeatBetweenSupportAndVote(t *testing.T) {
 		old, candidate, _ := c.renewLeaseAfterSupport()
 		c.within(2*heartbeatTimeout, "the next primary", func() bool { return c.node(candidate).Group.Report().Primary })
 		if c.node(old).Group.Report().Primary {
-			c.t.Error("the old leader is still primary too")
+			c.t.Error("the old and new leaders are both primary")
 		}
 	})
 }
@@ -250,17 +272,19 @@ func TestVoterThatDelaysItsVoteJoinsNoOtherElection(t *testing.T) {
 		old, candidate, voter := c.renewLeaseAfterSupport()
 		term := c.node(old).Group.Report().Term
 		c.within(heartbeatTimeout, "the vote request", func() bool { return c.node(voter).Group.Report().Term > term })
+
 		c.kill(candidate)
 		c.start(candidate)
+
 		c.within(3*heartbeatTimeout, "the next primary", func() bool { return len(without(c.primaries(), old)) > 0 })
 		if c.node(old).Group.Report().Primary {
-			c.t.Error("the old leader is still primary too")
+			c.t.Error("the old and new leaders are both primary")
 		}
 	})
 }
 
-// A voter that missed an election supports the next one, and only then hears from the current leader. Its support
-// still counts, although its term has changed since.
+// A voter misses one election, supports the next, and only then hears from the current leader. Its
+// support still counts even though its term has changed, so it has to delay its vote.
 func TestHeartbeatOfAMissedTermDelaysTheVote(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: lan}, func(c *cluster) {
@@ -269,28 +293,34 @@ func TestHeartbeatOfAMissedTermDelaysTheVote(t *testing.T) {
 		voter := c.followers()[1]
 		c.kill(voter)
 		c.check(c.node(candidate).Group.TransferLeadership(context.Background(), name(old)))
-		c.within(3*heartbeatTimeout, "the leader timeout to shrink", func() bool { return c.leaderTimeoutOf(candidate) == leaderTimeout })
-		time.Sleep(heartbeatTimeout) // the earlier, longer timeouts expire
+		c.within(3*heartbeatTimeout, "the leader timeout to shrink", func() bool {
+			return c.leaderTimeoutOf(candidate) == leaderTimeout
+		})
+		time.Sleep(heartbeatTimeout) // let the earlier, longer timeouts expire
+
 		c.separate(old, candidate)
 		c.pause(old, 450*ms)
-		c.slowDisks(400*ms, candidate) // its request for the vote waits for the write of its term
+		c.slowDisks(400*ms, candidate) // delays the vote request, since the term is stored first
 		c.start(voter)
 		c.awaitCandidate(450*ms, candidate)
 		c.slowDisks(0, candidate)
+
 		c.within(400*ms, "the old leader to be primary again", func() bool { return c.node(old).Group.Report().Primary })
 		c.separate(old, voter)
+
 		c.within(3*heartbeatTimeout, "the next primary", func() bool { return len(without(c.primaries(), old)) > 0 })
 		if c.node(old).Group.Report().Primary {
-			c.t.Error("the old leader is still primary too")
+			c.t.Error("the old and new leaders are both primary")
 		}
 	})
 }
 
-// A leader that cannot connect to its followers still responds to their polls. If the leader timeout has grown to
-// the heartbeat timeout, it supports them at once, and has the longest log. They must not wait for its election.
+// A leader that cannot dial its followers can still answer their polls. If the leader timeout has
+// reached the heartbeat timeout, it supports an election immediately. Although it has the longest
+// log, the followers must not wait for it to call one.
 func TestLeaderThatCannotSendDelaysNoElection(t *testing.T) {
 	t.Parallel()
-	const timeout = heartbeatTimeout + ms // is never shortened
+	const timeout = heartbeatTimeout + ms // a timeout above the default is never shortened
 	tune := func(cfg *engine.Config) { cfg.HeartbeatTimeout = timeout }
 	for _, nodes := range []int{3, 5} {
 		run(t, fmt.Sprint("nodes=", nodes), setup{nodes: nodes, slow: lan, tune: tune}, func(c *cluster) {

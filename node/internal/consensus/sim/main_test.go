@@ -10,10 +10,10 @@ import (
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 0, "the seed of the first random schedule; it also changes the seeds of all scenarios")
-	schedules = flag.Int("schedules", 8, "the number of random schedules")
+	firstSeed = flag.Uint64("seed", 0, "seed for the first random schedule; also varies the scenarios' seeds")
+	schedules = flag.Int("schedules", 8, "number of random schedules to run")
 	minutes   = flag.Float64("minutes", 0, "run random schedules for this many minutes of real time, instead of a fixed number")
-	logLevel  = zap.LevelFlag("log", zapcore.InfoLevel, "the level of the logs that a failed test prints; with debug, all tests print theirs")
+	logLevel  = zap.LevelFlag("log", zapcore.InfoLevel, "level of the logs printed by failing tests (debug: by all tests)")
 )
 
 func TestMain(m *testing.M) {

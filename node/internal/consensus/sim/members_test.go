@@ -17,7 +17,7 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// Every node lists the members. Only the leader reports which of them have caught up.
+// Every node can list the members, but only the leader reports which ones have caught up.
 func TestMembersAreListed(t *testing.T) {
 	t.Parallel()
 	withHealthPorts := func(cfg *engine.Config) {
@@ -25,6 +25,7 @@ func TestMembersAreListed(t *testing.T) {
 			cfg.InitialCluster[i].Health = addressOf(i, 7081)
 		}
 	}
+
 	simulate(t, setup{tune: withHealthPorts}, func(c *cluster) {
 		leader := c.leader()
 		for _, i := range c.initialMembers() {
@@ -32,6 +33,7 @@ func TestMembersAreListed(t *testing.T) {
 			if list.Node != name(i) || list.Leader.ID != name(leader) || len(list.Members) != 3 {
 				c.t.Fatalf("members = %+v, want 3, reported by %s, with the leader %s", list, name(i), name(leader))
 			}
+
 			for j, m := range list.Members {
 				got := consensus.Member{ID: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
 				if want := c.hosts[j].config.InitialCluster[j]; got != want || !m.Voter {
@@ -41,15 +43,15 @@ func TestMembersAreListed(t *testing.T) {
 					c.t.Errorf("the leader does not report that %s has caught up", m.ID)
 				}
 				if i != leader && m.CaughtUp != nil {
-					c.t.Errorf("the follower %s reports whether %s has caught up", name(i), m.ID)
+					c.t.Errorf("follower %s set CaughtUp for %s, want nil", name(i), m.ID)
 				}
 			}
 		}
 	})
 }
 
-// Changes that would lose the majority, or make no sense, are rejected. The error is the same on every
-// node.
+// Changes that are invalid or would leave the cluster without a majority are rejected, with the
+// same error on every node.
 func TestChangesThatAreRefused(t *testing.T) {
 	t.Parallel()
 	run(t, "three nodes", setup{}, func(c *cluster) {
@@ -74,31 +76,35 @@ func TestChangesThatAreRefused(t *testing.T) {
 			c.wantError(atLeader, s.want, s.text)
 			atFollower := s.change(c.node(follower).Group, c.changeContext(), s.id)
 			c.wantError(atFollower, s.want, s.text)
+
 			if fmt.Sprint(atLeader) != fmt.Sprint(atFollower) {
-				c.t.Errorf("the leader returns %q, and a follower %q, want the same", atLeader, atFollower)
+				c.t.Errorf("leader returned %q but follower returned %q, want identical errors", atLeader, atFollower)
 			}
 			if code := roster.ChangeCode(atFollower); code != s.code {
-				c.t.Errorf("the code of %q is %s, want %s", atFollower, code, s.code)
+				c.t.Errorf("code for %q = %s, want %s", atFollower, code, s.code)
 			}
 		}
-		c.check(c.node(follower).Group.RemoveMember(c.changeContext(), name(down))) // both remaining voters run
+
+		// Removing the dead node is allowed, since both remaining voters are up.
+		c.check(c.node(follower).Group.RemoveMember(c.changeContext(), name(down)))
 	})
 	run(t, "one node", setup{nodes: 1}, func(c *cluster) {
 		c.wantError(c.node(0).Group.RemoveMember(c.changeContext(), "n1"), membership.ErrLastVoter)
 	})
 }
 
-// Members lists the names that the settings or AddMember allow, without those of members and those
-// that were removed.
+// MayJoin lists the names allowed by the config or by AddMember, excluding current and removed
+// members.
 func TestNamesThatMayJoin(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 1}, func(c *cluster) {
 		want := func(names ...string) {
 			c.t.Helper()
 			if got := c.node(0).Group.Members().MayJoin; !slices.Equal(got, names) {
-				c.t.Errorf("the names %q may join, want %q", got, names)
+				c.t.Errorf("MayJoin = %q, want %q", got, names)
 			}
 		}
+
 		want("n2")
 		c.check(c.node(0).Group.AddMember(c.changeContext(), "n9"))
 		want("n2", "n9")
@@ -107,19 +113,21 @@ func TestNamesThatMayJoin(t *testing.T) {
 	})
 }
 
-// No node can join with the name of a removed member before the name is added again, regardless of
-// the settings.
+// A removed name cannot rejoin until it is explicitly added again, even if it appears in the
+// config.
 func TestRemovedNameIsClosed(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
-		removed := c.leader() // it transfers leadership first
+		removed := c.leader() // has to transfer leadership before it is removed
 		other := c.node(c.followers()[0])
 		c.check(other.Group.RemoveMember(c.changeContext(), name(removed)))
 		c.wipe(removed)
+
 		c.check(other.Group.AddMember(c.changeContext(), name(removed)))
 		c.check(other.Group.RemoveMember(c.changeContext(), name(removed))) // before the node has joined
 		c.start(removed)
 		c.awaitReason(askPause, removed, "has not been added")
+
 		c.check(other.Group.AddMember(c.changeContext(), name(removed)))
 		c.awaitVoter(joinLimit, removed)
 		c.awaitEqualStates(spreadLimit)
@@ -141,7 +149,7 @@ func TestNodeCanRemoveItself(t *testing.T) {
 	}
 }
 
-// A removed node reports that it was removed, whether or not it ran at that time. It does not disturb
+// A removed node should report its removal, even if it was down at the time, and must not disrupt
 // the cluster.
 func TestRemovedNodeReportsIt(t *testing.T) {
 	t.Parallel()
@@ -151,6 +159,7 @@ func TestRemovedNodeReportsIt(t *testing.T) {
 			leader := c.leader()
 			removed := c.followers()[0]
 			term := c.term()
+
 			if isDown {
 				c.kill(removed)
 			}
@@ -158,16 +167,19 @@ func TestRemovedNodeReportsIt(t *testing.T) {
 			if isDown {
 				c.start(removed)
 			}
+
 			c.awaitReason(askPause+2*checkPause, removed, "removed from the cluster", "add "+name(removed))
 			n := c.node(removed)
 			if r := n.Group.Report(); r.Role != healthcheck.RoleStopped || r.Ready {
 				c.t.Errorf("report = %+v, want a node that is stopped and not ready", r)
 			}
+
 			_, err := n.Get(ctx, []byte("a"), engine.ReadOptions{})
 			c.wantError(err, consensus.ErrOutOfService, "it was removed from the cluster")
 			_, err = n.Do(ctx, engine.Write{Key: []byte("a")})
 			c.wantError(err, consensus.ErrOutOfService, "it was removed from the cluster")
-			c.mustNotHappen("the leader or the term has changed", func() bool {
+
+			c.mustNotHappen("the leader or term changed after the removal", func() bool {
 				r := c.node(leader).Group.Report()
 				return r.Term != term || !r.Primary
 			})
@@ -175,8 +187,8 @@ func TestRemovedNodeReportsIt(t *testing.T) {
 	}
 }
 
-// While an empty data directory replaces a lost one, two members have the name. The new one stays a
-// learner for as long as it cannot catch up. Removing the name removes both.
+// While a wiped node is rejoining, the old and new members share a name, and the new one remains a
+// learner until it catches up. Removing the name should remove both.
 func TestRemoveWhileReplaced(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -185,12 +197,14 @@ func TestRemoveWhileReplaced(t *testing.T) {
 		c.wipe(emptied)
 		c.start(emptied)
 		c.hosts[emptied].isHung.Store(true)
+
 		isBeingReplaced := func() bool {
 			m, isListed := c.listing(leader, name(emptied))
 			return isListed && !m.Voter && c.node(leader).Status().Voters == 3
 		}
-		c.await(joinLimit, "a learner beside the lost voter", isBeingReplaced)
-		c.mustNotHappen("a learner without data has replaced the voter", func() bool { return !isBeingReplaced() })
+		c.await(joinLimit, "the wiped node to join as a learner", isBeingReplaced)
+		c.mustNotHappen("a learner without data replaced the voter", func() bool { return !isBeingReplaced() })
+
 		c.check(c.node(leader).Group.RemoveMember(c.changeContext(), name(emptied)))
 		if s := c.node(leader).Status(); len(s.Members) != 2 || s.Voters != 2 {
 			c.t.Errorf("%d voters and the members %+v remain, want 2 of each", s.Voters, s.Members)
@@ -198,7 +212,8 @@ func TestRemoveWhileReplaced(t *testing.T) {
 	})
 }
 
-// With Config.Learner, a new node stays a learner. The leader then sends its members no questions.
+// A node with Config.Learner set is never promoted, so the leader should stop sending progress
+// queries.
 func TestLearnerThatStaysOne(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{tune: func(cfg *engine.Config) { cfg.Learner = true }}, func(c *cluster) {
@@ -210,29 +225,33 @@ func TestLearnerThatStaysOne(t *testing.T) {
 				questions.Add(1)
 			}
 		})
+
 		c.wipe(learner)
 		c.start(learner)
 		const applicationExpiry = 3 * time.Second
 		time.Sleep(joinLimit + applicationExpiry)
 		if questions.Swap(0) == 0 {
-			c.t.Fatal("the scenario recognises no question of the leader, not even while a node joins")
+			c.t.Fatal("saw no progress queries while the node was joining; the tap is not matching them")
 		}
+
 		c.traffic()
-		c.mustNotHappen("the node is not a learner that serves reads", func() bool {
+		c.mustNotHappen("the node stopped being a learner or stopped serving reads", func() bool {
 			r := c.node(learner).Group.Report()
 			return r.Role != healthcheck.RoleLearner || !r.Replica || !r.Ready
 		})
-		// The leader opens a second connection to a peer when raft's heartbeat first overlaps with that of
-		// the transport, and keeps it.
+
+		// The leader opens a second connection to each peer the first time raft's heartbeat
+		// overlaps with the transport's, and then keeps it open.
 		const peers = 2
 		if dials, _ := c.traffic(); dials > peers || questions.Load() > 0 {
 			c.t.Errorf("an idle cluster had %d new connections and %d questions, want at most %d and none", dials, questions.Load(), peers)
 		}
+
 		c.wantError(c.node(leader).Group.TransferLeadership(c.changeContext(), name(learner)), election.ErrCannotLead)
 	})
 }
 
-// The default quota is a quarter of the memory of the smallest voter, also while that voter is down.
+// The default quota is a quarter of the smallest voter's memory, even while that voter is down.
 func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{tune: func(cfg *engine.Config) { cfg.MemoryBytes = 800 << 20 }}, func(c *cluster) {
@@ -244,15 +263,18 @@ func TestQuotaFollowsTheSmallestVoter(t *testing.T) {
 				c.t.Errorf("quota = %d MiB, want %d MiB", got>>20, want>>20)
 			}
 		}
+
 		const small = 2
 		wantQuota(0, 200<<20)
+
 		c.wipe(small)
 		c.hosts[small].config.MemoryBytes = 400 << 20
 		c.start(small)
 		c.awaitVoter(joinLimit, small)
 		wantQuota(0, 100<<20)
 
-		// The next leaders have never connected to the small voter. One has a quota in its settings.
+		// After this restart, neither leader has connected to the small voter. One of them has an
+		// explicit quota.
 		c.kill(c.initialMembers()...)
 		c.hosts[1].config.MaxDataBytes = 150 << 20
 		c.start(0, 1)

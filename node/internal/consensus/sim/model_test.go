@@ -15,40 +15,40 @@ import (
 	"github.com/dengine/dengine/node/internal/kv"
 )
 
-// The invariants of what clients are promised.
+// Invariants that describe the guarantees made to clients.
 const (
 	executedOnce     invariant = "a write is executed at most once"
-	truthfulResult   invariant = "an acknowledged write was executed, with the result that its client got"
-	truthfulError    invariant = "an error states the outcome, and a write that was not applied never is"
-	judgedCorrectly  invariant = "a write changes keys exactly if its condition holds"
-	serializable     invariant = "what a transaction has read is unchanged when it commits"
-	modelState       invariant = "the keys are the result of the executed writes"
-	growingRevisions invariant = "each write has a higher revision than all before"
-	expiresInTime    invariant = "a key lasts for its TTL, and then expires"
-	freshRead        invariant = "a read sees all writes that its consistency promises"
-	confirmedRead    invariant = "another node confirms a linearizable read after it has begun"
+	truthfulResult   invariant = "an acknowledged write was executed and returned the correct result"
+	truthfulError    invariant = "an error states the outcome, and a rejected write is never applied"
+	judgedCorrectly  invariant = "a write takes effect if and only if its condition holds"
+	serializable     invariant = "a transaction's reads are still valid when it commits"
+	modelState       invariant = "the stored keys reflect the executed writes"
+	growingRevisions invariant = "each write has a higher revision than all earlier writes"
+	expiresInTime    invariant = "a key expires after its TTL and no sooner"
+	freshRead        invariant = "a read sees all writes that its consistency level guarantees"
+	confirmedRead    invariant = "another node confirms a linearizable read after it starts"
 	truthfulRead     invariant = "a read returns the state at its index"
 )
 
-// modelPrefix begins the keys that the model knows.
+// modelPrefix is the prefix of all keys tracked by the model.
 const modelPrefix = "m/"
 
 // item is the value of a key in the model.
 type item struct {
 	value       string
 	rev, writes uint64
-	deadline    uint64    // on the cluster clock; 0: the key does not expire
-	notBefore   time.Time // the earliest moment at which it may expire
+	deadline    uint64    // in cluster time; zero if the key never expires
+	notBefore   time.Time // earliest time at which the key may expire
 }
 
 func (it item) String() string {
 	return fmt.Sprintf("%.20q (revision %d, %d writes, deadline %d)", it.value, it.rev, it.writes, it.deadline)
 }
 
-// keys is a state of the model.
+// A keyspace is the model's state at one log index.
 type keys map[string]item
 
-// sorted returns the keys with a prefix.
+// sorted returns the keys that start with prefix, in order.
 func (k keys) sorted(prefix string) (sorted []string) {
 	for key := range k {
 		if strings.HasPrefix(key, prefix) {
@@ -59,8 +59,8 @@ func (k keys) sorted(prefix string) (sorted []string) {
 	return sorted
 }
 
-// change executes a change of a write that a client began at a moment. It returns false if the change
-// adds to a value that is no number.
+// apply applies one change from a write that the client issued at start. It returns false if the
+// change tries to add to a non-numeric value.
 func (k keys) change(c kv.Change, rev, now uint64, began time.Time) bool {
 	key := string(c.Key)
 	old, found := k[key]
@@ -69,6 +69,7 @@ func (k keys) change(c kv.Change, rev, now uint64, began time.Time) bool {
 		next.deadline = now + c.TTL
 		next.notBefore = began.Add(time.Duration(c.TTL))
 	}
+
 	switch c.Kind {
 	case kv.ChangePut:
 		k[key] = next
@@ -90,27 +91,30 @@ func (k keys) change(c kv.Change, rev, now uint64, began time.Time) bool {
 	return true
 }
 
-// write is what a client wants to be executed once, however often it sends it.
+// A write tracks one logical write, which must be executed only once no matter how often it is
+// retried.
 type write struct {
 	began      time.Time
-	results    []kv.Result // of its executions: one, unless the cluster has forgotten its idempotency key
-	executedAt uint64      // when it was last executed, on the cluster clock
-	isInDoubt  bool        // a call has ended otherwise than with ErrNotApplied
-	isRefused  bool        // all calls have ended with ErrNotApplied
+	results    []kv.Result // one per execution; several only if the idempotency key expired
+	executedAt uint64      // cluster time of the most recent execution
+	isInDoubt  bool        // some attempt returned something other than ErrNotApplied
+	isRefused  bool        // every attempt returned ErrNotApplied
 }
 
-// intent is what a write asks for. Each run of an optimistic transaction has one of its own.
+// An intent describes the expected effect of a write. Each attempt of an optimistic transaction has
+// its own intent.
 type intent struct {
 	write   *write
-	holds   func(keys) bool // the condition, or that the keys are as the transaction has read them
+	holds   func(keys) bool // evaluates the write's condition, or validates the transaction's reads
 	changes []kv.Change
 }
 
-// A command names its intent by a tag: at the beginning of the value of its first change, or, in a
-// deletion, as a revision in its condition. No key ever has such a revision.
+// Commands carry a tag so that the model can look up their intent. The tag is a prefix of the first
+// value written or, for a delete, a revision in its condition. Tags start at firstTag to avoid
+// colliding with real revisions.
 const firstTag = 1 << 40
 
-// tagged returns a value that begins with a tag, and is no number.
+// taggedValue returns a non-numeric value that starts with tag.
 func tagged(tag uint64, padding int) []byte {
 	return fmt.Appendf(nil, "#%d %s", tag, strings.Repeat(".", padding))
 }
@@ -124,32 +128,35 @@ func tagOf(c *kv.Command) uint64 {
 		value = c.Txn.Changes[0].Value
 	}
 	digits, _, _ := bytes.Cut(bytes.TrimPrefix(value, []byte("#")), []byte(" "))
-	tag, _ := strconv.ParseUint(string(digits), 10, 64) // 0 for the writes of other clients
+	tag, _ := strconv.ParseUint(string(digits), 10, 64) // 0 for untagged writes from other clients
 	return tag
 }
 
-// commitTime is when an index was first applied.
+// A commitTime records when an index was first applied by any node.
 type commitTime struct {
 	index uint64
 	at    time.Time
 }
 
-// model executes what clients have asked for on a plain map, in the order of the committed log. So it
-// knows the right response to each request, without a search for an order. It shares no code with the
-// state machine, and takes only the revisions and the cluster clock from there.
+// A model replays client requests against a plain map in commit order. This gives it the expected
+// response to each request without having to search for a linearization. It shares no code with the
+// state machine, and relies on it only for revisions and the cluster clock.
 type model struct {
-	invariants *invariants // its lock guards the model
+	invariants *invariants // invariants.mu also guards the model
 	keyWindow  uint64      // how long the cluster must remember an idempotency key
-	intents    map[uint64]*intent
-	tags       uint64
-	present    keys
-	states     map[uint64]keys // by index; they never change
-	commits    []commitTime
-	rev, now   uint64
-	counts     map[string]int // for the coverage
+
+	intents map[uint64]*intent
+	tags    uint64
+
+	present  keys
+	states   map[uint64]keys // keyed by index; immutable once stored
+	commits  []commitTime
+	rev, now uint64
+
+	counts map[string]int // statistics for the coverage report
 }
 
-// newModel returns a model that follows the log from now on.
+// newModel returns a model that tracks all entries committed from now on.
 func newModel(v *invariants, keyWindow time.Duration) *model {
 	m := &model{
 		invariants: v,
@@ -159,20 +166,22 @@ func newModel(v *invariants, keyWindow time.Duration) *model {
 		states:     make(map[uint64]keys),
 		counts:     make(map[string]int),
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.model = m
 	return m
 }
 
-// locked calls f with the lock of the model.
+// withLock calls f while holding the model's lock.
 func (m *model) locked(f func()) {
 	m.invariants.mu.Lock()
 	defer m.invariants.mu.Unlock()
 	f()
 }
 
-// register returns the tag of an intent. The caller may complete the intent until it sends the write.
+// register assigns a tag to an intent. The caller can keep modifying the intent until it sends the
+// write.
 func (m *model) register(in *intent) (tag uint64) {
 	m.locked(func() {
 		tag = firstTag + m.tags
@@ -182,13 +191,14 @@ func (m *model) register(in *intent) (tag uint64) {
 	return tag
 }
 
-// commit executes a committed entry. results and actual are those of the state machine. The caller
-// holds the lock.
+// commit applies a committed entry to the model and checks it against the state machine's results
+// and actual keys. The caller must hold the lock.
 func (m *model) commit(commands []kv.Command, results []kv.Result, actual kv.Items) {
 	if actual.Now() < m.now {
-		m.invariants.broken(expiresInTime, "entry %d sets the cluster clock back", actual.Index())
+		m.invariants.broken(expiresInTime, "entry %d moved the cluster clock backwards", actual.Index())
 	}
 	m.now = actual.Now()
+
 	m.present = maps.Clone(m.present)
 	for key, it := range m.present {
 		if it.deadline == 0 || it.deadline > m.now {
@@ -197,38 +207,42 @@ func (m *model) commit(commands []kv.Command, results []kv.Result, actual kv.Ite
 		delete(m.present, key)
 		m.counts["keys that expired"]++
 		if early := time.Until(it.notBefore); early > 0 {
-			m.invariants.broken(expiresInTime, "entry %d removes %s at least %v too early", actual.Index(), key, early)
+			m.invariants.broken(expiresInTime, "entry %d expired %s at least %v too early", actual.Index(), key, early)
 		}
 	}
+
 	for i := range commands {
 		if in := m.intents[tagOf(&commands[i])]; in != nil {
 			m.execute(in, &commands[i], results[i])
 		}
 	}
+
 	m.compare(actual)
 	m.states[actual.Index()] = m.present
 	m.commits = append(m.commits, commitTime{actual.Index(), time.Now()})
 }
 
-// execute executes a write, unless the state machine has rejected it or has recognised a retry.
+// execute applies a write to the model, unless the state machine rejected or deduplicated it.
 func (m *model) execute(in *intent, c *kv.Command, res kv.Result) {
 	broken := m.invariants.broken
 	isJudged := res.Status == kv.StatusOK || res.Status == kv.StatusPrecondition || res.Status == kv.StatusNotANumber
 	if res.Replayed || !isJudged {
-		m.counts["commands that were rejected, or recognised as retries"]++
+		m.counts["commands rejected or deduplicated"]++
 		return
 	}
-	if res.Status != kv.StatusNotANumber { // its error says that the write was not applied
+
+	if res.Status != kv.StatusNotANumber { // this status is reported to the client as not applied
 		mayBeForgotten := len(c.ID.Key) > 0 && c.ID.Sequence == 0 && m.now-in.write.executedAt >= m.keyWindow
 		if len(in.write.results) > 0 && !mayBeForgotten {
-			broken(executedOnce, "entries %d and %d execute write %d", in.write.results[0].Index, res.Index, tagOf(c))
+			broken(executedOnce, "entries %d and %d both executed write %d", in.write.results[0].Index, res.Index, tagOf(c))
 		}
 		if in.write.isRefused {
-			broken(truthfulError, "entry %d executes write %d, which was refused", res.Index, tagOf(c))
+			broken(truthfulError, "entry %d executed write %d, which had been rejected", res.Index, tagOf(c))
 		}
 		in.write.results = append(in.write.results, res)
 		in.write.executedAt = m.now
 	}
+
 	m.counts["writes that the model executed"]++
 	want := kv.StatusOK
 	next := maps.Clone(m.present)
@@ -240,9 +254,10 @@ func (m *model) execute(in *intent, c *kv.Command, res kv.Result) {
 	if !in.holds(m.present) {
 		want = kv.StatusPrecondition
 	}
+
 	switch {
 	case want == kv.StatusPrecondition && c.Op == kv.OpTxn && c.Txn.IsOptimistic:
-		broken(serializable, "entry %d commits transaction %d after a change of what it has read", res.Index, tagOf(c))
+		broken(serializable, "entry %d committed transaction %d despite a conflicting write", res.Index, tagOf(c))
 	case want != res.Status:
 		broken(judgedCorrectly, "write %d in entry %d has status %d, want %d", tagOf(c), res.Index, res.Status, want)
 	case want == kv.StatusOK:
@@ -254,7 +269,7 @@ func (m *model) execute(in *intent, c *kv.Command, res kv.Result) {
 	}
 }
 
-// compare checks that the state machine has the keys of the model.
+// compare checks that the state machine's keys match the model's.
 func (m *model) compare(actual kv.Items) {
 	count := 0
 	for key, it := range actual.All(modelPrefix, "") {
@@ -264,27 +279,31 @@ func (m *model) compare(actual kv.Items) {
 			m.invariants.broken(modelState, "after entry %d, %s is %v, want %v", actual.Index(), key, got, want)
 		}
 	}
+
 	if count != len(m.present) {
-		m.invariants.broken(modelState, "after entry %d, there are %d keys, want %v", actual.Index(), count, m.present.sorted(""))
+		m.invariants.broken(modelState, "after entry %d, there are %d keys, want %v",
+			actual.Index(), count, m.present.sorted(""))
 	}
 }
 
-// call makes one call for a write, and checks its outcome.
+// call makes one attempt at a write and checks the outcome against the log.
 func (m *model) call(w *write, host int, send func() (engine.Result, error)) (res engine.Result, err error) {
 	m.locked(func() { w.isRefused = false })
 	res, err = send()
+
 	m.locked(func() {
 		broken := m.invariants.broken
 		isNotApplied := errors.Is(err, consensus.ErrNotApplied)
 		w.isInDoubt = w.isInDoubt || !isNotApplied
 		w.isRefused = !w.isInDoubt
+
 		switch {
 		case err != nil && isNotApplied == errors.Is(err, consensus.ErrUnknown):
-			broken(truthfulError, "%s returns %q", name(host), err)
+			broken(truthfulError, "%s returned %q, which must be either not applied or unknown", name(host), err)
 		case w.isRefused && len(w.results) > 0:
-			broken(truthfulError, "%s returns %q for a write that entry %d has executed", name(host), err, w.results[0].Index)
+			broken(truthfulError, "%s returned %q, but entry %d executed the write", name(host), err, w.results[0].Index)
 		case err == nil && !slices.ContainsFunc(w.results, func(want kv.Result) bool { return isSameResult(res, want) }):
-			broken(truthfulResult, "%s returns %+v, and the results in the log are %+v", name(host), res, w.results)
+			broken(truthfulResult, "%s returned %+v, want one of %+v", name(host), res, w.results)
 		}
 	})
 	return res, err
@@ -295,8 +314,9 @@ func isSameResult(got engine.Result, want kv.Result) bool {
 		got.Failed == (want.Status == kv.StatusPrecondition) && got.Found == want.Found && got.Response == want.Response
 }
 
-// committed returns the last index that any node had applied longer ago than age, or by now if age is 0.
-// Another client may have seen that index, even if its write was not acknowledged yet.
+// committed returns the highest index that any node applied more than age ago, or the highest so
+// far if age is 0. Another client may have observed that index even if the write had not been
+// acknowledged yet.
 func (m *model) committed(age time.Duration) (index uint64) {
 	m.locked(func() {
 		for _, c := range slices.Backward(m.commits) {
@@ -309,22 +329,22 @@ func (m *model) committed(age time.Duration) (index uint64) {
 	return index
 }
 
-// latest returns the present keys, which the caller must not change.
+// latest returns the current keyspace. The caller must not modify it.
 func (m *model) latest() (k keys) {
 	m.locked(func() { k = m.present })
 	return k
 }
 
-// checkRead checks a read that has returned got from the state at an index, which had to be at least
-// oldest. expect returns what the read finds in a state.
+// checkRead verifies a read that returned got at the given index. The index must be at least
+// minIndex, and got must match what expect computes from the model's state at that index.
 func (m *model) checkRead(what string, oldest, index uint64, got string, expect func(keys) string) {
 	m.locked(func() {
 		m.counts["reads that the model checked"]++
 		if index < oldest {
-			m.invariants.broken(freshRead, "%s has seen entry %d, and must see entry %d", what, index, oldest)
+			m.invariants.broken(freshRead, "%s was served at index %d, want at least %d", what, index, oldest)
 		}
 		if want := expect(m.states[index]); got != want {
-			m.invariants.broken(truthfulRead, "%s returns %q at entry %d, want %q", what, got, index, want)
+			m.invariants.broken(truthfulRead, "%s returned %q at index %d, want %q", what, got, index, want)
 		}
 	})
 }

@@ -12,36 +12,40 @@ import (
 	"github.com/dengine/dengine/node/internal/clock"
 )
 
-// conditions describe how slow the network and the processor are. The zero value is a fast network.
+// conditions sets the speed of the simulated network and CPU. The zero value is a fast network.
 type conditions struct {
 	roundTrip time.Duration
-	mbit      float64 // Mbit/s that each host can send; 0: no limit
-	// work is the time that the only processor needs for a message. A new connection takes as much
-	// as connectionWork messages.
+	mbit      float64 // outbound bandwidth per host in Mbit/s; zero means unlimited
+	// cpuCost is the time it takes to process one message on the single CPU that all nodes share.
+	// Opening a connection costs as much as dialCost messages.
 	work time.Duration
 }
 
 const connectionWork = 20
 
-// route is the direction from one host to another. Hosts are numbered from 0.
+// A route is a one-way path between two hosts. Hosts are numbered from 0.
 type route struct{ from, to int }
 
-// network is TCP in memory. One mutex guards it and all its connections.
+// A network is an in-memory simulation of TCP. A single mutex guards the network and all its
+// connections.
 type network struct {
 	mu sync.Mutex
 	conditions
-	random     *rand.Rand
-	listeners  map[string]*listener // by address
-	conns      []*conn
-	isCut      map[route]bool    // packets are dropped
-	dropsLarge map[route]bool    // see dropLarge
-	firewall   map[route]rule    // for new connections
-	sendsTill  map[int]time.Time // when each host has sent its queue of long messages
-	busyTill   time.Time         // when the processor has done its queue
-	dials      int               // connections that were opened
-	bytes      int               // that were sent
+	random    *rand.Rand
+	listeners map[string]*listener // keyed by address
+	conns     []*conn
 
-	tap func(route, []byte) // see listen; may be nil
+	isCut      map[route]bool // routes that drop all packets
+	dropsLarge map[route]bool // routes that drop large packets; see dropLarge
+	firewall   map[route]rule // rules for new connections
+
+	sendsTill map[int]time.Time // when each host's queue of large messages will be empty
+	busyTill  time.Time         // when the CPU's queue will be empty
+
+	dials int // connections opened since the last takeTraffic
+	bytes int // bytes sent since the last takeTraffic
+
+	tap func(route, []byte) // optional; see setTap
 }
 
 func newNetwork(seed uint64) *network {
@@ -67,7 +71,7 @@ func (n *network) presentRoundTrip() time.Duration {
 	return n.roundTrip
 }
 
-// cut drops the packets from one host to others.
+// cut drops all packets from one host to the others, in that direction only.
 func (n *network) cut(from int, to ...int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -76,12 +80,13 @@ func (n *network) cut(from int, to ...int) {
 	}
 }
 
-// mtu is the size of the largest message that passes dropLarge.
+// mtu is the size of the largest message that dropLarge lets through.
 const mtu = 1400
 
 func isLarge(s segment) bool { return len(s.data) > mtu }
 
-// dropLarge drops the large packets from one host to others, as a wrong MTU does, until heal is called.
+// dropLarge simulates a misconfigured MTU by dropping large packets from one host to the others
+// until heal is called.
 func (n *network) dropLarge(from int, to ...int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -90,7 +95,7 @@ func (n *network) dropLarge(from int, to ...int) {
 	}
 }
 
-// separate drops the packets between one host and others, in both directions.
+// partition drops all packets between host and others, in both directions.
 func (n *network) separate(host int, others ...int) {
 	for _, other := range others {
 		n.cut(host, other)
@@ -98,7 +103,7 @@ func (n *network) separate(host int, others ...int) {
 	}
 }
 
-// heal ends all cuts and losses, and removes the rules of the firewall.
+// heal removes all partitions, packet loss and firewall rules.
 func (n *network) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -107,7 +112,7 @@ func (n *network) heal() {
 	clear(n.firewall)
 }
 
-// reset closes all connections of a host, as a firewall may do.
+// reset simulates a firewall resetting all of a host's connections.
 func (n *network) reset(host int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -119,8 +124,8 @@ func (n *network) reset(host int) {
 	}
 }
 
-// forget drops all further packets of the open connections of a host, as a firewall does that has
-// lost its table. New connections work.
+// blackhole silently drops all further packets on a host's existing connections, like a firewall
+// that has lost its connection table. New connections are unaffected.
 func (n *network) forget(host int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -131,7 +136,7 @@ func (n *network) forget(host int) {
 	}
 }
 
-// traffic returns the connections that were opened and the bytes that were sent since the last call.
+// takeTraffic returns the number of connections opened and bytes sent, and resets both counters.
 func (n *network) traffic() (dials, bytes int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -142,35 +147,37 @@ func (n *network) traffic() (dials, bytes int) {
 	return dials, bytes
 }
 
-// listen passes all data that is sent from now on to tap, which must not use the network.
+// setTap arranges for tap to be called with all data sent from now on. tap must not call back into
+// the network.
 func (n *network) listen(tap func(way route, data []byte)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.tap = tap
 }
 
-// travelTime returns how long a packet takes. The caller holds the lock.
+// latency returns the one-way delay for a packet, including jitter. n.mu must be held.
 func (n *network) travelTime() time.Duration {
 	jitter := n.roundTrip/50 + 100*time.Microsecond
 	return n.roundTrip/2 + 1 + time.Duration(n.random.Int64N(int64(jitter)))
 }
 
-// compute returns when the processor has done the work of so many messages. The caller holds the
-// lock.
+// useCPU queues the given number of messages for processing and returns when they will be finished.
+// n.mu must be held.
 func (n *network) compute(messages int) time.Time {
 	n.busyTill = clock.Later(n.busyTill, time.Now()).Add(time.Duration(messages) * n.work)
 	return n.busyTill
 }
 
-// process is the view that one run of a node has of the network. It implements peer.Network.
+// A process gives a node access to the network from startup until it exits. It implements
+// peer.Network.
 type process struct {
 	net  *network
 	host int
 
-	// net.mu guards these fields.
+	// Guarded by net.mu.
 	isEnded     bool
 	pausedTill  time.Time // see cluster.pause
-	appliesFrom time.Time // the state machine waits until then
+	appliesFrom time.Time // see delayApply
 }
 
 func (p *process) isPaused() bool {
@@ -179,14 +186,14 @@ func (p *process) isPaused() bool {
 	return time.Now().Before(p.pausedTill)
 }
 
-// delayApply makes the state machine of the process wait for some time from now on.
+// delayApply stalls the process's state machine for d.
 func (p *process) delayApply(d time.Duration) {
 	p.net.mu.Lock()
 	defer p.net.mu.Unlock()
 	p.appliesFrom = time.Now().Add(d)
 }
 
-// awaitApply blocks until the state machine may go on, or the process has ended.
+// awaitApply blocks until the state machine is no longer stalled or the process has exited.
 func (p *process) awaitApply() {
 	for {
 		p.net.mu.Lock()
@@ -199,17 +206,19 @@ func (p *process) awaitApply() {
 	}
 }
 
-// end closes all sockets of the process at once. If the host dies, the other ends are not told.
+// exit closes all of the process's sockets. If hostDies is set, the peers are not notified.
 func (p *process) end(hostDies bool) {
 	n := p.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	p.isEnded = true
 	for addr, l := range n.listeners {
 		if l.owner == p {
 			delete(n.listeners, addr)
 		}
 	}
+
 	for _, c := range n.conns {
 		if c.owner == p {
 			c.closeLocked(!hostDies)
@@ -231,7 +240,7 @@ func (p *process) Listen(addr string) (net.Listener, error) {
 	return l, nil
 }
 
-// redialPause is how often dial.Eager sends another SYN.
+// redialInterval matches the interval at which dial.Eager resends its SYN.
 const redialPause = 100 * time.Millisecond
 
 func (p *process) Dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -247,7 +256,8 @@ func (p *process) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 }
 
-// sendSYN reports whether a SYN gets a response, and returns how long to wait for it.
+// sendSYN returns how long the dialler should wait and whether its SYN will have been answered by
+// then.
 func (p *process) sendSYN(way route) (wait time.Duration, isOpen bool) {
 	n := p.net
 	n.mu.Lock()
@@ -262,10 +272,12 @@ func (p *process) connect(way route, addr string) (net.Conn, error) {
 	n := p.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	l := n.listeners[addr]
 	if l == nil || p.isEnded || n.firewall[way] == refuses {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	}
+
 	n.dials++
 	n.compute(connectionWork)
 	ours := newConn(p, way)
@@ -273,6 +285,7 @@ func (p *process) connect(way route, addr string) (net.Conn, error) {
 	ours.isDialled = true
 	ours.other = theirs
 	theirs.other = ours
+
 	n.conns = slices.DeleteFunc(n.conns, func(c *conn) bool { return c.isClosed })
 	n.conns = append(n.conns, ours, theirs)
 	l.queue <- theirs

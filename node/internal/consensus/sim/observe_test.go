@@ -14,28 +14,30 @@ import (
 )
 
 const (
-	// heartbeatTimeout is the default. raft's own timeouts are at least twice as long.
+	// heartbeatTimeout is the default value of Config.HeartbeatTimeout. raft's own timeouts are at
+	// least twice as long.
 	heartbeatTimeout = time.Second
-	// afterCrash is the time within which a crashed leader is replaced on a fast network.
+
+	// failoverLimit is the time allowed to replace a crashed leader on a fast network.
 	afterCrash = 100 * ms
-	// afterReturn is the time within which a majority takes a write once it runs again. A node that knows
-	// no leader waits 300 ms before it asks for an election, and 100 ms between two attempts.
+
+	// resumeLimit is the time allowed for writes to resume once a majority is running again. A node
+	// without a leader waits 300 ms before requesting an election and then retries every 100 ms.
 	afterReturn = 500 * ms
 )
 
-// within ends the test unless isDone returns true within limit. Unlike await, it looks every
-// millisecond.
+// awaitPrecisely is like await but polls every millisecond.
 func (c *cluster) within(limit time.Duration, what string, isDone func() bool) {
 	c.t.Helper()
 	for end := time.Now().Add(limit); !isDone(); time.Sleep(ms) {
 		if time.Now().After(end) {
-			c.t.Fatalf("waited %v in vain for %s", limit, what)
+			c.t.Fatalf("timed out after %v waiting for %s", limit, what)
 		}
 	}
 }
 
-// inBackground calls f in a goroutine, and returns when f has ended or waits. The channel receives
-// the result.
+// inBackground runs f in a new goroutine and waits for it to return or block. f's result is sent on
+// the returned channel.
 func inBackground(f func() error) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- f() }()
@@ -43,20 +45,21 @@ func inBackground(f func() error) <-chan error {
 	return result
 }
 
-// resultWithin ends the test unless a call in the background has a result within limit.
+// awaitResult returns the result of an inBackground call, failing the test if it takes longer than
+// limit.
 func (c *cluster) resultWithin(limit time.Duration, what string, result <-chan error) error {
 	c.t.Helper()
 	select {
 	case err := <-result:
 		return err
 	case <-time.After(limit):
-		c.t.Fatalf("%s has not ended within %v", what, limit)
+		c.t.Fatalf("%s did not finish within %v", what, limit)
 		return nil
 	}
 }
 
-// writeAsLeader makes one attempt to write, as a balancer's request does. The node does not forward
-// the write.
+// writeAsLeader makes a single attempt at a write without forwarding it, as if the request came
+// from a balancer.
 func writeAsLeader(n *engine.Node, w engine.Write) error {
 	b := n.NewBatch()
 	if err := b.Add(w); err != nil {
@@ -70,13 +73,13 @@ var (
 	eventual     = engine.ReadOptions{Level: engine.Eventual}
 )
 
-// get reads a key at a node.
+// get reads key from the node on host.
 func (c *cluster) get(host int, key string, o engine.ReadOptions) (string, error) {
 	got, err := c.node(host).Get(context.Background(), []byte(key), o)
 	return string(got.Value), err
 }
 
-// mustRead ends the test unless a node returns the wanted value of a key.
+// mustRead reads key from host and fails the test immediately if the value is not want.
 func (c *cluster) mustRead(host int, key string, o engine.ReadOptions, want string) {
 	c.t.Helper()
 	if got, err := c.get(host, key, o); got != want || err != nil {
@@ -84,13 +87,14 @@ func (c *cluster) mustRead(host int, key string, o engine.ReadOptions, want stri
 	}
 }
 
-// counter returns the sum of a metric over some nodes.
+// counter returns the sum of the named counter across the given hosts.
 func (c *cluster) counter(metric string, hosts ...int) (sum int) {
 	for _, i := range hosts {
 		registry := prometheus.NewRegistry()
 		registry.MustRegister(c.node(i))
 		families, err := registry.Gather()
 		c.check(err)
+
 		isFound := false
 		for _, f := range families {
 			if f.GetName() == metric {
@@ -105,7 +109,7 @@ func (c *cluster) counter(metric string, hosts ...int) (sum int) {
 	return sum
 }
 
-// logged returns the fields of each line of the logs that has this message.
+// logged returns the fields of every log line with the given message.
 func (c *cluster) logged(message string) (lines []map[string]any) {
 	for line := range strings.Lines(c.logs.String()) {
 		if _, text, ok := strings.Cut(line, "\t"+message+"\t"); ok {
@@ -117,7 +121,7 @@ func (c *cluster) logged(message string) (lines []map[string]any) {
 	return lines
 }
 
-// checkLeader fails the test unless a node is primary in a term, and no node has a later term.
+// checkLeader checks that host is the primary in the given term and that no node has a later term.
 func (c *cluster) checkLeader(host int, term uint64) {
 	c.t.Helper()
 	if r := c.node(host).Group.Report(); !r.Primary || r.Term != term || c.term() != term {
@@ -125,7 +129,7 @@ func (c *cluster) checkLeader(host int, term uint64) {
 	}
 }
 
-// settle waits until all running nodes are ready, and have the same state.
+// settle waits until all running nodes are ready and have the same state.
 func (c *cluster) settle(limit time.Duration) {
 	c.t.Helper()
 	began := time.Now()
@@ -135,7 +139,7 @@ func (c *cluster) settle(limit time.Duration) {
 	c.awaitEqualStates(limit - time.Since(began))
 }
 
-// rankedFollowers returns the followers in the order in which they call an election if their logs are
+// rankedFollowers returns the followers in order of election priority, assuming that their logs are
 // equal.
 func (c *cluster) rankedFollowers() []int {
 	return slices.SortedFunc(slices.Values(c.followers()), func(a, b int) int {
@@ -143,7 +147,7 @@ func (c *cluster) rankedFollowers() []int {
 	})
 }
 
-// makeLeader transfers the leadership to a node, and waits until all nodes follow it.
+// makeLeader transfers leadership to host and waits for the cluster to settle.
 func (c *cluster) makeLeader(host int) {
 	c.t.Helper()
 	if leader := c.leader(); leader != host {
@@ -152,7 +156,8 @@ func (c *cluster) makeLeader(host int) {
 	c.settle(heartbeatTimeout)
 }
 
-// addLearner starts the newcomer as a node that stays a learner, and returns its host once it is ready.
+// addLearner starts a permanent learner on the spare host, waits for it to be ready and returns the
+// host.
 func (c *cluster) addLearner() int {
 	c.t.Helper()
 	learner := c.newcomer()

@@ -19,31 +19,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// probe tells the invariants what one run of a node stores, sends and applies. It implements
-// consensus.Probe.
+// A probe reports everything that one process stores, sends and applies to the invariant checker.
+// It implements consensus.Probe.
 type probe struct {
 	invariants *invariants
 	process    *process
-	happens    func(event) // may let a fault strike; the caller must not hold the lock
+	happens    func(event) // calls cluster.onEvent, which may block for a fault; don't hold the lock
 
-	// WrapLog sets these fields.
+	// Set by WrapLog.
 	dir    *datadir.Dir
 	ledger *ledger
 	member *member
-	lost   string // what the disk has lost since the last run; "" if nothing
+	lost   string // describes any data lost since the previous run
 }
 
-// locked calls f with the lock of the invariants.
+// withLock calls f while holding invariants.mu.
 func (p *probe) locked(f func()) {
 	p.invariants.mu.Lock()
 	defer p.invariants.mu.Unlock()
-	// A node with an empty log may join another cluster while it runs.
+
+	// A node with an empty log can switch clusters without restarting.
 	if l := p.invariants.ledgerOf(p.dir.Identity().Cluster); l != p.ledger {
 		p.ledger = l
 		if p.member != nil {
 			l.members[p.member.id] = p.member
 		}
 	}
+
 	f()
 }
 
@@ -51,14 +53,16 @@ func (p *probe) WrapLog(dir *datadir.Dir, log storage.LogDisk) storage.LogDisk {
 	p.dir = dir
 	identity := dir.Identity()
 	found := diskContent{ballot: readBallot(p.dir.Path), snapshot: readSnapshotID(p.dir.Path)}
+
 	first, _ := log.FirstIndex()
 	last, _ := log.LastIndex()
 	for index := max(first, 1); index <= last; index++ {
 		entry := new(raft.Log)
-		if log.GetLog(index, entry) == nil { // the node reports damage itself
+		if log.GetLog(index, entry) == nil { // leave it to the node to report corruption
 			found.entries = append(found.entries, entry)
 		}
 	}
+
 	p.locked(func() {
 		p.member = p.ledger.memberOf(raft.ServerID(identity.Member))
 		p.member.name = identity.Name
@@ -75,23 +79,23 @@ func (p *probe) WrapRaft(machine *fsm.FSM, network *transport.Transport) (raft.F
 	probed := &probedFSM{FSM: machine, probe: p}
 	p.locked(func() {
 		if p.lost != "" {
-			p.invariants.broken(keepsItsDisk, "%s starts without %s", p.member.name, p.lost)
+			p.invariants.broken(keepsItsDisk, "%s restarted without %s", p.member.name, p.lost)
 		}
 		p.ledger.loaded(p.member, machine.View())
 	})
 	return probed, probedTransport{network, p}
 }
 
-// readBallot returns the term and the vote that a data directory has. It reads the file itself, because
-// the node may have other values in its memory.
+// readBallot returns the term and vote stored in dir. It parses the file directly, since the node's
+// in-memory values may differ.
 func readBallot(dir string) ballot {
 	content, _ := os.ReadFile(filepath.Join(dir, "votes"))
-	_, text, _ := bytes.Cut(content, []byte(" ")) // after the checksum
+	_, text, _ := bytes.Cut(content, []byte(" ")) // skip the checksum
 	var file struct{ Term, Vote []byte }
 	if json.Unmarshal(text, &file) != nil || len(file.Term) < 8 || len(file.Vote) < 8 {
 		return ballot{}
 	}
-	candidate, _, _ := strings.Cut(string(file.Vote[8:]), " ") // an address begins with the member's id
+	candidate, _, _ := strings.Cut(string(file.Vote[8:]), " ") // addresses start with the member id
 	return ballot{binary.BigEndian.Uint64(file.Term), binary.BigEndian.Uint64(file.Vote), raft.ServerID(candidate)}
 }
 
@@ -108,7 +112,8 @@ func readSnapshotID(dir string) (newest entryID) {
 	return newest
 }
 
-// probedLog is below all caches and queues of a node: what it has stored is on the disk.
+// probedLog wraps the log store beneath all caches and queues, so anything it has stored is really
+// on disk.
 type probedLog struct {
 	storage.LogDisk
 	probe *probe
@@ -120,6 +125,7 @@ func (l probedLog) StoreLogs(entries []*raft.Log) error {
 	if err := l.LogDisk.StoreLogs(entries); err != nil {
 		return err
 	}
+
 	p := l.probe
 	p.locked(func() { p.ledger.stored(p.member, entries) })
 	p.happens(storedEntries)
@@ -157,11 +163,11 @@ func (l probedLog) noteBallot() {
 	p.locked(func() { p.ledger.wroteBallot(p.member, written) })
 }
 
-// compareEvery is the number of batches after which a node's state is compared with the reference. The
-// comparison reads the whole state.
+// compareEvery is the number of batches between comparisons with the reference state. Each
+// comparison has to read the entire state.
 const compareEvery = 64
 
-// probedFSM is what raft applies entries to. raft calls it from one goroutine.
+// probedFSM wraps the node's state machine. raft only calls it from one goroutine.
 type probedFSM struct {
 	*fsm.FSM
 	probe   *probe
@@ -173,6 +179,7 @@ func (f *probedFSM) ApplyBatch(entries []*raft.Log) []any {
 	p.locked(func() { p.ledger.applies(p.member, f.Index.Load(), entries) })
 	p.happens(committedEntries)
 	p.process.awaitApply()
+
 	results := f.FSM.ApplyBatch(entries)
 	f.batches++
 	if f.batches%compareEvery == 0 {
@@ -187,6 +194,7 @@ func (f *probedFSM) Restore(snapshot io.ReadCloser) error {
 	if err := f.FSM.Restore(snapshot); err != nil {
 		return err
 	}
+
 	p := f.probe
 	installed := readSnapshotID(p.dir.Path)
 	p.locked(func() {
@@ -196,7 +204,7 @@ func (f *probedFSM) Restore(snapshot io.ReadCloser) error {
 	return nil
 }
 
-// probedTransport sees the requests that raft sends, and each response before raft does.
+// probedTransport intercepts raft's outgoing requests and checks each response before raft sees it.
 type probedTransport struct {
 	*transport.Transport
 	probe *probe
@@ -220,6 +228,7 @@ func (t probedTransport) AppendEntries(id raft.ServerID, addr raft.ServerAddress
 	if isNewLeader {
 		p.happens(wonElection)
 	}
+
 	err := t.Transport.AppendEntries(id, addr, req, resp)
 	if err == nil {
 		p.noteResponse(id, req, resp)
@@ -246,6 +255,7 @@ func (t probedTransport) AppendEntriesPipeline(id raft.ServerID, addr raft.Serve
 	if err != nil {
 		return nil, err
 	}
+
 	closed := make(chan struct{})
 	pipe := probedPipeline{inner, make(chan raft.AppendFuture), sync.OnceFunc(func() { close(closed) })}
 	go func() {
@@ -259,6 +269,7 @@ func (t probedTransport) AppendEntriesPipeline(id raft.ServerID, addr raft.Serve
 			if f.Error() == nil {
 				t.probe.noteResponse(id, f.Request(), f.Response())
 			}
+
 			select {
 			case pipe.responses <- f:
 			case <-closed:

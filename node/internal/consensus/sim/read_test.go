@@ -14,12 +14,13 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// readRounds returns how often a leader has asked the voters whether it still leads.
+// readRounds returns the number of times the leader has confirmed its leadership with the voters.
 func (c *cluster) readRounds(leader int) int {
 	return c.counter("dengine_node_read_rounds_total", leader)
 }
 
-// Each node sees an acknowledged write at once, and reads that arrive together share their rounds.
+// An acknowledged write is immediately visible on every node, and concurrent reads share
+// confirmation rounds.
 func TestLinearizableReads(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -30,24 +31,26 @@ func TestLinearizableReads(t *testing.T) {
 				c.mustRead((i+j)%3, "a", linearizable, fmt.Sprint(i))
 			}
 		}
+
 		before := c.readRounds(leader)
 		var reads sync.WaitGroup
 		for i := range 300 {
 			reads.Go(func() {
 				if got, err := c.get(i%3, "a", linearizable); got != "19" {
-					c.t.Errorf("a read at %s = %q, %v, want 19", name(i%3), got, err)
+					c.t.Errorf("Get on %s = %q, %v, want 19", name(i%3), got, err)
 				}
 			})
 		}
 		reads.Wait()
-		if rounds := c.readRounds(leader) - before; rounds > 2 { // one for the first reads, and one for the rest
-			c.t.Errorf("the leader ran %d rounds for reads that arrived together, want at most 2", rounds)
+
+		if rounds := c.readRounds(leader) - before; rounds > 2 { // one round for the first reads and one for the rest
+			c.t.Errorf("the leader ran %d rounds for concurrent reads, want at most 2", rounds)
 		}
 	})
 }
 
-// raft tells followers that an entry is committed only with its next append, here after an hour. A read at
-// a follower gets the commit index from the leader.
+// raft only tells followers about a commit in its next append, which this test delays by an hour. A
+// follower should fetch the commit index from the leader instead of making reads wait.
 func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{tune: func(cfg *engine.Config) { cfg.CommitTimeout = time.Hour }}, func(c *cluster) {
@@ -58,6 +61,7 @@ func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
 			if i >= 4 {
 				o = engine.ReadOptions{Level: engine.Eventual, MinIndex: c.node(leader).Group.Report().Applied}
 			}
+
 			began := time.Now()
 			c.mustRead(c.followers()[i%2], "a", o, fmt.Sprint(i))
 			if took := time.Since(began); took > 2*ms { // a round trip takes at most 0.2 ms
@@ -67,8 +71,8 @@ func TestReadAfterALoneWriteWaitsForNoAppend(t *testing.T) {
 	})
 }
 
-// Without reads and further writes, followers ask the leader what is committed. raft's next append would
-// come after a tenth of the heartbeat timeout.
+// Followers should fetch the commit index even if there are no reads or further writes. Waiting for
+// raft's next append would take a tenth of the heartbeat timeout.
 func TestFollowersLearnOfALoneWrite(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -78,15 +82,15 @@ func TestFollowersLearnOfALoneWrite(t *testing.T) {
 			time.Sleep(2 * c.hosts[leader].config.CommitTimeout)
 			for _, i := range c.followers() {
 				if got, want := c.node(i).AppliedIndex(), c.node(leader).AppliedIndex(); got != want {
-					c.t.Errorf("%s has applied entry %d, want %d", name(i), got, want)
+					c.t.Errorf("applied index on %s = %d, want %d", name(i), got, want)
 				}
 			}
 		}
 	})
 }
 
-// A follower at which a read waits for a change asks for the commit index without pauses. If it cannot
-// connect to the leader, each question fails at once, and must not be repeated in a busy loop.
+// A follower with an active watch polls the leader's commit index continuously. If it cannot
+// connect, each request fails immediately, which must not turn into a busy loop.
 func TestWatchAtAFollowerThatCannotAskTheLeader(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -101,19 +105,21 @@ func TestWatchAtAFollowerThatCannotAskTheLeader(t *testing.T) {
 				return errFound
 			})
 		})
-		time.Sleep(10 * ms) // until it has read the key
+		time.Sleep(10 * ms) // let the watch read the key
+
 		c.refuse(follower, leader)
 		c.resetFrom(follower, leader)
 		c.awaitReason(slowLimit, follower, "cannot connect to leader")
 		c.put(leader, "a", nil)
 		time.Sleep(heartbeatTimeout)
+
 		c.heal()
 		c.wantError(c.resultWithin(slowLimit, "Watch", watched), errFound)
 	})
 }
 
-// A leader runs no round for a follower's read if both together are a majority. The check of a learner
-// proves nothing, because a learner does not vote.
+// If a follower and the leader together form a majority, the follower's read doesn't need a
+// confirmation round. Learners don't vote, so this shortcut does not apply to them.
 func TestFollowerConfirmsItsLeader(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
@@ -129,6 +135,7 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 				reader = c.addLearner()
 			}
 			c.put(leader, "a", []byte("v"))
+
 			before := c.readRounds(leader)
 			c.mustRead(reader, "a", linearizable, "v")
 			if rounds := c.readRounds(leader) - before; (rounds > 0) != s.needsRound {
@@ -138,8 +145,8 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 	}
 }
 
-// Reads do not wait for another entry if the last one is a change of the members, which the state machine
-// does not execute.
+// The state machine does not execute membership changes. If the log ends with one, reads must not
+// block waiting for another entry.
 func TestReadAfterChangeOfMembers(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -147,6 +154,7 @@ func TestReadAfterChangeOfMembers(t *testing.T) {
 		removed := c.followers()[0]
 		c.put(leader, "a", []byte("v"))
 		c.check(c.node(leader).Group.RemoveMember(context.Background(), name(removed)))
+
 		began := time.Now()
 		for _, i := range without(c.running(), removed) {
 			c.mustRead(i, "a", linearizable, "v")
@@ -157,7 +165,7 @@ func TestReadAfterChangeOfMembers(t *testing.T) {
 	})
 }
 
-// A node that is cut off rejects the reads whose consistency it cannot guarantee, and gives the reason.
+// A partitioned node rejects reads whose consistency it cannot guarantee, and says why.
 func TestReadsOfANodeThatIsCutOff(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -165,21 +173,24 @@ func TestReadsOfANodeThatIsCutOff(t *testing.T) {
 		bounded := engine.ReadOptions{Level: engine.Eventual, MaxStaleness: 100 * ms}
 		c.put(c.leader(), "a", []byte("v"))
 		c.mustRead(follower, "a", linearizable, "v")
+
 		c.separate(follower, c.initialMembers()...)
 		c.mustRead(follower, "a", bounded, "v")
+
 		time.Sleep(bounded.MaxStaleness)
 		if _, err := c.get(follower, "a", bounded); !errors.Is(err, engine.ErrTooStale) {
-			c.t.Errorf("a read of bounded staleness = %v, want ErrTooStale", err)
+			c.t.Errorf("bounded-staleness read returned %v, want ErrTooStale", err)
 		}
 		if _, err := c.get(follower, "a", linearizable); !errors.Is(err, consensus.ErrNoLeader) {
-			c.t.Errorf("a linearizable read = %v, want ErrNoLeader", err)
+			c.t.Errorf("linearizable read returned %v, want ErrNoLeader", err)
 		}
 		c.mustRead(follower, "a", eventual, "v")
 	})
 }
 
-// A follower gets the leader's appends over connections that the leader has opened. If it cannot connect to
-// the leader itself, it reports that before any client asks, and its linearizable reads fail at once.
+// A follower that cannot dial the leader still receives appends, because the leader opens those
+// connections. It should report the problem without waiting for a client request, and fail
+// linearizable reads immediately.
 func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 	t.Parallel()
 	for title, impair := range map[string]func(c *cluster, follower, leader int){
@@ -195,19 +206,23 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 			follower := c.followers()[0]
 			rpcTimeout := c.node(follower).Config().RPCTimeout
 			c.put(leader, "a", []byte("v"))
+
 			impair(c, follower, leader)
 			address := addressOf(leader, raftPort) + ": "
 			reason := fmt.Sprintf("node %s cannot connect to leader %s at %s", name(follower), name(leader), address)
 			c.await(2*rpcTimeout, "the reason "+reason, func() bool { return strings.Contains(c.node(follower).Group.Report().Reason, reason) })
+
 			if r := c.node(follower).Group.Report(); r.Ready || r.Replica || r.Following || r.Leader.ID != name(leader) {
 				c.t.Errorf("the follower reports %+v, want its leader, and neither ready, replica nor following", r)
 			}
-			time.Sleep(20 * ms) // a round that is under way notices it when it repeats its request
+
+			time.Sleep(20 * ms) // an in-flight round only notices on its next retry
 			began := time.Now()
 			_, err := c.get(follower, "a", linearizable)
 			if took := time.Since(began); !errors.Is(err, consensus.ErrLeaderUnreachable) || !strings.Contains(err.Error(), reason) || took > 0 {
-				c.t.Errorf("a linearizable read = %v after %v, want ErrLeaderUnreachable with %q at once", err, took, reason)
+				c.t.Errorf("linearizable read returned %v after %v, want ErrLeaderUnreachable with %q at once", err, took, reason)
 			}
+
 			c.mustRead(follower, "a", eventual, "v")
 			if failed := c.node(follower).Group.Unreachable(); len(failed) != 1 || !strings.HasPrefix(failed[name(leader)], address) {
 				c.t.Errorf("Unreachable = %v, want only the leader, with its address", failed)
@@ -222,7 +237,7 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 	}
 }
 
-// After a start, a node has an old state. It is not ready before it has caught up.
+// A restarted node has stale state, so it must not report that it is ready until it has caught up.
 func TestNodeThatStartsIsNotReady(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: busy}, func(c *cluster) {
@@ -239,22 +254,24 @@ func TestNodeThatStartsIsNotReady(t *testing.T) {
 	})
 }
 
-// A node that has restarted without a majority does not know which entries of its log are committed. No
-// read may report that an acknowledged key does not exist.
+// A node that restarts without a majority cannot tell which of its entries are committed. It must
+// fail reads rather than report an acknowledged key as missing.
 func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		c.put(0, "a", []byte("v"))
 		c.kill(c.initialMembers()...)
 		c.start(0)
+
 		if _, err := c.get(0, "a", eventual); !errors.Is(err, consensus.ErrStarting) || !strings.Contains(err.Error(), "it has no known leader") {
 			c.t.Errorf("Get = %v, want ErrStarting, because the node knows no leader", err)
 		}
 		if _, err := c.node(0).Reader(context.Background(), eventual); !errors.Is(err, consensus.ErrStarting) {
 			c.t.Errorf("Reader = %v, want ErrStarting", err)
 		}
+
 		c.start(1)
-		c.within(heartbeatTimeout, "a read", func() bool {
+		c.within(heartbeatTimeout, "a read to succeed", func() bool {
 			got, err := c.get(0, "a", eventual)
 			if err == nil && got != "v" {
 				c.t.Fatalf("Get = %q, want v or an error", got)
@@ -264,7 +281,7 @@ func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
 	})
 }
 
-// The state of a node that is out of service may never change again, so nothing may read or await it.
+// An out-of-service node may never be updated again, so reads and watches on it must fail.
 func TestWaitsEndOutOfService(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -279,8 +296,10 @@ func TestWaitsEndOutOfService(t *testing.T) {
 			_, err := n.Update(context.Background(), engine.DedupID{}, nil, notYet)
 			return err
 		})
-		time.Sleep(10 * ms) // until both have read the key
+		time.Sleep(10 * ms) // let both calls read the key
+
 		c.check(c.node(c.leader()).Group.RemoveMember(context.Background(), name(removed)))
+
 		errWatch := c.resultWithin(pastRaftTimers, "Watch", watched)
 		errUpdate := c.resultWithin(ms, "Update", updated)
 		for _, err := range []error{errWatch, errUpdate, n.ViewLocal(func(*txn.Tx) error { return nil })} {

@@ -15,17 +15,19 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// keysInBackup returns the keys in a backup of a node, each with its value, its ETag and its counter.
+// keysInBackup takes a backup of host and returns a listing of its keys with their values, ETags
+// and write counts.
 func (c *cluster) keysInBackup(host int) string {
 	var text strings.Builder
 	_, err := recovery.CopyBackup(&text, bytes.NewReader(c.backup(host)), true)
 	c.check(err)
-	_, keys, _ := strings.Cut(text.String(), "\n") // the first line describes the backup
+	_, keys, _ := strings.Cut(text.String(), "\n") // skip the header line
 	return keys
 }
 
-// If the majority is lost for good, one survivor becomes a new cluster with all acknowledged writes in its
-// log, and grows again. The nodes of the old cluster cannot take part with their old data.
+// After a majority is permanently lost, one survivor can be turned into a new cluster that keeps
+// all the acknowledged writes in its log. The other nodes can only join it once their old data is
+// wiped.
 func TestRecoverFromLostMajority(t *testing.T) {
 	t.Parallel()
 	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
@@ -46,6 +48,7 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		if s.Name != name(survivor) || s.Keys != keys || len(s.GivenUp) != 2 || s.Index < last.Index {
 			c.t.Errorf("survivor = %+v, want %s with %d keys, 2 members given up and index %d or later", s, name(survivor), keys, last.Index)
 		}
+
 		cluster, err := s.Recover(ctx)
 		c.check(err)
 		c.check(s.Close())
@@ -54,10 +57,11 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		if got := c.keysInBackup(survivor); got != want {
 			c.t.Errorf("recovered keys = %s, want %s", got, want)
 		}
+
 		next, err := c.node(survivor).Do(ctx, write)
 		c.check(err)
-		if next.ETag < last.ETag+1000 { // the old cluster may have used some more
-			c.t.Errorf("ETag = %d, want one far beyond %d", next.ETag, last.ETag)
+		if next.ETag < last.ETag+1000 { // the old cluster may have issued later ETags
+			c.t.Errorf("ETag = %d, want at least 1000 more than %d", next.ETag, last.ETag)
 		}
 
 		c.start(lost...)
@@ -69,9 +73,11 @@ func TestRecoverFromLostMajority(t *testing.T) {
 			_, err := c.node(i).Do(ctx, write)
 			c.wantError(err, consensus.ErrOutOfService)
 		}
+
 		if r := c.node(survivor).Group.Report(); !r.Primary || len(r.Members) != 1 {
 			c.t.Errorf("report = %+v, want a primary that is the only member", r)
 		}
+
 		c.wipe(lost...)
 		for _, i := range lost {
 			c.start(i)
@@ -82,7 +88,8 @@ func TestRecoverFromLostMajority(t *testing.T) {
 	})
 }
 
-// dirBeforeRecovery returns the directory in which a recovery has kept the old files of a host.
+// dirBeforeRecovery returns the directory where recovery saved the host's old files. It fails the
+// test unless there is exactly one.
 func (c *cluster) dirBeforeRecovery(host int) string {
 	c.t.Helper()
 	kept, err := filepath.Glob(filepath.Join(c.dataDir(host), "before-*", "node.json"))
@@ -92,8 +99,8 @@ func (c *cluster) dirBeforeRecovery(host int) string {
 	return filepath.Dir(kept[0])
 }
 
-// A recovery is refused while the survivor runs, while another member runs, and after the recovery of
-// another survivor.
+// Recovery must fail if the survivor or another member is still running, or if a different survivor
+// has already been recovered.
 func TestRecoveriesThatAreRefused(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -101,9 +108,10 @@ func TestRecoveriesThatAreRefused(t *testing.T) {
 		if _, err := recovery.OpenSurvivor(c.hosts[0].config, nil); err == nil || !containsAll(err.Error(), "is in use by process") {
 			c.t.Errorf("error = %v, want one that says that a process uses the directory", err)
 		}
+
 		c.kill(0, 1)
 		cfg := c.configOf(0)
-		cfg.InitialCluster = nil // the log has the addresses of the members
+		cfg.InitialCluster = nil // the members' addresses come from the log
 		first, err := recovery.OpenSurvivor(cfg, nil)
 		c.check(err)
 		_, err = first.Recover(ctx)
@@ -117,6 +125,7 @@ func TestRecoveriesThatAreRefused(t *testing.T) {
 		if _, err := first.Recover(ctx); err == nil || !containsAll(err.Error(), "has been closed") {
 			c.t.Errorf("error = %v, want one that says that the directory was closed", err)
 		}
+
 		second, err := recovery.OpenSurvivor(c.configOf(1), nil)
 		c.check(err)
 		_, err = second.Recover(ctx)
@@ -125,7 +134,7 @@ func TestRecoveriesThatAreRefused(t *testing.T) {
 	})
 }
 
-// If a recovery is interrupted while it replaces the old files, the next start completes it.
+// If recovery is interrupted while replacing the old files, the next start should finish the job.
 func TestInterruptedRecovery(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 1}, func(c *cluster) {
@@ -133,17 +142,19 @@ func TestInterruptedRecovery(t *testing.T) {
 		old := c.node(0).Group.Cluster()
 		c.kill(0)
 		c.recover(0)
+
 		dir := c.dataDir(0)
 		before := c.dirBeforeRecovery(0)
 		c.check(os.Mkdir(filepath.Join(dir, "successor"), 0o700))
-		for _, file := range []string{"votes", "node.json"} { // undo the last steps
+		for _, file := range []string{"votes", "node.json"} { // undo the final steps of the recovery
 			c.check(os.Rename(filepath.Join(dir, file), filepath.Join(dir, "successor", file)))
 			c.check(os.Rename(filepath.Join(before, file), filepath.Join(dir, file)))
 		}
+
 		c.start(0)
 		c.awaitVoter(checkPause, 0)
 		if after := c.node(0).Group.Report().After; !slices.Equal(after, []string{old}) {
-			c.t.Errorf("the cluster succeeds %q, want %s", after, old)
+			c.t.Errorf("predecessor clusters = %q, want [%q]", after, old)
 		}
 		c.wantValue(0, "a", "v")
 	})
@@ -158,7 +169,8 @@ func (c *cluster) restore(host int, saved []byte) recovery.Restored {
 	return restored
 }
 
-// regrow starts the new cluster on the first host, and has the other two join it.
+// regrow starts the new cluster on host 0 and has the other two hosts join it with empty
+// directories.
 func (c *cluster) regrow() {
 	c.wipe(1, 2)
 	c.start(0, 1, 2)
@@ -166,8 +178,8 @@ func (c *cluster) regrow() {
 	c.awaitVoter(joinLimit, 2)
 }
 
-// A restore fences the leftover nodes of an earlier restore or recovery, although its backup predates
-// their cluster.
+// A restore should fence nodes left over from an earlier restore or recovery, even though the
+// backup predates their cluster.
 func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 	t.Parallel()
 	for title, replace := range map[string]func(c *cluster, saved []byte){
@@ -187,6 +199,7 @@ func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 			if want := []string{"n2", "n3"}; !slices.Equal(restored.Replaced, want) {
 				c.t.Errorf("nodes to empty = %q, want %q", restored.Replaced, want)
 			}
+
 			c.start(0, 1, 2)
 			for _, i := range []int{1, 2} {
 				c.awaitReason(askPause, i, "has been superseded by another", restored.Cluster, "may have acknowledged writes")
@@ -196,7 +209,8 @@ func TestRestoreReplacesAnEarlierSuccessor(t *testing.T) {
 	}
 }
 
-// The directory of an earlier restore that reappears at a member's address does not fence the cluster.
+// If a directory from an earlier restore reappears at a member's address, it must not fence the
+// cluster.
 func TestEarlierRestoreFencesNobody(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -211,20 +225,20 @@ func TestEarlierRestoreFencesNobody(t *testing.T) {
 		c.wipe(0)
 		c.check(os.CopyFS(c.dataDir(0), os.DirFS(earlier)))
 		c.start(0)
-		c.mustNotHappen("a member is fenced", func() bool { return c.isFenced(1) || c.isFenced(2) })
+		c.mustNotHappen("the earlier restore fenced a member", func() bool { return c.isFenced(1) || c.isFenced(2) })
 		c.put(1, "a", []byte("v"))
 	})
 }
 
-// A backup is restored for a trial, on a node whose settings list the members of the running cluster. This
-// does not affect the cluster, even if its nodes restart meanwhile.
+// A trial restore must not affect the live cluster, even if the trial node's config lists the live
+// members and they restart while it is running.
 func TestBackupTriedBesideTheCluster(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		c.put(0, "a", []byte("before"))
 		saved := c.backup(0)
 
-		// With the name of a member, the restored node would replace the cluster.
+		// Restoring under a member's name would supersede the live cluster.
 		trial := c.relocate(0)
 		_, err := recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
 		c.wantError(err, recovery.ErrMemberAnswers, "Stop the old nodes first")
@@ -235,15 +249,19 @@ func TestBackupTriedBesideTheCluster(t *testing.T) {
 		restored, err := recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
 		c.check(err)
 		if len(restored.Replaced) > 0 {
-			c.t.Errorf("the trial asks the operator to empty %q, want no node", restored.Replaced)
+			c.t.Errorf("nodes to empty = %q, want none", restored.Replaced)
 		}
+
 		c.start(trial)
 		for _, i := range c.initialMembers() {
 			c.check(c.stop(i))
 			c.start(i)
 			c.put(i, "a", []byte("after"))
 		}
-		c.mustNotHappen("the trial has fenced a member", func() bool { return slices.ContainsFunc(c.initialMembers(), c.isFenced) })
+
+		c.mustNotHappen("the trial restore fenced a member", func() bool {
+			return slices.ContainsFunc(c.initialMembers(), c.isFenced)
+		})
 		c.wantValue(trial, "a", "before")
 	})
 }

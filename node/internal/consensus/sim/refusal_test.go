@@ -16,10 +16,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// manyStarts is more than twice the number of incarnations that a node states without being asked.
+// manyStarts is more than twice the number of incarnations that a node sends to its peers by
+// default.
 const manyStarts = 34
 
-// startRepeatedly starts the node of a host again and again, and kills it each time.
+// startRepeatedly starts and kills the node on host manyStarts times.
 func (c *cluster) startRepeatedly(host int) {
 	for range manyStarts {
 		c.start(host)
@@ -28,8 +29,8 @@ func (c *cluster) startRepeatedly(host int) {
 	}
 }
 
-// awaitRefusal waits until a node has stopped with an error that wraps target and has the texts, and
-// then ends its process.
+// awaitFatalError waits for a node to fail, checks the error as wantError does, and then kills the
+// process.
 func (c *cluster) awaitRefusal(host int, target error, texts ...string) {
 	c.t.Helper()
 	c.await(leaderLimit, name(host)+" to stop", func() bool { return c.node(host).Err() != nil })
@@ -37,11 +38,14 @@ func (c *cluster) awaitRefusal(host int, target error, texts ...string) {
 	c.kill(host)
 }
 
-// No number of starts makes the members accept an older copy, or refuse the newest directory.
+// No matter how often a node restarts, the members must keep rejecting an older copy of its
+// directory and accepting the current one.
 func TestRefusalLasts(t *testing.T) {
 	t.Parallel()
 	const informed, other, copied = 0, 1, 2
-	// useOlderCopy returns the path of the newest directory.
+
+	// useOlderCopy rolls the node's directory back and returns the path where the current one was
+	// saved.
 	useOlderCopy := func(c *cluster) string {
 		c.kill(copied)
 		path := c.copyDir(copied)
@@ -51,7 +55,8 @@ func TestRefusalLasts(t *testing.T) {
 		c.swapDir(copied, path)
 		return path
 	}
-	run(t, "the copy reaches nobody", setup{}, func(c *cluster) {
+
+	run(t, "the copy restarts while its peers are down", setup{}, func(c *cluster) {
 		newest := useOlderCopy(c)
 		c.kill(informed, other)
 		c.startRepeatedly(copied)
@@ -61,7 +66,8 @@ func TestRefusalLasts(t *testing.T) {
 		c.start(copied)
 		c.awaitReady(slowLimit, copied)
 	})
-	run(t, "the member that knows goes away", setup{}, func(c *cluster) {
+
+	run(t, "the member that rejected the copy goes down", setup{}, func(c *cluster) {
 		c.kill(other)
 		useOlderCopy(c)
 		c.start(copied)
@@ -70,7 +76,8 @@ func TestRefusalLasts(t *testing.T) {
 		c.start(other, copied)
 		c.awaitRefusal(copied, peer.ErrOlderCopy, c.hosts[copied].config.DataDir, "refused.json")
 	})
-	run(t, "the newest directory is copied over the refused one", setup{}, func(c *cluster) {
+
+	run(t, "the newest directory is copied over the rejected one", setup{}, func(c *cluster) {
 		newest := useOlderCopy(c)
 		c.start(copied)
 		c.awaitRefusal(copied, peer.ErrOlderCopy)
@@ -79,7 +86,8 @@ func TestRefusalLasts(t *testing.T) {
 		c.start(copied)
 		c.awaitReady(slowLimit, copied)
 	})
-	run(t, "a misled member has accepted the copy", setup{}, func(c *cluster) {
+
+	run(t, "an uninformed member has accepted the copy", setup{}, func(c *cluster) {
 		c.kill(other)
 		useOlderCopy(c)
 		c.kill(informed)
@@ -87,32 +95,35 @@ func TestRefusalLasts(t *testing.T) {
 		c.start(other, copied)
 		c.awaitReady(slowLimit, other, copied)
 		time.Sleep(time.Second)
+
 		c.kill(copied)
 		c.start(informed)
-		time.Sleep(time.Second) // the misled member passes the copy's history on
+		time.Sleep(time.Second) // let the uninformed member spread the copy's history
 		c.start(copied)
 		c.awaitRefusal(copied, peer.ErrOlderCopy)
 	})
-	run(t, "a healthy node restarts while a member is away", setup{}, func(c *cluster) {
+
+	run(t, "a healthy node restarts while a member is down", setup{}, func(c *cluster) {
 		c.kill(other, copied)
 		c.startRepeatedly(copied)
 		c.start(other, copied)
 		c.awaitReady(slowLimit, c.initialMembers()...)
 		time.Sleep(time.Second)
 		c.kill(copied)
+
 		var stored struct{ Runs []string }
 		c.check(datadir.ReadJSON("", filepath.Join(c.dataDir(copied), peer.IncarnationsFile), &stored))
 		if len(stored.Runs) >= manyStarts {
-			c.t.Errorf("the directory has %d ids after all members have accepted it, want fewer than %d", len(stored.Runs), manyStarts)
+			c.t.Errorf("%d incarnations are still stored after all members accepted the latest, want fewer than %d", len(stored.Runs), manyStarts)
 		}
 	})
 }
 
-// ahead is the host whose directory is newer than the others in beginSecondHistory.
+// aheadHost is the one host that forkHistory does not roll back.
 const ahead = 2
 
-// copyRunningMajority copies the directories of n1 and n2 while they run, so that no member notices
-// when the copies are used.
+// copyRunningMajority copies the directories of n1 and n2 while they are running, so that a
+// rollback to the copies goes undetected.
 func (c *cluster) copyRunningMajority() {
 	for _, i := range []int{0, 1} {
 		dir := c.hosts[i].config.DataDir
@@ -120,7 +131,7 @@ func (c *cluster) copyRunningMajority() {
 	}
 }
 
-// startMajorityFromCopies starts n1 and n2 from the copies of copyRunningMajority.
+// startMajorityFromCopies starts n1 and n2 from the copies made by copyRunningMajority.
 func (c *cluster) startMajorityFromCopies() {
 	c.invariants.waive(oneVote, oneLeader, completeLeader, matchingLogs, equalEntries, appliedInOrder, equalStates)
 	for _, i := range []int{0, 1} {
@@ -129,28 +140,31 @@ func (c *cluster) startMajorityFromCopies() {
 	c.start(0, 1)
 }
 
-// beginSecondHistory takes n1 and n2 back to copies that were made while they ran, and lets them take
-// so many writes. n3 has a snapshot with later writes of the first history, and does not run. meanwhile
-// is called after the copies were made.
+// forkHistory rolls n1 and n2 back to live copies of their directories and then sends them the
+// given number of writes. It leaves n3 stopped, with a snapshot containing writes that the rollback
+// discarded. afterCopy is called right after the copies are taken.
 func (c *cluster) beginSecondHistory(writes int, meanwhile func()) {
 	c.makeLeader(0)
 	c.put(0, "owner", []byte("alice"))
 	time.Sleep(spreadLimit)
 	c.copyRunningMajority()
+
 	meanwhile()
 	c.put(0, "owner", []byte("bob"))
 	c.putKeys(0, 20)
 	c.awaitSnapshot(ahead, c.node(0).AppliedIndex()-1)
+
 	c.kill(c.running()...)
 	c.startMajorityFromCopies()
-	c.mustWrite(slowLimit, "in the second history")
+	c.mustWrite(slowLimit, "after the rollback")
 	for range writes {
 		c.put(0, "second", []byte("v"))
 	}
 }
 
-// A node whose snapshot has writes that the leader's history lacks serves no linearizable read, stops,
-// and says what to do. Both ways out work.
+// If a node's snapshot contains writes that are missing from the leader's history, it must fail
+// linearizable reads and stop with instructions for the operator. Both suggested fixes, wiping and
+// recovering, should work.
 func TestConflictStopsANode(t *testing.T) {
 	t.Parallel()
 	keepsItsLog := setup{tune: func(cfg *engine.Config) {
@@ -166,6 +180,7 @@ func TestConflictStopsANode(t *testing.T) {
 		}
 		c.awaitRefusal(ahead, transport.ErrConflict, c.hosts[ahead].config.DataDir, "dengine-node recover")
 	}
+
 	t.Run("the leader has a longer log", func(t *testing.T) {
 		t.Parallel()
 		runOnEachStore(t, keepsItsLog, func(c *cluster) {
@@ -177,6 +192,7 @@ func TestConflictStopsANode(t *testing.T) {
 			c.wantValue(ahead, "owner", "alice")
 		})
 	})
+
 	t.Run("the leader has a shorter log", func(t *testing.T) {
 		t.Parallel()
 		runOnEachStore(t, keepsItsLog, func(c *cluster) {
@@ -191,6 +207,7 @@ func TestConflictStopsANode(t *testing.T) {
 			c.wantValue(ahead, "owner", "bob")
 		})
 	})
+
 	t.Run("both histories have the same terms", func(t *testing.T) {
 		t.Parallel()
 		runOnEachStore(t, keepsItsLog, func(c *cluster) {
@@ -198,6 +215,7 @@ func TestConflictStopsANode(t *testing.T) {
 			meetLeader(c)
 		})
 	})
+
 	t.Run("the terms are the same, and the leader sends only later entries", func(t *testing.T) {
 		t.Parallel()
 		runOnEachStore(t, keepsItsLog, func(c *cluster) {
@@ -208,8 +226,8 @@ func TestConflictStopsANode(t *testing.T) {
 	})
 }
 
-// A node that runs while the others go back knows which entries are committed. It keeps them, although
-// raft has forgotten that after a restart.
+// A node that stays up while the others are rolled back knows which of its entries are committed.
+// It must keep protecting them after a restart, even though raft loses the commit index.
 func TestConflictOutlastsARestart(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -218,33 +236,38 @@ func TestConflictOutlastsARestart(t *testing.T) {
 		c.copyRunningMajority()
 		c.putKeys(0, 5)
 		time.Sleep(spreadLimit)
+
 		c.separate(ahead, 0, 1)
 		c.kill(0, 1)
 		c.startMajorityFromCopies()
 		c.awaitReady(slowLimit, 0, 1)
+
 		c.heal()
 		c.awaitRefusal(ahead, transport.ErrConflict)
+
 		c.start(ahead)
 		if err := c.node(ahead).Err(); !errors.Is(err, transport.ErrConflict) {
-			c.t.Errorf("the next start: error = %v, want %v", err, transport.ErrConflict)
+			c.t.Errorf("error after restarting = %v, want %v", err, transport.ErrConflict)
 		}
 	})
 }
 
-// revertLeader brings about the state after the leader's VM was reverted to a memory snapshot: the
-// followers have an entry that the leader has forgotten, and the leader has reused its index. It returns
-// with the leader cut off, and the followers stopped.
+// revertLeader simulates reverting the leader's VM to a memory snapshot: the followers have an
+// entry that the leader has lost, and the leader has reused its index. It leaves the leader
+// partitioned and the followers stopped.
 func (c *cluster) revertLeader() (leader int, followers []int) {
 	c.invariants.waive(completeLeader, matchingLogs, appliedInOrder, equalStates)
 	leader = c.leader()
 	followers = c.followers()
 	forgotten := &raft.Log{Index: c.node(leader).AppliedIndex() + 1, Term: c.term(), Type: raft.LogNoop}
+
 	c.kill(followers...)
 	c.separate(leader, followers...)
-	for range 3 { // the leader's log becomes the longest
+	for range 3 { // give the leader the longest log
 		c.writeInBackground(leader)
 		time.Sleep(10 * ms)
 	}
+
 	for _, i := range followers {
 		dir, err := datadir.Open(c.dataDir(i), name(i), "")
 		c.check(err)
@@ -257,8 +280,8 @@ func (c *cluster) revertLeader() (leader int, followers []int) {
 	return leader, followers
 }
 
-// A leader that has lost its recent past stops only itself, even if no other node has been elected in the
-// meantime. TestConflictsAreFound covers its messages from an earlier term.
+// A reverted leader must stop without taking any other node down, even if no new leader has been
+// elected. The transport's conflict tests cover the messages it sends from an earlier term.
 func TestRevertedLeaderHarmsOnlyItself(t *testing.T) {
 	t.Parallel()
 	for title, meet := range map[string]func(c *cluster, reverted int, healthy []int){
@@ -282,17 +305,19 @@ func TestRevertedLeaderHarmsOnlyItself(t *testing.T) {
 	}
 }
 
-// A deposed leader has entries that were never committed, gets a snapshot, and leads again. A follower
-// whose log ends among those entries must not get them, or take them for proof of a conflict.
+// A deposed leader with uncommitted entries installs a snapshot and is later re-elected. If a
+// follower's log ends within the range of those stale entries, it must not receive them or treat
+// them as a conflict.
 func TestOutdatedEntriesAreNoConflict(t *testing.T) {
 	t.Parallel()
 	const deposed = 0
 	tune := func(cfg *engine.Config) {
-		cfg.MaxValueBytes = 8 << 20 // raft then reads one entry at a time, and does not notice a gap after it
+		cfg.MaxValueBytes = 8 << 20 // makes raft read one entry at a time, so it misses any gap that follows
 		if cfg.ID != name(deposed) {
 			snapshotsOften(cfg)
 		}
 	}
+
 	runOnEachStore(t, setup{nodes: 5, tune: tune}, func(c *cluster) {
 		c.makeLeader(deposed)
 		c.separate(deposed, c.everyHost()...)
@@ -300,16 +325,18 @@ func TestOutdatedEntriesAreNoConflict(t *testing.T) {
 			c.writeInBackground(deposed)
 			time.Sleep(10 * ms)
 		}
+
 		c.kill(deposed)
 		c.reset(deposed)
 		c.heal()
 		time.Sleep(leaderLimit)
+
 		successor := c.leader()
 		lagging := c.followers()[0]
 		c.kill(lagging)
 		c.putKeys(successor, 60)
-		time.Sleep(4 * time.Second)    // all take a snapshot, and stop keeping entries for the two
-		c.makeLeader(c.followers()[0]) // the successor still has an append for the deposed leader
+		time.Sleep(4 * time.Second)    // let everyone snapshot and stop retaining entries for the dead nodes
+		c.makeLeader(c.followers()[0]) // successor still has an append pending for the deposed leader
 
 		c.start(deposed)
 		c.awaitReady(slowLimit, deposed)

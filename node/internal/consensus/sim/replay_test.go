@@ -8,13 +8,14 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// restartWithSlowReplay restarts some nodes, which then need a minute to apply their logs.
+// restartWithSlowReplay restarts the given nodes and makes log replay take a minute on each.
 func (c *cluster) restartWithSlowReplay(hosts ...int) {
 	for _, i := range hosts {
 		c.kill(i)
 		c.start(i)
 		c.hosts[i].process.delayApply(time.Minute)
 	}
+
 	time.Sleep(catchUpLimit)
 	for _, i := range hosts {
 		if c.node(i).Group.Report().Ready {
@@ -23,7 +24,8 @@ func (c *cluster) restartWithSlowReplay(hosts ...int) {
 	}
 }
 
-// Among equal logs, a follower that is still replaying would keep all writes waiting if it became the leader.
+// If logs are equal, prefer a follower that has finished replaying. Electing one that hasn't would
+// block all writes.
 func TestReplayingFollowerComesLast(t *testing.T) {
 	t.Parallel()
 	for title, depose := range map[string]func(c *cluster, leader int){
@@ -38,14 +40,17 @@ func TestReplayingFollowerComesLast(t *testing.T) {
 			term := c.term()
 			followers := c.rankedFollowers()
 			c.restartWithSlowReplay(followers[:3]...)
+
 			depose(c, leader)
-			c.mustWrite(afterCrash, "after the change of leader")
+
+			c.mustWrite(afterCrash, "after the leader change")
 			c.checkLeader(followers[3], term+1)
 		})
 	}
 }
 
-// A follower answers no appends while raft waits for its state machine. That is not a fault of the network.
+// A follower stops answering appends while raft is blocked on its state machine. The leader must
+// not mistake this for a network fault.
 func TestLeaderOutlastsALongReplay(t *testing.T) {
 	t.Parallel()
 	const raftQueue = 128 // the number of batches that raft queues for the state machine
@@ -54,9 +59,11 @@ func TestLeaderOutlastsALongReplay(t *testing.T) {
 		leader := c.leader()
 		term := c.term()
 		c.putKeys(leader, 2*raftQueue)
+
 		c.restartWithSlowReplay(c.followers()...)
 		c.writeInBackground(leader)
 		time.Sleep(5 * stallTimeout)
+
 		c.checkLeader(leader, term)
 		c.wantValue(leader, "key0", "v")
 		c.mustWrite(slowLimit, "after the replay")
@@ -64,7 +71,8 @@ func TestLeaderOutlastsALongReplay(t *testing.T) {
 	})
 }
 
-// A few entries can hold so many writes that replaying them takes far longer than loading the state.
+// A handful of entries can contain so many writes that replaying them is much slower than loading a
+// snapshot.
 func TestSnapshotLimitsTheReplayOfASmallState(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 1}, func(c *cluster) {
@@ -76,6 +84,7 @@ func TestSnapshotLimitsTheReplayOfASmallState(t *testing.T) {
 			}
 			c.check(batch.Do(context.Background())[0].Err)
 		}
+
 		c.awaitSnapshot(0, n.AppliedIndex())
 	})
 }

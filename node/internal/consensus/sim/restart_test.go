@@ -15,7 +15,8 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// stopAndStartAll stops the initial members one after the other, starts them, and waits until they are ready.
+// stopAndStartAll gracefully stops each initial member in turn, then starts them all and waits
+// until they are ready.
 func (c *cluster) stopAndStartAll() {
 	c.t.Helper()
 	for _, i := range c.initialMembers() {
@@ -25,12 +26,12 @@ func (c *cluster) stopAndStartAll() {
 	c.awaitReady(leaderLimit, c.initialMembers()...)
 }
 
-// awaitSnapshot waits until a node with the settings of snapshotsOften has a snapshot that includes an
-// index.
+// awaitSnapshot waits up to two snapshot intervals for host to have a snapshot that covers index.
+// It is usually combined with frequentSnapshots.
 func (c *cluster) awaitSnapshot(host int, index uint64) {
 	c.t.Helper()
 	limit := 2 * c.hosts[host].config.SnapshotInterval
-	c.await(limit, "a snapshot of "+name(host), func() bool { return c.node(host).Status().Snapshot.Index >= index })
+	c.await(limit, "a snapshot on "+name(host), func() bool { return c.node(host).Status().Snapshot.Index >= index })
 }
 
 func TestRestartKeepsIdentityAndData(t *testing.T) {
@@ -38,11 +39,14 @@ func TestRestartKeepsIdentityAndData(t *testing.T) {
 	runOnEachStore(t, setup{}, func(c *cluster) {
 		c.putKeys(c.leader(), 20)
 		before := c.node(0).Group.Report()
+
 		c.stopAndStartAll()
+
 		after := c.node(0).Group.Report()
 		if after.Term <= before.Term || after.Member != before.Member || after.Cluster != before.Cluster {
 			c.t.Errorf("report = %+v, want the member and the cluster of %+v in a later term", after, before)
 		}
+
 		for i := range 20 {
 			c.wantValue(i%3, fmt.Sprint("key", i), "v")
 		}
@@ -50,7 +54,8 @@ func TestRestartKeepsIdentityAndData(t *testing.T) {
 	})
 }
 
-// The leader drops entries that a follower lacks. The follower catches up, and all nodes can restart.
+// The leader compacts entries that a follower is missing. The follower should still catch up, and
+// all nodes should be able to restart afterwards.
 func TestSnapshotAndTruncation(t *testing.T) {
 	t.Parallel()
 	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
@@ -58,27 +63,31 @@ func TestSnapshotAndTruncation(t *testing.T) {
 		behind := c.followers()[0]
 		last := c.node(behind).Status().Log.Last
 		c.kill(behind)
-		time.Sleep(2 * time.Second) // until the leader no longer keeps its log for it
+		time.Sleep(2 * time.Second) // wait for the leader to stop retaining entries for it
+
 		c.put(leader, "big", make([]byte, 100_000))
 		c.putKeys(leader, 40)
 		c.awaitSnapshot(leader, last+30)
 		if s := c.node(leader).Status(); s.Log.First <= last+1 {
-			c.t.Errorf("the log begins at %d, want it to lack entry %d", s.Log.First, last+1)
+			c.t.Errorf("leader's first log index = %d, want more than %d", s.Log.First, last+1)
 		}
-		c.set(conditions{mbit: 100}) // so that the snapshot takes time
+
+		c.set(conditions{mbit: 100}) // make the snapshot transfer take measurable time
 		c.start(behind)
 		c.awaitEqualStates(catchUpLimit)
-		// raft-wal still returns the removed entries of its last segment, so it sends no snapshot.
+		// raft-wal can still read deleted entries from its last segment, so no snapshot is sent
+		// with that store.
 		if s := c.node(behind).Status(); s.Log.Store == "bolt" && s.Snapshot.Took == "" {
-			c.t.Errorf("snapshot = %+v, want one with the time that it took", s.Snapshot)
+			c.t.Errorf("snapshot status = %+v, want it to include a duration", s.Snapshot)
 		}
+
 		c.stopAndStartAll()
 		c.awaitEqualStates(spreadLimit)
 	})
 }
 
-// A follower is killed after it has stored a snapshot of the leader, and before it has restored it. Its
-// log still ends before the snapshot.
+// A follower is killed between storing the leader's snapshot and restoring it, leaving a log that
+// ends before the snapshot.
 func TestFollowerKilledWhileItInstallsASnapshot(t *testing.T) {
 	t.Parallel()
 	runOnEachStore(t, setup{tune: snapshotsOften}, func(c *cluster) {
@@ -88,22 +97,24 @@ func TestFollowerKilledWhileItInstallsASnapshot(t *testing.T) {
 		c.kill(follower)
 		c.putKeys(leader, 40)
 		c.awaitSnapshot(leader, last+30)
-		c.kill(leader) // the next leader does not know where the follower's log ends
-		// This is the state on disk between raft's calls of SnapshotSink.Close and removeOldLogs.
+		c.kill(leader) // so that the next leader doesn't know where the follower's log ends
+
+		// Recreate the on-disk state between raft's calls to SnapshotSink.Close and removeOldLogs.
 		snapshots := filepath.Join(c.dataDir(follower), "snapshots")
 		c.check(os.RemoveAll(snapshots))
 		c.check(os.CopyFS(snapshots, os.DirFS(filepath.Join(c.dataDir(leader), "snapshots"))))
+
 		c.start(leader)
-		c.mustWrite(leaderLimit, "after the restart of the leader")
+		c.mustWrite(leaderLimit, "after the leader restarted")
 		c.start(follower)
 		c.putKeys(leader, 5)
 		c.awaitEqualStates(catchUpLimit)
 	})
 }
 
-// A data directory is replaced by a copy from before its last run, and so lacks entries that the node has
-// acknowledged. The node stops and reports the cause, also if the peer that knows the last run starts
-// later. With the newest directory, the node serves again.
+// A copy of a data directory from before the node's last run is missing entries that the node
+// acknowledged. The node must stop and explain why, even if the peer that can detect this starts
+// later. Putting the current directory back should fix it.
 func TestOlderCopyOfADirectory(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -113,6 +124,7 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 			c.wantError(c.node(victim).Err(), peer.ErrOlderCopy, c.dataDir(victim), "put the newest copy in its place")
 			c.kill(victim)
 		}
+
 		c.kill(victim)
 		other := c.copyDir(victim)
 		pristine := other + ".pristine"
@@ -120,13 +132,14 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 		c.start(victim)
 		c.awaitReady(leaderLimit, victim)
 		c.kill(victim)
+
 		c.swapDir(victim, other)
-		for range 2 { // a supervisor restarts a node that has stopped
+		for range 2 { // as if restarted by a supervisor
 			c.start(victim)
 			wantRefusal()
 		}
 
-		// Without a running peer, the node cannot know that its directory is old.
+		// The node cannot tell that its directory is stale until a peer is running.
 		c.swapDir(victim, pristine)
 		c.kill(0, 1)
 		c.start(victim)
@@ -141,8 +154,8 @@ func TestOlderCopyOfADirectory(t *testing.T) {
 	})
 }
 
-// A member's data directory was replaced by an empty one, and is put back later. It must not vote, and
-// the node reports what has happened.
+// A node rejoins with an empty data directory, and the original directory is later put back. The
+// node must not vote with it, and should report that it has been replaced.
 func TestReplacedDirectoryReturns(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -154,20 +167,23 @@ func TestReplacedDirectoryReturns(t *testing.T) {
 		c.empty(victim)
 		c.start(victim)
 		c.awaitVoter(joinLimit, victim)
+
 		c.kill(other)
 		c.put(leader, "a", []byte("precious"))
 		c.kill(victim, leader)
+
 		c.swapDir(victim, replaced)
 		c.start(victim, other)
-		c.mustNotHappen("a node leads without the write", func() bool { return c.leader() >= 0 })
+		c.mustNotHappen("a node became the leader without the latest write", func() bool { return c.leader() >= 0 })
+
 		c.start(leader)
 		c.awaitReason(leaderLimit+askPause, victim, c.dataDir(victim)+" has been replaced by another data directory")
 		c.wantValue(other, "a", "precious")
 	})
 }
 
-// A copy of a member's data directory that runs on another host takes no part in the cluster, and does
-// not disturb it.
+// A copy of a member's data directory running on a different host must neither join nor disrupt the
+// cluster.
 func TestCopyElsewhere(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -178,15 +194,18 @@ func TestCopyElsewhere(t *testing.T) {
 		cfg.DataDir = c.copyDir(original)
 		cfg.RaftListen = addressOf(elsewhere, raftPort)
 		c.hosts[elsewhere].config = cfg
+
 		c.start(elsewhere)
-		time.Sleep(askPause) // if the members noted this start, they would refuse the original
+		time.Sleep(askPause) // if the members recorded this start, they would reject the original
 		c.start(original)
 		c.check(c.node(original).Err())
 		c.awaitReady(leaderLimit, c.initialMembers()...)
+
 		leader := c.leader()
-		c.mustNotHappen("the copy takes part, or disturbs the cluster", func() bool {
+		c.mustNotHappen("the copy joined or disrupted the cluster", func() bool {
 			return c.node(elsewhere).Group.Report().Ready || c.leader() != leader || !c.node(leader).Group.Report().Primary
 		})
+
 		c.kill(elsewhere, original)
 		c.start(original)
 		c.putKeys(original, 1)
@@ -194,8 +213,9 @@ func TestCopyElsewhere(t *testing.T) {
 	})
 }
 
-// A new leader reports that it is primary only after it has applied all writes that were acknowledged
-// before. With these disks, a majority responds to its first heartbeat before it has committed an entry.
+// A new leader must not report itself as primary until it has applied all previously acknowledged
+// writes. The slow disks ensure that a majority answers its first heartbeat before it has committed
+// anything.
 func TestPrimaryHasAppliedEverything(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -203,6 +223,7 @@ func TestPrimaryHasAppliedEverything(t *testing.T) {
 		leader := c.leader()
 		written, err := c.node(leader).Do(context.Background(), engine.Write{Key: []byte("a")})
 		c.check(err)
+
 		c.kill(leader)
 		c.await(slowLimit, "the next primary", func() bool {
 			return slices.ContainsFunc(c.running(), func(i int) bool {
@@ -216,13 +237,14 @@ func TestPrimaryHasAppliedEverything(t *testing.T) {
 	})
 }
 
-// Writes that share log entries are each executed once, on all nodes.
+// Writes that are batched into the same log entry are each executed exactly once on every node.
 func TestManyWritersOneState(t *testing.T) {
 	t.Parallel()
 	const writers, writes, keys = 64, 20, 30
 	simulate(t, setup{}, func(c *cluster) {
 		ctx := context.Background()
 		leader := c.node(c.leader())
+
 		var running sync.WaitGroup
 		for w := range writers {
 			running.Go(func() {
@@ -235,6 +257,7 @@ func TestManyWritersOneState(t *testing.T) {
 			})
 		}
 		running.Wait()
+
 		c.awaitEqualStates(spreadLimit)
 		var count uint64
 		for i := range keys {
@@ -243,13 +266,13 @@ func TestManyWritersOneState(t *testing.T) {
 			count += v.Writes
 		}
 		if count != writers*writes {
-			c.t.Errorf("the keys count %d writes, want %d", count, writers*writes)
+			c.t.Errorf("total write count = %d, want %d", count, writers*writes)
 		}
 	})
 }
 
-// A member has learned of an incarnation of n3 only from the others, and restarts. It still refuses the
-// older copy of n3's directory, which no other member can reach.
+// A member hears about n3's latest incarnation second-hand and then restarts. It must still reject
+// an older copy of n3's directory, with no other member available to help.
 func TestPassedOnIncarnationOutlastsARestart(t *testing.T) {
 	t.Parallel()
 	const copied, informed = 2, 3
@@ -260,18 +283,20 @@ func TestPassedOnIncarnationOutlastsARestart(t *testing.T) {
 		c.awaitReady(leaderLimit, copied)
 		c.kill(copied)
 		c.start(informed)
-		time.Sleep(time.Second) // a passed-on incarnation is stored after 250 ms
+		time.Sleep(time.Second) // relayed incarnations are stored after 250 ms
 		c.kill(c.running()...)
 
 		c.swapDir(copied, older)
 		c.start(informed)
 		c.start(copied)
-		c.await(time.Second, "the older copy to be refused", func() bool { return errors.Is(c.node(copied).Err(), peer.ErrOlderCopy) })
+		c.await(time.Second, "the older copy to be rejected", func() bool {
+			return errors.Is(c.node(copied).Err(), peer.ErrOlderCopy)
+		})
 	})
 }
 
-// A follower that lacks many short entries gets them in a few appends. raft alone would send eight in
-// each, and need 125 round trips.
+// A follower that is missing many small entries should receive them in a few appends. Left to
+// itself, raft would send eight at a time and take 125 round trips.
 func TestFollowerFarBehindNeedsFewRoundTrips(t *testing.T) {
 	t.Parallel()
 	const roundTrip = 100 * ms
@@ -280,10 +305,11 @@ func TestFollowerFarBehindNeedsFewRoundTrips(t *testing.T) {
 		behind := c.followers()[0]
 		c.kill(behind)
 		c.putKeys(leader, 1000)
+
 		c.set(conditions{roundTrip: roundTrip})
 		c.start(behind)
 		began := time.Now()
-		// The handshakes with their calls back take up to 20 round trips.
+		// Handshakes, including their dial-backs, take up to 20 round trips.
 		c.await(catchUpLimit+30*roundTrip, "the follower to catch up", func() bool {
 			return c.node(behind).AppliedIndex() >= c.node(leader).AppliedIndex()
 		})

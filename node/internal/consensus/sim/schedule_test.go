@@ -20,20 +20,23 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// A schedule has three parts, during which clients read and write. The invariants and the model check
-// each step, and a history checks once more, with nothing but what some clients have seen.
+// A schedule runs in three phases while clients read and write. The invariants and the model check
+// every step, and the history provides an independent check based only on what some of the clients
+// observed.
 //
-//  1. In half of the schedules, the members change, or a node meets an older copy of its directory.
-//  2. Faults follow each other (faults_test.go), while disks, network or processor may be slow. In the other
-//     half of the schedules, the members change among them. Then the faults end, but the slowness stays, and
-//     a minority may stay down. Writes must go on.
-//  3. All is repaired. All nodes must reach the same state, and the history must be linearizable.
+//  1. Half of the schedules start by changing the membership or by starting a node from an older
+//     copy of its directory.
+//  2. A series of faults is injected (faults_test.go), possibly with slow disks, network or CPU.
+//     The other half of the schedules change the membership during this phase. Writes must resume
+//     once the faults stop, even though the cluster is still slow and a minority may still be down.
+//  3. Everything is repaired. All nodes must converge on the same state, and the history must be
+//     linearizable.
 
 const faultsPerSchedule = 10
 
-// changes need a healthy cluster.
+// membershipChanges can only be applied to a healthy cluster.
 var changes = []fault{
-	{"no change of members", func(*schedule, int) {}},
+	{"no membership change", func(*schedule, int) {}},
 	{"grow", func(s *schedule, _ int) {
 		s.start(s.newcomer())
 		s.awaitReady(slowLimit, s.newcomer())
@@ -46,7 +49,7 @@ var changes = []fault{
 		s.kill(victim)
 		s.members = append(without(s.members, victim), s.newcomer())
 	}},
-	{"emptied directory", func(s *schedule, victim int) {
+	{"wiped directory", func(s *schedule, victim int) {
 		s.kill(victim)
 		s.empty(victim)
 		s.start(victim)
@@ -58,25 +61,29 @@ var changes = []fault{
 		s.start(victim)
 		s.awaitReady(slowLimit, victim)
 		s.kill(victim)
+
 		s.swapDir(victim, older)
 		s.start(victim)
-		s.await(slowLimit, "the older copy to be refused", func() bool { return errors.Is(s.node(victim).Err(), peer.ErrOlderCopy) })
+		s.await(slowLimit, "the older copy to be rejected", func() bool {
+			return errors.Is(s.node(victim).Err(), peer.ErrOlderCopy)
+		})
+
 		s.kill(victim)
 		s.swapDir(victim, older)
 		s.start(victim)
 	}},
 }
 
-// copyDir copies the data directory of a host on which no node runs, and returns the copy's path.
+// copyDir copies a stopped node's data directory and returns the path of the copy.
 func (c *cluster) copyDir(host int) string {
 	copied := c.dataDir(host) + ".copy"
 	c.check(os.CopyFS(copied, os.DirFS(c.dataDir(host))))
 	return copied
 }
 
-// swapDir exchanges the data directory of a host for another directory.
+// swapDir swaps the host's data directory with the directory at other.
 func (c *cluster) swapDir(host int, other string) {
-	c.note("exchange the directory of %s", name(host))
+	c.note("swap the data directory of %s", name(host))
 	dir := c.dataDir(host)
 	c.invariants.noteExchange(host)
 	c.check(os.Rename(dir, dir+".tmp"))
@@ -84,28 +91,28 @@ func (c *cluster) swapDir(host int, other string) {
 	c.check(os.Rename(dir+".tmp", other))
 }
 
-// schedule is one random run.
+// A schedule holds the state of one randomised run.
 type schedule struct {
 	*cluster
 	covered    *coverage
 	members    []int
 	slow       conditions
-	ctx        context.Context // ends with the clients
+	ctx        context.Context // cancelled to stop the clients
 	background sync.WaitGroup
-	client     *client // the others are its forks
+	client     *client // all other clients are forked from this one
 
-	leaving []int       // the member whose removal was requested amid faults, if any
-	hasLeft atomic.Bool // that removal has succeeded
+	leaving []int       // the member being removed during the faults, if any
+	hasLeft atomic.Bool // set once the removal has succeeded
 }
 
-// maxWork is the longest time that the processor may take for a message. All nodes share it, and their
-// connections grow with the square of their number.
+// maxCPUCost returns the upper bound on CPU time per message. All nodes share one CPU, and the
+// number of connections is quadratic in the number of nodes.
 func (s *schedule) maxWork() time.Duration {
 	return 40 * ms / time.Duration(len(s.members)*len(s.members))
 }
 
-// writeLimit is how long a write may take after the faults. A member that is added later can bring the
-// processor beyond maxWork. All work then takes longer by that factor.
+// writeLimit returns the time allowed for a write after the faults. Adding a member can lower
+// maxCPUCost below the cost already chosen, so the limit is scaled by the resulting overload.
 func (s *schedule) writeLimit() time.Duration {
 	overload := max(1, float64(s.slow.work)/float64(s.maxWork()))
 	return time.Duration(overload * float64(slowLimit))
@@ -115,9 +122,10 @@ func TestRandomSchedules(t *testing.T) {
 	t.Parallel()
 	covered := &coverage{counts: make(map[string]int)}
 	t.Cleanup(func() { t.Log("covered:\n" + covered.String()) })
+
 	end := time.Now().Add(time.Duration(*minutes * float64(time.Minute)))
 	var started atomic.Uint64
-	var hasFailed atomic.Bool // no schedule begins after a failure
+	var hasFailed atomic.Bool // stops new schedules from starting
 	for worker := range runtime.GOMAXPROCS(0) {
 		t.Run(fmt.Sprint("worker=", worker), func(t *testing.T) {
 			t.Parallel()
@@ -137,19 +145,22 @@ func TestRandomSchedules(t *testing.T) {
 }
 
 func runSchedule(t *testing.T, seed uint64, covered *coverage) {
-	hasTLS := seed%21 == 0 // its handshakes make a schedule take four times as long
+	hasTLS := seed%21 == 0 // rare, because handshakes make a schedule four times slower
 	shape := setup{nodes: 3 + 2*int(seed/2%2), seed: seed, tls: hasTLS, slow: lan, tune: tuneForSchedules(seed)}
-	defer func() { // a failed simulation ends this goroutine
+
+	defer func() { // deferred because a failed simulation exits this goroutine
 		if t.Failed() {
-			t.Logf("to repeat these faults: make sim SEED=%d SCHEDULES=1", seed)
+			t.Logf("to reproduce these faults: make sim SEED=%d SCHEDULES=1", seed)
 		}
 	}()
+
 	simulate(t, shape, func(c *cluster) {
 		began := time.Now()
 		ctx, endClients := context.WithCancel(context.Background())
 		s := &schedule{cluster: c, covered: covered, members: c.initialMembers(), ctx: ctx}
 		defer s.background.Wait()
 		defer endClients()
+
 		seen := newHistory()
 		for id := range clients {
 			random := rand.New(rand.NewPCG(seed, uint64(3+id)))
@@ -162,7 +173,7 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 
 		s.causeFaults()
 		for range 3 {
-			covered.noteWait(s.mustWrite(s.writeLimit(), "after the faults, while it stays slow"))
+			covered.noteWait(s.mustWrite(s.writeLimit(), "after the faults stopped"))
 		}
 		s.repairAll()
 		endClients()
@@ -179,6 +190,7 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 				covered.add(what, count)
 			}
 		})
+
 		dials, _ := c.traffic()
 		c.note("%d connections were opened", dials)
 		covered.add("connections opened", dials)
@@ -188,16 +200,17 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 	})
 }
 
-// snapshotsOften makes a node that was down for some seconds need a snapshot.
+// frequentSnapshots compacts the log so often that a node needs a snapshot after a few seconds of
+// downtime.
 func snapshotsOften(cfg *engine.Config) {
 	cfg.SnapshotInterval = time.Second
 	cfg.SnapshotThreshold = 10
 	cfg.TrailingLogs = 10
 }
 
-// tuneForSchedules returns the settings of a schedule. Sessions expire within it, and in some schedules
-// idempotency keys do so too, and fill their table. Some schedules keep a long log, so that followers catch
-// up by appends, and some keep almost none.
+// tuneForSchedules returns the config overrides for a seed. Sessions are short enough to expire
+// during a schedule. For some seeds, idempotency keys also expire and fill up their table. Log
+// retention varies from almost nothing to enough for followers to catch up without a snapshot.
 func tuneForSchedules(seed uint64) func(*engine.Config) {
 	return func(cfg *engine.Config) {
 		snapshotsOften(cfg)
@@ -211,13 +224,14 @@ func tuneForSchedules(seed uint64) func(*engine.Config) {
 	}
 }
 
-// causeFaults is the first two parts of a schedule, up to the end of the faults.
+// injectFaults runs the first two phases of a schedule, returning when the faults have stopped.
 func (s *schedule) causeFaults() {
 	changeAt := s.random.IntN(2 * faultsPerSchedule)
 	changesAmid := changeAt < faultsPerSchedule
 	if !changesAmid {
 		s.strikeOneOf(changes)
 	}
+
 	s.becomeSlow()
 	for i := range faultsPerSchedule {
 		switch {
@@ -233,15 +247,17 @@ func (s *schedule) causeFaults() {
 		time.Sleep(s.between(0, 2*time.Second))
 		s.repairSome()
 	}
+
 	s.endCutsAndHangs()
 	down := without(s.members, s.running()...)
-	if !changesAmid { // otherwise, it is open which members are voters
+	if !changesAmid { // leaving a minority down is only safe if we know who the voters are
 		down = down[min(len(down), (len(s.members)-1)/2):]
 	}
 	s.start(down...)
 }
 
-// strikeOneOf causes a random fault. Every second victim is the leader.
+// injectOneOf injects a random fault from choices. Half of the time it targets the leader, and
+// otherwise a random member.
 func (s *schedule) strikeOneOf(choices []fault) {
 	victim := s.pick(s.members)
 	prefersLeader := s.random.IntN(2) == 0
@@ -251,18 +267,20 @@ func (s *schedule) strikeOneOf(choices []fault) {
 	if s.node(victim) == nil {
 		s.start(victim)
 	}
+
 	s.strikeAt(victim, choices)
 }
 
-// strikeAt causes a random fault at a running node.
+// injectOn injects a random fault from choices on victim, which must be running.
 func (s *schedule) strikeAt(victim int, choices []fault) {
 	f := choices[s.random.IntN(len(choices))]
-	s.note("fault: %s, at %s", f.name, name(victim))
+	s.note("fault: %s on %s", f.name, name(victim))
 	s.covered.add("fault: "+f.name, 1)
 	f.strike(s, victim)
 }
 
-// becomeSlow makes each of disks, round trips, bandwidth and processor slow in every third schedule.
+// slowDown degrades disk latency, round-trip time, bandwidth and CPU speed, each with a probability
+// of 1/3.
 func (s *schedule) becomeSlow() {
 	isSlow := func(what string) bool {
 		if s.random.IntN(3) > 0 {
@@ -271,6 +289,7 @@ func (s *schedule) becomeSlow() {
 		s.covered.add("slow: "+what, 1)
 		return true
 	}
+
 	slow := lan
 	if isSlow("round trips") {
 		slow.roundTrip = s.between(0, 600*ms)
@@ -278,24 +297,26 @@ func (s *schedule) becomeSlow() {
 	if isSlow("bandwidth") {
 		slow.mbit = 1 + 9*s.random.Float64()
 	}
-	if isSlow("processor") {
+	if isSlow("CPU") {
 		slow.work = s.between(0, s.maxWork())
 	}
 	s.set(slow)
 	s.slow = slow
-	s.note("the network and the processor: %+v", slow)
+	s.note("network and CPU conditions: %+v", slow)
+
 	longest := 3 * ms
 	if isSlow("disks") {
 		longest = 2 * time.Second
 	}
 	for _, i := range s.members {
 		fsync := s.between(0, longest)
-		s.note("each fsync of %s takes %v", name(i), fsync)
+		s.note("each fsync on %s takes %v", name(i), fsync)
 		s.slowDisks(fsync, i)
 	}
 }
 
-// repairSome ends faults at random, so that the cluster is neither healthy nor down most of the time.
+// repairSome repairs a random subset of the faults, so that the cluster spends most of its time
+// partially degraded.
 func (s *schedule) repairSome() {
 	if s.random.IntN(2) == 0 {
 		s.endCutsAndHangs()
@@ -308,7 +329,7 @@ func (s *schedule) repairSome() {
 }
 
 func (s *schedule) endCutsAndHangs() {
-	s.note("cuts and hangs end")
+	s.note("heal the network and hung disks")
 	s.heal()
 	for _, h := range s.hosts {
 		h.isHung.Store(false)
@@ -316,7 +337,7 @@ func (s *schedule) endCutsAndHangs() {
 }
 
 func (s *schedule) repairAll() {
-	s.note("all is fast again")
+	s.note("restore normal speed")
 	s.set(lan)
 	s.slowDisks(0, s.members...)
 	s.start(without(s.members, s.running()...)...)
@@ -324,9 +345,9 @@ func (s *schedule) repairAll() {
 	s.awaitReady(slowLimit, s.members...)
 }
 
-// watchPrimaries fails the test if two nodes are primary at once. There is one exception: a voter that
-// restarts forgets that it has responded to a leader, and supports an election at once. That leader
-// counts on the response for up to a heartbeat timeout.
+// watchPrimaries fails the test if two nodes are ever primary at the same time, except just after a
+// restart. A restarted voter doesn't remember responding to the leader and can support an election
+// immediately, while the leader relies on that response for up to a heartbeat timeout.
 func (s *schedule) watchPrimaries() {
 	for clock.Sleep(s.ctx, 100*ms) {
 		var primaries []string
@@ -335,27 +356,31 @@ func (s *schedule) watchPrimaries() {
 				primaries = append(primaries, name(i))
 			}
 		}
+
 		isAfterRestart := time.Since(time.Unix(0, s.lastEnd.Load())) < s.hosts[0].config.HeartbeatTimeout
 		if len(primaries) > 1 && !isAfterRestart {
 			s.note("two primaries")
-			s.t.Errorf("%v are primary at once", primaries)
+			s.t.Errorf("%v are primary at the same time", primaries)
 			return
 		}
 	}
 }
 
-// checkEnd reads each key once more, and checks that all nodes run and have the same state.
+// checkFinalState reads every key one last time and checks that all nodes are running and have the
+// same state.
 func (s *schedule) checkEnd(seen *history) {
 	for _, key := range slices.Collect(maps.Keys(seen.byKey)) {
-		s.await(slowLimit, "a last read of "+key, func() bool {
+		s.await(slowLimit, "the final read of "+key, func() bool {
 			return seen.readKey(context.Background(), s.node(s.members[0]), key) == nil
 		})
 	}
-	// Without clients, only the leader's ticks move the cluster clock.
+
+	// With the clients stopped, only the leader's ticks advance the cluster clock.
 	s.await(slowLimit, "the invariant that "+string(expiresInTime), func() bool {
 		return !slices.ContainsFunc(slices.Collect(maps.Values(s.client.model.latest())), func(it item) bool { return it.deadline != 0 })
 	})
-	s.await(slowLimit, "the same state on all nodes", func() bool {
+
+	s.await(slowLimit, "all nodes to reach the same state", func() bool {
 		hashes := make(map[string]bool)
 		for _, i := range s.members {
 			s.check(s.node(i).Err())
@@ -364,13 +389,14 @@ func (s *schedule) checkEnd(seen *history) {
 		}
 		return len(hashes) == 1
 	})
+
 	for _, i := range s.members {
 		p := s.hosts[i].probe
 		p.locked(func() { p.ledger.compare(p.member, s.node(i).Group.State().View()) })
 	}
 }
 
-// coverage counts what the schedules have done.
+// coverage collects statistics on what the schedules exercised.
 type coverage struct {
 	mu          sync.Mutex
 	counts      map[string]int

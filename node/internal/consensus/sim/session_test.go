@@ -11,14 +11,15 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// A transaction that has read all keys loses twice, and then makes all writes wait. Commands for
-// sessions and ticks change no key, so the leader still executes them.
+// After two conflicts, a transaction that reads every key blocks all other writes. Session commands
+// and ticks don't modify keys, so the leader should still execute them.
 func TestSessionsAndTicksWhileAllWritesWait(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		ctx := context.Background()
 		leader := c.leader()
 		n := c.node(leader)
+
 		runs := 0
 		_, err := n.Update(ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
 			for range tx.Scan("", "") {
@@ -29,11 +30,13 @@ func TestSessionsAndTicksWhileAllWritesWait(t *testing.T) {
 				c.put(leader, fmt.Sprint("k", runs), nil)
 				return nil
 			}
+
 			b := n.Group.NewBatch()
 			c.wantError(b.Add(&kv.Command{Op: kv.OpPut, Key: []byte("k")}), consensus.ErrHeld)
 			if err := b.Add(&kv.Command{Op: kv.OpTick}); err != nil {
-				c.t.Errorf("a tick: %v", err)
+				c.t.Errorf("adding a tick while writes are held: %v", err)
 			}
+
 			session, err := n.OpenSession(ctx)
 			if err != nil {
 				return fmt.Errorf("open a session: %w", err)

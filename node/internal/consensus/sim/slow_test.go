@@ -16,20 +16,21 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// A majority that runs and can communicate takes writes, however slow it is. The scenarios sweep one
-// kind of slowness each, which lasts until their end.
+// A majority that is running and connected must keep accepting writes, no matter how slow it is.
+// Each test in this file varies one kind of slowness and keeps it in effect until the end.
 
-// keepsWriting checks that writes go on, and that the cluster settles on one leader.
+// checkStable checks that writes keep succeeding without any further elections.
 func (c *cluster) keepsWriting() {
 	c.t.Helper()
-	c.mustWrite(slowLimit, "while it stays slow")
+	c.mustWrite(slowLimit, "under sustained slow conditions")
+
 	term := c.term()
 	for range 3 {
 		time.Sleep(2 * time.Second)
-		c.mustWrite(slowLimit, "while it stays slow")
+		c.mustWrite(slowLimit, "under sustained slow conditions")
 	}
 	if now := c.term(); now != term {
-		c.t.Errorf("the term rose from %d to %d without a further fault", term, now)
+		c.t.Errorf("the term rose from %d to %d even though no new fault was injected", term, now)
 	}
 }
 
@@ -62,7 +63,7 @@ func TestSlowDisksElect(t *testing.T) {
 	}
 }
 
-// The candidate needs the vote of the only slow disk, or the only slow disk is the candidate's.
+// The one slow disk belongs either to the candidate or to a voter whose vote it needs.
 func TestOneSlowDiskElects(t *testing.T) {
 	t.Parallel()
 	for slow := range 2 {
@@ -75,8 +76,9 @@ func TestOneSlowDiskElects(t *testing.T) {
 	}
 }
 
-// An election that takes longer than all timeouts is not disturbed by another one. The candidate, its
-// voters or all of them have been slow for a while, so none of them gives way.
+// An election must not be interrupted by another, even if it takes longer than every timeout. The
+// slow nodes (the candidate, its voters or both) have been slow for a while, so none of them steps
+// aside.
 func TestSlowElectionTakesOneTerm(t *testing.T) {
 	t.Parallel()
 	for _, slow := range []int{2, 3, 4} {
@@ -85,9 +87,10 @@ func TestSlowElectionTakesOneTerm(t *testing.T) {
 				c.slowDisks(3*time.Second, c.followers()[:slow]...)
 				c.set(conditions{roundTrip: roundTrip})
 				c.mustWrite(slowLimit, "on slow disks")
-				time.Sleep(12 * time.Second) // until all logs are equal
+				time.Sleep(12 * time.Second) // let all logs catch up
+
 				term := c.term()
-				c.killHost(c.leader()) // raft's timers then end a second after the election began
+				c.killHost(c.leader()) // raft's timers will fire one second into the election
 				c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
 				if now := c.term(); now != term+1 {
 					c.t.Errorf("term = %d, want %d", now, term+1)
@@ -97,14 +100,15 @@ func TestSlowElectionTakesOneTerm(t *testing.T) {
 	}
 }
 
-// Two of five voters ask each other for support again and again. A slow response does not make them
-// ask more often.
+// Two surviving voters out of five keep polling each other for support. Slow responses must not
+// increase the request rate.
 func TestSlowVoterGetsFewRequests(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
 		c.set(conditions{roundTrip: 600 * ms})
 		c.kill(append(c.followers()[:2], c.leader())...)
 		time.Sleep(10 * time.Second)
+
 		c.traffic()
 		time.Sleep(10 * time.Second)
 		dials, bytes := c.traffic()
@@ -115,7 +119,8 @@ func TestSlowVoterGetsFewRequests(t *testing.T) {
 	})
 }
 
-// All disks become slow while the leader runs. It may give way once, but then a leader stays.
+// If all disks become slow, the leader may step aside once, but leadership should be stable after
+// that.
 func TestSlowDisksKeepALeader(t *testing.T) {
 	t.Parallel()
 	for _, fsync := range []time.Duration{900 * ms, 1500 * ms, 2 * time.Second} {
@@ -128,8 +133,8 @@ func TestSlowDisksKeepALeader(t *testing.T) {
 	}
 }
 
-// All disks are equally slow, but the followers catch up in one write, for which the leader needs two.
-// Another leader would not help.
+// All disks are equally slow, but the followers store in one write what took the leader two. The
+// leader must not conclude that they are faster and step aside.
 func TestEqualDisksAreNotFaster(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -137,19 +142,21 @@ func TestEqualDisksAreNotFaster(t *testing.T) {
 		for _, i := range c.initialMembers() {
 			c.empty(i)
 		}
+
 		c.slowDisks(2*time.Second, c.initialMembers()...)
 		c.start(c.initialMembers()...)
 		c.await(slowLimit, "a leader", func() bool { return c.leader() >= 0 })
+
 		term := c.term()
 		c.keepsWriting()
 		if now := c.term(); now != term {
-			c.t.Errorf("the term rose from %d to %d", term, now)
+			c.t.Errorf("the term rose from %d to %d, want no election", term, now)
 		}
 	})
 }
 
-// Many clients write all the time, so that each write waits behind others. None waits so long that
-// its outcome is unknown.
+// Under constant load, every write has to queue behind others. None should wait long enough to time
+// out with an unknown outcome.
 func TestSlowDisksUnderLoad(t *testing.T) {
 	t.Parallel()
 	for _, roundTrip := range []time.Duration{0, 300 * ms, 600 * ms} {
@@ -159,6 +166,7 @@ func TestSlowDisksUnderLoad(t *testing.T) {
 			for range 2 {
 				c.mustWrite(slowLimit, "on slow disks")
 			}
+
 			var clients sync.WaitGroup
 			var longest atomic.Int64
 			for i := range 100 {
@@ -172,12 +180,11 @@ func TestSlowDisksUnderLoad(t *testing.T) {
 				time.Sleep(200 * ms)
 			}
 			clients.Wait()
-			c.t.Log("the longest write:", time.Duration(longest.Load()))
+			c.t.Log("slowest write:", time.Duration(longest.Load()))
 		})
 	}
 }
 
-// A new cluster is bootstrapped on slow disks.
 func TestSlowDisksAtTheFirstStart(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{3, 5} {
@@ -186,23 +193,27 @@ func TestSlowDisksAtTheFirstStart(t *testing.T) {
 			for _, i := range c.initialMembers() {
 				c.empty(i)
 			}
+
 			c.slowDisks(2*time.Second, c.initialMembers()...)
 			c.start(c.initialMembers()...)
-			c.await(15*time.Second, "raft to run on all nodes", func() bool { // after six fsyncs in a row
-				return !slices.ContainsFunc(c.initialMembers(), func(i int) bool { return c.node(i).Group.Report().Role == healthcheck.RoleStarting })
+			c.await(15*time.Second, "raft to run on all nodes", func() bool { // takes six consecutive fsyncs
+				return !slices.ContainsFunc(c.initialMembers(), func(i int) bool {
+					return c.node(i).Group.Report().Role == healthcheck.RoleStarting
+				})
 			})
 			c.t.Log(c.mustWrite(slowLimit, "after the first start on slow disks"))
 		})
 	}
 }
 
-// A node that loads its log gets few handshakes meanwhile.
+// Peers must not flood a node with handshakes while it is loading its log.
 func TestSlowStartCausesFewHandshakes(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		follower := c.followers()[0]
 		c.kill(follower)
 		c.slowDisks(5*time.Second, follower)
+
 		c.traffic()
 		c.start(follower)
 		if dials, _ := c.traffic(); dials > 30 {
@@ -211,8 +222,8 @@ func TestSlowStartCausesFewHandshakes(t *testing.T) {
 	})
 }
 
-// After a slow period, a leader whose disk hangs is replaced as soon as before. It has had no fast
-// write since, from which it could know that the period is over.
+// An earlier slow period must not delay replacing a leader whose disk hangs, even if there has been
+// no fast write since to show that the period is over.
 func TestHungDiskAfterSlowPeriod(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -222,27 +233,29 @@ func TestHungDiskAfterSlowPeriod(t *testing.T) {
 		}
 		c.slowDisks(0, c.initialMembers()...)
 		time.Sleep(10 * time.Second)
+
 		c.hosts[c.leader()].isHung.Store(true)
-		c.mustWrite(2500*ms, "after the leader's disk began to hang")
+		c.mustWrite(2500*ms, "after the leader's disk hung")
 	})
 }
 
-// Only the leader's disk becomes slow, step by step. Another node would be faster, so it takes over.
+// If only the leader's disk gradually slows down, a faster node should take over.
 func TestLeaderWithTheOnlySlowDiskGivesWay(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		for _, fsync := range []time.Duration{900 * ms, 1600 * ms, 3 * time.Second, 3 * time.Second} {
 			c.slowDisks(fsync, leader)
-			c.mustWrite(slowLimit, "beside one slow disk")
+			c.mustWrite(slowLimit, "with one slow disk")
 		}
 		c.mustWrite(100*ms, "although a majority has fast disks")
 	})
 }
 
-// Each write of the leader ends before the followers would notice its silence. If it stayed, it would
-// reject the waiting writes during each of its own, and some clients would never get their turn. Near
-// 2 s, a write ends just as an election begins, which the slow node must not win.
+// Each of the leader's disk writes completes before the followers notice that it has gone silent.
+// It should step aside anyway, or it would reject queued writes during every stall and starve some
+// clients. At around 2s, a write completes just as the election starts, and the slow node must not
+// win it.
 func TestLeaderGivesWayAlthoughItsWritesEnd(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct{ leader, followers time.Duration }{
@@ -256,19 +269,22 @@ func TestLeaderGivesWayAlthoughItsWritesEnd(t *testing.T) {
 			old := c.leader()
 			c.slowDisks(s.leader, old)
 			c.slowDisks(s.followers, c.followers()...)
+
 			for range 3 {
-				c.mustWrite(8*time.Second, "beside one slow disk")
+				c.mustWrite(8*time.Second, "with one slow disk")
 			}
+
 			c.keepsWriting()
 			if c.leader() == old {
-				c.t.Errorf("%s still leads, although a majority has faster disks", name(old))
+				c.t.Errorf("%s is still the leader even though a majority has faster disks", name(old))
 			}
 		})
 	}
 }
 
-// The follower that comes first by its id has a slow disk. Its election would take seconds, and it would then
-// give way. Among five voters, two such nodes could succeed each other for as long as their disks are slow.
+// The follower that would rank first by id has a slow disk. Electing it would take seconds, only
+// for it to step aside again. With five voters, two such nodes could pass leadership back and forth
+// for as long as their disks stay slow.
 func TestFollowerWithASlowDiskComesLast(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 5}, func(c *cluster) {
@@ -277,37 +293,42 @@ func TestFollowerWithASlowDiskComesLast(t *testing.T) {
 		followers := c.rankedFollowers()
 		c.slowDisks(1900*ms, followers[0])
 		c.put(leader, "a", nil)
-		time.Sleep(5 * time.Second) // all logs become equal
+		time.Sleep(5 * time.Second) // let all logs catch up
+
 		c.kill(leader)
 		c.mustWrite(afterCrash, "after the leader's crash")
 		c.checkLeader(followers[1], term+1)
 	})
 }
 
-// An election would cost more than one slow write, or than writes that stay below the disk timeout.
+// An occasional slow write isn't worth an election, and neither are writes that stay under the disk
+// timeout.
 func TestLeaderStaysAfterRareOrShortDelays(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
+
 		for range 3 {
 			c.slowDisks(1200*ms, leader)
 			c.put(leader, "k", nil)
 			c.slowDisks(0, leader)
 			time.Sleep(15 * time.Second)
 		}
+
 		c.slowDisks(900*ms, leader)
 		for _, result := range c.writeMany(leader) {
 			c.check(c.resultWithin(slowLimit, "a write", result))
 		}
+
 		c.keepsWriting()
 		if now := c.term(); now != term {
-			c.t.Errorf("the term rose from %d to %d", term, now)
+			c.t.Errorf("the term rose from %d to %d, want no election", term, now)
 		}
 	})
 }
 
-// makeLeaderGiveWay slows the leader's disk, and returns that node once it has fallen silent.
+// makeLeaderStepAside slows down the leader's disk until it goes silent, and returns its host.
 func (c *cluster) makeLeaderGiveWay() int {
 	c.t.Helper()
 	old := c.leader()
@@ -321,29 +342,31 @@ func (c *cluster) makeLeaderGiveWay() int {
 	return old
 }
 
-// The followers need longer for their election than the leader needs to step down, as distant ones
-// do. If the old leader took part, it could win, and give way again and again. The seeds vary the
-// order of the members.
+// The leader steps down before the followers finish their election, as can happen on a high-latency
+// network. If it took part, it could repeatedly win and step aside. The seeds vary the members'
+// ranking.
 func TestLeaderThatGaveWayIsNotElectedAgain(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(4) {
 		run(t, fmt.Sprint("seed=", seed), setup{seed: seed}, func(c *cluster) {
 			followers := c.followers()
 			old := c.makeLeaderGiveWay()
+
 			c.separate(followers[0], followers[1])
 			c.await(slowLimit, "the leader to step down", func() bool { return c.leader() < 0 })
 			time.Sleep(time.Second)
 			c.heal()
+
 			c.await(slowLimit, "the next leader", func() bool { return c.leader() >= 0 })
 			if c.leader() == old {
-				c.t.Errorf("%s was elected again, although it has given way", name(old))
+				c.t.Errorf("%s was re-elected after stepping aside", name(old))
 			}
 		})
 	}
 }
 
-// The leader has given way, but the faster nodes die before they elect another one. Once they are
-// back, the cluster needs the slow node for its majority.
+// The leader steps aside, but the faster nodes die before electing a replacement. When one returns,
+// the slow node has to participate again to form a majority.
 func TestLeaderThatGaveWayTakesPartAgain(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -374,13 +397,15 @@ func TestSlowNetwork(t *testing.T) {
 			c.t.Log(c.mustWrite(s.limit, "after the restart"))
 			c.keepsWriting()
 		})
+
 		run(t, title+"/first start and kill", setup{nodes: s.nodes, seed: uint64(i), tls: true, slow: slow}, func(c *cluster) {
-			time.Sleep(20 * time.Second) // for the liveness connections and the spare connections
+			time.Sleep(20 * time.Second) // wait for the liveness and spare connections to open
 			for _, i := range c.followers() {
 				if c.gauge(i, "dengine_node_liveness_connected") != 1 {
 					c.t.Errorf("%s has no liveness connection to its leader", name(i))
 				}
 			}
+
 			c.kill(c.leader())
 			c.t.Log(c.mustWrite(14*s.roundTrip, "after the kill"))
 			c.keepsWriting()
@@ -388,13 +413,14 @@ func TestSlowNetwork(t *testing.T) {
 	}
 }
 
-// A node joins, and another one is replaced, over round trips of 600 ms.
+// Adding and replacing nodes should both work with a 600 ms round-trip time.
 func TestMembersChangeOnASlowNetwork(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{tls: true}, func(c *cluster) {
 		c.set(conditions{roundTrip: 600 * ms})
 		c.start(c.newcomer())
 		c.awaitReady(time.Minute, c.newcomer())
+
 		emptied := c.followers()[0]
 		c.kill(emptied)
 		c.empty(emptied)
@@ -403,8 +429,8 @@ func TestMembersChangeOnASlowNetwork(t *testing.T) {
 	})
 }
 
-// All nodes share a processor that is fast enough while there is a leader. The network fails for
-// four seconds, or all nodes restart.
+// The nodes share a CPU that is fast enough as long as there is a leader. They should be able to
+// recover from a four-second network outage or a full restart.
 func TestSlowProcessor(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
@@ -412,24 +438,28 @@ func TestSlowProcessor(t *testing.T) {
 		work  time.Duration
 	}{{3, 8 * ms}, {5, 3 * ms}} {
 		slow := conditions{work: s.work}
-		name := fmt.Sprintf("nodes=%d,work=%v", s.nodes, s.work)
-		run(t, name+"/cut", setup{nodes: s.nodes, tls: true}, func(c *cluster) {
+		name := fmt.Sprintf("nodes=%d,cpu=%v", s.nodes, s.work)
+		run(t, name+"/partition", setup{nodes: s.nodes, tls: true}, func(c *cluster) {
 			c.set(slow)
 			time.Sleep(5 * time.Second)
+
 			for _, i := range c.initialMembers() {
 				c.separate(i, c.initialMembers()...)
 			}
 			time.Sleep(4 * time.Second)
+
 			c.heal()
 			c.traffic()
-			took := c.mustWrite(25*time.Second, "after the cut")
+			took := c.mustWrite(25*time.Second, "after the partition")
 			dials, _ := c.traffic()
 			c.t.Log(took, dials)
-			// A node may keep 8 spare connections to each other one, and raft 3 more.
+
+			// Each node can keep 8 spare connections per peer, plus 3 for raft.
 			if limit := 11 * s.nodes * (s.nodes - 1); dials > limit {
 				c.t.Errorf("the nodes opened %d connections, want at most %d", dials, limit)
 			}
 		})
+
 		run(t, name+"/all restart", setup{nodes: s.nodes, tls: true}, func(c *cluster) {
 			c.restartAll(slow)
 			c.t.Log(c.mustWrite(slowLimit, "after the restart"))
@@ -437,23 +467,26 @@ func TestSlowProcessor(t *testing.T) {
 	}
 }
 
-// fallBehind kills a follower, and writes so many bytes in values of 100 kB. It returns its host.
+// fallBehind kills a follower, writes the given number of bytes as 100 kB values, and returns the
+// follower's host.
 func (c *cluster) fallBehind(bytes int) int {
 	leader := c.leader()
 	behind := c.followers()[0]
 	c.kill(behind)
-	time.Sleep(2 * time.Second) // until the leader no longer keeps its log for it
+	time.Sleep(2 * time.Second) // wait for the leader to stop retaining entries for it
 	for i := range bytes / 100_000 {
 		c.put(leader, fmt.Sprint("big", i), make([]byte, 100_000))
 	}
 	return behind
 }
 
-// A follower must catch up over a thin link, because the other one fails. No byte is sent twice.
+// One follower fails, so writes depend on the other catching up over a low-bandwidth link. No data
+// should be sent twice.
 func TestThinLink(t *testing.T) {
 	t.Parallel()
 	const missing = 5_000_000
-	// raft-wal still returns the removed entries of its last segment, so it would send no snapshot.
+	// Use bolt, because raft-wal can still read deleted entries from its last segment and wouldn't
+	// need a snapshot.
 	bolt := uint64(slices.Index(consensus.LogStores(), "bolt"))
 	for _, mbit := range []float64{1, 8} {
 		for kind, tune := range map[string]func(*engine.Config){"log": nil, "snapshot": snapshotsOften} {
@@ -461,27 +494,30 @@ func TestThinLink(t *testing.T) {
 				other := c.followers()[1]
 				behind := c.fallBehind(missing)
 				time.Sleep(3 * time.Second)
+
 				c.set(conditions{roundTrip: 10 * ms, mbit: mbit})
 				c.traffic()
 				c.start(behind)
 				time.Sleep(time.Second)
 				c.kill(other)
+
 				needed := time.Duration(8*missing/mbit) * time.Microsecond
-				took := c.mustWrite(needed*11/10+3*time.Second, "over the thin link")
+				took := c.mustWrite(needed*11/10+3*time.Second, "over the slow link")
 				_, sent := c.traffic()
 				c.t.Log(took, sent)
+
 				if isInstalled := strings.Contains(c.logs.String(), "Installed remote snapshot"); isInstalled != (kind == "snapshot") {
 					c.t.Errorf("a snapshot was installed: %v", isInstalled)
 				}
 				if sent > missing*12/10 {
-					c.t.Errorf("%d bytes were sent for %d missing ones", sent, missing)
+					c.t.Errorf("sent %d bytes to replicate %d, want at most 20%% overhead", sent, missing)
 				}
 			})
 		}
 	}
 }
 
-// A follower forwards a value that its link needs four seconds for.
+// The forwarded value takes four seconds to cross the follower's link.
 func TestThinLinkForwardsALargeValue(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 2}, func(c *cluster) {
@@ -490,7 +526,6 @@ func TestThinLinkForwardsALargeValue(t *testing.T) {
 	})
 }
 
-// Everything is slow at once.
 func TestEverythingIsSlow(t *testing.T) {
 	t.Parallel()
 	slow := conditions{roundTrip: 600 * ms, mbit: 1, work: ms}
@@ -500,7 +535,7 @@ func TestEverythingIsSlow(t *testing.T) {
 			c.slowDisks(2*time.Second, c.initialMembers()...)
 			c.kill(c.leader())
 			c.t.Log(c.mustWrite(slowLimit, "after the kill"))
-			c.mustWrite(slowLimit, "while it stays slow")
+			c.mustWrite(slowLimit, "under sustained slow conditions")
 		})
 	}
 }

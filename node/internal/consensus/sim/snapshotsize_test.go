@@ -9,7 +9,8 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-// Short entries make a snapshot due only in proportion to the state, which it would write again.
+// A snapshot rewrites the whole state, so the larger the state, the more small entries it should
+// take to trigger one.
 func TestSnapshotsFollowTheSizeOfTheState(t *testing.T) {
 	t.Parallel()
 	run(t, "one node", setup{nodes: 1}, func(c *cluster) {
@@ -18,13 +19,15 @@ func TestSnapshotsFollowTheSizeOfTheState(t *testing.T) {
 		for i := range largeKeys {
 			c.put(node, fmt.Sprint("large", i), make([]byte, 512<<10))
 		}
+
 		for range 8200 {
 			c.put(node, "counter", []byte("1"))
 		}
 		time.Sleep(2 * c.hosts[node].config.SnapshotInterval)
 		if got := c.node(node).Status().Snapshot.Index; got != 0 {
-			c.t.Fatalf("snapshot index = %d after 8,200 short entries beside 8 MiB of data, want no snapshot", got)
+			c.t.Fatalf("snapshot index = %d after 8,200 small entries with 8 MiB of data, want no snapshot", got)
 		}
+
 		for i := range largeKeys {
 			_, err := c.node(node).Do(context.Background(), engine.Write{Key: fmt.Append(nil, "large", i), Delete: true})
 			c.check(err)

@@ -8,7 +8,7 @@ import (
 	"github.com/dengine/dengine/internal/security/certs"
 )
 
-// Both sides of a TLS mismatch name it in their logs, without repeating it at every attempt to connect.
+// Both sides should log a TLS mismatch once, rather than on every connection attempt.
 func TestTLSMismatchIsLogged(t *testing.T) {
 	t.Parallel()
 	const misconfigured = 2
@@ -17,23 +17,27 @@ func TestTLSMismatchIsLogged(t *testing.T) {
 		c.hosts[misconfigured].config.Certs = dir
 		c.start(misconfigured)
 		time.Sleep(3 * time.Second)
+
 		warnings := make(map[any]int)
 		for _, fields := range c.logged(message) {
 			warnings[fields["node"]]++
 		}
 		for _, i := range c.running() {
 			if got := warnings[name(i)]; got != 1 {
-				c.t.Errorf("%s has logged %q %d times, want once", name(i), message, got)
+				c.t.Errorf("%s logged %q %d times, want once", name(i), message, got)
 			}
 		}
 	}
+
 	run(t, "no certificates", setup{tls: true}, func(c *cluster) {
 		restartWith(c, "", "TLS mismatch on the Raft port; give all nodes the same tls and certs settings")
 	})
+
 	run(t, "another CA", setup{tls: true}, func(c *cluster) {
 		dir := filepath.Join(c.t.TempDir(), "certs")
 		_, err := certs.Issue(dir, time.Now(), false, certs.Host{Kind: certs.Node, Name: name(misconfigured)})
 		c.check(err)
-		restartWith(c, filepath.Join(dir, name(misconfigured)), "rejected a peer's TLS certificate; all nodes need valid certificates from the same CA")
+		restartWith(c, filepath.Join(dir, name(misconfigured)),
+			"rejected a peer's TLS certificate; all nodes need valid certificates from the same CA")
 	})
 }

@@ -18,8 +18,8 @@ func isRefusedTransfer(err error, reason string) bool {
 	return errors.Is(err, election.ErrCannotLead) && strings.Contains(err.Error(), reason)
 }
 
-// A leader does not transfer its leadership to a node that cannot lead. The error gives the reason, and
-// the leader goes on in its term.
+// A transfer to an unsuitable target fails with an explanation and leaves the leader and term
+// unchanged.
 func TestTransferToANodeThatCannotLead(t *testing.T) {
 	t.Parallel()
 	for reason, impair := range map[string]func(c *cluster, leader, target int){
@@ -36,6 +36,7 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 			term := c.term()
 			target := c.followers()[0]
 			impair(c, leader, target)
+
 			err := c.node(leader).Group.TransferLeadership(context.Background(), name(target))
 			if !isRefusedTransfer(err, reason) {
 				c.t.Errorf("TransferLeadership = %v, want a refusal with %q", err, reason)
@@ -46,18 +47,20 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 	}
 }
 
-// The target crashes while it takes over. The old leader leads again after one election, and does not
-// wait for raft's election timeout, during which raft rejects all writes.
+// If the target crashes during a transfer, the old leader should be re-elected in a single
+// election. It must not wait for raft's election timeout, since raft rejects all writes until then.
 func TestTransferTargetDies(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		target := c.followers()[0]
-		c.hosts[target].isHung.Store(true) // it cannot write its term, and so does not win
+
+		c.hosts[target].isHung.Store(true) // it can't store its term, so it can't win
 		transferred := inBackground(func() error { return c.node(leader).Group.TransferLeadership(context.Background(), name(target)) })
 		c.awaitCandidate(afterCrash, target)
 		c.kill(target)
+
 		c.mustWrite(afterCrash, "after the target's crash")
 		c.checkLeader(leader, term+1)
 		if err := c.resultWithin(afterCrash, "the transfer", transferred); !isRefusedTransfer(err, "its process exited") {
@@ -66,42 +69,48 @@ func TestTransferTargetDies(t *testing.T) {
 	})
 }
 
-// The target of a leader that stops crashes after it has asked for the votes. The last voter needs the vote
-// of the old leader, which must not await the target any longer.
+// During the leader's shutdown, the transfer target crashes after requesting votes. The old leader
+// must stop waiting for the target, because the remaining voter needs its vote.
 func TestTargetOfAStoppingLeaderDies(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: conditions{roundTrip: 10 * ms}}, func(c *cluster) {
 		followers := c.followers()
 		term := c.term()
 		leader := c.node(c.leader())
+
 		stopped := inBackground(leader.Close)
-		c.within(time.Second, "the request for a vote", func() bool { return leader.Group.Report().Term > term })
+		c.within(time.Second, "the vote request", func() bool { return leader.Group.Report().Term > term })
 		for _, host := range followers {
 			if c.node(host).Group.Report().Role == healthcheck.RoleCandidate {
 				c.kill(host)
 			}
 		}
+
 		began := time.Now()
 		c.check(<-stopped)
 		if took, limit := time.Since(began), 700*ms; took > limit {
-			c.t.Errorf("the stop took %v after the crash, want at most %v", took, limit)
+			c.t.Errorf("shutdown took %v after the crash, want at most %v", took, limit)
 		}
 	})
 }
 
-// The target crashes, and its response to TimeoutNow is lost. The old leader is elected again, and takes
-// writes without waiting for that response.
+// The target crashes and its TimeoutNow response is lost. The old leader should be re-elected and
+// accept writes without waiting for that response.
 func TestTransferTargetNeverResponds(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: conditions{roundTrip: 60 * ms}}, func(c *cluster) {
 		leader := c.leader()
 		term := c.term()
 		target := c.followers()[0]
+
 		c.hosts[target].isHung.Store(true)
 		transferred := inBackground(func() error { return c.node(leader).Group.TransferLeadership(context.Background(), name(target)) })
-		c.within(time.Second, "TimeoutNow to arrive", func() bool { return c.node(target).Group.Report().Role == healthcheck.RoleCandidate })
+		c.within(time.Second, "TimeoutNow to arrive", func() bool {
+			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
+		})
 		c.forgetBusy(leader, target)
 		c.kill(target)
+
 		c.mustWrite(500*ms, "after the target's crash")
 		c.checkLeader(leader, term+1)
 		if err := c.resultWithin(time.Second, "the transfer", transferred); !isRefusedTransfer(err, "its process exited") {
@@ -110,8 +119,8 @@ func TestTransferTargetNeverResponds(t *testing.T) {
 	})
 }
 
-// A leader that stops chooses a follower whose disk hangs, which does not show while there is nothing to
-// write. It then transfers its leadership to the other one.
+// A hung disk goes unnoticed until there is something to write, so a stopping leader may pick that
+// follower as its successor. It should then fall back to the other follower.
 func TestTransferFallsBack(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -119,25 +128,28 @@ func TestTransferFallsBack(t *testing.T) {
 		hung := c.followers()[0]
 		healthy := c.followers()[1]
 		c.cut(leader, healthy)
-		c.put(leader, "a", nil) // so that the first choice has the longer log
+		c.put(leader, "a", nil) // give hung the longer log so that it is tried first
 		time.Sleep(10 * ms)
 		c.heal()
+
 		c.hosts[hung].isHung.Store(true)
 		c.check(c.stop(leader))
+
 		if len(c.logged("transfer target did not take over as leader")) == 0 {
-			c.t.Error("the leader has not tried the follower whose disk hangs")
+			c.t.Error("the leader never tried the follower with the hung disk")
 		}
 		if role := c.node(healthy).Group.Report().Role; role != healthcheck.RoleLeader {
-			c.t.Errorf("the healthy follower has the role %s after the stop, want it to lead", role)
+			c.t.Errorf("healthy follower's role after the shutdown = %s, want leader", role)
 		}
+
 		c.hosts[hung].isHung.Store(false)
 		c.start(leader)
 		c.settle(pastRaftTimers)
 	})
 }
 
-// While clients keep slow followers busy, their last acknowledgements are too old for a transfer. A
-// leader that stops must look again after its last write.
+// While slow followers are busy with writes, their latest acknowledgements are too old to qualify
+// them for a transfer. A stopping leader must check again after its last write.
 func TestBusyLeaderWithSlowFollowersTransfers(t *testing.T) {
 	t.Parallel()
 	for busy := 2 * time.Second; busy < 2600*ms; busy += 200 * ms {
@@ -152,18 +164,20 @@ func TestBusyLeaderWithSlowFollowersTransfers(t *testing.T) {
 				return nil
 			})
 			time.Sleep(busy)
+
 			c.check(c.stop(leader))
 			cancel()
 			c.check(<-written)
+
 			if strings.Contains(c.logs.String(), membership.ErrNoMajority.Error()) {
-				c.t.Error("the leader has found no target")
+				c.t.Error("the leader did not find a transfer target")
 			}
 		})
 	}
 }
 
-// raft asks the target only once the writes in progress are on the disks. A transfer that waits for them costs
-// no election of the old leader. Otherwise, a removal that is tried again and again would starve the writes.
+// raft doesn't contact the target until in-flight writes are on disk. This wait must not force the
+// old leader into an election, or a removal that keeps being retried would starve writes.
 func TestTransferWaitsForASlowWrite(t *testing.T) {
 	t.Parallel()
 	patientDisks := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
@@ -178,8 +192,10 @@ func TestTransferWaitsForASlowWrite(t *testing.T) {
 				return err
 			})
 			time.Sleep(10 * ms)
+
 			err := leader.Group.TransferLeadership(context.Background(), name(target))
 			c.check(<-written)
+
 			if got := c.term() - term; got != elections || (err == nil) != (elections == 1) {
 				c.t.Errorf("the transfer ended with %v after %d elections, want %d", err, got, elections)
 			}
@@ -187,8 +203,9 @@ func TestTransferWaitsForASlowWrite(t *testing.T) {
 	}
 }
 
-// A transfer that raft gives up can leave its request to the target's replication in a queue of length one. A
-// second transfer would block there, and raft would reject writes for good if the term ended meanwhile.
+// When raft abandons a transfer, it can leave a request in the target's single-slot replication
+// queue. A second transfer would block on that queue, and if the term ended in the meantime, raft
+// would reject writes forever.
 func TestSecondTransferDoesNotWaitBehindASlowWrite(t *testing.T) {
 	t.Parallel()
 	patientDisks := func(cfg *engine.Config) { cfg.DiskTimeout = time.Minute }
@@ -199,18 +216,20 @@ func TestSecondTransferDoesNotWaitBehindASlowWrite(t *testing.T) {
 		c.slowDisks(3*time.Second, leader)
 		written := c.writeInBackground(leader)
 		time.Sleep(10 * ms)
-		c.slowDisks(0, leader) // only the write in progress is slow
+		c.slowDisks(0, leader) // only the in-flight write is slow
+
 		transfer := func() error { return c.node(leader).Group.TransferLeadership(context.Background(), target) }
 		for _, result := range []<-chan error{inBackground(transfer), inBackground(transfer)} {
 			c.wantError(<-result, election.ErrCannotLead)
 		}
+
 		<-written
 		c.mustWrite(afterCrash, "after the slow write")
 		c.checkLeader(leader, term)
 	})
 }
 
-// A leader does not transfer its leadership to a node that is stopping too.
+// A stopping leader must not transfer leadership to a node that is also stopping.
 func TestStoppingNodeTakesNoLeadership(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -218,30 +237,32 @@ func TestStoppingNodeTakesNoLeadership(t *testing.T) {
 		stopping := c.followers()[0]
 		staying := c.followers()[1]
 		c.cut(leader, staying)
-		c.put(leader, "a", nil) // so that the first choice is the node that stops
+		c.put(leader, "a", nil) // make the stopping follower the first choice
 		time.Sleep(10 * ms)
 		c.heal()
+
 		c.node(stopping).Group.Drain()
 		c.check(c.stop(leader))
+
 		if role := c.node(staying).Group.Report().Role; role != healthcheck.RoleLeader {
-			c.t.Errorf("the follower that stays has the role %s after the stop, want it to lead", role)
+			c.t.Errorf("remaining follower's role after the shutdown = %s, want leader", role)
 		}
 	})
 }
 
-// checkStop checks that the Close of a leader ends as soon as no voter can take over. It waits for the
-// result in any case, because virtual time would stand still during a second Close.
+// checkStopsPromptly checks that a leader's Close returns as soon as no voter is able to take over.
+// It always waits for the result, because a concurrent second Close would freeze virtual time.
 func (c *cluster) checkStop(stopped <-chan error) {
 	c.t.Helper()
-	const limit = 150 * ms // the leader asks the voters every 50 ms
+	const limit = 150 * ms // the leader polls the voters every 50 ms
 	began := time.Now()
 	c.check(<-stopped)
 	if took := time.Since(began); took > limit {
-		c.t.Errorf("the stop took %v, want at most %v", took, limit)
+		c.t.Errorf("shutdown took %v, want at most %v", took, limit)
 	}
 }
 
-// The last running node does not wait for a node that was stopped earlier and has missed a write.
+// The last node to shut down must not wait for a peer that stopped earlier and missed a write.
 func TestLastNodeStopsAtOnce(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
@@ -254,13 +275,13 @@ func TestLastNodeStopsAtOnce(t *testing.T) {
 	})
 }
 
-// Nodes that are stopped together do not wait for each other to lead, even if one of them has begun to
-// take over.
+// Nodes that shut down together must not wait for each other to become the leader, even if a
+// transfer has already started.
 func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 2}, func(c *cluster) {
 		next := c.followers()[0]
-		c.hosts[next].isHung.Store(true) // it cannot write its term, and so does not win
+		c.hosts[next].isHung.Store(true) // it can't store its term, so it can't win
 		stopped := inBackground(c.node(c.leader()).Close)
 		c.awaitCandidate(afterCrash, next)
 		c.node(next).Group.Drain()
@@ -268,13 +289,14 @@ func TestStopOfAllNodesWaitsForNoLeader(t *testing.T) {
 	})
 }
 
-// The voters elect the target of a transfer although they hear the leader. So the leader must not wait
-// for news of that election before it stops being the primary.
+// Voters elect a transfer target even while they are in contact with the leader. The leader must
+// therefore stop being primary without waiting to hear the result.
 func TestTransferLeavesOnePrimary(t *testing.T) {
 	t.Parallel()
 	run(t, "three nodes", setup{}, func(c *cluster) {
 		leader := c.leader()
 		target := c.followers()[0]
+
 		c.slowDisks(20*ms, target)
 		transfer := inBackground(func() error {
 			return c.node(leader).Group.TransferLeadership(context.Background(), name(target))
@@ -282,18 +304,20 @@ func TestTransferLeavesOnePrimary(t *testing.T) {
 		c.within(time.Second, "the target to call an election", func() bool {
 			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
 		})
-		time.Sleep(5 * ms) // the response to TimeoutNow arrives, but the target is still writing its term
+		time.Sleep(5 * ms) // the TimeoutNow response arrives while the target is still storing its term
 		c.separate(leader, without(c.running(), leader)...)
+
 		c.within(500*ms, "the target to be the primary", func() bool { return c.node(target).Group.Report().Primary })
 		if c.node(leader).Group.Report().Primary {
-			c.t.Error("the old leader is still the primary too")
+			c.t.Error("the old and new leaders are both primary")
 		}
+
 		c.heal()
 		<-transfer
 	})
 }
 
-// If TimeoutNow fails, the target may still have received it, and be elected.
+// Even if TimeoutNow returns an error, the target may have received it and go on to win.
 func TestTransferWithALostResponseLeavesOnePrimary(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{slow: conditions{roundTrip: 20 * ms}}, func(c *cluster) {
@@ -306,10 +330,12 @@ func TestTransferWithALostResponseLeavesOnePrimary(t *testing.T) {
 			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
 		})
 		c.feignCrash(leader)
+
 		c.within(500*ms, "the target to be the primary", func() bool { return c.node(target).Group.Report().Primary })
 		if c.node(leader).Group.Report().Primary {
-			c.t.Error("the old leader is still the primary too")
+			c.t.Error("the old and new leaders are both primary")
 		}
+
 		c.heal()
 		<-transfer
 	})

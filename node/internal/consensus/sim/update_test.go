@@ -13,21 +13,22 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// A leader runs the function of an Update before a majority has confirmed that it still leads.
+// The leader runs an Update callback speculatively, before a majority has confirmed its leadership.
 
-// depose makes the followers elect another leader without the knowledge of the old one.
+// depose has the followers elect a new leader without the old one noticing, and returns the new
+// leader.
 func (c *cluster) depose(old int) (next int) {
 	c.t.Helper()
 	c.feignCrash(old)
 	c.mustWrite(afterCrash, "without the old leader")
 	if !c.node(old).Group.Report().Primary {
-		c.t.Fatal("the old leader knows that it was deposed")
+		c.t.Fatal("the old leader noticed too early that it was deposed")
 	}
 	return c.leader()
 }
 
-// Nothing counts that a function has made of the old state of a deposed leader: no write, no error, and no
-// panic.
+// If a callback runs against a deposed leader's stale state, its writes, errors and panics must all
+// be discarded.
 func TestUpdateAtADeposedLeader(t *testing.T) {
 	t.Parallel()
 	read := func(tx *txn.Tx) string {
@@ -38,8 +39,10 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 		tx.Change(kv.Change{Kind: kv.ChangePut, Key: []byte("copy"), Value: []byte(value)})
 		return value
 	}
-	errOwn := errors.New("the function's own error")
-	// position is newer than the state of the old leader, although its prefix has not changed.
+	errOwn := errors.New("callback error")
+
+	// position is ahead of the old leader's state, even though nothing under its prefix has
+	// changed.
 	for title, use := range map[string]func(tx *txn.Tx, position string) (seen string, err error){
 		"an error": func(tx *txn.Tx, _ string) (string, error) { return read(tx), errOwn },
 		"a read":   func(tx *txn.Tx, _ string) (string, error) { return read(tx), nil },
@@ -62,6 +65,7 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 			c.put(old, "k", []byte("old"))
 			next := c.depose(old)
 			c.put(next, "k", []byte("new"))
+
 			var position string
 			_, err := c.node(next).View(context.Background(), linearizable, func(tx *txn.Tx) (err error) {
 				position, err = tx.ChangesSince("unchanged/", "", nil)
@@ -85,8 +89,9 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 				return err
 			})
 			if !hasRun.Load() {
-				c.t.Error("the function has not run on the old state")
+				c.t.Error("the callback did not run against the stale state")
 			}
+
 			c.heal()
 			err = c.resultWithin(heartbeatTimeout, "Update", updated)
 			if seen != "new" || (err != nil && !errors.Is(err, errOwn)) {
@@ -99,12 +104,13 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 	}
 }
 
-// A deposed leader may still have a result that the cluster has replaced after its window.
+// A deposed leader may still hold a stored result that the cluster replaced after the idempotency
+// window expired.
 func TestStoredResultAtADeposedLeader(t *testing.T) {
 	t.Parallel()
 	tune := func(cfg *engine.Config) {
 		cfg.IdempotencyWindow = time.Second
-		cfg.HeartbeatTimeout = 10 * time.Second // the old leader must outlast the window
+		cfg.HeartbeatTimeout = 10 * time.Second // keep the old leader in place for longer than the window
 	}
 	simulate(t, setup{tune: tune}, func(c *cluster) {
 		send := func(host int, response string) (string, error) {
@@ -116,40 +122,44 @@ func TestStoredResultAtADeposedLeader(t *testing.T) {
 			})
 			return result.Response, err
 		}
+
 		old := c.leader()
 		_, err := send(old, "old")
 		c.check(err)
+
 		next := c.depose(old)
-		c.await(5*time.Second, "the end of the window", func() bool {
-			c.put(next, "clock", nil) // the cluster's clock moves only with log entries
+		c.await(5*time.Second, "the idempotency window to expire", func() bool {
+			c.put(next, "clock", nil) // only log entries advance the cluster clock
 			got, _ := send(next, "new")
 			return got == "new"
 		})
+
 		if got, err := send(old, "third"); err == nil {
-			c.t.Errorf("the deposed leader has returned %q, want an error", got)
+			c.t.Errorf("the deposed leader returned %q, want an error", got)
 		}
 	})
 }
 
-// A panic of the function reaches the caller if the state was not old.
+// If the state was up to date, a panic in the callback propagates to the caller.
 func TestPanicInAnUpdateAtTheLeader(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{nodes: 1}, func(c *cluster) {
 		defer func() {
 			if got := recover(); got != "own" {
-				c.t.Errorf("recovered %v, want the function's panic", got)
+				c.t.Errorf("recovered %v, want the callback's panic", got)
 			}
 		}()
 		_, _ = c.node(0).Update(context.Background(), engine.DedupID{}, nil, func(*txn.Tx) error { panic("own") })
 	})
 }
 
-// An Update that the leader commits needs no round of its own.
+// An Update that commits on the leader doesn't need a separate confirmation round.
 func TestUpdateAtTheLeaderNeedsNoRound(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		leader := c.leader()
 		before := c.readRounds(leader)
+
 		for range 20 {
 			_, err := c.node(leader).Update(context.Background(), engine.DedupID{}, nil, func(tx *txn.Tx) error {
 				tx.Get("k")
@@ -158,8 +168,9 @@ func TestUpdateAtTheLeaderNeedsNoRound(t *testing.T) {
 			})
 			c.check(err)
 		}
+
 		if rounds := c.readRounds(leader) - before; rounds != 0 {
-			c.t.Errorf("the updates needed %d rounds, want none", rounds)
+			c.t.Errorf("the updates took %d confirmation rounds, want 0", rounds)
 		}
 	})
 }

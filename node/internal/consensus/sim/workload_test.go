@@ -18,23 +18,23 @@ import (
 	"github.com/dengine/dengine/node/internal/txn"
 )
 
-// The keys of the workload. There are few, so that clients meet each other.
+// Key prefixes used by the workload. The key space is kept small to create contention.
 const (
 	textPrefix    = modelPrefix + "text/"
 	numberPrefix  = modelPrefix + "number/"
-	receiptPrefix = modelPrefix + "receipt/" // each transaction writes its tag to such a key
-	leasePrefix   = modelPrefix + "lease/"   // these keys are written so seldom that they expire
+	receiptPrefix = modelPrefix + "receipt/" // every transaction writes its tag to one of these
+	leasePrefix   = modelPrefix + "lease/"   // written rarely enough that they expire
 	burstPrefix   = modelPrefix + "burst/"
 )
 
 const (
 	writers = 3
-	// maxRetries is how often a client repeats a write with a deduplication id.
+	// maxRetries is the maximum number of retries for a write with a deduplication id.
 	maxRetries = 8
 )
 
-// client sends random requests of all kinds, and the model checks each response. Only one goroutine
-// uses a client.
+// A client sends a random mix of requests and has the model check each response. It is not safe for
+// concurrent use.
 type client struct {
 	cluster    *cluster
 	model      *model
@@ -43,26 +43,26 @@ type client struct {
 	random     *rand.Rand
 
 	id       uint64
-	number   uint64 // of the last write
+	number   uint64 // number of the most recent write
 	session  engine.SessionID
 	sequence uint64
-	earlier  []outgoing // the writes with a deduplication id
+	earlier  []outgoing // past writes that had a deduplication id
 }
 
-// outgoing is a write that can be sent several times.
+// A preparedWrite is a write that can be sent more than once.
 type outgoing struct {
 	write *write
 	id    engine.DedupID
 	send  func(*engine.Node) (engine.Result, error)
 }
 
-// fork returns a client for another goroutine.
+// fork returns a new client for use by another goroutine.
 func (c *client) fork() *client {
 	id := c.random.Uint64()
 	return &client{cluster: c.cluster, model: c.model, ctx: c.ctx, background: c.background, random: rand.New(rand.NewPCG(id, 0)), id: id}
 }
 
-// start starts the clients of a schedule, which end with c.ctx.
+// start launches the schedule's clients. They run until c.ctx is done.
 func (c *client) start() {
 	for range writers {
 		writer := c.fork()
@@ -84,7 +84,7 @@ func (c *client) oneIn(n int) bool { return c.random.IntN(n) == 0 }
 
 func (c *client) key(prefix string) string { return fmt.Sprint(prefix, c.random.IntN(6)) }
 
-// ttl returns a TTL for every third key, and otherwise 0.
+// ttl returns a random TTL one time in three, and 0 otherwise.
 func (c *client) ttl() time.Duration {
 	if !c.oneIn(3) {
 		return 0
@@ -92,7 +92,7 @@ func (c *client) ttl() time.Duration {
 	return time.Second + time.Duration(c.random.Int64N(int64(3*time.Second)))
 }
 
-// value returns a value that begins with a tag. Some values need more than one packet.
+// value returns a value that starts with tag. Some values are padded to exceed the MTU.
 func (c *client) value(tag uint64) []byte {
 	padding := 0
 	if c.oneIn(8) {
@@ -101,8 +101,8 @@ func (c *client) value(tag uint64) []byte {
 	return tagged(tag, padding)
 }
 
-// anyNode returns a random running node, or nil. With prefersLeader, it is one that believes that it
-// leads, if there is one.
+// anyNode returns a random running node, or nil if there is none. If preferLeader is set, it picks
+// a node that considers itself the leader whenever possible.
 func (c *client) anyNode(prefersLeader bool) (host int, n *engine.Node) {
 	for _, i := range c.random.Perm(len(c.cluster.hosts)) {
 		candidate := c.cluster.node(i)
@@ -118,18 +118,22 @@ func (c *client) anyNode(prefersLeader bool) (host int, n *engine.Node) {
 	return host, n
 }
 
-// writeSomething sends a new write. Sometimes it then repeats an old one, as a late copy from a balancer does.
+// writeRandom sends a new write. Sometimes it also resends an old one, to simulate a delayed
+// duplicate from a balancer.
 func (c *client) writeSomething() {
 	id := c.nextDedupID()
-	if len(c.earlier) > 0 && c.oneIn(20) { // a client's mistake, which must not get the result of the other write
+	if len(c.earlier) > 0 && c.oneIn(20) {
+		// Simulate a client reusing an id by mistake. It must not get the other write's result.
 		id = c.earlier[c.random.IntN(len(c.earlier))].id
 	}
+
 	kinds := []func(*write, engine.DedupID) outgoing{c.put, c.put, c.deletion, c.transaction, c.update, c.update}
 	r := kinds[c.random.IntN(len(kinds))](&write{began: time.Now()}, id)
 	err := c.send(r)
 	if id.Sequence == 0 && len(id.Key) == 0 {
 		return
 	}
+
 	for retries := 0; err != nil && retries < maxRetries && clock.Sleep(c.ctx, 100*ms); retries++ {
 		if errors.Is(err, engine.ErrSessionUnknown) {
 			c.session = engine.SessionID{}
@@ -137,18 +141,21 @@ func (c *client) writeSomething() {
 		}
 		err = c.send(r)
 	}
+
 	c.earlier = append(c.earlier, r)
 	if c.oneIn(3) {
 		_ = c.send(c.earlier[c.random.IntN(len(c.earlier))])
 	}
 }
 
-// send sends a write to a random node. A read on another one follows an acknowledgement at once.
+// send sends a write to a random node. If the write succeeds, it immediately starts a read on a
+// random node.
 func (c *client) send(r outgoing) error {
 	host, n := c.anyNode(r.id.Sequence != 0)
 	if n == nil {
 		return errKilled
 	}
+
 	_, err := c.model.call(r.write, host, func() (engine.Result, error) { return r.send(n) })
 	if err == nil {
 		c.readInBackground()
@@ -156,19 +163,21 @@ func (c *client) send(r outgoing) error {
 	return err
 }
 
-// nextDedupID returns no id, an idempotency key, a key of a series, a sequence number, or a key and a number.
+// nextDedupID returns a random kind of deduplication id: none, an idempotency key, a series key, a
+// sequence number, or both a key and a sequence number.
 func (c *client) nextDedupID() (id engine.DedupID) {
 	c.number++
 	switch c.random.IntN(6) {
-	case 0: // other clients use the same key in their scopes
+	case 0: // other clients use the same key in different scopes
 		id.Key = fmt.Append(nil, c.number)
 		id.Scope = fmt.Append(nil, c.id)
 	case 1:
 		id.Key = fmt.Appendf(nil, "%s%d:%d", kv.SeriesPrefix, c.id, c.number)
 	}
+
 	if c.oneIn(3) && c.keepSession() {
 		c.sequence++
-		if c.oneIn(8) { // takes the slot of the previous write
+		if c.oneIn(8) { // reuse the previous write's slot
 			c.sequence += kv.Slots - 1
 		}
 		id.Session = c.session
@@ -177,14 +186,14 @@ func (c *client) nextDedupID() (id engine.DedupID) {
 	return id
 }
 
-// keepSession opens a session if the client has none, and sometimes renews or closes it. It reports
-// whether the client has one.
+// ensureSession opens a session if the client doesn't have one, and occasionally renews or closes
+// an existing one. It reports whether the client has a session id.
 func (c *client) keepSession() bool {
 	_, n := c.anyNode(true)
 	switch {
 	case n == nil:
 	case c.session == engine.SessionID{}:
-		opened, _ := n.OpenSession(c.ctx) // the id is zero after an error
+		opened, _ := n.OpenSession(c.ctx) // the id is zero on error
 		c.session = opened.ID
 	case c.oneIn(8):
 		_ = n.RenewSession(c.ctx, c.session, c.sequence)
@@ -194,7 +203,8 @@ func (c *client) keepSession() bool {
 	return c.session != engine.SessionID{}
 }
 
-// plain returns a write that needs no function. Some are sent as a balancer's are.
+// prepare builds a write that has no callback. Some are sent in a batch, like writes from a
+// balancer.
 func (c *client) plain(w *write, content engine.Write) outgoing {
 	isBatched := c.oneIn(4)
 	return outgoing{w, content.DedupID, func(n *engine.Node) (engine.Result, error) {
@@ -215,9 +225,11 @@ func (c *client) put(w *write, id engine.DedupID) outgoing {
 		key = c.key(leasePrefix)
 		ttl += time.Second
 	}
+
 	in := &intent{write: w, holds: always}
 	content := engine.Write{Key: []byte(key), Value: c.value(c.model.register(in)), TTL: ttl, DedupID: id}
 	in.changes = []kv.Change{{Kind: kv.ChangePut, Key: content.Key, Value: content.Value, TTL: uint64(content.TTL)}}
+
 	seen := c.model.latest()[key].rev
 	switch c.random.IntN(8) {
 	case 0:
@@ -248,7 +260,7 @@ func (c *client) deletion(w *write, id engine.DedupID) outgoing {
 	return c.plain(w, content)
 }
 
-// addChanges gives the intent of a transaction its tag and some changes.
+// addChanges registers a transaction's intent and fills it with random changes.
 func (c *client) addChanges(in *intent) {
 	tag := c.model.register(in)
 	add := func(kind kv.ChangeKind, key string, change kv.Change) {
@@ -256,6 +268,7 @@ func (c *client) addChanges(in *intent) {
 		change.Key = []byte(key)
 		in.changes = append(in.changes, change)
 	}
+
 	add(kv.ChangePut, c.key(receiptPrefix), kv.Change{Value: c.value(tag)})
 	for range 1 + c.random.IntN(3) {
 		switch c.random.IntN(12) {
@@ -265,7 +278,7 @@ func (c *client) addChanges(in *intent) {
 			add(kv.ChangeDeletePrefix, []string{textPrefix, burstPrefix + "1"}[c.random.IntN(2)], kv.Change{})
 		case 3, 4:
 			add(kv.ChangeTouch, c.key([]string{textPrefix, numberPrefix}[c.random.IntN(2)]), kv.Change{TTL: uint64(c.ttl())})
-		case 5: // fails if the key has a text, and the earlier changes must be undone then
+		case 5: // fails if the key holds text, which must roll back the earlier changes
 			add(kv.ChangeAdd, c.key(textPrefix), kv.Change{Delta: 1})
 		case 6, 7:
 			add(kv.ChangeAdd, c.key(numberPrefix), kv.Change{Delta: c.random.Int64N(20) - 10})
@@ -275,31 +288,34 @@ func (c *client) addChanges(in *intent) {
 	}
 }
 
-// transaction returns a transaction with a check that a key, or all with a prefix, are unchanged.
+// transaction returns a transaction that is conditional on a key or prefix being unchanged.
 func (c *client) transaction(w *write, id engine.DedupID) outgoing {
 	checked := kv.Range{Key: c.key(textPrefix)}
 	if c.oneIn(2) {
 		checked = kv.Range{Key: textPrefix, IsPrefix: true}
 	}
+
 	summarize := func(k keys) (s kv.Summary) {
-		for _, key := range k.sorted(checked.Key) { // no key of the workload is the prefix of another text
+		for _, key := range k.sorted(checked.Key) { // also works for one key, since no text key is a prefix of another
 			s.Count++
 			s.Rev = max(s.Rev, k[key].rev)
 		}
 		return s
 	}
+
 	seen := summarize(c.model.latest())
 	in := &intent{write: w, holds: func(k keys) bool { return summarize(k) == seen }}
 	c.addChanges(in)
 	return c.plain(w, engine.Write{Txn: &kv.Txn{Checks: []kv.Check{{Range: checked, Summary: seen}}, Changes: in.changes}, DedupID: id})
 }
 
-// update returns an optimistic transaction, whose function reads, takes some time, and writes. Often,
-// another write comes in between.
+// update returns an optimistic transaction that reads, sleeps and then writes. Half of the time, it
+// slips in another write after the read.
 func (c *client) update(w *write, id engine.DedupID) outgoing {
 	identity := fmt.Append(nil, c.id, "/", c.number)
 	q := c.query()
 	isInterrupted := c.oneIn(2)
+
 	return outgoing{w, id, func(n *engine.Node) (engine.Result, error) {
 		return n.Update(c.ctx, id, identity, func(tx *txn.Tx) error {
 			seen := q.inTx(tx)
@@ -309,6 +325,7 @@ func (c *client) update(w *write, id engine.DedupID) outgoing {
 				other := []func(*write, engine.DedupID) outgoing{c.put, c.deletion}[c.random.IntN(2)]
 				_ = c.send(other(&write{began: time.Now()}, engine.DedupID{}))
 			}
+
 			in := &intent{write: w, holds: func(k keys) bool { return q.inModel(k) == seen }}
 			c.addChanges(in)
 			for _, change := range in.changes {
@@ -320,7 +337,7 @@ func (c *client) update(w *write, id engine.DedupID) outgoing {
 	}}
 }
 
-// burst sends many writes to one node within a short time, so that entries queue behind each other.
+// burst sends many writes to one node in quick succession so that entries queue up.
 func (c *client) burst(host int, n *engine.Node) {
 	longestPause := []time.Duration{1, ms, 10 * ms}[c.random.IntN(3)]
 	for i := range 20 + c.random.IntN(60) {
@@ -333,9 +350,9 @@ func (c *client) burst(host int, n *engine.Node) {
 	}
 }
 
-// query is what a transaction reads: one key, or the first texts from either end.
+// A query reads a single key or scans the text keys in either direction.
 type query struct {
-	key        string // "" for a scan
+	key        string // empty for a scan
 	limit      int
 	isBackward bool
 }
@@ -347,7 +364,8 @@ func (c *client) query() query {
 	return query{limit: 1 + c.random.IntN(6), isBackward: c.oneIn(2)}
 }
 
-// pair describes a key with its value. The beginning of a value identifies it.
+// formatPair formats a key and value. The value is truncated, since its prefix is enough to
+// identify it.
 func pair(key, value string) string { return fmt.Sprintf("%s=%.16s ", key, value) }
 
 func (q query) inTx(tx *txn.Tx) string {
@@ -355,6 +373,7 @@ func (q query) inTx(tx *txn.Tx) string {
 		value, _ := tx.Get(q.key)
 		return pair(q.key, value)
 	}
+
 	scan := tx.Scan
 	if q.isBackward {
 		scan = tx.ScanBackward
@@ -373,6 +392,7 @@ func (q query) inModel(k keys) string {
 	if q.key != "" {
 		return pair(q.key, k[q.key].value)
 	}
+
 	sorted := k.sorted(textPrefix)
 	if q.isBackward {
 		slices.Reverse(sorted)
@@ -384,13 +404,14 @@ func (q query) inModel(k keys) string {
 	return strings.Join(pairs, "")
 }
 
-// readInBackground sends a read to a random node. It does not wait, so a node that cannot respond
-// keeps no reads from the others.
+// readInBackground starts a read on a random node. It doesn't wait for the result, so that an
+// unresponsive node cannot hold up reads on the others.
 func (c *client) readInBackground() {
 	host, n := c.anyNode(false)
 	if n == nil {
 		return
 	}
+
 	o := linearizable
 	oldest := c.model.committed(0)
 	switch c.random.IntN(8) {
@@ -402,12 +423,14 @@ func (c *client) readInBackground() {
 	case 2:
 		o.Level = engine.Lease
 	}
+
 	reads := []func(*engine.Node, engine.ReadOptions, query) (string, uint64, error){c.get, c.view}
 	if o == linearizable {
 		reads = append(reads, c.readOnlyUpdate)
 	}
 	read := reads[c.random.IntN(len(reads))]
 	q := c.query()
+
 	c.background.Go(func() {
 		began := time.Now()
 		roundTrip := c.cluster.presentRoundTrip()
@@ -415,12 +438,14 @@ func (c *client) readInBackground() {
 		if err != nil {
 			return
 		}
-		what := fmt.Sprintf("a read at %s with %+v", name(host), o)
+
+		what := fmt.Sprintf("a read on %s with %+v", name(host), o)
 		c.model.checkRead(what, oldest, index, got, q.inModel)
-		// A schedule always has several voters.
+		// Schedules always have multiple voters, so confirming a read takes at least one round
+		// trip.
 		if took := time.Since(began); o.Level != engine.Eventual && took < min(roundTrip, c.cluster.presentRoundTrip()) {
 			c.model.locked(func() {
-				c.model.invariants.broken(confirmedRead, "%s took %v, and a round trip takes %v", what, took, roundTrip)
+				c.model.invariants.broken(confirmedRead, "%s took %v, less than the round-trip time of %v", what, took, roundTrip)
 			})
 		}
 	})
@@ -434,6 +459,7 @@ func (c *client) get(n *engine.Node, o engine.ReadOptions, q query) (got string,
 		v, err := n.Get(c.ctx, []byte(q.key), o)
 		return pair(q.key, string(v.Value)), v.Index, err
 	}
+
 	reader, err := n.Reader(c.ctx, o)
 	if err != nil {
 		return "", 0, err
@@ -454,10 +480,10 @@ func (c *client) view(n *engine.Node, o engine.ReadOptions, q query) (got string
 	return got, index, err
 }
 
-var errDeclined = errors.New("the function declines to write")
+var errDeclined = errors.New("the callback declined to write")
 
-// readOnlyUpdate is a transaction that decides not to write. What it has read is linearizable, also if
-// it ends with an error of its own.
+// readOnlyUpdate runs an Update that doesn't write anything. Its reads must be linearizable even if
+// the callback returns an error.
 func (c *client) readOnlyUpdate(n *engine.Node, _ engine.ReadOptions, q query) (got string, index uint64, err error) {
 	_, err = n.Update(c.ctx, engine.DedupID{}, nil, func(tx *txn.Tx) error {
 		got = q.inTx(tx)
@@ -473,11 +499,13 @@ func (c *client) readOnlyUpdate(n *engine.Node, _ engine.ReadOptions, q query) (
 	return got, index, err
 }
 
-// followChanges keeps a copy of the texts, as a watching client does. It gets each page from another node.
+// followChanges mirrors the text keys the way a watching client would, fetching each page of
+// changes from a random node.
 func (c *client) followChanges() {
 	texts := query{limit: engine.MaxReadKeys}
 	copied := make(keys)
 	var position kv.Position
+
 	c.repeat(time.Second, func() {
 		host, n := c.anyNode(false)
 		if n == nil {
@@ -487,6 +515,7 @@ func (c *client) followChanges() {
 		if err != nil {
 			return
 		}
+
 		page, err := reader.Changes(engine.Range{Prefix: []byte(textPrefix), Limit: 3}, position)
 		if errors.Is(err, kv.ErrTooOld) {
 			clear(copied)
@@ -495,6 +524,7 @@ func (c *client) followChanges() {
 		if err != nil {
 			return
 		}
+
 		position = page.Since
 		for _, it := range page.Items {
 			copied[it.Key] = item{value: string(it.Value), rev: uint64(it.ETag)}
