@@ -18,8 +18,11 @@ func wantBroken(t *testing.T, want invariant, steps func(*invariants)) {
 	var reports []string
 	steps(newInvariants(func(report string) { reports = append(reports, report) }))
 
-	if len(reports) == 0 || !strings.Contains(reports[0], string(want)) {
-		t.Errorf("reports = %q, want first that it is broken that %s", reports, want)
+	if len(reports) == 0 {
+		t.Fatalf("no violation was reported, want a violation of %q", want)
+	}
+	if !strings.Contains(reports[0], string(want)) {
+		t.Errorf("first report = %q, want a violation of %q", reports[0], want)
 	}
 }
 
@@ -84,16 +87,18 @@ func TestLedgerFindsFaults(t *testing.T) {
 		},
 		oneChange: func(l *ledger, a, b, _ *member) { commit(l, voters(2, "a", "b", "d"), a, b) },
 	} {
-		wantBroken(t, want, func(v *invariants) {
-			l := v.ledgerOf("cluster")
-			members := []*member{l.memberOf("a"), l.memberOf("b"), l.memberOf("c")}
-			for _, m := range members {
-				l.opened(m, diskContent{ballot: ballot{term: 1}})
-				l.loaded(m, new(kv.Machine).View())
-			}
-			commit(l, voters(1, "a", "b", "c"), members...)
+		t.Run(string(want), func(t *testing.T) {
+			wantBroken(t, want, func(v *invariants) {
+				l := v.ledgerOf("cluster")
+				members := []*member{l.memberOf("a"), l.memberOf("b"), l.memberOf("c")}
+				for _, m := range members {
+					l.opened(m, diskContent{ballot: ballot{term: 1}})
+					l.loaded(m, new(kv.Machine).View())
+				}
+				commit(l, voters(1, "a", "b", "c"), members...)
 
-			steps(l, members[0], members[1], members[2])
+				steps(l, members[0], members[1], members[2])
+			})
 		})
 	}
 }
@@ -116,21 +121,23 @@ func TestModelFindsFaults(t *testing.T) {
 		freshRead:    func(m *model, _ *write, _ func()) { m.checkRead("a read", m.committed(0), 0, "", key.inModel) },
 		truthfulRead: func(m *model, _ *write, _ func()) { m.checkRead("a read", 1, 1, pair(key.key, ""), key.inModel) },
 	} {
-		wantBroken(t, want, func(v *invariants) {
-			m := newModel(v, time.Minute)
-			in := &intent{write: new(write), holds: always}
-			put := kv.Command{Op: kv.OpPut, Key: []byte(key.key), Value: tagged(m.register(in), 0)}
-			in.changes = []kv.Change{{Kind: kv.ChangePut, Key: put.Key, Value: put.Value}}
+		t.Run(string(want), func(t *testing.T) {
+			wantBroken(t, want, func(v *invariants) {
+				m := newModel(v, time.Minute)
+				in := &intent{write: new(write), holds: always}
+				put := kv.Command{Op: kv.OpPut, Key: []byte(key.key), Value: tagged(m.register(in), 0)}
+				in.changes = []kv.Change{{Kind: kv.ChangePut, Key: put.Key, Value: put.Value}}
 
-			var machine kv.Machine
-			execute := func() {
-				e := &kv.Entry{Commands: []kv.Command{put}}
-				results := machine.Apply(machine.Index()+1, 1, e, nil)
-				v.onCommit(e.Commands, results, &machine)
-			}
+				var machine kv.Machine
+				execute := func() {
+					e := &kv.Entry{Commands: []kv.Command{put}}
+					results := machine.Apply(machine.Index()+1, 1, e, nil)
+					v.onCommit(e.Commands, results, &machine)
+				}
 
-			execute()
-			steps(m, in.write, execute)
+				execute()
+				steps(m, in.write, execute)
+			})
 		})
 	}
 }

@@ -520,7 +520,8 @@ func (b *logBuffer) logger(p *process) *zap.Logger {
 }
 
 // routineLine matches raft's routine snapshot messages, which would drown out everything else.
-var routineLine = regexp.MustCompile(`\traft\t(starting snapshot up to|creating new snapshot|reaping snapshot|compacting logs|snapshot complete up to)\t`)
+var routineLine = regexp.MustCompile(
+	`\traft\t(starting snapshot up to|creating new snapshot|reaping snapshot|compacting logs|snapshot complete up to)\t`)
 
 // tail returns the last count log lines, preceded by all earlier scenario events. Anything after
 // the first broken invariant is omitted. At debug level, it returns the entire log.

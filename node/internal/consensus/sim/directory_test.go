@@ -280,8 +280,12 @@ func TestMisledMemberFencesNoOther(t *testing.T) {
 		time.Sleep(5 * time.Second)
 
 		for _, i := range []int{0, 1, 3} {
-			if r := c.node(i).Group.Report(); !r.Ready || r.Term != term {
-				c.t.Errorf("%s is in term %d, want it ready in term %d: %s", name(i), r.Term, term, r.Reason)
+			r := c.node(i).Group.Report()
+			if !r.Ready {
+				c.t.Errorf("%s is not ready: %s", name(i), r.Reason)
+			}
+			if r.Term != term {
+				c.t.Errorf("term on %s = %d, want %d", name(i), r.Term, term)
 			}
 		}
 	})

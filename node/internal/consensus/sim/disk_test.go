@@ -25,7 +25,8 @@ func toleratesHungDisks(cfg *engine.Config) { cfg.DiskTimeout = time.Hour }
 func (c *cluster) writeMany(leader int) (results []<-chan error) {
 	n := c.node(leader)
 	for i := range 64 {
-		results = append(results, inBackground(func() error { return writeAsLeader(n, engine.Write{Key: fmt.Append(nil, "many", i)}) }))
+		w := engine.Write{Key: fmt.Append(nil, "many", i)}
+		results = append(results, inBackground(func() error { return writeAsLeader(n, w) }))
 		time.Sleep(ms)
 	}
 	return results
@@ -43,11 +44,21 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		results := c.writeMany(old)
 		c.mustWrite(diskTimeout+heartbeatTimeout+afterReturn, "after the leader's disk hung")
 
-		if r := n.Group.Report(); r.Primary || r.Ready || !strings.Contains(r.Reason, "the disk is not responding") {
-			c.t.Errorf("the hung node reports %+v, want its disk as the reason why it is not ready", r)
+		r := n.Group.Report()
+		if r.Primary {
+			c.t.Error("the node with the hung disk is still primary")
 		}
-		if disk := n.Status().Disk; !disk.Stuck || disk.StuckFor == "" {
-			c.t.Errorf("the hung disk has the status %+v, want stuck, with a duration", disk)
+		if r.Ready {
+			c.t.Error("the node with the hung disk is still ready")
+		}
+		c.wantContains("reason", r.Reason, "the disk is not responding")
+
+		disk := n.Status().Disk
+		if !disk.Stuck {
+			c.t.Error("Disk.Stuck = false while the disk is hung, want true")
+		}
+		if disk.StuckFor == "" {
+			c.t.Error("Disk.StuckFor is empty while the disk is hung, want a duration")
 		}
 		if err := writeAsLeader(n, engine.Write{Key: []byte("a")}); !errors.Is(err, consensus.ErrNotApplied) {
 			c.t.Errorf("write on the hung node returned %v, want ErrNotApplied", err)
@@ -56,8 +67,12 @@ func TestLeaderWithHungDiskIsDeposed(t *testing.T) {
 		c.hosts[old].isHung.Store(false)
 		c.settle(pastRaftTimers)
 
-		if disk := n.Status().Disk; disk.Stuck || disk.Stalls == 0 {
-			c.t.Errorf("the disk has the status %+v afterwards, want not stuck, with a stall counted", disk)
+		disk = n.Status().Disk
+		if disk.Stuck {
+			c.t.Error("Disk.Stuck = true after the disk recovered, want false")
+		}
+		if disk.Stalls == 0 {
+			c.t.Error("Disk.Stalls = 0 after the disk recovered, want at least 1")
 		}
 		for _, result := range results {
 			if err := <-result; err != nil && !errors.Is(err, consensus.ErrUnknown) && !errors.Is(err, consensus.ErrNotApplied) {
@@ -76,9 +91,8 @@ func TestWaitingWritesAreRejected(t *testing.T) {
 		results := c.writeMany(0)
 
 		err := c.resultWithin(diskTimeout+heartbeatTimeout/4, "the last write", results[len(results)-1])
-		if !errors.Is(err, consensus.ErrNotApplied) || !errors.Is(err, consensus.ErrDiskStuck) {
-			c.t.Errorf("the last write = %v, want ErrNotApplied and ErrDiskStuck", err)
-		}
+		c.wantError(err, consensus.ErrNotApplied)
+		c.wantError(err, consensus.ErrDiskStuck)
 
 		c.hosts[0].isHung.Store(false)
 		c.mustWrite(afterReturn, "after the disk recovered")
@@ -122,8 +136,13 @@ func TestFollowerWithHungDisk(t *testing.T) {
 				time.Sleep(stall / 20)
 			}
 
-			if r := c.node(follower).Group.Report(); r.Replica || !strings.Contains(r.Reason, "not receiving appends") || r.Applied > applied {
-				c.t.Errorf("the follower reports %+v, want no replica, because no append reaches it after entry %d", r, applied)
+			r := c.node(follower).Group.Report()
+			if r.Replica {
+				c.t.Errorf("the follower still reports itself as a replica after a %v stall", stall)
+			}
+			c.wantContains("follower's reason", r.Reason, "not receiving appends")
+			if r.Applied > applied {
+				c.t.Errorf("follower's applied index = %d with a hung disk, want at most %d", r.Applied, applied)
 			}
 
 			c.hosts[follower].isHung.Store(false)
@@ -248,7 +267,8 @@ func TestLogIsKeptForASlowFollower(t *testing.T) {
 
 		c.await(slowLimit, "a snapshot", func() bool { return c.node(leader).Status().Snapshot.Index >= has+12 })
 		if first := c.node(leader).Status().Log.First; first > has+1 {
-			c.t.Errorf("the leader discarded entries that the follower needs: follower's last index = %d, leader's first index = %d", has, first)
+			c.t.Errorf("the leader discarded entries that the follower needs: follower's last index = %d, leader's first index = %d",
+				has, first)
 		}
 
 		c.hosts[slow].isHung.Store(false)

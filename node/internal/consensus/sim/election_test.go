@@ -53,7 +53,9 @@ func TestMajorityElectsAtOnce(t *testing.T) {
 		run(t, title, setup{}, func(c *cluster) {
 			away := c.followers()[0]
 			c.kill(away)
+
 			interrupt(c, c.leader(), away)
+
 			c.mustWrite(afterReturn, "with a majority running")
 		})
 	}
@@ -397,7 +399,8 @@ func TestRivalsThatCannotReachEachOther(t *testing.T) {
 	t.Parallel()
 	for seed, fsync := range []time.Duration{0, 5 * ms, 300 * ms, 900 * ms} {
 		for _, roundTrip := range []time.Duration{lan.roundTrip, 200 * ms} {
-			run(t, fmt.Sprintf("fsync=%v,rtt=%v", fsync, roundTrip), setup{nodes: 5, seed: uint64(seed), slow: conditions{roundTrip: roundTrip}}, func(c *cluster) {
+			opts := setup{nodes: 5, seed: uint64(seed), slow: conditions{roundTrip: roundTrip}}
+			run(t, fmt.Sprintf("fsync=%v,rtt=%v", fsync, roundTrip), opts, func(c *cluster) {
 				time.Sleep(20 * roundTrip) // wait for the spare connections to open
 				rivals := c.rankedFollowers()[:2]
 				c.separate(rivals[0], rivals[1])

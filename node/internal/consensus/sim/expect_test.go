@@ -110,6 +110,16 @@ func containsAll(text string, parts ...string) bool {
 	return !slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(text, part) })
 }
 
+// wantContains checks that got contains all the given substrings.
+func (c *cluster) wantContains(what, got string, substrings ...string) {
+	c.t.Helper()
+	for _, want := range substrings {
+		if !strings.Contains(got, want) {
+			c.t.Errorf("%s = %q, want it to contain %q", what, got, want)
+		}
+	}
+}
+
 // awaitEqualStates waits until all running nodes have byte-identical state.
 func (c *cluster) awaitEqualStates(limit time.Duration) {
 	c.t.Helper()
@@ -145,15 +155,21 @@ func (c *cluster) putKeys(host, count int) {
 func (c *cluster) wantValue(host int, key, want string) {
 	c.t.Helper()
 	got, err := c.node(host).Get(context.Background(), []byte(key), engine.ReadOptions{Level: engine.Linearizable})
-	if err != nil || string(got.Value) != want {
-		c.t.Errorf("%s at %s = %q (error %v), want %q", key, name(host), got.Value, err, want)
+	if err != nil {
+		c.t.Errorf("Get(%q) on %s: %v", key, name(host), err)
+		return
+	}
+	if string(got.Value) != want {
+		c.t.Errorf("Get(%q) on %s = %q, want %q", key, name(host), got.Value, want)
 	}
 }
 
 // wantError checks that err wraps target and that its message contains all the given substrings.
 func (c *cluster) wantError(err, target error, texts ...string) {
 	c.t.Helper()
-	if !errors.Is(err, target) || !containsAll(err.Error(), texts...) {
-		c.t.Errorf("error = %v, want %q with %q", err, target, texts)
+	if !errors.Is(err, target) {
+		c.t.Errorf("error = %v, want it to wrap %q", err, target)
+		return
 	}
+	c.wantContains("error", err.Error(), texts...)
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -14,6 +14,7 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 	"github.com/dengine/dengine/node/internal/kv"
 	"github.com/dengine/dengine/node/internal/txn"
+	"github.com/google/go-cmp/cmp"
 )
 
 // wan has enough latency that a client almost always has a write in flight, while keeping the total
@@ -150,8 +151,11 @@ func TestHotKey(t *testing.T) {
 		clients.Wait()
 
 		got := []int64{commits[0].Load(), commits[1].Load(), commits[2].Load()}
-		if got[0]+got[1]+got[2] != total || min(got[0], got[1], got[2]) < total/8 {
-			c.t.Errorf("commits by node = %v, want %d in total, and about a third each", got, total)
+		if sum := got[0] + got[1] + got[2]; sum != total {
+			c.t.Errorf("total commits = %d, want %d", sum, total)
+		}
+		if slices.Min(got) < total/8 {
+			c.t.Errorf("commits per node = %v, want at least %d each", got, total/8)
 		}
 	})
 }
@@ -178,6 +182,7 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 		run(t, title, setup{tune: snapshotsOften}, func(c *cluster) {
 			session, err := c.node(c.leader()).OpenSession(context.Background())
 			c.check(err)
+
 			writes := map[string]engine.Write{
 				"session":   {DedupID: engine.DedupID{Session: session.ID, Sequence: 1}},
 				"key":       {DedupID: engine.DedupID{Key: []byte("key")}},
@@ -197,8 +202,11 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 			first := make(map[string]engine.Result)
 			for key := range writes {
 				first[key] = send(key)
-				if got := first[key]; got.Replayed || got.Failed != (key == "condition") {
-					c.t.Errorf("the first write of %s has the result %+v", key, got)
+				if first[key].Replayed {
+					c.t.Errorf("first write of %q: Replayed = true, want false", key)
+				}
+				if got, want := first[key].Failed, key == "condition"; got != want {
+					c.t.Errorf("first write of %q: Failed = %v, want %v", key, got, want)
 				}
 				c.put(c.leader(), key, []byte("new"))
 			}
@@ -208,8 +216,8 @@ func TestRepeatedWriteGetsItsResult(t *testing.T) {
 
 			for key, want := range first {
 				want.Replayed = true
-				if got := send(key); !reflect.DeepEqual(got, want) {
-					c.t.Errorf("the repeated write of %s has the result %+v, want %+v", key, got, want)
+				if diff := cmp.Diff(want, send(key)); diff != "" {
+					c.t.Errorf("result of retrying the write of %q (-want +got):\n%s", key, diff)
 				}
 				c.mustRead(c.leader(), key, linearizable, "new")
 			}

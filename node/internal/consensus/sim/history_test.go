@@ -170,10 +170,13 @@ func TestCheckerFindsFaults(t *testing.T) {
 		steps        []step
 		isLinearized bool
 	}{
-		"correct":                {[]step{{"a", register{"a", 1}}, {"b", unknown{}}, {"", register{"a", 1}}, {"", register{"b", 2}}}, true},
-		"stale read":             {[]step{{"a", register{"a", 1}}, {"b", register{"b", 2}}, {"", register{"a", 1}}}, false},
-		"double write":           {[]step{{"a", unknown{}}, {"", register{"a", 2}}}, false},
-		"refused write executed": {[]step{{"a", register{"a", 2}}}, false},
+		"correct": {
+			[]step{{"a", register{"a", 1}}, {"b", unknown{}}, {"", register{"a", 1}}, {"", register{"b", 2}}},
+			true,
+		},
+		"stale read":              {[]step{{"a", register{"a", 1}}, {"b", register{"b", 2}}, {"", register{"a", 1}}}, false},
+		"double write":            {[]step{{"a", unknown{}}, {"", register{"a", 2}}}, false},
+		"rejected write executed": {[]step{{"a", register{"a", 2}}}, false},
 	} {
 		h := newHistory()
 		for _, step := range s.steps {

@@ -329,9 +329,8 @@ func TestForgottenMemberJoinsAgain(t *testing.T) {
 		c.kill(c.initialMembers()...)
 		c.swapDir(leader, first)
 		c.start(leader) // its log still lists the new node
-		if cause := c.node(leader).Group.Unreachable()[name(c.newcomer())]; !containsAll(cause, "another cluster") {
-			c.t.Errorf("the first cluster connects to the node with the result %q, want an error about another cluster", cause)
-		}
+		cause := c.node(leader).Group.Unreachable()[name(c.newcomer())]
+		c.wantContains("first cluster's error connecting to the node", cause, "another cluster")
 		if got := c.node(c.newcomer()).Group.Cluster(); got != second {
 			c.t.Errorf("cluster = %s, want %s", got, second)
 		}
@@ -354,9 +353,7 @@ func TestNodeAmongMembersOfAnotherCluster(t *testing.T) {
 		c.start(0)
 
 		second := c.node(1).Group.Cluster()
-		if cause := c.node(0).Group.Unreachable()["n2"]; !containsAll(cause, first, second) {
-			c.t.Errorf("cause = %q, want the clusters %s and %s", cause, first, second)
-		}
+		c.wantContains("error connecting to n2", c.node(0).Group.Unreachable()["n2"], first, second)
 	})
 }
 
@@ -418,9 +415,11 @@ func TestJoinFromAnUnknownAddress(t *testing.T) {
 
 		join := fmt.Sprintf("new %s %s - -", name(c.followers()[0]), claimed.Addr())
 		resp, err := peer.DiscoverOver(ctx, conn, peer.DiscoveryRequest{Join: join}, slowLimit)
-		if err != nil || !resp.Leads || !containsAll(resp.Refused, "is already a member") {
-			c.t.Errorf("response = %+v (error %v), want the leader to refuse a name that is a member already", resp, err)
+		c.check(err)
+		if !resp.Leads {
+			c.t.Error("the responding node does not claim to be the leader")
 		}
+		c.wantContains("rejection", resp.Refused, "is already a member")
 
 		time.AfterFunc(joinLimit, func() { claimed.Close() })
 		if _, err := claimed.Accept(); err == nil {

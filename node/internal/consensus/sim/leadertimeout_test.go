@@ -82,8 +82,11 @@ func TestSilentLeaderStallsBriefly(t *testing.T) {
 					c.check(err)
 					c.check(<-read)
 
-					if took := time.Since(began); took > silentStall || c.term() != term+1 {
-						c.t.Errorf("the failover took %v and %d terms, want at most %v and one term", took, c.term()-term, silentStall)
+					if took := time.Since(began); took > silentStall {
+						c.t.Errorf("failover took %v, want at most %v", took, silentStall)
+					}
+					if got := c.term(); got != term+1 {
+						c.t.Errorf("term = %d, want %d", got, term+1)
 					}
 
 					time.Sleep(away - time.Since(began))

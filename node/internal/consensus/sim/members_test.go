@@ -15,6 +15,7 @@ import (
 	"github.com/dengine/dengine/node/internal/consensus/internal/membership"
 	"github.com/dengine/dengine/node/internal/consensus/internal/roster"
 	"github.com/dengine/dengine/node/internal/engine"
+	"github.com/google/go-cmp/cmp"
 )
 
 // Every node can list the members, but only the leader reports which ones have caught up.
@@ -30,14 +31,23 @@ func TestMembersAreListed(t *testing.T) {
 		leader := c.leader()
 		for _, i := range c.initialMembers() {
 			list := c.node(i).Group.Members()
-			if list.Node != name(i) || list.Leader.ID != name(leader) || len(list.Members) != 3 {
-				c.t.Fatalf("members = %+v, want 3, reported by %s, with the leader %s", list, name(i), name(leader))
+			if list.Node != name(i) {
+				c.t.Errorf("Members().Node = %s, want %s", list.Node, name(i))
+			}
+			if list.Leader.ID != name(leader) {
+				c.t.Errorf("%s lists %s as the leader, want %s", name(i), list.Leader.ID, name(leader))
+			}
+			if len(list.Members) != 3 {
+				c.t.Fatalf("%s lists %d members, want 3: %+v", name(i), len(list.Members), list.Members)
 			}
 
 			for j, m := range list.Members {
 				got := consensus.Member{ID: m.ID, Raft: m.Raft, HTTP: m.HTTP, Health: m.Health}
-				if want := c.hosts[j].config.InitialCluster[j]; got != want || !m.Voter {
-					c.t.Errorf("%s lists %+v, want the voter %+v", name(i), m, want)
+				if diff := cmp.Diff(c.hosts[j].config.InitialCluster[j], got); diff != "" {
+					c.t.Errorf("member listed by %s (-want +got):\n%s", name(i), diff)
+				}
+				if !m.Voter {
+					c.t.Errorf("%s lists %s as a learner, want a voter", name(i), m.ID)
 				}
 				if i == leader && (m.CaughtUp == nil || !*m.CaughtUp) {
 					c.t.Errorf("the leader does not report that %s has caught up", m.ID)
@@ -170,8 +180,12 @@ func TestRemovedNodeReportsIt(t *testing.T) {
 
 			c.awaitReason(askPause+2*checkPause, removed, "removed from the cluster", "add "+name(removed))
 			n := c.node(removed)
-			if r := n.Group.Report(); r.Role != healthcheck.RoleStopped || r.Ready {
-				c.t.Errorf("report = %+v, want a node that is stopped and not ready", r)
+			report := n.Group.Report()
+			if report.Role != healthcheck.RoleStopped {
+				c.t.Errorf("removed node's role = %s, want %s", report.Role, healthcheck.RoleStopped)
+			}
+			if report.Ready {
+				c.t.Error("the removed node is still ready")
 			}
 
 			_, err := n.Get(ctx, []byte("a"), engine.ReadOptions{})
@@ -206,8 +220,12 @@ func TestRemoveWhileReplaced(t *testing.T) {
 		c.mustNotHappen("a learner without data replaced the voter", func() bool { return !isBeingReplaced() })
 
 		c.check(c.node(leader).Group.RemoveMember(c.changeContext(), name(emptied)))
-		if s := c.node(leader).Status(); len(s.Members) != 2 || s.Voters != 2 {
-			c.t.Errorf("%d voters and the members %+v remain, want 2 of each", s.Voters, s.Members)
+		status := c.node(leader).Status()
+		if len(status.Members) != 2 {
+			c.t.Errorf("got %d members, want 2: %+v", len(status.Members), status.Members)
+		}
+		if status.Voters != 2 {
+			c.t.Errorf("got %d voters, want 2", status.Voters)
 		}
 	})
 }
@@ -243,8 +261,11 @@ func TestLearnerThatStaysOne(t *testing.T) {
 		// The leader opens a second connection to each peer the first time raft's heartbeat
 		// overlaps with the transport's, and then keeps it open.
 		const peers = 2
-		if dials, _ := c.traffic(); dials > peers || questions.Load() > 0 {
-			c.t.Errorf("an idle cluster had %d new connections and %d questions, want at most %d and none", dials, questions.Load(), peers)
+		if dials, _ := c.traffic(); dials > peers {
+			c.t.Errorf("the idle cluster opened %d connections, want at most %d", dials, peers)
+		}
+		if got := questions.Load(); got > 0 {
+			c.t.Errorf("the idle leader sent %d progress queries, want 0", got)
 		}
 
 		c.wantError(c.node(leader).Group.TransferLeadership(c.changeContext(), name(learner)), election.ErrCannotLead)

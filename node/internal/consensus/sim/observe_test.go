@@ -82,8 +82,12 @@ func (c *cluster) get(host int, key string, o engine.ReadOptions) (string, error
 // mustRead reads key from host and fails the test immediately if the value is not want.
 func (c *cluster) mustRead(host int, key string, o engine.ReadOptions, want string) {
 	c.t.Helper()
-	if got, err := c.get(host, key, o); got != want || err != nil {
-		c.t.Fatalf("%s at %s = %q, %v, want %q", key, name(host), got, err, want)
+	got, err := c.get(host, key, o)
+	if err != nil {
+		c.t.Fatalf("Get(%q) on %s: %v", key, name(host), err)
+	}
+	if got != want {
+		c.t.Fatalf("Get(%q) on %s = %q, want %q", key, name(host), got, want)
 	}
 }
 
@@ -124,8 +128,15 @@ func (c *cluster) logged(message string) (lines []map[string]any) {
 // checkLeader checks that host is the primary in the given term and that no node has a later term.
 func (c *cluster) checkLeader(host int, term uint64) {
 	c.t.Helper()
-	if r := c.node(host).Group.Report(); !r.Primary || r.Term != term || c.term() != term {
-		c.t.Errorf("%s reports %+v, and the highest term is %d, want it to be primary in term %d", name(host), r, c.term(), term)
+	r := c.node(host).Group.Report()
+	if !r.Primary {
+		c.t.Errorf("%s is not the primary (role %s, reason %q)", name(host), r.Role, r.Reason)
+	}
+	if r.Term != term {
+		c.t.Errorf("term on %s = %d, want %d", name(host), r.Term, term)
+	}
+	if got := c.term(); got != term {
+		c.t.Errorf("highest term = %d, want %d", got, term)
 	}
 }
 

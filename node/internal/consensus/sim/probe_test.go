@@ -210,7 +210,9 @@ type probedTransport struct {
 	probe *probe
 }
 
-func (t probedTransport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+func (t probedTransport) RequestVote(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse,
+) error {
 	err := t.Transport.RequestVote(id, addr, req, resp)
 	if p := t.probe; err == nil && resp.Granted {
 		p.locked(func() { p.ledger.granted(p.ledger.memberOf(id), p.member, req) })
@@ -218,7 +220,9 @@ func (t probedTransport) RequestVote(id raft.ServerID, addr raft.ServerAddress, 
 	return err
 }
 
-func (t probedTransport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t probedTransport) AppendEntries(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
+) error {
 	p := t.probe
 	isNewLeader := false
 	p.locked(func() {
@@ -242,7 +246,10 @@ func (p *probe) noteResponse(follower raft.ServerID, req *raft.AppendEntriesRequ
 	}
 }
 
-func (t probedTransport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, state io.Reader) error {
+func (t probedTransport) InstallSnapshot(
+	id raft.ServerID, addr raft.ServerAddress,
+	req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, state io.Reader,
+) error {
 	err := t.Transport.InstallSnapshot(id, addr, req, resp, state)
 	if p := t.probe; err == nil && resp.Success {
 		p.locked(func() { p.ledger.mustHaveStored(p.ledger.memberOf(id), entryID{req.LastLogIndex, req.LastLogTerm}) })

@@ -138,8 +138,12 @@ func TestFollowerConfirmsItsLeader(t *testing.T) {
 
 			before := c.readRounds(leader)
 			c.mustRead(reader, "a", linearizable, "v")
-			if rounds := c.readRounds(leader) - before; (rounds > 0) != s.needsRound {
-				c.t.Errorf("the leader ran %d rounds, want any: %v", rounds, s.needsRound)
+			rounds := c.readRounds(leader) - before
+			if s.needsRound && rounds <= 0 {
+				c.t.Errorf("the leader ran %d confirmation rounds, want at least 1", rounds)
+			}
+			if !s.needsRound && rounds > 0 {
+				c.t.Errorf("the leader ran %d confirmation rounds, want 0", rounds)
 			}
 		})
 	}
@@ -210,22 +214,33 @@ func TestFollowerThatCannotConnectToItsLeader(t *testing.T) {
 			impair(c, follower, leader)
 			address := addressOf(leader, raftPort) + ": "
 			reason := fmt.Sprintf("node %s cannot connect to leader %s at %s", name(follower), name(leader), address)
-			c.await(2*rpcTimeout, "the reason "+reason, func() bool { return strings.Contains(c.node(follower).Group.Report().Reason, reason) })
+			c.awaitReason(2*rpcTimeout, follower, reason)
 
-			if r := c.node(follower).Group.Report(); r.Ready || r.Replica || r.Following || r.Leader.ID != name(leader) {
-				c.t.Errorf("the follower reports %+v, want its leader, and neither ready, replica nor following", r)
+			r := c.node(follower).Group.Report()
+			for field, got := range map[string]bool{"Ready": r.Ready, "Replica": r.Replica, "Following": r.Following} {
+				if got {
+					c.t.Errorf("the follower reports %s = true, want false", field)
+				}
+			}
+			if r.Leader.ID != name(leader) {
+				c.t.Errorf("the follower reports leader %q, want %q", r.Leader.ID, name(leader))
 			}
 
 			time.Sleep(20 * ms) // an in-flight round only notices on its next retry
 			began := time.Now()
 			_, err := c.get(follower, "a", linearizable)
-			if took := time.Since(began); !errors.Is(err, consensus.ErrLeaderUnreachable) || !strings.Contains(err.Error(), reason) || took > 0 {
-				c.t.Errorf("linearizable read returned %v after %v, want ErrLeaderUnreachable with %q at once", err, took, reason)
+			c.wantError(err, consensus.ErrLeaderUnreachable, reason)
+			if took := time.Since(began); took > 0 {
+				c.t.Errorf("linearizable read took %v, want it to fail immediately", took)
 			}
 
 			c.mustRead(follower, "a", eventual, "v")
-			if failed := c.node(follower).Group.Unreachable(); len(failed) != 1 || !strings.HasPrefix(failed[name(leader)], address) {
-				c.t.Errorf("Unreachable = %v, want only the leader, with its address", failed)
+			failed := c.node(follower).Group.Unreachable()
+			if len(failed) != 1 {
+				c.t.Errorf("Unreachable() = %v, want only the leader", failed)
+			}
+			if got := failed[name(leader)]; !strings.HasPrefix(got, address) {
+				c.t.Errorf("error connecting to the leader = %q, want prefix %q", got, address)
 			}
 
 			c.heal()
@@ -263,9 +278,8 @@ func TestNodeThatHasNotCaughtUpServesNoRead(t *testing.T) {
 		c.kill(c.initialMembers()...)
 		c.start(0)
 
-		if _, err := c.get(0, "a", eventual); !errors.Is(err, consensus.ErrStarting) || !strings.Contains(err.Error(), "it has no known leader") {
-			c.t.Errorf("Get = %v, want ErrStarting, because the node knows no leader", err)
-		}
+		_, err := c.get(0, "a", eventual)
+		c.wantError(err, consensus.ErrStarting, "it has no known leader")
 		if _, err := c.node(0).Reader(context.Background(), eventual); !errors.Is(err, consensus.ErrStarting) {
 			c.t.Errorf("Reader = %v, want ErrStarting", err)
 		}
@@ -302,10 +316,8 @@ func TestWaitsEndOutOfService(t *testing.T) {
 
 		errWatch := c.resultWithin(pastRaftTimers, "Watch", watched)
 		errUpdate := c.resultWithin(ms, "Update", updated)
-		for _, err := range []error{errWatch, errUpdate, n.ViewLocal(func(*txn.Tx) error { return nil })} {
-			if !errors.Is(err, consensus.ErrOutOfService) {
-				c.t.Errorf("error = %v, want ErrOutOfService", err)
-			}
-		}
+		c.wantError(errWatch, consensus.ErrOutOfService)
+		c.wantError(errUpdate, consensus.ErrOutOfService)
+		c.wantError(n.ViewLocal(func(*txn.Tx) error { return nil }), consensus.ErrOutOfService)
 	})
 }

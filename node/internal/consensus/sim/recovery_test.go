@@ -3,6 +3,7 @@ package sim
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -45,8 +46,17 @@ func TestRecoverFromLostMajority(t *testing.T) {
 
 		s, err := recovery.OpenSurvivor(c.configOf(survivor), nil)
 		c.check(err)
-		if s.Name != name(survivor) || s.Keys != keys || len(s.GivenUp) != 2 || s.Index < last.Index {
-			c.t.Errorf("survivor = %+v, want %s with %d keys, 2 members given up and index %d or later", s, name(survivor), keys, last.Index)
+		if s.Name != name(survivor) {
+			c.t.Errorf("survivor's name = %s, want %s", s.Name, name(survivor))
+		}
+		if s.Keys != keys {
+			c.t.Errorf("survivor has %d keys, want %d", s.Keys, keys)
+		}
+		if len(s.GivenUp) != 2 {
+			c.t.Errorf("abandoned members = %v, want 2 members", s.GivenUp)
+		}
+		if s.Index < last.Index {
+			c.t.Errorf("survivor's index = %d, want at least %d", s.Index, last.Index)
 		}
 
 		cluster, err := s.Recover(ctx)
@@ -67,15 +77,26 @@ func TestRecoverFromLostMajority(t *testing.T) {
 		c.start(lost...)
 		for _, i := range lost {
 			c.awaitReason(askPause, i, "has been superseded by another", cluster, "empty its data directory "+c.dataDir(i))
-			if r := c.node(i).Group.Report(); r.SucceededBy != cluster || r.Primary || r.Ready {
-				c.t.Errorf("report = %+v, want a node that %s has succeeded, neither primary nor ready", r, cluster)
+			r := c.node(i).Group.Report()
+			if r.SucceededBy != cluster {
+				c.t.Errorf("SucceededBy on %s = %q, want %q", name(i), r.SucceededBy, cluster)
+			}
+			if r.Primary {
+				c.t.Errorf("%s is primary despite being fenced", name(i))
+			}
+			if r.Ready {
+				c.t.Errorf("%s is ready despite being fenced", name(i))
 			}
 			_, err := c.node(i).Do(ctx, write)
 			c.wantError(err, consensus.ErrOutOfService)
 		}
 
-		if r := c.node(survivor).Group.Report(); !r.Primary || len(r.Members) != 1 {
-			c.t.Errorf("report = %+v, want a primary that is the only member", r)
+		r := c.node(survivor).Group.Report()
+		if !r.Primary {
+			c.t.Errorf("the survivor is not primary: %s", r.Reason)
+		}
+		if len(r.Members) != 1 {
+			c.t.Errorf("members = %+v, want only the survivor", r.Members)
 		}
 
 		c.wipe(lost...)
@@ -93,8 +114,9 @@ func TestRecoverFromLostMajority(t *testing.T) {
 func (c *cluster) dirBeforeRecovery(host int) string {
 	c.t.Helper()
 	kept, err := filepath.Glob(filepath.Join(c.dataDir(host), "before-*", "node.json"))
-	if err != nil || len(kept) != 1 {
-		c.t.Fatalf("the old files are in %q (error %v), want one directory", kept, err)
+	c.check(err)
+	if len(kept) != 1 {
+		c.t.Fatalf("saved copies of node.json = %q, want exactly one", kept)
 	}
 	return filepath.Dir(kept[0])
 }
@@ -105,9 +127,8 @@ func TestRecoveriesThatAreRefused(t *testing.T) {
 	t.Parallel()
 	simulate(t, setup{}, func(c *cluster) {
 		ctx := context.Background()
-		if _, err := recovery.OpenSurvivor(c.hosts[0].config, nil); err == nil || !containsAll(err.Error(), "is in use by process") {
-			c.t.Errorf("error = %v, want one that says that a process uses the directory", err)
-		}
+		_, err := recovery.OpenSurvivor(c.hosts[0].config, nil)
+		c.wantContains("OpenSurvivor error", fmt.Sprint(err), "is in use by process")
 
 		c.kill(0, 1)
 		cfg := c.configOf(0)
@@ -122,9 +143,8 @@ func TestRecoveriesThatAreRefused(t *testing.T) {
 		c.check(err)
 		c.check(first.Close())
 		c.start(0)
-		if _, err := first.Recover(ctx); err == nil || !containsAll(err.Error(), "has been closed") {
-			c.t.Errorf("error = %v, want one that says that the directory was closed", err)
-		}
+		_, err = first.Recover(ctx)
+		c.wantContains("Recover error", fmt.Sprint(err), "has been closed")
 
 		second, err := recovery.OpenSurvivor(c.configOf(1), nil)
 		c.check(err)
@@ -245,7 +265,8 @@ func TestBackupTriedBesideTheCluster(t *testing.T) {
 
 		cfg := &c.hosts[trial].config
 		cfg.ID = "trial"
-		cfg.InitialCluster = append([]consensus.Member{{ID: cfg.ID, Raft: addressOf(trial, raftPort)}}, c.hosts[0].config.InitialCluster...)
+		self := consensus.Member{ID: cfg.ID, Raft: addressOf(trial, raftPort)}
+		cfg.InitialCluster = append([]consensus.Member{self}, c.hosts[0].config.InitialCluster...)
 		restored, err := recovery.Restore(c.configOf(trial), bytes.NewReader(saved), nil)
 		c.check(err)
 		if len(restored.Replaced) > 0 {

@@ -114,7 +114,8 @@ func TestRefusalLasts(t *testing.T) {
 		var stored struct{ Runs []string }
 		c.check(datadir.ReadJSON("", filepath.Join(c.dataDir(copied), peer.IncarnationsFile), &stored))
 		if len(stored.Runs) >= manyStarts {
-			c.t.Errorf("%d incarnations are still stored after all members accepted the latest, want fewer than %d", len(stored.Runs), manyStarts)
+			c.t.Errorf("%d incarnations are still stored after all members accepted the latest, want fewer than %d",
+				len(stored.Runs), manyStarts)
 		}
 	})
 }

@@ -43,8 +43,14 @@ func TestRestartKeepsIdentityAndData(t *testing.T) {
 		c.stopAndStartAll()
 
 		after := c.node(0).Group.Report()
-		if after.Term <= before.Term || after.Member != before.Member || after.Cluster != before.Cluster {
-			c.t.Errorf("report = %+v, want the member and the cluster of %+v in a later term", after, before)
+		if after.Term <= before.Term {
+			c.t.Errorf("term after restart = %d, want more than %d", after.Term, before.Term)
+		}
+		if after.Member != before.Member {
+			c.t.Errorf("member id after restart = %s, want %s", after.Member, before.Member)
+		}
+		if after.Cluster != before.Cluster {
+			c.t.Errorf("cluster id after restart = %s, want %s", after.Cluster, before.Cluster)
 		}
 
 		for i := range 20 {
@@ -251,7 +257,7 @@ func TestManyWritersOneState(t *testing.T) {
 				for i := range writes {
 					write := engine.Write{Key: fmt.Append(nil, (w*7+i)%keys), Value: fmt.Append(nil, w, i)}
 					if _, err := leader.Do(ctx, write); err != nil {
-						c.t.Error(err)
+						c.t.Errorf("writer %d: %v", w, err)
 					}
 				}
 			})

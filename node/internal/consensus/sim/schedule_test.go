@@ -168,7 +168,13 @@ func runSchedule(t *testing.T, seed uint64, covered *coverage) {
 		}
 		s.background.Go(s.watchPrimaries)
 
-		s.client = &client{cluster: c, model: newModel(c.invariants, c.hosts[0].config.IdempotencyWindow), ctx: ctx, background: &s.background, random: rand.New(rand.NewPCG(seed, 0))}
+		s.client = &client{
+			cluster:    c,
+			model:      newModel(c.invariants, c.hosts[0].config.IdempotencyWindow),
+			ctx:        ctx,
+			background: &s.background,
+			random:     rand.New(rand.NewPCG(seed, 0)),
+		}
 		s.client.start()
 
 		s.causeFaults()
@@ -377,7 +383,8 @@ func (s *schedule) checkEnd(seen *history) {
 
 	// With the clients stopped, only the leader's ticks advance the cluster clock.
 	s.await(slowLimit, "the invariant that "+string(expiresInTime), func() bool {
-		return !slices.ContainsFunc(slices.Collect(maps.Values(s.client.model.latest())), func(it item) bool { return it.deadline != 0 })
+		items := slices.Collect(maps.Values(s.client.model.latest()))
+		return !slices.ContainsFunc(items, func(it item) bool { return it.deadline != 0 })
 	})
 
 	s.await(slowLimit, "all nodes to reach the same state", func() bool {

@@ -44,8 +44,11 @@ func TestSessionsAndTicksWhileAllWritesWait(t *testing.T) {
 			c.check(n.RenewSession(ctx, session.ID))
 			return n.CloseSession(ctx, session.ID)
 		})
-		if err != nil || runs != 3 {
-			c.t.Errorf("Update = %v after %d runs, want nil after 3", err, runs)
+		if err != nil {
+			c.t.Fatalf("Update: %v", err)
+		}
+		if runs != 3 {
+			c.t.Errorf("the transaction ran %d times, want 3", runs)
 		}
 	})
 }

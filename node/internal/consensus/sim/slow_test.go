@@ -506,8 +506,9 @@ func TestThinLink(t *testing.T) {
 				_, sent := c.traffic()
 				c.t.Log(took, sent)
 
-				if isInstalled := strings.Contains(c.logs.String(), "Installed remote snapshot"); isInstalled != (kind == "snapshot") {
-					c.t.Errorf("a snapshot was installed: %v", isInstalled)
+				installed := strings.Contains(c.logs.String(), "Installed remote snapshot")
+				if want := kind == "snapshot"; installed != want {
+					c.t.Errorf("snapshot installed = %v, want %v", installed, want)
 				}
 				if sent > missing*12/10 {
 					c.t.Errorf("sent %d bytes to replicate %d, want at most 20%% overhead", sent, missing)

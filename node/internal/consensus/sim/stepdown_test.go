@@ -68,7 +68,8 @@ func TestLeaderWhoseEntriesAreLostGivesWay(t *testing.T) {
 
 			c.t.Log(c.mustWrite(s.limit, "after an entry was lost"))
 			c.keepsWriting()
-			if got := len(c.logged("leader cannot commit; suspending heartbeats so that another node can become leader")); got != 1 {
+			const message = "leader cannot commit; suspending heartbeats so that another node can become leader"
+			if got := len(c.logged(message)); got != 1 {
 				c.t.Errorf("%s logged stepping aside %d times, want once", name(old), got)
 			}
 		})

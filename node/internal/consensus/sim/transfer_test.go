@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -14,8 +13,11 @@ import (
 	"github.com/dengine/dengine/node/internal/engine"
 )
 
-func isRefusedTransfer(err error, reason string) bool {
-	return errors.Is(err, election.ErrCannotLead) && strings.Contains(err.Error(), reason)
+// transferInBackground starts a leadership transfer and returns a channel for its result.
+func (c *cluster) transferInBackground(leader, target int) <-chan error {
+	return inBackground(func() error {
+		return c.node(leader).Group.TransferLeadership(context.Background(), name(target))
+	})
 }
 
 // A transfer to an unsuitable target fails with an explanation and leaves the leader and term
@@ -38,9 +40,7 @@ func TestTransferToANodeThatCannotLead(t *testing.T) {
 			impair(c, leader, target)
 
 			err := c.node(leader).Group.TransferLeadership(context.Background(), name(target))
-			if !isRefusedTransfer(err, reason) {
-				c.t.Errorf("TransferLeadership = %v, want a refusal with %q", err, reason)
-			}
+			c.wantError(err, election.ErrCannotLead, reason)
 			c.check(writeAsLeader(c.node(leader), engine.Write{Key: []byte("b")}))
 			c.checkLeader(leader, term)
 		})
@@ -57,15 +57,13 @@ func TestTransferTargetDies(t *testing.T) {
 		target := c.followers()[0]
 
 		c.hosts[target].isHung.Store(true) // it can't store its term, so it can't win
-		transferred := inBackground(func() error { return c.node(leader).Group.TransferLeadership(context.Background(), name(target)) })
+		transferred := c.transferInBackground(leader, target)
 		c.awaitCandidate(afterCrash, target)
 		c.kill(target)
 
 		c.mustWrite(afterCrash, "after the target's crash")
 		c.checkLeader(leader, term+1)
-		if err := c.resultWithin(afterCrash, "the transfer", transferred); !isRefusedTransfer(err, "its process exited") {
-			c.t.Errorf("TransferLeadership = %v, want a refusal because the target has ended", err)
-		}
+		c.wantError(c.resultWithin(afterCrash, "the transfer", transferred), election.ErrCannotLead, "its process exited")
 	})
 }
 
@@ -104,7 +102,7 @@ func TestTransferTargetNeverResponds(t *testing.T) {
 		target := c.followers()[0]
 
 		c.hosts[target].isHung.Store(true)
-		transferred := inBackground(func() error { return c.node(leader).Group.TransferLeadership(context.Background(), name(target)) })
+		transferred := c.transferInBackground(leader, target)
 		c.within(time.Second, "TimeoutNow to arrive", func() bool {
 			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
 		})
@@ -113,9 +111,7 @@ func TestTransferTargetNeverResponds(t *testing.T) {
 
 		c.mustWrite(500*ms, "after the target's crash")
 		c.checkLeader(leader, term+1)
-		if err := c.resultWithin(time.Second, "the transfer", transferred); !isRefusedTransfer(err, "its process exited") {
-			c.t.Errorf("TransferLeadership = %v, want a refusal because the target has ended", err)
-		}
+		c.wantError(c.resultWithin(time.Second, "the transfer", transferred), election.ErrCannotLead, "its process exited")
 	})
 }
 
@@ -196,8 +192,11 @@ func TestTransferWaitsForASlowWrite(t *testing.T) {
 			err := leader.Group.TransferLeadership(context.Background(), name(target))
 			c.check(<-written)
 
-			if got := c.term() - term; got != elections || (err == nil) != (elections == 1) {
-				c.t.Errorf("the transfer ended with %v after %d elections, want %d", err, got, elections)
+			if wantSuccess := elections == 1; (err == nil) != wantSuccess {
+				c.t.Errorf("TransferLeadership returned %v, want success = %v", err, wantSuccess)
+			}
+			if got := c.term() - term; got != elections {
+				c.t.Errorf("the transfer caused %d elections, want %d", got, elections)
 			}
 		})
 	}
@@ -298,9 +297,7 @@ func TestTransferLeavesOnePrimary(t *testing.T) {
 		target := c.followers()[0]
 
 		c.slowDisks(20*ms, target)
-		transfer := inBackground(func() error {
-			return c.node(leader).Group.TransferLeadership(context.Background(), name(target))
-		})
+		transfer := c.transferInBackground(leader, target)
 		c.within(time.Second, "the target to call an election", func() bool {
 			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
 		})
@@ -323,9 +320,7 @@ func TestTransferWithALostResponseLeavesOnePrimary(t *testing.T) {
 	simulate(t, setup{slow: conditions{roundTrip: 20 * ms}}, func(c *cluster) {
 		leader := c.leader()
 		target := c.followers()[0]
-		transfer := inBackground(func() error {
-			return c.node(leader).Group.TransferLeadership(context.Background(), name(target))
-		})
+		transfer := c.transferInBackground(leader, target)
 		c.within(time.Second, "the target to call an election", func() bool {
 			return c.node(target).Group.Report().Role == healthcheck.RoleCandidate
 		})

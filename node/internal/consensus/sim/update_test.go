@@ -94,11 +94,17 @@ func TestUpdateAtADeposedLeader(t *testing.T) {
 
 			c.heal()
 			err = c.resultWithin(heartbeatTimeout, "Update", updated)
-			if seen != "new" || (err != nil && !errors.Is(err, errOwn)) {
-				c.t.Errorf("Update = %v after it has read %q, want it to read new", err, seen)
+			if err != nil && !errors.Is(err, errOwn) {
+				c.t.Errorf("Update returned %v, want nil or the callback's error", err)
 			}
-			if got, err := c.get(next, "copy", linearizable); got == "old" || err != nil {
-				c.t.Errorf("the copy = %q, %v, want nothing that was made of the old state", got, err)
+			if seen != "new" {
+				c.t.Errorf("the callback last read %q, want %q", seen, "new")
+			}
+
+			got, err := c.get(next, "copy", linearizable)
+			c.check(err)
+			if got == "old" {
+				c.t.Error("a write based on the stale state was committed")
 			}
 		})
 	}

@@ -59,7 +59,14 @@ type outgoing struct {
 // fork returns a new client for use by another goroutine.
 func (c *client) fork() *client {
 	id := c.random.Uint64()
-	return &client{cluster: c.cluster, model: c.model, ctx: c.ctx, background: c.background, random: rand.New(rand.NewPCG(id, 0)), id: id}
+	return &client{
+		cluster:    c.cluster,
+		model:      c.model,
+		ctx:        c.ctx,
+		background: c.background,
+		random:     rand.New(rand.NewPCG(id, 0)),
+		id:         id,
+	}
 }
 
 // start launches the schedule's clients. They run until c.ctx is done.
@@ -306,7 +313,8 @@ func (c *client) transaction(w *write, id engine.DedupID) outgoing {
 	seen := summarize(c.model.latest())
 	in := &intent{write: w, holds: func(k keys) bool { return summarize(k) == seen }}
 	c.addChanges(in)
-	return c.plain(w, engine.Write{Txn: &kv.Txn{Checks: []kv.Check{{Range: checked, Summary: seen}}, Changes: in.changes}, DedupID: id})
+	tx := &kv.Txn{Checks: []kv.Check{{Range: checked, Summary: seen}}, Changes: in.changes}
+	return c.plain(w, engine.Write{Txn: tx, DedupID: id})
 }
 
 // update returns an optimistic transaction that reads, sleeps and then writes. Half of the time, it
@@ -531,7 +539,8 @@ func (c *client) followChanges() {
 		}
 		maps.DeleteFunc(copied, func(_ string, it item) bool { return it.rev == 0 })
 		if !page.More {
-			c.model.checkRead("a copy that follows the changes at "+name(host), 0, page.Index, texts.inModel(copied), texts.inModel)
+			what := "a read of changes on " + name(host)
+			c.model.checkRead(what, 0, page.Index, texts.inModel(copied), texts.inModel)
 		}
 	})
 }
